@@ -1,0 +1,22 @@
+// Programs that were written against a release must compile and run. Never change them: add a folder for a new release.
+import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
+import { test } from 'node:test';
+import { startServer } from './servers.js';
+
+function run(program, ...args) {
+  const options = { cwd: import.meta.dirname, encoding: 'utf8', timeout: 120_000 };
+  const { status, stdout, stderr } = spawnSync(program, args, options);
+  assert.equal(status, 0, stdout + stderr);
+  return stdout;
+}
+
+test('programs for 2c75dc3 compile, run and end by themselves', async (t) => {
+  const servers = await Promise.all([startServer(), startServer(), startServer()]);
+  t.after(() => Promise.all(servers.map((server) => server.stop())));
+  run('../node_modules/.bin/tsc', '-p', 'released');
+  const ports = servers.map(({ port }) => port);
+  for (const program of ['locks', 'redlock']) {
+    assert.equal(run(process.execPath, `../build/released/2c75dc3/${program}.mjs`, ...ports), 'done\n');
+  }
+});
