@@ -77,6 +77,7 @@ def own_client(client: Any) -> Any:
     if isinstance(client, redis.RedisCluster | aio.RedisCluster):
         users = client.get_connection_kwargs()
         tls = bool(users.get("ssl", any(name.startswith("ssl_") for name in users)))
+        tls = tls or issubclass(users.get("connection_class", object), redis.SSLConnection | aio.SSLConnection)
         nodes = [ClusterNode(node.host, node.port) for node in client.nodes_manager.startup_nodes.values()]
         return aio.RedisCluster(startup_nodes=nodes, ssl=tls, **own_settings(users, aio.RedisCluster))
     pool = client.connection_pool
