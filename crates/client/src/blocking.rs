@@ -26,8 +26,8 @@ use tokio::runtime::{Handle, Runtime};
 
 use crate::builder::Builder;
 use crate::error::{Error, Lost};
-use crate::fenced::DataServer;
-use crate::held::Released;
+use crate::lock::fenced::DataServer;
+use crate::lock::held::Released;
 use crate::options::Options;
 
 /// How long dropping the last handle waits for locks that are still being released.

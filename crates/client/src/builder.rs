@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use crate::address::Address;
 use crate::client::Lockfence;
 use crate::error::{ConfigError, NAME_BYTES_MAX};
-use crate::inner::Config;
-use crate::node::Target;
+use crate::lock::client_state::Config;
 #[cfg(doc)]
 use crate::options::Options;
 use crate::options::{MAX_TIME, check_time, check_ttl};
-use crate::tls::Tls;
+use crate::transport::address::Address;
+use crate::transport::node::Target;
+use crate::transport::tls::Tls;
 
 /// Sets up a [`Lockfence`].
 #[derive(Clone, Debug, Default)]

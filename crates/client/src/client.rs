@@ -8,21 +8,21 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tracing::Instrument as _;
 
-use crate::durable::Acks;
 use crate::error::{ConfigError, Error};
-use crate::fenced::DataServer;
-use crate::held::Held;
-use crate::identity::Identities;
-use crate::inner::{Config, Inner};
-use crate::node::{Node, Target};
+use crate::lock::client_state::{ClientState, Config};
+use crate::lock::durable::Acks;
+use crate::lock::fenced::DataServer;
+use crate::lock::held::Held;
+use crate::lock::session::{Session, SessionOptions};
 use crate::options::{Options, Wait, check_mode, check_ttl};
 use crate::quorum::{Settings, order};
-use crate::session::{Session, SessionOptions};
-use crate::wire::LockRequest;
+use crate::transport::identity::Identities;
+use crate::transport::node::{Node, Target};
+use crate::transport::wire::LockRequest;
 
 /// A client of one lockfence server, or of a quorum of independent ones. Cheap to clone.
 #[derive(Clone)]
-pub struct Lockfence(pub(crate) Arc<Inner>);
+pub struct Lockfence(pub(crate) Arc<ClientState>);
 
 impl fmt::Debug for Lockfence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -45,7 +45,7 @@ impl Lockfence {
         let identity = |node| (names.len() > 1).then(|| identities.node(node));
         let nodes =
             targets.into_iter().enumerate().map(|(node, target)| Arc::new(Node::new(target, identity(node))));
-        Self(Arc::new(Inner {
+        Self(Arc::new(ClientState {
             nodes: nodes.collect(),
             identities,
             data: OnceLock::new(),
@@ -135,8 +135,8 @@ impl Lockfence {
             renew: options.renew,
             acks: Acks::new(config.durability, ttl, settings.node_timeout_us),
         };
-        let (inner, request) = (self.0.clone(), Arc::new(request));
-        Ok(Session { inner, request, settings, order: order(name, &names), options: session_options })
+        let (client, request) = (self.0.clone(), Arc::new(request));
+        Ok(Session { client, request, settings, order: order(name, &names), options: session_options })
     }
 }
 

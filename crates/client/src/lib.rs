@@ -25,26 +25,14 @@
 //! - This crate never links the server's module API.
 #![forbid(unsafe_code)]
 
-mod address;
 mod builder;
 mod client;
 mod clock;
-mod cluster;
-mod connect;
-mod durable;
 mod error;
-mod fenced;
-mod held;
-mod identity;
-mod inner;
-mod node;
+mod lock;
 mod options;
 mod owner;
-mod pool;
-mod sentinel;
-mod session;
-mod tls;
-mod wire;
+mod transport;
 
 pub mod admin;
 pub mod blocking;
@@ -53,8 +41,8 @@ pub mod quorum;
 pub use builder::Builder;
 pub use client::Lockfence;
 pub use error::{ConfigError, Error, Lost, NodeError};
-pub use fenced::{DataServer, Fenced};
-pub use held::{Held, Released};
+pub use lock::fenced::{DataServer, Fenced};
+pub use lock::held::{Held, Released};
 pub use options::{Options, Wait};
 pub use owner::Owner;
 

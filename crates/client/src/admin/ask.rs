@@ -7,9 +7,9 @@ use futures_util::future::join_all;
 use redis::Value;
 
 use super::state::{Holder, LockState, NoAnswer, Waiter};
-use crate::node::Node;
-use crate::pool::ConnectionPool;
-use crate::wire::{self, Answer, bytes, command_of, field, mode, number};
+use crate::transport::node::Node;
+use crate::transport::pool::ConnectionPool;
+use crate::transport::wire::{self, Answer, bytes, command_of, field, mode, number};
 
 /// The COUNT of SCAN.
 const SCAN_COUNT: u64 = 1000;

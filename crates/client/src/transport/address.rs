@@ -6,10 +6,10 @@ use redis::io::tcp::TcpSettings;
 use redis::io::tcp::socket2::TcpKeepalive;
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, RedisConnectionInfo};
 
+use super::node::{Place, Target};
+use super::sentinel::Sentinels;
+use super::tls::Tls;
 use crate::error::ConfigError;
-use crate::node::{Place, Target};
-use crate::sentinel::Sentinels;
-use crate::tls::Tls;
 
 /// The default port of sentinels.
 const SENTINEL_PORT: u16 = 26379;
@@ -209,7 +209,7 @@ mod tests {
         let Place::Sentinel(group) = target.place else { unreachable!() };
         let sentinels: Vec<String> = group.sentinels.iter().map(shown).collect();
         assert_eq!(sentinels, ["b:26379 true s t&u 0", "::1:7 true s t&u 0", "a:26380 true s t&u 0"]);
-        assert_eq!(shown(&crate::connect::at(&group.server, "c", 1)), "c:1 true us@er pa/ss 3");
+        assert_eq!(shown(&crate::transport::connect::at(&group.server, "c", 1)), "c:1 true us@er pa/ss 3");
     }
 
     #[test]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use redis::{Cmd, ToRedisArgs, Value};
 
 use crate::error::{ConfigError, Error};
-use crate::node::{Node, Place, Target};
-use crate::wire::line;
+use crate::transport::node::{Node, Place, Target};
+use crate::transport::wire::line;
 
 /// The server with the data, as [`Held::fence`](crate::Held::fence) takes it: a `&redis::Client`, or a `&Lockfence` of one
 /// node, which may be a primary behind sentinels or a cluster. It must have the module.

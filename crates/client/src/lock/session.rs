@@ -11,16 +11,16 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use lockfence_core::clock::Instant;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::client_state::{Busy, ClientState, Lease};
+use super::durable::Acks;
+use super::held::{Held, Released};
 use crate::clock;
-use crate::durable::Acks;
 use crate::error::{Error, Lost, NodeError};
-use crate::held::{Held, Released};
-use crate::inner::{Busy, Inner, Lease};
 use crate::quorum::{
     Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Grant, Hold, Loss, NodeId, Outcome,
     OwnerId, PerNode, Reply, SendId, Settings, WaitLimit,
 };
-use crate::wire::{self, LockRequest};
+use crate::transport::wire::{self, LockRequest};
 
 /// How often to read the clock. Timers stop while the machine is suspended, but leases do not.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub(crate) struct SessionOptions {
 /// The task behind one lock.
 #[derive(Clone)]
 pub(crate) struct Session {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) client: Arc<ClientState>,
     pub(crate) request: Arc<LockRequest>,
     pub(crate) settings: Settings,
     pub(crate) order: Vec<NodeId>,
@@ -62,7 +62,7 @@ impl Session {
     /// Acquires the lock, hands it to the program, and holds it until it is lost or released. If the program has dropped its
     /// future, the attempt is cancelled.
     pub(crate) async fn run(self, mut tell: Tell) {
-        let _busy = Busy::new(&self.inner);
+        let _busy = Busy::new(&self.client);
         let mut in_flight = InFlight::default();
         let error = match self.acquire(&mut tell, &mut in_flight).await {
             Ok(Outcome::Won(grant)) => match self.acknowledged(&grant, &mut tell).await {
@@ -85,7 +85,7 @@ impl Session {
             Some(0) => WaitLimit::None,
             Some(us) => WaitLimit::Until(clock::mono().plus_us(us)),
         };
-        let seen = self.inner.seen.load(Ordering::Relaxed);
+        let seen = self.client.seen.load(Ordering::Relaxed);
         let mut attempt = step(|cx| Attempt::start(self.settings, self.order.clone(), limit, seen, cx));
         let mut refused = None;
         loop {
@@ -105,7 +105,7 @@ impl Session {
                 Some((id, reply)) = in_flight.replies.next() => step(|cx| attempt.on_reply(cx, id, reply)),
                 () = sleep_until(attempt.deadline()) => step(|cx| attempt.on_time(cx)),
             }
-            refused = self.inner.identities.same().map(Error::Config);
+            refused = self.client.identities.same().map(Error::Config);
             if refused.is_some() {
                 step(|cx| attempt.cancel(cx));
             }
@@ -116,7 +116,7 @@ impl Session {
     async fn acknowledged(&self, grant: &Grant, tell: &mut Tell) -> Result<(), Error> {
         let extend = Command::Extend { owner: grant.owner, min_token: None };
         let (Some(acks), Some(node), Some(cmd)) =
-            (self.options.acks, self.inner.nodes.first(), self.request.command(extend))
+            (self.options.acks, self.client.nodes.first(), self.request.command(extend))
         else {
             return Ok(());
         };
@@ -134,13 +134,13 @@ impl Session {
     }
 
     async fn hold(&self, grant: &Grant, tell: Tell, mut in_flight: InFlight) {
-        self.inner.seen.fetch_max(grant.token, Ordering::Relaxed);
+        self.client.seen.fetch_max(grant.token, Ordering::Relaxed);
         let mut hold = step(|cx| Hold::new(self.settings, grant, self.options.renew, cx));
         let lease = Arc::new(Lease { valid_until: AtomicI64::new(i64::MIN), lost: watch::Sender::new(None) });
         show(&hold, &lease);
         let (release, mut released) = mpsc::channel(1);
         let held = Held {
-            inner: self.inner.clone(),
+            client: self.client.clone(),
             request: self.request.clone(),
             token: grant.token,
             lease: lease.clone(),
@@ -206,7 +206,7 @@ impl Session {
         answer_by: Option<Instant>,
     ) -> impl Future<Output = Reply> + Send + use<> {
         let (node, request, acks) =
-            (self.inner.nodes.get(node.0).cloned(), self.request.clone(), self.options.acks);
+            (self.client.nodes.get(node.0).cloned(), self.request.clone(), self.options.acks);
         let timeout = Duration::from_micros(self.settings.node_timeout_us);
         async move {
             let (Some(node), Some(cmd)) = (node, request.command(command)) else {
@@ -227,7 +227,7 @@ impl Session {
     /// Sends RELEASE to `nodes` in the background. The result is there as soon as a majority has answered.
     fn release(&self, owner: OwnerId, nodes: Vec<NodeId>) -> oneshot::Receiver<Released> {
         let (tell, result) = oneshot::channel();
-        let mut release = self.clone().release_at(owner, nodes, tell, Busy::new(&self.inner)).boxed();
+        let mut release = self.clone().release_at(owner, nodes, tell, Busy::new(&self.client)).boxed();
         // This queues the requests on the shared connections now: after their ACQUIRE, and before any later request.
         if (&mut release).now_or_never().is_none() {
             tokio::spawn(release);
@@ -325,7 +325,7 @@ impl Session {
     }
 
     fn named(&self, causes: impl IntoIterator<Item = (NodeId, String)>) -> Vec<NodeError> {
-        let name = |node: NodeId| self.inner.nodes.get(node.0).map(|node| node.name().to_owned());
+        let name = |node: NodeId| self.client.nodes.get(node.0).map(|node| node.name().to_owned());
         let named = |(node, cause)| Some(NodeError { node: name(node)?, cause });
         causes.into_iter().filter_map(named).collect()
     }

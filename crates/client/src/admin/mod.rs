@@ -31,8 +31,8 @@ use lockfence_core::request::Break;
 use self::ask::{answered, is_of_that_key, names, states};
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::client::Lockfence;
-use crate::node::Node;
-use crate::wire::{command_of, not_understood, number};
+use crate::transport::node::Node;
+use crate::transport::wire::{command_of, not_understood, number};
 
 /// How long a node may take to answer, by default.
 const WITHIN: Duration = Duration::from_secs(5);

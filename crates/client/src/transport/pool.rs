@@ -21,12 +21,12 @@ use redis::aio::MultiplexedConnection;
 use redis::{Cmd, ConnectionAddr, ConnectionInfo, ErrorKind, Pipeline, RedisResult, ServerError, Value};
 use tokio::time::Instant;
 
+use super::connect::{no_connection, open};
+use super::identity::Identity;
+use super::sentinel::Sentinels;
+use super::wire::{Answer, refusal};
 use crate::clock;
-use crate::connect::{no_connection, open};
-use crate::identity::Identity;
 use crate::quorum::{Failure, FailureKind};
-use crate::sentinel::Sentinels;
-use crate::wire::{Answer, refusal};
 
 /// How many connections are kept for blocking requests.
 const IDLE_MAX: usize = 8;

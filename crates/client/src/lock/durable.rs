@@ -10,10 +10,10 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 
 use crate::error::Error;
-use crate::node::Node;
-use crate::pool::Request;
 use crate::quorum::{Failure, FailureKind, Reply};
-use crate::wire::{self, Answer};
+use crate::transport::node::Node;
+use crate::transport::pool::Request;
+use crate::transport::wire::{self, Answer};
 
 /// How long replicas and the disk may take at most.
 const WITHIN_MAX: Duration = Duration::from_secs(5);

@@ -7,11 +7,11 @@ use std::time::Duration;
 use lockfence_core::clock::Instant;
 use tokio::sync::watch;
 
+use super::durable::Durability;
 use crate::clock;
-use crate::durable::Durability;
 use crate::error::Lost;
-use crate::identity::Identities;
-use crate::node::Node;
+use crate::transport::identity::Identities;
+use crate::transport::node::Node;
 
 /// The settings of a client.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ impl Default for Config {
 }
 
 #[derive(Debug)]
-pub(crate) struct Inner {
+pub(crate) struct ClientState {
     pub(crate) nodes: Vec<Arc<Node>>,
     /// Which servers the nodes of a quorum lead to.
     pub(crate) identities: Arc<Identities>,
@@ -49,7 +49,7 @@ pub(crate) struct Inner {
     pub(crate) busy: watch::Sender<usize>,
 }
 
-impl Inner {
+impl ClientState {
     /// The connections for data on the locks' own server; none on a quorum.
     pub(crate) fn data(&self) -> Option<Arc<Node>> {
         match self.nodes.as_slice() {
@@ -62,12 +62,12 @@ impl Inner {
 }
 
 /// Counts a task that still holds or releases something.
-pub(crate) struct Busy(Arc<Inner>);
+pub(crate) struct Busy(Arc<ClientState>);
 
 impl Busy {
-    pub(crate) fn new(inner: &Arc<Inner>) -> Self {
-        inner.busy.send_modify(|count| *count = count.saturating_add(1));
-        Self(inner.clone())
+    pub(crate) fn new(client: &Arc<ClientState>) -> Self {
+        client.busy.send_modify(|count| *count = count.saturating_add(1));
+        Self(client.clone())
     }
 }
 

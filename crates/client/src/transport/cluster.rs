@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crc::{CRC_16_XMODEM, Crc};
 use redis::{ConnectionInfo, ServerError, Value};
 
-use crate::connect::at;
-use crate::identity::Identity;
-use crate::pool::{ConnectionPool, Endpoint};
-use crate::wire::bytes;
+use super::connect::at;
+use super::identity::Identity;
+use super::pool::{ConnectionPool, Endpoint};
+use super::wire::bytes;
 
 const SLOTS: u16 = 16_384;
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 use lockfence_core::ids::Mode;
 use tokio::sync::{mpsc, oneshot};
 
+use super::client_state::{ClientState, Lease};
+use super::fenced::{DataServer, Fenced};
 use crate::error::{ConfigError, Error, Lost};
-use crate::fenced::{DataServer, Fenced};
-use crate::inner::{Inner, Lease};
-use crate::wire::LockRequest;
+use crate::transport::wire::LockRequest;
 
 /// How a release ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum Released {
 /// A lease alone cannot stop the late write of a program that was paused. The token can, if the server with the data checks
 /// it: see [`Self::fence`].
 pub struct Held {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) client: Arc<ClientState>,
     pub(crate) request: Arc<LockRequest>,
     pub(crate) token: u64,
     pub(crate) lease: Arc<Lease>,
@@ -143,7 +143,7 @@ impl Held {
             // The fence may have been deleted, and a successor's higher token with it.
             return Err(Error::Lost(lost));
         }
-        let fenced = Fenced::new(node, fence.into(), self.token, self.inner.config.fence_timeout);
+        let fenced = Fenced::new(node, fence.into(), self.token, self.client.config.fence_timeout);
         fenced.advance().await?;
         Ok(fenced)
     }
@@ -155,7 +155,7 @@ impl Held {
     /// The data uses connections of its own, so that it does not delay renewals.
     #[must_use]
     pub fn fence_here(&self) -> Option<Fenced> {
-        let node = self.inner.data()?;
-        Some(Fenced::new(node, self.request.lock.clone(), self.token, self.inner.config.fence_timeout))
+        let node = self.client.data()?;
+        Some(Fenced::new(node, self.request.lock.clone(), self.token, self.client.config.fence_timeout))
     }
 }

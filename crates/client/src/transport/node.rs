@@ -6,12 +6,12 @@ use std::time::Duration;
 use redis::{ConnectionInfo, ServerError};
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, Redirect, slot};
-use crate::identity::Identity;
-use crate::pool::{ConnectionPool, Endpoint, Request, deadline};
+use super::cluster::{Cluster, Redirect, slot};
+use super::identity::Identity;
+use super::pool::{ConnectionPool, Endpoint, Request, deadline};
+use super::sentinel::Sentinels;
+use super::wire::{Answer, refusal};
 use crate::quorum::{Failure, FailureKind};
-use crate::sentinel::Sentinels;
-use crate::wire::{Answer, refusal};
 
 /// How often one request is redirected at most.
 const HOPS_MAX: u32 = 8;

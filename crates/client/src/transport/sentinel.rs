@@ -10,10 +10,10 @@ use redis::aio::MultiplexedConnection;
 use redis::{ConnectionInfo, Value};
 use tokio::task::JoinSet;
 
+use super::connect::{self, at};
+use super::wire::line;
 use crate::clock;
-use crate::connect::{self, at};
 use crate::quorum::{Failure, FailureKind};
-use crate::wire::line;
 
 /// A primary's name, and the sentinels that know its address.
 #[derive(Clone, Debug)]
