@@ -15,9 +15,9 @@ use crate::transport::tls::Tls;
 /// Sets up a [`Lockfence`].
 #[derive(Clone, Debug, Default)]
 pub struct Builder {
-    nodes: Vec<Address>,
+    pub(crate) nodes: Vec<Address>,
     tls: Tls,
-    config: Config,
+    pub(crate) config: Config,
 }
 
 impl Builder {
@@ -47,7 +47,7 @@ impl Builder {
     /// user the right `+info`.
     #[must_use]
     pub fn node(mut self, url: impl Into<String>) -> Self {
-        self.nodes.push(Address(url.into()));
+        self.nodes.push(Address::Url(url.into()));
         self
     }
 

@@ -28,6 +28,7 @@
 mod builder;
 mod client;
 mod clock;
+mod deprecated;
 mod error;
 mod lock;
 mod options;

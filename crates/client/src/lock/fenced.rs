@@ -17,7 +17,7 @@ pub struct DataServer(pub(crate) Result<Arc<Node>, ConfigError>);
 impl From<&redis::Client> for DataServer {
     fn from(client: &redis::Client) -> Self {
         let info = client.get_connection_info().clone();
-        let target = Target { name: info.addr().to_string(), place: Place::Server(info) };
+        let target = Target { name: info.addr().to_string(), place: Place::Server(info.into()) };
         Self(Ok(Arc::new(Node::new(target, None))))
     }
 }

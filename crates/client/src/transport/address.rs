@@ -20,48 +20,88 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_interval(Duration::from_secs(5))
     .with_retries(3);
 
-/// A node's URL. Never printed with a password.
+/// A node as the user wrote it. Never printed with a password.
 #[derive(Clone)]
-pub(crate) struct Address(pub(crate) String);
+pub(crate) enum Address {
+    Url(String),
+    /// The sentinels' URLs. Login and database in the first one are the primary's.
+    Sentinel {
+        primary: String,
+        urls: Vec<String>,
+    },
+    Cluster(Vec<String>),
+}
 
 impl std::fmt::Debug for Address {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&shown(&self.0))
+        match self {
+            Self::Url(url) => f.write_str(&shown(url)),
+            Self::Sentinel { urls, .. } | Self::Cluster(urls) => {
+                f.debug_list().entries(urls.iter().map(|url| shown(url))).finish()
+            }
+        }
     }
 }
 
 impl Address {
     /// The node of that address.
     pub(crate) fn target(&self, tls: &Tls) -> Result<Target, ConfigError> {
-        let url = self.0.as_str();
-        let bad = |cause: &str| ConfigError::BadNode { node: shown(url), cause: cause.to_owned() };
-        let Some(group) = Group::parse(url) else {
-            let info = info(url, &shown(url), tls)?;
-            return Ok(Target { name: name(&info), place: Place::Server(info) });
+        let infos = |urls: &[String]| {
+            urls.iter().map(|url| info(url, &shown(url), tls)).collect::<Result<Vec<_>, _>>()
         };
-        let db = group.path.get(1).copied().unwrap_or_default();
-        let servers = group.infos(group.login, db, None, tls)?;
-        match (group.kind, group.path.as_slice()) {
-            (Kind::Cluster, [] | ["" | "0"]) => {
-                let name = format!("cluster {}/0", hosts(&servers));
-                Ok(Target { name, place: Place::Cluster(servers) })
+        match self {
+            Self::Url(url) => target_of(url, tls),
+            Self::Cluster(urls) => cluster(infos(urls)?),
+            Self::Sentinel { primary, urls } => {
+                let sentinels = infos(urls)?;
+                let server = sentinels.first().cloned().ok_or(ConfigError::NoNodes)?;
+                Ok(behind_sentinels(primary, server, sentinels, &RedisConnectionInfo::default()))
             }
-            (Kind::Cluster, _) => Err(bad("a cluster has no database but 0")),
-            (Kind::Sentinel, [primary] | [primary, _]) if !primary.is_empty() => {
-                let settings = group
-                    .sentinel_settings()
-                    .ok_or_else(|| bad("an unknown option; there are sentinel_user and sentinel_password"))?;
-                let server = servers.into_iter().next().ok_or(ConfigError::NoNodes)?;
-                let sentinels = group.infos("", "", Some(SENTINEL_PORT), tls)?;
-                let name = format!("{primary}@{}/{}", hosts(&sentinels), server.redis_settings().db());
-                let settings = |info: ConnectionInfo| info.set_redis_settings(settings.clone());
-                let sentinels = sentinels.into_iter().map(settings).collect();
-                let sentinels = Sentinels { primary: (*primary).to_owned(), sentinels, server };
-                Ok(Target { name, place: Place::Sentinel(sentinels) })
-            }
-            (Kind::Sentinel, _) => Err(bad("expected /name or /name/database after the sentinels")),
         }
     }
+}
+
+fn target_of(url: &str, tls: &Tls) -> Result<Target, ConfigError> {
+    let bad = |cause: &str| ConfigError::BadNode { node: shown(url), cause: cause.to_owned() };
+    let Some(group) = Group::parse(url) else {
+        let info = info(url, &shown(url), tls)?;
+        return Ok(Target { name: name(&info), place: Place::Server(info.into()) });
+    };
+    let db = group.path.get(1).copied().unwrap_or_default();
+    let servers = group.infos(group.login, db, None, tls)?;
+    match (group.kind, group.path.as_slice()) {
+        (Kind::Cluster, [] | ["" | "0"]) => cluster(servers),
+        (Kind::Cluster, _) => Err(bad("a cluster has no database but 0")),
+        (Kind::Sentinel, [primary] | [primary, _]) if !primary.is_empty() => {
+            let login = group
+                .sentinel_settings()
+                .ok_or_else(|| bad("an unknown option; there are sentinel_user and sentinel_password"))?;
+            let server = servers.into_iter().next().ok_or(ConfigError::NoNodes)?;
+            Ok(behind_sentinels(primary, server, group.infos("", "", Some(SENTINEL_PORT), tls)?, &login))
+        }
+        (Kind::Sentinel, _) => Err(bad("expected /name or /name/database after the sentinels")),
+    }
+}
+
+fn cluster(seeds: Vec<ConnectionInfo>) -> Result<Target, ConfigError> {
+    if seeds.is_empty() {
+        return Err(ConfigError::NoNodes);
+    }
+    let name = format!("cluster {}/0", hosts(&seeds));
+    Ok(Target { name, place: Place::Cluster(seeds.into_iter().map(Into::into).collect()) })
+}
+
+/// `login` is for the sentinels.
+fn behind_sentinels(
+    primary: &str,
+    server: ConnectionInfo,
+    sentinels: Vec<ConnectionInfo>,
+    login: &RedisConnectionInfo,
+) -> Target {
+    let name = format!("{primary}@{}/{}", hosts(&sentinels), server.redis_settings().db());
+    let sentinels = sentinels.into_iter().map(|info| info.set_redis_settings(login.clone()).into()).collect();
+    let sentinels = Sentinels { primary: primary.to_owned(), sentinels, server: server.into() };
+    Target { name, place: Place::Sentinel(sentinels) }
 }
 
 #[derive(Clone, Copy)]
@@ -185,17 +225,18 @@ pub(crate) fn shown(url: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use redis::{ConnectionAddr, ConnectionInfo};
+    use redis::ConnectionAddr;
 
     use super::{Address, Place, Target, Tls};
+    use crate::transport::connect::Server;
 
     fn target(url: &str) -> Target {
-        let target = Address(url.to_owned()).target(&Tls::default());
+        let target = Address::Url(url.to_owned()).target(&Tls::default());
         target.unwrap_or_else(|error| unreachable!("{url}: {error}"))
     }
 
     /// Address, TLS, user, password, database.
-    fn shown(info: &ConnectionInfo) -> String {
+    fn shown(Server { info }: &Server) -> String {
         let (settings, tls) = (info.redis_settings(), matches!(info.addr(), ConnectionAddr::TcpTls { .. }));
         let (user, password) = (settings.username().unwrap_or("-"), settings.password().unwrap_or("-"));
         format!("{} {tls} {user} {password} {}", info.addr(), settings.db())
@@ -209,7 +250,7 @@ mod tests {
         let Place::Sentinel(group) = target.place else { unreachable!() };
         let sentinels: Vec<String> = group.sentinels.iter().map(shown).collect();
         assert_eq!(sentinels, ["b:26379 true s t&u 0", "::1:7 true s t&u 0", "a:26380 true s t&u 0"]);
-        assert_eq!(shown(&crate::transport::connect::at(&group.server, "c", 1)), "c:1 true us@er pa/ss 3");
+        assert_eq!(shown(&group.server.at("c", 1)), "c:1 true us@er pa/ss 3");
     }
 
     #[test]

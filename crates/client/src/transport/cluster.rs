@@ -9,9 +9,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crc::{CRC_16_XMODEM, Crc};
-use redis::{ConnectionInfo, ServerError, Value};
+use redis::{ServerError, Value};
 
-use super::connect::at;
+use super::connect::Server;
 use super::identity::Identity;
 use super::pool::{ConnectionPool, Endpoint};
 use super::wire::bytes;
@@ -22,7 +22,7 @@ const SLOTS: u16 = 16_384;
 #[derive(Debug)]
 pub(crate) struct Cluster {
     /// A configured server. Its login and TLS settings are used for all others.
-    like: ConnectionInfo,
+    like: Server,
     map: Mutex<Map>,
 }
 
@@ -69,9 +69,9 @@ impl<'a> Redirect<'a> {
 
 impl Cluster {
     /// A cluster with those servers, and perhaps others. `None` if there are none.
-    pub(crate) fn new(seeds: &[ConnectionInfo], identity: Option<&Identity>) -> Option<Self> {
+    pub(crate) fn new(seeds: &[Server], identity: Option<&Identity>) -> Option<Self> {
         let like = seeds.first()?.clone();
-        let pool = |info: &ConnectionInfo| {
+        let pool = |info: &Server| {
             let pool = ConnectionPool::new(Endpoint::Fixed(info.clone()), identity.cloned());
             (info.addr().to_string(), Arc::new(pool))
         };
@@ -143,7 +143,7 @@ impl Cluster {
             "?" => return None, // the server does not know it
             host => host,
         };
-        let info = at(&self.like, host, port.parse().ok()?);
+        let info = self.like.at(host, port.parse().ok()?);
         let name = info.addr().to_string();
         let mut map = self.map();
         if let Some((_, pool)) = map.pools.iter().find(|(other, _)| *other == name) {
@@ -177,14 +177,15 @@ fn split_at(bytes: &[u8], byte: u8) -> Option<(&[u8], &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use redis::{ConnectionInfo, IntoConnectionInfo as _};
+    use redis::IntoConnectionInfo as _;
 
-    use super::{Cluster, Redirect, slot};
+    use super::{Cluster, Redirect, Server, slot};
 
-    fn seed() -> ConnectionInfo {
+    fn seed() -> Server {
         "redis://user:secret@first:7000"
             .into_connection_info()
             .unwrap_or_else(|error| unreachable!("{error}"))
+            .into()
     }
 
     #[test]

@@ -10,33 +10,46 @@ use redis::{
 use crate::clock;
 use crate::quorum::{Failure, FailureKind};
 
-/// A connection to that address, ready for requests.
-pub(crate) async fn open(info: &ConnectionInfo, within: Duration) -> Result<MultiplexedConnection, Failure> {
-    let client = Client::open(info.clone()).map_err(|error| not_sent(&error))?;
-    // One time limit for all of it: redis-rs has none for the handshake.
-    let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-    let connecting = client.get_multiplexed_async_connection_with_config(&config);
-    match tokio::time::timeout(within, connecting).await {
-        Ok(connection) => connection.map_err(|error| not_sent(&error)),
-        Err(_) => Err(no_connection(within)),
+/// How to reach one server: its address, login, database and TLS settings.
+#[derive(Clone, Debug)]
+pub(crate) struct Server {
+    pub(super) info: ConnectionInfo,
+}
+
+impl From<ConnectionInfo> for Server {
+    fn from(info: ConnectionInfo) -> Self {
+        Self { info }
+    }
+}
+
+impl Server {
+    pub(crate) fn addr(&self) -> &ConnectionAddr {
+        self.info.addr()
+    }
+
+    /// A connection, ready for requests.
+    pub(crate) async fn open(&self, within: Duration) -> Result<MultiplexedConnection, Failure> {
+        let client = Client::open(self.info.clone()).map_err(|error| not_sent(&error))?;
+        // redis-rs has one response timeout for a connection, but each request has its own deadline, and a WAIT has none.
+        let config =
+            AsyncConnectionConfig::new().set_connection_timeout(Some(within)).set_response_timeout(None);
+        let connected = client.get_multiplexed_async_connection_with_config(&config).await;
+        connected.map_err(|error| if error.is_timeout() { no_connection(within) } else { not_sent(&error) })
+    }
+
+    /// Another server with the same user, password, database and TLS settings.
+    pub(crate) fn at(&self, new_host: &str, new_port: u16) -> Self {
+        let mut addr = self.addr().clone();
+        if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } = &mut addr {
+            new_host.clone_into(host);
+            *port = new_port;
+        }
+        Self { info: self.info.clone().set_addr(addr) }
     }
 }
 
 pub(crate) fn no_connection(within: Duration) -> Failure {
     Failure::new(FailureKind::NotSent, format!("no connection within {}", clock::in_ms(within)))
-}
-
-/// Another server with the same user, password, database and TLS settings.
-pub(crate) fn at(info: &ConnectionInfo, new_host: &str, new_port: u16) -> ConnectionInfo {
-    let mut addr = info.addr().clone();
-    match &mut addr {
-        ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => {
-            new_host.clone_into(host);
-            *port = new_port;
-        }
-        _ => {}
-    }
-    info.clone().set_addr(addr)
 }
 
 fn not_sent(error: &RedisError) -> Failure {
@@ -50,7 +63,9 @@ fn is_refused(error: &RedisError) -> bool {
     match (error.kind(), error.code()) {
         (ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig, _) => true,
         (ErrorKind::RESP3NotSupported, _) | (_, Some("WRONGPASS" | "NOAUTH" | "NOPERM" | "NOPROTO")) => true,
-        (ErrorKind::Server(ServerErrorKind::ResponseError), _) => !error.to_string().contains("is busy"),
+        (ErrorKind::Server(ServerErrorKind::ResponseError), _) => {
+            !["is busy", "max number of clients"].iter().any(|passing| error.to_string().contains(passing))
+        }
         _ => false,
     }
 }
@@ -72,6 +87,7 @@ mod tests {
             ("DB index is out of range", FailureKind::Fatal),
             ("Authentication required.", FailureKind::Fatal),
             ("SELECT is not allowed in cluster mode", FailureKind::Fatal),
+            ("max number of clients reached", FailureKind::NotSent),
             ("Valkey is busy running a script.", FailureKind::NotSent),
         ] {
             assert_eq!(select(why), kind, "{why}");

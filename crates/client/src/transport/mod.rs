@@ -1,6 +1,7 @@
 //! Gets a request to the right server and its answer back. The rest of the crate sees a [`node::Node`].
 
 pub(crate) mod address;
+pub(crate) mod connect;
 pub(crate) mod identity;
 pub(crate) mod node;
 pub(crate) mod pool;
@@ -8,5 +9,4 @@ pub(crate) mod tls;
 pub(crate) mod wire;
 
 mod cluster;
-mod connect;
 mod sentinel;

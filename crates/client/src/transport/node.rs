@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::{ConnectionInfo, ServerError};
+use redis::ServerError;
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, Redirect, slot};
+use super::connect::Server;
 use super::identity::Identity;
 use super::pool::{ConnectionPool, Endpoint, Request, deadline};
 use super::sentinel::Sentinels;
@@ -30,11 +31,11 @@ pub(crate) struct Target {
 #[derive(Clone, Debug)]
 pub(crate) enum Place {
     /// A server with that address.
-    Server(ConnectionInfo),
+    Server(Server),
     /// The primary that the sentinels name.
     Sentinel(Sentinels),
     /// A cluster, of which these servers are known.
-    Cluster(Vec<ConnectionInfo>),
+    Cluster(Vec<Server>),
 }
 
 /// How requests reach a node.

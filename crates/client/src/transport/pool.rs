@@ -18,10 +18,10 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use redis::aio::MultiplexedConnection;
-use redis::{Cmd, ConnectionAddr, ConnectionInfo, ErrorKind, Pipeline, RedisResult, ServerError, Value};
+use redis::{Cmd, ConnectionAddr, ErrorKind, Pipeline, RedisResult, ServerError, Value};
 use tokio::time::Instant;
 
-use super::connect::{no_connection, open};
+use super::connect::{Server, no_connection};
 use super::identity::Identity;
 use super::sentinel::Sentinels;
 use super::wire::{Answer, refusal};
@@ -39,7 +39,7 @@ const SURELY_OPEN: Duration = Duration::from_millis(10);
 #[derive(Clone, Debug)]
 pub(crate) enum Endpoint {
     /// The server with that address.
-    Fixed(ConnectionInfo),
+    Fixed(Server),
     /// The primary. The sentinels are asked for it each time.
     Primary(Sentinels),
 }
@@ -47,7 +47,7 @@ pub(crate) enum Endpoint {
 impl Endpoint {
     async fn connect(&self, within: Duration) -> Result<MultiplexedConnection, Failure> {
         match self {
-            Self::Fixed(info) => open(info, within).await,
+            Self::Fixed(info) => info.open(within).await,
             Self::Primary(sentinels) => sentinels.connect(within).await,
         }
     }

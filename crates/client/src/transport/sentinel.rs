@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
+use redis::Value;
 use redis::aio::MultiplexedConnection;
-use redis::{ConnectionInfo, Value};
 use tokio::task::JoinSet;
 
-use super::connect::{self, at};
+use super::connect::Server;
 use super::wire::line;
 use crate::clock;
 use crate::quorum::{Failure, FailureKind};
@@ -20,9 +20,9 @@ use crate::quorum::{Failure, FailureKind};
 pub(crate) struct Sentinels {
     /// The name that the sentinels know it by.
     pub(crate) primary: String,
-    pub(crate) sentinels: Vec<ConnectionInfo>,
+    pub(crate) sentinels: Vec<Server>,
     /// User, password, database and TLS settings for the primary. The address comes from the sentinels.
-    pub(crate) server: ConnectionInfo,
+    pub(crate) server: Server,
 }
 
 type Address = (String, u16);
@@ -61,7 +61,7 @@ impl Sentinels {
         within: Duration,
     ) -> Result<MultiplexedConnection, Failure> {
         let (host, port) = address;
-        let mut connection = open(&at(&self.server, host, *port), within).await?;
+        let mut connection = open(&self.server.at(host, *port), within).await?;
         match command(&mut connection, redis::cmd("ROLE"), within).await? {
             Value::Array(role) if is_text(role.first(), "master") => Ok(connection),
             // The user may not run ROLE. A replica will refuse the first write.
@@ -79,13 +79,13 @@ impl Sentinels {
 }
 
 /// Connects, and names the address in a failure: the node's own name is another one.
-async fn open(info: &ConnectionInfo, within: Duration) -> Result<MultiplexedConnection, Failure> {
+async fn open(info: &Server, within: Duration) -> Result<MultiplexedConnection, Failure> {
     let named = |failure: Failure| Failure::new(failure.kind, format!("{}: {}", info.addr(), failure.text));
-    connect::open(info, within).await.map_err(named)
+    info.open(within).await.map_err(named)
 }
 
 /// The primary's address, as that sentinel knows it.
-async fn ask(sentinel: &ConnectionInfo, name: &str, within: Duration) -> Result<Address, Failure> {
+async fn ask(sentinel: &Server, name: &str, within: Duration) -> Result<Address, Failure> {
     let mut connection = open(sentinel, within).await?;
     let mut cmd = redis::cmd("SENTINEL");
     cmd.arg("GET-MASTER-ADDR-BY-NAME").arg(name);
