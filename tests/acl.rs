@@ -96,11 +96,11 @@ server_tests! {
         assert_eq!(lock_state(&mut admin, "lock"), before);
     }
 
-    /// Redis 7.0 does not support categories of modules.
+    /// Modules can add categories since Redis 7.4 and Valkey 8.0.
     fn the_category_lockfence_contains_the_public_commands(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();
-        if kind == ServerKind::Redis70 {
+        if !kind.redis_at_least(7, 4) && !kind.valkey_at_least(8, 0) {
             assert!(cmd!(conn, "ACL", "CAT", "lockfence").is_err());
             return;
         }
@@ -108,7 +108,10 @@ server_tests! {
         named.sort();
         let mut wanted = COMMANDS.map(|command| command.split(' ').next().unwrap());
         wanted.sort_unstable();
-        assert_eq!(named, wanted);
+        // ACL CAT of Redis 7.4 leaves out the commands of modules.
+        if kind.redis_at_least(8, 0) || kind.is_valkey() {
+            assert_eq!(named, wanted);
+        }
         assert_noperm(&mut user(&server, "~* +@all -@lockfence"), &COMMANDS);
         for rules in ["~* +@all -@admin", "~* +@all -@dangerous"] {
             let mut worker = user(&server, rules);

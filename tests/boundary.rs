@@ -187,15 +187,18 @@ fn assert_sound_lock(conn: &mut Conn, lock: &str) {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_module_refuses_to_load_into_redis_6_2() {
-    lockfence_testkit::run(ServerKind::Redis62, |kind| {
-        let failure = Server::builder(kind).start_fails();
-        let lines: Vec<&str> = failure.log.lines().filter(|line| line.contains("lockfence: ")).collect();
-        assert_eq!(lines.len(), 1, "{failure}");
-        assert!(
-            lines[0].contains("needs Redis 7.0 or later, or Valkey 7.2 or later; this is 6.2.14"),
-            "{failure}"
-        );
-        assert!(failure.why.contains("exited"), "no crash: {failure}");
-    });
+    let kind = ServerKind::Redis62;
+    let failure = Server::builder(kind).start_fails();
+    let lines: Vec<&str> = failure.log.lines().filter(|line| line.contains("lockfence: ")).collect();
+    assert_eq!(lines.len(), 1, "{failure}");
+    assert!(
+        lines[0].contains(&format!(
+            "needs Redis 7.0 or later, or Valkey 7.2 or later; this is {}",
+            kind.version()
+        )),
+        "{failure}"
+    );
+    assert!(failure.why.contains("exited"), "no crash: {failure}");
 }

@@ -1,27 +1,27 @@
 //! The programs of docs/clients, for languages without a library of lockfence: each takes a lock twice, and is fenced with
 //! its first token.
 //!
-//! `scripts/clients` fetches what they need. A program whose runtime is absent is skipped, unless
-//! `LOCKFENCE_REQUIRE_CLIENTS=1`.
+//! `scripts/clients` installs what they need.
 
-use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use lockfence_testkit::{Server, ServerKind, server_tests};
+use lockfence_testkit::{Server, ServerKind, client_library, server_tests};
 
 server_tests! {
+    #[ignore = "long: make test-all"]
     fn go_redis(kind: ServerKind) {
-        let Some(folder) = library("go", ".") else { return };
+        let folder = client_library("go");
         fs::copy(program("go_redis.go"), folder.join("main.go")).unwrap();
         let mut command = Command::new("go");
         command.args(["run", "."]).current_dir(folder);
         alice_is_fenced(kind, command);
     }
 
+    #[ignore = "long: make test-all"]
     fn jedis(kind: ServerKind) {
-        let Some(folder) = library("java", "lib") else { return };
+        let folder = client_library("java");
         let mut command = Command::new("java");
         command.arg("-cp").arg(folder.join("lib/*")).arg(program("LockfenceJedis.java"));
         alice_is_fenced(kind, command);
@@ -44,25 +44,6 @@ fn alice_is_fenced(kind: ServerKind, mut command: Command) {
     assert_eq!(said("balance"), "250", "{printed}");
 }
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
 fn program(name: &str) -> PathBuf {
-    root().join("docs/clients").join(name)
-}
-
-/// Where `scripts/clients` has put a library, if it has.
-pub(crate) fn library(runtime: &str, package: &str) -> Option<PathBuf> {
-    let target =
-        env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), |path| root().join(path));
-    let folders = [target, root().join("target")].map(|target| target.join("clients").join(runtime));
-    let found = folders.into_iter().find(|folder| folder.join(package).is_dir());
-    if found.is_none() {
-        let required = env::var("LOCKFENCE_REQUIRE_CLIENTS").is_ok_and(|value| value == "1");
-        let missing = format!("there is no library for {runtime}: run scripts/clients");
-        assert!(!required, "{missing}");
-        eprintln!("skipped: {missing}");
-    }
-    found
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/clients").join(name)
 }

@@ -7,7 +7,8 @@ use crate::common::{
     waiter,
 };
 use lockfence_testkit::{
-    Cluster, Conn, Received, Reply, Server, ServerKind, args, cmd, key_slot, send, server_tests, wait_until,
+    Cluster, Conn, Received, Reply, Server, ServerKind, args, cmd, key_slot, on_servers_with, send,
+    server_tests, wait_until,
 };
 
 /// A lock, and another of the same slot.
@@ -142,45 +143,6 @@ server_tests! {
         assert_redirected(client);
     }
 
-    /// Valkey 9 moves a slot in one step. Clients use its locks at the same time.
-    fn a_lock_survives_atomic_slot_migration(kind: ServerKind) {
-        if kind != ServerKind::Valkey91 {
-            return;
-        }
-        let cluster = Cluster::start(kind);
-        let mut from = cluster.owner_index(LOCK);
-        let mut source = cluster.node(from).connect();
-        let token = hold(&mut source, LOCK, "me");
-        let waiting = waiter(cluster.node(from), LOCK, "w", 1);
-        let mut last = 0;
-        for _ in 0..3 {
-            let many = "for i = 1, 2000 do redis.call('LOCK.ACQUIRE', '{s}' .. i, 'me', '600000') end";
-            cmd!(source, "EVAL", many, 1, LOCK).no_err();
-            let to = migrate(&cluster, from);
-            let start = Instant::now();
-            let moved = loop {
-                let reply = cmd!(source, "LOCK.ACQUIRE", OTHER, "me", LONG_MS);
-                if reply.is_err() {
-                    break reply;
-                }
-                assert!(reply.token() > last);
-                assert!(start.elapsed() < FAILOVER, "the slot does not move");
-                last = reply.token();
-                let _ = cmd!(source, "LOCK.RELEASE", OTHER, "me");
-            };
-            moved.assert_err_prefix("MOVED ");
-            wait_until("the new owner", FAILOVER, || cluster.owner_index(LOCK), |index| *index == to);
-            source = cluster.node(to).connect();
-            assert_eq!(owner(&mut source, "{s}7").as_deref(), Some("me"));
-            cmd!(source, "LOCK.BREAK", OTHER).no_err();
-            let next = use_once(&mut source, OTHER);
-            assert!(next > last, "{next} after {last}");
-            (from, last) = (to, next);
-        }
-        assert_redirected(waiting);
-        assert_arrived(cluster.node(from), token);
-    }
-
     /// Redis ends the waits, Valkey lets clients wait on.
     fn a_cluster_that_is_down_grants_no_locks_and_keeps_leases(kind: ServerKind) {
         let cluster = Cluster::builder(kind).primaries(1).start();
@@ -216,4 +178,46 @@ server_tests! {
     fn after_a_crash_the_replica_has_the_leases_and_tokens_rise(kind: ServerKind) {
         fail_over(kind, |cluster, home, _| cluster.kill(home));
     }
+}
+
+/// Valkey 9 moves a slot in one step. Clients use its locks at the same time.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_lock_survives_atomic_slot_migration() {
+    on_servers_with(|kind| kind.valkey_at_least(9, 0), migrate_slots);
+}
+
+fn migrate_slots(kind: ServerKind) {
+    let cluster = Cluster::start(kind);
+    let mut from = cluster.owner_index(LOCK);
+    let mut source = cluster.node(from).connect();
+    let token = hold(&mut source, LOCK, "me");
+    let waiting = waiter(cluster.node(from), LOCK, "w", 1);
+    let mut last = 0;
+    for _ in 0..3 {
+        let many = "for i = 1, 2000 do redis.call('LOCK.ACQUIRE', '{s}' .. i, 'me', '600000') end";
+        cmd!(source, "EVAL", many, 1, LOCK).no_err();
+        let to = migrate(&cluster, from);
+        let start = Instant::now();
+        let moved = loop {
+            let reply = cmd!(source, "LOCK.ACQUIRE", OTHER, "me", LONG_MS);
+            if reply.is_err() {
+                break reply;
+            }
+            assert!(reply.token() > last);
+            assert!(start.elapsed() < FAILOVER, "the slot does not move");
+            last = reply.token();
+            let _ = cmd!(source, "LOCK.RELEASE", OTHER, "me");
+        };
+        moved.assert_err_prefix("MOVED ");
+        wait_until("the new owner", FAILOVER, || cluster.owner_index(LOCK), |index| *index == to);
+        source = cluster.node(to).connect();
+        assert_eq!(owner(&mut source, "{s}7").as_deref(), Some("me"));
+        cmd!(source, "LOCK.BREAK", OTHER).no_err();
+        let next = use_once(&mut source, OTHER);
+        assert!(next > last, "{next} after {last}");
+        (from, last) = (to, next);
+    }
+    assert_redirected(waiting);
+    assert_arrived(cluster.node(from), token);
 }

@@ -5,7 +5,9 @@ use crate::common::{
     LONG_MS, SOON, TOKEN_MAX, assert_one_error, assert_same_data, hold, info, lock_state, number, owner,
     pair, release, stat, waiter, wall_us, wire, words,
 };
-use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, run, server_tests, wait_until};
+use lockfence_testkit::{
+    Conn, Reply, Server, ServerKind, args, cmd, on_each_server, server_tests, wait_until,
+};
 
 /// Commands that make the lock `L` leave its key, each with one that prepares it.
 const WAYS: [(&str, &str); 23] = [
@@ -324,16 +326,14 @@ fn a_file_and_a_primary_are_trusted(kind: ServerKind) {
 /// If a module subscribes to key events, Valkey 8.1 and 9.1 leave the client in the other database.
 #[test]
 fn copy_and_move_do_not_change_the_clients_database() {
-    for kind in [ServerKind::Redis70, ServerKind::Redis82, ServerKind::Valkey81, ServerKind::Valkey91] {
-        run(kind, |kind| {
-            let server = Server::start(kind);
-            let mut conn = server.connect();
-            for (command, after) in [("COPY a b DB 3", "after copy"), ("MOVE a 4", "after move")] {
-                cmd!(conn, "SET", "a", 1).ok();
-                conn.cmd(words(command)).no_err();
-                cmd!(conn, "SET", after, 1).ok();
-                assert_eq!(cmd!(server.connect(), "EXISTS", after).int(), 1, "{after} went elsewhere");
-            }
-        });
-    }
+    on_each_server(|kind| {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        for (command, after) in [("COPY a b DB 3", "after copy"), ("MOVE a 4", "after move")] {
+            cmd!(conn, "SET", "a", 1).ok();
+            conn.cmd(words(command)).no_err();
+            cmd!(conn, "SET", after, 1).ok();
+            assert_eq!(cmd!(server.connect(), "EXISTS", after).int(), 1, "{after} went elsewhere");
+        }
+    });
 }

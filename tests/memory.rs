@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::common::{LONG_MS, SOON, hold, number, release, stat, waiter};
 use lockfence_testkit::{
-    Conn, Received, Server, ServerKind, args, cmd, send, server_tests, wait_for, wait_until,
+    Conn, Received, Server, ServerKind, args, cmd, on_servers_with, send, server_tests, wait_for, wait_until,
 };
 
 const MANY: usize = 50_000;
@@ -92,32 +92,6 @@ server_tests! {
         }
     }
 
-    fn defragmentation_keeps_every_record(kind: ServerKind) {
-        let server = Server::start(kind);
-        let mut conn = server.connect();
-        if cmd!(conn, "CONFIG", "SET", "activedefrag", "yes").is_err() {
-            assert_ne!(kind, ServerKind::Redis82, "this build can defragment");
-            return;
-        }
-        cmd!(conn, "CONFIG", "SET", "activedefrag", "no").ok();
-        let settings = [("ignore-bytes", "1"), ("threshold-lower", "1"), ("threshold-upper", "2"), ("cycle-min", "50")];
-        settings.iter().for_each(|(name, value)| server.config_set(&format!("active-defrag-{name}"), value));
-        in_lots(&mut conn, 2 * MANY, |n| args!["LOCK.ACQUIRE", n, long_owner(n), LONG_MS]);
-        in_lots(&mut conn, MANY, |n| args!["FENCE.ADVANCE", format!("fence:{n}"), n + 1]);
-        in_lots(&mut conn, MANY, |n| args!["DEL", 2 * n]);
-        let mut next = waiter(&server, "1", "w", 1);
-        let before = server.digest();
-        server.config_set("activedefrag", "yes");
-        let hits = || server.info("stats")["active_defrag_key_hits"].parse::<u64>().unwrap();
-        wait_until("records to be moved", SOON * 2, hits, |hits| *hits > 10_000);
-        assert_eq!(server.digest(), before);
-        let token = number(&mut conn, 1, "token");
-        release(&mut conn, 1, &long_owner(1));
-        assert!(next.recv(SOON).token() > token);
-        in_lots(&mut conn, MANY - 1, |n| args!["LOCK.EXTEND", 2 * n + 3, long_owner(2 * n + 3), LONG_MS]);
-        cmd!(conn, "FLUSHALL").ok();
-    }
-
     /// By `maxmemory-clients`.
     fn a_waiting_client_that_the_server_evicts_leaves_the_queue(kind: ServerKind) {
         let server = Server::start(kind);
@@ -131,4 +105,32 @@ server_tests! {
         release(&mut conn, "lock", "me");
         slim.recv(SOON).token();
     }
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn defragmentation_keeps_every_record() {
+    on_servers_with(ServerKind::can_defragment, defragment);
+}
+
+fn defragment(kind: ServerKind) {
+    let server = Server::start(kind);
+    let mut conn = server.connect();
+    let settings =
+        [("ignore-bytes", "1"), ("threshold-lower", "1"), ("threshold-upper", "2"), ("cycle-min", "50")];
+    settings.iter().for_each(|(name, value)| server.config_set(&format!("active-defrag-{name}"), value));
+    in_lots(&mut conn, 2 * MANY, |n| args!["LOCK.ACQUIRE", n, long_owner(n), LONG_MS]);
+    in_lots(&mut conn, MANY, |n| args!["FENCE.ADVANCE", format!("fence:{n}"), n + 1]);
+    in_lots(&mut conn, MANY, |n| args!["DEL", 2 * n]);
+    let mut next = waiter(&server, "1", "w", 1);
+    let before = server.digest();
+    server.config_set("activedefrag", "yes");
+    let hits = || server.info("stats")["active_defrag_key_hits"].parse::<u64>().unwrap();
+    wait_until("records to be moved", SOON * 2, hits, |hits| *hits > 10_000);
+    assert_eq!(server.digest(), before);
+    let token = number(&mut conn, 1, "token");
+    release(&mut conn, 1, &long_owner(1));
+    assert!(next.recv(SOON).token() > token);
+    in_lots(&mut conn, MANY - 1, |n| args!["LOCK.EXTEND", 2 * n + 3, long_owner(2 * n + 3), LONG_MS]);
+    cmd!(conn, "FLUSHALL").ok();
 }

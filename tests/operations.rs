@@ -108,7 +108,7 @@ server_tests! {
         assert_eq!(cmd!(conn, "EVAL", format!("#!lua flags=allow-oom\n{extend}"), 1, LOCK).int(), 1);
         cmd!(conn, "MULTI").ok();
         let in_multi = cmd!(conn, "LOCK.EXTEND", LOCK, "me/1", LONG_MS);
-        assert_eq!(in_multi.is_err(), kind == ServerKind::Redis70, "{in_multi:?}");
+        assert_eq!(in_multi.is_err(), !kind.redis_at_least(7, 4) && !kind.valkey_at_least(8, 0), "{in_multi:?}");
         cmd!(conn, "EXEC");
         assert_eq!(cmd!(conn, "LOCK.RELEASE", LOCK, "me/1").int(), 1);
         let [policy] = scripts("The server is out of memory");

@@ -170,7 +170,7 @@ server_tests! {
         cmd!(conn, "SET", "key", "value").ok();
         plain.replicate_from(&server);
         assert_same_data(&server, &plain);
-        if kind == ServerKind::Redis70 {
+        if !kind.redis_at_least(7, 2) {
             use_once(&mut conn, "lock");
             cmd!(conn, "DEL", "lock").int();
         }

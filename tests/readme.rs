@@ -11,9 +11,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::clients::library;
 use lockfence_testkit::{
-    Conn, Reply, Server, ServerKind, key_slot, module, program, redis_cli, server_tests,
+    Conn, Reply, Server, ServerKind, client_library, key_slot, module, program, redis_cli, server_tests,
 };
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -47,8 +46,9 @@ server_tests! {
     }
 
     /// The Python example of the README writes through the fence.
+    #[ignore = "long: make test-all"]
     fn the_python_example_runs(kind: ServerKind) {
-        let Some(redis_py) = library("python", "redis") else { return };
+        let redis_py = client_library("python");
         let server = Server::start(kind);
         let [example] = blocks(README, "python").try_into().expect("one example");
         let libraries = env::join_paths([Path::new(ROOT).join("clients/python"), redis_py]).unwrap();

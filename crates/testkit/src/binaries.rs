@@ -1,93 +1,120 @@
 //! The server programs that tests run on: where they are, and their versions.
 //!
-//! Redis 7.0 is the installed one; `scripts/servers` fetches the others.
+//! `scripts/servers` installs all but the system's own.
 
 use std::collections::BTreeMap;
 use std::env;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 
-use crate::module::target_dirs;
+use crate::module::{target_dirs, workspace};
+use crate::{Server, cmd};
 
+/// A server program. To branch in a test, ask for its version: [`System`](Self::System) can be any server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ServerKind {
     /// The default: `redis-server` on the `PATH`, or the program that `REDIS_SERVER` names.
-    Redis70,
-    Redis82,
+    System,
+    Redis72,
+    Redis74,
+    Redis88,
+    Valkey90,
     Valkey91,
-    Valkey81,
     /// Too old: the module must refuse it.
     Redis62,
 }
 
+// Former names, until the other crates have moved.
+#[allow(non_upper_case_globals)]
 impl ServerKind {
-    /// The servers that each test of the module runs on.
-    pub const MATRIX: [Self; 3] = [Self::Redis70, Self::Redis82, Self::Valkey91];
+    pub const Redis70: Self = Self::System;
+    pub const Redis82: Self = Self::Redis88;
+    pub const MATRIX: [Self; 3] = [Self::System, Self::Redis88, Self::Valkey91];
 
-    pub const ALL: [Self; 5] = [Self::Redis70, Self::Redis82, Self::Valkey91, Self::Valkey81, Self::Redis62];
+    pub fn present(self) -> bool {
+        self.path().is_some()
+    }
+}
 
-    /// The name in messages, which is also that of the folder in `target/servers`.
+impl ServerKind {
+    pub const NEWEST: [Self; 2] = [Self::Redis88, Self::Valkey91];
+    pub const OLDER: [Self; 3] = [Self::Redis72, Self::Redis74, Self::Valkey90];
+    /// All that the module supports.
+    pub const ALL: [Self; 6] =
+        [Self::System, Self::Redis72, Self::Redis74, Self::Redis88, Self::Valkey90, Self::Valkey91];
+
+    /// The name in messages, in `LOCKFENCE_SERVERS` and in `scripts/servers`.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Redis70 => "redis-7.0",
-            Self::Redis82 => "redis-8.2",
+            Self::System => "system",
+            Self::Redis72 => "redis-7.2",
+            Self::Redis74 => "redis-7.4",
+            Self::Redis88 => "redis-8.8",
+            Self::Valkey90 => "valkey-9.0",
             Self::Valkey91 => "valkey-9.1",
-            Self::Valkey81 => "valkey-8.1",
             Self::Redis62 => "redis-6.2",
         }
     }
 
     pub fn is_valkey(self) -> bool {
-        matches!(self, Self::Valkey91 | Self::Valkey81)
+        !self.version_line().starts_with("Redis ")
+    }
+
+    /// Whether it has what this version of Redis introduced. Valkey counts as Redis 7.2, from which it was forked.
+    pub fn redis_at_least(self, major: u32, minor: u32) -> bool {
+        const FORK: Version = Version { major: 7, minor: 2, patch: 4 };
+        let version = if self.is_valkey() { FORK } else { self.version() };
+        version >= Version { major, minor, patch: 0 }
+    }
+
+    pub fn valkey_at_least(self, major: u32, minor: u32) -> bool {
+        self.is_valkey() && self.version() >= Version { major, minor, patch: 0 }
+    }
+
+    /// Active defragmentation needs the server's own build of jemalloc, which Debian replaces.
+    pub fn can_defragment(self) -> bool {
+        let server = Server::builder(self).without_module().start();
+        !cmd!(server.connect(), "CONFIG", "SET", "activedefrag", "yes").is_err()
+    }
+
+    /// The version that the program prints.
+    pub fn version(self) -> Version {
+        let line = self.version_line();
+        Version::parse(&line).unwrap_or_else(|| panic!("{self} prints no version: {line:?}"))
     }
 
     /// The path of the program, if it is installed.
     pub fn path(self) -> Option<PathBuf> {
-        if self == Self::Redis70 {
-            return match env::var_os("REDIS_SERVER") {
-                Some(path) if !path.is_empty() => Some(PathBuf::from(path)).filter(|path| path.is_file()),
-                _ => on_path("redis-server"),
-            };
+        if self == Self::System {
+            return named_or_on_path("REDIS_SERVER", "redis-server");
         }
-        let program = if self.is_valkey() { "valkey-server" } else { "redis-server" };
-        target_dirs()
-            .into_iter()
-            .map(|target| target.join("servers").join(self.name()).join(program))
-            .find(|path| path.is_file())
-    }
-
-    /// The version that the program prints; `None` if it is missing or does not run.
-    pub fn version(self) -> Option<Version> {
-        static KNOWN: Mutex<BTreeMap<PathBuf, Option<Version>>> = Mutex::new(BTreeMap::new());
-        let path = self.path()?;
-        let mut known = KNOWN.lock().ok()?;
-        *known.entry(path).or_insert_with_key(|path| ask_version(path))
-    }
-
-    /// Whether this run tests on it. `LOCKFENCE_SERVERS` chooses: names such as `redis-7.0,valkey-9.1`, or
-    /// `all`; without it, Redis 7.0 alone.
-    pub fn present(self) -> bool {
-        let chosen = env::var("LOCKFENCE_SERVERS").unwrap_or_default();
-        let chosen = if chosen.is_empty() { Self::Redis70.name() } else { &chosen };
-        for name in chosen.split(',') {
-            let known = name == "all" || Self::ALL.iter().any(|kind| kind.name() == name);
-            assert!(
-                known,
-                "LOCKFENCE_SERVERS names {name:?}; there are all and {:?}",
-                Self::ALL.map(Self::name)
-            );
-        }
-        if !chosen.split(',').any(|name| name == "all" || name == self.name()) {
-            return false;
-        }
-        let how = match self {
-            Self::Redis70 => "put redis-server on the PATH, or name it in REDIS_SERVER",
-            _ => "run scripts/servers",
+        let folders = match env::var_os("LOCKFENCE_SERVERS_DIR") {
+            Some(folder) if !folder.is_empty() => vec![workspace().join(folder)],
+            _ => target_dirs().iter().map(|target| target.join("servers")).collect(),
         };
-        assert!(self.version().is_some(), "{self} is not there: {how}");
-        true
+        let (product, _) = self.name().split_once('-')?;
+        let program = format!("{self}/bin/{product}-server");
+        folders.iter().map(|folder| folder.join(&program)).find(|path| path.is_file())
+    }
+
+    /// The path of the program. A missing one fails the test.
+    pub(crate) fn program(self) -> PathBuf {
+        self.path().unwrap_or_else(|| match self {
+            Self::System => panic!("no server: put redis-server on the PATH, or name one in REDIS_SERVER"),
+            _ => panic!("{self} is not installed: run scripts/servers {self}"),
+        })
+    }
+
+    fn version_line(self) -> String {
+        static KNOWN: Mutex<BTreeMap<ServerKind, String>> = Mutex::new(BTreeMap::new());
+        let ask = || {
+            let output = Command::new(self.program()).arg("--version").output();
+            let output = output.unwrap_or_else(|error| panic!("cannot run {self}: {error}"));
+            String::from_utf8_lossy(&output.stdout).into_owned()
+        };
+        KNOWN.lock().unwrap_or_else(PoisonError::into_inner).entry(self).or_insert_with(ask).clone()
     }
 }
 
@@ -122,20 +149,15 @@ impl fmt::Display for Version {
 
 /// The path of `redis-cli`: `REDIS_CLI` names it, or it is on the `PATH`.
 pub fn redis_cli() -> Option<PathBuf> {
-    match env::var_os("REDIS_CLI") {
-        Some(path) if !path.is_empty() => Some(PathBuf::from(path)).filter(|path| path.is_file()),
-        _ => on_path("redis-cli"),
-    }
+    named_or_on_path("REDIS_CLI", "redis-cli")
 }
 
-fn on_path(program: &str) -> Option<PathBuf> {
+fn named_or_on_path(variable: &str, program: &str) -> Option<PathBuf> {
+    if let Some(path) = env::var_os(variable).filter(|path| !path.is_empty()) {
+        return Some(PathBuf::from(path)).filter(|path| path.is_file());
+    }
     let folders = env::var_os("PATH")?;
     env::split_paths(&folders).map(|folder| folder.join(program)).find(|path| path.is_file())
-}
-
-fn ask_version(path: &Path) -> Option<Version> {
-    let output = Command::new(path).arg("--version").output().ok()?;
-    Version::parse(&String::from_utf8_lossy(&output.stdout))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! use lockfence_testkit::{Server, ServerKind, cmd, server_tests};
 //!
 //! server_tests! {
-//!     /// Runs on Redis 7.0, or on the servers that `LOCKFENCE_SERVERS` names.
+//!     /// Runs on the system's server, or on the servers that `LOCKFENCE_SERVERS` names.
 //!     fn grants(kind: ServerKind) {
 //!         let server = Server::start(kind);
 //!         let mut conn = server.connect();
@@ -47,6 +47,7 @@ mod server;
 mod setup;
 mod stream;
 mod wait;
+mod wall_clock;
 mod watch;
 
 pub use args::ToArg;
@@ -54,8 +55,8 @@ pub use binaries::{ServerKind, Version, redis_cli};
 pub use cluster::{Cluster, ClusterBuilder, key_slot};
 pub use conn::{Conn, Received};
 pub use limits::raise_open_files;
-pub use matrix::{on_each_server, run};
-pub use module::{module, program};
+pub use matrix::{on_each_server, on_servers_with};
+pub use module::{client_library, module, program};
 pub use ports::PortLease;
 pub use proxy::{Direction, Proxy, ProxyStats};
 pub use random::Random;
@@ -66,3 +67,4 @@ pub use server::{Server, StartFailure};
 pub use setup::ServerBuilder;
 pub use stream::ReplicationStream;
 pub use wait::{wait_for, wait_until};
+pub use wall_clock::WallClock;

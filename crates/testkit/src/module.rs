@@ -30,6 +30,13 @@ pub fn program() -> PathBuf {
         .unwrap_or_else(|| panic!("lockfence is not built: run `make build`\nlooked at {places:#?}"))
 }
 
+/// The folder in which `scripts/clients` has installed the drivers of a language. A missing one fails the test.
+pub fn client_library(language: &str) -> PathBuf {
+    let mut folders = target_dirs().into_iter().map(|target| target.join("clients").join(language));
+    let found = folders.find(|folder| folder.is_dir());
+    found.unwrap_or_else(|| panic!("no drivers for {language} are installed: run scripts/clients {language}"))
+}
+
 /// Folders where cargo may have put the build, most likely first.
 pub(crate) fn target_dirs() -> Vec<PathBuf> {
     let mut found = Vec::new();

@@ -69,7 +69,7 @@ impl Server {
     fn launch_on(setup: ServerBuilder, lease: PortLease) -> Result<Self, StartFailure> {
         let dir = tempfile::Builder::new().prefix("lockfence-").tempdir();
         let dir = dir.unwrap_or_else(|error| panic!("cannot create a folder for the server: {error}"));
-        setup.write_config(dir.path(), lease.port());
+        setup.write_files(dir.path(), lease.port());
         let process = spawn(&setup, dir.path())?;
         let server = Self { setup, dir: Some(dir), lease, process: Mutex::new(process) };
         server.wait_ready().inspect_err(|_| server.process().expect_end())?;

@@ -23,6 +23,7 @@ pub struct ServerBuilder {
     module_args: Vec<Vec<u8>>,
     lines: Vec<String>,
     env: Vec<(OsString, OsString)>,
+    files: Vec<(String, Vec<u8>)>,
     sentinel: bool,
 }
 
@@ -44,6 +45,7 @@ impl ServerBuilder {
             module_args: Vec::new(),
             lines: Vec::new(),
             env: Vec::new(),
+            files: Vec::new(),
             sentinel: false,
         }
     }
@@ -96,6 +98,12 @@ impl ServerBuilder {
         self
     }
 
+    /// A file that is in its folder at the first start, such as `dump.rdb`.
+    pub fn file(mut self, name: &str, content: Vec<u8>) -> Self {
+        self.files.push((name.to_owned(), content));
+        self
+    }
+
     /// The server may crash. Without this, a crash fails the test.
     pub fn may_die(mut self) -> Self {
         self.may_die = true;
@@ -123,17 +131,15 @@ impl ServerBuilder {
         }
     }
 
-    pub(crate) fn write_config(&self, dir: &Path, port: u16) {
-        let path = dir.join("redis.conf");
-        let text = self.config(dir, port).join("\n") + "\n";
-        fs::write(&path, text).unwrap_or_else(|error| panic!("cannot write {}: {error}", path.display()));
+    pub(crate) fn write_files(&self, dir: &Path, port: u16) {
+        let config = ("redis.conf".to_owned(), (self.config(dir, port).join("\n") + "\n").into_bytes());
+        for (name, content) in self.files.iter().chain([&config]) {
+            fs::write(dir.join(name), content).unwrap_or_else(|error| panic!("cannot write {name}: {error}"));
+        }
     }
 
     pub(crate) fn command(&self, dir: &Path) -> Command {
-        let program = self.kind.path().unwrap_or_else(|| {
-            panic!("{} is not present: run scripts/servers, or ask kind.present() first", self.kind)
-        });
-        let mut command = Command::new(program);
+        let mut command = Command::new(self.kind.program());
         command.arg("redis.conf").envs(self.env.iter().cloned());
         if self.sentinel {
             command.arg("--sentinel");
@@ -156,7 +162,7 @@ impl ServerBuilder {
             "save \"\"".to_owned(),
             "repl-diskless-sync-delay 0".to_owned(),
         ];
-        if self.kind != ServerKind::Redis62 {
+        if self.kind.redis_at_least(7, 0) {
             lines.push("enable-debug-command yes".to_owned());
             lines.push("enable-module-command yes".to_owned());
         }

@@ -155,7 +155,7 @@ fn victim() {
     if std::env::var_os(ROLE).is_none() {
         return;
     }
-    let server = std::thread::spawn(|| plain(ServerKind::Redis70)).join().unwrap(); // outlives its thread
+    let server = std::thread::spawn(|| plain(ServerKind::System)).join().unwrap(); // outlives its thread
     server.assert_alive();
     println!("server {}", server.pid());
     let _ = std::io::stdin().read_line(&mut String::new());

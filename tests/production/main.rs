@@ -1,0 +1,1 @@
+//! The module on servers as operators configure them.
