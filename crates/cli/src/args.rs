@@ -89,7 +89,8 @@ pub(crate) enum Command {
 
     /// Take a lock from its holder
     ///
-    /// The servers reject the holder's token at once, and the next client in the queue gets the lock.
+    /// The next client in the queue gets the lock. The lock's server rejects the old token at once. A separate fence, as on a
+    /// quorum, rejects it only after the next holder has advanced that fence.
     #[command(override_usage = "lockfence break [OPTIONS] <LOCK>")]
     Break {
         /// The lock's name

@@ -6,19 +6,20 @@
 compile_error!("the program `lockfence` needs Linux: it uses /proc and prctl");
 
 mod args;
-mod command;
 mod failure;
 mod locks;
+mod processes;
 mod run;
 mod servers;
 mod show;
 mod signals;
 mod text;
+mod work;
 
 use std::process;
 
 use clap::{CommandFactory as _, Parser as _};
-use nix::sys::signal::Signal;
+use signal_hook::consts::SIGINT;
 
 use crate::args::{Cli, Command};
 use crate::failure::{Failure, USAGE};
@@ -26,9 +27,9 @@ use crate::failure::{Failure, USAGE};
 #[tokio::main(worker_threads = 1)]
 async fn main() {
     let code = start().await.unwrap_or_else(Failure::report);
-    if code == signals::exit_code(Signal::SIGINT) {
-        // Shells end a loop only if the command died of Ctrl-C itself.
-        let _ = signal_hook::low_level::emulate_default_handler(Signal::SIGINT as i32);
+    // Shells end a loop only if the command died of Ctrl-C itself. The first process of a container cannot.
+    if code == signals::exit_code(SIGINT) && process::id() != 1 {
+        let _ = signal_hook::low_level::emulate_default_handler(SIGINT);
     }
     // Does not wait for servers that hang.
     process::exit(code.into())

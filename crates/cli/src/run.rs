@@ -7,14 +7,14 @@ use std::process;
 use std::time::Duration;
 
 use lockfence_client::{Error, Held, Lockfence, Options, Released};
-use nix::sys::signal::Signal;
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::args::{Run, Servers};
-use crate::command::{self, Command};
 use crate::failure::{Failure, LOST};
-use crate::{locks, signals, text};
+use crate::signals::{self, Signals};
+use crate::work::Work;
+use crate::{locks, text};
 
 /// After this time a person wants to know why nothing happens.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -26,12 +26,12 @@ const LAST_SERVERS: Duration = Duration::from_millis(50);
 const RELEASE: Duration = Duration::from_millis(250);
 
 pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
-    let mut signals = signals::listen()?;
+    let mut signals = Signals::listen()?;
     let client = client(servers, args)?;
     let name = args.lock.as_bytes();
     let asked = tokio::select! {
         biased;
-        Some(signal) = signals.recv() => Err(signal),
+        received = signals.next() => Err(received.signal),
         asked = client.acquire(name, options(args)) => Ok(asked),
         never = say_why_it_waits(&client, args) => match never {},
     };
@@ -43,60 +43,87 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
         }
         Err(signal) => {
             client.settled(RELEASE).await;
-            return Ok(signals::exit_code(signal));
+            return Ok(signals::exit_code(signal as i32));
         }
     };
-    let code = under_lock(&held, args, &mut signals).await;
+    let mut work = match start(&held, args) {
+        Ok(work) => work,
+        Err(failure) => {
+            release(held, &client).await;
+            return Err(failure);
+        }
+    };
+    let outcome = supervise(&mut work, &held, args, &mut signals).await;
     let (was_held, loss) = (held.is_held(), held.loss());
-    let released = held.release().await;
-    client.settled(if released == Released::Ended { LAST_SERVERS } else { RELEASE }).await;
-    match code? {
-        Some(_) if !was_held || released == Released::NotHeld => {
-            let why = loss.map_or_else(String::new, |why| format!(": {why}"));
-            say(args, &format!("was lost before the command ended{why}"));
-            Ok(LOST)
-        }
-        Some(code) => {
-            if released == Released::Unconfirmed {
-                say(args, "was not released for certain: it becomes free when its ttl expires at the latest");
-            }
-            Ok(code)
-        }
-        None => Ok(LOST),
+    let released = release(held, &client).await;
+    let code = outcome?;
+    if !was_held || released == Released::NotHeld {
+        work.stop(args.grace).await;
+        let why = loss.map_or_else(String::new, |why| format!(": {why}"));
+        return Err(lost(args, &format!("was lost before the command ended{why}")));
     }
+    if released == Released::Unconfirmed {
+        say(args, "was not released for certain: it becomes free when its ttl expires at the latest");
+    }
+    Ok(code)
 }
 
-/// Runs the command and returns its exit code; none if it was stopped because the lock was lost.
-async fn under_lock(
-    held: &Held,
-    args: &Run,
-    signals: &mut UnboundedReceiver<Signal>,
-) -> Result<Option<u8>, Failure> {
+fn start(held: &Held, args: &Run) -> Result<Work, Failure> {
+    // lockfence may have stalled since it acquired the lock.
+    if !held.is_held() {
+        return Err(lost(args, "was lost before the command began"));
+    }
     let variables = [
         ("LOCKFENCE_LOCK", args.lock.clone()),
         ("LOCKFENCE_TOKEN", OsString::from(held.token().to_string())),
     ];
-    // lockfence may have stalled since it acquired the lock.
-    if !held.is_held() {
-        say(args, "was lost before the command began");
-        return Ok(None);
-    }
-    let mut command = Command::start(&args.command, variables)?;
-    // The command must have ended when the lease expires.
-    let margin = args.grace.min(args.ttl.checked_div(3).unwrap_or_default());
-    loop {
-        tokio::select! {
-            biased;
-            code = command.ended() => return Ok(Some(code)),
-            Some(signal) = signals.recv() => command.signal(signal),
-            () = losing(held, margin) => break,
+    Work::start(&args.command, variables)
+}
+
+/// Returns the command's exit code, or stops the work if it may not go on.
+async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signals) -> Result<u8, Failure> {
+    let what = tokio::select! {
+        biased;
+        code = ended(work, args, signals) => return Ok(code),
+        () = losing(held, margin(args, args.ttl)) => {
+            let why = timeout(held.remaining().saturating_add(CHECK), held.lost());
+            let (why, ()) = tokio::join!(why, work.stop(args.grace));
+            let why = why.map_or_else(|_| "it could not be renewed".to_owned(), |why| why.to_string());
+            format!("was lost, and the command was stopped: {why}")
         }
+    };
+    // Processes that cannot be killed keep the lock, as long as the servers renew it.
+    tokio::select! {
+        _ = ended(work, args, signals) => {}
+        () = losing(held, Duration::ZERO) => {}
     }
-    let why = timeout(held.remaining().saturating_add(CHECK), held.lost());
-    let (why, ()) = tokio::join!(why, command::stop_all(args.grace));
-    let why = why.map_or_else(|_| "it could not be renewed".to_owned(), |why| why.to_string());
-    say(args, &format!("was lost, and the command was stopped: {why}"));
-    Ok(None)
+    Err(lost(args, &what))
+}
+
+async fn ended(work: &mut Work, args: &Run, signals: &mut Signals) -> u8 {
+    let code = work.command_ended(signals).await;
+    if timeout(SILENCE, work.rest_ended(signals)).await.is_err() {
+        let rest: Vec<String> = work.rest().iter().map(ToString::to_string).collect();
+        if !args.quiet && !rest.is_empty() {
+            let message =
+                about(args, &format!("is kept until these processes have ended: {}", rest.join(" ")));
+            // A full pipe must not keep lockfence from stopping them.
+            spawn_blocking(move || text::say(&message));
+        }
+        work.rest_ended(signals).await;
+    }
+    code
+}
+
+async fn release(held: Held, client: &Lockfence) -> Released {
+    let released = held.release().await;
+    client.settled(if released == Released::Ended { LAST_SERVERS } else { RELEASE }).await;
+    released
+}
+
+/// How long before the end of `time` the command gets TERM, so that it has ended by then.
+fn margin(args: &Run, time: Duration) -> Duration {
+    args.grace.min(time / 3)
 }
 
 /// Waits until the lock is lost, or expires within `margin` because no server renews it.
@@ -170,6 +197,14 @@ fn not_acquired(error: Error, args: &Run) -> Result<u8, Failure> {
     Ok(args.conflict_exit_code)
 }
 
+fn lost(args: &Run, what: &str) -> Failure {
+    Failure::new(LOST, about(args, what))
+}
+
 fn say(args: &Run, what: &str) {
-    text::say(&format!("lock \"{}\" {what}", args.lock.display()));
+    text::say(&about(args, what));
+}
+
+fn about(args: &Run, what: &str) -> String {
+    format!("lock \"{}\" {what}", text::one_line(args.lock.display()))
 }

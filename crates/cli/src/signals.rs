@@ -1,27 +1,55 @@
 //! Signals to lockfence.
 
-use std::{fs, io};
+use std::os::unix::net::UnixStream;
+use std::{fs, future, io};
 
+use nix::libc;
 use nix::sys::signal::Signal;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use signal_hook::iterator::backend::SignalDelivery;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+use tokio::io::unix::AsyncFd;
 
 const PASSED_ON: [Signal; 6] =
     [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGUSR1, Signal::SIGUSR2];
 
-/// Receives the signals that are meant for the command.
-pub(crate) fn listen() -> io::Result<UnboundedReceiver<Signal>> {
-    let ignored = ignored();
-    let (sender, receiver) = unbounded_channel();
-    // nohup and shells ignore signals for the programs that they start, and that must stay so.
-    for passed_on in PASSED_ON.into_iter().filter(|signal| ignored >> *signal as i32 & 1 == 0) {
-        let mut signals = signal(SignalKind::from_raw(passed_on as i32))?;
-        let sender = sender.clone();
-        tokio::spawn(
-            async move { while signals.recv().await.is_some() && sender.send(passed_on).is_ok() {} },
-        );
+#[derive(Clone, Copy)]
+pub(crate) struct Received {
+    pub(crate) signal: Signal,
+    /// Ctrl-C or Ctrl-\, which the terminal sends to a whole process group.
+    pub(crate) from_keyboard: bool,
+}
+
+/// Receives the signals that are meant for the command. Those of tokio arrive a moment late, and without their sender.
+pub(crate) struct Signals(SignalDelivery<AsyncFd<UnixStream>, WithRawSiginfo>);
+
+impl Signals {
+    pub(crate) fn listen() -> io::Result<Self> {
+        // nohup and shells ignore signals for the programs that they start, and that must stay so.
+        let ignored = ignored();
+        let wanted = PASSED_ON.into_iter().map(|signal| signal as i32).filter(|n| ignored >> n & 1 == 0);
+        let (read, write) = UnixStream::pair()?;
+        SignalDelivery::with_pipe(AsyncFd::new(read)?, write, WithRawSiginfo, wanted).map(Self)
     }
-    Ok(receiver)
+
+    /// A signal that has already arrived.
+    pub(crate) fn pending(&mut self) -> Option<Received> {
+        let info = self.0.pending().next()?;
+        let signal = Signal::try_from(info.si_signo).ok()?;
+        let has_a_key = matches!(signal, Signal::SIGINT | Signal::SIGQUIT);
+        Some(Received { signal, from_keyboard: has_a_key && info.si_code == libc::SI_KERNEL })
+    }
+
+    pub(crate) async fn next(&mut self) -> Received {
+        loop {
+            if let Some(received) = self.pending() {
+                return received;
+            }
+            match self.0.get_read().readable().await {
+                Ok(mut readable) => readable.clear_ready(),
+                Err(_) => future::pending().await, // the runtime is shutting down
+            }
+        }
+    }
 }
 
 /// The signals that this process ignores: bit n for signal n.
@@ -32,6 +60,6 @@ fn ignored() -> u64 {
 }
 
 /// As shells report the end by a signal.
-pub(crate) fn exit_code(signal: Signal) -> u8 {
-    u8::try_from(signal as i32).unwrap_or_default().saturating_add(128)
+pub(crate) fn exit_code(signal: i32) -> u8 {
+    u8::try_from(signal).unwrap_or_default().saturating_add(128)
 }

@@ -25,6 +25,11 @@ pub(crate) fn readable(text: &str) -> String {
     text.chars().map(escaped).collect()
 }
 
+/// A name that cannot pass for a line of its own either.
+pub(crate) fn one_line(name: impl ToString) -> String {
+    readable(&name.to_string()).replace('\n', "\\n")
+}
+
 /// The name of an owner. The rest is a credential.
 pub(crate) fn holder(owner: &Owner) -> String {
     owner.name().map_or_else(|| owner.to_string(), |name| String::from_utf8_lossy(name).into_owned())
@@ -53,7 +58,7 @@ pub(crate) fn table<'a>(
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(headings);
     for row in rows {
-        table.add_row(row.iter().map(|cell| readable(cell).replace('\n', "\\n")));
+        table.add_row(row.iter().map(one_line));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));

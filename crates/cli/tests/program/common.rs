@@ -35,10 +35,13 @@ pub(crate) fn at(urls: &str) -> Command {
     command
 }
 
-/// Tests may run in the background of a script, which ignores Ctrl-C.
+/// Tests may run in the background of a script, which ignores Ctrl-C. The caller's servers are not the tests'.
 pub(crate) fn with_usual_signals(program: &str) -> Command {
     let mut command = Command::new("env");
     command.args(["--default-signal", program]);
+    for variable in ["LOCKFENCE_NODES", "REDIS_URL", "REDISCLI_AUTH"] {
+        command.env_remove(variable);
+    }
     command
 }
 
@@ -51,6 +54,21 @@ pub(crate) fn run_sh<'s>(
     let mut command = lockfence(servers);
     command.args(["run", "--lock", "lock"]).args(options.split_whitespace()).args(["--", "sh", "-c", script]);
     command
+}
+
+/// A command that prints `working`, needs a moment to stop after a signal, and then prints the lock's state.
+pub(crate) fn slow_worker(server: &Server) -> String {
+    const SCRIPT: &str = "
+        trap 'stop=1' TERM HUP INT
+        turns=$(seq 3000)
+        echo working
+        for _ in $turns; do [ $stop ] || sleep 0.02; done
+        trap '' TERM HUP INT
+        until sleep 0.2; do :; done
+        echo stopped while $(redis-cli -p $1 LOCK.INFO lock | grep -x -e held -e free)";
+    let file = server.dir().join("worker.sh");
+    std::fs::write(&file, SCRIPT).unwrap();
+    format!("sh {} {}", file.display(), server.port())
 }
 
 /// How a program ended.
@@ -104,8 +122,12 @@ pub(crate) fn end(command: &mut Command) -> Ended {
 }
 
 impl Running {
+    pub(crate) fn pid(&self) -> Pid {
+        Pid::from_raw(self.child.id().cast_signed())
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
-        kill(Pid::from_raw(self.child.id().cast_signed()), signal).unwrap();
+        kill(self.pid(), signal).unwrap();
     }
 
     /// The next line that it prints.

@@ -10,6 +10,7 @@
 
 mod common;
 mod errors;
+mod interrupted;
 mod lost;
 mod run;
 mod show;

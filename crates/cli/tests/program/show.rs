@@ -1,6 +1,5 @@
 //! `lockfence ls`, `info`, `watch` and `break`.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use lockfence_testkit::{Server, cmd, send, wait_until};
@@ -130,6 +129,6 @@ fn options_for_servers_stand_before_or_after_the_command() {
 fn a_reader_may_close_the_pipe() {
     let server = server();
     let script = format!("{PROGRAM} watch --interval 10ms | head -1; echo ${{PIPESTATUS[0]}}");
-    let ended = end(Command::new("bash").env("LOCKFENCE_NODES", server.url()).args(["-c", &script]));
+    let ended = end(with_usual_signals("bash").env("LOCKFENCE_NODES", server.url()).args(["-c", &script]));
     assert!(ended.out.ends_with("\n0\n") && ended.err.is_empty(), "{ended:?}");
 }

@@ -90,6 +90,33 @@ fn ctrl_c_reaches_the_command_once() {
 }
 
 #[test]
+fn after_ctrl_c_the_lock_is_kept_until_the_worker_has_ended() {
+    let server = server();
+    let (shell, worker) = (Shell::open(&server), slow_worker(&server));
+    // timeout leaves the process group that the terminal signals.
+    for command in [format!("sh -c 'env --default-signal {worker} & wait'"), format!("timeout 1h {worker}")] {
+        shell.keys(&format!("$RUN -- {command}\n"), "working");
+        shell.keys(CTRL_C, "prompt> ");
+        shell.see("stopped while held");
+    }
+}
+
+#[test]
+fn a_second_ctrl_c_ends_background_jobs_that_ignore_the_first() {
+    let server = server();
+    let shell = Shell::open(&server);
+    shell.keys(&format!("$RUN -- sh -c '{} & wait'\n", slow_worker(&server)), "working");
+    shell.keys(CTRL_C, "is kept until these processes have ended");
+    shell.keys(CTRL_C, "stopped while held");
+}
+
+#[test]
+fn int_from_another_process_is_passed_on_in_a_terminal_too() {
+    let server = server();
+    Shell::open(&server).keys("$RUN -- sh -c 'kill -INT $PPID; exec sleep 600'\n", "prompt> ");
+}
+
+#[test]
 fn after_ctrl_z_the_command_goes_on_only_with_the_lock() {
     let server = server();
     let shell = Shell::open(&server);
