@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
+use lockfence_client::Wait;
 
+use crate::durations;
 use crate::failure::{CONFLICT, EXIT_CODES};
-use crate::text::parse_duration;
+use crate::locks::LISTED;
 
 /// Run commands under a distributed lock, and look at locks
 #[derive(Debug, Parser)]
@@ -34,30 +36,31 @@ Examples:
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Servers")]
 pub(crate) struct Servers {
-    /// A server: redis://[user:password@]host[:port][/db]. Repeat it for a quorum
+    /// A server: host:port, or redis://[user:password@]host[:port][/db]. Repeat it for a quorum. By default LOCKFENCE_NODES,
+    /// or else REDIS_URL
     ///
     /// With TLS it is rediss://host, for a Unix socket redis+unix:///path, for Sentinel redis+sentinel://host,host/name, and
     /// for a cluster redis+cluster://host,host.
     ///
     /// Other users can see the options of a program (ps), but not its environment: put URLs with a password into
     /// LOCKFENCE_NODES, separated by spaces or commas.
-    #[arg(long = "node", value_name = "URL", env = "LOCKFENCE_NODES", hide_env_values = true, global = true)]
-    pub(crate) urls: Vec<String>,
+    #[arg(long = "node", value_name = "URL", global = true)]
+    pub(crate) nodes: Vec<String>,
 
     /// How long to wait for a server's answer: 1s, or a tenth of the ttl if that is less
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, global = true)]
+    #[arg(long, value_name = "DURATION", value_parser = durations::parse, global = true)]
     pub(crate) node_timeout: Option<Duration>,
 
     /// Trust the certificate authorities in this file (PEM) instead of the system's
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, alias = "cacert", value_name = "FILE", global = true)]
     pub(crate) tls_ca: Option<PathBuf>,
 
     /// The client certificate (PEM), if the server asks for one
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, alias = "cert", value_name = "FILE", global = true)]
     pub(crate) tls_cert: Option<PathBuf>,
 
     /// The private key (PEM) of the client certificate
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, alias = "key", value_name = "FILE", global = true)]
     pub(crate) tls_key: Option<PathBuf>,
 }
 
@@ -66,51 +69,21 @@ pub(crate) enum Command {
     Run(Run),
 
     /// List the locks that are held or waited for
-    Ls {
-        /// Only locks whose name matches: * is any text, ? any character
-        #[arg(default_value = "*", hide_default_value = true)]
-        pattern: OsString,
-
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    Ls(List),
 
     /// Show who holds a lock, and who waits for it
     #[command(override_usage = "lockfence info [OPTIONS] <LOCK>")]
-    Info {
-        /// The lock's name
-        lock: OsString,
-
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    Info(Info),
 
     /// Take a lock from its holder
     ///
     /// The next client in the queue gets the lock. The lock's server rejects the old token at once. A separate fence, as on a
     /// quorum, rejects it only after the next holder has advanced that fence.
     #[command(override_usage = "lockfence break [OPTIONS] <LOCK>")]
-    Break {
-        /// The lock's name
-        lock: OsString,
+    Break(Break),
 
-        /// Do not ask first
-        #[arg(long, short)]
-        yes: bool,
-    },
-
-    /// List the locks again and again
-    Watch {
-        /// Only locks whose name matches: * is any text, ? any character
-        #[arg(default_value = "*", hide_default_value = true)]
-        pattern: OsString,
-
-        /// How long to wait between updates
-        #[arg(long, short, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
-        interval: Duration,
-    },
+    /// List the locks again and again, the most contended first
+    Watch(Watch),
 
     /// Print a shell completion script
     ///
@@ -119,10 +92,76 @@ pub(crate) enum Command {
         shell: Shell,
     },
 
-    /// Write the manual pages into a folder
-    Man {
-        folder: PathBuf,
-    },
+    /// Print a manual page, or write all pages into a folder
+    Man(Man),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct List {
+    /// Only locks whose name matches: * is any text, ? any character
+    #[arg(default_value = "*", hide_default_value = true)]
+    pub(crate) pattern: OsString,
+
+    /// Also free locks that the servers still remember
+    #[arg(long, short)]
+    pub(crate) all: bool,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Info {
+    /// The lock's name
+    pub(crate) lock: OsString,
+
+    /// How many holders and waiters to list; 0 lists all
+    #[arg(long, value_name = "N", default_value_t = LISTED)]
+    pub(crate) count: u64,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Break {
+    /// The lock's name
+    pub(crate) lock: OsString,
+
+    /// Do not ask first
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Watch {
+    #[command(flatten)]
+    pub(crate) list: List,
+
+    /// How long to wait between updates
+    #[arg(long, short, value_name = "DURATION", default_value = "1s", value_parser = durations::parse)]
+    pub(crate) interval: Duration,
+
+    /// End after N updates, with the exit code of the last one
+    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) count: Option<u64>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Man {
+    /// The command whose page to print, or an existing folder for all pages
+    #[arg(value_name = "COMMAND|FOLDER", conflicts_with = "dir")]
+    pub(crate) what: Option<PathBuf>,
+
+    /// Create this folder, and write all pages into it
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) dir: Option<PathBuf>,
 }
 
 /// Run a command while holding a lock
@@ -139,21 +178,25 @@ pub(crate) struct Run {
     #[arg(long, short, value_name = "NAME")]
     pub(crate) lock: OsString,
 
-    /// Wait at most this long for the lock, such as 30s or 5m; without this option, as long as it takes
-    #[arg(long, short, value_name = "DURATION", value_parser = parse_duration)]
-    pub(crate) wait: Option<Duration>,
+    /// Wait at most this long for the lock, such as 30s or 5m
+    #[arg(long, short, value_name = "DURATION", default_value = "forever", value_parser = durations::parse_wait)]
+    pub(crate) wait: Wait,
 
     /// Give up at once if another client holds the lock
     #[arg(long, short, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
 
     /// How long the lock stays taken if this machine crashes
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = durations::parse)]
     pub(crate) ttl: Duration,
 
-    /// If the lock is lost: how long the command may take to end after TERM, before it gets KILL
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
+    /// When lockfence stops the command: how long it may take to end after TERM, before it gets KILL
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = durations::parse)]
     pub(crate) grace: Duration,
+
+    /// Stop the command, so that it has ended after this time: for work that may hang
+    #[arg(long, value_name = "DURATION", value_parser = durations::parse_above_zero)]
+    pub(crate) max_hold: Option<Duration>,
 
     /// Share the lock with other clients that use --shared
     #[arg(long, conflicts_with = "limit")]
@@ -183,6 +226,10 @@ pub(crate) struct Run {
     #[arg(long, short)]
     pub(crate) quiet: bool,
 
+    /// Say when the lock is requested, acquired and released
+    #[arg(long, short, conflicts_with = "quiet")]
+    pub(crate) verbose: bool,
+
     /// The command and its arguments
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     pub(crate) command: Vec<OsString>,
@@ -197,5 +244,5 @@ Examples:
   lockfence run --lock deploy -- ./deploy.sh
   lockfence run --lock nightly -n -q -E 0 -- ./nightly.sh
       for cron on several machines: while one runs it, the others end with 0
-  lockfence run --lock nightly -- timeout 1h ./nightly.sh
+  lockfence run --lock nightly --max-hold 1h -- ./nightly.sh
       if the command may hang";

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, ErrorKind};
 
+use lockfence_client::admin::AtNode;
 use lockfence_client::{ConfigError, Error, NodeError};
 
 use crate::text;
@@ -20,7 +21,7 @@ pub(crate) const NOT_FOUND: u8 = 127;
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes of run:
   117      another client holds the lock
-  118      the lock was lost before the command ended
+  118      the lock was lost before the command ended, or --max-hold is over
   119      too few servers answered; trying again may help
   125      wrong usage or configuration, or the servers refuse the request
   126      the command cannot be executed
@@ -52,7 +53,7 @@ impl Failure {
     }
 
     /// Servers gave no answer, or refused. If they refuse, trying again does not help.
-    pub(crate) fn of_servers(code: u8, errors: &[NodeError]) -> Self {
+    fn of_servers(code: u8, errors: &[NodeError]) -> Self {
         let what = if code == USAGE { "the servers refused the request" } else { "too few servers answered" };
         let each = errors.iter().map(|error| format!("\n  {}", of_server(error)));
         Self::new(code, format!("{what}:{}", each.collect::<String>()))
@@ -95,7 +96,22 @@ impl From<Error> for Failure {
     }
 }
 
-pub(crate) fn of_server(error: &NodeError) -> String {
+/// Reports servers that gave no answer. Without a majority that is an error.
+pub(crate) fn need_majority<T>(answers: &[AtNode<T>]) -> Result<(), Failure> {
+    let failed = || answers.iter().filter_map(|server| Some((server, server.answer.as_ref().err()?)));
+    let errors: Vec<NodeError> = failed()
+        .map(|(server, error)| NodeError { node: server.node.clone(), cause: error.to_string() })
+        .collect();
+    let too_many = |failed: usize| failed.saturating_mul(2) >= answers.len();
+    if too_many(errors.len()) {
+        let refused = failed().filter(|(_, error)| error.lasting).count();
+        return Err(Failure::of_servers(if too_many(refused) { USAGE } else { NO_QUORUM }, &errors));
+    }
+    errors.iter().for_each(|error| text::say(&format!("no answer from {}", of_server(error))));
+    Ok(())
+}
+
+fn of_server(error: &NodeError) -> String {
     with_hint(&format!("{}: {}", error.node, error.cause))
 }
 

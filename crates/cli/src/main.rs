@@ -6,23 +6,26 @@
 compile_error!("the program `lockfence` needs Linux: it uses /proc and prctl");
 
 mod args;
+mod break_lock;
+mod durations;
 mod failure;
+mod json;
 mod locks;
-mod processes;
+mod manual;
 mod run;
 mod servers;
 mod show;
 mod signals;
 mod text;
-mod work;
+mod usage;
 
 use std::process;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::Parser as _;
 use signal_hook::consts::SIGINT;
 
 use crate::args::{Cli, Command};
-use crate::failure::{Failure, USAGE};
+use crate::failure::Failure;
 
 #[tokio::main(worker_threads = 1)]
 async fn main() {
@@ -38,35 +41,15 @@ async fn main() {
 async fn start() -> Result<u8, Failure> {
     let Cli { servers, command } = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(help) if !help.use_stderr() => {
-            text::print(&help.render().to_string())?;
-            return Ok(0);
-        }
-        Err(error) => return Err(Failure::new(USAGE, without_urls(&error.render().to_string()))),
+        Err(error) => return usage::explain(&error),
     };
     match command {
         Command::Run(args) => run::run(&servers, &args).await,
-        Command::Ls { pattern, json } => show::ls(&servers.admin()?, &pattern, json).await,
-        Command::Watch { pattern, interval } => show::watch(&servers.admin()?, &pattern, interval).await,
-        Command::Info { lock, json } => show::info(&servers.admin()?, &lock, json).await,
-        Command::Break { lock, yes } => show::break_lock(&servers.admin()?, &lock, yes).await,
-        Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "lockfence", &mut script);
-            text::print(&String::from_utf8_lossy(&script))?;
-            Ok(0)
-        }
-        Command::Man { folder } => {
-            clap_mangen::generate_to(Cli::command(), &folder).map_err(|error| {
-                Failure::new(USAGE, format!("cannot write to {}: {error}", folder.display()))
-            })?;
-            Ok(0)
-        }
+        Command::Ls(args) => show::ls(&servers.admin()?, &args).await,
+        Command::Watch(args) => show::watch(&servers.admin()?, &args).await,
+        Command::Info(args) => show::info(&servers.admin()?, &args).await,
+        Command::Break(args) => break_lock::run(&servers.admin()?, &args).await,
+        Command::Completions { shell } => manual::completions(shell),
+        Command::Man(args) => manual::man(&args),
     }
-}
-
-/// clap quotes arguments that it does not understand, and a URL may contain a password.
-fn without_urls(error: &str) -> String {
-    let words = error.trim_end().trim_start_matches("error: ").split_inclusive(char::is_whitespace);
-    words.map(|word| if word.contains("://") { "'…' " } else { word }).collect()
 }

@@ -1,23 +1,26 @@
 //! `lockfence run`
 
-use std::convert::Infallible;
+mod acquire;
+mod messages;
+mod processes;
+mod work;
+
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt as _;
-use std::process;
+use std::future;
 use std::time::Duration;
 
-use lockfence_client::{Error, Held, Lockfence, Options, Released};
+use lockfence_client::{Held, Lockfence, Released};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use self::acquire::{acquire, client, not_acquired};
+use self::messages::{SILENCE, about, detail, lost, say};
+use self::work::Work;
 use crate::args::{Run, Servers};
-use crate::failure::{Failure, LOST};
+use crate::failure::Failure;
 use crate::signals::{self, Signals};
-use crate::work::Work;
-use crate::{locks, text};
+use crate::{durations, text};
 
-/// After this time a person wants to know why nothing happens.
-const SILENCE: Duration = Duration::from_secs(1);
 /// How often to compare the lease with the clock. Timers stop while the machine is suspended, leases do not.
 const CHECK: Duration = Duration::from_secs(1);
 /// How long to wait for servers that have not answered a RELEASE when a majority has.
@@ -28,12 +31,11 @@ const RELEASE: Duration = Duration::from_millis(250);
 pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     let mut signals = Signals::listen()?;
     let client = client(servers, args)?;
-    let name = args.lock.as_bytes();
+    detail(args, "is requested");
     let asked = tokio::select! {
         biased;
         received = signals.next() => Err(received.signal),
-        asked = client.acquire(name, options(args)) => Ok(asked),
-        never = say_why_it_waits(&client, args) => match never {},
+        asked = acquire(&client, args) => Ok(asked),
     };
     let held = match asked {
         Ok(Ok(held)) => held,
@@ -64,11 +66,14 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     }
     if released == Released::Unconfirmed {
         say(args, "was not released for certain: it becomes free when its ttl expires at the latest");
+    } else {
+        detail(args, "is released");
     }
     Ok(code)
 }
 
 fn start(held: &Held, args: &Run) -> Result<Work, Failure> {
+    detail(args, &format!("is acquired with token {}", held.token()));
     // lockfence may have stalled since it acquired the lock.
     if !held.is_held() {
         return Err(lost(args, "was lost before the command began"));
@@ -90,6 +95,10 @@ async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signa
             let (why, ()) = tokio::join!(why, work.stop(args.grace));
             let why = why.map_or_else(|_| "it could not be renewed".to_owned(), |why| why.to_string());
             format!("was lost, and the command was stopped: {why}")
+        }
+        max_hold = nearly_over(args) => {
+            work.stop(margin(args, max_hold)).await;
+            format!("may be held for {} (--max-hold): the command was stopped", durations::shown(max_hold))
         }
     };
     // Processes that cannot be killed keep the lock, as long as the servers renew it.
@@ -126,6 +135,13 @@ fn margin(args: &Run, time: Duration) -> Duration {
     args.grace.min(time / 3)
 }
 
+/// Waits until only the margin of --max-hold is left, and returns that limit.
+async fn nearly_over(args: &Run) -> Duration {
+    let Some(max_hold) = args.max_hold else { return future::pending().await };
+    sleep(max_hold - margin(args, max_hold)).await;
+    max_hold
+}
+
 /// Waits until the lock is lost, or expires within `margin` because no server renews it.
 async fn losing(held: &Held, margin: Duration) {
     let expiring = async {
@@ -137,74 +153,4 @@ async fn losing(held: &Held, margin: Duration) {
         _ = held.lost() => {}
         () = expiring => {}
     }
-}
-
-fn client(servers: &Servers, args: &Run) -> Result<Lockfence, Failure> {
-    let mut builder = servers.builder()?.ttl(args.ttl).name(own_name(args));
-    if let Some(timeout) = servers.node_timeout {
-        builder = builder.node_timeout(timeout);
-    }
-    if let Some(replicas) = args.min_replicas {
-        builder = builder.min_replicas(replicas);
-    }
-    if args.fsync {
-        builder = builder.fsync();
-    }
-    Ok(builder.build()?)
-}
-
-fn own_name(args: &Run) -> String {
-    let host = || nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    args.name.clone().unwrap_or_else(|| format!("{}:{}", host(), process::id()))
-}
-
-fn options(args: &Run) -> Options {
-    let options = match args.wait {
-        _ if args.no_wait => Options::try_once(),
-        Some(time) => Options::wait_up_to(time),
-        None => Options::wait_forever(),
-    };
-    match args.limit {
-        _ if args.shared => options.shared(),
-        Some(limit) => options.limit(limit),
-        None => options,
-    }
-}
-
-async fn say_why_it_waits(client: &Lockfence, args: &Run) -> Infallible {
-    if args.quiet {
-        return std::future::pending().await;
-    }
-    sleep(SILENCE).await;
-    match locks::look(&client.admin().within(SILENCE), args.lock.as_bytes()).await {
-        Ok((lock, _)) => {
-            // With --min-replicas lockfence may have the lock, but not yet the replicas.
-            if let Some(lease) = lock.holders.iter().find(|lease| lease.holder != own_name(args)) {
-                say(args, &format!("is held by {}: waiting", lease.holder));
-            }
-        }
-        Err(failure) => say(args, &format!("is not available yet: {failure}")),
-    }
-    std::future::pending().await
-}
-
-fn not_acquired(error: Error, args: &Run) -> Result<u8, Failure> {
-    let (Error::Held { by, .. } | Error::TimedOut { by }) = &error else { return Err(error.into()) };
-    let holder = by.as_ref().map_or_else(|| "another client".to_owned(), text::holder);
-    if !args.quiet {
-        say(args, &format!("is held by {holder}"));
-    }
-    Ok(args.conflict_exit_code)
-}
-
-fn lost(args: &Run, what: &str) -> Failure {
-    Failure::new(LOST, about(args, what))
-}
-
-fn say(args: &Run, what: &str) {
-    text::say(&about(args, what));
-}
-
-fn about(args: &Run, what: &str) -> String {
-    format!("lock \"{}\" {what}", text::one_line(args.lock.display()))
 }

@@ -1,28 +1,22 @@
-//! From the command line to a client.
+//! From the command line and the environment to a client.
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
+use std::{env, fs};
 
 use lockfence_client::admin::Admin;
 use lockfence_client::{Builder, Lockfence};
 
 use crate::args::Servers;
 use crate::failure::{Failure, USAGE};
+use crate::text;
 
 /// How long a server may take to answer `ls` and the like.
 const ANSWER: Duration = Duration::from_secs(1);
 
 impl Servers {
     pub(crate) fn builder(&self) -> Result<Builder, Failure> {
-        let urls: Vec<String> = self.urls.iter().flat_map(|urls| split(urls)).collect();
-        if urls.is_empty() {
-            return Err(Failure::new(
-                USAGE,
-                "name a server with --node redis://host:port, or in LOCKFENCE_NODES",
-            ));
-        }
-        let mut builder = urls.into_iter().fold(Lockfence::builder(), Builder::node);
+        let mut builder = self.urls()?.into_iter().fold(Lockfence::builder(), Builder::node);
         if let Some(authorities) = &self.tls_ca {
             builder = builder.tls_authorities(read(authorities)?);
         }
@@ -36,24 +30,64 @@ impl Servers {
     pub(crate) fn admin(&self) -> Result<Admin, Failure> {
         Ok(self.builder()?.build()?.admin().within(self.node_timeout.unwrap_or(ANSWER)))
     }
+
+    fn urls(&self) -> Result<Vec<String>, Failure> {
+        // An empty --node is a script's mistake. Another server in its place would give the lock a second holder.
+        let typed = if self.nodes.is_empty() {
+            variable("LOCKFENCE_NODES").or_else(|| variable("REDIS_URL")).unwrap_or_default()
+        } else {
+            self.nodes.join(" ")
+        };
+        let tls = self.tls_ca.is_some() || self.tls_cert.is_some();
+        let urls: Vec<String> = split(&typed).iter().map(|node| url(node, tls)).collect::<Result<_, _>>()?;
+        if urls.is_empty() {
+            let message = "name a server with --node host:port, or in LOCKFENCE_NODES or REDIS_URL";
+            return Err(Failure::new(USAGE, message));
+        }
+        if tls && !urls.iter().any(|url| url.starts_with("rediss") || url.starts_with("valkeys")) {
+            text::say("warning: the TLS options have no effect: only rediss:// uses TLS");
+        }
+        Ok(urls)
+    }
 }
 
-/// URLs are separated by spaces or commas; the hosts of one URL are separated by commas, too.
-fn split(urls: &str) -> Vec<String> {
-    let mut found: Vec<String> = Vec::new();
-    for word in urls.split_whitespace() {
-        let mut url = String::new();
-        for part in word.split(',').filter(|part| !part.is_empty()) {
-            if part.contains("://") && !url.is_empty() {
-                found.push(std::mem::take(&mut url));
+fn variable(name: &str) -> Option<String> {
+    Some(env::var_os(name)?.to_string_lossy().into_owned()).filter(|value| !value.is_empty())
+}
+
+/// Nodes are separated by spaces or commas. A URL may have commas of its own: between hosts, and in a password.
+fn split(typed: &str) -> Vec<String> {
+    let mut nodes: Vec<String> = Vec::new();
+    for word in typed.split_whitespace() {
+        let mut in_url = false;
+        for part in word.split(',') {
+            match nodes.last_mut() {
+                Some(node) if in_url && !part.contains("://") => *node += &format!(",{part}"),
+                _ => {
+                    in_url = part.contains("://");
+                    nodes.push(part.to_owned());
+                }
             }
-            url.push_str(if url.is_empty() { "" } else { "," });
-            url.push_str(part);
         }
-        found.push(url);
     }
-    found.retain(|url| !url.is_empty());
-    found
+    nodes.iter().map(|node| node.trim_matches(',').to_owned()).filter(|node| !node.is_empty()).collect()
+}
+
+/// Completes `host:port` and the path of a socket.
+fn url(node: &str, tls: bool) -> Result<String, Failure> {
+    if node.contains(":/") {
+        Ok(node.to_owned())
+    } else if node.starts_with('/') {
+        Ok(format!("redis+unix://{node}"))
+    } else if node.contains('@') {
+        // In a list, nothing else shows where a password begins.
+        Err(Failure::new(USAGE, "a login needs a URL: write redis://user:password@host:port"))
+    } else if node.bytes().all(|byte| byte.is_ascii_digit()) {
+        // The system would read the number as an IP address.
+        Err(Failure::new(USAGE, "a port needs its host: write host:port"))
+    } else {
+        Ok(format!("{}://{node}", if tls { "rediss" } else { "redis" }))
+    }
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, Failure> {
@@ -62,13 +96,23 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use super::{split, url};
+
     #[test]
-    fn urls_are_separated_by_commas_or_spaces() {
-        assert_eq!(super::split(" redis://a, redis://b,redis://c,"), ["redis://a", "redis://b", "redis://c"]);
+    fn nodes_are_separated_by_commas_or_spaces() {
+        assert_eq!(split(" redis://a, redis://b,redis://c,"), ["redis://a", "redis://b", "redis://c"]);
         assert_eq!(
-            super::split("redis+sentinel://redis-1,redis-2/x,redis://b"),
+            split("redis+sentinel://redis-1,redis-2/x,redis://b"),
             ["redis+sentinel://redis-1,redis-2/x", "redis://b"]
         );
-        assert!(super::split(" , ").is_empty());
+        assert_eq!(split("a:1,[::1]:2 c"), ["a:1", "[::1]:2", "c"]);
+        assert_eq!(split("redis://:p,,w@a"), ["redis://:p,,w@a"]);
+        assert!(split(" , ").is_empty());
+    }
+
+    #[test]
+    fn a_port_or_a_login_alone_is_no_address() {
+        assert!(url(":secret@a", false).unwrap_err().to_string().contains("needs a URL"));
+        assert!(url("7379", false).unwrap_err().to_string().contains("host:port"));
     }
 }

@@ -1,134 +1,119 @@
-//! `lockfence ls`, `info`, `watch` and `break`
+//! `lockfence ls`, `watch` and `info`
 
-use std::collections::BTreeMap;
-use std::ffi::OsStr;
+use std::cmp::Reverse;
 use std::io::{self, IsTerminal as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::time::Duration;
 
-use lockfence_client::admin::Admin;
-use serde::Serialize;
+use lockfence_client::admin::{Admin, AtNode, LockState};
 
-use crate::failure::{Failure, NOT_HELD, USAGE};
-use crate::locks::{self, Lock, ms};
-use crate::text::{self, duration, print, table};
+use crate::args::{Info, List, Watch};
+use crate::durations::shown;
+use crate::failure::{Failure, NOT_HELD, need_majority};
+use crate::json;
+use crate::locks::{self, LISTED, Lock, State};
+use crate::text::{self, or_dash, print, table};
 
 /// Moves to the top left corner and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
-pub(crate) async fn ls(admin: &Admin, pattern: &OsStr, json: bool) -> Result<u8, Failure> {
-    let locks = locks::list(admin, pattern.as_bytes()).await?;
-    print(&if json {
-        as_json(&BTreeMap::from([("locks", locks)]))?
+pub(crate) async fn ls(admin: &Admin, args: &List) -> Result<u8, Failure> {
+    let answers = admin.list(args.pattern.as_bytes(), LISTED).await;
+    let locks = chosen(&answers, args);
+    if args.json {
+        json::print(&json::list(json::each(&locks, json::details), &answers))?;
     } else {
-        as_table(&locks, admin.nodes().len())
-    })?;
+        print(&as_table(&locks, &answers))?;
+    }
+    need_majority(&answers)?;
     Ok(0)
 }
 
-pub(crate) async fn watch(admin: &Admin, pattern: &OsStr, interval: Duration) -> Result<u8, Failure> {
+pub(crate) async fn watch(admin: &Admin, args: &Watch) -> Result<u8, Failure> {
+    let mut updates = 0;
     loop {
-        let locks = locks::list(admin, pattern.as_bytes()).await;
-        print(if io::stdout().is_terminal() { CLEAR } else { "" })?;
-        match locks {
-            Ok(locks) => print(&as_table(&locks, admin.nodes().len()))?,
-            Err(failure) => drop(failure.report()), // servers may come back
+        let answers = admin.list(args.list.pattern.as_bytes(), LISTED).await;
+        let mut locks = chosen(&answers, &args.list);
+        locks.sort_by_cached_key(|lock| Reverse(lock.contention()));
+        if args.list.json {
+            print(&format!("{}\n", json::list(json::each(&locks, json::summary), &answers)))?;
+        } else if io::stdout().is_terminal() {
+            print(&screen(&locks, &answers))?;
+        } else {
+            print(&as_table(&locks, &answers))?;
         }
-        tokio::time::sleep(interval).await;
+        // Servers may come back.
+        let code = need_majority(&answers).map_or_else(Failure::report, |()| 0);
+        updates += 1;
+        if args.count == Some(updates) {
+            return Ok(code);
+        }
+        tokio::time::sleep(args.interval).await;
     }
 }
 
-pub(crate) async fn info(admin: &Admin, name: &OsStr, json: bool) -> Result<u8, Failure> {
-    let (lock, answers) = locks::look(admin, name.as_bytes()).await?;
-    if json {
-        print(&as_json(&lock)?)?;
+pub(crate) async fn info(admin: &Admin, args: &Info) -> Result<u8, Failure> {
+    let answers = admin.look(args.lock.as_bytes(), args.count).await;
+    let lock = locks::one(args.lock.as_bytes(), &answers);
+    if args.json {
+        json::print(&json::info(&lock, &answers))?;
     } else {
-        let holders = lock.holders.iter().map(|lease| {
-            let (held, left) = (duration(lease.held_ms), duration(lease.ttl_ms));
-            vec![lease.holder.clone(), lease.token.to_string(), held, left]
+        print(&(as_table([&lock], &answers) + &holders_and_waiters(&lock)))?;
+    }
+    need_majority(&answers)?;
+    Ok(if lock.state == State::Free { NOT_HELD } else { 0 })
+}
+
+fn chosen<'a>(answers: &'a [AtNode<Vec<LockState>>], args: &List) -> Vec<Lock<'a>> {
+    locks::all(answers).into_iter().filter(|lock| args.all || lock.is_in_use()).collect()
+}
+
+/// As many locks as fit into the terminal. More would push the most contended ones out at the top.
+fn screen<T>(locks: &[Lock], answers: &[AtNode<T>]) -> String {
+    /// The heading, the number of other locks, and the cursor.
+    const OTHER_LINES: usize = 3;
+    let height = terminal_size::terminal_size().map_or(usize::MAX, |(_, height)| height.0.into());
+    let errors = answers.iter().filter(|server| server.answer.is_err()).count();
+    let room = height.saturating_sub(OTHER_LINES + errors);
+    let table = as_table(locks.iter().take(room), answers);
+    match locks.len().saturating_sub(room) {
+        0 => format!("{CLEAR}{table}"),
+        others => format!("{CLEAR}{table}and {others} more\n"),
+    }
+}
+
+fn holders_and_waiters(lock: &Lock) -> String {
+    let mut tables = String::new();
+    if !lock.leases.is_empty() {
+        let rows = lock.leases.iter().map(|lease| {
+            vec![text::holder(lease.owner), lease.token.to_string(), shown(lease.held), shown(lease.left)]
         });
-        let states = answers.iter().filter_map(|server| server.answer.as_ref().ok()?.as_ref());
-        let waiters = states.flat_map(|state| &state.waiter_list).map(|waiter| {
-            vec![text::holder(&waiter.owner), waiter.mode.clone(), duration(ms(waiter.waited))]
-        });
-        let mut text = as_table([&lock], admin.nodes().len());
-        if lock.state != "free" {
-            text += &format!("\n{}", table(["HOLDER", "TOKEN", "HELD", "LEFT"], holders));
-        }
-        if lock.waiters > 0 {
-            text += &format!("\n{}", table(["WAITER", "MODE", "WAITED"], waiters));
-        }
-        print(&text)?;
+        tables += &format!("\n{}", table(["HOLDER", "TOKEN", "HELD", "LEFT"], rows));
     }
-    Ok(if lock.state == "free" { NOT_HELD } else { 0 })
-}
-
-pub(crate) async fn break_lock(admin: &Admin, name: &OsStr, yes: bool) -> Result<u8, Failure> {
-    let (lock, seen) = locks::look(admin, name.as_bytes()).await?;
-    let Some(holder) = holder(&lock) else {
-        return Err(Failure::new(NOT_HELD, format!("nobody holds \"{}\"", lock.name)));
-    };
-    let waiting = match lock.waiters {
-        0 => String::new(),
-        1 => ", and 1 client waits for it".to_owned(),
-        clients => format!(", and {clients} clients wait for it"),
-    };
-    let question = format!("{holder} holds \"{}\"{waiting}. Break the lock? [y/N] ", lock.name);
-    if !yes && !confirmed(&question)? {
-        return Err(Failure::new(NOT_HELD, "the lock was not broken"));
+    if lock.waiters > 0 {
+        let waiters = lock.waiter_list.iter();
+        let rows = waiters.map(|one| vec![text::holder(&one.owner), one.mode.clone(), shown(one.waited)]);
+        tables += &format!("\n{}", table(["WAITER", "MODE", "WAITED"], rows));
     }
-    // A client that got the lock since `look` keeps it.
-    let answers = admin.break_seen(name.as_bytes(), &seen).await;
-    locks::check(&answers)?;
-    if !answers.iter().any(|server| server.answer.as_ref().is_ok_and(|ended| *ended > 0)) {
-        return Err(Failure::new(NOT_HELD, "the holder has changed: the lock was not broken"));
+    tables
+}
+
+/// Empty if no server has answered: a heading alone would say that there are no locks.
+fn as_table<'a, T>(locks: impl IntoIterator<Item = &'a Lock<'a>>, answers: &[AtNode<T>]) -> String {
+    if locks::answered(answers).next().is_none() {
+        return String::new();
     }
-    let left = lock.holders.iter().map(|lease| lease.ttl_ms).max().unwrap_or_default();
-    let broken = format!(
-        "\"{}\" was taken from {holder}, which may still be working for up to {}\n",
-        lock.name,
-        duration(left)
-    );
-    print(&text::readable(&broken))?;
-    Ok(0)
-}
-
-fn confirmed(question: &str) -> Result<bool, Failure> {
-    if !io::stdin().is_terminal() {
-        return Err(Failure::new(USAGE, "cannot ask without a terminal: add --yes"));
-    }
-    eprint!("{}", text::readable(question));
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
-}
-
-fn as_json(value: &impl Serialize) -> Result<String, Failure> {
-    Ok(serde_json::to_string_pretty(value).map_err(io::Error::from)? + "\n")
-}
-
-/// The longest holder, and how many others there are.
-fn holder(lock: &Lock) -> Option<String> {
-    let first = &lock.holders.first()?.holder;
-    Some(match lock.holders.len() {
-        1 => first.clone(),
-        holders => format!("{first} +{}", holders.saturating_sub(1)),
-    })
-}
-
-fn as_table<'a>(locks: impl IntoIterator<Item = &'a Lock>, servers: usize) -> String {
     // Only on a quorum it matters how many servers have the lock.
+    let servers = answers.len();
     let columns = if servers > 1 { 8 } else { 7 };
     let rows = locks.into_iter().map(|lock| {
-        let lease = lock.holders.first();
-        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+        let lease = lock.leases.first();
         let row = [
-            lock.name.clone(),
-            lock.state.to_owned(),
-            or_dash(lock.mode.clone()),
-            or_dash(holder(lock)),
-            or_dash(lease.map(|lease| duration(lease.held_ms))),
-            or_dash(lease.map(|lease| duration(lease.ttl_ms))),
+            text::lossy(lock.name),
+            lock.state.name().to_owned(),
+            or_dash(lock.mode.map(text::mode)),
+            or_dash(lock.held_by()),
+            or_dash(lease.map(|lease| shown(lease.held))),
+            or_dash(lease.map(|lease| shown(lease.left))),
             lock.waiters.to_string(),
             or_dash(lease.map(|lease| format!("{}/{servers}", lease.servers))),
         ];

@@ -1,13 +1,12 @@
 //! Signals to lockfence.
 
-use std::os::unix::net::UnixStream;
-use std::{fs, future, io};
+use std::{fs, io};
 
 use nix::libc;
 use nix::sys::signal::Signal;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
-use tokio::io::unix::AsyncFd;
+use tokio::net::UnixStream;
 
 const PASSED_ON: [Signal; 6] =
     [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGUSR1, Signal::SIGUSR2];
@@ -20,7 +19,7 @@ pub(crate) struct Received {
 }
 
 /// Receives the signals that are meant for the command. Those of tokio arrive a moment late, and without their sender.
-pub(crate) struct Signals(SignalDelivery<AsyncFd<UnixStream>, WithRawSiginfo>);
+pub(crate) struct Signals(SignalDelivery<UnixStream, WithRawSiginfo>);
 
 impl Signals {
     pub(crate) fn listen() -> io::Result<Self> {
@@ -28,7 +27,7 @@ impl Signals {
         let ignored = ignored();
         let wanted = PASSED_ON.into_iter().map(|signal| signal as i32).filter(|n| ignored >> n & 1 == 0);
         let (read, write) = UnixStream::pair()?;
-        SignalDelivery::with_pipe(AsyncFd::new(read)?, write, WithRawSiginfo, wanted).map(Self)
+        SignalDelivery::with_pipe(read, write.into_std()?, WithRawSiginfo, wanted).map(Self)
     }
 
     /// A signal that has already arrived.
@@ -44,10 +43,9 @@ impl Signals {
             if let Some(received) = self.pending() {
                 return received;
             }
-            match self.0.get_read().readable().await {
-                Ok(mut readable) => readable.clear_ready(),
-                Err(_) => future::pending().await, // the runtime is shutting down
-            }
+            let wakeups = self.0.get_read();
+            // Only a read tells tokio that the socket is empty again.
+            let _ = wakeups.readable().await.and_then(|()| wakeups.try_read(&mut [0]));
         }
     }
 }

@@ -1,10 +1,10 @@
-//! What people read and type.
+//! What people read.
 
 use std::io::{self, Write as _};
-use std::time::Duration;
 
 use comfy_table::{Table, presets};
 use lockfence_client::Owner;
+use lockfence_client::admin::Mode;
 
 /// Prints data. A closed pipe is an error, not a panic.
 pub(crate) fn print(text: &str) -> io::Result<()> {
@@ -17,7 +17,7 @@ pub(crate) fn say(message: &str) {
 }
 
 /// Text that cannot control a terminal.
-pub(crate) fn readable(text: &str) -> String {
+fn readable(text: &str) -> String {
     let escaped = |c: char| match c {
         '\'' | '"' | '\\' | '\n' => c.to_string(),
         _ => c.escape_debug().to_string(),
@@ -32,22 +32,22 @@ pub(crate) fn one_line(name: impl ToString) -> String {
 
 /// The name of an owner. The rest is a credential.
 pub(crate) fn holder(owner: &Owner) -> String {
-    owner.name().map_or_else(|| owner.to_string(), |name| String::from_utf8_lossy(name).into_owned())
+    owner.name().map_or_else(|| owner.to_string(), lossy)
 }
 
-/// Such as `30s`, `1h 30m` or `500ms`; a plain number is in seconds.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    if let Ok(seconds) = text.parse() {
-        return Ok(Duration::from_secs(seconds));
+pub(crate) fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+pub(crate) fn mode(mode: Mode) -> String {
+    match mode {
+        Mode::Limit(n) => format!("limit {n}"),
+        mode => mode.name().to_owned(),
     }
-    humantime::parse_duration(text).map_err(|_| "write it like 30s, 5m or 1h30m".to_owned())
 }
 
-/// A duration in whole seconds, or in milliseconds if it is shorter than one second.
-pub(crate) fn duration(ms: u64) -> String {
-    let exact = Duration::from_millis(ms);
-    let whole = Duration::from_secs(exact.as_secs());
-    humantime::format_duration(if whole.is_zero() { exact } else { whole }).to_string()
+pub(crate) fn or_dash(cell: Option<String>) -> String {
+    cell.unwrap_or_else(|| "-".to_owned())
 }
 
 /// Columns that people can read and awk can cut.

@@ -82,6 +82,11 @@ pub(crate) struct Ended {
 
 impl Ended {
     #[track_caller]
+    pub(crate) fn json(&self) -> serde_json::Value {
+        serde_json::from_str(&self.out).unwrap()
+    }
+
+    #[track_caller]
     pub(crate) fn code(&self, code: i32) -> &Self {
         assert_eq!(self.code, code, "{self:?}");
         self

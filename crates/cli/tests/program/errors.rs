@@ -19,7 +19,9 @@ fn usage_errors_say_what_is_wrong() {
         ("run -l lock --limit 0 true", "the limit must be"),
         ("ls --tls-cert /nowhere", "--tls-key"),
         ("ls --tls-ca /nowhere", "cannot read /nowhere"),
-        ("ls --node localhost:6379", "an address is like redis://host:6379"),
+        ("ls --node localhost:port", "an address is like redis://host:6379"),
+        ("run -l lock --max-hold 0 true", "above 0"),
+        ("man nothing", "no command or folder nothing"),
         ("", "requires a subcommand"),
     ] {
         let ended = end(at("redis://127.0.0.1:1").args(args.split_whitespace()));

@@ -52,3 +52,19 @@ fn the_command_is_killed_with_lockfence() {
     run.signal(Signal::SIGKILL);
     wait_gone(&command);
 }
+
+#[test]
+fn max_hold_kills_the_work_before_it_releases_the_lock() {
+    let server = server();
+    let run = start(&mut run_sh([&server], "--max-hold 3s --grace 1h", &format!("{STUBBORN} & wait")));
+    let worker = run.line();
+    end(&mut run_sh([&server], "", &format!("test ! -e /proc/{worker}"))).code(0);
+    run.end().code(118).says("--max-hold");
+}
+
+#[test]
+fn a_loss_that_shows_at_the_release_stops_background_jobs() {
+    let server = server();
+    let script = format!("sleep 600 & echo $!; {PROGRAM} break --yes lock >/dev/null");
+    wait_gone(end(&mut run_sh([&server], "", &script)).code(118).out.trim());
+}

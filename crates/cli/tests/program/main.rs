@@ -12,6 +12,8 @@ mod common;
 mod errors;
 mod interrupted;
 mod lost;
+mod released;
 mod run;
 mod show;
 mod terminal;
+mod typed;

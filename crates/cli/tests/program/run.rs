@@ -52,6 +52,16 @@ fn a_command_that_waits_says_who_holds_the_lock() {
 }
 
 #[test]
+fn a_command_that_waits_says_why_the_server_refuses() {
+    let server = server();
+    cmd!(server.connect(), "CONFIG", "SET", "min-replicas-to-write", 1).ok();
+    let run = start(&mut run_sh([&server], "", "echo ran"));
+    assert!(run.message().contains("is not available yet"));
+    cmd!(server.connect(), "CONFIG", "SET", "min-replicas-to-write", 0).ok();
+    run.end().code(0).prints("ran").says("NOREPLICAS");
+}
+
+#[test]
 fn a_command_that_does_not_wait_gives_up() {
     let server = server();
     take(&server, "build7/secret");

@@ -74,6 +74,33 @@ fn info_lists_holders_and_waiters() {
 }
 
 #[test]
+fn watch_puts_contended_locks_first_and_json_lists_their_waiters() {
+    let servers = [server()];
+    cmd!(servers[0].connect(), "LOCK.ACQUIRE", "calm", "build6/secret", 600_000).no_err();
+    take(&servers[0], "build7/secret");
+    let _waiters = [(1, "zoe/secret"), (2, "ann/secret")].map(|(place, owner)| {
+        let mut waiter = servers[0].connect();
+        send!(waiter, "LOCK.ACQUIRE", "lock", owner, 1000, "WAIT", 0);
+        wait_waiters(&servers[0], place);
+        waiter
+    });
+    assert!(table(&servers, "ls")[1].starts_with("calm "));
+    assert!(table(&servers, "watch --count 1")[1].starts_with("lock "));
+    let waiters = &end(lockfence(&servers).args(["info", "lock", "--json"])).json()["waiter_list"];
+    assert_eq!([&waiters[0]["waiter"], &waiters[1]["waiter"]], ["zoe", "ann"]);
+}
+
+#[test]
+fn holders_that_are_not_listed_are_counted() {
+    let server = server();
+    let mut conn = server.connect();
+    for reader in 0..150 {
+        cmd!(conn, "LOCK.ACQUIRE", "lock", format!("reader/{reader}"), 600_000, "SHARED").no_err();
+    }
+    end(lockfence([&server]).arg("ls")).prints("reader +149");
+}
+
+#[test]
 fn a_quorum_is_shown_as_one() {
     let servers = three();
     let run = start(&mut run_sh(&servers, "--name me", "echo ready; read x"));

@@ -18,9 +18,10 @@ use nix::unistd::{Pid, getpgid, getpgrp, getsid};
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::{Instant, timeout};
 
+use super::processes;
 use crate::failure::{Failure, NOT_EXECUTABLE, NOT_FOUND, USAGE};
 use crate::signals::{self, Received, Signals};
-use crate::{processes, text};
+use crate::text;
 
 /// How often to send KILL again: a process may have started another one meanwhile.
 const KILL_AGAIN: Duration = Duration::from_millis(50);

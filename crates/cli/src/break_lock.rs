@@ -1,0 +1,61 @@
+//! `lockfence break`
+
+use std::io::{self, IsTerminal as _};
+use std::os::unix::ffi::OsStrExt as _;
+
+use lockfence_client::admin::{Admin, AtNode};
+
+use crate::args::Break;
+use crate::failure::{Failure, NOT_HELD, USAGE, need_majority};
+use crate::locks::{self, LISTED, State};
+use crate::{durations, json, text};
+
+pub(crate) async fn run(admin: &Admin, args: &Break) -> Result<u8, Failure> {
+    let name = text::one_line(args.lock.display());
+    let seen = admin.look(args.lock.as_bytes(), LISTED).await;
+    let lock = locks::one(args.lock.as_bytes(), &seen);
+    let Some(holder) = lock.held_by().filter(|_| lock.state != State::Unknown).map(text::one_line) else {
+        let untouched = seen.into_iter().map(|at| AtNode { node: at.node, answer: at.answer.map(|_| 0) });
+        report(args, &untouched.collect::<Vec<_>>())?;
+        return Err(Failure::new(NOT_HELD, format!("nobody holds \"{name}\"")));
+    };
+    let waiting = match lock.waiters {
+        0 => String::new(),
+        1 => ", and 1 client waits for it".to_owned(),
+        clients => format!(", and {clients} clients wait for it"),
+    };
+    if !args.yes && !confirmed(&format!("{holder} holds \"{name}\"{waiting}. Break the lock? [y/N] "))? {
+        return Err(Failure::new(NOT_HELD, "the lock was not broken"));
+    }
+    // A client that got the lock since `look` keeps it.
+    if report(args, &admin.break_seen(lock.name, &seen).await)? == 0 {
+        return Err(Failure::new(NOT_HELD, "the holder has changed: the lock was not broken"));
+    }
+    if !args.json {
+        let left = durations::shown(lock.leases.iter().map(|lease| lease.left).max().unwrap_or_default());
+        text::print(&format!(
+            "\"{name}\" was taken from {holder}, which may still be working for up to {left}\n"
+        ))?;
+    }
+    Ok(0)
+}
+
+/// Prints the JSON and the servers' errors, and returns how many holders have lost the lock.
+fn report(args: &Break, answers: &[AtNode<u64>]) -> Result<u64, Failure> {
+    let ended = locks::answered(answers).copied().max().unwrap_or_default();
+    if args.json {
+        json::print(&json::broken(args.lock.as_bytes(), ended, answers))?;
+    }
+    need_majority(answers)?;
+    Ok(ended)
+}
+
+fn confirmed(question: &str) -> Result<bool, Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::new(USAGE, "cannot ask without a terminal: add --yes"));
+    }
+    eprint!("{question}");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}

@@ -1,0 +1,53 @@
+//! What to say about a command line that asks for help, or is wrong.
+
+use std::env;
+
+use clap::CommandFactory as _;
+use clap::error::{ContextKind, ErrorKind};
+
+use crate::args::Cli;
+use crate::failure::{Failure, USAGE};
+use crate::text;
+
+/// Options by which redis-cli and similar programs name a server.
+const OF_OTHER_PROGRAMS: [&str; 11] =
+    ["-p", "-a", "-u", "-s", "--host", "--port", "--url", "--user", "--pass", "--password", "--tls"];
+const RIGHT_FORM: &str =
+    "name the server like this: --node redis://[user:password@]host:port (rediss:// for TLS)";
+
+pub(crate) fn explain(error: &clap::Error) -> Result<u8, Failure> {
+    let rendered = error.render().to_string();
+    if error.kind() == ErrorKind::DisplayHelp && h_names_a_host() {
+        return Err(Failure::new(USAGE, format!("-h means help, not host; {RIGHT_FORM}")));
+    }
+    if !error.use_stderr() {
+        text::print(&rendered)?;
+        return Ok(0);
+    }
+    let message = match error.get(ContextKind::InvalidArg).map(ToString::to_string) {
+        Some(option) if OF_OTHER_PROGRAMS.contains(&option.as_str()) => {
+            format!("there is no option {option}; {RIGHT_FORM}")
+        }
+        _ => without_urls(&rendered),
+    };
+    Err(Failure::new(USAGE, message))
+}
+
+/// Whether `-h` has a value. Help and the exit code 0 would hide from a script that its job did not run.
+fn h_names_a_host() -> bool {
+    let words = env::args_os().map(|word| word.to_string_lossy().into_owned());
+    let mut from_h = words.take_while(|word| word != "--").skip_while(|word| !word.starts_with("-h"));
+    let is_value = |word: String| !word.starts_with('-') && Cli::command().find_subcommand(word).is_none();
+    match from_h.next().as_deref() {
+        None | Some("-help") => false,
+        // With an empty variable, `-h $HOST -p 7379` has no value.
+        Some("-h") => from_h.next().is_some_and(|next| OF_OTHER_PROGRAMS.contains(&&*next) || is_value(next)),
+        Some(_) => true,
+    }
+}
+
+/// clap quotes arguments that it does not understand, and an address may contain a password.
+fn without_urls(error: &str) -> String {
+    let words = error.trim_end().trim_start_matches("error: ").split_inclusive(char::is_whitespace);
+    words.map(|word| if word.contains("://") || word.contains('@') { "'…' " } else { word }).collect()
+}

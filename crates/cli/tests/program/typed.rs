@@ -1,0 +1,76 @@
+//! The program reads what people type, or names the cause.
+
+use lockfence_testkit::{Server, ServerKind, cmd};
+
+use crate::common::*;
+
+#[test]
+fn durations_that_may_be_a_mistake_are_named() {
+    let server = server();
+    end(&mut run_sh([&server], "--ttl 5M", "true")).code(125).says("ambiguous");
+    assert_eq!(end(&mut run_sh([&server], "--ttl 30S --wait 1H --grace 30", "true")).code(0).err, "");
+    let ended = end(&mut run_sh([&server], "--ttl 30000", &format!("{PROGRAM} ls")));
+    ended.code(0).says("30000 means seconds (8h 20m)").prints(" 8h ");
+}
+
+#[test]
+fn the_longest_durations_do_not_overflow() {
+    let server = server();
+    let options = format!("--grace {0}s --max-hold {0}s", u64::MAX);
+    end(&mut run_sh([&server], &options, &format!("{PROGRAM} break -y lock; sleep 600"))).code(118);
+}
+
+#[test]
+fn options_of_redis_cli_get_the_right_form() {
+    let server = server();
+    for args in [
+        "-h 127.0.0.1 -p PORT run -l x -- echo ran",
+        "-p PORT -h 127.0.0.1 run -l x -- echo ran",
+        "-h -p PORT run -l x -- echo ran",
+        "run -l x -h localhost -p PORT -- echo ran",
+        "run -l x -p PORT -- echo ran",
+        "-h127.0.0.1 -pPORT ls",
+        "--host=127.0.0.1 --port PORT ls",
+        "-a hunter2 ls",
+    ] {
+        let ended =
+            end(lockfence([&server]).args(args.replace("PORT", &server.port().to_string()).split(' ')));
+        assert_eq!(ended.code(125).says("--node redis://").out, "", "{args}");
+        assert!(!ended.err.contains("hunter2"));
+    }
+    end(lockfence([&server]).args(["-h", "run"])).code(0).prints("Usage:");
+    end(lockfence([&server]).args("run -l x echo -h host".split(' '))).code(0).prints("-h host");
+}
+
+#[test]
+fn an_address_needs_no_scheme() {
+    let servers = [(); 3].map(|()| Server::builder(ServerKind::Redis70).unix().start());
+    servers.iter().for_each(|server| take(server, "build7/secret"));
+    let [a, b, _] = servers.each_ref().map(Server::port);
+    end(at("").args(["ls", "--node", &format!("127.0.0.1:{a}")])).code(0).prints("build7");
+    let all = format!("127.0.0.1:{a},localhost:{b}/0,{}", servers[2].unix_path().display());
+    end(at(&all).arg("ls")).code(0).prints("3/3");
+}
+
+#[test]
+fn redis_url_counts_only_if_no_other_server_is_named() {
+    let (ours, other) = (server(), server());
+    take(&ours, "ours/secret");
+    take(&other, "other/secret");
+    let ls = |nodes: &str, args: &[&str]| end(at(nodes).env("REDIS_URL", other.url()).arg("ls").args(args));
+    ls("", &[]).prints("other");
+    ls(&ours.url(), &[]).prints("ours");
+    ls("", &["--node", &ours.url()]).prints("ours");
+    ls("", &["--node", ""]).code(125).says("name a server");
+}
+
+#[test]
+fn a_name_cannot_add_a_line_to_a_log() {
+    let server = server();
+    cmd!(server.connect(), "LOCK.ACQUIRE", "a\nb", "c\nd/secret", 600_000).no_err();
+    for args in ["run -n -l a\nb true", "break -y a\nb", "break -y a\nb", "run -l lock a\nb"] {
+        let ended = end(lockfence([&server]).args(args.split(' ')));
+        let all = ended.out + &ended.err;
+        assert!(all.lines().count() == 1 && all.contains(r"a\nb"), "{all}");
+    }
+}
