@@ -3,10 +3,20 @@
 import { randomBytes } from 'node:crypto';
 import { EventEmitter } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Lockfence, LockHeld, type Lock as Held, type Redis, type Value } from './index.js';
-import { vote } from './lease.js';
+import { acquire, makeWhole, resume } from './api/acquire.js';
+import { Fenced, LockHeld } from './api/errors.js';
+import { holdingOf } from './api/info.js';
+import type { Lease } from './api/lease.js';
+import { Lock as Held } from './api/lock.js';
+import { termsOf, warnOfUnknown } from './api/options.js';
+import { RedlockKeys } from './api/redlock-keys.js';
+import { majorityOf, USUAL_MIN_TTL } from './protocol/settings.js';
+import type { Value } from './transport/driver.js';
+import { Quorum } from './transport/quorum.js';
+import type { Redis } from './transport/server.js';
+import { errorOf } from './transport/wire.js';
 
-export { Fenced } from './index.js';
+export { Fenced };
 
 export interface Settings {
   readonly retryCount: number;
@@ -19,6 +29,19 @@ export interface Settings {
   /** Also takes the keys that redlock takes, to keep processes with redlock out. Set it to false when none is left. */
   readonly redlockKeys: boolean;
 }
+
+const DEFAULTS: Settings = {
+  retryCount: 10,
+  retryDelay: 200,
+  retryJitter: 100,
+  automaticExtensionThreshold: 500,
+  driftFactor: 0.01,
+  redlockKeys: true,
+};
+
+const VALUE_BYTES = 16;
+const EXPIRED = 'the lock was already released, or has expired';
+const KEYS_LOST = 'a process that uses redlock may have one of the resources';
 
 export interface ExecutionStats {
   readonly membershipSize: number;
@@ -51,6 +74,7 @@ export class ExecutionError extends Error {
   }
 }
 
+/** To hand a lock to another process, pass `resources`, `value` and `expiration`, and construct it there. */
 export class Lock {
   constructor(
     readonly redlock: Redlock,
@@ -59,11 +83,13 @@ export class Lock {
     readonly attempts: ExecutionResult['attempts'],
     public expiration: number,
     /** The lockfence lock of each resource. Extensions share them. */
-    readonly held: Map<string, Held>,
+    readonly held: Map<string, Held> = new Map(),
   ) {}
 
   /** `SET key value`, with its options. Rejects with Fenced once another client has got the lock of `resource`. */
   async write(resource: string, key: string, value: Value, ...options: Value[]): Promise<unknown> {
+    const isHandedOver = this.resources.includes(resource) && !this.held.has(resource);
+    if (isHandedOver) await takeOver(new Quorum([...this.redlock.clients]), this, Fenced);
     const lock = this.held.get(resource);
     if (!lock) throw new Error(`this lock is on ${this.resources.join(', ')}, not on ${resource}`);
     return lock.write(key, value, ...options);
@@ -80,77 +106,67 @@ export class Lock {
 
 type Routine<T> = (signal: RedlockAbortSignal, lock: Omit<Lock, 'extend' | 'release'>) => Promise<T>;
 
-export default class Redlock extends EventEmitter {
+export class Redlock extends EventEmitter {
   readonly clients: Set<Redis>;
   readonly settings: Settings;
-  readonly #locks: Lockfence;
-  /** The timers that release locks when they expire. A lock without one is no longer held. */
-  readonly #timers = new Map<Lock['held'], NodeJS.Timeout>();
+  readonly #quorum: Quorum;
+  readonly #keys: RedlockKeys | undefined;
 
   constructor(clients: Iterable<Redis>, settings: Partial<Settings> = {}) {
     super();
     this.on('error', () => {}); // Without a listener, an event of this name ends the process.
     this.clients = new Set(clients);
     if (this.clients.size === 0) throw new Error('Redlock needs at least one client');
-    this.#locks = new Lockfence([...this.clients]);
-    this.settings = {
-      retryCount: 10,
-      retryDelay: 200,
-      retryJitter: 100,
-      automaticExtensionThreshold: 500,
-      driftFactor: 0.01,
-      redlockKeys: true,
-      ...settings,
-    };
+    warnOfUnknown(settings, Object.keys(DEFAULTS));
+    this.settings = { ...DEFAULTS, ...settings };
+    this.#quorum = new Quorum([...this.clients]);
+    if (this.settings.redlockKeys) this.#keys = new RedlockKeys(this.#quorum, (error) => this.emit('error', error));
   }
 
   /** Locks all resources, or none. It waits as long as redlock would keep trying. */
   async acquire(resources: string[], duration: number, settings?: Partial<Settings>): Promise<Lock> {
-    const { retryCount, retryDelay, retryJitter } = { ...this.settings, ...settings };
-    const end = performance.now() + (retryCount < 0 ? Infinity : retryCount * retryDelay);
-    const value = randomBytes(16).toString('hex');
-    const held: Lock['held'] = new Map();
+    const { lock, leases } = await this.#acquire(resources, duration, settings);
     try {
-      // All clients go by the same order. Otherwise two could wait for each other.
-      for (const resource of [...new Set(resources)].sort()) {
-        const wait = Math.max(0, end - performance.now());
-        held.set(resource, await this.#locks.acquire(nameOf(resource), { wait, ttl: duration }));
-      }
-      for (let retries = 0; !(await this.#setKeys(resources, '', value, duration)); retries++) {
-        if (retries === retryCount) throw new LockHeld('a process that uses redlock has locked one of the resources');
-        await sleep(retryDelay + (2 * Math.random() - 1) * retryJitter);
-      }
-      // The first resource may have been locked a while ago.
-      if (held.size > 1) await this.#renew(held, duration);
+      await Promise.all(leases.map(makeWhole));
     } catch (error) {
-      await Promise.allSettled([...held.values()].map((lock) => lock.release()));
+      await lock.release().catch(() => {});
       throw this.#failure('lock', resources, error);
     }
-    return this.#hold(resources, value, duration, held);
+    for (const lease of leases) lease.stopRenewing();
+    return this.#lockOf(resources, lock.value, duration, lock.held);
   }
 
   /** Resolves with a new lock, which replaces `existing`. */
-  async extend(existing: Lock, duration: number): Promise<Lock> {
+  async extend(existing: Lock, duration: number, _settings?: Partial<Settings>): Promise<Lock> {
     const { resources, value, held } = existing;
     try {
-      if (existing.expiration < Date.now()) throw new Error('the lock has expired');
-      await this.#renew(held, duration);
-      if (!(await this.#setKeys(resources, value, value, duration)))
-        throw new Error('a process that uses redlock may have one of the resources');
-      // It may have expired or been released while the servers were asked.
-      if (!this.#timers.has(held)) throw new Error('the lock has expired');
+      if (existing.expiration < Date.now()) throw new Error(EXPIRED);
+      if (!isHeld(existing)) await takeOver(this.#quorum, existing);
+      const renewals = await Promise.all([...held.values()].map((lock) => lock.extend(duration)));
+      const isRenewed = renewals.every(Boolean);
+      if (isRenewed && (await this.#keys?.renew(existing, duration)) === false) throw new Error(KEYS_LOST);
+      if (!isHeld(existing)) throw new Error(EXPIRED);
+      if (!isRenewed) throw new Error('the servers do not answer');
     } catch (error) {
       throw this.#failure('extend', resources, error);
     }
     existing.expiration = 0;
-    return this.#hold(resources, value, duration, held);
+    return this.#lockOf(resources, value, duration, held);
   }
 
-  async release(lock: Lock): Promise<ExecutionResult> {
+  async release(lock: Lock, _settings?: Partial<Settings>): Promise<ExecutionResult> {
     lock.expiration = 0;
+    const releaseAll = () => Promise.all([...lock.held.values()].map((held) => held.release()));
     try {
-      if (!this.#timers.has(lock.held)) throw new Error('the lock was already released, or has expired');
-      await this.#giveBack(lock);
+      if (this.#keys) await this.#keys.delete(lock);
+      if (!isHeld(lock)) {
+        // Another process may have taken or extended it.
+        await takeOver(this.#quorum, lock).catch(async (error) => {
+          await releaseAll();
+          throw error;
+        });
+      }
+      await releaseAll();
     } catch (error) {
       throw this.#failure('release', lock.resources, error);
     }
@@ -166,8 +182,7 @@ export default class Redlock extends EventEmitter {
     ...rest: [Routine<T>] | [Partial<Settings>, Routine<T>]
   ): Promise<T> {
     const [settings, routine] = rest.length === 2 ? rest : [{}, rest[0]];
-    const lock = await this.acquire(resources, duration, settings);
-    clearTimeout(this.#timers.get(lock.held)); // It does not expire while `routine` runs.
+    const { lock } = await this.#acquire(resources, duration, settings);
 
     const controller = new AbortController();
     const signal: RedlockAbortSignal = controller.signal;
@@ -179,13 +194,7 @@ export default class Redlock extends EventEmitter {
       if (lost.aborted) abort(lost.reason);
       lost.addEventListener('abort', () => abort(lost.reason));
     }
-    let renewed = performance.now();
-    const renewal = setInterval(async () => {
-      const sent = performance.now();
-      if (await this.#setKeys(resources, lock.value, lock.value, duration)) renewed = sent;
-      else if (sent > renewed + duration)
-        abort(new ResourceLockedError('a process that uses redlock may have one of the resources'));
-    }, duration / 3);
+    const renewal = this.#keys?.keep(lock, duration, () => abort(new ResourceLockedError(KEYS_LOST)));
     let result: T;
     try {
       result = await routine(signal, lock);
@@ -193,7 +202,7 @@ export default class Redlock extends EventEmitter {
       await lock.release().catch(() => {}); // The error of `routine` says more.
       throw error;
     } finally {
-      clearInterval(renewal);
+      renewal?.stop();
     }
     await lock.release();
     return result;
@@ -201,52 +210,49 @@ export default class Redlock extends EventEmitter {
 
   /** Closes the clients. */
   async quit(): Promise<void> {
-    await Promise.all([...this.clients].map((client: any) => client.quit()));
+    await Promise.all([...this.clients].map((client) => (client as Redis & { quit(): unknown }).quit()));
   }
 
-  #hold(resources: string[], value: string, duration: number, held: Lock['held']): Lock {
-    const lock = new Lock(this, resources, value, this.#attempts(), Date.now() + duration, held);
-    const expire = () => this.#giveBack(lock).catch(() => {});
-    clearTimeout(this.#timers.get(held));
-    this.#timers.set(held, setTimeout(expire, Math.min(duration, 2 ** 31 - 1)).unref());
-    return lock;
-  }
-
-  async #renew(held: Lock['held'], duration: number): Promise<void> {
-    const renewals = await Promise.all([...held.values()].map((lock) => lock.extend(duration)));
-    if (renewals.includes(false)) throw new Error('the lock is lost, or the servers do not answer');
-  }
-
-  async #giveBack({ resources, value, held }: Lock): Promise<void> {
-    clearTimeout(this.#timers.get(held));
-    this.#timers.delete(held);
-    await this.#setKeys(resources, value, '', 0);
-    await Promise.all([...held.values()].map((lock) => lock.release()));
-  }
-
-  /** Changes redlock's keys from one value to another, on a majority of the servers. An empty value means no key. */
-  async #setKeys(resources: string[], from: string, to: string, duration: number): Promise<boolean> {
-    if (!this.settings.redlockKeys) return true;
-    const values = [from, to, String(duration)];
-    const replies = [...this.clients].map(async (client: any) => {
-      try {
-        const reply =
-          'call' in client
-            ? await client.eval(SET_KEYS, resources.length, ...resources, ...values)
-            : await client.eval(SET_KEYS, { keys: resources, arguments: values });
-        return Number(reply);
-      } catch (error) {
-        if (to !== '') this.emit('error', error);
-        throw error;
+  /** The leases are still being renewed. */
+  async #acquire(
+    resources: string[],
+    duration: number,
+    settings?: Partial<Settings>,
+  ): Promise<{ lock: Lock; leases: Lease[] }> {
+    const { retryCount, retryDelay, retryJitter } = { ...this.settings, ...settings };
+    const value = randomBytes(VALUE_BYTES).toString('hex');
+    const held: Lock['held'] = new Map();
+    const leases: Lease[] = [];
+    try {
+      const wait = retryCount < 0 ? undefined : retryCount * retryDelay;
+      const terms = termsOf('', { wait, ttl: duration }, this.clients.size);
+      // Owners contain the value, so that another process can find the leases by it.
+      const ownerPrefix = `${terms.ownerPrefix}${value}.`;
+      // All clients go by the same order. Otherwise two could wait for each other.
+      for (const resource of [...new Set(resources)].sort()) {
+        const lease = await acquire(this.#quorum, { ...terms, name: nameOf(resource), ownerPrefix });
+        leases.push(lease);
+        held.set(resource, new Held(lease));
       }
-    });
-    const isDone = (await vote(replies, Math.floor(this.clients.size / 2) + 1)).length > 0;
-    if (!isDone && from === '') await this.#setKeys(resources, to, '', 0); // Some servers may have set them.
-    return isDone;
+      for (const lease of leases) lease.checkHeld();
+      for (let retries = 0; (await this.#keys?.take({ resources, value }, duration)) === false; retries++) {
+        if (retries === retryCount) throw new LockHeld('a process that uses redlock has locked one of the resources');
+        await sleep(retryDelay + (2 * Math.random() - 1) * retryJitter);
+      }
+    } catch (error) {
+      await Promise.all(leases.map((lease) => lease.discard()));
+      throw this.#failure('lock', resources, error);
+    }
+    return { lock: this.#lockOf(resources, value, duration, held), leases };
+  }
+
+  #lockOf(resources: string[], value: string, duration: number, held: Lock['held']): Lock {
+    const remaining = Math.min(duration, ...[...held.values()].map((lock) => lock.remaining));
+    return new Lock(this, resources, value, this.#attempts(), Date.now() + Math.floor(remaining), held);
   }
 
   #failure(action: string, resources: string[], reason: unknown): ExecutionError {
-    const cause = reason instanceof LockHeld ? new ResourceLockedError(reason.message) : (reason as Error);
+    const cause = reason instanceof LockHeld ? new ResourceLockedError(reason.message) : errorOf(reason);
     this.emit('error', cause);
     return new ExecutionError(`cannot ${action} ${resources.join(', ')}: ${cause.message}`, this.#attempts(cause), {
       cause,
@@ -257,7 +263,7 @@ export default class Redlock extends EventEmitter {
     const clients = [...this.clients];
     const stats = {
       membershipSize: clients.length,
-      quorumSize: Math.floor(clients.length / 2) + 1,
+      quorumSize: majorityOf(clients.length),
       votesFor: new Set(error ? [] : clients),
       votesAgainst: new Map(error ? clients.map((client) => [client, error]) : []),
     };
@@ -265,14 +271,24 @@ export default class Redlock extends EventEmitter {
   }
 }
 
+export default Redlock;
+
 /** A name that redlock does not use, in the same slot of a cluster. */
 const nameOf = (resource: string) => (/\{.+\}/.test(resource) ? `lockfence:${resource}` : `lockfence:{${resource}}`);
 
-const SET_KEYS = `
-  for _, key in ipairs(KEYS) do
-    if (redis.call('GET', key) or '') ~= ARGV[1] then return 0 end
-  end
-  for _, key in ipairs(KEYS) do
-    if ARGV[2] == '' then redis.call('DEL', key) else redis.call('SET', key, ARGV[2], 'PX', ARGV[3]) end
-  end
-  return 1`;
+function isHeld({ resources, held }: Lock): boolean {
+  return resources.every((resource) => (held.get(resource)?.remaining ?? 0) > 0);
+}
+
+/** Finds the leases of a lock by its value, and throws a `Gone` if they have ended. They keep their time. */
+async function takeOver(quorum: Quorum, lock: Lock, Gone: new (message: string) => Error = Error): Promise<void> {
+  for (const resource of lock.resources) {
+    if (lock.held.get(resource)?.remaining) continue;
+    const name = nameOf(resource);
+    const holding = await holdingOf(quorum, name);
+    if (!holding?.owner.includes(`/${lock.value}.`)) throw new Gone(EXPIRED);
+    const options = { ttl: Math.max(holding.info.ttl, USUAL_MIN_TTL), renew: false };
+    const terms = termsOf(name, options, quorum.servers.length);
+    lock.held.set(resource, new Held(await resume(quorum, terms, holding.owner, holding.info.token)));
+  }
+}

@@ -12,7 +12,7 @@ const target = process.env.CARGO_TARGET_DIR ?? fileURLToPath(new URL('../../../t
 const built = (file) => statSync(file, { throwIfNoEntry: false })?.mtimeMs ?? 0;
 
 /** The module: LOCKFENCE_MODULE, or the latest build. */
-const MODULE =
+export const MODULE =
   process.env.LOCKFENCE_MODULE ??
   ['release', 'debug']
     .map((profile) => join(target, profile, 'liblockfence.so'))
@@ -23,12 +23,13 @@ if (!built(MODULE)) throw new Error(`no module at ${MODULE}: run "cargo build" i
 const KEEPER = '"$@" & read -r _; kill -9 $!';
 
 /** Starts a server, with more `lines` in its configuration. */
-export async function startServer({ port, lines = [], isSentinel = false } = {}) {
+export async function startServer({ port, lines = [], isSentinel = false, hasModule = true } = {}) {
   port ??= await freePort();
   const folder = mkdtempSync(join(tmpdir(), 'lockfence-'));
   const file = join(folder, 'redis.conf');
   const settings = [`port ${port}`, 'bind 127.0.0.1', `dir ${folder}`, ...lines];
-  if (!isSentinel) settings.push('save ""', `loadmodule ${MODULE}`);
+  if (!isSentinel) settings.push('save ""', ...(hasModule ? [`loadmodule ${MODULE}`] : []));
+  if (lines.includes('cluster-enabled yes')) settings.push(`cluster-port ${await freePort()}`);
   writeFileSync(file, settings.join('\n'));
   const words = ['redis-server', file, ...(isSentinel ? ['--sentinel'] : [])];
   const keeper = spawn('sh', ['-c', KEEPER, 'sh', ...words], { stdio: ['pipe', 'pipe', 'inherit'] });
@@ -62,9 +63,15 @@ export async function startCluster() {
   const [a, b] = await Promise.all([startServer({ lines }), startServer({ lines })]);
   await a.run('CLUSTER ADDSLOTSRANGE 0 8191');
   await b.run('CLUSTER ADDSLOTSRANGE 8192 16383');
-  await a.run(`CLUSTER MEET 127.0.0.1 ${b.port}`);
+  await meet(a, b);
   for (const server of [a, b]) while (!(await server.run('CLUSTER INFO')).includes('cluster_state:ok')) await sleep(20);
   return [a, b];
+}
+
+/** Joins two servers of a cluster. */
+export async function meet(one, other) {
+  const { 'cluster-port': bus } = await other.run('CONFIG GET cluster-port');
+  await one.run(`CLUSTER MEET 127.0.0.1 ${other.port} ${bus}`);
 }
 
 /** A primary, and a sentinel that knows it as "main". */
@@ -75,7 +82,7 @@ export async function startSentinel() {
   return [primary, sentinel];
 }
 
-function freePort() {
+export function freePort() {
   return new Promise((resolve, reject) => {
     const probe = createServer().on('error', reject);
     probe.listen(0, '127.0.0.1', () => {

@@ -196,7 +196,7 @@ test('a pool of one connection serves fifty that wait', async (t) => {
   const lock = await locks.acquire('popular');
   let served = 0;
   const waiting = Array.from({ length: 50 }, () => locks.using('popular', {}, async () => served++));
-  await until(async () => (await info('popular')).waiters.length === 10); // the first ten are listed
+  await until(async () => (await info('popular')).waiters.length === 1); // the others wait in this process
   await lock.release();
   await Promise.all(waiting);
   assert.equal(served, 50);

@@ -1,0 +1,122 @@
+// Fenced writes, as locks, groups and fences offer them.
+import type { Value, Words } from '../transport/driver.js';
+import { type Redis, Server } from '../transport/server.js';
+import { type Claim, Guard } from './guard.js';
+import type { Lease } from './lease.js';
+import { checkedTime } from './options.js';
+
+export interface FenceOptions {
+  /** The fence's key: `fence:` and the lock's name by default. */
+  name?: string;
+  /** Deletes the fence after this many ms. From then on it rejects all writes, so choose more than your work takes. */
+  expiry?: number;
+}
+
+/** Collects the commands of a transaction. */
+export interface Transaction {
+  /** `SET key value`, with its options. */
+  write(key: string, value: Value, ...options: Value[]): Transaction;
+  call(command: string, ...args: Value[]): Transaction;
+}
+
+/** Writes under tokens. The server refuses them with Fenced once a later holder has one of the locks. */
+export class Writer {
+  readonly #guard: () => Guard;
+
+  /** @internal `guard` is called before each request, and throws if none may be sent. */
+  constructor(guard: () => Guard) {
+    this.#guard = guard;
+  }
+
+  /** `SET key value`, with its options: `write('state', 'paid', 'EX', 60)`. */
+  async write(key: string, value: Value, ...options: Value[]): Promise<unknown> {
+    const guard = this.#guard();
+    return guard.write([guard.server.keyOf(key), value, ...options]);
+  }
+
+  /**
+   * Any other command that changes data: `call('HSET', 'invoice', 'state', 'paid')`.
+   *
+   * If the connection breaks, a client may send the command again, and `INCRBY` may count twice. A transaction is never
+   * sent twice.
+   */
+  async call(command: string, ...args: Value[]): Promise<unknown> {
+    const guard = this.#guard();
+    checkNoPrefix(guard.server);
+    return guard.call([command, ...args]);
+  }
+
+  /** Rejects with Fenced if a write would. Call it just before an effect elsewhere, such as an email. */
+  async check(): Promise<void> {
+    await this.#guard().check();
+  }
+
+  /**
+   * Checks every token and runs the commands that `build` adds, all in one step, or changes nothing. Resolves with their
+   * replies. As in `MULTI`, a command's own error does not undo the commands before it.
+   */
+  async transaction(build: (tx: Transaction) => unknown): Promise<unknown[]> {
+    if (typeof build !== 'function') throw new TypeError('transaction() takes a function that adds the commands');
+    const { server } = this.#guard();
+    const commands: Words[] = [];
+    let isOpen = true;
+    const add = (words: Words) => {
+      if (!isOpen) throw new Error('this transaction has ended: add all commands before its function returns');
+      commands.push(words);
+      return tx;
+    };
+    const tx: Transaction = {
+      write: (key, ...args) => add(['SET', server.keyOf(key), ...args]),
+      call(...words) {
+        checkNoPrefix(server);
+        return add(words);
+      },
+    };
+    try {
+      await build(tx);
+    } finally {
+      isOpen = false;
+    }
+    return this.#guard().run(commands);
+  }
+}
+
+/** Writes under one lock's token. */
+export class Fence extends Writer {
+  /** @internal */
+  constructor(
+    guard: () => Guard,
+    readonly name: string,
+    readonly token: number,
+  ) {
+    super(guard);
+  }
+}
+
+/** The guard for data on the locks' own server. */
+export function guardOfLocks(leases: readonly Lease[]): Guard {
+  const server = leases[0]?.quorum.only;
+  if (!server) throw new Error('the servers of a quorum hold no data: use lock.fence(redis)');
+  const claims = leases.map(({ terms, token }) => ({ name: terms.name, token }));
+  return new Guard(server, 'lock', claims);
+}
+
+/** A lost lock advances no fence: the fence may have expired, and a later holder's token with it. */
+export function claimOf(lease: Lease, name = `fence:${lease.terms.name}`): Claim {
+  lease.checkExclusive();
+  lease.checkHeld();
+  return { name, token: lease.token };
+}
+
+/** Advances fences, and returns their guard. */
+export async function advance(redis: Redis, claims: readonly Claim[], expiry?: number): Promise<Guard> {
+  const guard = new Guard(Server.of(redis), 'fence', claims);
+  await guard.advance(expiry === undefined ? undefined : checkedTime('expiry', expiry, 1));
+  return guard;
+}
+
+/** Only the server knows which words of a command are keys. */
+function checkNoPrefix({ driver }: Server): void {
+  if (driver.prefix)
+    throw new Error('call() does not work with a client that has a keyPrefix: use a client without one');
+}

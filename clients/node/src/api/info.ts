@@ -1,0 +1,71 @@
+// Who holds a lock, as a majority of the servers sees it.
+import { majorityOf } from '../protocol/settings.js';
+import type { Quorum } from '../transport/quorum.js';
+import type { Server } from '../transport/server.js';
+import { fieldsOf } from '../transport/wire.js';
+import { noQuorum } from './errors.js';
+import { gather } from './patience.js';
+
+/** A lock that is held. Of several holders, it describes the first. */
+export interface LockInfo {
+  /** The holder's name; empty if it has none. */
+  readonly holder: string;
+  readonly token: number;
+  /** How long the lease lasts unless it is renewed, in ms. */
+  readonly ttl: number;
+  readonly mode: 'exclusive' | 'shared' | 'limit';
+  readonly holders: number;
+  /** The requests in the server's queue: one for each process that waits. */
+  readonly waiters: number;
+}
+
+/** The owner is kept apart: anyone who knows it can release the lock. */
+export interface Holding {
+  readonly owner: string;
+  readonly info: LockInfo;
+}
+
+/** Undefined if the lock is free. */
+export async function holdingOf(quorum: Quorum, name: string): Promise<Holding | undefined> {
+  const { servers } = quorum;
+  const majority = majorityOf(servers.length);
+  // Only one server has the queue, so a majority is enough only if the lock is free.
+  const { answers, failures } = await gather(
+    servers.map((server) => ask(server, name)),
+    (sofar) => sofar.filter((answer) => !answer).length >= majority,
+  );
+  if (answers.length < majority) throw noQuorum(quorum, name, 'looked up', failures);
+
+  const held = answers.filter((answer) => answer !== undefined);
+  const [agreeing = []] = held
+    .map((one) => held.filter((other) => agree(one, other)))
+    .sort((a, b) => b.length - a.length);
+  const silent = servers.length - answers.length;
+  const middle = agreeing
+    .sort((a, b) => a.info.token - b.info.token)
+    .slice(0, majority)
+    .at(-1);
+  if (!middle || agreeing.length + silent < majority) return undefined;
+  return { owner: middle.owner, info: { ...middle.info, waiters: Math.max(...held.map(({ info }) => info.waiters)) } };
+}
+
+/** Shared holders may have reached the servers in different orders. */
+function agree(one: Holding, other: Holding): boolean {
+  return one.owner === other.owner || (one.info.mode === 'shared' && other.info.mode === 'shared');
+}
+
+async function ask(server: Server, name: string): Promise<Holding | undefined> {
+  const key = server.keyOf(name);
+  const fields = fieldsOf(await server.driver.send(key, ['LOCK.INFO', key]));
+  if (String(fields.state) !== 'held') return undefined;
+  const owner = String(fields.owner);
+  const info = {
+    holder: owner.slice(0, Math.max(owner.lastIndexOf('/'), 0)),
+    token: Number(fields.token),
+    ttl: Number(fields['ttl-ms']),
+    mode: String(fields.mode) as LockInfo['mode'],
+    holders: Number(fields.holders),
+    waiters: Number(fields.waiters),
+  };
+  return { owner, info };
+}

@@ -1,0 +1,175 @@
+// A lock from its grant to its end: renewal, loss, release, hand-over.
+import { Hold, type Loss } from '../protocol/hold.js';
+import { Release } from '../protocol/release.js';
+import type { Grant } from '../protocol/round.js';
+import { ANSWER_MS } from '../protocol/timeout.js';
+import type { Quorum } from '../transport/quorum.js';
+import { ACKNOWLEDGE_MS } from '../transport/replicas.js';
+import { now } from './clock.js';
+import { format } from './detached.js';
+import { type LockLost, lockLost, noQuorum, quoted } from './errors.js';
+import type { Terms } from './options.js';
+import { patiently } from './patience.js';
+import type { Session } from './session.js';
+
+const WHY_LOST = {
+  broken: 'it was broken or deleted, or another client has it',
+  expired: 'its lease has expired',
+  stalled: 'it was not renewed in time, because this process stalled',
+};
+
+export class Lease {
+  readonly quorum: Quorum;
+  readonly terms: Terms;
+  readonly token: number;
+  readonly #session: Session;
+  readonly #hold: Hold;
+  #keepUntil: number;
+  #lost?: LockLost;
+  /** Made when it is first needed: it costs more than all else here. */
+  #controller?: AbortController;
+  /** Set once it is released or detached. */
+  #ended?: Promise<void>;
+  /** Called whenever the state may have changed. */
+  #watchers?: Set<() => void>;
+
+  constructor(session: Session, grant: Grant) {
+    const time = now();
+    this.quorum = session.quorum;
+    this.terms = session.terms;
+    this.token = grant.token;
+    this.#session = session;
+    this.#keepUntil = time + this.terms.holdAtLeast;
+    this.#hold = new Hold(this.terms, session, grant, this.terms.renew, time);
+    this.quorum.noteToken(grant.token);
+    session.run(this.#hold, false, () => this.#onStep());
+  }
+
+  /** Looks at the clock: after a stall, the program may run before the timer. */
+  get lost(): LockLost | undefined {
+    if (!this.#ended && !this.#lost && !this.#hold.isHeld(now())) this.#session.step();
+    return this.#lost;
+  }
+
+  get isHeld(): boolean {
+    return !this.lost && !this.#ended;
+  }
+
+  get remaining(): number {
+    return this.isHeld ? Math.max(this.#hold.endsAt - now(), 0) : 0;
+  }
+
+  get signal(): AbortSignal {
+    this.#controller ??= new AbortController();
+    if (this.lost) this.#controller.abort(this.#lost);
+    return this.#controller.signal;
+  }
+
+  checkHeld(): void {
+    if (!this.isHeld) throw this.#lost ?? lockLost(this.terms.name, 'it was released or detached');
+  }
+
+  checkExclusive(): void {
+    if (this.terms.mode === 'exclusive') return;
+    const why = 'a fence knows only the highest token, and would reject the other holders';
+    throw new TypeError(`lock ${quoted(this.terms.name)} is not exclusive: ${why}`);
+  }
+
+  /** Renews it now. Resolves with whether a majority has confirmed that. */
+  async extend(ttl = this.#hold.ttl): Promise<boolean> {
+    if (!this.isHeld) return false;
+    const sentAt = now();
+    const isConfirmed = () => this.#hold.grantedAt >= sentAt;
+    let watcher = () => {};
+    const decided = new Promise<void>((resolve) => {
+      watcher = () => (this.#lost || this.#ended || isConfirmed()) && resolve();
+    });
+    this.#watchers ??= new Set();
+    this.#watchers.add(watcher);
+    this.#hold.renew(ttl, sentAt);
+    this.#session.step();
+    await patiently(decided, ANSWER_MS + (this.terms.minReplicas > 0 ? ACKNOWLEDGE_MS : 0));
+    this.#watchers.delete(watcher);
+    return this.isHeld && isConfirmed();
+  }
+
+  /** As `extend`, but rejects with the reason why the lock could not be `verb`. */
+  async confirm(verb: string, ttl?: number): Promise<void> {
+    if (await this.extend(ttl)) return;
+    if (this.#hold.loss?.kind !== 'noQuorum') this.checkHeld();
+    throw noQuorum(this.quorum, this.terms.name, verb, this.#hold.failures);
+  }
+
+  stopRenewing(): void {
+    this.#hold.renews = false;
+  }
+
+  /** Counts the minimum time from now. */
+  keepFromNow(): void {
+    this.#keepUntil = now() + this.terms.holdAtLeast;
+  }
+
+  /** Rejects with LockLost if the lock was lost before. */
+  release(): Promise<void> {
+    const { lost } = this;
+    this.#ended ??= lost ? Promise.reject(lost) : this.#release();
+    this.#notify();
+    return this.#ended;
+  }
+
+  /** Releases a lock under which no work was done, regardless of its minimum time. */
+  async discard(): Promise<void> {
+    this.#keepUntil = now();
+    await this.release().catch(() => {});
+  }
+
+  /** Gives the lock up because another one of its group is lost. */
+  forfeit(reason: LockLost): void {
+    if (!this.isHeld) return;
+    this.#session.stop();
+    this.#session.release(this.#hold.owner);
+    this.#lose(reason);
+  }
+
+  async detach(): Promise<string> {
+    await this.confirm('detached');
+    this.checkHeld();
+    this.#session.stop();
+    this.#ended = Promise.resolve();
+    const { name, mode, servers } = this.terms;
+    const { owner, token, ttl } = this.#hold;
+    const holdAtLeast = Math.max(Math.ceil(this.#keepUntil - now()), 0);
+    return format({ key: this.quorum.first.keyOf(name), owner: owner.text, token, ttl, mode, servers, holdAtLeast });
+  }
+
+  #release(): Promise<void> {
+    const settings = { servers: this.terms.servers, ttl: this.#hold.ttl };
+    const release = new Release(settings, this.#session, this.#hold.owner, now(), this.#keepUntil);
+    return new Promise((resolve, reject) => {
+      this.#session.runRelease(release, true, () => {
+        if (release.result === 'notHeld') reject(this.#lose(this.#errorOf({ kind: 'broken' })));
+        else if (release.result) resolve();
+      });
+    });
+  }
+
+  #onStep(): void {
+    if (this.#hold.loss && !this.#lost) this.#lose(this.#errorOf(this.#hold.loss));
+    this.#notify();
+  }
+
+  #notify(): void {
+    if (this.#watchers) for (const watcher of this.#watchers) watcher();
+  }
+
+  #lose(reason: LockLost): LockLost {
+    this.#lost ??= reason;
+    this.#controller?.abort(this.#lost);
+    return this.#lost;
+  }
+
+  #errorOf(loss: Loss): LockLost {
+    if (loss.kind !== 'noQuorum') return lockLost(this.terms.name, WHY_LOST[loss.kind]);
+    return lockLost(this.terms.name, `it was not renewed in time (${this.quorum.describe(loss.failures)})`);
+  }
+}

@@ -1,0 +1,66 @@
+import { TTL_MIN } from '../protocol/settings.js';
+import type { Redis } from '../transport/server.js';
+import { advance, claimOf, Fence, type FenceOptions, guardOfLocks } from './fence.js';
+import type { Lease } from './lease.js';
+import { checkedTime, warnOfUnknown } from './options.js';
+import { fenceSql, type SqlClient } from './sql.js';
+
+/** A lock that you hold. It is renewed until you release it. */
+export class Lock extends Fence {
+  readonly #lease: Lease;
+
+  /** @internal */
+  constructor(lease: Lease) {
+    super(() => guardOfLocks([lease]), lease.terms.name, lease.token);
+    this.#lease = lease;
+  }
+
+  /** Aborted when the lock is lost. The reason is a LockLost. */
+  get signal(): AbortSignal {
+    return this.#lease.signal;
+  }
+
+  /** For how many ms you hold the lock if no further renewal succeeds; 0 once you no longer do. */
+  get remaining(): number {
+    return this.#lease.remaining;
+  }
+
+  /**
+   * Protects data on another server, with or without the module. It rejects the writes of all earlier holders from now
+   * on. A string in place of the options is the fence's name.
+   */
+  async fence(redis: Redis, options: string | FenceOptions = {}): Promise<Fence> {
+    const named: FenceOptions = typeof options === 'string' ? { name: options } : options;
+    warnOfUnknown(named, ['name', 'expiry']);
+    const claim = claimOf(this.#lease, named.name);
+    const guard = await advance(redis, [claim], named.expiry);
+    return new Fence(() => guard, claim.name, claim.token);
+  }
+
+  /** Call it after BEGIN and before any read. Rejects with Fenced if a later holder has been in this database. */
+  fenceSql(client: SqlClient): Promise<void> {
+    return fenceSql(client, [this.#lease]);
+  }
+
+  /** Renews the lock now; with `ttl`, for that many ms from now on. False if it is lost or no majority confirms it. */
+  async extend(ttl?: number): Promise<boolean> {
+    return this.#lease.extend(ttl === undefined ? undefined : checkedTime('ttl', ttl, TTL_MIN));
+  }
+
+  /**
+   * Hands the lock over: another process has one `ttl` to pass the string to `resume`. This process no longer renews or
+   * releases the lock. Keep the string secret: anyone who has it can release the lock.
+   */
+  detach(): Promise<string> {
+    return this.#lease.detach();
+  }
+
+  /** Gives the lock back. Rejects with LockLost if it was lost before. */
+  release(): Promise<void> {
+    return this.#lease.release();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.release();
+  }
+}

@@ -1,0 +1,130 @@
+// What users may set, and its checks.
+import { hostname } from 'node:os';
+import type { WaitLimit } from '../protocol/attempt.js';
+import { type Mode, TIME_MAX, TTL_MIN } from '../protocol/settings.js';
+import type { Subject } from '../transport/server.js';
+import { now } from './clock.js';
+import { quoted } from './errors.js';
+
+export interface Options {
+  /** How long to wait for the lock, in ms. By default there is no limit; 0 tries once. */
+  wait?: number;
+  /** How long the lock stays taken if this process dies, in ms: 30,000 by default. A living process renews it. */
+  ttl?: number;
+  /** Ends the waiting when it is aborted. */
+  signal?: AbortSignal;
+  /** Shares the lock with other shared holders, but not with an exclusive one. */
+  shared?: boolean;
+  /** A semaphore: up to this many hold the lock at once. Not on a quorum. */
+  limit?: number;
+  /** With false, the lock expires after `ttl` unless you call `extend()`. */
+  renew?: boolean;
+  /** The lock stays taken for this many ms from its grant, even if you release it earlier. */
+  holdAtLeast?: number;
+  /** How many replicas must acknowledge the grant and each renewal. Not on a quorum. */
+  minReplicas?: number;
+  /** The name that others see: `host:pid` by default. */
+  holder?: string;
+}
+
+/** The options for all locks of a `Lockfence`. */
+export interface Defaults extends Options {
+  /** The same as `holder`. */
+  name?: string;
+}
+
+export type ResumeOptions = Pick<Options, 'renew' | 'minReplicas'>;
+
+/** A lock's name and options, checked and complete. */
+export interface Terms extends Subject {
+  readonly limit: WaitLimit;
+  readonly signal: AbortSignal | undefined;
+  readonly renew: boolean;
+  readonly holdAtLeast: number;
+  /** What comes before the random digits of its owners. */
+  readonly ownerPrefix: string;
+}
+
+export const RESUME_OPTIONS = ['renew', 'minReplicas'];
+export const OPTIONS = ['wait', 'ttl', 'signal', 'shared', 'limit', 'holdAtLeast', 'holder', ...RESUME_OPTIONS];
+
+const DEFAULT_TTL = 30_000;
+const DEFAULT_OWNER_PREFIX = `${hostname()}:${process.pid}/`;
+/** An owner has at most 512 bytes, of which a slash and the random digits take 33. */
+const HOLDER_BYTES_MAX = 479;
+
+const warnings = new Set<string>();
+
+/** Warns once for each name. */
+export function warnOfUnknown(options: object, known: readonly string[]): void {
+  const unknown = typeof options === 'object' ? Object.keys(options ?? {}) : [String(options)];
+  for (const option of unknown) {
+    if (known.includes(option) || warnings.has(option)) continue;
+    warnings.add(option);
+    const text = `lockfence ignores the unknown option ${quoted(option)}. It knows ${known.join(', ')}`;
+    process.emitWarning(text, 'LockfenceWarning');
+  }
+}
+
+export function termsOf(name: string, options: Options, servers: number): Terms {
+  const { ttl = DEFAULT_TTL, signal, renew = true, holdAtLeast = 0, minReplicas = 0 } = options;
+  checkName(name);
+  checkFlag('renew', renew);
+  checkCount('minReplicas', minReplicas, 0);
+  if (minReplicas > 0 && servers > 1) throw new TypeError('minReplicas needs one server, not a quorum');
+  return {
+    name,
+    servers,
+    ttl: checkedTime('ttl', ttl, TTL_MIN),
+    mode: modeOf(options, servers),
+    minReplicas,
+    limit: limitOf(options),
+    signal,
+    renew,
+    holdAtLeast: checkedTime('holdAtLeast', holdAtLeast, 0),
+    ownerPrefix: ownerPrefixOf(options),
+  };
+}
+
+export function checkName(name: string): void {
+  if (typeof name !== 'string') throw new TypeError('the name of a lock is a string');
+}
+
+/** Rounds up to whole ms. */
+export function checkedTime(option: string, ms: number, least: number): number {
+  if (typeof ms !== 'number') throw new TypeError(`${option} is a number, in ms`);
+  if (ms >= least && ms <= TIME_MAX) return Math.ceil(ms);
+  throw new RangeError(`${option} is in ms, from ${least} to ${TIME_MAX} (365 days), not ${ms}`);
+}
+
+function checkCount(option: string, value: number, least: number): void {
+  if (!Number.isSafeInteger(value)) throw new TypeError(`${option} is a whole number`);
+  if (value < least) throw new RangeError(`${option} is at least ${least}, not ${value}`);
+}
+
+function checkFlag(option: string, value: boolean): void {
+  if (typeof value !== 'boolean') throw new TypeError(`${option} is true or false`);
+}
+
+function limitOf({ wait }: Options): WaitLimit {
+  if (wait === undefined || wait === Number.POSITIVE_INFINITY) return 'forever';
+  if (typeof wait !== 'number' || Number.isNaN(wait)) throw new TypeError('wait is a number, in ms');
+  return wait > 0 ? { until: now() + wait } : 'none';
+}
+
+function modeOf({ shared = false, limit }: Options, servers: number): Mode {
+  checkFlag('shared', shared);
+  if (limit === undefined) return shared ? 'shared' : 'exclusive';
+  checkCount('limit', limit, 1);
+  if (shared) throw new TypeError('a lock is shared or has a limit, not both');
+  if (servers > 1) throw new TypeError('limit needs one server: the majorities of a quorum could admit more holders');
+  return { limit };
+}
+
+function ownerPrefixOf({ holder }: Options): string {
+  if (holder === undefined) return DEFAULT_OWNER_PREFIX;
+  if (typeof holder !== 'string') throw new TypeError('holder is a string');
+  if (Buffer.byteLength(holder) > HOLDER_BYTES_MAX)
+    throw new RangeError(`holder has at most ${HOLDER_BYTES_MAX} bytes`);
+  return `${holder}/`;
+}

@@ -1,0 +1,55 @@
+// Waiting for servers outside of the protocol's state machines.
+import { NO_ANSWER } from '../protocol/message.js';
+import { majorityOf } from '../protocol/settings.js';
+import { Timeout } from '../protocol/timeout.js';
+import { errorOf } from '../transport/wire.js';
+import { Alarm, now } from './clock.js';
+
+/** When a majority has answered, slower servers have as long again, and at least this. */
+const GRACE_MS = 100;
+
+/** Resolves when `done` does, or when the servers have had their time. */
+export async function patiently(done: Promise<void>, ms?: number): Promise<void> {
+  const timeout = new Timeout(now(), ms);
+  let giveUp: () => void;
+  const alarm: Alarm = new Alarm(() => (timeout.hasPassed(now()) ? giveUp() : alarm.set(timeout.deadline)));
+  alarm.set(timeout.deadline);
+  await new Promise<void>((resolve) => {
+    giveUp = resolve;
+    void done.then(resolve);
+  });
+  alarm.clear();
+}
+
+export interface Gathered<T> {
+  readonly answers: T[];
+  /** For each server, why its answer is missing. */
+  readonly failures: ({ readonly error: Error } | undefined)[];
+}
+
+/** Collects the servers' answers until they are enough, so that a server that hangs does not hold up the others. */
+export async function gather<T>(
+  requests: readonly Promise<T>[],
+  isEnough: (answers: T[]) => boolean,
+): Promise<Gathered<T>> {
+  const answers: T[] = [];
+  const failures: Gathered<T>['failures'] = requests.map(() => NO_ANSWER);
+  const done = new Promise<void>((resolve) => {
+    const start = now();
+    const grace = new Alarm(resolve);
+    const settled = requests.map(async (request, server) => {
+      try {
+        answers.push(await request);
+        failures[server] = undefined;
+        if (isEnough(answers)) resolve();
+        else if (answers.length === majorityOf(requests.length))
+          grace.set(now() + Math.max(now() - start, GRACE_MS), false);
+      } catch (error) {
+        failures[server] = { error: errorOf(error) };
+      }
+    });
+    void Promise.all(settled).then(() => resolve());
+  });
+  await patiently(done);
+  return { answers, failures };
+}

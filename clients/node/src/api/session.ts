@@ -1,0 +1,114 @@
+// Drives the state machines of one lock, one after another: gives them replies and the time, and sends their requests.
+import { randomFillSync } from 'node:crypto';
+import { type Command, type Effects, type Machine, Owner, type Request } from '../protocol/message.js';
+import { Release } from '../protocol/release.js';
+import type { Quorum } from '../transport/quorum.js';
+import type { Wait } from '../transport/waiting.js';
+import { Alarm, now } from './clock.js';
+import type { Terms } from './options.js';
+
+const OWNER_BYTES = 16;
+/** One call to the system for many owners. */
+const random = Buffer.alloc(256 * OWNER_BYTES);
+let randomUsed = random.length;
+
+/** While a server of a quorum is down, every release fails there. Only this many are repeated for a minority. */
+const STRAGGLERS_MAX = 256;
+const stragglers = new Set<Release>();
+
+export class Session implements Effects {
+  /** Resolves when the servers have answered the latest release in the background. */
+  released?: Promise<void>;
+  /** Whether the program awaits the machine, so that the process must not end. */
+  isAwaited = true;
+  readonly #alarm = new Alarm(() => {
+    this.#machine?.onTime(now());
+    this.step();
+  });
+  #machine?: Machine;
+  #onStep?: () => void;
+  #wait?: Wait;
+  #lastId = 0;
+
+  constructor(
+    readonly quorum: Quorum,
+    readonly terms: Terms,
+  ) {}
+
+  /** Replaces the machine. `onStep` is called now, and whenever the machine may have changed. */
+  run(machine: Machine, isAwaited: boolean, onStep: () => void): void {
+    this.#machine = machine;
+    this.#onStep = onStep;
+    this.isAwaited = isAwaited;
+    this.step();
+  }
+
+  /** The same for a release, which goes on in the background once it has a result. */
+  runRelease(release: Release, isAwaited: boolean, onStep: () => void): void {
+    this.run(release, isAwaited, () => {
+      onStep();
+      if (!release.result) return;
+      this.isAwaited = false;
+      if (this.quorum.only || release.result === 'unconfirmed') return;
+      stragglers.delete(release);
+      if (release.deadline === undefined) return;
+      if (stragglers.size < STRAGGLERS_MAX) stragglers.add(release);
+      else this.stop();
+    });
+  }
+
+  stop(): void {
+    this.#machine = undefined;
+    this.#onStep = undefined;
+    this.#alarm.clear();
+  }
+
+  /** Call this after changing the machine. */
+  step(): void {
+    this.#onStep?.();
+    const deadline = this.#machine?.deadline;
+    if (deadline === undefined) this.#alarm.clear();
+    else this.#alarm.set(deadline, this.isAwaited);
+  }
+
+  send(server: number, owner: Owner, command: Command, sentAt: number): Request {
+    const request = { id: ++this.#lastId, server, owner, command, sentAt };
+    owner.onSent(request);
+    const wait = this.quorum.ask(this.terms, request, (reply) => {
+      owner.onReply(request, reply);
+      this.#machine?.onReply(request, reply, now());
+      this.step();
+    });
+    if (wait) this.#wait = wait;
+    return request;
+  }
+
+  abandonWait(): void {
+    this.#wait?.abandon();
+  }
+
+  release(owner: Owner): void {
+    const session = new Session(this.quorum, this.terms);
+    const release = new Release(this.terms, session, owner, now());
+    if (release.isAnswered) return;
+    this.released = new Promise((resolve) => session.runRelease(release, false, () => release.isAnswered && resolve()));
+  }
+
+  newOwner(): Owner {
+    if (randomUsed === random.length) {
+      randomFillSync(random);
+      randomUsed = 0;
+    }
+    const digits = random.toString('hex', randomUsed, randomUsed + OWNER_BYTES);
+    randomUsed += OWNER_BYTES;
+    return new Owner(this.terms.ownerPrefix + digits, this.terms.servers);
+  }
+
+  proposeToken(): number {
+    return this.quorum.proposeToken();
+  }
+
+  jittered(ms: number): number {
+    return ms * (1 - Math.random() / 2);
+  }
+}

@@ -1,0 +1,154 @@
+// The waiters of this process. Those for one lock stand in a line, and only the first of them asks the servers.
+import { setMaxListeners } from 'node:events';
+import { Attempt, type Outcome, type WaitLimit } from '../protocol/attempt.js';
+import type { Quorum } from '../transport/quorum.js';
+import { Alarm, now } from './clock.js';
+import { LockHeld, noQuorum, quoted } from './errors.js';
+import { Lease } from './lease.js';
+import type { Terms } from './options.js';
+import { patiently } from './patience.js';
+import { Session } from './session.js';
+
+/** How long a failed attempt waits for its release: the program may exit next. */
+const RELEASE_MS = 100;
+
+interface Line {
+  readonly id: string;
+  /** The one that asks the servers; undefined for a moment after it has left. */
+  first: Waiter | undefined;
+  /** The others, in order. */
+  behind: Set<Waiter> | undefined;
+  /** How many of them all want more than a shared lock. */
+  writers: number;
+}
+
+const lines = new Map<string, Line>();
+
+/** Resolves when the lock is granted. */
+export function waitFor(quorum: Quorum, terms: Terms): Promise<Lease> {
+  return new Promise((resolve, reject) => new Waiter(new Session(quorum, terms), resolve, reject).start());
+}
+
+class Waiter {
+  readonly #session: Session;
+  readonly #terms: Terms;
+  readonly #resolve: (lease: Lease) => void;
+  readonly #reject: (reason: unknown) => void;
+  #line?: Line;
+  #attempt?: Attempt;
+  /** Rings if its time runs out behind others. */
+  #alarm?: Alarm;
+
+  constructor(session: Session, resolve: (lease: Lease) => void, reject: (reason: unknown) => void) {
+    this.#session = session;
+    this.#terms = session.terms;
+    this.#resolve = resolve;
+    this.#reject = reject;
+  }
+
+  start(): void {
+    const { signal, limit, mode } = this.#terms;
+    if (signal) {
+      signal.throwIfAborted();
+      setMaxListeners(0, signal); // Many waits may share it: Node.js would warn at the eleventh.
+      signal.addEventListener('abort', this.#cancel);
+    }
+    if (limit === 'none') {
+      this.#ask('none');
+    } else if (mode !== 'exclusive' && !lines.get(this.#lineId)?.writers) {
+      // Several can hold this lock, so they try side by side and line up only if that fails.
+      this.#ask('none', false, () => this.#join());
+    } else {
+      this.#join();
+    }
+  }
+
+  get #lineId(): string {
+    return `${this.#session.quorum.id} ${this.#terms.name}`;
+  }
+
+  #join(): void {
+    const { name, mode, limit } = this.#terms;
+    const id = this.#lineId;
+    const line = lines.get(id) ?? { id, first: this, behind: undefined, writers: 0 };
+    this.#line = line;
+    if (mode !== 'shared') line.writers++;
+    if (line.first === this) {
+      lines.set(id, line);
+      this.#ask(limit, this.#session.quorum.first.hasWaitedFor(name));
+      return;
+    }
+    line.behind ??= new Set();
+    line.behind.add(this);
+    if (typeof limit !== 'object') return;
+    // One try tells whether the lock is held or the servers fail.
+    this.#alarm = new Alarm(() => {
+      this.#leave();
+      this.#ask('none');
+    });
+    this.#alarm.set(limit.until);
+  }
+
+  #leave(hasWon = false): void {
+    const line = this.#line;
+    if (!line) return;
+    this.#line = undefined;
+    this.#alarm?.clear();
+    line.behind?.delete(this);
+    if (this.#terms.mode !== 'shared') line.writers--;
+    if (line.first !== this) return;
+    line.first = undefined;
+    // Not at once: the signal that has cancelled this waiter may cancel the next ones, too.
+    if (line.behind?.size) void Promise.resolve().then(() => Waiter.#advance(line, hasWon));
+    else lines.delete(line.id);
+  }
+
+  static #advance(line: Line, isHeld: boolean): void {
+    const [next] = line.behind ?? [];
+    if (!next) {
+      lines.delete(line.id);
+      return;
+    }
+    line.first = next;
+    line.behind?.delete(next);
+    next.#alarm?.clear();
+    next.#ask(next.#terms.limit, isHeld);
+  }
+
+  #ask(limit: WaitLimit, isContended = false, onRefusal?: () => void): void {
+    const session = this.#session;
+    const plan = { limit, isContended, order: session.quorum.orderOf(this.#terms.name) };
+    const attempt = new Attempt(this.#terms, session, plan, now());
+    this.#attempt = attempt;
+    session.run(attempt, true, () => {
+      const { outcome } = attempt;
+      if (!outcome) return;
+      this.#attempt = undefined;
+      if (outcome.kind !== 'won') session.stop();
+      if (onRefusal && (outcome.kind === 'held' || outcome.kind === 'noQuorum')) onRefusal();
+      else this.#end(outcome);
+    });
+  }
+
+  readonly #cancel = (): void => {
+    if (!this.#attempt) this.#end({ kind: 'cancelled' });
+    this.#attempt?.cancel();
+    this.#session.step();
+  };
+
+  #end(outcome: Outcome): void {
+    const { released } = this.#session;
+    this.#terms.signal?.removeEventListener('abort', this.#cancel);
+    if (outcome.kind === 'won') this.#resolve(new Lease(this.#session, outcome.grant));
+    else if (released) void patiently(released, RELEASE_MS).then(() => this.#reject(this.#reasonOf(outcome)));
+    else this.#reject(this.#reasonOf(outcome));
+    this.#leave(outcome.kind === 'won');
+  }
+
+  #reasonOf(outcome: Outcome): unknown {
+    const { name, signal } = this.#terms;
+    if (outcome.kind === 'cancelled') return signal?.reason;
+    if (outcome.kind === 'noQuorum') return noQuorum(this.#session.quorum, name, 'acquired', outcome.failures);
+    return new LockHeld(`lock ${quoted(name)} is held by another client: try later, or wait longer`);
+  }
+}

@@ -1,0 +1,233 @@
+// Keeping a lock. It is held as long as a majority of the servers keeps the lease. Between renewals the servers are
+// asked whether the token is still valid, so that a broken lock is soon known.
+//
+// If a server loses the lease, another client may get the lock there. So that server is asked for a new lease, but
+// counts again only after a renewal that succeeds without it.
+import {
+  type Effects,
+  type Failure,
+  type Machine,
+  NO_ANSWER,
+  type Owner,
+  type Reply,
+  type Request,
+} from './message.js';
+import type { Ballot, Grant } from './round.js';
+import { leaseEnd, longestPause, majorityOf, type Settings } from './settings.js';
+
+/** Often enough to notice within a second that the lock was broken. */
+const CHECK_EVERY_MS = 800;
+/** The parts of the ttl after which the lease is renewed: usually, and if a server lacks it or did not answer. */
+const RENEWAL_FACTOR = 1 / 3;
+const RETRY_FACTOR = 1 / 12;
+/** A process that wakes later than this part of the ttl has stalled. */
+const STALL_FACTOR = 1 / 4;
+
+export type Loss =
+  /** `expired`: it was not to be renewed. `broken`: too few servers still have the lease. */
+  | { readonly kind: 'expired' | 'stalled' | 'broken' }
+  | { readonly kind: 'noQuorum'; readonly failures: readonly (Failure | undefined)[] };
+
+/** The lease at one server. */
+interface AtServer {
+  state: 'counts' | 'retaken' | 'missing';
+  /** This owner's token there, if it can be checked. */
+  token: number | undefined;
+  /** When the last request that it granted was sent, and when that lease ends. */
+  grantedAt: number;
+  endsAt: number;
+  /** The open request for a missing lease. */
+  claim: Request | undefined;
+  /** Replies to requests with a lower id are about an earlier lease or ttl. */
+  firstId: number;
+  failure: Failure | undefined;
+}
+
+export class Hold implements Machine {
+  readonly owner: Owner;
+  readonly token: number;
+  ttl: number;
+  /** When the last renewal that a majority granted was sent, and when that lease ends. */
+  grantedAt: number;
+  endsAt: number;
+  loss?: Loss;
+  readonly #settings: Settings;
+  readonly #effects: Effects;
+  readonly #servers: AtServer[];
+  /** When the last renewal was sent; undefined before the first. */
+  #renewedAt?: number;
+  #nextRenewal: number;
+  #nextCheck: number;
+
+  /** Late replies to the round of `grant` belong to this machine, too. */
+  constructor(
+    settings: Settings,
+    effects: Effects,
+    grant: Grant,
+    public renews: boolean,
+    now: number,
+  ) {
+    this.#settings = settings;
+    this.#effects = effects;
+    this.owner = grant.owner;
+    this.token = grant.token;
+    this.ttl = settings.ttl;
+    this.grantedAt = grant.startedAt;
+    this.endsAt = leaseEnd(grant.startedAt, settings.ttl);
+    this.#servers = grant.ballots.map((ballot) => atServer(ballot, this.grantedAt, this.endsAt));
+    this.#nextRenewal = this.#afterSuccess();
+    this.#nextCheck = now + CHECK_EVERY_MS;
+  }
+
+  get deadline(): number | undefined {
+    return this.loss ? undefined : this.#nextStep;
+  }
+
+  /** Why each server has not confirmed the last renewal. */
+  get failures(): (Failure | undefined)[] {
+    return this.#servers.map((at) => at.failure ?? (at.grantedAt === this.#renewedAt ? undefined : NO_ANSWER));
+  }
+
+  onTime(now: number): void {
+    if (!this.isHeld(now)) return;
+    if (this.renews && this.#nextRenewal <= now) this.renew(this.ttl, now);
+    else if (this.#nextCheck <= now) this.#check(now);
+  }
+
+  onReply(request: Request, reply: Reply, now: number): void {
+    const at = this.#servers[request.server];
+    // The clock comes first: a reply that arrives after the lease has ended proves nothing.
+    if (!this.isHeld(now) || !at) return;
+    if (request === at.claim) this.#onClaim(at, request, reply);
+    else if (at.state === 'missing' || request.id < at.firstId) return;
+    else if (request.command.kind === 'check') this.#onCheck(at, reply, now);
+    else if (request.command.kind === 'extend' && request.sentAt > at.grantedAt) this.#onRenewal(at, request, reply);
+    this.#tally();
+  }
+
+  /** Ends the hold if its time has passed. */
+  isHeld(now: number): boolean {
+    if (!this.loss && now >= this.endsAt) this.#lose(this.#expiry(now));
+    return !this.loss;
+  }
+
+  /** EXTEND where the lease is, ACQUIRE where it is missing. Later renewals keep this ttl. */
+  renew(ttl: number, now: number): void {
+    const hasSucceeded = this.grantedAt === this.#renewedAt;
+    this.#servers.forEach((at, server) => {
+      if (hasSucceeded && at.state === 'retaken') at.state = 'counts';
+      if (at.state === 'missing') {
+        const minToken = at.failure?.cause === 'tooFarAhead' ? undefined : this.token;
+        at.claim = this.#effects.send(server, this.owner, { kind: 'acquire', ttl, minToken }, now);
+        return;
+      }
+      const { id } = this.#effects.send(server, this.owner, { kind: 'extend', ttl }, now);
+      if (ttl < this.ttl) {
+        // This shortens the lease even if its reply is lost.
+        at.endsAt = Math.min(at.endsAt, leaseEnd(now, ttl));
+        at.firstId = id;
+      }
+    });
+    this.ttl = ttl;
+    this.#renewedAt = now;
+    this.#nextRenewal = now + this.#effects.jittered(Math.max(longestPause(ttl), ttl * RETRY_FACTOR));
+    this.#nextCheck = now + CHECK_EVERY_MS;
+    this.#tally();
+  }
+
+  get #nextStep(): number {
+    const next = Math.min(this.endsAt, this.#nextCheck);
+    return this.renews ? Math.min(next, this.#nextRenewal) : next;
+  }
+
+  #check(now: number): void {
+    this.#nextCheck = now + CHECK_EVERY_MS;
+    this.#servers.forEach(({ state, token }, server) => {
+      if (state === 'missing') return;
+      if (token === undefined)
+        this.#nextRenewal = now; // A renewal tells as much.
+      else this.#effects.send(server, this.owner, { kind: 'check', token }, now);
+    });
+  }
+
+  #onClaim(at: AtServer, request: Request, reply: Reply): void {
+    at.claim = undefined;
+    at.failure = reply.kind === 'failed' ? reply : undefined;
+    if (reply.kind !== 'granted' && reply.kind !== 'confirmed') return;
+    at.state = this.#renewedAt === undefined ? 'counts' : 'retaken';
+    at.token = reply.kind === 'granted' ? reply.token : undefined;
+    at.firstId = request.id;
+    credit(at, request);
+  }
+
+  #onRenewal(at: AtServer, request: Request, reply: Reply): void {
+    at.failure = reply.kind === 'failed' ? reply : undefined;
+    if (reply.kind === 'confirmed') credit(at, request);
+    else if (reply.kind === 'denied') at.state = 'missing';
+  }
+
+  #onCheck(at: AtServer, reply: Reply, now: number): void {
+    // At a server of a quorum, a shared lease may have a higher token than the one that it was raised to.
+    const isInDoubt = reply.kind === 'denied' && this.#settings.mode === 'shared' && this.#servers.length > 1;
+    const isForbidden = reply.kind === 'failed' && reply.cause === 'final';
+    if (isInDoubt || isForbidden) {
+      at.token = undefined;
+      this.#nextRenewal = now;
+    } else if (reply.kind === 'denied') {
+      at.state = 'missing';
+    }
+  }
+
+  #tally(): void {
+    const grantedAt = this.#ofMajority('grantedAt');
+    const endsAt = this.#ofMajority('endsAt');
+    if (grantedAt === undefined || endsAt === undefined) {
+      this.#lose({ kind: 'broken' });
+      return;
+    }
+    const isRenewed = grantedAt > this.grantedAt;
+    this.grantedAt = grantedAt;
+    this.endsAt = endsAt;
+    if (isRenewed) this.#nextRenewal = this.#afterSuccess();
+  }
+
+  /** The latest time that a majority has reached; undefined if too few servers count. */
+  #ofMajority(time: 'grantedAt' | 'endsAt'): number | undefined {
+    const times = this.#servers.filter(({ state }) => state === 'counts').map((at) => at[time]);
+    return times.sort((a, b) => b - a)[majorityOf(this.#servers.length) - 1];
+  }
+
+  /** When to renew. Sooner if a server lacks the lease: until it has one, the lock survives fewer failures. */
+  #afterSuccess(): number {
+    const couldRetake = this.#servers.some((at) => at.state === 'missing' && !at.failure);
+    const lease = this.endsAt - this.grantedAt;
+    return this.grantedAt + this.#effects.jittered(lease * (couldRetake ? RETRY_FACTOR : RENEWAL_FACTOR));
+  }
+
+  #expiry(now: number): Loss {
+    if (!this.renews) return { kind: 'expired' };
+    const lateBy = now - this.#nextStep;
+    const wasAsked = this.#renewedAt !== undefined && this.#renewedAt > this.grantedAt;
+    if (!wasAsked || lateBy > this.ttl * STALL_FACTOR) return { kind: 'stalled' };
+    return { kind: 'noQuorum', failures: this.failures };
+  }
+
+  #lose(loss: Loss): void {
+    this.loss = loss;
+    // A lease that is not renewed here ends by itself, unless another process has taken it over.
+    if (loss.kind !== 'expired') this.#effects.release(this.owner);
+  }
+}
+
+function atServer(ballot: Ballot, grantedAt: number, endsAt: number): AtServer {
+  const token = 'token' in ballot ? ballot.token : undefined;
+  const state = token !== undefined || ballot.kind === 'resumed' ? 'counts' : 'missing';
+  const claim = ballot.kind === 'asked' ? ballot.request : undefined;
+  return { state, token, grantedAt, endsAt, claim, firstId: 0, failure: undefined };
+}
+
+/** The server has granted this request. */
+function credit(at: AtServer, { command, sentAt }: Request): void {
+  at.grantedAt = sentAt;
+  if ('ttl' in command) at.endsAt = leaseEnd(sentAt, command.ttl);
+}

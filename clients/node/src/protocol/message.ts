@@ -1,0 +1,102 @@
+// What passes between the protocol's state machines and the code that drives them.
+import { perServer } from './settings.js';
+
+export type Command =
+  | { readonly kind: 'acquire'; readonly ttl: number; readonly minToken?: number }
+  /** Acquires through the server's queue. Without `timeout` there is no limit. */
+  | { readonly kind: 'wait'; readonly ttl: number; readonly timeout?: number }
+  /** Acquires as an owner that waits, to learn how many do. */
+  | { readonly kind: 'probe'; readonly ttl: number }
+  | { readonly kind: 'extend'; readonly ttl: number; readonly minToken?: number }
+  | { readonly kind: 'check'; readonly token: number }
+  | { readonly kind: 'release' };
+
+export interface Request {
+  /** Later requests have higher ones. */
+  readonly id: number;
+  readonly server: number;
+  readonly owner: Owner;
+  readonly command: Command;
+  /** A time just before it was sent. */
+  readonly sentAt: number;
+}
+
+export type Reply =
+  | { readonly kind: 'granted'; readonly token: number }
+  /** Another client has the lock. */
+  | { readonly kind: 'taken'; readonly waiters: number }
+  /** To extend, check and release: the owner had the lease, or it did not. */
+  | { readonly kind: 'confirmed' }
+  | { readonly kind: 'denied' }
+  | Failure;
+
+export interface Failure {
+  readonly kind: 'failed';
+  /**
+   * - `unsent`: the request never left this process.
+   * - `unknown`: no answer came.
+   * - `temporary`: the server refuses for now.
+   * - `tooFarAhead`: the server refuses `minToken`.
+   * - `final`: asking again does not help.
+   */
+  readonly cause: 'unsent' | 'unknown' | 'temporary' | 'tooFarAhead' | 'final';
+  readonly error: Error;
+}
+
+export function failure(cause: Failure['cause'], message: string): Failure {
+  return { kind: 'failed', cause, error: new Error(message) };
+}
+
+export const NO_ANSWER = failure('unknown', 'no answer');
+
+/** The owner of a lease. It is never used again after its release. */
+export class Owner {
+  /** For each server, the requests that it has granted or may yet grant. */
+  readonly #claims: number[];
+
+  constructor(
+    readonly text: string,
+    servers: number,
+  ) {
+    this.#claims = perServer(servers, () => 0);
+  }
+
+  mayHaveLease(server: number): boolean {
+    return this.#claims[server] !== 0;
+  }
+
+  onSent(request: Request): void {
+    this.#add(request, 1);
+  }
+
+  onReply(request: Request, reply: Reply): void {
+    // A driver may have sent a request twice, so even a refusal can follow a grant.
+    const isUnsent = reply.kind === 'failed' && reply.cause === 'unsent';
+    if (reply.kind === 'taken' || isUnsent) this.#add(request, -1);
+  }
+
+  #add({ server }: Request, claims: number): void {
+    this.#claims[server] = (this.#claims[server] ?? 0) + claims;
+  }
+}
+
+/** All that a state machine needs of the world. No method calls back into the machine. */
+export interface Effects {
+  send(server: number, owner: Owner, command: Command, now: number): Request;
+  /** Closes the connection of the request that waits, so that the server takes it out of its queue. */
+  abandonWait(): void;
+  /** Runs a `Release` for this owner in the background. */
+  release(owner: Owner): void;
+  newOwner(): Owner;
+  /** A token a little ahead of the wall clock, and above all that this client has had. */
+  proposeToken(): number;
+  /** `ms`, less up to half of it at random: clients that collided once should not collide again. */
+  jittered(ms: number): number;
+}
+
+export interface Machine {
+  /** When to call `onTime`; undefined if there is no need. */
+  readonly deadline: number | undefined;
+  onTime(now: number): void;
+  onReply(request: Request, reply: Reply, now: number): void;
+}

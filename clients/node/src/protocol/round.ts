@@ -1,0 +1,198 @@
+// One round: ACQUIRE at all servers under one owner, then one token, T, for a majority of them.
+// A round counts only replies to its own requests: a lease that began earlier proves nothing.
+import {
+  type Command,
+  type Effects,
+  type Failure,
+  NO_ANSWER,
+  type Owner,
+  type Reply,
+  type Request,
+} from './message.js';
+import { count, leaseEnd, longestPause, majorityOf, perServer, type Settings } from './settings.js';
+import { Timeout } from './timeout.js';
+
+/** When a majority has answered, slower servers have as long again, and at least this. */
+const GRACE_MS = 4;
+
+/** The latest answer of one server. */
+export type Ballot =
+  | Asked
+  /** Granted to the process that handed the lock over. The server's own token is not known. */
+  | { readonly kind: 'resumed' }
+  | { readonly kind: 'granted'; readonly token: number }
+  /** Granted, but T is too far ahead of this server's clock. The lease still keeps others out. */
+  | { readonly kind: 'below'; readonly token: number; readonly refusal: Failure }
+  | { readonly kind: 'taken'; readonly waiters: number }
+  | Failure;
+
+interface Asked {
+  readonly kind: 'asked';
+  readonly request: Request;
+  /** Set if the request raises a grant to T. */
+  readonly raise?: { readonly from: number; readonly to: number };
+}
+
+/** A lock that was won. */
+export interface Grant {
+  readonly owner: Owner;
+  readonly token: number;
+  /** The lease counts from here. */
+  readonly startedAt: number;
+  readonly ballots: readonly Ballot[];
+}
+
+export class Round {
+  readonly ballots: Ballot[];
+  readonly #settings: Settings;
+  readonly #effects: Effects;
+  readonly #majority: number;
+  readonly #lostBefore: number;
+  #timeout: Timeout;
+  /** T, once it is chosen. */
+  #token?: number;
+  /** Set if no token is within reach of a majority. Only then do higher tokens count for T. */
+  #countsHigher = false;
+  /** Until when slower servers are waited for. */
+  #grace: 'notBegun' | { readonly until: number } | 'over' = 'notBegun';
+
+  /** Asks all servers. Each round that was lost before doubles the time for slower servers. */
+  constructor(
+    settings: Settings,
+    effects: Effects,
+    readonly owner: Owner,
+    lostBefore: number,
+    readonly startedAt: number,
+  ) {
+    this.#settings = settings;
+    this.#effects = effects;
+    this.#majority = majorityOf(settings.servers);
+    this.#lostBefore = lostBefore;
+    this.#timeout = new Timeout(startedAt);
+    const minToken = settings.servers > 1 ? effects.proposeToken() : undefined;
+    const command: Command = { kind: 'acquire', ttl: settings.ttl, minToken };
+    this.ballots = perServer<Ballot>(settings.servers, (server) => this.#ask(server, command, startedAt));
+  }
+
+  get deadline(): number {
+    const { deadline } = this.#timeout;
+    return typeof this.#grace === 'object' ? Math.min(this.#grace.until, deadline) : deadline;
+  }
+
+  /** Whether all servers have answered, or the slower ones have had their time. */
+  get isSettled(): boolean {
+    return this.#grace === 'over' || !this.ballots.some(isAsked);
+  }
+
+  /** Whether a majority has granted the lock or said that it is held. */
+  get hasQuorum(): boolean {
+    return count(this.ballots, isAnswer) >= this.#majority;
+  }
+
+  /** `late`: a majority granted the lock, but the lease is over already. */
+  verdict(now: number): Grant | 'pending' | 'lost' | 'late' {
+    const { owner, startedAt, ballots } = this;
+    const token = this.#token;
+    if (token === undefined) return this.isSettled ? 'lost' : 'pending';
+    if (this.#votesFor(token) < this.#majority) return ballots.some(isAsked) ? 'pending' : 'lost';
+    return now < leaseEnd(startedAt, this.#settings.ttl) ? { owner, token, startedAt, ballots } : 'late';
+  }
+
+  onReply(request: Request, reply: Reply, now: number): void {
+    const ballot = this.ballots[request.server];
+    if (ballot?.kind !== 'asked' || ballot.request !== request) return;
+    this.ballots[request.server] = this.#ballotOf(ballot, reply, now);
+    this.#proceed(now);
+  }
+
+  onTime(now: number): void {
+    if (typeof this.#grace === 'object' && this.#grace.until <= now) this.#grace = 'over';
+    if (this.#timeout.hasPassed(now)) {
+      this.ballots.forEach((ballot, server) => {
+        if (isAsked(ballot)) this.ballots[server] = NO_ANSWER;
+      });
+    }
+    this.#proceed(now);
+  }
+
+  #ask(server: number, command: Command, now: number, raise?: Asked['raise']): Asked {
+    return { kind: 'asked', request: this.#effects.send(server, this.owner, command, now), raise };
+  }
+
+  #ballotOf({ request: { server, command }, raise }: Asked, reply: Reply, now: number): Ballot {
+    if (reply.kind === 'confirmed' && raise) return { kind: 'granted', token: raise.to };
+    if (reply.kind === 'confirmed' || reply.kind === 'denied') return { kind: 'taken', waiters: 0 };
+    if (reply.kind !== 'failed' || reply.cause !== 'tooFarAhead') return reply;
+    if (raise) return { kind: 'below', token: raise.from, refusal: reply };
+    // A clock far ahead of this server's, this client's or another server's, must not shut the server out.
+    const hadProposal = command.kind === 'acquire' && command.minToken !== undefined;
+    return hadProposal ? this.#ask(server, { kind: 'acquire', ttl: this.#settings.ttl }, now) : reply;
+  }
+
+  #proceed(now: number): void {
+    if (this.#grace === 'notBegun' && !this.isSettled && this.hasQuorum) {
+      const grace = Math.max(now - this.startedAt, GRACE_MS) * 2 ** this.#lostBefore;
+      this.#grace = { until: now + Math.min(grace, longestPause(this.#settings.ttl)) };
+    }
+    this.#chooseToken();
+    if (this.#token !== undefined && !this.#countsHigher) this.#raise(this.#token, now);
+  }
+
+  #chooseToken(): void {
+    if (this.#token === undefined) {
+      // Waits for slower servers unless a majority agrees, so that one server whose clock is ahead does not set T.
+      const token = this.#lowestOfMajority('granted');
+      if (token !== undefined && (this.isSettled || this.#votesFor(token) >= this.#majority)) this.#token = token;
+    } else if (this.#isOutOfReach(this.#token)) {
+      const token = this.#lowestOfMajority('granted');
+      this.#countsHigher = token === undefined;
+      this.#token = token ?? this.#lowestOfMajority('granted', 'below');
+    }
+  }
+
+  /** Whether all have answered, and refusals leave `token` without a majority. */
+  #isOutOfReach(token: number): boolean {
+    const isRefused = this.ballots.some(({ kind }) => kind === 'below');
+    return isRefused && !this.ballots.some(isAsked) && this.#votesFor(token) < this.#majority;
+  }
+
+  /** The lowest token to which a majority can be raised, among the ballots of these kinds. */
+  #lowestOfMajority(...kinds: Ballot['kind'][]): number | undefined {
+    const tokens = [];
+    for (const ballot of this.ballots) {
+      if ('token' in ballot && kinds.includes(ballot.kind)) tokens.push(ballot.token);
+    }
+    return tokens.sort((a, b) => a - b)[this.#majority - 1];
+  }
+
+  #votesFor(token: number): number {
+    return this.#countsHigher
+      ? count(this.ballots, (ballot) => 'token' in ballot && ballot.token >= token)
+      : count(this.ballots, (ballot) => ballot.kind === 'granted' && ballot.token === token);
+  }
+
+  /** Raises the servers below T. Those above it keep others out, but may just have given T to a rival. */
+  #raise(token: number, now: number): void {
+    this.ballots.forEach((ballot, server) => {
+      if (ballot.kind !== 'granted' || ballot.token >= token) return;
+      const command: Command = { kind: 'extend', ttl: this.#settings.ttl, minToken: token };
+      this.ballots[server] = this.#ask(server, command, now, { from: ballot.token, to: token });
+      this.#timeout = new Timeout(now);
+    });
+  }
+}
+
+/** Why a server has neither granted the lock with a usable token nor said that it is held. */
+export function failureOf(ballot: Ballot): Failure | undefined {
+  if (ballot.kind === 'asked') return ballot.raise ? undefined : NO_ANSWER;
+  if (ballot.kind === 'below') return ballot.refusal;
+  return ballot.kind === 'failed' ? ballot : undefined;
+}
+
+function isAsked({ kind }: Ballot): boolean {
+  return kind === 'asked';
+}
+
+function isAnswer(ballot: Ballot): boolean {
+  return ballot.kind === 'asked' ? ballot.raise !== undefined : ballot.kind !== 'failed';
+}

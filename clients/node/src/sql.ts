@@ -1,0 +1,1 @@
+export { createTable, type SqlClient } from './api/sql.js';

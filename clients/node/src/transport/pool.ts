@@ -1,0 +1,85 @@
+// Connections for commands that block. They are reused, and closed when they are idle or lead to a former primary.
+import { clearInterval, setInterval } from 'node:timers';
+import type { Connection, Driver } from './driver.js';
+
+const SWEEP_EVERY_MS = 250;
+const IDLE_SWEEPS = 12;
+
+export interface Pooled {
+  readonly connection: Connection;
+  /** Where the user's client sent `key` when this was opened. */
+  readonly route: unknown;
+  /** The key of its latest request. */
+  key: string;
+}
+
+export class Pool {
+  readonly #driver: Driver;
+  readonly #size: number;
+  readonly #all = new Set<Pooled>();
+  /** The latest is last, so that connections which are not needed stay idle. */
+  #idle: { readonly pooled: Pooled; sweeps: number }[] = [];
+  #stopSweeping?: () => void;
+
+  constructor(driver: Driver, size: number) {
+    this.#driver = driver;
+    this.#size = size;
+  }
+
+  /** Whether an idle connection was last used for this key. */
+  hasServed(key: string): boolean {
+    return this.#idle.some(({ pooled }) => pooled.key === key && this.isCurrent(pooled));
+  }
+
+  /** A connection to the primary of `key`; undefined if all are in use. */
+  take(key: string): Pooled | undefined {
+    const route = this.#driver.route(key);
+    const pooled = this.#idle.findLast((idle) => idle.pooled.route === route)?.pooled;
+    if (pooled) {
+      this.#unlist(pooled);
+      pooled.key = key;
+      return pooled;
+    }
+    if (this.#all.size >= this.#size && this.#idle[0]) this.close(this.#idle[0].pooled);
+    return this.#all.size < this.#size ? this.#open(key, route) : undefined;
+  }
+
+  giveBack(pooled: Pooled): void {
+    if (this.#all.has(pooled)) this.#idle.push({ pooled, sweeps: 0 });
+  }
+
+  close(pooled: Pooled): void {
+    if (!this.#all.delete(pooled)) return;
+    this.#unlist(pooled);
+    pooled.connection.close();
+    if (this.#all.size === 0) this.#stopSweeping?.();
+  }
+
+  /** Whether the user's client still goes to the same server. */
+  isCurrent({ key, route }: Pooled): boolean {
+    return !this.#driver.isClosed() && this.#driver.route(key) === route;
+  }
+
+  #unlist(pooled: Pooled): void {
+    this.#idle = this.#idle.filter((idle) => idle.pooled !== pooled);
+  }
+
+  #open(key: string, route: unknown): Pooled {
+    const pooled = { connection: this.#driver.connect(key), route, key };
+    if (this.#all.size === 0) {
+      const unlisten = this.#driver.onClose(() => this.#sweep());
+      const timer = setInterval(() => this.#sweep(), SWEEP_EVERY_MS).unref();
+      this.#stopSweeping = () => {
+        clearInterval(timer);
+        unlisten();
+      };
+    }
+    this.#all.add(pooled);
+    return pooled;
+  }
+
+  #sweep(): void {
+    for (const pooled of this.#all) if (!this.isCurrent(pooled)) this.close(pooled);
+    for (const idle of this.#idle) if (++idle.sweeps > IDLE_SWEEPS) this.close(idle.pooled);
+  }
+}

@@ -1,0 +1,88 @@
+// The servers of a lock. One server is a quorum of one.
+import { type Failure, failure, type Reply, type Request } from '../protocol/message.js';
+import { orderOf } from '../protocol/order.js';
+import { type Redis, Server, type Subject } from './server.js';
+import type { Wait } from './waiting.js';
+
+/** How far ahead of the wall clock a token is proposed. If the servers' clocks are closer, all of them issue it. */
+const TOKEN_LEAD_MS = 200;
+const TOKENS_PER_MS = 1000;
+const ONLY_SERVER = [0];
+
+export class Quorum {
+  readonly servers: readonly Server[];
+  readonly first: Server;
+  /** The same for all quorums of the same clients. */
+  readonly id: string;
+  #highestToken = 0;
+  #hasWarned = false;
+
+  constructor(clients: readonly Redis[]) {
+    this.servers = clients.map(Server.of);
+    if (!this.servers[0]) throw new TypeError('expected at least one client');
+    this.first = this.servers[0];
+    this.id = this.servers.map(({ id }) => id).join();
+  }
+
+  /** The server, if there is only one. */
+  get only(): Server | undefined {
+    return this.servers.length === 1 ? this.first : undefined;
+  }
+
+  orderOf(name: string): readonly number[] {
+    if (this.only) return ONLY_SERVER;
+    const names = this.servers.map(({ driver }) => driver.name);
+    return orderOf(this.first.keyOf(name), names);
+  }
+
+  proposeToken(): number {
+    return Math.max((Date.now() + TOKEN_LEAD_MS) * TOKENS_PER_MS, this.#highestToken + 1);
+  }
+
+  noteToken(token: number): void {
+    this.#highestToken = Math.max(this.#highestToken, token);
+  }
+
+  /** As `Server.ask`. A vote counts only once it is known which server gave it. */
+  ask(subject: Subject, request: Request, onReply: (reply: Reply) => void): Wait | undefined {
+    const server = this.servers[request.server];
+    if (!server) throw new RangeError(`there is no server ${request.server}`);
+    const { kind } = request.command;
+    if (this.only || (kind !== 'acquire' && kind !== 'extend')) return server.ask(subject, request, onReply);
+
+    void server.identity.learn();
+    return server.ask(subject, request, (reply) => {
+      const vote = () => onReply(this.#doubleVote() ?? reply);
+      const learning = reply.kind === 'failed' ? undefined : server.identity.learn();
+      if (learning) void learning.then(vote);
+      else vote();
+    });
+  }
+
+  /** The servers' errors in one line. */
+  describe(failures: readonly (Pick<Failure, 'error'> | undefined)[]): string {
+    const lines = this.servers.flatMap(({ driver }, server) => {
+      const error = failures[server]?.error;
+      if (!error) return [];
+      const text = error.message || error.constructor.name;
+      const hint = /^ERR unknown command .LOCK\./i.test(text) ? ' (the server lacks the lockfence module)' : '';
+      return `${driver.name}: ${text}${hint}`;
+    });
+    return lines.join('; ');
+  }
+
+  #doubleVote(): Failure | undefined {
+    for (const [index, server] of this.servers.entries()) {
+      const { runId } = server.identity;
+      for (const other of this.servers.slice(0, index)) {
+        if (other !== server && (runId === undefined || other.identity.runId !== runId)) continue;
+        const text = `${other.driver.name} and ${server.driver.name} are the same server`;
+        if (other.driver.database === server.driver.database) return failure('final', `${text}, which has one vote`);
+        // Its databases vote independently, so they keep a second holder out.
+        if (!this.#hasWarned) process.emitWarning(`${text}: they fail together`, 'LockfenceWarning');
+        this.#hasWarned = true;
+      }
+    }
+    return undefined;
+  }
+}
