@@ -1,0 +1,17 @@
+# Adds the module and the program to an official Redis or Valkey image. In the top folder:
+#
+#   docker build -f packaging/Dockerfile --build-arg SERVER=valkey/valkey:9 -t lockfence .
+#
+# The image must be based on Debian 12 or later: Alpine has no glibc.
+ARG SERVER=redis:8
+
+FROM rust:1.95-bookworm AS build
+RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev
+WORKDIR /src
+COPY . .
+RUN packaging/build tarball && mkdir /staged && tar -xf target/dist/*.tar.gz -C /staged --strip-components=1
+
+FROM $SERVER
+COPY --from=build /staged /usr
+# The entry point of both images passes options to its server.
+CMD ["--loadmodule", "/usr/lib/redis/modules/liblockfence.so"]

@@ -1,0 +1,103 @@
+"""What pip, npm and cargo install, from a package and from git. Git serves the last commit, without later edits."""
+
+import shutil
+
+import pytest
+
+from support import ROOT, TARGET, assert_program_writes, assert_written, documented, sh
+
+REPO = ROOT.as_uri()
+
+PYTHON = """
+import sys, redis
+from lockfence import Lockfence
+
+with Lockfence(redis.Redis.from_url(sys.argv[1])).lock("lock:{hello}") as lock:
+    lock.write("{hello}:state", "installed")
+"""
+
+NODE_IMPORTS = {
+    "main.mjs": "import { createClient } from 'redis'; import { Lockfence } from 'lockfence';",
+    "main.cjs": "const { createClient } = require('redis'); const { Lockfence } = require('lockfence');",
+}
+NODE = """
+createClient({ url: process.argv[2] }).connect().then(async (redis) => {
+  await new Lockfence(redis).using('lock:{hello}', {}, (lock) => lock.write('{hello}:state', 'installed'));
+  await redis.close();
+});
+"""
+
+RUST = """
+use lockfence_client::{Lockfence, Options};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let url = std::env::args().nth(1).unwrap();
+    let locks = Lockfence::builder().node(&url).build()?;
+    let held = locks.acquire("lock:{hello}", Options::wait_forever()).await?;
+    held.fence_here().unwrap().write("{hello}:state", "installed").await?;
+    Ok(())
+}
+"""
+
+
+def cargo(command, folder):
+    """Reuses the checkout's compiled dependencies, but puts the results in `folder`."""
+    sh(
+        command,
+        folder,
+        REPO=REPO,
+        CARGO_BUILD_BUILD_DIR=TARGET,
+        CARGO_TARGET_DIR=folder / "target",
+        CARGO_INSTALL_ROOT=folder,
+        CARGO_PROFILE_DEV_DEBUG="false",
+        CARGO_INCREMENTAL=0,
+    )
+
+
+@pytest.fixture
+def project(dist, tmp_path):
+    """A user's folder, with a copy of the packages."""
+    return shutil.copytree(dist, tmp_path / "project")
+
+
+@pytest.mark.parametrize("command", ["pip install lockfence", 'pip install "git'], ids=["package", "git"])
+def test_python_library(command, project, server):
+    sh(f"python3 -m venv venv; source venv/bin/activate; {documented(command)}", project, REPO=REPO)
+    (project / "main.py").write_text(PYTHON)
+    sh(f"venv/bin/python -I main.py {server.url}", project)
+    assert_written(server)
+    assert list(project.glob("venv/lib/*/site-packages/lockfence-*/licenses/LICENSE"))
+
+
+@pytest.mark.parametrize("command", ["npm install ./lockfence", 'npm install "git'], ids=["package", "git"])
+def test_node_library(command, project, server):
+    sh(f"npm init --yes; {documented(command)}", project, REPO=REPO, npm_config_audit="false")
+    for name, imports in NODE_IMPORTS.items():
+        (project / name).write_text(imports + NODE)
+        sh(f"node {name} {server.url}", project)
+        assert_written(server)
+    assert (project / "node_modules/lockfence/LICENSE").is_file()
+
+
+def test_rust_library_from_git(tmp_path, server):
+    cargo("cargo init --name hello --vcs none", tmp_path)
+    shutil.copy(ROOT / "Cargo.lock", tmp_path)
+    (tmp_path / "src/main.rs").write_text(RUST)
+    cargo(f"{documented('cargo add')}; cargo add tokio@1; cargo run -- {server.url}", tmp_path)
+    assert_written(server)
+
+
+def test_rust_program_from_git(tmp_path, server):
+    cargo(f"{documented('cargo install')} --debug", tmp_path)
+    assert_program_writes(tmp_path, server)
+
+
+def test_rust_crates_build_the_program_and_have_the_licence(project, server):
+    for crate in ("core", "client", "cli"):
+        sh(f"mkdir {crate}; tar -xmf lockfence-{crate}-*.crate --strip-components=1 -C {crate}", project)
+        assert (project / crate / "LICENSE").read_text() == (ROOT / "LICENSE").read_text()
+    # No registry has the two libraries.
+    patches = [f"""--config 'patch.crates-io.lockfence-{crate}.path="{crate}"'""" for crate in ("core", "client")]
+    cargo(f"cargo install --locked --debug --path cli {' '.join(patches)}", project)
+    assert_program_writes(project, server)

@@ -1,0 +1,73 @@
+"""When each alert fires, by promtool's simulated clock."""
+
+import json
+import re
+
+import pytest
+
+from support import ROOT, sh
+
+RULES = ROOT / "packaging/monitoring/rules.yml"
+
+# A value each minute, in promtool's notation: "3x9" is 3 and nine more of it. The alerts are read after 10 minutes.
+HEALTHY = {
+    "loaded": "1x10",
+    "fenced_total": "3x10",
+    "expired_total": "3x10",
+    "waiters": "80x10",
+    "max_waiters": "100x10",
+    "evictable": "0x10",
+    "tokens_ahead_ms": "40000x10",
+    "unapplied_changes": "0x10",
+}
+FAULTS = {
+    "LockfenceWritesFenced": {"fenced_total": "0x9 1"},
+    "LockfenceLeasesExpired": {"expired_total": "7x8 0 1"},
+    "LockfenceTooManyWaiters": {"waiters": "81x10"},
+    "LockfenceLocksEvictable": {"evictable": "1x10"},
+    "LockfenceTokensAhead": {"tokens_ahead_ms": "3600000x10"},
+    "LockfenceIncomplete": {"unapplied_changes": "0x9 1"},
+    "LockfenceModuleMissing": {"loaded": "0x10"},
+    "LockfenceMetricsMissing": {"loaded": "1x5 stale"},
+}
+HARMLESS = {
+    "restart": {"fenced_total": "3x7 stale 0 0", "loaded": "1x7 stale 1 1"},
+    "fenced long ago": {"fenced_total": "0 1x9"},
+    "short burst": {"waiters": "0x9 100"},
+}
+
+
+def assert_firing(folder, servers, expected):
+    series = [
+        {"series": f'redis_script_values{{instance="{instance}", key="lockfence_{key}"}}', "values": values}
+        for instance, fields in servers.items()
+        for key, values in fields.items()
+    ]
+    check = {
+        "expr": 'count by (alertname, instance) (ALERTS{alertstate="firing"})',
+        "eval_time": "10m",
+        "exp_samples": [{"labels": labels, "value": 1} for labels in expected],
+    }
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+    (folder / "test.yml").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+    assert "SUCCESS" in sh("promtool test rules test.yml", folder)
+
+
+@pytest.mark.parametrize("alert", FAULTS)
+def test_a_fault_fires_its_alert_alone(alert, tmp_path):
+    servers = {"good": HEALTHY, "bad": HEALTHY | FAULTS[alert]}
+    assert_firing(tmp_path, servers, [f'{{alertname="{alert}", instance="bad"}}'])
+
+
+@pytest.mark.parametrize("event", HARMLESS)
+def test_a_harmless_event_fires_nothing(event, tmp_path):
+    assert_firing(tmp_path, {"good": HEALTHY | HARMLESS[event]}, [])
+
+
+def test_an_exporter_without_the_script_is_noticed(tmp_path):
+    assert_firing(tmp_path, {}, ['{alertname="LockfenceMetricsMissing"}'])
+
+
+def test_every_alert_is_tested_and_documented():
+    page = (ROOT / "docs/monitoring.md").read_text()
+    assert re.findall(r"alert: (\w+)", RULES.read_text()) == re.findall(r"\| `(Lockfence\w+)`", page) == list(FAULTS)

@@ -1,0 +1,103 @@
+"""The Debian package and the tarball."""
+
+import os
+import shutil
+
+import pytest
+
+from support import MODULE, assert_program_writes, documented, redis_server, sh, untar
+
+
+def dpkg(action, dist, root):
+    """Runs dpkg on a system in `root`, with its own list of packages: that of the machine stays as it is."""
+    database = root / "var/lib/dpkg"
+    if not database.exists():
+        database.mkdir(parents=True)
+        (database / "status").write_text(sh("dpkg-query --status libc6 libgcc-s1"))
+        (database / "info").mkdir()
+        shutil.copy("/var/lib/dpkg/info/format", database / "info")
+    options = '--root="$ROOT" --log=/dev/null --force-not-root --force-script-chrootless'
+    command = documented(f"dpkg {action}").replace("dpkg", f"dpkg {options}")
+    return sh(command, dist, ROOT=root, PATH=f"{os.environ['PATH']}:/usr/sbin:/sbin")
+
+
+@pytest.fixture(params=["deb", "tarball"])
+def install(request, dist, tmp_path):
+    def install():
+        usr = tmp_path / "usr"
+        usr.mkdir(exist_ok=True)
+        if request.param == "deb":
+            dpkg("--install", dist, tmp_path)
+        else:
+            untar(dist, usr)
+        return usr
+
+    return install
+
+
+def test_checksums_cover_every_package(dist):
+    checked = sh(documented("sha256sum"), dist, LC_ALL="C").splitlines()
+    assert sorted(checked) == sorted(f"{file.name}: OK" for file in dist.glob("lockfence*"))
+
+
+def test_all_users_can_read_the_packages(dist):
+    assert {file.stat().st_mode & 0o777 for file in dist.iterdir()} == {0o644}
+
+
+def test_the_installed_module_and_program_make_a_fenced_write(install, tmp_path):
+    usr = install()
+    with redis_server(tmp_path, tmp_path / documented("loadmodule").removeprefix("loadmodule /")) as server:
+        assert_program_writes(usr, server)
+
+
+def test_binaries_are_stripped_and_executable_for_all(install):
+    usr = install()
+    for binary in (MODULE, "bin/lockfence"):
+        assert (usr / binary).stat().st_mode & 0o7777 == 0o755
+        sections = sh(f"readelf --sections --wide {binary}", usr)
+        assert ".symtab" not in sections
+        assert ".debug_info" not in sections
+
+
+def test_manuals_completions_and_licence_are_installed(install):
+    share = install() / "share"
+    assert ".TH lockfence-run" in sh("zcat man/man1/lockfence-run.1.gz", share)
+    assert "_lockfence" in sh("source bash-completion/completions/lockfence; complete -p lockfence", share)
+    assert "#compdef lockfence" in sh("cat zsh/*/_lockfence", share)
+    assert "complete -c lockfence" in (share / "fish/vendor_completions.d/lockfence.fish").read_text()
+    assert "BSD 3-Clause" in (share / "doc/lockfence/copyright").read_text()
+
+
+def test_an_upgrade_leaves_a_running_server_its_file_and_its_locks(install, tmp_path):
+    usr = install()
+    with redis_server(tmp_path, usr / MODULE) as server:
+        token = server.client.execute_command("LOCK.ACQUIRE", "lock", "alice/1", 600_000)
+        mapped = (usr / MODULE).stat().st_ino
+        install()
+        assert (usr / MODULE).stat().st_ino != mapped
+        assert server.client.execute_command("FENCE.WRITE", "lock", token, "key", "value") == "OK"
+
+
+def test_the_debian_package_names_its_glibc_and_the_next_step(dist, tmp_path):
+    assert "libc6 (>= 2." in sh("dpkg-deb --field *.deb Depends", dist)
+    assert documented("loadmodule") in dpkg("--install", dist, tmp_path)
+    assert "keep the old module" in dpkg("--install", dist, tmp_path)
+
+
+@pytest.mark.parametrize("upgraded", [False, True])
+def test_removal_warns_of_a_running_server(dist, tmp_path, upgraded):
+    dpkg("--install", dist, tmp_path)
+    with redis_server(tmp_path, tmp_path / "usr" / MODULE) as server:
+        if upgraded:
+            assert "still used" not in dpkg("--install", dist, tmp_path)
+        assert f"still used by\n  process {server.pid}\n" in dpkg("--remove", dist, tmp_path)
+        assert server.client.execute_command("LOCK.ACQUIRE", "lock", "alice/1", 1000) > 0
+
+
+@pytest.mark.parametrize(("comment", "warns"), [("", True), ("# ", False)])
+def test_removal_warns_of_a_configuration_that_loads_the_module(dist, tmp_path, comment, warns):
+    dpkg("--install", dist, tmp_path)
+    (tmp_path / "etc/redis").mkdir(parents=True)
+    (tmp_path / "etc/redis/redis.conf").write_text(comment + documented("loadmodule"))
+    assert ("still used" in dpkg("--remove", dist, tmp_path)) == warns
+    assert not (tmp_path / "usr").exists()
