@@ -1,7 +1,11 @@
-//! Compares lockfence with the server's own commands: `SET key owner NX PX`, `RPUSH` and `BLPOP`, a plain key with a TTL.
+//! Measures lockfence beside the server's own commands and beside other locks. `crates/bench/run` builds and starts it.
 //!
-//! Both sides take turns in small rounds, so that other load on the machine affects them equally. The result is the ratio of
-//! their medians. `--help` lists the options.
+//! * `server`: what the module's commands cost.
+//! * `libraries`: processes that contend for a lock, with our libraries and their peers. Their programs are in `workers/`.
+//! * `results`: the figures, as they are stored in JSON.
+//! * `report`: tables and a chart of those figures.
+//!
+//! All sides of a comparison take turns in short rounds, so that other load on the machine affects them equally.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -11,80 +15,116 @@
     reason = "a failed measurement ends the program"
 )]
 
-mod acquire;
-mod contention;
-mod handover;
-mod memory;
-mod others;
+mod libraries;
 mod report;
-mod wire;
+mod results;
+mod rounds;
+mod server;
 
+use std::error::Error;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Instant;
+use std::{env, fs};
 
+use clap::builder::PossibleValuesParser;
+use clap::{Parser, ValueEnum as _};
 use lockfence_testkit::{ServerKind, raise_open_files};
 
-use crate::report::Report;
+use crate::libraries::{Arena, lineup};
+use crate::results::{Figures, Machine, Measured, Part, Results};
+use crate::rounds::{DEFAULT_ROUNDS, Effort};
 
-const HELP: &str = "\
-usage: lockfence-bench [--server <name>] [--only acquire|handover|contention|others|memory] [--rounds <n>] [--check]
+const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
+const LAST_RELEASE: &str = "2c75dc3";
 
-  --server   one of redis-7.0, redis-8.2, valkey-9.1, valkey-8.1 (default: the first three, as far as present)
-  --only     one measurement
-  --rounds   alternating rounds of each measurement (default 60)
-  --check    fail when a goal is missed";
-
+/// Measures lockfence, and writes performance.json and performance.svg into <target>/bench
+#[derive(Parser)]
 struct Options {
+    /// Measure these parts, and keep the earlier figures of the others
+    #[arg(long, value_delimiter = ',', value_name = "PARTS")]
+    only: Vec<Part>,
+
+    /// Use only this server [default: the one on the PATH; for the module's costs also the newest of `make servers`]
+    #[arg(long, value_parser = PossibleValuesParser::new(ServerKind::ALL.map(ServerKind::name)))]
     server: Option<String>,
-    only: Option<String>,
-    rounds: usize,
+
+    /// Rounds of a short measurement; longer ones scale with it. 1 only shows that everything runs
+    #[arg(long, default_value_t = DEFAULT_ROUNDS, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
+
+    /// The commit whose Rust library the part "contention" compares with
+    #[arg(long, default_value = LAST_RELEASE, value_name = "COMMIT")]
+    against: String,
+
+    /// Fail if a goal is missed
+    #[arg(long)]
     check: bool,
+
+    /// Measure nothing: rewrite the tables, the chart and the JSON in docs/ from this file
+    #[arg(long, value_name = "JSON", exclusive = true)]
+    publish: Option<PathBuf>,
 }
 
-fn options() -> Option<Options> {
-    let mut options = Options { server: None, only: None, rounds: 60, check: false };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--server" => options.server = Some(words.next()?),
-            "--only" => options.only = Some(words.next()?),
-            "--rounds" => options.rounds = words.next()?.parse().ok().filter(|rounds| *rounds > 0)?,
-            "--check" => options.check = true,
-            _ => return None,
-        }
+impl Options {
+    fn servers(&self) -> Vec<ServerKind> {
+        let wanted = |kind: &ServerKind| match &self.server {
+            Some(name) => name == kind.name(),
+            None => *kind == ServerKind::System || ServerKind::NEWEST.contains(kind),
+        };
+        ServerKind::ALL.into_iter().filter(wanted).filter(|kind| kind.path().is_some()).collect()
     }
-    Some(options)
 }
 
 fn main() -> ExitCode {
-    let Some(options) = options() else {
-        println!("{HELP}");
-        return ExitCode::from(2);
+    let options = Options::parse();
+    let outcome = match &options.publish {
+        Some(json) => Results::read(json).and_then(|results| report::publish(&results, Path::new(DOCS))),
+        None => run(&options),
     };
-    raise_open_files();
-    let named = |kind: &ServerKind| options.server.as_deref().is_none_or(|name| name == kind.name());
-    let kinds: Vec<ServerKind> = match &options.server {
-        Some(_) => ServerKind::ALL.into_iter().filter(named).collect(),
-        None => ServerKind::MATRIX.to_vec(),
-    };
-    let wanted = |name: &str| options.only.as_deref().is_none_or(|only| only == name);
-    let mut report = Report::new();
-    for kind in kinds.into_iter().filter(|kind| kind.path().is_some()) {
-        if wanted("acquire") {
-            acquire::measure(kind, options.rounds, &mut report);
-        }
-        if wanted("handover") {
-            handover::measure(kind, options.rounds, &mut report);
-        }
-        if wanted("others") {
-            others::measure(kind, options.rounds, &mut report);
-        }
-        if wanted("contention") {
-            contention::measure(kind, &mut report);
-        }
-        if wanted("memory") {
-            memory::measure(kind, &mut report);
-        }
+    if let Err(error) = outcome {
+        eprintln!("lockfence-bench: {error}");
+        return ExitCode::FAILURE;
     }
-    report.print();
-    if options.check && report.missed() > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    ExitCode::SUCCESS
+}
+
+fn run(options: &Options) -> Result<(), Box<dyn Error>> {
+    raise_open_files();
+    let folder = env::current_exe()?.ancestors().nth(2).ok_or("not in a target folder")?.join("bench");
+    fs::create_dir_all(&folder)?;
+    let servers = options.servers();
+    let first = *servers.first().ok_or("the server is not installed: see `make servers`")?;
+    let effort = Effort(options.rounds);
+    let mut arena = Arena::new(first, effort, &folder);
+
+    let parts = if options.only.is_empty() { Part::value_variants() } else { &options.only };
+    let json = folder.join(report::JSON);
+    let keep_earlier = !options.only.is_empty() && json.exists();
+    let mut results = if keep_earlier { Results::read(&json)? } else { Results::default() };
+    for &part in parts {
+        let (began, machine) = (Instant::now(), Machine::this());
+        let figures = match part {
+            Part::Acquire => server::on_each(&servers, |kind| server::acquire::measure(kind, effort)),
+            Part::Fenced => server::on_each(&servers, |kind| server::fenced::measure(kind, effort)),
+            Part::Handover => server::on_each(&servers, |kind| server::handover::measure(kind, effort)),
+            Part::Others => server::on_each(&servers, |kind| server::others::measure(kind, effort)),
+            Part::Memory => server::on_each(&servers, server::memory::measure),
+            Part::Single => Figures::Race(arena.race(&lineup::SINGLE)?),
+            Part::Quorum => Figures::Race(arena.race(&lineup::QUORUM)?),
+            Part::Durable => Figures::Race(arena.race(&lineup::DURABLE)?),
+            Part::Contention => Figures::Columns(arena.contention(&options.against)?),
+        };
+        eprintln!("{part:?} took {:.0?}", began.elapsed());
+        results.0.insert(part, Measured { machine, rounds: options.rounds, figures });
+        report::save(&results, &folder)?;
+    }
+
+    results.0.retain(|part, _| parts.contains(part));
+    report::print(&results);
+    eprintln!("The figures are in {}, with the chart beside them.", json.display());
+    match report::missed_goals(&results) {
+        missed @ 1.. if options.check => Err(format!("goals missed: {missed}").into()),
+        _ => Ok(()),
+    }
 }

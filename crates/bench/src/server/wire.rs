@@ -5,8 +5,10 @@ use std::net::TcpStream;
 
 use lockfence_testkit::Server;
 
-/// The owner of every lock, and the value of every plain key: 32 bytes, as the hex digits of 128 random bits.
-pub(crate) const OWNER: &str = "9f3c51d0a72b71e88c04d1f6a0b3c5e7";
+/// The owner of every lock, as the libraries send it: the host, here a Kubernetes pod, the process and 128 random bits.
+pub(crate) const OWNER: &str = "worker-7d9c6b5f4-x2k8p:4127/9f3c51d0a72b71e88c04d1f6a0b3c5e7";
+/// The value of every plain key, as redis-py and redlock send it.
+pub(crate) const PLAIN_OWNER: &str = "9f3c51d0a72b71e88c04d1f6a0b3c5e7";
 /// Longer than any measurement.
 pub(crate) const TTL_MS: &str = "600000";
 

@@ -2,14 +2,17 @@
 
 use lockfence_testkit::{Server, ServerKind};
 
-use crate::report::{Goal, Report, Row};
-use crate::wire::{Wire, cpu_ns, encode};
+use super::wire::{Wire, cpu_ns, encode};
+use crate::results::{Goal, Row};
+use crate::rounds::Effort;
 
 /// Pairs of servers: one process can be faster than another of the same program.
 const PAIRS: usize = 15;
+/// Rounds of each pair.
+const ROUNDS: usize = 4;
 /// Commands sent at once, and batches in a round.
 const PIPELINE: usize = 500;
-const BATCHES: usize = 40;
+const BATCHES: usize = 20;
 
 /// Each with the number of a key.
 const COMMANDS: [&str; 6] =
@@ -50,12 +53,12 @@ fn encoded(command: &str, batch: usize) -> Vec<u8> {
 }
 
 /// The fastest round of each server counts, and of all pairs the one in the middle.
-pub(crate) fn measure(kind: ServerKind, rounds: usize, report: &mut Report) {
+pub(crate) fn measure(kind: ServerKind, effort: Effort) -> Vec<Row> {
     let mut pairs = [const { Vec::new() }; COMMANDS.len()];
-    for pair in 0..PAIRS {
+    for pair in 0..effort.times(PAIRS) {
         let mut sides = [Side::start(kind, true), Side::start(kind, false)];
         let mut fastest = [[f64::INFINITY; 2]; COMMANDS.len()];
-        for round in 0..=rounds.div_ceil(PAIRS) {
+        for round in 0..ROUNDS {
             for (command, fastest) in fastest.iter_mut().enumerate() {
                 // Each side is first in turn.
                 let first = (pair + round) % 2;
@@ -66,17 +69,13 @@ pub(crate) fn measure(kind: ServerKind, rounds: usize, report: &mut Report) {
         }
         pairs.iter_mut().zip(fastest).for_each(|(pairs, fastest)| pairs.push(fastest));
     }
-    for (mut pairs, command) in pairs.into_iter().zip(COMMANDS) {
-        let ratio = |[with, without]: &[f64; 2]| with / without;
-        pairs.sort_by(|one, other| ratio(one).total_cmp(&ratio(other)));
-        let [with, without] = pairs[PAIRS / 2];
-        report.add(Row {
-            server: kind.name(),
-            what: format!("{}, with the module to without", command.replace(" k:#", "").replace(" n:#", "")),
-            ours: format!("{with:.0} ns"),
-            theirs: format!("{without:.0} ns"),
-            ratio: with / without,
-            goal: Goal::AtMost(1.03),
-        });
-    }
+    pairs.into_iter().zip(COMMANDS).map(|(pairs, command)| row(pairs, command)).collect()
+}
+
+fn row(mut pairs: Vec<[f64; 2]>, command: &str) -> Row {
+    let ratio = |[with, without]: &[f64; 2]| with / without;
+    pairs.sort_by(|one, other| ratio(one).total_cmp(&ratio(other)));
+    let [with, without] = pairs[pairs.len() / 2];
+    let command = command.replace("k:#", "key").replace("n:#", "key");
+    Row::new(format!("`{command}`"), "ns", with, without).goal(Goal::AtMost(1.03))
 }

@@ -4,20 +4,23 @@ use std::time::Instant;
 
 use lockfence_testkit::{Server, ServerKind};
 
-use crate::report::{Goal, Report, Row, median};
-use crate::wire::{OWNER, TTL_MS, Wire, cpu_ns, encode};
+use super::wire::{OWNER, PLAIN_OWNER, TTL_MS, Wire, cpu_ns, encode};
+use crate::results::{Goal, Row};
+use crate::rounds::{Effort, median};
 
 /// Connections that keep the server busy in the pipelined rounds.
 const CONNECTIONS: usize = 8;
 /// Commands sent at once on each.
 const PIPELINE: usize = 64;
 /// Batches of each connection in a round.
-const BATCHES: usize = 40;
+const BATCHES: usize = 20;
 /// Pairs of servers. One process can be up to a third faster than another of the same program, because of its memory layout:
 /// one pair is not enough.
 const PAIRS: usize = 12;
 /// First rounds of a pair that do not count.
 const WARM_UP: usize = 2;
+/// Rounds of a pair that count.
+const ROUNDS: usize = 3;
 /// Commands of a round without pipelining.
 const ONE_BY_ONE: usize = 1_000;
 
@@ -31,7 +34,7 @@ fn command(out: &mut Vec<u8>, side: Side, number: usize) {
     let key = format!("lock:{{{number:010}}}");
     match side {
         Side::Lockfence => encode(out, &["LOCK.ACQUIRE", &key, OWNER, TTL_MS]),
-        Side::Set => encode(out, &["SET", &key, OWNER, "NX", "PX", TTL_MS]),
+        Side::Set => encode(out, &["SET", &key, PLAIN_OWNER, "NX", "PX", TTL_MS]),
     }
 }
 
@@ -52,19 +55,24 @@ impl Seen {
     }
 }
 
-pub(crate) fn measure(kind: ServerKind, rounds: usize, report: &mut Report) {
-    pipelined(kind, "pipelined", &[], rounds, report);
-    pipelined(kind, "pipelined, with an AOF", &[("appendonly", "yes")], rounds.div_ceil(2), report);
-    one_by_one(kind, rounds, report);
+pub(crate) fn measure(kind: ServerKind, effort: Effort) -> Vec<Row> {
+    let [rate, time] = rows("pipelined", pipelined(kind, &[], effort.times(PAIRS)));
+    let with_aof = pipelined(kind, &[("appendonly", "yes")], effort.times(PAIRS / 2));
+    [
+        [rate.goal(Goal::AtLeast(0.9)), time],
+        rows("pipelined, with an AOF", with_aof),
+        rows("one by one", one_by_one(kind, effort.rounds())),
+    ]
+    .concat()
 }
 
 /// Each lock has a new name, as in an application: names used again would find warm caches. Each side has its own servers, so
 /// that a keyspace has only locks, or only plain keys with TTLs. `SET` runs without the module.
-fn pipelined(kind: ServerKind, how: &str, settings: &[(&str, &str)], rounds: usize, report: &mut Report) {
+fn pipelined(kind: ServerKind, settings: &[(&str, &str)], pairs: usize) -> [Seen; 2] {
     let mut all = [Seen::default(), Seen::default()];
-    for pair in 0..PAIRS {
+    for pair in 0..pairs {
         let mut sides = [Side::Lockfence, Side::Set].map(|side| Station::start(kind, settings, side));
-        for round in 0..WARM_UP + rounds.div_ceil(PAIRS) {
+        for round in 0..WARM_UP + ROUNDS {
             // The sides take turns at being first.
             let first = (pair + round) % 2;
             for side in [first, 1 - first] {
@@ -73,7 +81,7 @@ fn pipelined(kind: ServerKind, how: &str, settings: &[(&str, &str)], rounds: usi
             }
         }
     }
-    rows(kind, how, all, report);
+    all
 }
 
 /// One side of the comparison, with its server.
@@ -118,7 +126,7 @@ fn new_batches(side: Side, next: &mut usize) -> Vec<Vec<u8>> {
     (0..BATCHES * CONNECTIONS).map(&mut batch).collect()
 }
 
-fn one_by_one(kind: ServerKind, rounds: usize, report: &mut Report) {
+fn one_by_one(kind: ServerKind, rounds: usize) -> [Seen; 2] {
     let server = Server::start(kind);
     let mut wire = Wire::to(&server);
     let commands = |side| {
@@ -149,28 +157,12 @@ fn one_by_one(kind: ServerKind, rounds: usize, report: &mut Report) {
             run(&mut lockfence, &ours);
         }
     }
-    rows(kind, "one by one", [lockfence, set], report);
+    [lockfence, set]
 }
 
-fn rows(kind: ServerKind, how: &str, [mut ours, mut theirs]: [Seen; 2], report: &mut Report) {
-    let (rate, set_rate) = (median(&mut ours.rates), median(&mut theirs.rates));
-    let goal = if how == "pipelined" { Goal::AtLeast(0.9) } else { Goal::None };
-    let per_second = |rate: f64| format!("{:.0} k/s", rate / 1000.0);
-    report.add(Row {
-        server: kind.name(),
-        what: format!("new locks, {how}, to SET NX PX"),
-        ours: per_second(rate),
-        theirs: per_second(set_rate),
-        ratio: rate / set_rate,
-        goal,
-    });
-    let (cpu, set_cpu) = (median(&mut ours.cpu), median(&mut theirs.cpu));
-    report.add(Row {
-        server: kind.name(),
-        what: "the same: processor time in the server".to_owned(),
-        ours: format!("{cpu:.0} ns"),
-        theirs: format!("{set_cpu:.0} ns"),
-        ratio: cpu / set_cpu,
-        goal: Goal::None,
-    });
+fn rows(how: &str, [ours, theirs]: [Seen; 2]) -> [Row; 2] {
+    [
+        Row::new(format!("{how}: locks"), "/s", median(ours.rates), median(theirs.rates)),
+        Row::new(format!("{how}: processor time"), "ns", median(ours.cpu), median(theirs.cpu)),
+    ]
 }

@@ -5,8 +5,9 @@ use std::time::Instant;
 
 use lockfence_testkit::{Server, ServerKind};
 
-use crate::report::{Goal, Report, Row, median};
-use crate::wire::{TTL_MS, Wire, encode};
+use super::wire::{TTL_MS, Wire, encode};
+use crate::results::{Goal, Row};
+use crate::rounds::{Effort, in_turns, median};
 
 const WAITERS: [usize; 3] = [2, 256, 2_000];
 /// Hand-overs in a round.
@@ -22,7 +23,6 @@ struct Ring {
     /// The last bytes of the reply to a client that gets its turn.
     reply_end: &'static [u8],
     turn: usize,
-    times_us: Vec<f64>,
 }
 
 impl Ring {
@@ -51,7 +51,7 @@ impl Ring {
         reply_end: &'static [u8],
     ) -> Self {
         let wires = waits.iter().map(|_| Wire::to(server)).collect();
-        let mut ring = Self { wires, waits, ends, reply_end, turn: 0, times_us: Vec::new() };
+        let mut ring = Self { wires, waits, ends, reply_end, turn: 0 };
         for index in 0..ring.wires.len() {
             ring.queue(control, index);
         }
@@ -66,19 +66,20 @@ impl Ring {
     }
 
     /// Measures the time from the end of one client's turn to the reply of the next client.
-    fn pass(&mut self, control: &mut Wire) {
+    fn pass(&mut self, control: &mut Wire) -> f64 {
         let (before, next) = (self.turn, (self.turn + 1) % self.wires.len());
         let began = Instant::now();
         control.send(&self.ends[before]);
         self.wires[next].until(self.reply_end);
-        self.times_us.push(began.elapsed().as_secs_f64() * 1e6);
+        let time_us = began.elapsed().as_secs_f64() * 1e6;
         control.lines(1);
         self.queue(control, before);
         self.turn = next;
+        time_us
     }
 
-    fn round(&mut self, control: &mut Wire) {
-        (0..PASSES).for_each(|_| self.pass(control));
+    fn round(&mut self, control: &mut Wire) -> Vec<f64> {
+        (0..PASSES).map(|_| self.pass(control)).collect()
     }
 }
 
@@ -88,33 +89,15 @@ fn encoded(words: &[&str]) -> Vec<u8> {
     out
 }
 
-pub(crate) fn measure(kind: ServerKind, rounds: usize, report: &mut Report) {
-    for waiters in WAITERS {
+pub(crate) fn measure(kind: ServerKind, effort: Effort) -> Vec<Row> {
+    let row = |waiters| {
         let server = Server::start(kind);
         let mut control = Wire::to(&server);
-        let mut lock = Ring::of_lock(&server, &mut control, waiters);
-        let mut list = Ring::of_list(&server, &mut control, waiters);
-        lock.round(&mut control);
-        list.round(&mut control);
-        lock.times_us.clear();
-        list.times_us.clear();
-        for round in 0..rounds {
-            if round % 2 == 0 {
-                lock.round(&mut control);
-                list.round(&mut control);
-            } else {
-                list.round(&mut control);
-                lock.round(&mut control);
-            }
-        }
-        let (ours, theirs) = (median(&mut lock.times_us), median(&mut list.times_us));
-        report.add(Row {
-            server: kind.name(),
-            what: format!("hand-over with {waiters} waiting, to BLPOP"),
-            ours: format!("{ours:.0} µs"),
-            theirs: format!("{theirs:.0} µs"),
-            ratio: ours / theirs,
-            goal: Goal::AtMost(1.2),
-        });
-    }
+        let mut rings = [Ring::of_lock, Ring::of_list].map(|ring| ring(&server, &mut control, waiters));
+        // The first round warms up.
+        let times = in_turns(rings.len(), 1 + effort.rounds(), |side| rings[side].round(&mut control));
+        let [ours, theirs] = [0, 1].map(|side| median(times[side][1..].concat()));
+        Row::new(format!("{waiters} waiting"), "µs", ours, theirs).goal(Goal::AtMost(1.2))
+    };
+    WAITERS.map(row).into()
 }

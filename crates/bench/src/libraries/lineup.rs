@@ -1,0 +1,98 @@
+//! Which libraries race, with which settings, on which servers.
+
+use Language::{Go, Node, Python, Rust};
+
+use crate::results::OURS;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Language {
+    Python,
+    Node,
+    Rust,
+    Go,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Setting {
+    Default,
+    RetryMs(u32),
+    /// See `watchFromNow` in etcd's worker.
+    WatchFromNow,
+}
+
+impl Setting {
+    /// As the workers read it.
+    pub(crate) fn word(self) -> String {
+        match self {
+            Self::Default => "default".to_owned(),
+            Self::RetryMs(ms) => ms.to_string(),
+            Self::WatchFromNow => "watch".to_owned(),
+        }
+    }
+
+    /// As the report shows it.
+    pub(crate) fn tuning(self) -> Option<String> {
+        match self {
+            Self::Default => None,
+            Self::RetryMs(ms) => Some(format!("retry {ms} ms")),
+            Self::WatchFromNow => Some("changed watch".to_owned()),
+        }
+    }
+}
+
+#[derive(PartialEq, Eq)]
+pub(crate) struct Library {
+    pub(crate) language: Language,
+    pub(crate) name: &'static str,
+    /// The best of these races beside the default.
+    pub(crate) tunings: &'static [Setting],
+}
+
+const RETRIES: &[Setting] = &[Setting::RetryMs(1), Setting::RetryMs(4), Setting::RetryMs(16)];
+
+const REDIS_PY: Library = Library { language: Python, name: "redis-py", tunings: RETRIES };
+const PYTHON_REDIS_LOCK: Library = Library { language: Python, name: "python-redis-lock", tunings: &[] };
+const REDLOCK: Library = Library { language: Node, name: "redlock", tunings: RETRIES };
+const REDIS_SEMAPHORE: Library = Library { language: Node, name: "redis-semaphore", tunings: RETRIES };
+pub(crate) const ETCD: Library = Library { language: Go, name: "etcd", tunings: &[Setting::WatchFromNow] };
+
+const fn ours(language: Language) -> Library {
+    Library { language, name: OURS, tunings: &[] }
+}
+
+pub(crate) struct Lineup {
+    pub(crate) title: &'static str,
+    pub(crate) servers: usize,
+    pub(crate) fsync: bool,
+    pub(crate) libraries: &'static [Library],
+}
+
+pub(crate) const SINGLE: Lineup = Lineup {
+    title: "One server, no fsync",
+    servers: 1,
+    fsync: false,
+    libraries: &[
+        ours(Python),
+        REDIS_PY,
+        PYTHON_REDIS_LOCK,
+        ours(Node),
+        REDLOCK,
+        REDIS_SEMAPHORE,
+        ours(Rust),
+        ETCD,
+    ],
+};
+
+pub(crate) const QUORUM: Lineup = Lineup {
+    title: "Three servers, no fsync",
+    servers: 3,
+    fsync: false,
+    libraries: &[ours(Python), ours(Node), REDLOCK, REDIS_SEMAPHORE, ours(Rust)],
+};
+
+pub(crate) const DURABLE: Lineup = Lineup {
+    title: "Three servers, fsync before each reply",
+    servers: 3,
+    fsync: true,
+    libraries: &[ours(Rust), ETCD],
+};

@@ -1,0 +1,159 @@
+//! Processes that contend for one lock. Every library gets the same warm-up, work and number of rounds.
+
+mod etcd;
+pub(crate) mod lineup;
+mod programs;
+mod team;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use lockfence_testkit::{Server, ServerKind};
+
+use self::etcd::Etcd;
+use self::lineup::{ETCD, Language, Lineup, QUORUM, Setting};
+use self::programs::Programs;
+use self::team::{Team, Workload};
+use crate::results::{Column, Entry, Goal, HOLD_MS, OURS, Race, Row, Score, WORKERS};
+use crate::rounds::{Effort, in_turns, median};
+use crate::server;
+
+const WARM_UP: Duration = Duration::from_millis(1200);
+
+const ALONE: Workload = Workload { workers: 1, hold_ms: 0, length: Duration::from_millis(100) };
+const NO_HOLD: Workload = Workload { workers: WORKERS, hold_ms: 0, length: Duration::from_millis(500) };
+const HOLDING: Workload = Workload { workers: WORKERS, hold_ms: HOLD_MS, length: Duration::from_secs(1) };
+
+/// Rounds of the short workloads, and of the long ones.
+const MANY_ROUNDS: usize = 9;
+const FEW_ROUNDS: usize = 3;
+
+pub(crate) struct Arena {
+    kind: ServerKind,
+    effort: Effort,
+    programs: Programs,
+}
+
+impl Arena {
+    pub(crate) fn new(kind: ServerKind, effort: Effort, folder: &Path) -> Self {
+        Self { kind, effort, programs: Programs::new(folder) }
+    }
+
+    pub(crate) fn race(&mut self, lineup: &Lineup) -> io::Result<Race> {
+        let libraries = lineup.libraries;
+        let servers = self.servers(lineup);
+        let mut etcd = None;
+        let mut teams = Vec::new();
+        let mut entrants = Vec::new();
+        for (index, library) in libraries.iter().enumerate() {
+            let program = self.programs.worker(library.language)?;
+            let ports = match *library {
+                ETCD => etcd.insert(Etcd::start(&self.programs.etcd()?, lineup)?).ports(),
+                _ => servers.iter().map(Server::port).collect(),
+            };
+            let mut team = self.team(&program, library.name, &ports, WORKERS)?;
+            entrants.push((index, Setting::Default));
+            entrants.extend(self.best(&mut team, library.tunings).map(|setting| (index, setting)));
+            teams.push(team);
+        }
+
+        let mut run = |workload| {
+            self.scores(entrants.len(), FEW_ROUNDS, |side| {
+                let (index, setting) = entrants[side];
+                let watched = servers.first().filter(|_| libraries[index].name == OURS);
+                teams[index].round(self.scaled(workload), setting, watched)
+            })
+        };
+        let no_hold = run(NO_HOLD);
+        let holding = run(HOLDING);
+        let alone = self.alone(&mut teams);
+
+        let entries = entrants.iter().enumerate().map(|(side, &(index, setting))| Entry {
+            language: format!("{:?}", libraries[index].language),
+            library: libraries[index].name.to_owned(),
+            version: teams[index].version.clone(),
+            tuning: setting.tuning(),
+            alone: alone[index],
+            no_hold: no_hold[side],
+            holding: holding[side],
+        });
+        Ok(Race {
+            title: lineup.title.to_owned(),
+            server: server::title(self.kind),
+            entries: entries.collect(),
+        })
+    }
+
+    /// The Rust library on three servers, beside itself on one and beside the library of `commit`.
+    pub(crate) fn contention(&mut self, commit: &str) -> io::Result<Vec<Column>> {
+        const MOST_WORKERS: usize = 32;
+        const LENGTH: Duration = Duration::from_millis(150);
+
+        let (today, earlier) = (self.programs.worker(Language::Rust)?, self.programs.rust_worker_of(commit)?);
+        let servers = self.servers(&QUORUM);
+        let ports: Vec<u16> = servers.iter().map(Server::port).collect();
+        let mut teams = [
+            self.team(&today, OURS, &ports, MOST_WORKERS)?,
+            self.team(&today, OURS, &ports[..1], MOST_WORKERS)?,
+            self.team(&earlier, OURS, &ports, MOST_WORKERS)?,
+        ];
+        let column = |workers| {
+            let workload = self.scaled(Workload { workers, hold_ms: 0, length: LENGTH });
+            let scores = self
+                .scores(teams.len(), MANY_ROUNDS, |side| teams[side].round(workload, Setting::Default, None));
+            let [three, one, before] = std::array::from_fn(|side| scores[side].per_second);
+            let rows = vec![
+                Row::new("to one server", "/s", three, one).goal(Goal::AtLeast(0.33)),
+                Row::new(format!("to the library of {commit}"), "/s", three, before).goal(Goal::AtLeast(1.0)),
+            ];
+            Column { title: format!("{workers} contending"), rows }
+        };
+        Ok([1, 2, WORKERS, MOST_WORKERS].map(column).into())
+    }
+
+    fn servers(&self, lineup: &Lineup) -> Vec<Server> {
+        let aof = if lineup.fsync { "yes" } else { "no" };
+        let start =
+            |_| Server::builder(self.kind).arg("appendonly", aof).arg("appendfsync", "always").start();
+        (0..lineup.servers).map(start).collect()
+    }
+
+    fn team(&self, program: &[PathBuf], library: &str, ports: &[u16], size: usize) -> io::Result<Team> {
+        let mut team = Team::start(program, library, ports, size)?;
+        team.warm_up(self.effort.length(WARM_UP));
+        Ok(team)
+    }
+
+    /// The setting whose longest wait is the shortest in a trial round.
+    fn best(&self, team: &mut Team, settings: &[Setting]) -> Option<Setting> {
+        let trial = self.scaled(Workload { length: HOLDING.length / 2, ..HOLDING });
+        let waits =
+            settings.iter().map(|&setting| (setting, team.round(trial, setting, None).longest_wait_ms));
+        waits.min_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(setting, _)| setting)
+    }
+
+    /// One score for each team: the settings matter only to a worker that waits.
+    fn alone(&self, teams: &mut [Team]) -> Vec<Score> {
+        // So far, this worker has had only its share of the processors, which is too little for a JIT compiler.
+        for team in teams.iter_mut() {
+            team.round(self.scaled(Workload { length: WARM_UP, ..ALONE }), Setting::Default, None);
+        }
+        self.scores(teams.len(), MANY_ROUNDS, |side| teams[side].round(ALONE, Setting::Default, None))
+    }
+
+    fn scaled(&self, workload: Workload) -> Workload {
+        Workload { length: self.effort.length(workload.length), ..workload }
+    }
+
+    /// The medians of each side.
+    fn scores(&self, sides: usize, rounds: usize, round: impl FnMut(usize) -> Score) -> Vec<Score> {
+        let medians = |scores: Vec<Score>| Score {
+            per_second: median(scores.iter().map(|score| score.per_second)),
+            longest_wait_ms: median(scores.iter().map(|score| score.longest_wait_ms)),
+            least_share: median(scores.iter().map(|score| score.least_share)),
+            requests: scores.iter().map(|score| score.requests).collect::<Option<Vec<_>>>().map(median),
+        };
+        in_turns(sides, self.effort.times(rounds), round).into_iter().map(medians).collect()
+    }
+}

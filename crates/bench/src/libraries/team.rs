@@ -1,0 +1,141 @@
+//! The workers of one library, each a process with its own connections.
+//!
+//! A worker gets the library's name and the servers' ports as arguments, and prints the library's version. Then it reads a
+//! line for each round: `<lock> <hold ms> <round ms> <setting>`. It takes, holds and releases the lock until the time is
+//! over, finishes its last turn, and prints `<grants within the time> <longest wait in ms>`.
+
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use lockfence_testkit::Server;
+
+use super::lineup::Setting;
+use super::programs::Running;
+use crate::results::Score;
+
+/// A worker that is silent for this long has hung.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy)]
+pub(super) struct Workload {
+    pub(super) workers: usize,
+    pub(super) hold_ms: u32,
+    pub(super) length: Duration,
+}
+
+pub(super) struct Team {
+    workers: Vec<Worker>,
+    pub(super) version: String,
+    rounds: usize,
+}
+
+impl Team {
+    pub(super) fn start(program: &[PathBuf], library: &str, ports: &[u16], size: usize) -> io::Result<Self> {
+        let mut workers =
+            (0..size).map(|_| Worker::start(program, library, ports)).collect::<io::Result<Vec<_>>>()?;
+        let mut version = String::new();
+        for worker in &mut workers {
+            version = worker.read();
+        }
+        Ok(Self { workers, version, rounds: 0 })
+    }
+
+    /// Each worker takes a lock of its own, so that an unfair library warms up all its workers, too.
+    pub(super) fn warm_up(&mut self, length: Duration) {
+        let alone = Workload { workers: 1, hold_ms: 0, length };
+        for worker in &mut self.workers {
+            worker.begin(&worker.name(), alone, Setting::Default);
+        }
+        for worker in &mut self.workers {
+            worker.finish();
+        }
+    }
+
+    /// Also counts the requests to `watched`.
+    pub(super) fn round(&mut self, workload: Workload, setting: Setting, watched: Option<&Server>) -> Score {
+        // A new lock, so that nothing that a round leaves behind slows the next.
+        self.rounds += 1;
+        let lock = format!("{}:{}", self.workers[0].name(), self.rounds);
+        if let Some(server) = watched {
+            server.connect().cmd(["CONFIG", "RESETSTAT"]);
+        }
+        let granted_before = watched.map(granted);
+
+        let workers = &mut self.workers[..workload.workers];
+        workers.iter_mut().for_each(|worker| worker.begin(&lock, workload, setting));
+        let (grants, waits): (Vec<f64>, Vec<f64>) = workers.iter_mut().map(Worker::finish).unzip();
+
+        let all: f64 = grants.iter().sum();
+        let fewest = grants.iter().copied().fold(all, f64::min);
+        Score {
+            per_second: all / workload.length.as_secs_f64(),
+            // A worker that starved is served only because the round ends. The time after that says nothing.
+            longest_wait_ms: waits.into_iter().fold(0.0, f64::max).min(workload.length.as_millis() as f64),
+            least_share: fewest * workload.workers as f64 / all.max(1.0),
+            requests: watched
+                .zip(granted_before)
+                .map(|(server, before)| requests(server) / (granted(server) - before)),
+        }
+    }
+}
+
+fn granted(server: &Server) -> f64 {
+    server.info("lockfence")["lockfence_grants_total"].parse().expect("a number")
+}
+
+/// Calls of all commands, except those by which the benchmark counts them.
+fn requests(server: &Server) -> f64 {
+    let calls = |line: &String| line.strip_prefix("calls=")?.split(',').next()?.parse::<f64>().ok();
+    let mut commands = server.info("commandstats");
+    commands.remove("cmdstat_info");
+    commands.remove("cmdstat_config|resetstat");
+    commands.values().filter_map(calls).sum()
+}
+
+struct Worker {
+    process: Running,
+    /// Its standard input and output. Unlike a pipe, a socket has a timeout.
+    socket: BufReader<UnixStream>,
+}
+
+impl Worker {
+    fn start(program: &[PathBuf], library: &str, ports: &[u16]) -> io::Result<Self> {
+        let (ours, theirs) = UnixStream::pair()?;
+        ours.set_read_timeout(Some(PATIENCE))?;
+        let child = Command::new(&program[0])
+            .args(&program[1..])
+            .arg(library)
+            .args(ports.iter().map(u16::to_string))
+            .stdin(OwnedFd::from(theirs.try_clone()?))
+            .stdout(OwnedFd::from(theirs))
+            .spawn()?;
+        Ok(Self { process: Running(child), socket: BufReader::new(ours) })
+    }
+
+    fn name(&self) -> String {
+        format!("worker:{}", self.process.0.id())
+    }
+
+    fn begin(&mut self, lock: &str, workload: Workload, setting: Setting) {
+        let line =
+            format!("{lock} {} {} {}\n", workload.hold_ms, workload.length.as_millis(), setting.word());
+        self.socket.get_mut().write_all(line.as_bytes()).expect("the worker reads");
+    }
+
+    fn finish(&mut self) -> (f64, f64) {
+        let line = self.read();
+        let (grants, longest) = line.split_once(' ').expect("two numbers");
+        (grants.parse().expect("a count"), longest.parse().expect("a time"))
+    }
+
+    fn read(&mut self) -> String {
+        let mut line = String::new();
+        self.socket.read_line(&mut line).expect("the worker answers in time");
+        assert!(!line.is_empty(), "a worker has ended; its error is above");
+        line.trim_end().to_owned()
+    }
+}

@@ -1,0 +1,83 @@
+//! Turns the figures into tables and a chart, for the terminal and for docs/performance.md.
+
+mod chart;
+mod goals;
+mod tables;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::fs;
+use std::path::Path;
+
+use clap::ValueEnum as _;
+
+use crate::results::{Part, Results};
+
+pub(crate) const JSON: &str = "performance.json";
+const CHART: &str = "performance.svg";
+const PAGE: &str = "performance.md";
+
+/// The page has each section between `<!-- its name -->` and this line.
+const END: &str = "<!-- end -->";
+
+pub(crate) fn print(results: &Results) {
+    for (name, text) in sections(results) {
+        if let Some(text) = text {
+            println!("## {name}\n\n{text}");
+        }
+    }
+}
+
+pub(crate) fn missed_goals(results: &Results) -> usize {
+    let libraries = goals::of_libraries(results);
+    let columns = results.0.keys().flat_map(|part| results.columns(*part)).chain(&libraries);
+    columns.flat_map(|column| &column.rows).filter(|row| !row.meets_goal()).count()
+}
+
+pub(crate) fn save(results: &Results, folder: &Path) -> Result<(), Box<dyn Error>> {
+    fs::write(folder.join(JSON), serde_json::to_string_pretty(results)? + "\n")?;
+    Ok(fs::write(folder.join(CHART), chart::draw(results))?)
+}
+
+pub(crate) fn publish(results: &Results, docs: &Path) -> Result<(), Box<dyn Error>> {
+    let page = fill(fs::read_to_string(docs.join(PAGE))?, results)?;
+    fs::write(docs.join(PAGE), page)?;
+    save(results, docs)
+}
+
+fn fill(mut page: String, results: &Results) -> Result<String, String> {
+    for (name, text) in sections(results) {
+        let mark = format!("<!-- {name} -->");
+        let missing = || format!("{PAGE} needs {mark} and then {END}");
+        let start = page.find(&mark).ok_or_else(missing)? + mark.len();
+        let end = start + page[start..].find("<!--").ok_or_else(missing)?;
+        if !page[end..].starts_with(END) {
+            return Err(missing());
+        }
+        page.replace_range(start..end, &format!("\n\n{}\n", text.as_deref().unwrap_or("Not measured.\n")));
+    }
+    Ok(page)
+}
+
+/// The name of each section, and its text if it was measured.
+fn sections(results: &Results) -> Vec<(String, Option<String>)> {
+    let mut sections = Vec::new();
+    for &part in Part::value_variants() {
+        let table = results.race(part).map(tables::race).or_else(|| tables::columns(results.columns(part)));
+        sections.push((format!("{part:?}").to_lowercase(), table));
+    }
+    sections.push(("goals".to_owned(), tables::columns(&goals::of_libraries(results))));
+    sections.push(("machine".to_owned(), Some(machines(results))));
+    sections
+}
+
+fn machines(results: &Results) -> String {
+    let machines = results.0.values().map(|part| &part.machine);
+    let lines: BTreeSet<String> = machines
+        .map(|machine| format!("Measured on {} cores of: {}.\n", machine.cores, machine.processor))
+        .collect();
+    lines.into_iter().collect()
+}

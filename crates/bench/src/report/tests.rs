@@ -1,0 +1,71 @@
+use std::fs;
+use std::path::Path;
+
+use super::{CHART, END, JSON, PAGE, chart, fill, missed_goals, text};
+use crate::results::{Entry, Figures, Machine, Measured, OURS, Part, Race, Results, Score};
+
+fn published(file: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(file)).unwrap()
+}
+
+fn race(rates: &[(&str, &str, f64)]) -> Results {
+    let entry = |&(language, library, per_second): &(&str, &str, f64)| {
+        let score = Score { per_second, longest_wait_ms: 10.0, least_share: 1.0, requests: Some(2.0) };
+        Entry {
+            language: language.to_owned(),
+            library: library.to_owned(),
+            version: "1.0".to_owned(),
+            tuning: None,
+            alone: score,
+            no_hold: score,
+            holding: score,
+        }
+    };
+    let race = Race {
+        title: "One".to_owned(),
+        server: "Redis".to_owned(),
+        entries: rates.iter().map(entry).collect(),
+    };
+    Results(
+        [(Part::Single, Measured { machine: Machine::this(), rounds: 1, figures: Figures::Race(race) })]
+            .into(),
+    )
+}
+
+#[test]
+fn the_page_and_the_chart_show_the_published_figures() {
+    let results = serde_json::from_str(&published(JSON)).unwrap();
+    let remedy = "run: crates/bench/run --publish docs/performance.json";
+    assert_eq!(fill(published(PAGE), &results).unwrap(), published(PAGE), "{remedy}");
+    assert_eq!(chart::draw(&results), published(CHART), "{remedy}");
+}
+
+#[test]
+fn a_goal_is_judged_by_the_fastest_peer_in_the_same_language() {
+    let results =
+        race(&[("Python", OURS, 96.0), ("Python", "a", 50.0), ("Python", "b", 100.0), ("Go", "c", 900.0)]);
+    let page = fill(published(PAGE), &results).unwrap();
+    assert!(page.contains("| alone, to the fastest peer | 96/s, 0.96 × **missed** | ≥ 1 × |"), "{page}");
+    assert!(page.contains("| holding, to the fastest peer | 96/s, 0.96 × | ≥ 0.95 × |"), "{page}");
+    assert_eq!(missed_goals(&results), 1);
+}
+
+#[test]
+fn a_page_that_lacks_a_mark_is_refused() {
+    assert!(fill(published(PAGE).replacen(END, "", 1), &Results::default()).unwrap_err().contains(END));
+}
+
+#[test]
+fn bars_are_proportional_and_names_stay_text() {
+    let chart = chart::draw(&race(&[("Python", OURS, 50.0), ("Python", "<&", 200.0)]));
+    let first_bar =
+        |class| chart.lines().find(|line| line.starts_with(&format!("<rect class='{class}'"))).unwrap();
+    assert!(first_bar("ours").contains("width='25'") && first_bar("peer").contains("width='100'"), "{chart}");
+    assert!(chart.contains(">&lt;&amp; 1.0<"), "{chart}");
+}
+
+#[test]
+fn numbers_have_three_significant_digits() {
+    let shown = [0.0, 2.04, 17.6, 225.0, 999.7, 23_456.0, 456_789.0, 1_234_567.0].map(text::number);
+    assert_eq!(shown, ["0.0", "2.0", "18", "225", "1,000", "23,500", "457,000", "1,230,000"]);
+}

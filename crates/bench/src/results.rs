@@ -1,0 +1,190 @@
+//! The figures, as they are stored in JSON.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fs;
+use std::path::Path;
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+/// The name of our library in every language.
+pub(crate) const OURS: &str = "lockfence";
+/// How many workers contend in a race, and for how long each holds the lock in [`Entry::holding`].
+pub(crate) const WORKERS: usize = 8;
+pub(crate) const HOLD_MS: u32 = 2;
+
+/// A measurement that can run alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Part {
+    /// LOCK.ACQUIRE beside SET NX PX
+    Acquire,
+    /// Fenced writes beside SET and Lua
+    Fenced,
+    /// Handing a lock to a waiter, beside BLPOP
+    Handover,
+    /// Other commands, with the module and without
+    Others,
+    /// The memory of a lock and of a waiter
+    Memory,
+    /// The libraries and their peers on one server
+    Single,
+    /// The same on three servers
+    Quorum,
+    /// Three servers with fsync, beside etcd
+    Durable,
+    /// The Rust library with 1 to 32 workers, beside an earlier commit
+    Contention,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Results(pub(crate) BTreeMap<Part, Measured>);
+
+impl Results {
+    pub(crate) fn read(path: &Path) -> Result<Self, Box<dyn Error>> {
+        let read = || -> Result<Self, Box<dyn Error>> { Ok(serde_json::from_slice(&fs::read(path)?)?) };
+        read().map_err(|error| format!("{}: {error}", path.display()).into())
+    }
+
+    pub(crate) fn columns(&self, part: Part) -> &[Column] {
+        match self.0.get(&part) {
+            Some(Measured { figures: Figures::Columns(columns), .. }) => columns,
+            _ => &[],
+        }
+    }
+
+    pub(crate) fn race(&self, part: Part) -> Option<&Race> {
+        match &self.0.get(&part)?.figures {
+            Figures::Race(race) => Some(race),
+            Figures::Columns(_) => None,
+        }
+    }
+
+    pub(crate) fn races(&self) -> impl Iterator<Item = &Race> {
+        self.0.keys().filter_map(|part| self.race(*part))
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Measured {
+    pub(crate) machine: Machine,
+    pub(crate) rounds: u16,
+    pub(crate) figures: Figures,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Machine {
+    pub(crate) processor: String,
+    pub(crate) cores: usize,
+    /// The load average before the part began, which includes earlier parts.
+    load: Option<f64>,
+}
+
+impl Machine {
+    pub(crate) fn this() -> Self {
+        let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+        let model = cpu.lines().find_map(|line| line.strip_prefix("model name")?.split(": ").nth(1));
+        let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+        Self {
+            processor: model.unwrap_or("unknown processor").to_owned(),
+            cores: std::thread::available_parallelism().map_or(1, usize::from),
+            load: load.split(' ').next().and_then(|load| load.parse().ok()),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Figures {
+    Columns(Vec<Column>),
+    Race(Race),
+}
+
+/// The comparisons under one condition, such as on one kind of server.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Column {
+    pub(crate) title: String,
+    pub(crate) rows: Vec<Row>,
+}
+
+/// One of our figures beside the figure that it is compared with.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Row {
+    pub(crate) what: String,
+    pub(crate) unit: String,
+    pub(crate) ours: f64,
+    pub(crate) theirs: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) goal: Option<Goal>,
+}
+
+/// A bound for the ratio of a row.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Goal {
+    AtLeast(f64),
+    AtMost(f64),
+}
+
+impl Row {
+    pub(crate) fn new(what: impl Into<String>, unit: &str, ours: f64, theirs: f64) -> Self {
+        Self { what: what.into(), unit: unit.to_owned(), ours, theirs, goal: None }
+    }
+
+    pub(crate) fn goal(self, goal: Goal) -> Self {
+        Self { goal: Some(goal), ..self }
+    }
+
+    pub(crate) fn ratio(&self) -> f64 {
+        self.ours / self.theirs
+    }
+
+    /// Judges the ratio as the tables show it, with two decimals.
+    pub(crate) fn meets_goal(&self) -> bool {
+        let ratio = (self.ratio() * 100.0).round() / 100.0;
+        self.goal.is_none_or(|goal| match goal {
+            Goal::AtLeast(least) => ratio >= least,
+            Goal::AtMost(most) => ratio <= most,
+        })
+    }
+}
+
+/// Libraries that did the same work on the same kind of servers.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Race {
+    pub(crate) title: String,
+    pub(crate) server: String,
+    pub(crate) entries: Vec<Entry>,
+}
+
+/// A library with one of its settings.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) language: String,
+    pub(crate) library: String,
+    pub(crate) version: String,
+    /// `None` for the default settings.
+    pub(crate) tuning: Option<String>,
+    pub(crate) alone: Score,
+    pub(crate) no_hold: Score,
+    pub(crate) holding: Score,
+}
+
+impl Entry {
+    pub(crate) fn is_ours(&self) -> bool {
+        self.library == OURS
+    }
+}
+
+/// What the workers achieved in a round, or the medians of several rounds.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Score {
+    pub(crate) per_second: f64,
+    pub(crate) longest_wait_ms: f64,
+    /// The grants of the worker with the fewest, divided by the average.
+    pub(crate) least_share: f64,
+    /// Commands that the first server ran for each grant. Only for lockfence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) requests: Option<f64>,
+}

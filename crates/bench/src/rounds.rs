@@ -1,0 +1,61 @@
+//! How often a measurement is repeated, in which order, and which of its rounds counts.
+
+use std::time::Duration;
+
+pub(crate) const DEFAULT_ROUNDS: u16 = 36;
+
+/// The option `--rounds`, which scales all measurements.
+#[derive(Clone, Copy)]
+pub(crate) struct Effort(pub(crate) u16);
+
+impl Effort {
+    pub(crate) fn rounds(self) -> usize {
+        self.0.into()
+    }
+
+    /// How often to do what a default run does `usual` times.
+    pub(crate) fn times(self, usual: usize) -> usize {
+        (usual * self.rounds()).div_ceil(DEFAULT_ROUNDS.into())
+    }
+
+    /// The length of a round. It limits the longest wait, so only a trial run changes it.
+    pub(crate) fn length(self, usual: Duration) -> Duration {
+        const TRIAL: Duration = Duration::from_millis(100);
+        if self.rounds() == 1 { TRIAL } else { usual }
+    }
+}
+
+/// Runs each of `sides` once in each round, and returns the results of each side. The sides take turns at being first.
+pub(crate) fn in_turns<T>(sides: usize, rounds: usize, mut run: impl FnMut(usize) -> T) -> Vec<Vec<T>> {
+    let mut results: Vec<Vec<T>> = (0..sides).map(|_| Vec::new()).collect();
+    for round in 0..rounds {
+        for side in (0..sides).cycle().skip(round).take(sides) {
+            results[side].push(run(side));
+        }
+    }
+    results
+}
+
+pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    let middle = values.len() / 2;
+    if values.len() % 2 == 1 { values[middle] } else { (values[middle - 1] + values[middle]) / 2.0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{in_turns, median};
+
+    #[test]
+    fn each_side_is_first_in_turn() {
+        let mut clock = 0..;
+        assert_eq!(in_turns(3, 3, |_| clock.next().unwrap()), [[0, 5, 7], [1, 3, 8], [2, 4, 6]]);
+    }
+
+    #[test]
+    fn the_median_ignores_outliers() {
+        assert_eq!(median([900.0, 1.0, 2.0]), 2.0);
+        assert_eq!(median([900.0, 1.0, 4.0, 2.0]), 3.0);
+    }
+}
