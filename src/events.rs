@@ -1,4 +1,4 @@
-//! Events of the server: changes of role, loads, flushes, swaps, its cron.
+//! Events of the server: changes of role and settings, loads, flushes, swaps, slots that move, its cron.
 //!
 //! Only the cron may write: in the other events, a write would reach replicas in the wrong order.
 
@@ -7,18 +7,24 @@ use std::ffi::c_void;
 use lockfence_core::queue::Outcome;
 use redis_module::raw;
 
-use crate::ffi::{Ctx, api, guard};
-use crate::{clock, periodic, state, waiters};
+use crate::ffi::{Ctx, api, guard, has_redis_slot_migration, slot_of};
+use crate::{clock, incomplete, periodic, state, waiters, warnings};
 
 /// Subscribes to all of them.
 pub(crate) fn subscribe(ctx: Ctx) -> bool {
-    let handlers: [(u64, raw::RedisModuleEventCallback); 5] = [
+    let mut handlers: Vec<(u64, raw::RedisModuleEventCallback)> = vec![
         (raw::REDISMODULE_EVENT_REPLICATION_ROLE_CHANGED, Some(role_changed)),
         (raw::REDISMODULE_EVENT_LOADING, Some(loading)),
         (raw::REDISMODULE_EVENT_FLUSHDB, Some(flushed)),
         (raw::REDISMODULE_EVENT_SWAPDB, Some(swapped)),
         (raw::REDISMODULE_EVENT_CRON_LOOP, Some(cron)),
+        (raw::REDISMODULE_EVENT_CONFIG, Some(settings_changed)),
     ];
+    // Valkey uses these numbers for other events. It removes the keys of a slot one by one, as DEL does.
+    if has_redis_slot_migration() {
+        handlers.push((raw::REDISMODULE_EVENT_CLUSTER_SLOT_MIGRATION, Some(slots_migrated)));
+        handlers.push((raw::REDISMODULE_EVENT_CLUSTER_SLOT_MIGRATION_TRIM, Some(slots_trimmed)));
+    }
     handlers.into_iter().all(|(id, handler)| {
         let event = raw::RedisModuleEvent { id, dataver: 1 };
         // SAFETY: the handler has the signature that the server calls it with.
@@ -51,15 +57,22 @@ unsafe extern "C" fn role_changed(
 }
 
 unsafe extern "C" fn loading(
-    _ctx: *mut raw::RedisModuleCtx,
+    ctx: *mut raw::RedisModuleCtx,
     _event: raw::RedisModuleEvent,
     step: u64,
     _data: *mut c_void,
 ) {
-    if step != raw::REDISMODULE_SUBEVENT_LOADING_ENDED {
-        return;
-    }
     guard(|| {
+        let sync_begins = step == raw::REDISMODULE_SUBEVENT_LOADING_REPL_START;
+        let was_in_full_sync =
+            state::with(|state| std::mem::replace(&mut state.is_in_full_sync, sync_begins));
+        if step != raw::REDISMODULE_SUBEVENT_LOADING_ENDED {
+            return;
+        }
+        if was_in_full_sync {
+            // SAFETY: the server passes a context.
+            incomplete::leave(unsafe { Ctx::new(ctx) }, "a full sync");
+        }
         state::with(|state| {
             if !state.is_replica {
                 state.start(clock::now());
@@ -80,8 +93,12 @@ unsafe extern "C" fn flushed(
     guard(|| {
         // SAFETY: with this event the server passes this structure, or a newer one that begins alike.
         let db = unsafe { data.cast::<raw::RedisModuleFlushInfo>().as_ref() }.map_or(-1, |info| info.dbnum);
-        waiters::cancel_all_waits(u32::try_from(db).ok(), &Outcome::LockLost);
-        state::with(|state| state.issuer.records_removed());
+        let db = u32::try_from(db).ok();
+        waiters::cancel_all_waits(db, &Outcome::LockLost);
+        state::with(|state| {
+            state.issuer.records_removed();
+            state.idle_schedule.flush(db);
+        });
     });
 }
 
@@ -104,12 +121,71 @@ unsafe extern "C" fn swapped(
     });
 }
 
-unsafe extern "C" fn cron(
+unsafe extern "C" fn slots_migrated(
+    ctx: *mut raw::RedisModuleCtx,
+    _event: raw::RedisModuleEvent,
+    step: u64,
+    data: *mut c_void,
+) {
+    if step == raw::REDISMODULE_SUBEVENT_CLUSTER_SLOT_MIGRATION_MIGRATE_COMPLETED {
+        // SAFETY: with this event the server passes a context and this structure.
+        guard(|| unsafe {
+            slots_left(Ctx::new(ctx), (*data.cast::<raw::RedisModuleClusterSlotMigrationInfo>()).slots)
+        });
+    }
+}
+
+/// A trim in the background does not tell a data type that its values leave their keys.
+unsafe extern "C" fn slots_trimmed(
+    ctx: *mut raw::RedisModuleCtx,
+    _event: raw::RedisModuleEvent,
+    step: u64,
+    data: *mut c_void,
+) {
+    if step == raw::REDISMODULE_SUBEVENT_CLUSTER_SLOT_MIGRATION_TRIM_BACKGROUND {
+        // SAFETY: with this event the server passes a context and this structure.
+        guard(|| unsafe {
+            slots_left(Ctx::new(ctx), (*data.cast::<raw::RedisModuleClusterSlotMigrationTrimInfo>()).slots)
+        });
+    }
+}
+
+/// The locks of these slots are no longer on this server.
+///
+/// # Safety
+/// `slots` must come with the event that is running.
+unsafe fn slots_left(ctx: Ctx, slots: *const raw::RedisModuleSlotRangeArray) {
+    // SAFETY: the array has that many ranges.
+    let ranges = unsafe { (*slots).ranges.as_slice((*slots).num_ranges as usize) };
+    let has_left =
+        |slot: u32| ranges.iter().any(|range| (range.start.into()..=range.end.into()).contains(&slot));
+    for key in state::with(|state| state.queues.contended(None)) {
+        if slot_of(ctx.string(&key.name).get()).is_some_and(has_left) {
+            waiters::cancel_waits(key.db, &key.name, &Outcome::LockLost);
+        }
+    }
+    state::with(|state| state.issuer.records_removed());
+}
+
+unsafe extern "C" fn settings_changed(
     ctx: *mut raw::RedisModuleCtx,
     _event: raw::RedisModuleEvent,
     _step: u64,
     _data: *mut c_void,
 ) {
     // SAFETY: the server passes a context.
-    guard(|| periodic::cron(unsafe { Ctx::new(ctx) }));
+    guard(|| warnings::check_eviction(unsafe { Ctx::new(ctx) }));
+}
+
+unsafe extern "C" fn cron(
+    ctx: *mut raw::RedisModuleCtx,
+    _event: raw::RedisModuleEvent,
+    _step: u64,
+    _data: *mut c_void,
+) {
+    guard(|| {
+        warnings::check_tokens(clock::now());
+        // SAFETY: the server passes a context.
+        periodic::cron(unsafe { Ctx::new(ctx) });
+    });
 }

@@ -4,32 +4,35 @@ use std::ffi::c_void;
 
 use lockfence_core::clock::{Instant, Now};
 use lockfence_core::codec::Changes;
+use lockfence_core::incidents::Client;
 use lockfence_core::lock::Lock;
+use lockfence_core::notice::Notice;
 use lockfence_core::owner::OwnerName;
 use lockfence_core::queue::{Answer, Outcome, Waiter};
 use lockfence_core::transaction::Transaction;
 use redis_module::raw;
 
-use crate::ffi::{AbortOnPanic, BlockedClient, Key, ServerStr, api, guard};
+use crate::ffi::{AbortOnPanic, BlockedClient, Ctx, Key, REPLAYS, ServerStr, api, guard, server_flags};
 use crate::persistence::LF_LOG;
 use crate::records::{LockRecord, Value, store_lock, value};
 use crate::reply::Failure;
 use crate::state::{self, State};
-use crate::{clock, timer, waiters};
+use crate::{clock, monitor, timer, waiters};
 
 /// Minimum delay before a queue is checked again: the transaction has just served it.
 const MIN_RECHECK_MS: u64 = 1;
 
-/// Runs a transaction on the lock at `key`, which must be open for writing. Stores and replicates the changes, and answers
-/// waiting clients.
+/// Runs a transaction on the lock `name`. Stores and replicates the changes, and answers waiting clients.
 pub(crate) fn with_lock<R>(
-    key: &mut Key<'_>,
+    ctx: Ctx,
+    name: ServerStr<'_>,
     work: impl FnOnce(&mut Transaction<'_, BlockedClient>) -> R,
 ) -> Result<R, Failure> {
-    let (ctx, name, now) = (key.ctx(), key.name(), clock::now());
+    let mut key = Key::to_write(ctx, name);
+    let now = clock::now();
     let at = (ctx.db(), name.bytes());
     let mut new: Option<Box<LockRecord>> = None;
-    let record = match value(key) {
+    let record = match value(&mut key) {
         Value::Lock(record) => record,
         Value::Nothing => &mut **new.insert(Box::default()),
         Value::Fence(_) | Value::Other => return Err(Failure::WrongType),
@@ -43,13 +46,19 @@ pub(crate) fn with_lock<R>(
     });
     if !changes.is_empty() {
         match new {
-            Some(new) => store_lock(key, new),
-            None => remove_ttl(key),
+            Some(new) => store_lock(&mut key, new),
+            None => remove_ttl(&mut key),
         }
         ctx.replicate(LF_LOG, name, changes.bytes());
         ctx.signal_modified(name);
     }
-    waiters::answer(at.0, at.1, answers);
+    drop(key);
+    waiters::answer(at.0, at.1, answers, now.mono);
+    let mut client = None;
+    for notice in &changes.notices {
+        monitor::record(at.0, at.1, notice, || client.get_or_insert_with(|| monitor::client(ctx)).clone());
+        monitor::notify(ctx, name, notice);
+    }
     changes.clear();
     state::with(|state| state.spare_changes = changes);
     timer::arm(ctx);
@@ -65,7 +74,6 @@ fn transact<R>(
     work: impl FnOnce(&mut Transaction<'_, BlockedClient>) -> R,
 ) -> R {
     let _half_changed = AbortOnPanic;
-    let expired = lock.expired_count(now.mono);
     let State { issuer, queues, quarantine_ends, .. } = state;
     let quarantine_ends = *quarantine_ends;
     let queue = queues.queue_mut(db, name);
@@ -78,7 +86,6 @@ fn transact<R>(
             next_check(Some(lock), first, now.mono, quarantine_ends).max(soonest)
         });
     }
-    state.stats.expired += (expired - lock.expired_count(now.mono)) as u64;
     if !changes.is_empty() {
         state.schedule_idle_check(db, name, lock, now);
     }
@@ -113,15 +120,20 @@ pub(crate) unsafe extern "C" fn unlinked(ctx: *mut raw::RedisModuleKeyOptCtx, re
     guard(|| unsafe {
         let name = ServerStr::new(api!(RedisModule_GetKeyNameFromOptCtx(ctx)).cast_mut());
         let db = api!(RedisModule_GetDbIdFromOptCtx(ctx)).cast_unsigned();
-        leave_key(&mut *record.cast_mut().cast::<LockRecord>());
+        leave_key(db, name.bytes(), &mut *record.cast_mut().cast::<LockRecord>());
         waiters::cancel_waits(db, name.bytes(), &Outcome::LockLost);
     });
 }
 
-fn leave_key(record: &mut LockRecord) {
-    let now = clock::now().mono;
+fn leave_key(db: u32, name: &[u8], record: &mut LockRecord) {
+    if record.lock().holder_count() > 0 && server_flags() & REPLAYS == 0 {
+        let now = clock::now().mono;
+        for holder in record.lock().holders() {
+            monitor::record(db, name, &Notice::lost(&holder, now), Client::default);
+        }
+    }
     state::with(|state| {
-        state.stats.expired += record.lock().expired_count(now) as u64;
+        state.idle_schedule.forget(db, name, record.lock().scheduled);
         state.issuer.record_removed(record.lock().counter());
     });
     record.change(Lock::leave_key);

@@ -1,7 +1,8 @@
 //! The INFO section `lockfence`.
 
-use std::ffi::{CStr, c_int};
+use std::ffi::{CString, c_int};
 
+use lockfence_core::histogram::Histogram;
 use redis_module::raw;
 
 use crate::clock;
@@ -26,26 +27,41 @@ unsafe extern "C" fn report(ctx: *mut raw::RedisModuleInfoCtx, for_crash_report:
         api!(RedisModule_InfoAddSection(ctx, c"".as_ptr()));
         api!(RedisModule_InfoAddFieldCString(ctx, c"version".as_ptr(), VERSION.as_ptr().cast()));
         for (name, value) in state::try_with(fields).into_iter().flatten() {
+            let name = CString::new(name).unwrap_or_default();
             api!(RedisModule_InfoAddFieldULongLong(ctx, name.as_ptr(), value));
         }
     });
 }
 
-fn fields(state: &State) -> Vec<(&'static CStr, u64)> {
-    let stats = &state.stats;
-    vec![
-        (c"held_locks", held_locks()),
-        (c"waiters", state.queues.len() as u64),
-        (c"contended_locks", state.queues.contended(None).len() as u64),
-        (c"grants_total", stats.grants),
-        (c"handovers_total", stats.handovers),
-        (c"wait_timeouts_total", stats.timeouts),
-        (c"waits_lost_total", stats.lost),
-        (c"expired_total", stats.expired),
-        (c"fenced_total", stats.fenced),
-        (c"idle_records_dropped_total", stats.idle_dropped),
-        (c"highest_token", state.issuer.highest()),
-        (c"token_floor", state.issuer.floor()),
-        (c"quarantine_left_ms", state.quarantine_ends.left_ms(clock::now().mono)),
-    ]
+fn fields(state: &State) -> Vec<(String, u64)> {
+    let (stats, now) = (&state.stats, clock::now());
+    let numbers = [
+        ("held_locks", held_locks()),
+        ("waiters", state.queues.len() as u64),
+        ("max_waiters", state.config.max_waiters),
+        ("contended_locks", state.queues.contended(None).len() as u64),
+        ("grants_total", stats.grants),
+        ("handovers_total", stats.handovers),
+        ("refused_total", stats.refused),
+        ("queue_full_total", stats.queue_full),
+        ("wait_timeouts_total", stats.timeouts),
+        ("waits_lost_total", stats.lost),
+        ("expired_total", stats.expired),
+        ("fenced_total", stats.fenced),
+        ("idle_records_dropped_total", stats.idle_dropped),
+        ("highest_token", state.issuer.highest()),
+        ("token_floor", state.issuer.floor()),
+        ("restart_floor", state.issuer.floor_at_start()),
+        ("tokens_ahead_ms", state.issuer.ahead_us(now) / 1000),
+        ("quarantine_left_ms", state.quarantine_ends.left_ms(now.mono)),
+        ("unapplied_changes", state.unapplied_changes),
+        ("evictable", state.warned.evictable.into()),
+    ];
+    let numbers = numbers.into_iter().map(|(name, value)| (name.to_owned(), value));
+    numbers.chain(histogram("wait_ms", &stats.waits)).chain(histogram("hold_ms", &stats.holds)).collect()
+}
+
+fn histogram(name: &str, histogram: &Histogram) -> impl Iterator<Item = (String, u64)> {
+    let totals = [(format!("{name}_count"), histogram.count()), (format!("{name}_sum"), histogram.sum_ms())];
+    histogram.cumulative().map(move |(ms, count)| (format!("{name}_le_{ms}"), count)).chain(totals)
 }

@@ -18,14 +18,19 @@ mod persistence;
 #[allow(unsafe_code, reason = "callbacks of the data types")]
 mod types;
 
+mod monitor;
 mod reply;
 mod timer;
+mod warnings;
 
+#[allow(unsafe_code, reason = "the callback of a timer")]
+mod outbox;
 #[allow(unsafe_code, reason = "the callbacks of blocked clients")]
 mod waiters;
 
 #[allow(unsafe_code, reason = "the callback of deleted keys")]
 mod execute;
+mod incomplete;
 
 mod commands;
 

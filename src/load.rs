@@ -6,7 +6,10 @@ use std::ffi::c_int;
 use redis_module::raw;
 
 use crate::ffi::{Ctx, Level, ServerStr, api, guard, log, missing, server_flags, server_version};
-use crate::{clock, commands, config, events, execute, info, periodic, state, timer, types};
+use crate::{
+    clock, commands, config, events, execute, incomplete, info, outbox, periodic, state, timer, types,
+    warnings,
+};
 
 /// From the server's header: read errors are returned instead of ending the server (1); the module itself signals modified
 /// keys (2); replicas may load in the background (4); Valkey 9 allows CLUSTER MIGRATESLOTS (32). Servers ignore unknown bits.
@@ -50,7 +53,7 @@ fn module_version() -> c_int {
 
 fn load(ctx: Ctx, words: &[&[u8]]) -> Result<(), String> {
     if let Some(function) = missing() {
-        let [_, major, minor, patch] = server_version().to_be_bytes();
+        let [major, minor, patch] = server_version();
         return Err(format!(
             "it needs Redis 7.0 or later, or Valkey 7.2 or later; this is {major}.{minor}.{patch} (no {function})"
         ));
@@ -61,37 +64,26 @@ fn load(ctx: Ctx, words: &[&[u8]]) -> Result<(), String> {
         return Err("the server refused the data types lockfence and fencemark".to_owned());
     }
     commands::register(ctx)?;
-    if !config::register(ctx, &arguments) {
-        return Err("the server refused the settings lockfence.*; see the lines above".to_owned());
-    }
+    config::register(ctx, &arguments)?;
     // SAFETY: the context is that of the load.
     unsafe { api!(RedisModule_SetModuleOptions(ctx.raw(), OPTIONS)) };
     info::register(ctx);
     if !events::subscribe(ctx) {
         return Err("the server refused to report its events".to_owned());
     }
+    let delivery = outbox::choose_delivery(ctx);
     state::with(|state| {
+        state.delivery = delivery;
         state.is_replica = server_flags() & raw::REDISMODULE_CTX_FLAGS_SLAVE != 0;
         state.start(clock::now());
     });
     timer::set_callback(Some(periodic::timer_fired));
-    warn_of_eviction(ctx);
+    warnings::check_eviction(ctx);
+    incomplete::restore(ctx);
     let quarantine_ms = state::with(|state| state.config.quarantine_ms);
     log(
         Level::Notice,
         &format!("version {} is ready; quarantine {quarantine_ms} ms", env!("CARGO_PKG_VERSION")),
     );
     Ok(())
-}
-
-/// An allkeys-* policy evicts held locks: each eviction ends a lease early. (volatile-* spares them: they have no TTL.)
-fn warn_of_eviction(ctx: Ctx) {
-    let policy = ctx.call_with(c"E", c"CONFIG", &[b"GET", b"maxmemory-policy"]).text_at(1);
-    if let Some(policy) = policy.filter(|policy| policy.starts_with("allkeys")) {
-        let line = format!(
-            "WARNING: maxmemory-policy {policy} may evict locks, which ends their leases. \
-             Use noeviction or a volatile-* policy"
-        );
-        log(Level::Warning, &line);
-    }
 }

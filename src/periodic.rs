@@ -7,6 +7,7 @@ use std::ffi::c_void;
 
 use lockfence_core::clock::Instant;
 use lockfence_core::idle_schedule::{Due, ScheduledTick};
+use lockfence_core::notice::Notice;
 use lockfence_core::queue::Outcome;
 use lockfence_core::wait_queues::DbKey;
 use redis_module::raw;
@@ -14,7 +15,7 @@ use redis_module::raw;
 use crate::commands::run_handover;
 use crate::ffi::{Ctx, Key, guard, must_not_write};
 use crate::records::{Value, value};
-use crate::{clock, state, timer, waiters};
+use crate::{clock, monitor, outbox, state, timer, waiters};
 
 /// Delay before the next try while nothing may be written.
 const PAUSED_MS: u64 = 10;
@@ -39,6 +40,7 @@ pub(crate) unsafe extern "C" fn timer_fired(ctx: *mut raw::RedisModuleCtx, _data
 /// Called by the server's cron, ten times a second. Stands in for a timer that is late because the wall clock was set back,
 /// and sets the timer for work that came without a command: from a file, a replication link, a change of role.
 pub(crate) fn cron(ctx: Ctx) {
+    outbox::flush();
     let now = clock::now().mono;
     if !state::with(|state| state.timer.as_ref().is_some_and(|(_, due)| now > due.plus_ms(2))) {
         return timer::arm(ctx);
@@ -109,7 +111,8 @@ fn check_next_record(ctx: Ctx) -> bool {
     };
     ctx.select_db(db);
     let key_name = ctx.string(&name);
-    let may_drop = {
+    // If the record may be dropped: the leases that have expired in it.
+    let expired: Option<Vec<Notice>> = {
         let mut key = Key::to_write(ctx, key_name.get());
         let Value::Lock(record) = value(&mut key) else { return true };
         if record.lock().scheduled != scheduled {
@@ -125,13 +128,16 @@ fn check_next_record(ctx: Ctx) -> bool {
                     && state.queues.queue(db, &name).is_none()
                     && state.issuer.can_forget(lock.counter(), now);
                 state.schedule_idle_check(db, &name, lock, now);
-                may_drop
+                may_drop.then(|| lock.holders().map(|holder| Notice::lost(&holder, now.mono)).collect())
             })
         })
     };
     // In a cluster UNLINK fails while the record's slot is still being imported. Then the record stays.
-    if may_drop && ctx.call(c"E!", c"UNLINK", &[key_name.get()]).error().is_none() {
+    if let Some(expired) = expired
+        && ctx.call(c"E!", c"UNLINK", &[key_name.get()]).error().is_none()
+    {
         state::with(|state| state.stats.idle_dropped += 1);
+        expired.iter().for_each(|notice| monitor::notify(ctx, key_name.get(), notice));
     }
     true
 }

@@ -7,7 +7,7 @@ use lockfence_core::codec::{self, Changes, Corrupt, FenceUpdate};
 use lockfence_core::fence::Fence;
 use redis_module::raw;
 
-use crate::ffi::{Level, ServerStr, api, guard, log, server_flags};
+use crate::ffi::{Level, REPLAYS, ServerStr, api, guard, is_in_foreign_slot, log, server_flags};
 use crate::records::LockRecord;
 use crate::{clock, state};
 
@@ -57,8 +57,8 @@ pub(crate) unsafe extern "C" fn load_lock(io: *mut raw::RedisModuleIO, version: 
             let name = (!name.is_null()).then(|| ServerStr::new(name.cast_mut()));
             (api!(RedisModule_GetDbIdFromIO(io)).cast_unsigned(), name)
         };
-        let trusted = raw::REDISMODULE_CTX_FLAGS_LOADING | raw::REDISMODULE_CTX_FLAGS_SLAVE;
-        let from_client = server_flags() & trusted == 0;
+        // Redis imports a slot with RESTORE, before it owns the slot, and ignores errors: a refused lock would be lost.
+        let from_client = server_flags() & REPLAYS == 0 && !name.is_some_and(is_in_foreign_slot);
         state::with(|state| {
             if from_client && !state.issuer.accepts_restored(lock.counter(), now) {
                 return Err("the lock's counter is more than 60 s ahead of this server's clock".to_owned());

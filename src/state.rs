@@ -4,19 +4,22 @@
 //! key): the state can be borrowed only once.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
-use std::sync::LazyLock;
 
 use lockfence_core::clock::{Instant, Now};
 use lockfence_core::codec::Changes;
+use lockfence_core::histogram::Histogram;
 use lockfence_core::idle_schedule::IdleSchedule;
+use lockfence_core::incidents::Incidents;
 use lockfence_core::limits;
 use lockfence_core::lock::Lock;
+use lockfence_core::queue::Outcome;
 use lockfence_core::token::Issuer;
-use lockfence_core::wait_queues::WaitQueues;
+use lockfence_core::wait_queues::{DbKey, WaitQueues};
+use once_cell::sync::Lazy;
 
-use crate::ffi::{BlockedClient, Timer};
+use crate::ffi::{BlockedClient, Ctx, KeyLookup, Timer};
 
 /// Longest delay before a record is checked again. The idle schedule allows no more than an hour.
 const MAX_IDLE_CHECK_MS: u64 = 60_000;
@@ -32,6 +35,8 @@ pub(crate) struct Config {
     pub(crate) max_ttl_ms: u64,
     pub(crate) max_waiters: u64,
     pub(crate) max_waiters_per_lock: u64,
+    /// `lockfence.tokens dense`, which has no effect.
+    pub(crate) dense_tokens: bool,
 }
 
 impl Default for Config {
@@ -43,6 +48,7 @@ impl Default for Config {
             max_ttl_ms: limits::TTL_MS_MAX,
             max_waiters: limits::WAITERS_DEFAULT,
             max_waiters_per_lock: limits::WAITERS_DEFAULT,
+            dense_tokens: false,
         }
     }
 }
@@ -57,6 +63,10 @@ pub(crate) struct Stats {
     pub(crate) lost: u64,
     pub(crate) expired: u64,
     pub(crate) idle_dropped: u64,
+    pub(crate) refused: u64,
+    pub(crate) queue_full: u64,
+    pub(crate) waits: Histogram,
+    pub(crate) holds: Histogram,
 }
 
 /// A grant to a waiting client that has not got its reply yet. If it disconnects before that, the lock is released.
@@ -70,6 +80,41 @@ pub(crate) struct PendingGrant {
     pub(crate) replies_left: usize,
     /// When to release the lock: set if all those clients have disconnected.
     pub(crate) release_at: Option<Instant>,
+}
+
+/// The data of one reply to a waiting client, from the answer to the reply callback.
+#[derive(Clone, Debug)]
+pub(crate) struct ReplyData {
+    pub(crate) outcome: Outcome,
+    pub(crate) with_info: bool,
+    pub(crate) key: DbKey,
+}
+
+/// How answers to waiting clients reach the server: see [`crate::outbox`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Delivery {
+    #[default]
+    AtOnce,
+    /// By a timer in this context.
+    ByTimer(Ctx),
+    /// At once, and CLIENT UNBLOCK has no effect.
+    WithoutClientUnblock,
+}
+
+/// Flags of a command that FENCE.CALL runs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CommandFlags {
+    pub(crate) of_module: bool,
+    pub(crate) read_only: bool,
+}
+
+/// What the log has warned of: see [`crate::warnings`].
+#[derive(Debug, Default)]
+pub(crate) struct Warned {
+    pub(crate) short_ttl_at: Option<Instant>,
+    pub(crate) tokens_ahead_at: Option<Instant>,
+    /// Whether the eviction policy may evict locks.
+    pub(crate) evictable: bool,
 }
 
 /// The module's state.
@@ -88,21 +133,35 @@ pub(crate) struct State {
     pub(crate) spare_changes: Changes,
     /// The one timer, and when it fires.
     pub(crate) timer: Option<(Timer, Instant)>,
+    pub(crate) delivery: Delivery,
+    /// Answers that the server has not got yet.
+    pub(crate) outbox: Vec<(BlockedClient, Box<ReplyData>)>,
+    pub(crate) key_lookup: KeyLookup,
+    /// By name, in lower case.
+    pub(crate) command_flags: BTreeMap<Vec<u8>, CommandFlags>,
+    /// When the last script began in which FENCE.CALL has written at the memory limit, µs since 1970.
+    pub(crate) script_that_wrote: Option<u64>,
+    /// See [`crate::incomplete`].
+    pub(crate) unapplied_changes: u64,
+    /// Whether the data that is being loaded comes from a primary.
+    pub(crate) is_in_full_sync: bool,
     pub(crate) stats: Stats,
+    pub(crate) incidents: Incidents,
+    pub(crate) warned: Warned,
 }
 
 struct MainThread(RefCell<State>);
 
 // SAFETY: the server calls the module on its main thread, or while that thread is stopped (the global lock). Exceptions: the
 // `free` callback of the data types does not use the state; a forked child has one thread and its own copy, and the server
-// never forks inside a borrow.
+// never forks inside a borrow. docs/architecture.md lists the thread of each entry point.
 #[allow(unsafe_code, reason = "a static must be Sync; see above")]
 unsafe impl Sync for MainThread {}
 // SAFETY: as above.
 #[allow(unsafe_code, reason = "a static must be Send; see above")]
 unsafe impl Send for MainThread {}
 
-static STATE: LazyLock<MainThread> = LazyLock::new(|| MainThread(RefCell::default()));
+static STATE: Lazy<MainThread> = Lazy::new(|| MainThread(RefCell::default()));
 
 /// Runs `work` on the state.
 pub(crate) fn with<R>(work: impl FnOnce(&mut State) -> R) -> R {

@@ -1,16 +1,15 @@
-//! The module's only timer, set for the next work without a command ([`crate::periodic`]).
+//! The timer that is set for the next work without a command ([`crate::periodic`]).
 //!
 //! No lease depends on it: each command checks by itself which leases have expired.
 
-use std::sync::OnceLock;
-
 use lockfence_core::clock::{Instant, sooner};
+use once_cell::sync::OnceCell;
 use redis_module::raw;
 
 use crate::ffi::{Ctx, Timer};
 use crate::{clock, state};
 
-static CALLBACK: OnceLock<raw::RedisModuleTimerProc> = OnceLock::new();
+static CALLBACK: OnceCell<raw::RedisModuleTimerProc> = OnceCell::new();
 
 /// Called once, when the module has been loaded. Until then the timer is not set.
 pub(crate) fn set_callback(callback: raw::RedisModuleTimerProc) {

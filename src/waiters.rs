@@ -1,6 +1,6 @@
 //! Clients that wait for a lock: from their request to their reply.
 //!
-//! Each wait ends exactly once: by an answer ([`answer`]), a timeout, or a disconnect. A grant changes the lock at once;
+//! Each wait ends exactly once: by an answer ([`answer`]), a timeout, CLIENT UNBLOCK, or a disconnect. A grant changes the lock at once;
 //! the reply follows a moment later, after other commands may have run. If no client is left to reply to, the lock is
 //! released again ([`PendingGrant`]).
 
@@ -17,16 +17,8 @@ use redis_module::raw;
 use crate::ffi::{BlockedClient, Callbacks, Ctx, Key, guard};
 use crate::records::{Value, value};
 use crate::reply::{self, Failure};
-use crate::state::{self, PendingGrant, State};
-use crate::{clock, timer};
-
-/// The data of one reply, from the answer to the reply callback.
-#[derive(Debug)]
-struct ReplyData {
-    outcome: Outcome,
-    with_info: bool,
-    key: DbKey,
-}
+use crate::state::{self, Delivery, PendingGrant, ReplyData, State};
+use crate::{clock, outbox, timer};
 
 impl ReplyData {
     /// The index of the pending grant that this reply delivers, unless another reply has delivered it.
@@ -35,6 +27,15 @@ impl ReplyData {
         let is_this = |grant: &PendingGrant| is_grant(grant, &self.key, granted.token.get());
         // Replies are sent in the order of the grants, so the search is short.
         state.pending_grants.iter().position(is_this)
+    }
+
+    fn reply(&self, ctx: Ctx) {
+        state::with(|state| {
+            if let Some(index) = self.pending_grant(state) {
+                state.pending_grants.remove(index);
+            }
+        });
+        reply::outcome(ctx, &self.outcome, self.with_info, &self.key.name);
     }
 }
 
@@ -54,10 +55,12 @@ pub(crate) fn enqueue(
     state::with(|state| {
         let capacity =
             Capacity { all: state.config.max_waiters, per_lock: state.config.max_waiters_per_lock };
-        state.queues.check_capacity(db, name, capacity)
+        state.queues.check_capacity(db, name, capacity).inspect_err(|_| state.stats.queue_full += 1)
     })?;
+    let can_unblock = state::with(|state| !matches!(state.delivery, Delivery::WithoutClientUnblock));
     let callbacks = Callbacks {
         reply: Some(reply_callback),
+        unblocked: if can_unblock { Some(unblocked) } else { None },
         free: Some(free_reply_data),
         disconnect: Some(disconnected),
     };
@@ -82,14 +85,17 @@ pub(crate) fn enqueue(
 }
 
 /// Answers clients that waited for a lock. They have left the queue already.
-pub(crate) fn answer(db: u32, name: &[u8], answers: Vec<Answer<BlockedClient>>) {
+pub(crate) fn answer(db: u32, name: &[u8], answers: Vec<Answer<BlockedClient>>, now: Instant) {
     if answers.is_empty() {
         return;
     }
     let key = DbKey { db, name: name.into() };
     for Answer { waiter, outcome, .. } in answers {
         if let Outcome::Granted(grant) = &outcome {
-            state::with(|state| add_pending_grant(state, &key, &waiter.owner, grant.token.get()));
+            state::with(|state| {
+                state.stats.waits.record(now.since_us(waiter.since));
+                add_pending_grant(state, &key, &waiter.owner, grant.token.get());
+            });
         }
         send(&waiter, outcome, &key);
     }
@@ -102,7 +108,6 @@ fn add_pending_grant(state: &mut State, key: &DbKey, owner: &[u8], token: u64) {
         last.replies_left += 1;
         return;
     }
-    state.stats.grants += 1;
     state.stats.handovers += 1;
     state.pending_grants.push_back(PendingGrant {
         db: key.db,
@@ -115,7 +120,10 @@ fn add_pending_grant(state: &mut State, key: &DbKey, owner: &[u8], token: u64) {
 }
 
 fn send(waiter: &Waiter<BlockedClient>, outcome: Outcome, key: &DbKey) {
-    waiter.handle.answer(Box::new(ReplyData { outcome, with_info: waiter.with_info, key: key.clone() }));
+    outbox::send(
+        waiter.handle,
+        Box::new(ReplyData { outcome, with_info: waiter.with_info, key: key.clone() }),
+    );
 }
 
 /// The owner got its token on another connection: the grant must not be released.
@@ -147,7 +155,10 @@ pub(crate) fn cancel_all_waits(db: Option<u32>, outcome: &Outcome) {
 pub(crate) fn time_out_next(ctx: Ctx, now: Instant) -> bool {
     let Some(handle) = state::with(|state| state.queues.next_timed_out(now)) else { return false };
     if let Some((key, waiter)) = remove_waiter(handle, now) {
-        state::with(|state| state.stats.timeouts += 1);
+        state::with(|state| {
+            state.stats.timeouts += 1;
+            state.stats.waits.record(now.since_us(waiter.since));
+        });
         send(&waiter, not_granted(ctx, &key, &waiter, now), &key);
     }
     true
@@ -189,13 +200,33 @@ unsafe extern "C" fn reply_callback(
             let ctx = Ctx::new(ctx);
             (ctx, BlockedClient::data::<ReplyData>(ctx))
         };
-        let Some(data) = data else { return ctx.reply_null() };
-        state::with(|state| {
-            if let Some(index) = data.pending_grant(state) {
-                state.pending_grants.remove(index);
-            }
-        });
-        reply::outcome(ctx, &data.outcome, data.with_info, &data.key.name);
+        match data {
+            Some(data) => data.reply(ctx),
+            None => ctx.reply_null(),
+        }
+    });
+    raw::REDISMODULE_OK as c_int
+}
+
+/// CLIENT UNBLOCK: the wait ends as if it had timed out, unless it has an answer already.
+unsafe extern "C" fn unblocked(
+    ctx: *mut raw::RedisModuleCtx,
+    _argv: *mut *mut raw::RedisModuleString,
+    _argc: c_int,
+) -> c_int {
+    guard(|| {
+        // SAFETY: the server passes a context.
+        let ctx = unsafe { Ctx::new(ctx) };
+        let (handle, now) = (BlockedClient::of(ctx), clock::now().mono);
+        if let Some((key, waiter)) = remove_waiter(handle, now) {
+            reply::outcome(ctx, &not_granted(ctx, &key, &waiter, now), waiter.with_info, &key.name);
+            handle.forget();
+            timer::arm(ctx);
+        } else if let Some(data) = outbox::find(handle) {
+            data.reply(ctx);
+        } else {
+            ctx.reply_null();
+        }
     });
     raw::REDISMODULE_OK as c_int
 }

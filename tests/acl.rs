@@ -4,12 +4,13 @@ use crate::common::{LONG_MS, SOON, hold, lock_state, release, wait_queue, words}
 use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, server_tests};
 
 /// The public commands, each with arguments.
-const COMMANDS: [&str; 9] = [
+const COMMANDS: [&str; 10] = [
     "lock.acquire lock me 1000",
     "lock.release lock me",
     "lock.extend lock me 1000",
     "lock.info lock",
     "lock.break lock",
+    "lock.log",
     "fence.write lock 1 data x",
     "fence.call lock 1 get data",
     "fence.check lock 1",
@@ -116,7 +117,7 @@ server_tests! {
         for rules in ["~* +@all -@admin", "~* +@all -@dangerous"] {
             let mut worker = user(&server, rules);
             hold(&mut worker, "lock", "me");
-            assert_noperm(&mut worker, &["LOCK.BREAK lock"]);
+            assert_noperm(&mut worker, &["LOCK.BREAK lock", "LOCK.LOG", "LF.RESUME"]);
         }
     }
 

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    LONG_MS, SOON, acquire, acquire_soon, hold, info, number, owner, release, stat, use_once, wait_queue,
-    waiter,
+    LONG_MS, SOON, acquire, acquire_soon, hold, info, number, owner, put_tokens_ahead, release, stat,
+    use_once, wait_queue, waiter,
 };
 use lockfence_testkit::{
     Cluster, Conn, Received, Reply, Server, ServerKind, args, cmd, key_slot, on_servers_with, send,
@@ -43,12 +43,25 @@ fn assert_arrived(node: &Server, token: u64) {
     cmd!(conn, "FENCE.WRITE", LOCK, token, "{s}data", 2).assert_err_prefix("FENCED ");
 }
 
-/// Moves the lock's slot to another primary in one step (Valkey 9); that node.
+/// Moves the lock's slot to another primary in one step; that node.
 #[track_caller]
 fn migrate(cluster: &Cluster, from: usize) -> usize {
     let (slot, to) = (key_slot(LOCK.as_bytes()), (from + 1) % 3);
-    let id = cluster.id(to);
-    cmd!(cluster.node(from).connect(), "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", id).ok();
+    if cluster.node(from).kind().is_valkey() {
+        cmd!(
+            cluster.node(from).connect(),
+            "CLUSTER",
+            "MIGRATESLOTS",
+            "SLOTSRANGE",
+            slot,
+            slot,
+            "NODE",
+            cluster.id(to)
+        )
+        .ok();
+    } else {
+        cmd!(cluster.node(to).connect(), "CLUSTER", "MIGRATION", "IMPORT", slot, slot).no_err();
+    }
     to
 }
 
@@ -180,11 +193,40 @@ server_tests! {
     }
 }
 
-/// Valkey 9 moves a slot in one step. Clients use its locks at the same time.
+fn moves_slots_in_one_step(kind: ServerKind) -> bool {
+    kind.valkey_at_least(9, 0) || kind.redis_at_least(8, 4)
+}
+
+/// Redis sends the lock with RESTORE, which refuses such a counter from a client.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_lock_far_ahead_of_the_clock_survives_atomic_slot_migration() {
+    on_servers_with(moves_slots_in_one_step, |kind| {
+        let cluster = Cluster::start(kind);
+        let from = cluster.owner_index(LOCK);
+        let (node, mut source) = (cluster.node(from), cluster.node(from).connect());
+        put_tokens_ahead(&mut source, OTHER);
+        let token = hold(&mut source, LOCK, "me");
+        let dump = cmd!(source, "DUMP", LOCK);
+        let stays = (0..100).map(|n| n.to_string()).find(|key| cluster.owner_index(key) == from).unwrap();
+        hold(&mut source, &stays, "me");
+        let (waiting, mut unaffected) = (waiter(node, LOCK, "w", 1), waiter(node, &stays, "w", 1));
+        let to = migrate(&cluster, from);
+        assert_redirected(waiting);
+        wait_until("the new owner", FAILOVER, || cluster.owner_index(LOCK), |index| *index == to);
+        assert_arrived(cluster.node(to), token);
+        assert!(stat(node, "token_floor") > token);
+        assert!(cmd!(cluster.node(to).connect(), "RESTORE", "{s}copy", 0, dump.bytes()).is_err());
+        release(&mut source, &stays, "me");
+        unaffected.recv(SOON).token();
+    });
+}
+
+/// Clients use the slot's locks while it moves.
 #[test]
 #[ignore = "long: make test-all"]
 fn a_lock_survives_atomic_slot_migration() {
-    on_servers_with(|kind| kind.valkey_at_least(9, 0), migrate_slots);
+    on_servers_with(moves_slots_in_one_step, migrate_slots);
 }
 
 fn migrate_slots(kind: ServerKind) {

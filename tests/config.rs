@@ -3,14 +3,14 @@
 use std::fs;
 use std::path::Path;
 
-use crate::common::{LONG_MS, acquire, hold};
+use crate::common::{LONG_MS, acquire, hold, wall_us};
 use lockfence_testkit::{Conn, Server, ServerKind, cmd, module, server_tests};
 
 /// Each setting: its name, default, lowest and highest value.
 const SETTINGS: [(&str, u64, u64, u64); 6] = [
     ("quarantine-ms", 0, 0, 86_400_000),
     ("idle-ttl-ms", 60_000, 1, 31_536_000_000),
-    ("min-ttl-ms", 100, 1, 31_536_000_000),
+    ("min-ttl-ms", 1, 1, 31_536_000_000),
     ("max-ttl-ms", 31_536_000_000, 1, 31_536_000_000),
     ("max-waiters", 2_000, 0, 1_000_000),
     ("max-waiters-per-lock", 2_000, 0, 1_000_000),
@@ -27,7 +27,7 @@ server_tests! {
         let server = Server::builder(kind).without_module().start();
         let mut conn = server.connect();
         cmd!(conn, "MODULE", "LOAD", module().to_str().unwrap()).ok();
-        assert_eq!(cmd!(conn, "CONFIG", "GET", "lockfence.*").fields().len(), SETTINGS.len());
+        assert_eq!(cmd!(conn, "CONFIG", "GET", "lockfence.*").fields().len(), SETTINGS.len() + 1, "and tokens");
         for (name, default, min, max) in SETTINGS {
             assert_eq!(setting(&mut conn, name), default, "{name}");
             let full = format!("lockfence.{name}");
@@ -88,6 +88,28 @@ server_tests! {
         assert_eq!(cmd!(conn, "FENCE.CHECK", "lock", token).token(), token);
     }
 
+    fn max_ttl_cannot_be_below_min_ttl(kind: ServerKind) {
+        let builder = Server::builder(kind).arg("lockfence.min-ttl-ms", 100);
+        assert!(builder.clone().arg("lockfence.max-ttl-ms", 99).start_fails().log.contains("must not be below"));
+        let server = builder.start();
+        let mut conn = server.connect();
+        assert!(cmd!(conn, "CONFIG", "SET", "lockfence.max-ttl-ms", 99).err().contains("must not be below"));
+        cmd!(conn, "CONFIG", "SET", "lockfence.max-ttl-ms", 50, "lockfence.min-ttl-ms", 50).ok();
+        assert!(cmd!(conn, "CONFIG", "SET", "lockfence.min-ttl-ms", 51).is_err());
+        acquire(&mut conn, "lock", "me", 50);
+    }
+
+    fn the_setting_tokens_is_accepted_and_has_no_effect(kind: ServerKind) {
+        for value in ["clock", "dense"] {
+            let builder = Server::builder(kind);
+            for builder in [builder.clone().arg("lockfence.tokens", value), builder.module_args(["tokens", value])] {
+                let (server, before) = (builder.start(), wall_us());
+                assert!(hold(&mut server.connect(), "lock", "me") >= before);
+                assert_eq!(server.log().contains("tokens follow the clock"), value == "dense");
+            }
+        }
+    }
+
     fn max_ttl_limits_new_leases(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();
@@ -130,7 +152,7 @@ fn example() -> Vec<String> {
 fn the_example_tells_every_default_and_range() {
     let lines = example();
     for (name, default, min, max) in SETTINGS {
-        let wanted = format!("lockfence.{name} {default}");
+        let wanted = format!("lockfence.{name} {}", if name == "min-ttl-ms" { 100 } else { default });
         let at =
             lines.iter().position(|line| *line == wanted).unwrap_or_else(|| panic!("no line {wanted:?}"));
         let comment: Vec<_> =

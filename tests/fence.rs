@@ -36,6 +36,40 @@ fn assert_gone(conn: &mut Conn, key: &str) {
 }
 
 server_tests! {
+    /// The next grant may have been lost, and its holder may have been told.
+    fn after_a_failover_or_restart_an_earlier_token_needs_a_live_lease(kind: ServerKind) {
+        let (primary, replica) = pair(kind);
+        let mut conn = primary.connect();
+        let expired = acquire(&mut conn, "expired", "me", 1);
+        let [released, held] = ["released", "held"].map(|lock| hold(&mut conn, lock, "me"));
+        release(&mut conn, "released", "me");
+        replica.wait_in_sync(&primary);
+        replica.promote();
+        primary.shutdown_saving();
+        primary.restart();
+        for mut conn in [replica.connect(), primary.connect()] {
+            cmd!(conn, "FENCE.WRITE", "expired", expired, "k", "v").assert_err_prefix("FENCED ");
+            cmd!(conn, "FENCE.CALL", "released", released, "DEL", "k").assert_err_prefix("FENCED ");
+            cmd!(conn, "FENCE.WRITE", "held", held, "k", "v").ok();
+            release(&mut conn, "held", "me");
+            cmd!(conn, "FENCE.CHECK", "held", held).assert_err_prefix("FENCED ");
+            let new = hold(&mut conn, "held", "next");
+            release(&mut conn, "held", "next");
+            cmd!(conn, "FENCE.WRITE", "held", new, "k", "v").ok();
+        }
+    }
+
+    fn a_fenced_write_counts_the_hits_and_misses_of_its_command(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        let token = hold(&mut conn, "lock", "me");
+        cmd!(conn, "FENCE.WRITE", "lock", token, "k", "new").ok();
+        cmd!(conn, "FENCE.WRITE", "lock", token, "k", "again").ok();
+        cmd!(conn, "FENCE.CALL", "lock", token, "GETDEL", "k").no_err();
+        let stats = server.info("stats");
+        assert_eq!([&stats["keyspace_hits"], &stats["keyspace_misses"]], ["1", "0"]);
+    }
+
     fn the_holder_can_write(kind: ServerKind) {
         let server = Server::start(kind);
         for (mut conn, lock) in [(server.connect(), "two"), (server.connect_resp3(), "three")] {

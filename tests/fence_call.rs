@@ -1,7 +1,7 @@
 //! FENCE.CALL: data commands under a fencing token.
 
-use crate::common::{assert_one_error, hold, lock_state, waiter, words};
-use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, server_tests};
+use crate::common::{assert_one_error, assert_same_data, hold, lock_state, pair, waiter, words};
+use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, on_servers_with, server_tests};
 
 /// A server, a connection, and the token by which `me` holds `lock`.
 fn held(kind: ServerKind) -> (Server, Conn, u64) {
@@ -136,6 +136,34 @@ server_tests! {
         assert_eq!(cmd!(target.connect(), "GET", "data").text(), "to go");
         assert_eq!(lock_state(&mut conn, "lock"), before);
     }
+}
+
+/// Vector sets are a module that comes with Redis 8. VSIM and VADD with CAS block their client.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_command_of_another_module_runs_without_blocking() {
+    const SIMILAR: &str = "VSIM v ELE e WITHSCORES";
+    let test = |kind| {
+        let (server, replica) = pair(kind);
+        let mut conn = server.connect();
+        let token = hold(&mut conn, "lock", "me");
+        for add in ["VADD v VALUES 2 1 2 e", "VADD v VALUES 2 3 1 f CAS"] {
+            assert_eq!(conn.cmd(call(token, &words(add))).int(), 1);
+        }
+        assert_same_data(&server, &replica);
+        cmd!(conn, "ACL", "SETUSER", "u", "on", ">pw", "~*", "+fence.call", "+vsim").ok();
+        for mut conn in [server.connect_as("u", "pw"), server.connect_resp3()] {
+            assert_eq!(conn.cmd(call(token, &words(SIMILAR))), conn.cmd(words(SIMILAR)).no_err());
+        }
+        server.connect_as("u", "pw").cmd(call(token, &words("VREM v e"))).assert_err_prefix("NOPERM ");
+
+        let server = Server::builder(kind).config_line(r#"rename-command EVAL """#).start();
+        let mut conn = server.connect();
+        let add = call(hold(&mut conn, "lock", "me"), &words("VADD v VALUES 2 1 2 e CAS"));
+        conn.cmd(&add).assert_err_prefix("ERR without EVAL");
+        assert_eq!(conn.pipeline(&[args!["MULTI"], add, args!["EXEC"]])[2].items()[0].int(), 1);
+    };
+    on_servers_with(|kind| kind.redis_at_least(8, 0), test);
 }
 
 /// Commands of many kinds, each of which uses the keys of those before it.

@@ -39,6 +39,16 @@ fn bytes_each(kind: ServerKind, command: impl Fn(usize) -> Vec<Vec<u8>>) -> u64 
 }
 
 server_tests! {
+    fn a_deleted_lock_keeps_no_memory_for_its_long_name(kind: ServerKind) {
+        let (server, name) = (Server::start(kind), "x".repeat(10_000_000));
+        let before = server.used_memory();
+        for delete in [args!["DEL", name], args!["FLUSHDB"]] {
+            hold(&mut server.connect(), &name, "me");
+            server.connect().cmd(delete).no_err();
+            wait_until("the memory", SOON, || server.used_memory(), |used| *used < before + 5_000_000);
+        }
+    }
+
     fn a_held_lock_takes_at_most_half_more_memory_than_a_plain_key(kind: ServerKind) {
         let name = |index: usize| format!("lock:{{order:{index:010}}}");
         for owner in [

@@ -10,7 +10,7 @@ use crate::common::{
 use lockfence_testkit::{Conn, Server, ServerKind, args, cmd, server_tests, wait_until};
 
 /// The most holders that a lock can have.
-const MOST: u64 = 4_096;
+const MOST: u64 = 4_100;
 
 /// A grant with these options; its token.
 #[track_caller]
@@ -56,20 +56,21 @@ server_tests! {
         assert_eq!(owners(&mut conn, "lock"), ["b", "c", "d", "e"]);
     }
 
-    fn a_lock_has_at_most_4096_holders(kind: ServerKind) {
+    fn a_semaphore_has_thousands_of_holders(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();
-        for options in ["SHARED", "LIMIT 4096"] {
-            let requests: Vec<_> = (0..MOST).map(|n| request(options, &n.to_string(), options)).collect();
-            for part in requests.chunks(512) {
-                conn.pipeline(part).iter().for_each(|reply| { reply.token(); });
-            }
-            assert_refused(&mut conn, options, &[options]);
-            let mut next = waiter_with(&server, options, "next", &format!("{options} WAIT 0"), 1);
-            release(&mut conn, options, "17");
-            next.recv(SOON).token();
-            assert_eq!(number(&mut conn, options, "holders"), MOST);
+        let options = format!("LIMIT {MOST}");
+        let requests: Vec<_> = (0..MOST).map(|n| request("lock", &n.to_string(), &options)).collect();
+        for part in requests.chunks(512) {
+            conn.pipeline(part).iter().for_each(|reply| { reply.token(); });
         }
+        cmd!(conn, "DEBUG", "RELOAD").ok();
+        assert_refused(&mut conn, "lock", &[&options]);
+        let mut next = waiter_with(&server, "lock", "next", &format!("{options} WAIT 0"), 1);
+        release(&mut conn, "lock", "17");
+        next.recv(SOON).token();
+        assert_eq!(number(&mut conn, "lock", "holders"), MOST);
+        take(&mut conn, "lock", "one more", "LIMIT 1000000");
     }
 
     fn an_owner_that_asks_in_another_mode_gets_an_error(kind: ServerKind) {

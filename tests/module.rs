@@ -21,11 +21,14 @@ mod config;
 mod faults;
 mod fence;
 mod fence_call;
+mod incomplete;
 mod info;
+mod io_threads;
 mod keyspace;
 mod locks;
 mod memory;
 mod modes;
+mod monitoring;
 mod operations;
 mod panics;
 mod persistence;
@@ -36,6 +39,7 @@ mod scripts;
 mod setup;
 mod time;
 mod tokens;
+mod transactions;
 mod wait;
 
 /// The tests of a file without a `mod` line would not run.

@@ -7,7 +7,8 @@ use lockfence_testkit::{
     Conn, Sentinel, Server, ServerKind, cmd, module, server_tests, wait_for, wait_until,
 };
 
-use crate::common::{LONG_MS, SOON, pair, pair_of, waiter};
+use crate::common::{LONG_MS, SOON, pair, pair_of, put_tokens_ahead, stat, waiter};
+use crate::incomplete::with_unknown_change;
 use crate::readme::{blocks, run_shell};
 
 const PAGE: &str = include_str!("../docs/operations.md");
@@ -113,6 +114,38 @@ server_tests! {
         assert_eq!(cmd!(conn, "LOCK.RELEASE", LOCK, "me/1").int(), 1);
         let [policy] = scripts("The server is out of memory");
         run(&policy, &server, &server);
+    }
+
+    fn an_incomplete_primary_resumes(kind: ServerKind) {
+        let (server, _) = with_unknown_change(kind);
+        let [resume] = scripts("The server answers INCOMPLETE");
+        run(&resume, &server, &server);
+        cmd!(server.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
+    }
+
+    fn tokens_far_ahead_are_reported_until_the_server_is_reset(kind: ServerKind) {
+        let server = Server::start(kind);
+        put_tokens_ahead(&mut server.connect(), LOCK);
+        wait_until("the warning", SOON, || server.log(), |log| log.contains("s ahead of the clock"));
+        let [show] = scripts("Tokens are far ahead of the clock");
+        let shown = run(&show, &server, &server);
+        assert!(shown.trim().split_once(':').unwrap().1.parse::<u64>().unwrap() > 60_000, "{shown}");
+        server.kill9();
+        fs::remove_file(server.dir().join("dump.rdb")).unwrap();
+        server.restart();
+        assert!(stat(&server, "tokens_ahead_ms") <= 30_000);
+    }
+
+    fn a_fence_that_is_too_high_is_reset(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        let stale = cmd!(conn, "LOCK.ACQUIRE", LOCK, "stale/1", 1).token();
+        cmd!(conn, "FENCE.ADVANCE", "fence:{report}", 2 * stale).token();
+        let [reset] = scripts("A fence is too high");
+        run(&reset, &server, &server);
+        cmd!(conn, "FENCE.ADVANCE", "fence:{report}", stale).assert_err_prefix("FENCED ");
+        let next = cmd!(conn, "LOCK.ACQUIRE", LOCK, "next/2", LONG_MS).token();
+        cmd!(conn, "FENCE.ADVANCE", "fence:{report}", next).token();
     }
 
     fn the_module_is_added_to_live_servers(kind: ServerKind) {

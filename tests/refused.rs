@@ -47,7 +47,7 @@ server_tests! {
             ("ERR unexpected argument", args!["FENCE.ADVANCE", "fence", 6, "EX", 5]),
             ("ERR unexpected argument", args!["LOCK.ACQUIRE", "lock", "me", LONG_MS, "SHARED", "LIMIT", 2]),
             ("ERR unexpected argument", args!["LOCK.INFO", "lock", "COUNT", 1]),
-            ("ERR LIMIT must be a decimal integer from 1 to 4096", args!["LOCK.ACQUIRE", "x", "me", LONG_MS, "LIMIT", 4097]),
+            ("ERR LIMIT must be a decimal integer from 1 to 1000000", args!["LOCK.ACQUIRE", "x", "me", LONG_MS, "LIMIT", 1_000_001]),
             ("ERR WAIT timeout-ms must be", args!["LOCK.ACQUIRE", "x", "me", LONG_MS, "WAIT", -1]),
             ("ERR MINTOKEN must be", args!["LOCK.ACQUIRE", "x", "me", LONG_MS, "MINTOKEN", TOKEN_MAX + 1]),
             ("ERR MAXTOKEN must be", args!["LOCK.BREAK", "lock", "MAXTOKEN", 0]),

@@ -292,16 +292,23 @@ server_tests! {
         ended_right_after_its_grant(kind, |id| args!["CLIENT", "KILL", "ID", id], &["nothing"]);
     }
 
-    /// Redis 7.0 would lose the grant, and Redis 7.2 would crash.
-    fn client_unblock_does_not_end_a_wait(kind: ServerKind) {
-        for reason in ["ERROR", "TIMEOUT"] {
-            ended_right_after_its_grant(kind, |id| args!["CLIENT", "UNBLOCK", id, reason], &["token"]);
-        }
+    /// Redis 7.0 can lose the reply here, and Redis 7.2 can crash.
+    fn client_unblock_right_after_a_grant_gives_one_reply(kind: ServerKind) {
+        ended_right_after_its_grant(kind, |id| args!["CLIENT", "UNBLOCK", id], &["token"]);
+        ended_right_after_its_grant(kind, |id| args!["CLIENT", "UNBLOCK", id, "ERROR"], &["token", "UNBLOCKED "]);
+    }
+
+    fn client_unblock_ends_a_wait(kind: ServerKind) {
         let (server, mut conn) = held(kind);
-        let (mut client, id) = first_in_line(&server, &mut conn);
-        assert_eq!(cmd!(conn, "CLIENT", "UNBLOCK", id).int(), 0);
-        release(&mut conn, "lock", "a");
-        client.recv(SOON).token();
+        let mut unblocked = |reason: &str| {
+            let (mut client, id) = first_in_line(&server, &mut conn);
+            assert_eq!(cmd!(conn, "CLIENT", "UNBLOCK", id, reason).int(), 1);
+            let reply = client.recv(SOON);
+            assert_eq!(number(&mut client, "lock", "waiters"), 0);
+            reply
+        };
+        unblocked("TIMEOUT").nil();
+        unblocked("ERROR").assert_err_prefix("UNBLOCKED ");
     }
 
     fn killed_clients_are_skipped_at_the_hand_over(kind: ServerKind) {

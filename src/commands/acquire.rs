@@ -3,12 +3,12 @@
 use lockfence_core::request::Acquire;
 use redis_module::raw;
 
-use super::{LOCK, MINTOKEN, OWNER, TTL, entry, refuse_on_replica};
+use super::{LOCK, MINTOKEN, OWNER, TTL, entry, require_complete_primary};
 use crate::execute::{next_check, with_lock};
-use crate::ffi::{Arg, Call, Command, Ctx, Key, Keys};
+use crate::ffi::{Arg, Call, Command, Ctx, Key, Keys, ServerStr};
 use crate::records::{Value, value};
 use crate::reply::{self, Failure};
-use crate::{clock, state, waiters};
+use crate::{clock, state, waiters, warnings};
 
 pub(super) const COMMAND: Command = Command {
     name: c"lock.acquire",
@@ -38,12 +38,12 @@ const CANNOT_WAIT: u32 = raw::REDISMODULE_CTX_FLAGS_DENY_BLOCKING | raw::REDISMO
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let ttl_ms = state::with(|state| state.config.min_ttl_ms..=state.config.max_ttl_ms);
     let mut request = Acquire::parse(call.args, ttl_ms)?;
-    refuse_on_replica()?;
+    require_complete_primary()?;
     if request.wait.is_some() && call.ctx.flags() & CANNOT_WAIT != 0 {
         request.wait = None;
     }
-    let mut key = Key::to_write(call.ctx, call.key());
-    let answer = with_lock(&mut key, |transaction| {
+    warnings::check_ttl(call.key(), request.ttl);
+    let answer = with_lock(call.ctx, call.key(), |transaction| {
         let granted = transaction.acquire(&request)?;
         Ok::<_, Failure>(granted.ok_or_else(|| transaction.contention()))
     })??;
@@ -51,13 +51,12 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         Ok(grant) => {
             if grant.renewed {
                 waiters::confirm_grant(call.ctx.db(), call.key().bytes(), request.owner.bytes());
-            } else {
-                state::with(|state| state.stats.grants += 1);
             }
             reply::granted(call.ctx, grant, request.with_info);
         }
         Err(contention) => {
-            if request.wait.is_none() || !wait_in_queue(call.ctx, &mut key, &request)? {
+            if request.wait.is_none() || !wait_in_queue(call.ctx, call.key(), &request)? {
+                state::with(|state| state.stats.refused += 1);
                 reply::not_granted(call.ctx, &contention, request.with_info);
             }
         }
@@ -66,9 +65,9 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
 }
 
 /// Blocks the client until it gets the lock. `Ok(false)` if the server cannot block it.
-fn wait_in_queue(ctx: Ctx, key: &mut Key<'_>, request: &Acquire<'_>) -> Result<bool, Failure> {
-    let (now, name) = (clock::now().mono, key.name());
+fn wait_in_queue(ctx: Ctx, name: ServerStr<'_>, request: &Acquire<'_>) -> Result<bool, Failure> {
+    let (now, mut key) = (clock::now().mono, Key::to_inspect(ctx, name));
     let quarantine_ends = state::with(|state| state.quarantine_ends);
-    let lock = if let Value::Lock(record) = value(key) { Some(record.lock()) } else { None };
+    let lock = if let Value::Lock(record) = value(&mut key) { Some(record.lock()) } else { None };
     waiters::enqueue(ctx, name.bytes(), request, |first| next_check(lock, first, now, quarantine_ends))
 }

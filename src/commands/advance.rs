@@ -5,7 +5,7 @@ use lockfence_core::fence::Fence;
 use lockfence_core::ids::Token;
 use lockfence_core::request::Advance;
 
-use super::{TOKEN, check_token, entry, refuse_on_replica};
+use super::{TOKEN, check_token, entry, require_complete_primary};
 use crate::clock;
 use crate::ffi::{Arg, Call, Command, Key, Keys};
 use crate::persistence::LF_LOG;
@@ -26,7 +26,7 @@ pub(super) const COMMAND: Command = Command {
 
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let request = Advance::parse(call.args)?;
-    refuse_on_replica()?;
+    require_complete_primary()?;
     let mut key = Key::to_write(call.ctx, call.key());
     match value(&mut key) {
         Value::Nothing => store_fence(&mut key, Fence::default()),

@@ -5,7 +5,8 @@ use lockfence_core::text::quoted;
 
 use super::{LOCK, entry, refuse_on_replica};
 use crate::execute::with_lock;
-use crate::ffi::{Arg, Call, Command, Key, Keys, Level, log};
+use crate::ffi::{Arg, Call, Command, Keys, Level, log};
+use crate::monitor;
 use crate::reply::Failure;
 
 pub(super) const COMMAND: Command = Command {
@@ -23,11 +24,14 @@ pub(super) const COMMAND: Command = Command {
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let request = Break::parse(call.args)?;
     refuse_on_replica()?;
-    let mut key = Key::to_write(call.ctx, call.key());
-    let ended = with_lock(&mut key, |transaction| transaction.break_holders(request))?;
+    let ended = with_lock(call.ctx, call.key(), |transaction| transaction.break_holders(request))?;
     if ended > 0 {
-        let (lock, client) = (quoted(call.key().bytes()), call.ctx.describe_client());
-        log(Level::Notice, &format!("LOCK.BREAK {lock} by {client} ended {ended} lease(s)"));
+        let (lock, client) = (quoted(call.key().bytes()), monitor::client(call.ctx));
+        let user = String::from_utf8_lossy(client.user.as_deref().unwrap_or(b"a module"));
+        let place = client
+            .address
+            .map_or_else(|| "in a script or module".to_owned(), |address| format!("at {address}"));
+        log(Level::Notice, &format!("LOCK.BREAK {lock} by {user} {place} ended {ended} lease(s)"));
     }
     call.ctx.reply_number(ended as u64);
     Ok(())

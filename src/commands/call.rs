@@ -5,14 +5,17 @@ use std::ffi::CString;
 use lockfence_core::request::split_fenced;
 use lockfence_core::text::quoted;
 
-use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, refuse_on_replica};
-use crate::ffi::{Arg, Call, Command, InnerKeys, Key, Keys, ServerStr, Stored};
+use super::lf_run::without_blocking;
+use super::memory_limit::MemoryLimit;
+use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, key_checks, require_complete_primary};
+use crate::ffi::{Arg, Call, Command, Ctx, IN_TRANSACTION, InnerKeys, Key, Keys, ServerStr, Stored};
 use crate::reply::Failure;
+use crate::state::{self, CommandFlags};
 
 pub(super) const COMMAND: Command = Command {
     name: c"fence.call",
     entry: entry!(run),
-    flags: c"write getkeys-api",
+    flags: c"write",
     arity: -4,
     keys: Keys::ChangesMore,
     args: &[LOCK_OR_FENCE, TOKEN, Arg::text(c"command"), Arg::text(c"arg").any_number()],
@@ -38,15 +41,45 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         return Ok(());
     }
     let (token, _) = split_fenced("fence.call", call.args, 1)?;
-    refuse_on_replica()?;
+    require_complete_primary()?;
     if is_refused(name) {
         return Err(Failure::Line(format!("ERR FENCE.CALL does not run {}", quoted(name))));
     }
+    if key_checks::are_needed() {
+        key_checks::of_call(call.ctx, call.key(), inner)?;
+    }
+    let flags = flags_of(call.ctx, name);
+    let limit = if flags.read_only { MemoryLimit::Applies } else { MemoryLimit::of_write(call.ctx)? };
     let mut key = Key::to_write(call.ctx, call.key());
     check_token(&mut key, token)?;
     advance::raise(&mut key, token, None);
     drop(key);
-    run_inner(call, name, args)
+    if flags.of_module && call.ctx.flags() & IN_TRANSACTION == 0 {
+        return without_blocking(call.ctx, || run_inner(call, name, args, limit))?;
+    }
+    run_inner(call, name, args, limit)
+}
+
+/// Asks the server once for each command that it knows.
+fn flags_of(ctx: Ctx, command: &[u8]) -> CommandFlags {
+    /// Index of the flags in an entry of COMMAND INFO.
+    const FLAGS: usize = 2;
+    let name = command.to_ascii_lowercase();
+    if let Some(known) = state::with(|state| state.command_flags.get(&name).copied()) {
+        return known;
+    }
+    let info = ctx.call_with(c"E", c"COMMAND", &[b"INFO", &name]);
+    if info.text_at(&[0, FLAGS]).is_none() {
+        // The command is unknown. Or COMMAND is disabled: then any command may be a module's.
+        return CommandFlags { of_module: info.error().is_some(), read_only: false };
+    }
+    let has = |flag| (0..).map_while(|index| info.text_at(&[0, FLAGS, index])).any(|other| other == flag);
+    let flags = CommandFlags { of_module: has("module"), read_only: has("readonly") };
+    // The server ignores what follows a NUL, so there is no end of such names.
+    if !name.contains(&0) {
+        state::with(|state| state.command_flags.insert(name, flags));
+    }
+    flags
 }
 
 /// No nesting: a deep one would overflow the stack. And no WAIT or WAITAOF: they cannot wait here, and in a script they crash
@@ -58,18 +91,28 @@ fn is_refused(command: &[u8]) -> bool {
         .any(|family| command.get(..family.len()).is_some_and(|start| start.eq_ignore_ascii_case(family)))
 }
 
-fn run_inner(call: &Call<'_>, name: &[u8], args: &[ServerStr<'_>]) -> Result<(), Failure> {
+fn run_inner(
+    call: &Call<'_>,
+    name: &[u8],
+    args: &[ServerStr<'_>],
+    limit: MemoryLimit,
+) -> Result<(), Failure> {
     let is_silent = SILENT.iter().any(|silent| name.eq_ignore_ascii_case(silent.as_bytes()));
     if let Some(data) = args.first().filter(|_| is_silent)
-        && !matches!(Key::to_read(call.ctx, *data).stored(), Stored::Nothing | Stored::String)
+        && !matches!(Key::to_inspect(call.ctx, *data).stored(), Stored::Nothing | Stored::String)
     {
         return Err(Failure::WrongType);
     }
     let command = CString::new(name).map_err(|_| format!("ERR unknown command {}", quoted(name)))?;
     // C: as the calling user. S: the server's rules for writes, and no command that scripts may not run. M: the memory limit.
     // E: errors as replies. 0: in the caller's protocol. !: replicated as its effects.
-    let reply = call.ctx.call(c"CSME0!", &command, args);
-    if reply.error().is_some_and(|line| line.starts_with("ERR acl verification failed")) {
+    let modes = if limit == MemoryLimit::Lifted { c"CSE0!" } else { c"CSME0!" };
+    let reply = call.ctx.call(modes, &command, args);
+    let error = reply.error();
+    if error.is_none() {
+        limit.note_success(call.ctx);
+    }
+    if error.is_some_and(|line| line.starts_with("ERR acl verification failed")) {
         // Redis 7.0 does not say NOPERM.
         let line = format!(
             "NOPERM this user has no permissions to run the {} command or to use its keys",

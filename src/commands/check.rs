@@ -2,7 +2,7 @@
 
 use lockfence_core::request::split_fenced;
 
-use super::{LOCK_OR_FENCE, TOKEN, check_token, entry, refuse_on_replica};
+use super::{LOCK_OR_FENCE, TOKEN, check_token, entry, require_complete_primary};
 use crate::ffi::{Call, Command, Key, Keys};
 use crate::reply::Failure;
 
@@ -20,7 +20,7 @@ pub(super) const COMMAND: Command = Command {
 
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let (token, _) = split_fenced("fence.check", call.args, 0)?;
-    refuse_on_replica()?;
+    require_complete_primary()?;
     let mut key = Key::to_read(call.ctx, call.key());
     call.ctx.reply_number(check_token(&mut key, token)?);
     Ok(())

@@ -2,9 +2,9 @@
 
 use lockfence_core::request::Extend;
 
-use super::{LOCK, MINTOKEN, OWNER, TTL, entry, refuse_on_replica};
+use super::{LOCK, MINTOKEN, OWNER, TTL, entry, require_complete_primary};
 use crate::execute::with_lock;
-use crate::ffi::{Call, Command, Key, Keys};
+use crate::ffi::{Call, Command, Keys};
 use crate::reply::Failure;
 use crate::{state, waiters};
 
@@ -23,9 +23,8 @@ pub(super) const COMMAND: Command = Command {
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let ttl_ms = state::with(|state| state.config.min_ttl_ms..=state.config.max_ttl_ms);
     let request = Extend::parse(call.args, ttl_ms)?;
-    refuse_on_replica()?;
-    let mut key = Key::to_write(call.ctx, call.key());
-    let extended = with_lock(&mut key, |transaction| {
+    require_complete_primary()?;
+    let extended = with_lock(call.ctx, call.key(), |transaction| {
         transaction.extend(request.owner, request.ttl, request.min_token)
     })??;
     if extended {

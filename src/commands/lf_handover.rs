@@ -6,7 +6,7 @@ use lockfence_core::owner::OwnerName;
 
 use super::{LOCK, entry, refuse_on_replica};
 use crate::execute::with_lock;
-use crate::ffi::{Arg, Call, Command, Ctx, Key, Keys};
+use crate::ffi::{Arg, Call, Command, Ctx, Keys};
 use crate::reply::Failure;
 
 pub(super) const COMMAND: Command = Command {
@@ -40,8 +40,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         }
         _ => None,
     };
-    let mut key = Key::to_write(call.ctx, call.key());
-    with_lock(&mut key, |transaction| match undelivered {
+    with_lock(call.ctx, call.key(), |transaction| match undelivered {
         Some((owner, token)) => {
             let name = OwnerName::new(owner.bytes());
             let holder = transaction.lock.live_holder(name, transaction.now.mono);

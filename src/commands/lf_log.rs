@@ -6,6 +6,7 @@ use lockfence_core::codec::{Change, FenceUpdate, read_changes};
 use lockfence_core::event::Event;
 use lockfence_core::fence::Fence;
 use lockfence_core::lock::Lock;
+use lockfence_core::text::quoted;
 use redis_module::raw;
 
 use super::entry;
@@ -13,13 +14,14 @@ use crate::execute::remove_ttl;
 use crate::ffi::{AbortOnPanic, Arg, Call, Command, Key, Keys};
 use crate::records::{LockRecord, Value, store_fence, store_lock, value};
 use crate::reply::Failure;
-use crate::{clock, state};
+use crate::{clock, incomplete, state};
 
 pub(super) const COMMAND: Command = Command {
     name: c"lf.log",
     entry: entry!(run),
     flags: c"write fast",
-    arity: 3,
+    // With a fixed arity, the server would drop a longer form from a newer module unnoticed.
+    arity: -2,
     keys: Keys::Changes,
     args: &[Arg::key(c"key"), Arg::text(c"changes")],
     summary: c"Internal: what happened to a lock or fence, for replicas and the AOF.",
@@ -35,19 +37,29 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         return Err(Failure::Line("ERR LF.LOG is for the replication link and the AOF only".to_owned()));
     }
     let now = clock::now();
-    let bytes = call.args.first().copied().unwrap_or_default();
-    let changes =
-        read_changes(bytes, now).map_err(|corrupt| format!("ERR lockfence replication: {corrupt}"))?;
+    // Also a change that cannot be applied goes to a replica's AOF: a newer module can read it there.
+    call.ctx.replicate_verbatim();
+    let changes = match call.args {
+        [bytes] => read_changes(bytes, now).map_err(|corrupt| corrupt.to_string()),
+        _ => Err("wrong number of arguments".to_owned()),
+    };
+    let changes = changes.map_err(|cause| {
+        incomplete::enter(
+            call.ctx,
+            &format!("cannot apply LF.LOG for {}: {cause}", quoted(call.key().bytes())),
+        );
+        format!("ERR lockfence replication: {cause}")
+    })?;
     let mut key = Key::to_write(call.ctx, call.key());
     for change in changes {
         match change {
             Change::Lock(event) => apply(&mut key, &event, now),
             Change::Snapshot(by) => update(&mut key, now, |lock| lock.replace(by)),
             Change::Fence(update) => raise(&mut key, update),
+            Change::Floor(floor) => state::with(|state| state.issuer.observe(floor)),
         }
     }
     call.ctx.signal_modified(call.key());
-    call.ctx.replicate_verbatim();
     call.ctx.reply_ok();
     Ok(())
 }

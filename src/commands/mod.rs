@@ -7,34 +7,42 @@ mod call;
 mod check;
 mod extend;
 mod info;
+mod key_checks;
 mod lf_handover;
 mod lf_log;
+mod lf_probe;
+mod lf_resume;
+mod lf_run;
+mod log;
+mod memory_limit;
 mod release;
 mod write;
 
+use lockfence_core::clock::{Instant, Wall};
 use lockfence_core::error::Refusal;
 use lockfence_core::ids::Token;
 
 pub(crate) use lf_handover::run_handover;
 
-use crate::clock;
-use crate::ffi::{Arg, Call, Command, Ctx, Key, add_acl_category};
+use crate::ffi::{Arg, Call, Command, Ctx, IN_TRANSACTION, Key, add_acl_category};
 use crate::records::{Value, value};
 use crate::reply::Failure;
-use crate::state;
+use crate::{clock, monitor, state};
 
-const PUBLIC: [&Command; 9] = [
+const PUBLIC: [&Command; 10] = [
     &acquire::COMMAND,
     &release::COMMAND,
     &extend::COMMAND,
     &info::COMMAND,
     &break_lock::COMMAND,
+    &log::COMMAND,
     &write::COMMAND,
     &call::COMMAND,
     &check::COMMAND,
     &advance::COMMAND,
 ];
-const INTERNAL: [&Command; 2] = [&lf_log::COMMAND, &lf_handover::COMMAND];
+const INTERNAL: [&Command; 5] =
+    [&lf_probe::COMMAND, &lf_resume::COMMAND, &lf_run::COMMAND, &lf_log::COMMAND, &lf_handover::COMMAND];
 
 // Arguments that several commands have.
 const LOCK: Arg = Arg::key(c"lock");
@@ -47,8 +55,10 @@ const MINTOKEN: Arg = Arg::number(c"t").after(c"MINTOKEN").optional();
 /// Registers all commands; the public ones are in the ACL category `@lockfence`, on servers that let a module add one.
 pub(crate) fn register(ctx: Ctx) -> Result<(), String> {
     let category = if add_acl_category(ctx, c"lockfence") { "lockfence" } else { "" };
-    PUBLIC.iter().try_for_each(|command| command.register(ctx, category))?;
-    INTERNAL.iter().try_for_each(|command| command.register(ctx, ""))
+    let lookup = key_checks::choose_lookup(ctx);
+    state::with(|state| state.key_lookup = lookup);
+    PUBLIC.iter().try_for_each(|command| command.register(ctx, category, lookup))?;
+    INTERNAL.iter().try_for_each(|command| command.register(ctx, "", lookup))
 }
 
 /// Wraps a command's body in a function that the server can call.
@@ -71,7 +81,8 @@ use entry;
 /// Runs a command's body. If it fails, the client gets the error.
 fn reply_to(call: &Call<'_>, body: fn(&Call<'_>) -> Result<(), Failure>) {
     if let Err(failure) = body(call) {
-        call.ctx.reply_error(&failure.line(call.key().bytes()));
+        let key = call.words_from(1).first().map(|key| key.bytes());
+        call.ctx.reply_error(&failure.line(key.unwrap_or_default()));
     }
 }
 
@@ -80,13 +91,28 @@ fn refuse_on_replica() -> Result<(), Failure> {
     if state::with(|state| state.is_replica) { Err(Failure::ReadOnly) } else { Ok(()) }
 }
 
+/// For commands that grant a lease or accept a token: see [`crate::incomplete`].
+fn require_complete_primary() -> Result<(), Failure> {
+    refuse_on_replica()?;
+    if state::with(|state| state.unapplied_changes > 0) { Err(Refusal::Incomplete.into()) } else { Ok(()) }
+}
+
 /// Compares a token with the lock or fence at `key`, and returns the latter's counter.
 fn check_token(key: &mut Key<'_>, token: Token) -> Result<u64, Failure> {
+    let (ctx, floor_at_start) = (key.ctx(), state::with(|state| state.issuer.floor_at_start()));
     let checked = match value(key) {
-        Value::Lock(record) => record.lock().check(token, clock::now().mono),
+        Value::Lock(record) => record.lock().check_after_start(token, floor_at_start, || time_of_check(ctx)),
         Value::Fence(fence) => fence.check(token),
         Value::Nothing => Err(Refusal::NoRecord),
         Value::Other => return Err(Failure::WrongType),
     };
-    Ok(checked.inspect_err(|_| state::with(|state| state.stats.fenced += 1))?)
+    Ok(checked.inspect_err(|_| monitor::record_fenced(key, token))?)
+}
+
+/// A transaction or script checks all its tokens at the time of its start, so that no lease ends between two of its writes.
+/// The server does the same for keys that expire.
+fn time_of_check(ctx: Ctx) -> Instant {
+    let began_us = if ctx.flags() & IN_TRANSACTION == 0 { None } else { ctx.command_began_us() };
+    let now = clock::now();
+    began_us.map_or(now.mono, |us| now.past(Wall::from_micros(us)))
 }

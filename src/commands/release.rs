@@ -4,7 +4,7 @@ use lockfence_core::request::Release;
 
 use super::{LOCK, OWNER, entry, refuse_on_replica};
 use crate::execute::with_lock;
-use crate::ffi::{Call, Command, Key, Keys};
+use crate::ffi::{Call, Command, Keys};
 use crate::reply::Failure;
 
 pub(super) const COMMAND: Command = Command {
@@ -22,8 +22,7 @@ pub(super) const COMMAND: Command = Command {
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let request = Release::parse(call.args)?;
     refuse_on_replica()?;
-    let mut key = Key::to_write(call.ctx, call.key());
-    let released = with_lock(&mut key, |transaction| transaction.release(request.owner))?;
+    let released = with_lock(call.ctx, call.key(), |transaction| transaction.release(request.owner))?;
     call.ctx.reply_number(u64::from(released));
     Ok(())
 }

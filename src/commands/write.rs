@@ -3,7 +3,7 @@
 use lockfence_core::error::Refusal;
 use lockfence_core::request::split_fenced;
 
-use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, refuse_on_replica};
+use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, key_checks, require_complete_primary};
 use crate::ffi::{Arg, Call, Command, InnerKeys, Key, Keys, ServerStr};
 use crate::records::{Value, value};
 use crate::reply::Failure;
@@ -11,7 +11,7 @@ use crate::reply::Failure;
 pub(super) const COMMAND: Command = Command {
     name: c"fence.write",
     entry: entry!(run),
-    flags: c"write deny-oom getkeys-api",
+    flags: c"write deny-oom",
     arity: -5,
     keys: Keys::ChangesTwo,
     // The options are those that the server's own SET takes.
@@ -29,20 +29,26 @@ pub(super) const COMMAND: Command = Command {
 
 /// Index of the data key.
 const DATA_KEY: usize = 3;
+/// Index of the first option of SET.
+const OPTIONS: usize = 5;
 
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     if call.ctx.asks_for_keys() {
-        report_keys(call);
+        call.ctx.report_key(1, Keys::READ_AND_CHANGE);
+        call.ctx.report_key(DATA_KEY, data_key_flags(call));
         return Ok(());
     }
     let (token, _) = split_fenced("fence.write", call.args, 2)?;
-    refuse_on_replica()?;
+    require_complete_primary()?;
     let data = call.words_from(DATA_KEY).first().ok_or(Refusal::WrongArity("fence.write"))?;
+    if key_checks::are_needed() {
+        key_checks::of_write(call.ctx, call.key(), *data, data_key_flags(call))?;
+    }
     if data.bytes() == call.key().bytes() {
         return Err(Failure::Line("ERR the data key must not be the lock or fence itself".to_owned()));
     }
     // Overwriting another lock would break it, and the user may have no permission for that.
-    if matches!(value(&mut Key::to_read(call.ctx, *data)), Value::Lock(_) | Value::Fence(_)) {
+    if matches!(value(&mut Key::to_inspect(call.ctx, *data)), Value::Lock(_) | Value::Fence(_)) {
         return Err(Failure::WrongType);
     }
     let mut key = Key::to_write(call.ctx, call.key());
@@ -54,16 +60,13 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     Ok(call.ctx.call(c"!0E", c"SET", call.words_from(DATA_KEY)).pass_on()?)
 }
 
-/// The keys of the command, for COMMAND GETKEYS, cluster routing and ACL. The user needs the rights on the data key that SET
-/// needs with the same options: with GET also to read it.
-fn report_keys(call: &Call<'_>) {
-    call.ctx.report_key(1, Keys::READ_AND_CHANGE);
+/// The user needs the rights on the data key that SET needs with the same options: with GET also to read it.
+fn data_key_flags(call: &Call<'_>) -> u32 {
+    if call.words_from(OPTIONS).is_empty() {
+        return Keys::OVERWRITE;
+    }
     let set = call.ctx.string(b"SET");
     let words: Vec<ServerStr<'_>> =
         std::iter::once(set.get()).chain(call.words_from(DATA_KEY).iter().copied()).collect();
-    let keys = InnerKeys::of(call.ctx, &words);
-    if keys.is_empty() {
-        call.ctx.report_key(DATA_KEY, Keys::OVERWRITE);
-    }
-    keys.report(call.ctx, DATA_KEY - 1);
+    InnerKeys::of(call.ctx, &words).first_flags().unwrap_or(Keys::OVERWRITE)
 }

@@ -11,9 +11,11 @@ use super::{Ctx, api};
 pub(crate) struct Callbacks {
     /// Writes the reply.
     pub(crate) reply: raw::RedisModuleCmdFunc,
+    /// Writes the reply after CLIENT UNBLOCK. Without this callback, CLIENT UNBLOCK has no effect.
+    pub(crate) unblocked: raw::RedisModuleCmdFunc,
     /// The reply's data is no longer needed.
     pub(crate) free: Option<unsafe extern "C" fn(*mut raw::RedisModuleCtx, *mut c_void)>,
-    /// The client disconnected.
+    /// The client disconnected, or got an error from the server.
     pub(crate) disconnect: raw::RedisModuleDisconnectFunc,
 }
 
@@ -25,12 +27,13 @@ impl BlockedClient {
     /// Blocks the client of this command; `None` if the server does not allow it. (Valkey: a RESP3 client that is
     /// subscribed to a channel.)
     ///
-    /// Without the server's own timeout and CLIENT UNBLOCK: if a client is answered at the same moment, Redis 7.0 loses the
+    /// Without the server's own timeout: if a client is answered at the same moment, Redis 7.0 loses the
     /// answer, and Redis 7.2 crashes (redis#13015).
     pub(crate) fn new(ctx: Ctx, callbacks: Callbacks) -> Option<Self> {
         // SAFETY: the context is that of a command.
-        let raw =
-            unsafe { api!(RedisModule_BlockClient(ctx.raw(), callbacks.reply, None, callbacks.free, 0)) };
+        let raw = unsafe {
+            api!(RedisModule_BlockClient(ctx.raw(), callbacks.reply, callbacks.unblocked, callbacks.free, 0))
+        };
         if raw.is_null() {
             return None;
         }
@@ -43,6 +46,12 @@ impl BlockedClient {
     /// `raw` must be what the server passed to a disconnect callback.
     pub(crate) const unsafe fn from_raw(raw: *mut raw::RedisModuleBlockedClient) -> Self {
         Self(raw)
+    }
+
+    /// The client whose `unblocked` callback is running.
+    pub(crate) fn of(ctx: Ctx) -> Self {
+        // SAFETY: the context is valid while its callback runs.
+        Self(unsafe { api!(RedisModule_GetBlockedClientHandle(ctx.raw())) })
     }
 
     /// Ends the wait; the reply callback gets `data`, the free callback drops it.

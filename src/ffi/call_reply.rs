@@ -1,8 +1,10 @@
 //! Commands that the module runs, as itself or as the calling user.
 
 use std::ffi::{CStr, c_char};
+use std::ptr::NonNull;
 
 use redis_module::raw;
+use smallvec::SmallVec;
 
 use super::{Ctx, ServerStr, ServerString, api};
 
@@ -28,17 +30,18 @@ impl Drop for CallReply {
 impl Ctx {
     /// Runs a command. `modes` are the letters of `RedisModule_Call` before the `v`.
     pub(crate) fn call(self, modes: &CStr, command: &CStr, args: &[ServerStr<'_>]) -> CallReply {
-        let format = [modes.to_bytes(), b"v\0"].concat();
-        let mut raw: Vec<*mut raw::RedisModuleString> = args.iter().map(|arg| arg.raw()).collect();
+        let mut format: SmallVec<[u8; 16]> = SmallVec::from_slice(modes.to_bytes());
+        format.push(b'v');
+        format.push(0);
         // SAFETY: the format ends in "v", for which the server takes an array of string objects and its length; all
-        // live through the call.
+        // live through the call. A `ServerStr` is a pointer to one, and the server only reads the array.
         let raw = unsafe {
             api!(RedisModule_Call(
                 self.raw(),
                 command.as_ptr(),
                 format.as_ptr().cast::<c_char>(),
-                raw.as_mut_ptr(),
-                raw.len(),
+                args.as_ptr(),
+                args.len(),
             ))
         };
         CallReply { ctx: self, raw }
@@ -94,10 +97,12 @@ impl CallReply {
         String::from_utf8_lossy(bytes).into_owned()
     }
 
-    /// The text of element `index` of an array.
-    pub(crate) fn text_at(&self, index: usize) -> Option<String> {
-        // SAFETY: the reply is live; an element belongs to it and is not freed by itself.
-        let raw = unsafe { api!(RedisModule_CallReplyArrayElement(self.raw, index)) };
-        (!raw.is_null()).then(|| std::mem::ManuallyDrop::new(Self { ctx: self.ctx, raw }).text())
+    /// The text of an element of nested arrays, with an index for each level.
+    pub(crate) fn text_at(&self, path: &[usize]) -> Option<String> {
+        let element = path.iter().try_fold(NonNull::new(self.raw)?, |array, index| {
+            // SAFETY: the reply is live; an element belongs to it and is not freed by itself.
+            NonNull::new(unsafe { api!(RedisModule_CallReplyArrayElement(array.as_ptr(), *index)) })
+        })?;
+        Some(std::mem::ManuallyDrop::new(Self { ctx: self.ctx, raw: element.as_ptr() }).text())
     }
 }

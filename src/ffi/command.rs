@@ -8,16 +8,28 @@ use smallvec::SmallVec;
 use super::args::{Arg, ArgArrays};
 use super::{Ctx, ServerStr, api, guard};
 
+/// How the server finds keys and permissions that depend on a command's arguments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum KeyLookup {
+    /// It asks the command (`getkeys-api`).
+    Asks,
+    /// It knows only the keys at fixed positions, and permissions that all of them need. The command checks the rest.
+    #[default]
+    Fixed,
+}
+
 /// What a command does with its keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keys {
+    /// It has none.
+    None,
     /// Reads the first.
     Reads,
     /// Changes the first.
     Changes,
-    /// Changes the first and the third. The server asks the command for the permissions that it needs.
+    /// Changes the first and the third. The permissions that it needs depend on its arguments.
     ChangesTwo,
-    /// Changes the first and others. The server asks the command which.
+    /// Changes the first and others, which depend on its arguments.
     ChangesMore,
 }
 
@@ -26,15 +38,25 @@ impl Keys {
         raw::REDISMODULE_CMD_KEY_RW | raw::REDISMODULE_CMD_KEY_ACCESS | raw::REDISMODULE_CMD_KEY_UPDATE;
     pub(crate) const OVERWRITE: u32 = raw::REDISMODULE_CMD_KEY_OW | raw::REDISMODULE_CMD_KEY_UPDATE;
 
-    fn spec(self) -> raw::RedisModuleCommandKeySpec {
-        let (last, flags) = match self {
-            Self::Reads => (0, raw::REDISMODULE_CMD_KEY_RO | raw::REDISMODULE_CMD_KEY_ACCESS),
-            Self::Changes => (0, Self::READ_AND_CHANGE),
-            Self::ChangesTwo => (2, Self::READ_AND_CHANGE | raw::REDISMODULE_CMD_KEY_VARIABLE_FLAGS),
-            Self::ChangesMore => (0, Self::READ_AND_CHANGE | raw::REDISMODULE_CMD_KEY_INCOMPLETE),
-        };
-        // SAFETY: plain data; all zeros is valid.
+    fn spec(self, lookup: KeyLookup) -> raw::RedisModuleCommandKeySpec {
+        // SAFETY: plain data; all zeros is valid, and means no key.
         let mut spec: raw::RedisModuleCommandKeySpec = unsafe { std::mem::zeroed() };
+        // If a specification is variable or incomplete and the server cannot ask, it checks no key at all. Two specifications
+        // would hide the second key from the slot check of Valkey.
+        let (last, flags) = match (self, lookup) {
+            (Self::None, _) => return spec,
+            (Self::Reads, _) => (0, raw::REDISMODULE_CMD_KEY_RO | raw::REDISMODULE_CMD_KEY_ACCESS),
+            (Self::Changes, _) | (Self::ChangesMore, KeyLookup::Fixed) => (0, Self::READ_AND_CHANGE),
+            (Self::ChangesMore, KeyLookup::Asks) => {
+                (0, Self::READ_AND_CHANGE | raw::REDISMODULE_CMD_KEY_INCOMPLETE)
+            }
+            (Self::ChangesTwo, KeyLookup::Asks) => {
+                (2, Self::READ_AND_CHANGE | raw::REDISMODULE_CMD_KEY_VARIABLE_FLAGS)
+            }
+            (Self::ChangesTwo, KeyLookup::Fixed) => {
+                (2, raw::REDISMODULE_CMD_KEY_RW | raw::REDISMODULE_CMD_KEY_UPDATE)
+            }
+        };
         spec.flags = u64::from(flags);
         spec.begin_search_type = raw::RedisModuleKeySpecBeginSearchType_REDISMODULE_KSPEC_BS_INDEX;
         spec.bs.index.pos = 1;
@@ -65,25 +87,39 @@ const COMMAND_INFO_VERSION: c_int = 1;
 
 impl Command {
     /// Registers the command. `own_category` is one more ACL category, or empty.
-    pub(crate) fn register(&self, ctx: Ctx, own_category: &str) -> Result<(), String> {
+    pub(crate) fn register(&self, ctx: Ctx, own_category: &str, lookup: KeyLookup) -> Result<(), String> {
         // The server refuses blanks at the end.
         let categories = [self.categories, own_category].join(" ");
         let categories = CString::new(categories.trim_end()).unwrap_or_default();
+        let mut flags = self.flags.to_bytes().to_vec();
+        if lookup == KeyLookup::Asks && matches!(self.keys, Keys::ChangesTwo | Keys::ChangesMore) {
+            flags.extend(b" getkeys-api");
+        }
+        let flags = CString::new(flags).unwrap_or_default();
+        let first_key = c_int::from(self.keys != Keys::None);
         // SAFETY: all strings live through the calls, and the server copies what it keeps.
         let registered = unsafe {
-            let (name, flags) = (self.name.as_ptr(), self.flags.as_ptr());
-            let created = api!(RedisModule_CreateCommand(ctx.raw(), name, self.entry, flags, 1, 1, 1));
+            let (name, flags) = (self.name.as_ptr(), flags.as_ptr());
+            let created = api!(RedisModule_CreateCommand(
+                ctx.raw(),
+                name,
+                self.entry,
+                flags,
+                first_key,
+                first_key,
+                first_key
+            ));
             let handle = api!(RedisModule_GetCommand(ctx.raw(), name));
             is_ok(created)
                 && !handle.is_null()
-                && is_ok(self.set_info(handle))
+                && is_ok(self.set_info(handle, lookup))
                 && raw::RedisModule_SetCommandACLCategories
                     .is_none_or(|set| is_ok(set(handle, categories.as_ptr())))
         };
         registered.then_some(()).ok_or_else(|| format!("the server refused the command {:?}", self.name))
     }
 
-    unsafe fn set_info(&self, handle: *mut raw::RedisModuleCommand) -> c_int {
+    unsafe fn set_info(&self, handle: *mut raw::RedisModuleCommand, lookup: KeyLookup) -> c_int {
         let version = raw::RedisModuleCommandInfoVersion {
             version: COMMAND_INFO_VERSION,
             sizeof_historyentry: size_of::<raw::RedisModuleCommandHistoryEntry>(),
@@ -92,16 +128,20 @@ impl Command {
         };
         // SAFETY: the structures are plain data; all zeros is "not given", and ends an array of key specifications.
         unsafe {
-            let mut specs = [self.keys.spec(), std::mem::zeroed()];
+            let mut specs = [self.keys.spec(lookup), std::mem::zeroed()];
             let mut info: raw::RedisModuleCommandInfo = std::mem::zeroed();
             info.version = &raw const version;
             info.summary = self.summary.as_ptr();
             info.complexity = self.complexity.as_ptr();
             info.since = c"0.1.0".as_ptr();
             info.arity = self.arity;
-            info.key_specs = specs.as_mut_ptr();
+            if self.keys != Keys::None {
+                info.key_specs = specs.as_mut_ptr();
+            }
             let mut arguments = ArgArrays::default();
-            info.args = arguments.array(self.args);
+            if !self.args.is_empty() {
+                info.args = arguments.array(self.args);
+            }
             api!(RedisModule_SetCommandInfo(handle, &raw const info))
         }
     }

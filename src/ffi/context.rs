@@ -1,12 +1,17 @@
 //! The context of a call: which database, which flags, what to replicate, what to log.
 
-use std::ffi::{CStr, CString, c_char};
+use std::ffi::{CStr, CString, c_char, c_int};
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
 use redis_module::raw;
 
 use super::api;
+
+/// Flags of a context: the command is part of an EXEC or a script.
+pub(crate) const IN_TRANSACTION: u32 = raw::REDISMODULE_CTX_FLAGS_MULTI | raw::REDISMODULE_CTX_FLAGS_LUA;
+/// Flags of the server: its data comes from a file or a primary, not from clients.
+pub(crate) const REPLAYS: u32 = raw::REDISMODULE_CTX_FLAGS_LOADING | raw::REDISMODULE_CTX_FLAGS_SLAVE;
 
 /// The importance of a line in the server's log.
 #[derive(Clone, Copy, Debug)]
@@ -99,30 +104,16 @@ impl Ctx {
         unsafe { api!(RedisModule_GetContextFlags(self.raw())) }.cast_unsigned()
     }
 
-    pub(crate) fn client_id(self) -> u64 {
-        // SAFETY: the context is valid while its callback runs.
-        unsafe { api!(RedisModule_GetClientId(self.raw())) }
+    /// A context of no client, for callbacks that get none. It lives as long as the process.
+    pub(crate) fn detached(self) -> Self {
+        // SAFETY: the server returns a new context, which is never freed.
+        unsafe { Self::new(api!(RedisModule_GetDetachedThreadSafeContext(self.raw()))) }
     }
 
-    /// The client of the command that is running, for the log: `alice at 10.0.0.1:50312`. Only the user if the command may not
-    /// block: then it may come from a script, whose client has no address. Valkey 9 crashes when asked for one.
-    pub(crate) fn describe_client(self) -> String {
-        // SAFETY: the context is that of a command. The server returns a new string or null, and fills the structure of the
-        // version that is asked for; its address is a C string.
-        unsafe {
-            let user = api!(RedisModule_GetCurrentUserName(self.raw()));
-            let user = (!user.is_null()).then(|| ServerString { ctx: self, raw: user });
-            let user = user
-                .map_or_else(|| "?".into(), |user| String::from_utf8_lossy(user.get().bytes()).into_owned());
-            if self.flags() & raw::REDISMODULE_CTX_FLAGS_DENY_BLOCKING != 0 {
-                return format!("{user} in a script or MULTI");
-            }
-            let mut info: raw::RedisModuleClientInfo = std::mem::zeroed();
-            info.version = u64::from(raw::REDISMODULE_CLIENTINFO_VERSION);
-            api!(RedisModule_GetClientInfoById((&raw mut info).cast(), self.client_id()));
-            let address = CStr::from_ptr(info.addr.as_ptr()).to_string_lossy();
-            format!("{user} at {address}:{}", info.port)
-        }
+    /// # Safety
+    /// `raw` must be null, or a new string that the server made in this context.
+    pub(super) unsafe fn adopt(self, raw: *mut raw::RedisModuleString) -> Option<ServerString> {
+        (!raw.is_null()).then(|| ServerString { ctx: self, raw })
     }
 
     pub(crate) fn string(self, bytes: &[u8]) -> ServerString {
@@ -153,6 +144,13 @@ impl Ctx {
     pub(crate) fn replicate_verbatim(self) {
         // SAFETY: the context is that of a command.
         unsafe { api!(RedisModule_ReplicateVerbatim(self.raw())) };
+    }
+
+    /// Sends a keyspace notification of class `d`. Other modules get it at once and may change keys: none must be open.
+    pub(crate) fn notify(self, event: &CStr, key: ServerStr<'_>) {
+        let class = raw::REDISMODULE_NOTIFY_MODULE as c_int;
+        // SAFETY: both strings live through the call.
+        unsafe { api!(RedisModule_NotifyKeyspaceEvent(self.raw(), class, event.as_ptr(), key.raw())) };
     }
 
     /// Tells WATCH and client-side caches that a key has changed.

@@ -38,8 +38,13 @@ impl InnerKeys {
         }
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub(crate) fn positions(&self) -> impl Iterator<Item = usize> {
+        self.0.iter().map(|(position, _)| *position)
+    }
+
+    /// What the command does with its first key.
+    pub(crate) fn first_flags(&self) -> Option<u32> {
+        self.0.first().map(|(_, flags)| flags.cast_unsigned())
     }
 
     /// Answers the server's question for keys; the inner command begins at word `offset`.

@@ -34,6 +34,12 @@ impl<'t> Key<'t> {
         Self::open(ctx, name, raw::REDISMODULE_READ | raw::REDISMODULE_WRITE)
     }
 
+    /// Opens a key to see what it holds. That counts as no use of the key, and as no keyspace hit or miss: Redis 7.0 leaves those
+    /// out only if a key is opened for writing.
+    pub(crate) fn to_inspect(ctx: Ctx, name: ServerStr<'t>) -> Self {
+        Self::open(ctx, name, raw::REDISMODULE_WRITE | raw::REDISMODULE_OPEN_KEY_NOTOUCH)
+    }
+
     fn open(ctx: Ctx, name: ServerStr<'t>, mode: u32) -> Self {
         // SAFETY: the context is valid while its callback runs, the name lives longer than the key.
         let raw = unsafe { api!(RedisModule_OpenKey(ctx.raw(), name.raw(), mode.cast_signed())) };

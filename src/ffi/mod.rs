@@ -6,22 +6,31 @@
 mod args;
 mod blocked;
 mod call_reply;
+mod client;
+mod cluster;
 mod command;
 mod context;
 mod guard;
 mod inner_keys;
 mod key;
 mod reply;
+mod script;
+mod server;
 mod timer;
 
 pub(crate) use args::Arg;
 pub(crate) use blocked::{BlockedClient, Callbacks};
-pub(crate) use command::{Call, Command, Keys, add_acl_category, run_command};
-pub(crate) use context::{Ctx, Level, ServerStr, ServerString, log, must_not_write, server_flags};
+pub(crate) use cluster::{has_redis_slot_migration, hash_tag_of, is_in_foreign_slot, slot_of};
+pub(crate) use command::{Call, Command, KeyLookup, Keys, add_acl_category, run_command};
+pub(crate) use context::{
+    Ctx, IN_TRANSACTION, Level, REPLAYS, ServerStr, ServerString, log, must_not_write, server_flags,
+};
 pub(crate) use guard::AbortOnPanic;
 pub(crate) use inner_keys::InnerKeys;
 pub(crate) use key::{Key, Stored};
-pub(crate) use timer::Timer;
+pub(crate) use script::run_pending;
+pub(crate) use server::server_version;
+pub(crate) use timer::{Timer, wake_event_loop};
 
 /// Calls a function of the module API. The functions named in [`missing`] are there: that is checked at load.
 macro_rules! api {
@@ -68,12 +77,7 @@ pub(crate) fn missing() -> Option<&'static str> {
         RedisModule_SetDisconnectCallback,
         RedisModule_GetClientInfoById,
         RedisModule_GetCurrentUserName,
+        RedisModule_EventLoopAddOneShot,
     );
     None
-}
-
-/// The server's version: 0x070203 is 7.2.3. 0 if unknown.
-pub(crate) fn server_version() -> u32 {
-    // SAFETY: the static is copied out; the function takes nothing.
-    unsafe { redis_module::raw::RedisModule_GetServerVersion.map_or(0, |version| version()) }.cast_unsigned()
 }

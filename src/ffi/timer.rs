@@ -23,3 +23,10 @@ impl Timer {
         unsafe { api!(RedisModule_StopTimer(ctx.raw(), self.0, std::ptr::null_mut())) };
     }
 }
+
+/// Keeps the server from sleeping once. Redis 7.0 would oversleep a timer that is set right before.
+pub(crate) fn wake_event_loop() {
+    unsafe extern "C" fn do_nothing(_data: *mut std::ffi::c_void) {}
+    // SAFETY: the callback takes no data.
+    unsafe { api!(RedisModule_EventLoopAddOneShot(Some(do_nothing), std::ptr::null_mut())) };
+}

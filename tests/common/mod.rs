@@ -215,3 +215,12 @@ pub(crate) fn acquire_soon(conn: &mut Conn, lock: &str, owner: &str) -> u64 {
     let ask = || cmd!(conn, "LOCK.ACQUIRE", lock, owner, LONG_MS);
     wait_until("a grant", SOON, ask, |reply| matches!(reply, Reply::Int(_))).token()
 }
+
+/// Puts the server's tokens over three minutes ahead of its clock: each load of the data adds 11 s.
+#[track_caller]
+pub(crate) fn put_tokens_ahead(conn: &mut Conn, lock: &str) {
+    for _ in 0..15 {
+        use_once(conn, lock);
+        cmd!(conn, "DEBUG", "RELOAD").ok();
+    }
+}

@@ -57,6 +57,10 @@ pub enum Refusal {
         /// Which of the two it is.
         kind: RecordKind,
     },
+    /// The token's lease has ended, and a later grant may have been lost.
+    FromBeforeStart(Token),
+    /// The server has missed changes of locks or fences.
+    Incomplete,
     /// The token is above the lock's counter.
     NeverIssued(Token),
     /// The key holds neither a lock nor a fence.
@@ -123,6 +127,14 @@ impl Refusal {
                     quoted(key)
                 )
             }
+            Self::FromBeforeStart(token) => format!(
+                "FENCED token {} is stale: its lease has ended, and lock {} has been through a restart, failover or move",
+                token.get(),
+                quoted(key)
+            ),
+            Self::Incomplete => String::from(
+                "INCOMPLETE this server could not apply all changes of locks from its AOF or its primary; its log has the remedy",
+            ),
             Self::NeverIssued(token) => {
                 format!("FENCED token {} was never issued by lock {}", token.get(), quoted(key))
             }

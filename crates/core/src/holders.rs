@@ -30,6 +30,12 @@ impl Holder<'_> {
     pub fn is_live(&self, now: Instant) -> bool {
         self.lease.is_live(now)
     }
+
+    /// Whether a grant to `owner` in `mode` removes this holder from the record.
+    pub(crate) fn is_replaced_by(&self, owner: OwnerName<'_>, mode: Mode) -> bool {
+        let shares = mode != Mode::Exclusive && self.mode.same_kind(mode);
+        !shares || self.owner == owner
+    }
 }
 
 /// The holders of one lock. The token of a holder in one of the small forms is not stored: it is the lock's counter.

@@ -1,18 +1,21 @@
 //! When to check whether a lock's record is idle: a list of keys for each tick, a few bytes a key.
 //!
 //! An entry is only a hint: it counts if the record at that key still names the same tick. So entries are never searched or
-//! removed early, and scheduling is O(1).
+//! removed early, and scheduling is O(1). Only long names are indexed, so that a deleted lock frees their memory at once.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::bytes::{NUMBER_BYTES_MAX, Reader, put_bytes, put_number};
-use crate::clock::Instant;
+use crate::clock::{Instant, sooner};
 
 /// A tick is 2^17 µs, about 131 ms. 32 bits are enough for 17 years of uptime.
 const TICK_BITS: u32 = 17;
 /// The size of a chunk. A small one copies little when it grows, and leaves little unused.
 const CHUNK_BYTES: usize = 4096;
+/// Longer names are not kept in chunks.
+const SHORT_NAME_BYTES: usize = 1024;
 
 /// A tick; 0 is the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,8 +71,8 @@ struct Chunk {
 
 impl Chunk {
     /// The first chunk of a tick may stay small.
-    fn new(name: &[u8], is_first: bool) -> Self {
-        let capacity = if is_first { 0 } else { CHUNK_BYTES.max(name.len() + 2 * NUMBER_BYTES_MAX) };
+    fn new(is_first: bool) -> Self {
+        let capacity = if is_first { 0 } else { CHUNK_BYTES };
         Self { bytes: Vec::with_capacity(capacity), ..Self::default() }
     }
 
@@ -79,8 +82,7 @@ impl Chunk {
 
     fn has_room(&self, name: &[u8], shared: usize) -> bool {
         let needed = self.bytes.len() + name.len() - shared + 2 * NUMBER_BYTES_MAX;
-        // The first name may be longer than a chunk.
-        needed <= CHUNK_BYTES.max(self.first_len * 2)
+        needed <= CHUNK_BYTES
     }
 
     /// How many bytes a name shares with the start of the first.
@@ -114,17 +116,52 @@ impl Chunk {
     }
 }
 
+/// A database and a name.
+type LongKey = (u32, Arc<[u8]>);
+
+/// Keys with long names. Each is kept once.
+#[derive(Debug, Default)]
+struct LongKeys {
+    ticks: BTreeMap<LongKey, Tick>,
+    in_order: BTreeSet<(Tick, LongKey)>,
+}
+
+impl LongKeys {
+    fn insert(&mut self, key: LongKey, tick: Tick) {
+        self.remove(&key);
+        self.ticks.insert(key.clone(), tick);
+        self.in_order.insert((tick, key));
+    }
+
+    fn remove(&mut self, key: &LongKey) {
+        if let Some((key, tick)) = self.ticks.remove_entry(key) {
+            self.in_order.remove(&(tick, key));
+        }
+    }
+
+    fn take_due(&mut self, now: Instant) -> Option<Due> {
+        let (tick, key) = self.in_order.first().filter(|(tick, _)| tick.begins() <= now)?.clone();
+        self.remove(&key);
+        Some(Due { scheduled: ScheduledTick::new(tick), db: key.0, name: key.1.to_vec() })
+    }
+}
+
 /// When to check which record.
 #[derive(Debug, Default)]
 pub struct IdleSchedule {
     /// By tick and database.
     ticks: BTreeMap<(Tick, u32), Vec<Chunk>>,
+    long: LongKeys,
 }
 
 impl IdleSchedule {
     /// Schedules a record to be checked soon after `due`. The record must keep the result.
     pub fn schedule(&mut self, db: u32, name: &[u8], due: Instant) -> ScheduledTick {
         let tick = Tick::of(due);
+        if name.len() > SHORT_NAME_BYTES {
+            self.long.insert((db, name.into()), tick);
+            return ScheduledTick::new(tick);
+        }
         let place = (tick, db);
         let chunks = match self.ticks.last_entry() {
             // Most records are scheduled into the last tick: this saves the search.
@@ -133,7 +170,7 @@ impl IdleSchedule {
         };
         let shared = chunks.last().map_or(0, |chunk| chunk.shared(name));
         if !chunks.last().is_some_and(|chunk| chunk.has_room(name, shared)) {
-            chunks.push(Chunk::new(name, chunks.is_empty()));
+            chunks.push(Chunk::new(chunks.is_empty()));
         }
         if let Some(chunk) = chunks.last_mut() {
             chunk.push(name, shared);
@@ -144,12 +181,30 @@ impl IdleSchedule {
     /// The earliest moment at which a record is due.
     #[must_use]
     pub fn next_due(&self) -> Option<Instant> {
-        let ((tick, _), _) = self.ticks.first_key_value()?;
-        Some(tick.begins())
+        let short = self.ticks.first_key_value().map(|((tick, _), _)| tick.begins());
+        sooner(short, self.long.in_order.first().map(|(tick, _)| tick.begins()))
+    }
+
+    /// A record has left its key. If the entry has another tick, it belongs to a record that replaces this one.
+    pub fn forget(&mut self, db: u32, name: &[u8], scheduled: ScheduledTick) {
+        if name.len() > SHORT_NAME_BYTES {
+            let key = (db, name.into());
+            if self.long.ticks.get(&key).is_some_and(|tick| ScheduledTick::new(*tick) == scheduled) {
+                self.long.remove(&key);
+            }
+        }
+    }
+
+    /// Forgets the keys of one database, or of all.
+    pub fn flush(&mut self, db: Option<u32>) {
+        self.move_databases(|other| db.is_some_and(|db| db != other).then_some(other));
     }
 
     /// Takes out the next key that is due at `now`.
     pub fn take_due(&mut self, now: Instant) -> Option<Due> {
+        if let Some(due) = self.long.take_due(now) {
+            return Some(due);
+        }
         while self.next_due().is_some_and(|due| due <= now) {
             let mut first = self.ticks.first_entry()?;
             let (tick, db) = *first.key();
@@ -163,13 +218,25 @@ impl IdleSchedule {
 
     /// Swaps two databases, as SWAPDB does.
     pub fn swap(&mut self, one: u32, other: u32) {
-        let swapped = |db| match db {
-            _ if db == one => other,
-            _ if db == other => one,
-            _ => db,
-        };
-        let ticks = core::mem::take(&mut self.ticks).into_iter();
-        self.ticks = ticks.map(|((tick, db), chunks)| ((tick, swapped(db)), chunks)).collect();
+        self.move_databases(|db| match db {
+            _ if db == one => Some(other),
+            _ if db == other => Some(one),
+            _ => Some(db),
+        });
+    }
+
+    /// Drops the keys of a database that has no new number.
+    fn move_databases(&mut self, new_number: impl Fn(u32) -> Option<u32>) {
+        let Self { ticks, long } = core::mem::take(self);
+        self.ticks = ticks
+            .into_iter()
+            .filter_map(|((tick, db), chunks)| Some(((tick, new_number(db)?), chunks)))
+            .collect();
+        for (tick, (db, name)) in long.in_order {
+            if let Some(db) = new_number(db) {
+                self.long.insert((db, name), tick);
+            }
+        }
     }
 }
 
@@ -244,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_long_name_that_is_scheduled_again_and_again_takes_few_bytes() {
-        for len in [1_500, 3_000, 65_536] {
+        for len in [500, SHORT_NAME_BYTES] {
             let mut schedule = IdleSchedule::default();
             let name = alloc::vec![b'x'; len];
             for _ in 0..1_000 {
@@ -255,6 +322,22 @@ mod tests {
             let due = core::iter::from_fn(|| schedule.take_due(ms(1000)));
             assert_eq!(due.filter(|due| due.name == name).count(), 1_000);
         }
+    }
+
+    #[test]
+    fn a_very_long_name_is_kept_once_and_only_for_its_record() {
+        let (mut schedule, name) = (IdleSchedule::default(), [b'x'; SHORT_NAME_BYTES + 1]);
+        let earlier = schedule.schedule(0, &name, ms(1));
+        let scheduled = schedule.schedule(0, &name, ms(1000));
+        schedule.forget(0, &name, earlier);
+        schedule.schedule(1, &name, ms(1000));
+        schedule.forget(1, &name, scheduled);
+        schedule.schedule(2, &name, ms(1000));
+        schedule.flush(Some(2));
+        schedule.swap(0, 3);
+        assert_eq!(schedule.take_due(ms(500)), None);
+        assert_eq!(schedule.take_due(ms(2000)), Some(Due { scheduled, db: 3, name: name.to_vec() }));
+        assert_eq!(schedule.next_due(), None);
     }
 
     #[test]

@@ -9,11 +9,14 @@ pub const TOKEN_MAX: u64 = (1 << 53) - 1;
 /// Longest lease and longest WAIT, in ms: 365 days.
 pub const TTL_MS_MAX: u64 = 365 * 24 * 60 * 60 * 1000;
 
-/// `lockfence.min-ttl-ms`: the default catches seconds that were meant as milliseconds.
-pub const MIN_TTL_MS_DEFAULT: u64 = 100;
+/// `lockfence.min-ttl-ms`: default.
+pub const MIN_TTL_MS_DEFAULT: u64 = 1;
+
+/// A TTL below this was probably meant in seconds.
+pub const PLAUSIBLE_TTL_MS: u64 = 100;
 
 /// Most holders of one lock: the largest `LIMIT n`, and as many `SHARED` holders.
-pub const HOLDERS_MAX: u32 = 4096;
+pub const HOLDERS_MAX: u32 = 1_000_000;
 
 /// How far ahead of the clock a client's `MINTOKEN` may be: 10 s, in µs.
 pub const MIN_TOKEN_AHEAD_US: u64 = 10_000_000;
@@ -53,3 +56,10 @@ pub const NAME_IN_ERROR_BYTES: usize = 64;
 
 /// Default of `LOCK.INFO … FULL COUNT n`.
 pub const INFO_COUNT_DEFAULT: u64 = 10;
+
+/// Default of `LOCK.LOG count`.
+pub const LOG_COUNT_DEFAULT: u64 = 10;
+/// How many entries `LOCK.LOG` keeps.
+pub const LOG_ENTRIES: usize = 128;
+/// Names in `LOCK.LOG` are cut at this many bytes.
+pub const NAME_IN_LOG_BYTES: usize = 128;

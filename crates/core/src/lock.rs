@@ -80,6 +80,12 @@ impl Lock {
         self.live(now).find(|holder| holder.owner == owner)
     }
 
+    /// The holder in the record that has this token.
+    #[must_use]
+    pub fn holder_of(&self, token: Token) -> Option<Holder<'_>> {
+        self.holders().find(|holder| holder.token == token.get())
+    }
+
     /// The names of the holders in the record whose lease has expired at `now`.
     #[must_use]
     pub fn expired(&self, now: Instant) -> Vec<Box<[u8]>> {
@@ -145,10 +151,28 @@ impl Lock {
     /// # Errors
     /// [`Refusal::Stale`] below the counter, [`Refusal::NeverIssued`] above it.
     pub fn check(&self, token: Token, now: Instant) -> Result<u64, Refusal> {
+        self.check_after_start(token, 0, || now)
+    }
+
+    /// [`Lock::check`] on a server whose last start or promotion left its floor at `floor_at_start`. A lower token is valid only
+    /// during its lease: the next grant may have been lost. `now` is called only if a lease decides.
+    ///
+    /// # Errors
+    /// Also [`Refusal::FromBeforeStart`].
+    pub fn check_after_start(
+        &self,
+        token: Token,
+        floor_at_start: u64,
+        now: impl FnOnce() -> Instant,
+    ) -> Result<u64, Refusal> {
         let number = token.get();
         let latest = number == self.counter && number < limits::TOKEN_MAX && self.grants > 0;
-        if latest || self.live(now).any(|holder| holder.token == number) {
+        let is_held = || self.holder_of(token).is_some_and(|holder| holder.is_live(now()));
+        if (latest && number >= floor_at_start) || is_held() {
             return Ok(self.counter);
+        }
+        if latest {
+            return Err(Refusal::FromBeforeStart(token));
         }
         if number > self.counter {
             return Err(Refusal::NeverIssued(token));
@@ -161,14 +185,7 @@ impl Lock {
         let Self { counter, holders, .. } = self;
         match *event {
             Event::Granted { owner, token, mode, at, lease } => {
-                holders.remove(
-                    |other| {
-                        let shares = mode != Mode::Exclusive && other.mode.same_kind(mode);
-                        !shares || other.owner == owner
-                    },
-                    at,
-                    *counter,
-                );
+                holders.remove(|other| other.is_replaced_by(owner, mode), at, *counter);
                 holders.add(Holder { owner, token, mode, since: at, lease }, counter);
                 self.grants = self.grants.saturating_add(1);
             }

@@ -1,9 +1,13 @@
 //! Names in messages. A name can contain any bytes; an error line cannot.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use core::fmt::Write as _;
 
-use crate::limits::NAME_IN_ERROR_BYTES;
+use crate::limits::{NAME_IN_ERROR_BYTES, NAME_IN_LOG_BYTES};
+
+/// How much is shown, at most, of an owner that has no name.
+const UNNAMED_OWNER_BYTES: usize = 8;
 
 /// `bytes` for an error line: in double quotes, escaped as the server's own logs escape (`\xff`, `\n`, `\"`), cut
 /// at 64 bytes of the name (then followed by `...` outside the quotes).
@@ -35,9 +39,45 @@ fn push_escaped(line: &mut String, byte: u8) {
     }
 }
 
+/// A name for `LOCK.LOG`: a long one is cut, and followed by `...`.
+#[must_use]
+pub fn shortened(name: &[u8]) -> Box<[u8]> {
+    cut(name, NAME_IN_LOG_BYTES)
+}
+
+/// The readable part of an owner: `alice` of `alice/9f3c51d0`. Never the whole owner, which is enough to release a lock.
+#[must_use]
+pub fn holder_name(owner: &[u8]) -> Box<[u8]> {
+    let mut parts = owner.rsplitn(2, |byte| *byte == b'/');
+    match (parts.next(), parts.next()) {
+        (Some([_, ..]), Some(name @ [_, ..])) => shortened(name),
+        _ => cut(owner, UNNAMED_OWNER_BYTES.min(owner.len() / 2)),
+    }
+}
+
+fn cut(name: &[u8], len: usize) -> Box<[u8]> {
+    match name.split_at_checked(len) {
+        Some((start, [_, ..])) => [start, b"..."].concat().into(),
+        _ => name.into(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::quoted;
+    use super::{holder_name, quoted};
+
+    #[test]
+    fn a_holders_name_is_never_its_whole_owner() {
+        for (owner, name) in [
+            ("web/1/9f3c", "web/1"),
+            ("0123456789abcdef0123456789abcdef", "01234567..."),
+            ("alice/", "ali..."),
+            ("/9f3", "/9..."),
+            ("a", "..."),
+        ] {
+            assert_eq!(&*holder_name(owner.as_bytes()), name.as_bytes());
+        }
+    }
 
     #[test]
     fn names_are_escaped_and_cut() {

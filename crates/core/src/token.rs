@@ -35,6 +35,18 @@ impl Issuer {
         self.floor
     }
 
+    /// The floor as the last start or promotion left it. Lower tokens were issued before that, or by another server.
+    #[must_use]
+    pub const fn floor_at_start(&self) -> u64 {
+        self.floor_at_start
+    }
+
+    /// How far the highest token or the floor is ahead of the clock.
+    #[must_use]
+    pub fn ahead_us(&self, now: Now) -> u64 {
+        self.highest.max(self.floor).saturating_sub(now.wall.micros())
+    }
+
     /// The token of the next grant of a lock with that counter (0 if it has no record).
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use crate::event::{Event, Lease};
 use crate::ids::{Mode, Owner, Token};
 use crate::limits;
 use crate::lock::{Holder, Lock};
+use crate::notice::Notice;
 use crate::owner::OwnerName;
 use crate::queue::{Answer, Contention, Grant, Outcome, Queue, WaiterId};
 use crate::request::{Acquire, Break};
@@ -64,8 +65,9 @@ impl<H> Transaction<'_, H> {
     /// LOCK.RELEASE: whether `owner` held the lock. Its waiting requests are withdrawn, and the next in the queue is granted.
     pub fn release(&mut self, owner: Owner<'_>) -> bool {
         let (name, at) = (OwnerName::new(owner.bytes()), self.now.mono);
-        let held = self.lock.live_holder(name, at).is_some();
-        if held {
+        let held_us = self.lock.live_holder(name, at).map(|holder| at.since_us(holder.since));
+        if let Some(held_us) = held_us {
+            self.changes.notices.push(Notice::Released { held_us });
             self.apply(&Event::Ended { owner: name, at });
         }
         if let Some(queue) = self.queue.as_deref() {
@@ -76,7 +78,7 @@ impl<H> Transaction<'_, H> {
             }
         }
         self.serve_queue();
-        held
+        held_us.is_some()
     }
 
     /// LOCK.EXTEND: whether `owner` held the lock; its lease now ends `ttl` from now.
@@ -101,11 +103,13 @@ impl<H> Transaction<'_, H> {
         if max < counter {
             // They are fenced already: a higher token was issued.
             if ended > 0 {
+                self.note_lost(|holder| holder.token <= max);
                 self.apply(&Event::BrokenUpTo { max, at });
             }
         } else if counter > 0 {
             // Uses up a token, which fences them. If no token is left, theirs become invalid with their leases.
             let next = self.issuer.next(counter, None, self.now).map_or(limits::TOKEN_MAX, Token::get);
+            self.note_lost(|_| true);
             self.apply(&Event::Broken { counter: next, at });
         }
         self.serve_queue();
@@ -169,9 +173,13 @@ impl<H> Transaction<'_, H> {
         // This grant joins the holders in the record, so expired ones leave: some at a time, as there can be thousands.
         if mode != Mode::Exclusive && self.lock.mode().same_kind(mode) {
             for expired in self.lock.expired(at).iter().take(limits::EXPIRED_AT_ONCE) {
-                self.apply(&Event::Ended { owner: OwnerName::new(expired), at });
+                let expired = OwnerName::new(expired);
+                self.note_lost(|holder| holder.owner == expired);
+                self.apply(&Event::Ended { owner: expired, at });
             }
         }
+        self.note_lost(|holder| holder.is_replaced_by(owner, mode));
+        self.changes.notices.push(Notice::Granted);
         self.apply(&Event::Granted { owner, token: token.get(), mode, at, lease: asked });
         Ok(Grant { token, ttl_ms: ttl.ms(), renewed: false })
     }
@@ -200,6 +208,13 @@ impl<H> Transaction<'_, H> {
             return Ok(min.get());
         }
         self.issuer.next(self.lock.counter(), None, self.now).map(Token::get)
+    }
+
+    /// Takes note of the holders that the next event removes.
+    fn note_lost(&mut self, is_removed: impl Fn(&Holder<'_>) -> bool) {
+        for holder in self.lock.holders().filter(is_removed) {
+            self.changes.notices.push(Notice::lost(&holder, self.now.mono));
+        }
     }
 
     fn apply(&mut self, event: &Event<'_>) {

@@ -118,7 +118,17 @@ fn version_1_a_fence() {
     assert_eq!(read_fence(&golden).unwrap(), fence);
 }
 
-/// Early builds wrote two more numbers after it.
+/// Only the first release wrote it: as a change, and after the highest token.
+#[test]
+fn version_1_the_floor() {
+    let floor = "8087a0cfc1c48203 8080f9c0c1c48203";
+    assert_eq!(
+        read_changes(&bytes(&format!("0107 {floor}")), NOW),
+        Ok(vec![Change::Floor(1_700_000_030_000_000)])
+    );
+    assert_eq!(read_highest(&bytes(&format!("0105 {floor}"))), Ok(1_700_000_030_000_000));
+}
+
 #[test]
 fn version_1_the_highest_token() {
     let mut out = Vec::new();

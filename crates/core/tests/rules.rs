@@ -418,18 +418,8 @@ proptest! {
 }
 
 #[test]
-fn a_lock_has_at_most_4096_holders() {
-    for mode in [Mode::Shared, Mode::Limit(4096)] {
-        let mut world = World::new();
-        let owner = |n: usize| format!("holder {n}").into_bytes();
-        let mut acquire = |n: usize| {
-            let name = owner(n);
-            let mut request = Acquire::new(Owner::new(&name).unwrap(), Ttl::from_ms(1_000).unwrap());
-            request.mode = mode;
-            world.core.run(|transaction| transaction.acquire(&request)).unwrap()
-        };
-        assert!((0..4096).all(|n| acquire(n).is_some()));
-        assert_eq!(acquire(4096), None);
-        assert!(acquire(7).is_some_and(|grant| grant.renewed));
+fn a_lock_has_at_most_a_million_holders() {
+    for mode in [Mode::Shared, Mode::Limit(1_000_000)] {
+        assert_eq!([4096, 999_999, 1_000_000].map(|live| mode.must_leave(mode, live)), [0, 0, 1]);
     }
 }

@@ -54,7 +54,8 @@ pub(super) fn read_lock_from(reader: &mut Reader<'_>, now: Now) -> Result<Lock, 
 
 /// Holders of one lock hold it in one mode; each LIMIT has an n of its own.
 fn read_holders(reader: &mut Reader<'_>, counter: u64, now: Now) -> Result<Vec<StoredHolder>, Corrupt> {
-    let count = reader.number_in("number of holders", 0, u64::from(limits::HOLDERS_MAX))?;
+    // The first release had no limit for SHARED.
+    let count = reader.number_in("number of holders", 0, u64::from(u32::MAX))?;
     let mut holders = Vec::new();
     let mut modes = None;
     for _ in 0..count {
@@ -137,18 +138,24 @@ pub fn write_highest(out: &mut Vec<u8>, highest: u64) {
     put_number(out, highest);
 }
 
-/// Reads the highest token from aux data. Earlier builds wrote two more numbers, which are not needed any more.
+/// Reads the highest token from aux data. In files of the first release a floor follows, which counts as a token.
 ///
 /// # Errors
 /// Anything that [`write_highest`] could not have written.
 pub fn read_highest(bytes: &[u8]) -> Result<u64, Corrupt> {
     let mut reader = Reader::new(bytes);
     reader.version()?;
-    let highest = reader.number_in("token", 0, limits::TOKEN_MAX)?;
+    let mut highest = reader.number_in("token", 0, limits::TOKEN_MAX)?;
     if reader.left() > 0 {
-        reader.number()?;
-        reader.number()?;
+        highest = highest.max(read_floor(&mut reader)?);
     }
     reader.end()?;
     Ok(highest)
+}
+
+/// Reads a server's floor, as only the first release wrote it.
+pub(super) fn read_floor(reader: &mut Reader<'_>) -> Result<u64, Corrupt> {
+    let floor = reader.number_in("floor", 0, limits::TOKEN_MAX)?;
+    let _raised_at = reader.number()?;
+    Ok(floor)
 }

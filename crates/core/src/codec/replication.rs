@@ -4,19 +4,23 @@ use alloc::vec::Vec;
 
 use super::name::{put_name, read_name};
 use super::record::{
-    put_lease, put_mode, read_lease, read_length, read_lock_from, read_mode, read_past, write_lock,
+    put_lease, put_mode, read_floor, read_lease, read_length, read_lock_from, read_mode, read_past,
+    write_lock,
 };
 use super::{Corrupt, Reader, put_number};
 use crate::clock::{Instant, Now, Wall};
 use crate::event::{Event, Lease};
 use crate::limits;
 use crate::lock::Lock;
+use crate::notice::Notice;
 use crate::owner::padded;
 
-// 1 to 3 and 7 had another form in early builds.
+// No release has written 1 to 3.
 const BROKEN: u8 = 4;
 const SNAPSHOT: u8 = 5;
 const FENCE: u8 = 6;
+/// Only read: the first release wrote it.
+const FLOOR: u8 = 7;
 const GRANTED: u8 = 8;
 const EXTENDED: u8 = 9;
 const ENDED: u8 = 10;
@@ -24,6 +28,8 @@ const BROKEN_UP_TO: u8 = 11;
 
 /// One change seldom takes more.
 const USUAL_BYTES: usize = 64;
+/// One command seldom makes more.
+const USUAL_NOTICES: usize = 4;
 
 /// One change of one key.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,6 +40,8 @@ pub enum Change<'a> {
     Snapshot(Lock),
     /// To a fence.
     Fence(FenceUpdate),
+    /// The floor of the server that wrote the change.
+    Floor(u64),
 }
 
 /// A change of a fence.
@@ -49,6 +57,8 @@ pub struct FenceUpdate {
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
     bytes: Vec<u8>,
+    /// The leases that these changes began and ended. For monitoring: not encoded.
+    pub notices: Vec<Notice>,
 }
 
 impl Changes {
@@ -68,6 +78,8 @@ impl Changes {
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(USUAL_BYTES);
+        self.notices.clear();
+        self.notices.shrink_to(USUAL_NOTICES);
     }
 
     fn begin(&mut self, tag: u8) -> &mut Vec<u8> {
@@ -158,6 +170,7 @@ fn read_change<'a>(reader: &mut Reader<'a>, now: Now) -> Result<Change<'a>, Corr
             token: token(reader)?,
             expires_at_ms: Some(reader.number()?).filter(|at| *at > 0),
         }),
+        FLOOR => Change::Floor(read_floor(reader)?),
         _ => return Err(Corrupt::OutOfBounds("change")),
     })
 }

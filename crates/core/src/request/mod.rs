@@ -8,7 +8,7 @@ mod simple;
 pub use acquire::{Acquire, Wait};
 pub use fence::{Advance, split_fenced};
 pub use number::{number, token};
-pub use simple::{Break, Extend, Info, Release};
+pub use simple::{Break, Extend, Info, Log, Release};
 
 use crate::error::Refusal;
 use crate::text::quoted;

@@ -1,6 +1,8 @@
 //! Settings: `lockfence.*` in CONFIG GET and SET and in the configuration file, or pairs of name and value on the
 //! `loadmodule` line.
 
+mod tokens;
+
 use std::ffi::{CStr, c_char, c_int, c_longlong, c_void};
 
 use lockfence_core::limits;
@@ -53,6 +55,10 @@ pub(crate) fn parse_arguments(words: &[&[u8]]) -> Result<Config, String> {
     let mut rest = words.iter();
     while let Some(word) = rest.next() {
         let name = word.strip_prefix(b"lockfence.").unwrap_or(word);
+        if name == tokens::NAME.to_bytes() {
+            config.dense_tokens = tokens::is_dense(rest.next().copied())?;
+            continue;
+        }
         let setting = SETTINGS.iter().find(|setting| setting.name.to_bytes() == name);
         let Setting { min, max, field, .. } =
             setting.ok_or_else(|| format!("unknown argument {}", quoted(name)))?;
@@ -68,7 +74,7 @@ pub(crate) fn parse_arguments(words: &[&[u8]]) -> Result<Config, String> {
 }
 
 /// Registers the settings and reads their values from the configuration file. Defaults are those of the `loadmodule` line.
-pub(crate) fn register(ctx: Ctx, arguments: &Config) -> bool {
+pub(crate) fn register(ctx: Ctx, arguments: &Config) -> Result<(), String> {
     let mut defaults = arguments.clone();
     let registered = SETTINGS.iter().enumerate().all(|(index, setting)| {
         // SAFETY: the name is static; the private datum is a number, the index of the setting.
@@ -82,14 +88,41 @@ pub(crate) fn register(ctx: Ctx, arguments: &Config) -> bool {
                 setting.max.cast_signed(),
                 Some(get),
                 Some(set),
-                None,
+                Some(apply),
                 std::ptr::without_provenance_mut(index),
             ))
         };
         status as isize == raw::REDISMODULE_OK
     });
+    let registered = registered && tokens::register(ctx, arguments.dense_tokens);
     // SAFETY: the context is that of the load.
-    registered && unsafe { api!(RedisModule_LoadConfigs(ctx.raw())) } as isize == raw::REDISMODULE_OK
+    if !registered || unsafe { api!(RedisModule_LoadConfigs(ctx.raw())) } as isize != raw::REDISMODULE_OK {
+        return Err("the server refused the settings lockfence.*; see the lines above".to_owned());
+    }
+    check_ttl_range()
+}
+
+/// With an empty range, every request would be refused.
+fn check_ttl_range() -> Result<(), String> {
+    let (min, max) = state::with(|state| (state.config.min_ttl_ms, state.config.max_ttl_ms));
+    if max < min {
+        return Err(format!("lockfence.max-ttl-ms ({max}) must not be below lockfence.min-ttl-ms ({min})"));
+    }
+    Ok(())
+}
+
+/// Called when CONFIG SET has set all its values. After an error the server puts the old ones back.
+unsafe extern "C" fn apply(
+    _ctx: *mut raw::RedisModuleCtx,
+    _index: *mut c_void,
+    error: *mut *mut raw::RedisModuleString,
+) -> c_int {
+    let Some(Err(line)) = guard(check_ttl_range) else { return raw::REDISMODULE_OK as c_int };
+    // SAFETY: the server copies the bytes, and frees the string that it finds at `error`.
+    unsafe {
+        *error = api!(RedisModule_CreateString(std::ptr::null_mut(), line.as_ptr().cast(), line.len()))
+    };
+    raw::REDISMODULE_ERR as c_int
 }
 
 fn with_setting<R>(index: *mut c_void, work: impl FnOnce(&mut u64) -> R) -> Option<R> {

@@ -1,0 +1,94 @@
+//! What FENCE.WRITE and FENCE.CALL check by themselves if the server cannot ask them for their keys ([`KeyLookup::Fixed`]).
+//!
+//! Some servers would ask on an I/O thread. That crashes them even if the module does nothing: they replicate pending commands
+//! after each callback. Where it is safe they do ask, because then they refuse a transaction before it begins.
+
+use lockfence_core::text::quoted;
+use redis_module::raw;
+
+use crate::ffi::{Ctx, InnerKeys, KeyLookup, ServerStr, hash_tag_of, server_version, slot_of};
+use crate::reply::Failure;
+use crate::state;
+
+// The server's own lines: cluster clients act on them.
+const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";
+
+/// The server asks only if it is known to do so on its main thread.
+pub(super) fn choose_lookup(ctx: Ctx) -> KeyLookup {
+    let [major, minor, _] = server_version();
+    let on_main_thread = if (major, minor) <= (7, 4) {
+        true
+    } else if ctx.is_valkey() {
+        // I/O threads look for keys only in a cluster, and CONFIG SET can start them.
+        (major, minor) <= (9, 1) && !is_cluster(ctx)
+    } else {
+        // I/O threads look for the keys of every command, and their number is fixed.
+        (major, minor) <= (8, 8) && ctx.setting("io-threads").as_deref() == Some("1")
+    };
+    if on_main_thread { KeyLookup::Asks } else { KeyLookup::Fixed }
+}
+
+pub(super) fn are_needed() -> bool {
+    state::with(|state| state.key_lookup == KeyLookup::Fixed)
+}
+
+/// FENCE.WRITE. The server has checked the slots of both keys, and the permission to write them.
+pub(super) fn of_write(
+    ctx: Ctx,
+    lock: ServerStr<'_>,
+    data: ServerStr<'_>,
+    data_flags: u32,
+) -> Result<(), Failure> {
+    let denied = |key: ServerStr<'_>| {
+        format!("NOPERM this user has no permissions to read the key {}", quoted(key.bytes()))
+    };
+    // A user whose permissions are unknown can still write, but gets no data.
+    if ctx.user_may_read(lock) == Some(false) {
+        return Err(denied(lock).into());
+    }
+    if data_flags & raw::REDISMODULE_CMD_KEY_ACCESS != 0 && ctx.user_may_read(data) != Some(true) {
+        return Err(denied(data).into());
+    }
+    refuse_multi_in_moving_slot(ctx, lock)
+}
+
+/// FENCE.CALL. The server has checked the lock, and checks the permissions of `command` when it runs.
+pub(super) fn of_call(ctx: Ctx, lock: ServerStr<'_>, command: &[ServerStr<'_>]) -> Result<(), Failure> {
+    if !is_cluster(ctx) {
+        return Ok(());
+    }
+    let mut keys = vec![lock];
+    keys.extend(InnerKeys::of(ctx, command).positions().filter_map(|position| command.get(position)));
+    // This comes first: after one call with keys of two slots, Valkey 9.1 refuses later calls, too.
+    let slot = slot_of(lock);
+    if keys.iter().any(|key| slot_of(*key) != slot) {
+        return Err(Failure::Line(CROSS_SLOT.to_owned()));
+    }
+    refuse_multi_in_moving_slot(ctx, lock)?;
+    require_local(ctx, &keys)
+}
+
+fn is_cluster(ctx: Ctx) -> bool {
+    ctx.flags() & raw::REDISMODULE_CTX_FLAGS_CLUSTER != 0
+}
+
+/// While a slot moves key by key, a later FENCE.CALL of the transaction may miss its key. So no fenced write of it runs.
+fn refuse_multi_in_moving_slot(ctx: Ctx, lock: ServerStr<'_>) -> Result<(), Failure> {
+    if ctx.flags() & raw::REDISMODULE_CTX_FLAGS_MULTI == 0 || !is_cluster(ctx) {
+        return Ok(());
+    }
+    let Some(tag) = hash_tag_of(lock) else { return Ok(()) };
+    // A key that does not exist counts as local unless its slot is moving.
+    let absent = ctx.string(&[b"{", tag, b"}lockfence:no-such-key"].concat());
+    require_local(ctx, &[lock, absent.get()])
+}
+
+/// Asks whether this node would serve a command with these keys of one slot.
+fn require_local(ctx: Ctx, keys: &[ServerStr<'_>]) -> Result<(), Failure> {
+    // D: check the command, but do not run it. E: errors as replies.
+    if ctx.call(c"DE", c"EXISTS", keys).error().is_some_and(|line| line.contains("non local key")) {
+        return Err(Failure::Line(TRY_AGAIN.to_owned()));
+    }
+    Ok(())
+}

@@ -1,0 +1,46 @@
+//! Which server this is, and how it is set up.
+
+use std::ffi::CStr;
+
+use redis_module::raw;
+
+use super::{Ctx, api};
+
+/// Major, minor and patch number of Redis or Valkey. Zeros if unknown.
+pub(crate) fn server_version() -> [u8; 3] {
+    // SAFETY: the static is copied out; the function takes nothing.
+    let number = unsafe { raw::RedisModule_GetServerVersion.map_or(0, |version| version()) };
+    let [_, version @ ..] = number.to_be_bytes();
+    version
+}
+
+impl Ctx {
+    pub(crate) fn is_valkey(self) -> bool {
+        self.server_info(c"valkey_version").is_some()
+    }
+
+    /// A setting of the server. `None` if it has no such setting, or CONFIG is disabled.
+    pub(crate) fn setting(self, name: &str) -> Option<String> {
+        self.call_with(c"E", c"CONFIG", &[b"GET", name.as_bytes()]).text_at(&[1])
+    }
+
+    /// When the running command began, or the EXEC or script that it is part of: µs since 1970. The server renews this time
+    /// only when a script runs for longer than `busy-reply-threshold`. Slow on Redis 7.0.
+    pub(crate) fn command_began_us(self) -> Option<u64> {
+        // SAFETY: the static is copied out; the function takes nothing.
+        let cached = unsafe { raw::RedisModule_CachedMicroseconds.map(|micros| micros().cast_unsigned()) };
+        cached.or_else(|| self.server_info(c"server_time_usec")?.parse().ok())
+    }
+
+    /// A field of `INFO server`.
+    fn server_info(self, field: &CStr) -> Option<String> {
+        // SAFETY: the server returns null or a C string, which is copied before the section is freed.
+        unsafe {
+            let section = api!(RedisModule_GetServerInfo(self.raw(), c"server".as_ptr()));
+            let value = api!(RedisModule_ServerInfoGetFieldC(section, field.as_ptr()));
+            let value = (!value.is_null()).then(|| CStr::from_ptr(value).to_string_lossy().into_owned());
+            api!(RedisModule_FreeServerInfo(self.raw(), section));
+            value
+        }
+    }
+}

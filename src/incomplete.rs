@@ -1,0 +1,65 @@
+//! A server that could not apply a change from its AOF or its primary does not know who holds a lock. It grants no lease and
+//! accepts no token until a full sync or LF.RESUME.
+//!
+//! An RDB file or a rewritten AOF does not show that a change is missing, and on Redis 7.0 the module can add no AUX data. So
+//! an empty file beside the RDB file keeps this state across restarts.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use lockfence_core::error::Refusal;
+use lockfence_core::queue::Outcome;
+
+use crate::ffi::{Ctx, Level, log};
+use crate::{state, waiters};
+
+/// The server's working directory is its `dir`, which several servers may share.
+fn marker(ctx: Ctx) -> String {
+    format!("{}.lockfence-incomplete", ctx.setting("dbfilename").as_deref().unwrap_or("dump.rdb"))
+}
+
+/// A change could not be applied.
+pub(crate) fn enter(ctx: Ctx, cause: &str) {
+    let unapplied = state::with(|state| {
+        state.unapplied_changes += 1;
+        state.unapplied_changes
+    });
+    // All changes of a newer primary can fail: the lines become rarer.
+    if !unapplied.is_power_of_two() {
+        return;
+    }
+    let line = format!(
+        "WARNING: {cause}. This server may lack locks, so it answers INCOMPLETE to requests for locks and to fenced writes. \
+         Remedy: upgrade the module if it is older than the one that wrote the change. Then give a replica a full sync; \
+         on a primary, wait for the longest TTL and send LF.RESUME"
+    );
+    log(Level::Warning, &line);
+    waiters::cancel_all_waits(None, &Outcome::Refused(Refusal::Incomplete));
+    let marker = marker(ctx);
+    if let Err(error) = std::fs::write(&marker, "") {
+        log(Level::Warning, &format!("cannot write {marker}, so a restart may forget this: {error}"));
+    }
+}
+
+/// At the start: continues in the state of the last run.
+pub(crate) fn restore(ctx: Ctx) {
+    let marker = marker(ctx);
+    if Path::new(&marker).exists() {
+        enter(ctx, &format!("the file {marker} shows that an earlier run could not apply a change"));
+    }
+}
+
+/// Ends the state. Returns the number of changes that were not applied.
+pub(crate) fn leave(ctx: Ctx, reason: &str) -> u64 {
+    let unapplied = state::with(|state| std::mem::take(&mut state.unapplied_changes));
+    if unapplied > 0 {
+        log(Level::Notice, &format!("this server is no longer INCOMPLETE after {reason}"));
+        let marker = marker(ctx);
+        if let Err(error) = std::fs::remove_file(&marker)
+            && error.kind() != ErrorKind::NotFound
+        {
+            log(Level::Warning, &format!("cannot delete {marker}; delete it before the next start: {error}"));
+        }
+    }
+    unapplied
+}

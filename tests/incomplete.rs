@@ -1,0 +1,79 @@
+//! A server that could not apply a change from its AOF or its primary grants nothing.
+
+use std::fs::OpenOptions;
+use std::io::Write;
+
+use crate::common::{
+    LONG_MS, aof_tail, crash, hold, owner, pair, release, rewrite_aof, stat, with_aof, words,
+};
+use lockfence_testkit::{Server, ServerKind, args, cmd, server_tests};
+
+/// A server whose AOF has a change with an unknown tag; `me` holds `lock` with this token.
+pub(crate) fn with_unknown_change(kind: ServerKind) -> (Server, u64) {
+    let server = with_aof(kind).start();
+    let token = hold(&mut server.connect(), "lock", "me");
+    server.kill9();
+    let mut aof = OpenOptions::new().append(true).open(aof_tail(&server)).unwrap();
+    aof.write_all(b"*3\r\n$6\r\nLF.LOG\r\n$4\r\nlost\r\n$2\r\n\x01\x63\r\n").unwrap();
+    server.restart();
+    (server, token)
+}
+
+#[track_caller]
+fn assert_incomplete(server: &Server) {
+    cmd!(server.connect(), "LOCK.ACQUIRE", "lost", "bob", LONG_MS, "WAIT", 0)
+        .assert_err_prefix("INCOMPLETE ");
+    assert!(stat(server, "unapplied_changes") > 0);
+}
+
+server_tests! {
+    fn an_unknown_change_in_the_aof_stops_grants_and_fenced_writes(kind: ServerKind) {
+        let (server, token) = with_unknown_change(kind);
+        assert_incomplete(&server);
+        let log = server.log();
+        assert!(log.contains(r#"cannot apply LF.LOG for "lost""#) && log.contains("LF.RESUME"), "{log}");
+        let mut conn = server.connect();
+        for command in ["LOCK.EXTEND lock me 1000", "FENCE.WRITE lock # k v", "FENCE.CALL lock # DEL k", "FENCE.CHECK lock #", "FENCE.ADVANCE f 1"] {
+            conn.cmd(words(&command.replace('#', &token.to_string()))).assert_err_prefix("INCOMPLETE ");
+        }
+        assert_eq!(owner(&mut conn, "lock").as_deref(), Some("me"));
+        release(&mut conn, "lock", "me");
+        cmd!(conn, "SET", "data", 1).ok();
+
+        cmd!(conn, "LF.RESUME").ok();
+        hold(&mut conn, "lost", "bob");
+        hold(&mut crash(&server), "after a restart", "bob");
+        assert_eq!(stat(&server, "unapplied_changes"), 0);
+    }
+
+    fn new_files_and_a_restart_do_not_hide_a_missing_change(kind: ServerKind) {
+        let (server, _) = with_unknown_change(kind);
+        rewrite_aof(&server);
+        let mut conn = crash(&server);
+        assert_incomplete(&server);
+        cmd!(conn, "DEBUG", "RELOAD").ok();
+        assert_incomplete(&server);
+    }
+
+    fn a_replica_that_missed_a_change_needs_a_full_sync(kind: ServerKind) {
+        let (primary, replica) = pair(kind);
+        for unknown in [args![b"\x02\x08"], args![b"\x01", "more"]] {
+            primary.connect().cmd([args!["DEBUG", "REPLICATE", "LF.LOG", "lost"], unknown].concat()).ok();
+            replica.wait_in_sync(&primary);
+            replica.promote();
+            assert_incomplete(&replica);
+            replica.replicate_from(&primary);
+            replica.wait_in_sync(&primary);
+            assert_eq!(stat(&replica, "unapplied_changes"), 0);
+        }
+        hold(&mut crash(&replica), "lost", "bob");
+    }
+
+    fn a_client_cannot_stop_grants_with_internal_commands(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        cmd!(conn, "LF.LOG", "lock", "nonsense").assert_err_prefix("ERR LF.LOG is for ");
+        cmd!(conn, "LF.RUN").assert_err_prefix("ERR LF.RUN is internal");
+        hold(&mut conn, "lock", "me");
+    }
+}
