@@ -1,10 +1,12 @@
 // The package as users get it: from the file that `npm pack` makes.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { isModuleNamespaceObject } from 'node:util/types';
 
 const run = (cwd, program, ...args) => execFileSync(program, args, { cwd, encoding: 'utf8' });
 
@@ -27,4 +29,20 @@ test('installs from the packed file, without dependencies', (t) => {
 
 test('the types fit those of node-redis and ioredis', () => {
   run(import.meta.dirname, '../node_modules/.bin/tsc', '-p', '.');
+});
+
+test('require gives the same classes as import', async () => {
+  for (const path of ['lockfence', 'lockfence/redlock', 'lockfence/sql']) {
+    const [required, imported] = [createRequire(import.meta.url)(path), await import(path)];
+    assert(!isModuleNamespaceObject(required), 'Jest and older versions of Node.js cannot require an ES module');
+    for (const name of Object.keys(required)) assert.equal(imported[name], required[name], name);
+  }
+});
+
+test('the package.json for installing from git describes the same package', () => {
+  const [top, own] = ['../../../package.json', '../package.json'].map((file) => {
+    const text = readFileSync(join(import.meta.dirname, file), 'utf8').replaceAll('clients/node/', '');
+    return { ...JSON.parse(text), scripts: null, devDependencies: null, private: null };
+  });
+  assert.deepEqual(top, own);
 });

@@ -2,6 +2,8 @@
 import { Cluster, Redis } from 'ioredis';
 import { createClient, createClientPool, createCluster, createSentinel } from 'redis';
 import { Lockfence, type Lock } from 'lockfence';
+import { createTable } from 'lockfence/sql';
+import type { Pool } from 'pg';
 import Redlock from 'lockfence/redlock';
 
 const redis = createClient();
@@ -20,6 +22,13 @@ export async function count(locks: Lockfence, lock: Lock): Promise<number> {
   const fence = await other.fence(redis);
   await fence.call('HSET', 'hash', 'field', 1);
   return locks.using('name', {}, async ({ token }) => token);
+}
+
+export async function transfer(locks: Lockfence, pool: Pool): Promise<unknown[]> {
+  await createTable(pool);
+  await locks.using('a', async (lock) => lock.fenceSql(await pool.connect()));
+  await using both = await locks.acquireAll(['a', 'b'], { holdAtLeast: 1000 });
+  return both.transaction((tx) => tx.call('DECRBY', 'a', 30).write('b', 30));
 }
 
 export const length: Promise<number> = new Redlock([new Redis()]).using(

@@ -1,5 +1,6 @@
 // Requests that wait in a server's queue. Each blocks a connection, so they never go through the user's client.
-import type { Driver, Words } from './driver.js';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { type Driver, ignore, type Words } from './driver.js';
 import { Pool, type Pooled } from './pool.js';
 import { codeOf } from './wire.js';
 
@@ -18,6 +19,9 @@ export interface WaitRequest {
   readonly acquire: Words;
   readonly release: Words;
 }
+
+/** A lease that the user's client does not reach: it is closed, or uses another server or database. */
+class StrayGrant extends Error {}
 
 export class Waiting {
   readonly #driver: Driver;
@@ -46,26 +50,25 @@ export class Waiting {
       if (isReusable) this.#pool.giveBack(pooled);
       else this.#pool.close(pooled);
     };
+    const onError = async (error: unknown) => {
+      if (error instanceof StrayGrant) {
+        // By then the attempt has given up this owner, or has got a lease for it and abandoned this connection.
+        await nextTurn();
+        if (isOpen) await pooled.connection.send(request.release).catch(ignore);
+      }
+      end(codeOf(error) === 'QUEUEFULL');
+    };
     const answer = this.#ask(pooled, request, () => isOpen);
-    answer.then(
-      () => end(true),
-      (error) => end(codeOf(error) === 'QUEUEFULL'),
-    );
+    answer.then(() => end(true), onError);
     return { answer, abandon: () => end(false) };
   }
 
-  async #ask(pooled: Pooled, { key, wait, acquire, release }: WaitRequest, isOpen: () => boolean): Promise<unknown> {
+  async #ask(pooled: Pooled, { key, wait, acquire }: WaitRequest, isOpen: () => boolean): Promise<unknown> {
     const token = await pooled.connection.send(wait);
-    if (this.#driver.isClosed()) await pooled.connection.send(release); // The client no longer can.
-    if (!isOpen() || !this.#pool.isCurrent(pooled)) throw new Error('the connection was given up');
-    if (token === null || this.#isSameDatabase) return token;
-
-    const confirmed = await this.#driver.send(key, acquire);
-    if (Number(confirmed) !== Number(token)) {
-      // Another database, or the lease has expired meanwhile. The attempt gives up this owner, and asks again.
-      await pooled.connection.send(release);
-      throw new Error('the client does not see the lease');
-    }
+    if (token === null || !isOpen()) return token;
+    if (!this.#pool.isCurrent(pooled)) throw new StrayGrant();
+    if (!this.#isSameDatabase && Number(await this.#driver.send(key, acquire)) !== Number(token))
+      throw new StrayGrant();
     this.#isSameDatabase = true;
     return token;
   }

@@ -1,0 +1,124 @@
+// Holders and waiters of every driver follow a failover.
+import assert from 'node:assert/strict';
+import { describe, test } from 'node:test';
+import { Lockfence } from 'lockfence';
+import { ALL_DRIVERS, host, serve, stat, times, until, waitersAt } from '../helpers.js';
+import { meet } from '../servers.js';
+
+const QUICK_SYNC = 'repl-diskless-sync-delay 0';
+const isSynced = async (replica) => /master_link_status:up/.test(await replica.run('INFO replication'));
+// Sentinel disconnects all clients of the server that it promotes.
+const isPrimary = async (server) => (await server.run('ROLE').catch(() => []))[0] === 'master';
+
+async function startSentinels(t) {
+  const primary = await serve(t, { lines: [QUICK_SYNC] });
+  const replica = await serve(t, { lines: [`replicaof ${host} ${primary.port}`] });
+  await until(() => isSynced(replica));
+  const lines = [
+    `sentinel monitor main ${host} ${primary.port} 2`,
+    'sentinel down-after-milliseconds main 3000',
+    'sentinel failover-timeout main 6000',
+  ];
+  const sentinels = await times(3, () => serve(t, { lines, isSentinel: true }));
+  for (const sentinel of sentinels) await until(async () => /slaves=1,sentinels=3/.test(await sentinel.run('INFO')));
+  return { primary, replica, sentinels, connect: (driver) => driver.sentinel(t, sentinels) };
+}
+
+async function startCluster(t) {
+  // The long timeout leaves the failover to the test.
+  const servers = await times(3, () =>
+    serve(t, { lines: ['cluster-enabled yes', 'cluster-node-timeout 60000', QUICK_SYNC] }),
+  );
+  const [other, primary, replica] = servers;
+  await other.run('CLUSTER ADDSLOTS 0');
+  await primary.run('CLUSTER ADDSLOTSRANGE 1 16383');
+  for (const [index, server] of servers.entries()) await server.run(`CLUSTER SET-CONFIG-EPOCH ${index + 1}`);
+  await Promise.all([meet(other, primary), meet(other, replica), meet(primary, replica)]);
+  for (const server of servers) await until(async () => /cluster_state:ok/.test(await server.run('CLUSTER INFO')));
+  await replica.run(`CLUSTER REPLICATE ${await primary.run('CLUSTER MYID')}`);
+  await until(() => isSynced(replica));
+  return { primary, replica, connect: (driver) => driver.cluster(t, [other]) };
+}
+
+/** Each driver holds a lock and waits for another. After `failOver`, both must be at the former replica. */
+async function follows({ primary, replica, connect }, failOver) {
+  const users = await times(ALL_DRIVERS.length, async (index) => {
+    const { name } = ALL_DRIVERS[index];
+    const locks = new Lockfence(await connect(ALL_DRIVERS[index]), { ttl: 600_000 });
+    await primary.run(`LOCK.ACQUIRE busy:${name} other 600000`);
+    const user = { name, held: await locks.acquire(`{${name}}`), waiting: locks.acquire(`busy:${name}`) };
+    await until(async () => (await waitersAt(primary, `busy:${name}`)) && replica.run(`KEYS {${name}}`).then(String));
+    return user;
+  });
+  await failOver();
+  await until(() => isPrimary(replica));
+  for (const { name, held, waiting } of users) {
+    await until(() => waitersAt(replica, `busy:${name}`)).catch(() => assert.fail(`${name} has not followed`));
+    await replica.run(`LOCK.RELEASE busy:${name} other`);
+    await (await waiting).release();
+    await held.transaction((tx) => tx.call('INCR', `{${name}}:data`));
+    assert.equal(await replica.run(`GET {${name}}:data`), '1');
+    assert(await held.extend());
+    await held.release();
+  }
+}
+
+describe('failovers', { concurrency: true }, () => {
+  test('Sentinel: the old primary goes on answering, and one sentinel hangs', async (t) => {
+    const group = await startSentinels(t);
+    await follows(group, async () => {
+      await group.primary.run('ACL SETUSER default -slaveof -replicaof -client|kill');
+      group.sentinels[2].freeze();
+      await until(() => group.sentinels[0].run('SENTINEL FAILOVER main').catch(() => false));
+    });
+    assert(await isPrimary(group.primary));
+  });
+
+  test('Sentinel: the old primary hangs', async (t) => {
+    const group = await startSentinels(t);
+    await follows(group, () => group.primary.freeze());
+  });
+
+  test('cluster: a planned failover', async (t) => {
+    const cluster = await startCluster(t);
+    await follows(cluster, () => cluster.replica.run('CLUSTER FAILOVER TAKEOVER'));
+  });
+
+  test('cluster: the old primary hangs', async (t) => {
+    const cluster = await startCluster(t);
+    await follows(cluster, () => {
+      cluster.primary.freeze();
+      return cluster.replica.run('CLUSTER FAILOVER TAKEOVER');
+    });
+  });
+
+  test('Sentinel: waiters do not need the first sentinel, and idle connections are closed', async (t) => {
+    const { primary, sentinels, connect } = await startSentinels(t);
+    const clients = await Promise.all(ALL_DRIVERS.map(connect));
+    const connections = async () =>
+      (await stat(primary, 'connected_clients')) + (await stat(sentinels[1], 'connected_clients'));
+    const before = await connections();
+    sentinels[0].freeze();
+    await primary.run('LOCK.ACQUIRE a other 600000');
+    const waits = clients.map((redis) => new Lockfence(redis).using('a', {}, () => {}));
+    await until(async () => (await waitersAt(primary, 'a')) === clients.length);
+    await primary.run('LOCK.RELEASE a other');
+    await Promise.all(waits);
+    sentinels[0].thaw();
+    await until(async () => (await connections()) <= before);
+  });
+
+  test('minReplicas: a grant or renewal counts only if the replica has it', async (t) => {
+    const { replica, connect } = await startCluster(t);
+    const all = await Promise.all(
+      ALL_DRIVERS.map(async (driver) => new Lockfence(await connect(driver), { minReplicas: 1 })),
+    );
+    await until(() => all[0].using('online', () => true).catch(() => false));
+    const held = await times(100, (index) => all[index % all.length].acquire(`held:${index}`, { ttl: 6000 }));
+    assert.equal((await replica.run('KEYS held:*')).length, 100);
+    replica.freeze();
+    await assert.rejects(all[1].acquire('a'), { name: 'NoQuorum', message: /0 of 1 replicas/ });
+    assert.equal(await all[1].info('a'), null);
+    await until(() => held.every(({ signal }) => signal.aborted));
+  });
+});

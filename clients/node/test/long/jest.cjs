@@ -1,0 +1,23 @@
+// Run by Jest with its default settings, in a project that has installed the library.
+const { Redis } = require('ioredis');
+const { Fenced, Lockfence, LockHeld } = require('lockfence');
+const { default: Redlock } = require('lockfence/redlock');
+
+const redis = new Redis(process.env.SERVER_URL);
+afterAll(() => redis.quit());
+
+test('the drop-in waits in turn, and fences', async () => {
+  const redlock = new Redlock([redis], { retryCount: -1 });
+  const first = await redlock.acquire(['a'], 60_000);
+  await Promise.all([redlock.using(['a'], 60_000, (_, lock) => lock.write('a', 'data', 1)), first.release()]);
+  await expect(first.write('a', 'data', 2)).rejects.toThrow(Fenced);
+}, 60_000);
+
+test('a lease ends on time under fake timers', async () => {
+  jest.useFakeTimers({ doNotFake: ['nextTick'] });
+  const locks = new Lockfence(redis);
+  const lock = await locks.acquire('b', { renew: false });
+  await expect(locks.acquire('b', { wait: 0 })).rejects.toThrow(LockHeld);
+  await Promise.all([new Promise((lost) => lock.signal.addEventListener('abort', lost)), lock.extend(100)]);
+  jest.useRealTimers();
+}, 60_000);

@@ -1,0 +1,117 @@
+// Fences in a real PostgreSQL.
+import assert from 'node:assert/strict';
+import { execFileSync, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { chownSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { runInNewContext } from 'node:vm';
+import { Fenced, Lockfence } from 'lockfence';
+import { createTable } from 'lockfence/sql';
+import pg from 'pg';
+import { host, ioredis, serve, times, until } from '../helpers.js';
+import { freePort } from '../servers.js';
+
+const DEBIAN = '/usr/lib/postgresql';
+// Ends the server when its standard input is closed, also if this process is killed.
+const KEEPER = '"$@" & read -r _; kill -QUIT $!; wait';
+
+async function startPostgres(t) {
+  const bin = existsSync(DEBIAN) ? join(DEBIAN, readdirSync(DEBIAN).at(-1), 'bin') : '';
+  const folder = mkdtempSync(join(tmpdir(), 'lockfence-postgres-'));
+  const as = { cwd: folder };
+  if (process.getuid() === 0) {
+    // PostgreSQL refuses to run as root.
+    [as.uid, as.gid] = ['-u', '-g'].map((flag) => Number(execFileSync('id', [flag, 'postgres'])));
+    chownSync(folder, as.uid, as.gid);
+  }
+  execFileSync(
+    join(bin, 'initdb'),
+    ['-D', folder, '-U', 'postgres', '-A', 'trust', '-E', 'UTF8', '--no-locale', '--no-sync'],
+    as,
+  );
+  const port = await freePort();
+  const words = [join(bin, 'postgres'), '-D', folder, '-h', host, '-p', port, '-k', folder, '-F'];
+  const keeper = spawn('sh', ['-c', KEEPER, 'sh', ...words], { ...as, stdio: ['pipe', 'ignore', 'ignore'] });
+  t.after(async () => {
+    keeper.stdin.end();
+    await once(keeper, 'exit');
+    rmSync(folder, { recursive: true });
+  });
+  const pool = new pg.Pool({ host, port, user: 'postgres' }).on('error', () => {});
+  pool.on('connect', (client) => client.on('error', () => {}));
+  await until(() => pool.query('SELECT 1').catch(() => false));
+  return pool;
+}
+
+test('fenceSql', async (t) => {
+  const pool = await startPostgres(t);
+  const redis = await ioredis.single(t, await serve(t));
+  const locks = new Lockfence(redis);
+  const transact = async (lock, work = () => {}) => {
+    const client = await pool.connect();
+    try {
+      await client.query('BEGIN');
+      await lock.fenceSql(client);
+      await work(client);
+      await client.query('COMMIT');
+    } finally {
+      client.release(true);
+    }
+  };
+
+  await t.test('names the missing table, which many can create at once', async () => {
+    await assert.rejects(locks.using('a', transact), /createTable/);
+    await times(8, () => pool.query('SELECT pg_sleep(0.05)'));
+    await times(8, () => createTable(pool));
+    await locks.using('a', transact);
+  });
+
+  await t.test('refuses what would protect nothing', async () => {
+    const client = await pool.connect();
+    for (const outside of [pool, client]) {
+      await assert.rejects(
+        locks.using('a', (lock) => lock.fenceSql(outside)),
+        /after BEGIN/,
+      );
+    }
+    client.release();
+    for (const mode of [{ shared: true }, { limit: 2 }])
+      await assert.rejects(locks.using('a', mode, transact), /not exclusive/);
+  });
+
+  await t.test('rejects a group once a later holder of one lock has been there', async () => {
+    const name = "o'clock; -- zäh";
+    const early = await locks.acquireAll(['b', name]);
+    await transact(early);
+    await transact(early);
+    await redis.call('LOCK.BREAK', name);
+    await locks.using(name, transact);
+    await assert.rejects(transact(early), Fenced);
+    assert.equal((await pool.query('SELECT 1 FROM lockfence_fences WHERE name = $1', [name])).rowCount, 1);
+  });
+
+  await t.test("a later holder reads only after the earlier one's commit", async () => {
+    await pool.query('CREATE TABLE account AS SELECT 100 AS balance');
+    const balanceAt = async (client) => (await client.query('SELECT balance FROM account')).rows[0].balance;
+    const deposit = async (client) => client.query('UPDATE account SET balance = $1', [(await balanceAt(client)) + 1]);
+    let later;
+    await transact(await locks.acquire('account'), async (client) => {
+      await redis.call('LOCK.BREAK', 'account');
+      later = locks.using('account', (lock) => transact(lock, deposit));
+      await until(async () => (await pool.query('SELECT 1 FROM pg_locks WHERE NOT granted')).rowCount);
+      await deposit(client);
+    });
+    await later;
+    assert.equal(await balanceAt(pool), 102);
+  });
+
+  await t.test("the README's examples in JavaScript work", async () => {
+    const readme = readFileSync(new URL('../../README.md', import.meta.url), 'utf8');
+    const code = [...readme.matchAll(/```js\n(?:import .*?\n)?(.*?)```/gs)].map(([, block]) => block).join('');
+    await runInNewContext(`(async () => { ${code} })()`, { locks, redis, createTable, client: await pool.connect() });
+    assert.deepEqual(await redis.mget('{bank}:b', 'order:7:state'), ['30', 'shipped']);
+    assert.deepEqual((await pool.query('SELECT balance FROM account')).rows, [{ balance: 72 }]);
+  });
+});

@@ -1,0 +1,133 @@
+// The kinds of lock, and handing one over.
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
+import { describe, test } from 'node:test';
+import { Fenced, Lockfence, LockHeld, LockLost } from 'lockfence';
+import Redlock, { ExecutionError, Lock } from 'lockfence/redlock';
+import { RESP_TYPES } from 'redis';
+import { format, parse } from '../dist/api/detached.js';
+import { DRIVERS, ioredis, nodeRedis, serve, times, until, waitersAt } from './helpers.js';
+
+describe('options', { concurrency: 4 }, () => {
+  for (const size of [1, 3]) {
+    const start = async (t) => {
+      const servers = await times(size, () => serve(t));
+      const [here, there] = await Promise.all(DRIVERS.map(({ single }) => times(size, (i) => single(t, servers[i]))));
+      return { servers, here, there, locks: new Lockfence(here, { name: 'web/1' }), others: new Lockfence(there) };
+    };
+
+    test(`${size} server(s): readers share a lock, and do not overtake a writer`, async (t) => {
+      const { servers, here, locks } = await start(t);
+      const readers = await times(5, () => locks.acquire('a', { shared: true }));
+      await assert.rejects(readers[0].fence(here[0]), /not exclusive/);
+      assert.equal((await locks.info('a')).mode, 'shared');
+      const order = [];
+      const writer = locks.using('a', () => order.push('writer'));
+      const reader = locks.using('a', { shared: true }, () => order.push('reader'));
+      await until(() => waitersAt(servers, 'a'));
+      await Promise.all([...readers.map((lock) => lock.release()), writer, reader]);
+      assert.deepEqual(order, ['writer', 'reader']);
+    });
+
+    test(`${size} server(s): holdAtLeast, renew and extend set when the lease ends`, async (t) => {
+      const { locks, others } = await start(t);
+      await locks.using('cron', { holdAtLeast: 600_000, holder: 'cron' }, () => {});
+      const { ttl, holder } = await others.info('cron');
+      assert(ttl > 500_000 && holder === 'cron');
+      await locks.using('short', { holdAtLeast: 50, ttl: 600_000 }, () => {});
+      await until(async () => !(await others.info('short')));
+
+      const lock = await locks.acquire('a', { renew: false });
+      assert((await lock.extend(600_000)) && (await lock.extend()) && lock.remaining > 500_000);
+      await lock.extend(200);
+      assert((await others.acquire('a')).token > lock.token);
+      assert.match(lock.signal.reason.message, /expired/);
+      assert.deepEqual([await lock.extend(), lock.remaining], [false, 0]);
+    });
+
+    test(`${size} server(s): another client resumes a detached lock`, async (t) => {
+      const { servers, there, locks, others } = await start(t);
+      const [old, detached] = await locks.using('zäh', async (lock) => [lock, await lock.detach()]);
+      await assert.rejects(old.detach(), LockLost);
+      await assert.rejects(new Lockfence([...there, ...there]).resume(detached), /was taken on/);
+      const lock = await others.resume(` ${detached}\n`);
+      assert.deepEqual([lock.name, lock.token, (await others.info('zäh')).holder], ['zäh', old.token, 'web/1']);
+      await lock.release();
+      await assert.rejects(others.resume(detached), LockLost);
+
+      const broken = await others.resume(await (await locks.acquire('b', { ttl: 600_000 })).detach());
+      await until(
+        async () => (await Promise.all(servers.map((at) => at.run('LOCK.BREAK b')))) && broken.signal.aborted,
+      );
+    });
+
+    for (const redlockKeys of [true, false]) {
+      test(`${size} server(s), redlockKeys ${redlockKeys}: a redlock is handed over by its value`, async (t) => {
+        const { here, there, locks } = await start(t);
+        const [web, task] = [here, there].map((clients) => new Redlock(clients, { redlockKeys, retryCount: 0 }));
+        const first = await web.acquire(['a', 'b'], 60_000);
+        const copy = (value = first.value) => new Lock(task, first.resources, value, [], first.expiration);
+        await assert.rejects(copy('0'.repeat(32)).release(), ExecutionError);
+        await copy().extend(600_000);
+        assert((await locks.info('lockfence:{b}')).ttl > 500_000);
+        if (size === 1) assert.equal(await copy().write('a', 'data', 1), 'OK');
+        await copy().release();
+        await web.acquire(['a', 'b'], 60_000, { retryCount: -1 });
+        await assert.rejects(copy().extend(1000), ExecutionError);
+        await assert.rejects(copy().write('a', 'data', 2), Fenced);
+      });
+    }
+  }
+
+  test('detached locks have the format that all libraries share', () => {
+    const { valid, damaged } = JSON.parse(
+      readFileSync(new URL('../../conformance/shared/detached.json', import.meta.url)),
+    );
+    for (const { text, name, owner, token, ttl_ms } of valid) {
+      const parsed = parse(text);
+      assert.deepEqual([parsed.key, parsed.owner, parsed.token, parsed.ttl], [name, owner, token, ttl_ms]);
+      assert.equal(format(parsed), text);
+    }
+    for (const text of [...damaged, undefined]) assert.throws(() => parse(text), /^TypeError: .*damaged/);
+  });
+
+  test('a semaphore, through a client that maps the types of replies', async (t) => {
+    const typeMapping = { [RESP_TYPES.MAP]: Map, [RESP_TYPES.BLOB_STRING]: Buffer, [RESP_TYPES.NUMBER]: String };
+    const redis = await nodeRedis.single(t, await serve(t), { commandOptions: { typeMapping } });
+    const locks = new Lockfence(redis, { limit: 3, holder: 'me' });
+    const held = await times(3, () => locks.acquire('a'));
+    await assert.rejects(locks.acquire('a', { wait: 20 }), LockHeld);
+    const { ttl, ...info } = await locks.info('a');
+    assert.deepEqual(info, { holder: 'me', token: held[0].token, mode: 'limit', holders: 3, waiters: 0 });
+    const next = locks.acquire('a');
+    await held[1].release();
+    await (await next).check();
+  });
+
+  test('wrong options are refused, and unknown ones give a warning', async (t) => {
+    const redis = await ioredis.single(t, await serve(t));
+    const locks = new Lockfence(redis);
+    const wrong = {
+      ttl: 0,
+      wait: Number.NaN,
+      limit: 1.5,
+      shared: 'yes',
+      renew: 0,
+      holdAtLeast: '5m',
+      minReplicas: -1,
+      holder: 'x'.repeat(500),
+    };
+    for (const [option, value] of Object.entries(wrong)) {
+      await assert.rejects(locks.acquire('a', { [option]: value }), new RegExp(`Error: ${option} `));
+    }
+    await assert.rejects(locks.acquire('a', { shared: true, limit: 2 }), /not both/);
+    await assert.rejects(new Lockfence([redis, redis]).acquire('a', { limit: 2 }), /one server/);
+    await assert.rejects(locks.using('a', {}), /function/);
+    for (const clients of ['redis://host', [], Promise.resolve(redis)])
+      assert.throws(() => new Lockfence(clients), /client/);
+    assert.equal(await redis.dbsize(), 0);
+    const [[warning]] = await Promise.all([once(process, 'warning'), locks.using('a', { timeout: 5 }, () => {})]);
+    assert.match(warning.message, /unknown option "timeout"/);
+  });
+});

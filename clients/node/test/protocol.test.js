@@ -1,0 +1,134 @@
+// The state machines alone, with scripted replies and times.
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { Attempt } from '../dist/protocol/attempt.js';
+import { Hold } from '../dist/protocol/hold.js';
+import { failure, Owner } from '../dist/protocol/message.js';
+import { orderOf } from '../dist/protocol/order.js';
+
+const THREE = { servers: 3, ttl: 3000, mode: 'exclusive' };
+const [CONFIRMED, DENIED] = [{ kind: 'confirmed' }, { kind: 'denied' }];
+const [DOWN, TOO_FAR] = [failure('unknown', 'down'), failure('tooFarAhead', 'too far')];
+const granted = (token) => ({ kind: 'granted', token });
+const taken = (waiters) => ({ kind: 'taken', waiters });
+
+/** Runs a machine, and keeps its open requests. */
+function drive(make, proposal = 1) {
+  const open = [];
+  const released = [];
+  let id = 0;
+  const machine = make({
+    send(server, owner, command, sentAt) {
+      open.push({ id: ++id, server, owner, command, sentAt });
+      return open.at(-1);
+    },
+    abandonWait() {},
+    release: (owner) => released.push(owner),
+    newOwner: () => new Owner('owner', 3),
+    proposeToken: () => proposal,
+    jittered: (ms) => ms,
+  });
+  /** Answers the open requests, with one reply for each server. */
+  const answer = (now, ...replies) => {
+    for (const request of open.splice(0)) {
+      if (replies[request.server]) machine.onReply(request, replies[request.server], now);
+    }
+  };
+  return { machine, open, released, answer };
+}
+
+const attempt = (limit, proposal) =>
+  drive((effects) => new Attempt(THREE, effects, { limit, order: [0, 1, 2] }, 0), proposal);
+
+function hold() {
+  const grant = { owner: new Owner('owner', 3), token: 7, startedAt: 0, ballots: [7, 7, 7].map(granted) };
+  return drive((effects) => new Hold(THREE, effects, grant, true, 0));
+}
+
+for (const [tokens, expected, proposal] of [
+  [[5, 5, 5], 5],
+  [[1, 2, 3], 2],
+  [[1, 30, 32], 32],
+  [[30, 41, 52], 41],
+  [[1, 30, undefined], undefined],
+  [[1, 2, 3], 2, 3600],
+]) {
+  test(`servers at ${tokens} agree on ${expected}${proposal ? ", although the client's clock is ahead" : ''}`, () => {
+    const { machine, open } = attempt('none', proposal);
+    for (const request of open) {
+      const own = tokens[request.server];
+      const consent = request.command.kind === 'acquire' ? granted(own) : CONFIRMED;
+      const reply = request.command.minToken > own + 10 ? TOO_FAR : consent;
+      machine.onReply(request, own === undefined ? DOWN : reply, 1);
+    }
+    assert.equal(machine.outcome?.grant?.token, expected);
+  });
+}
+
+test('a higher token does not stand in for a lease that was broken during the round', () => {
+  const { machine, answer } = attempt('none');
+  answer(1, granted(2), granted(1), granted(3));
+  answer(2, undefined, DENIED);
+  assert.notEqual(machine.outcome?.kind, 'won');
+});
+
+test('a try gives way to the queue, and waits where most others do', () => {
+  for (const [replies, server] of [
+    [[taken(0), granted(1), granted(1)], 0],
+    [[taken(1), taken(0), taken(4)], 2],
+    [[DOWN, taken(0), taken(0)], 1],
+  ]) {
+    const { open, released, answer } = attempt('forever');
+    answer(1, ...replies);
+    assert.deepEqual([open.length, open[0].command.kind, open[0].server, released.length], [1, 'wait', server, 1]);
+    assert.notEqual(open[0].owner, released[0]);
+  }
+});
+
+test('a stall of the process is no timeout, and its late grants are asked for again', () => {
+  const { machine, answer } = attempt('none');
+  machine.onTime(60_000);
+  answer(60_001, granted(1), granted(1), granted(1));
+  answer(60_002, granted(1), granted(1), granted(1));
+  assert.equal(machine.outcome.grant.startedAt, 60_001);
+});
+
+test('a retaken server counts only after a renewal without it', () => {
+  for (const [second, loss] of [
+    [CONFIRMED, undefined],
+    [DOWN, 'broken'],
+  ]) {
+    const { machine, answer } = hold();
+    machine.renew(3000, 100);
+    answer(101, DENIED, CONFIRMED, CONFIRMED);
+    machine.renew(3000, 200);
+    answer(201, granted(9), second, CONFIRMED);
+    machine.renew(3000, 300);
+    answer(301, CONFIRMED, DENIED, CONFIRMED);
+    assert.equal(machine.loss?.kind, loss);
+  }
+});
+
+test('a shorter ttl counts at once, also against a late reply to a longer one', () => {
+  const { machine, open } = hold();
+  machine.renew(3000, 100);
+  machine.renew(500, 200);
+  for (const request of open.slice(0, 3)) machine.onReply(request, CONFIRMED, 201);
+  assert.deepEqual([machine.isHeld(690), machine.isHeld(700)], [true, false]);
+});
+
+test('an expired lease blames the servers only if the process was running', () => {
+  const stalled = hold();
+  stalled.machine.onTime(1000);
+  stalled.answer(3000, CONFIRMED, CONFIRMED, CONFIRMED);
+  assert.equal(stalled.machine.loss.kind, 'stalled');
+
+  const { machine } = hold();
+  for (let steps = 0; steps < 100 && !machine.loss; steps++) machine.onTime(machine.deadline);
+  assert.equal(machine.loss.kind, 'noQuorum');
+});
+
+test('the order of servers is that of docs/quorum.md', () => {
+  const orders = ['a', 'b', 'c', 'lock:{42}', 'zäh'].map((lock) => orderOf(lock, ['a:1/0', 'b:2/0', 'c:3/0']).join(''));
+  assert.deepEqual(orders, ['102', '021', '120', '012', '021']);
+});

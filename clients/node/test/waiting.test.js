@@ -1,0 +1,120 @@
+// Waiters: their order, their connections, and outages.
+import assert from 'node:assert/strict';
+import { describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Lockfence, LockHeld, NoQuorum } from 'lockfence';
+import { DRIVERS, ioredis, nodeRedis, serve, stat, times, until, waitersAt } from './helpers.js';
+
+describe('waiting', { concurrency: 4 }, () => {
+  for (const { name, single } of DRIVERS) {
+    test(`${name}: waiters are served in order, over one connection, with two requests each`, async (t) => {
+      const server = await serve(t);
+      const redis = await single(t, server);
+      await server.run('CONFIG RESETSTAT');
+      const order = [];
+      await times(200, (index) => new Lockfence(redis).using('a', {}, () => order.push(index)));
+      assert.deepEqual(order, [...order.keys()]);
+      assert((await stat(server, 'total_connections_received')) <= 2);
+      assert((await stat(server, 'cmdstat_lock.acquire')) + (await stat(server, 'cmdstat_lock.release')) < 420);
+    });
+
+    test(`${name}: a waiter stays in the database that its client has selected`, async (t) => {
+      const server = await serve(t);
+      const redis = await single(t, server);
+      await redis.select(3);
+      const locks = new Lockfence(redis);
+      const lock = await locks.acquire('a');
+      const next = locks.acquire('a');
+      await assert.rejects(locks.acquire('a', { wait: 300 }), LockHeld);
+      assert.equal(await Promise.race([next, 'waits']), 'waits');
+      await lock.release();
+      await (await next).check();
+    });
+
+    test(`${name}: closing the client ends its waits and their connections`, async (t) => {
+      const server = await serve(t);
+      const redis = await single(t, server);
+      await server.run('LOCK.ACQUIRE a other 600000');
+      const waits = times(3, () => assert.rejects(new Lockfence(redis).acquire('a'), NoQuorum));
+      await until(() => waitersAt(server, 'a'));
+      await redis.disconnect();
+      await waits;
+      await until(async () => (await stat(server, 'connected_clients')) === 1);
+    });
+  }
+
+  test('waiters behind the first time out and are cancelled on their own', async (t) => {
+    const locks = new Lockfence(await ioredis.single(t, await serve(t)));
+    const lock = await locks.acquire('a');
+    const first = new AbortController();
+    const cancelled = times(2000, () => assert.rejects(locks.acquire('a', { signal: first.signal }), /aborted/));
+    const last = locks.acquire('a', { wait: 2 ** 40 });
+    await assert.rejects(locks.acquire('a', { wait: 20 }), LockHeld);
+    await assert.rejects(locks.acquire('a', { signal: AbortSignal.timeout(20) }), { name: 'TimeoutError' });
+    first.abort();
+    await cancelled;
+    await lock.release();
+    assert((await last).token > lock.token);
+  });
+
+  test('waiters back off from a full queue, and get the lock', async (t) => {
+    const server = await serve(t, { lines: ['lockfence.max-waiters-per-lock 1'] });
+    await server.run('LOCK.ACQUIRE a other 600000');
+    const waits = times(3, async () => new Lockfence(await ioredis.single(t, server)).using('a', {}, () => 1));
+    await until(async () => /errorstat_QUEUEFULL/.test(await server.run('INFO errorstats')));
+    await server.run('LOCK.RELEASE a other');
+    assert.deepEqual(await waits, [1, 1, 1]);
+  });
+
+  test('a wait outlasts an outage that is longer than the ttl', async (t) => {
+    const server = await serve(t, { lines: ['min-replicas-to-write 1'] });
+    const locks = new Lockfence(await nodeRedis.single(t, server));
+    const waiting = locks.acquire('a', { ttl: 500 });
+    await assert.rejects(locks.acquire('a', { wait: 1200 }), { name: 'NoQuorum', message: /NOREPLICAS/ });
+    await server.run('CONFIG SET min-replicas-to-write 0');
+    assert((await waiting).token > 0);
+  });
+
+  test('a release that fails is repeated', async (t) => {
+    const server = await serve(t);
+    const lock = await new Lockfence(await nodeRedis.single(t, server)).acquire('a', { ttl: 600_000 });
+    await server.run('CONFIG SET min-replicas-to-write 1');
+    await lock.release();
+    assert.equal((await server.run('LOCK.INFO a')).state, 'held');
+    await server.run('CONFIG SET min-replicas-to-write 0');
+    await until(async () => (await server.run('LOCK.INFO a')).state === 'free');
+  });
+
+  const quorumOf = async (t, servers) => new Lockfence(await Promise.all(servers.map((at) => ioredis.single(t, at))));
+
+  test('the waiters for a quorum queue at a server', async (t) => {
+    const servers = await times(3, () => serve(t));
+    const lock = await (await quorumOf(t, servers)).acquire('a');
+    const waits = [];
+    for (let index = 0; index < 3; index++) {
+      const locks = await quorumOf(t, [...servers.slice(index), ...servers.slice(0, index)]);
+      waits.push(locks.using('a', {}, ({ token }) => token));
+      await until(async () => (await waitersAt(servers, 'a')) > index);
+    }
+    await lock.release();
+    assert.equal(new Set(await Promise.all(waits)).size, 3);
+  });
+
+  test('"held" from a majority is LockHeld, although a server lacks the module', async (t) => {
+    const servers = await times(3, (index) => serve(t, { hasModule: index > 0 }));
+    const locks = await quorumOf(t, servers);
+    const lock = await locks.acquire('a');
+    for (let i = 0; i < 20; i++) await assert.rejects(locks.acquire('a', { wait: 0 }), LockHeld);
+    const next = locks.acquire('a');
+    await sleep(50);
+    await lock.release();
+    assert((await next).token > lock.token);
+  });
+
+  test('one server has one vote', async (t) => {
+    const [twice, other] = await times(2, () => serve(t));
+    await other.run('LOCK.ACQUIRE a other 600000');
+    await assert.rejects((await quorumOf(t, [twice, twice, other])).acquire('a'), /are the same server/);
+    await until(async () => (await twice.run('LOCK.INFO a')).state === 'free');
+  });
+});
