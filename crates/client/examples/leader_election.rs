@@ -17,6 +17,9 @@ async fn main() -> Result<(), Error> {
     let locks = builder.build()?;
 
     for _ in 0..terms {
+        if let Ok(Some(leader)) = locks.info("leader").await {
+            println!("{name} follows {}", leader.holder);
+        }
         // Waits in the server's queue, without polling. The first in the queue leads next.
         let held = locks.acquire("leader", Options::wait_forever()).await?;
         println!("{name} leads, term {}", held.token());

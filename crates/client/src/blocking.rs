@@ -26,9 +26,11 @@ use tokio::runtime::{Handle, Runtime};
 
 use crate::builder::Builder;
 use crate::error::{Error, Lost};
-use crate::lock::fenced::DataServer;
-use crate::lock::held::Released;
+use crate::info::LockInfo;
+use crate::lock::data::DataServer;
 use crate::options::Options;
+use crate::quorum::Released;
+use crate::stats::Stats;
 
 /// How long dropping the last handle waits for locks that are still being released.
 const LINGER: Duration = Duration::from_secs(1);
@@ -57,6 +59,21 @@ pub struct Held {
 #[derive(Clone, Debug)]
 pub struct Fenced {
     fenced: crate::Fenced,
+    inner: Arc<Inner>,
+}
+
+/// Several locks that are held, with the methods of [`crate::Group`]. Released when dropped.
+#[derive(Debug)]
+pub struct Group {
+    group: crate::Group,
+    inner: Arc<Inner>,
+}
+
+/// Commands that run in one step; see [`crate::Transaction`].
+#[derive(Debug)]
+#[must_use = "nothing is sent before `commit`"]
+pub struct Transaction {
+    transaction: crate::Transaction,
     inner: Arc<Inner>,
 }
 
@@ -102,6 +119,33 @@ impl Lockfence {
         Ok(Held { held, inner: self.0.clone() })
     }
 
+    /// As [`crate::Lockfence::acquire_all`].
+    pub fn acquire_all(
+        &self,
+        names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+        options: Options,
+    ) -> Result<Group, Error> {
+        let group = self.0.run(self.0.client.acquire_all(names, options))?;
+        Ok(Group { group, inner: self.0.clone() })
+    }
+
+    /// As [`crate::Lockfence::resume`].
+    pub fn resume(&self, detached: &str) -> Result<Held, Error> {
+        let held = self.0.run(self.0.client.resume(detached))?;
+        Ok(Held { held, inner: self.0.clone() })
+    }
+
+    /// As [`crate::Lockfence::info`].
+    pub fn info(&self, name: impl AsRef<[u8]>) -> Result<Option<LockInfo>, Error> {
+        self.0.run(self.0.client.info(name))
+    }
+
+    /// As [`crate::Lockfence::stats`].
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        self.0.client.stats()
+    }
+
     /// As [`crate::Lockfence::try_acquire`].
     pub fn try_acquire(&self, name: impl AsRef<[u8]>) -> Result<Held, Error> {
         self.acquire(name, Options::try_once())
@@ -142,6 +186,36 @@ impl Deref for Held {
 }
 
 impl Held {
+    /// As [`crate::Held::name`].
+    #[must_use]
+    pub fn name(&self) -> &[u8] {
+        self.held.name()
+    }
+
+    /// As [`crate::Held::token`].
+    #[must_use]
+    pub const fn token(&self) -> u64 {
+        self.held.token()
+    }
+
+    /// As [`crate::Held::remaining`].
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        self.held.remaining()
+    }
+
+    /// As [`crate::Held::is_held`].
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.held.is_held()
+    }
+
+    /// As [`crate::Held::loss`].
+    #[must_use]
+    pub fn loss(&self) -> Option<Lost> {
+        self.held.loss()
+    }
+
     /// Waits until it is lost and says why: as [`crate::Held::lost`].
     #[must_use]
     pub fn lost(&self) -> Lost {
@@ -169,6 +243,21 @@ impl Held {
     #[must_use]
     pub fn fence_here(&self) -> Option<Fenced> {
         self.held.fence_here().map(|fenced| self.with(fenced))
+    }
+
+    /// As [`crate::Held::transaction`].
+    pub fn transaction(&self) -> Transaction {
+        Transaction { transaction: self.held.transaction(), inner: self.inner.clone() }
+    }
+
+    /// As [`crate::Held::extend`].
+    pub fn extend(&self) -> Result<(), Error> {
+        self.inner.run(self.held.extend())
+    }
+
+    /// As [`crate::Held::detach`].
+    pub fn detach(self) -> Result<String, Error> {
+        self.inner.run(self.held.detach())
     }
 
     /// As [`crate::Held::release`].
@@ -200,8 +289,62 @@ impl Fenced {
         self.inner.run(self.fenced.call(command))
     }
 
+    /// As [`crate::Fenced::transaction`].
+    pub fn transaction(&self) -> Transaction {
+        Transaction { transaction: self.fenced.transaction(), inner: self.inner.clone() }
+    }
+
     /// As [`crate::Fenced::check`].
     pub fn check(&self) -> Result<(), Error> {
         self.inner.run(self.fenced.check())
+    }
+}
+
+impl Deref for Group {
+    type Target = crate::Group;
+
+    fn deref(&self) -> &crate::Group {
+        &self.group
+    }
+}
+
+impl Group {
+    /// As [`crate::Group::lost`].
+    #[must_use]
+    pub fn lost(&self) -> Lost {
+        self.inner.run(async { Ok(self.group.lost().await) }).unwrap_or(Lost::Released)
+    }
+
+    /// As [`crate::Group::extend`].
+    pub fn extend(&self) -> Result<(), Error> {
+        self.inner.run(self.group.extend())
+    }
+
+    /// As [`crate::Group::transaction`].
+    pub fn transaction(&self) -> Transaction {
+        Transaction { transaction: self.group.transaction(), inner: self.inner.clone() }
+    }
+
+    /// As [`crate::Group::fence`].
+    pub fn fence(&self, data: impl Into<DataServer>) -> Result<Fenced, Error> {
+        Ok(Fenced { fenced: self.inner.run(self.group.fence(data))?, inner: self.inner.clone() })
+    }
+
+    /// As [`crate::Group::release`].
+    #[must_use = "they may not have been held any more"]
+    pub fn release(self) -> Released {
+        self.inner.run(async { Ok(self.group.release().await) }).unwrap_or(Released::Unconfirmed)
+    }
+}
+
+impl Transaction {
+    /// As [`crate::Transaction::call`].
+    pub fn call(self, command: &Cmd) -> Self {
+        Self { transaction: self.transaction.call(command), ..self }
+    }
+
+    /// As [`crate::Transaction::commit`].
+    pub fn commit(self) -> Result<Vec<Value>, Error> {
+        self.inner.run(self.transaction.commit())
     }
 }

@@ -7,10 +7,13 @@ use crate::error::{ConfigError, NAME_BYTES_MAX};
 use crate::lock::client_state::Config;
 #[cfg(doc)]
 use crate::options::Options;
-use crate::options::{MAX_TIME, check_time, check_ttl};
+use crate::options::{MAX_TIME, MIN_TIME, check_time, check_ttl};
 use crate::transport::address::Address;
 use crate::transport::node::Target;
 use crate::transport::tls::Tls;
+
+/// Each slice of a wait loses the place in the queue.
+const MIN_WAIT_SLICE: Duration = Duration::from_millis(100);
 
 /// Sets up a [`Lockfence`].
 #[derive(Clone, Debug, Default)]
@@ -34,8 +37,9 @@ impl Builder {
     /// `valkey` works in place of `redis`; `rediss+sentinel` and `rediss+cluster` use TLS. In users and passwords write `@`,
     /// `/`, `:`, `?`, `#` and `%` as `%40` and so on.
     ///
-    /// **Sentinels** are asked for the primary before each new connection, and when a server says that it is a replica. So the
-    /// client follows a failover. Until the sentinels agree on a new primary, requests fail or wait as if the node were down;
+    /// **Sentinels** are asked for the primary up to five times a second while the client is in use. So it follows a
+    /// failover, even if the old primary hangs or still answers.
+    /// Until the sentinels agree on a new primary, requests fail or wait as if the node were down;
     /// give them time with [`Options::wait_up_to`]. A lock that the new primary does not know is lost; the next grant has a
     /// higher token. User and password are the server's. If the sentinels have their own:
     /// `…?sentinel_user=name&sentinel_password=secret`.
@@ -94,7 +98,7 @@ impl Builder {
     /// one node: a primary with replicas, with or without sentinels, or a cluster. A quorum does not need it and refuses it
     /// ([`ConfigError::DurableQuorum`]).
     ///
-    /// Each grant takes one more round trip, and the time that the replicas need: at most a sixth of the ttl, and 5 s. If too
+    /// Each grant takes one more round trip, and the time that the replicas need: at most [`Self::ack_timeout`]. If too
     /// few acknowledge it by then, the lock is released and `acquire` returns
     /// [`Error::NotDurable`](crate::Error::NotDurable). A renewal that too few acknowledge does not count.
     ///
@@ -114,6 +118,13 @@ impl Builder {
     #[must_use]
     pub const fn fsync(mut self) -> Self {
         self.config.durability.disk = true;
+        self
+    }
+
+    /// How long replicas and the disk may take to acknowledge a lease: 5 s by default, and at most a sixth of the ttl.
+    #[must_use]
+    pub const fn ack_timeout(mut self, timeout: Duration) -> Self {
+        self.config.durability.timeout = Some(timeout);
         self
     }
 
@@ -155,6 +166,14 @@ fn check(config: &Config, nodes: usize) -> Result<(), ConfigError> {
     check_ttl(config.ttl)?;
     check_time("the node timeout", config.node_timeout, config.ttl / 4)?;
     check_time("the time for a fenced command", Some(config.fence_timeout), MAX_TIME)?;
+    if let Some(timeout) =
+        config.durability.timeout.filter(|time| !(MIN_TIME..=config.ttl / 6).contains(time))
+    {
+        return Err(ConfigError::BadAckTimeout { timeout, ttl: config.ttl });
+    }
+    if let Some(slice) = config.wait_slice.filter(|time| !(MIN_WAIT_SLICE..=MAX_TIME).contains(time)) {
+        return Err(ConfigError::BadWaitSlice(slice));
+    }
     if config.name.len() > NAME_BYTES_MAX {
         return Err(ConfigError::BadName(config.name.len()));
     }

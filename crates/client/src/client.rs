@@ -1,24 +1,23 @@
 //! The client: nodes, settings, and the ways to acquire a lock.
 
+use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::sync::{oneshot, watch};
-use tracing::Instrument as _;
 
 use crate::error::{ConfigError, Error};
 use crate::lock::client_state::{ClientState, Config};
-use crate::lock::durable::Acks;
-use crate::lock::fenced::DataServer;
+use crate::lock::data::DataServer;
+use crate::lock::detached::Detached;
+use crate::lock::group::Group;
 use crate::lock::held::Held;
-use crate::lock::session::{Session, SessionOptions};
-use crate::options::{Options, Wait, check_mode, check_ttl};
-use crate::quorum::{Settings, order};
-use crate::transport::identity::Identities;
-use crate::transport::node::{Node, Target};
-use crate::transport::wire::LockRequest;
+use crate::lock::link::Link;
+use crate::lock::session::{self, Start};
+use crate::options::Options;
+use crate::quorum::WaitLimit;
+use crate::stats::Stats;
+use crate::transport::node::Target;
+use crate::transport::wire::Owners;
 
 /// A client of one lockfence server, or of a quorum of independent ones. Cheap to clone.
 #[derive(Clone)]
@@ -33,30 +32,19 @@ impl fmt::Debug for Lockfence {
 
 impl From<&Lockfence> for DataServer {
     fn from(client: &Lockfence) -> Self {
-        Self(client.0.data().ok_or(ConfigError::DataOnQuorum { nodes: client.0.nodes.len() }))
+        Self { node: client.0.data(), expiry: None }
     }
 }
 
 impl Lockfence {
     pub(crate) fn new(targets: Vec<Target>, config: Config) -> Self {
-        let names: Vec<String> = targets.iter().map(|target| target.name.clone()).collect();
-        let identities = Identities::new(&names);
-        // Only the nodes of a quorum must be different servers.
-        let identity = |node| (names.len() > 1).then(|| identities.node(node));
-        let nodes =
-            targets.into_iter().enumerate().map(|(node, target)| Arc::new(Node::new(target, identity(node))));
-        Self(Arc::new(ClientState {
-            nodes: nodes.collect(),
-            identities,
-            data: OnceLock::new(),
-            config,
-            seen: AtomicU64::new(0),
-            busy: watch::Sender::new(0),
-        }))
+        Self(Arc::new(ClientState::new(targets, config)))
     }
 
     /// Acquires the lock `name`, waiting as the options say. If you drop the future, the attempt is cancelled, and the lock is
     /// released in the background if it was granted.
+    ///
+    /// The waiters of one client and its clones are served in order. Different clients take turns.
     ///
     /// # Errors
     /// [`Error::Held`], [`Error::TimedOut`], [`Error::NoQuorum`], [`Error::RefusedByNodes`], [`Error::Indeterminate`],
@@ -64,11 +52,54 @@ impl Lockfence {
     /// [`Error::NotDurable`], [`Error::Refused`] and [`Error::Lost`]. None of them leaves a lock behind for longer than one
     /// lease, and usually for no time at all.
     pub async fn acquire(&self, name: impl AsRef<[u8]>, options: Options) -> Result<Held, Error> {
-        let session = self.session(name.as_ref(), options)?;
-        let span = tracing::debug_span!("lockfence", lock = %session.request.lock.escape_ascii());
-        let (tell, result) = oneshot::channel();
-        tokio::spawn(session.run(tell).instrument(span));
-        result.await.unwrap_or_else(|_| Err(Error::Indeterminate("the runtime ended".to_owned())))
+        self.take(name.as_ref(), options, options.wait.limit()).await.map(Held::hand_over)
+    }
+
+    /// Acquires all these locks or none, under one deadline. It takes them in sorted order, so two such calls cannot deadlock.
+    ///
+    /// # Errors
+    /// As [`Self::acquire`], and [`Error::Lost`] if one lock is lost during the wait for another.
+    pub async fn acquire_all(
+        &self,
+        names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+        options: Options,
+    ) -> Result<Group, Error> {
+        let names: BTreeSet<Vec<u8>> = names.into_iter().map(|name| name.as_ref().to_vec()).collect();
+        if names.is_empty() {
+            return Err(ConfigError::NoLockName.into());
+        }
+        let (limit, mut group) = (options.wait.limit(), Group(Vec::new()));
+        for name in names {
+            let taken = tokio::select! {
+                biased;
+                lost = group.lost(), if !group.0.is_empty() => Err(Error::Lost(lost)),
+                taken = self.take(&name, options, limit) => taken,
+            };
+            match taken {
+                Ok(held) => group.0.push(held),
+                Err(error) => {
+                    group.release().await;
+                    return Err(error);
+                }
+            }
+        }
+        Ok(Group(group.0.into_iter().map(Held::hand_over).collect()))
+    }
+
+    /// Continues a lock from the string of [`Held::detach`], with the same token, and renews it. Give a string to one process
+    /// only: two that resume it both hold the lock.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lease has ended; [`Error::Config`] for a damaged string or another number of nodes;
+    /// [`Error::RefusedByNodes`]. After [`Error::NoQuorum`] and [`Error::Indeterminate`] you can try again.
+    pub async fn resume(&self, detached: &str) -> Result<Held, Error> {
+        let Detached { name, owner, token, ttl, mode, nodes, hold_at_least } = Detached::parse(detached)?;
+        if nodes != self.0.nodes.len() {
+            return Err(ConfigError::DetachedElsewhere { taken_on: nodes, nodes: self.0.nodes.len() }.into());
+        }
+        let options = Options { mode, hold_at_least, ..Options::try_once().ttl(ttl) };
+        let link = Link::new(&self.0, &name, Owners::Resumed(owner), options)?;
+        session::start(link, Start::Resume { token }).await.map(Held::hand_over)
     }
 
     /// Acquires the lock `name` if it is free.
@@ -108,38 +139,14 @@ impl Lockfence {
         matches!(reached, Ok(Ok(_)))
     }
 
-    fn session(&self, name: &[u8], options: Options) -> Result<Session, ConfigError> {
-        let (config, nodes) = (&self.0.config, &self.0.nodes);
-        let ttl = options.ttl.unwrap_or(config.ttl);
-        if name.is_empty() {
-            return Err(ConfigError::NoLockName);
-        }
-        check_ttl(ttl)?;
-        check_mode(options.mode, nodes.len())?;
-        let ttl_ms = micros(ttl) / 1000;
-        let mut settings = Settings::new(nodes.len(), ttl_ms);
-        settings.mode = options.mode;
-        if let Some(timeout) = config.node_timeout {
-            // The lease may be shorter than the client's own, and renewals must keep up with it.
-            settings.node_timeout_us = micros(timeout).min(micros(ttl) / 4);
-        }
-        let names: Vec<&str> = nodes.iter().map(|node| node.name()).collect();
-        let request =
-            LockRequest { lock: name.to_vec(), ttl_ms, prefix: config.name.clone(), mode: options.mode };
-        let session_options = SessionOptions {
-            wait_us: match options.wait {
-                Wait::No => Some(0),
-                Wait::UpTo(time) => Some(micros(time)),
-                Wait::Forever => None,
-            },
-            renew: options.renew,
-            acks: Acks::new(config.durability, ttl, settings.node_timeout_us),
-        };
-        let (client, request) = (self.0.clone(), Arc::new(request));
-        Ok(Session { client, request, settings, order: order(name, &names), options: session_options })
+    /// What this client and its clones have done so far.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        self.0.counters.read()
     }
-}
 
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+    async fn take(&self, name: &[u8], options: Options, limit: WaitLimit) -> Result<Held, Error> {
+        let link = Link::new(&self.0, name, Owners::Named(self.0.config.name.clone()), options)?;
+        session::start(link, Start::Acquire(limit)).await
+    }
 }

@@ -7,8 +7,7 @@ use lockfence_core::clock::{Instant, Now, Wall};
 /// Both clocks. The monotonic one counts suspended time: leases run on while the machine is suspended.
 pub(crate) fn now() -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let wall = u64::try_from(wall.as_micros()).unwrap_or(u64::MAX);
-    Now { mono: mono(), wall: Wall::from_micros(wall) }
+    Now { mono: mono(), wall: Wall::from_micros(micros(wall)) }
 }
 
 #[cfg(target_os = "linux")]
@@ -26,6 +25,25 @@ pub(crate) fn mono() -> Instant {
 /// How long until `at`; zero if it has passed.
 pub(crate) fn until(at: Instant) -> Duration {
     Duration::from_micros(at.since_us(mono()))
+}
+
+/// The end of that time from now.
+pub(crate) fn after(time: Duration) -> Instant {
+    mono().plus_us(micros(time))
+}
+
+/// Sleeps until `at`, or until it is time to read the clock again; forever without `at`.
+pub(crate) async fn sleep_until(at: Option<Instant>) {
+    /// Timers stop while the machine is suspended, but leases do not.
+    const CLOCK_CHECK: Duration = Duration::from_secs(1);
+    match at {
+        Some(at) => tokio::time::sleep(until(at).min(CLOCK_CHECK)).await,
+        None => std::future::pending().await,
+    }
+}
+
+pub(crate) fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// In whole ms, for messages.

@@ -1,9 +1,20 @@
 //! Names from the first release. They keep working, but new programs do not need them.
 
+use std::time::Duration;
+
 use crate::builder::Builder;
+use crate::owner::Owner;
 use crate::transport::address::Address;
 
 impl Builder {
+    /// Cuts long waits into slices, from 100 ms to 365 days. Each slice begins at the end of the queue.
+    #[deprecated(note = "a waiter whose connection is closed queues again by itself")]
+    #[must_use]
+    pub const fn wait_slice(mut self, slice: Duration) -> Self {
+        self.config.wait_slice = Some(slice);
+        self
+    }
+
     /// Adds the primary `name` of these sentinels. User, password and database in the first address are the primary's.
     #[deprecated(note = "use `node(\"redis+sentinel://host,host/name\")`")]
     #[must_use]
@@ -23,5 +34,19 @@ impl Builder {
     pub fn cluster(mut self, servers: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.nodes.push(Address::Cluster(servers.into_iter().map(Into::into).collect()));
         self
+    }
+}
+
+impl Owner {
+    /// As much of the owner as is safe to show: of an owner from this crate, its name and its first digits.
+    #[deprecated(note = "use `name`, or `Display`")]
+    #[must_use]
+    pub fn beginning(&self) -> &[u8] {
+        const DIGITS: usize = 32;
+        const SHOWN: usize = 8;
+        let bytes = self.bytes();
+        let name = self.name().map_or(0, |name| name.len() + 1);
+        let shown = if bytes.len() == name + DIGITS { name + SHOWN } else { SHOWN.min(bytes.len() / 2) };
+        bytes.get(..shown).unwrap_or_default()
     }
 }

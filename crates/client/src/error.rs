@@ -67,6 +67,9 @@ pub enum Error {
     /// The server cannot be reached, or refused a command for a reason other than the lock. Nothing was done.
     #[error("the request was not carried out: {0}")]
     Refused(String),
+    /// A command of a [`Transaction`](crate::Transaction) failed. Those before it have run, and those after it have not.
+    #[error("the transaction is incomplete: {0}")]
+    Incomplete(String),
     /// The configuration cannot work.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -85,6 +88,14 @@ pub enum Lost {
     NoQuorum(Vec<NodeError>),
     /// This program released it, or its runtime has ended.
     Released,
+    /// It was held for as long as [`max_hold`](crate::Options::max_hold) allows.
+    HeldTooLong,
+    /// Never reported.
+    #[deprecated(note = "a lock that another client has is reported as `Broken`")]
+    Taken {
+        /// The holder.
+        by: Owner,
+    },
 }
 
 impl Lost {
@@ -93,7 +104,7 @@ impl Lost {
     pub fn nodes(&self) -> &[NodeError] {
         match self {
             Self::Broken(nodes) | Self::NoQuorum(nodes) => nodes,
-            Self::Expired | Self::Released => &[],
+            _ => &[],
         }
     }
 }
@@ -105,6 +116,9 @@ impl fmt::Display for Lost {
             Self::Broken(_) => f.write_str("the lock was broken, or another client has it"),
             Self::NoQuorum(_) => f.write_str("too few nodes renewed it"),
             Self::Released => f.write_str("released"),
+            Self::HeldTooLong => f.write_str("held for as long as allowed"),
+            #[expect(deprecated, reason = "it can still be made")]
+            Self::Taken { by } => write!(f, "taken by {by}"),
         }?;
         if self.nodes().is_empty() { Ok(()) } else { write!(f, ": {}", list(self.nodes())) }
     }
@@ -202,6 +216,48 @@ pub enum ConfigError {
     FenceNotExclusive {
         /// The lock's mode.
         mode: &'static str,
+    },
+    /// The string for [`resume`](crate::Lockfence::resume) is damaged, or is not from `detach`.
+    #[error("not the string of a detached lock: {0}")]
+    BadDetached(&'static str),
+    /// The lock was detached by a client with another number of nodes, so its majority is a different one.
+    #[error("the lock was taken on {taken_on} nodes, but this client has {nodes}")]
+    DetachedElsewhere {
+        /// How many nodes the other client had.
+        taken_on: usize,
+        /// How many this one has.
+        nodes: usize,
+    },
+    /// [`max_hold`](crate::Options::max_hold) is too short.
+    #[error("max_hold must be at least 1 ms, not {0:?}")]
+    BadMaxHold(Duration),
+    /// [`ack_timeout`](crate::Builder::ack_timeout) is out of range.
+    #[error("the time to acknowledge must be from 1 ms to a sixth of the ttl ({ttl:?}), not {timeout:?}")]
+    BadAckTimeout {
+        /// The timeout.
+        timeout: Duration,
+        /// The lease.
+        ttl: Duration,
+    },
+    /// The slice of a wait is out of range.
+    #[error("the slice of a wait must be from 100ms to 365 days, not {0:?}")]
+    BadWaitSlice(Duration),
+    /// Never returned.
+    #[deprecated(note = "reported as `BadTime`")]
+    #[error("the ttl {0:?} is out of range")]
+    BadTtl(Duration),
+    /// Never returned.
+    #[deprecated(note = "reported as `BadTime`")]
+    #[error("the time for a fenced command {0:?} is out of range")]
+    BadFenceTimeout(Duration),
+    /// Never returned.
+    #[deprecated(note = "reported as `BadTime`")]
+    #[error("the node timeout {timeout:?} is out of range for the ttl {ttl:?}")]
+    BadNodeTimeout {
+        /// The timeout.
+        timeout: Duration,
+        /// The lease.
+        ttl: Duration,
     },
 }
 

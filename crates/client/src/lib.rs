@@ -17,6 +17,15 @@
 //! # Ok(()) }
 //! ```
 //!
+//! # Map
+//! Imports run downwards.
+//!
+//! | floor | parts | job |
+//! |---|---|---|
+//! | API | `client`, `builder`, [`blocking`], [`admin`], `lock/` | what programs call; one task for each lock |
+//! | transport | `transport/` | addresses, TLS, connections, Sentinel and cluster, behind `Node` |
+//! | protocol | [`quorum`] | what to send, and when a lock is held, lost or released |
+//!
 //! # Architecture invariants
 //! - [`quorum`] decides everything about locks, without a clock, a socket or randomness of its own. So the tests run the
 //!   same code in a simulated world.
@@ -30,9 +39,11 @@ mod client;
 mod clock;
 mod deprecated;
 mod error;
+mod info;
 mod lock;
 mod options;
 mod owner;
+mod stats;
 mod transport;
 
 pub mod admin;
@@ -42,10 +53,16 @@ pub mod quorum;
 pub use builder::Builder;
 pub use client::Lockfence;
 pub use error::{ConfigError, Error, Lost, NodeError};
-pub use lock::fenced::{DataServer, Fenced};
-pub use lock::held::{Held, Released};
+pub use info::LockInfo;
+pub use lock::data::DataServer;
+pub use lock::fenced::Fenced;
+pub use lock::group::Group;
+pub use lock::held::Held;
+pub use lock::transaction::Transaction;
 pub use options::{Options, Wait};
 pub use owner::Owner;
+pub use quorum::Released;
+pub use stats::Stats;
 
 /// The README's examples compile.
 #[cfg(doctest)]

@@ -5,12 +5,14 @@ use std::time::Duration;
 use lockfence_core::ids::Mode;
 use lockfence_core::limits;
 
+use crate::clock;
 use crate::error::ConfigError;
+use crate::quorum::WaitLimit;
 
-/// Shortest lease: the servers' default.
-const MIN_TTL: Duration = Duration::from_millis(100);
+/// Shortest lease: below it, no time is left for the network.
+const MIN_TTL: Duration = Duration::from_millis(10);
 /// Shortest time for all other settings.
-const MIN_TIME: Duration = Duration::from_millis(1);
+pub(crate) const MIN_TIME: Duration = Duration::from_millis(1);
 /// Longest time for all settings except waits.
 pub(crate) const MAX_TIME: Duration = Duration::from_millis(limits::TTL_MS_MAX);
 
@@ -25,6 +27,17 @@ pub enum Wait {
     Forever,
 }
 
+impl Wait {
+    /// The limit of a wait that begins now.
+    pub(crate) fn limit(self) -> WaitLimit {
+        match self {
+            Self::No | Self::UpTo(Duration::ZERO) => WaitLimit::None,
+            Self::UpTo(time) => WaitLimit::Until(clock::after(time)),
+            Self::Forever => WaitLimit::Forever,
+        }
+    }
+}
+
 /// How a lock is acquired and held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -32,13 +45,22 @@ pub struct Options {
     pub(crate) ttl: Option<Duration>,
     pub(crate) renew: bool,
     pub(crate) mode: Mode,
+    pub(crate) hold_at_least: Duration,
+    pub(crate) max_hold: Option<Duration>,
 }
 
 impl Options {
     /// Does not wait.
     #[must_use]
     pub const fn try_once() -> Self {
-        Self { wait: Wait::No, ttl: None, renew: true, mode: Mode::Exclusive }
+        Self {
+            wait: Wait::No,
+            ttl: None,
+            renew: true,
+            mode: Mode::Exclusive,
+            hold_at_least: Duration::ZERO,
+            max_hold: None,
+        }
     }
 
     /// Waits at most this long. After 365 days in a server's queue it queues again.
@@ -59,10 +81,23 @@ impl Options {
         Self { ttl: Some(ttl), ..self }
     }
 
-    /// Does not renew the lease: the lock expires after the ttl.
+    /// Does not renew the lease: the lock expires after the ttl, unless you [`extend`](crate::Held::extend) it.
     #[must_use]
     pub const fn without_renewal(self) -> Self {
         Self { renew: false, ..self }
+    }
+
+    /// Keeps the lock taken for this long after the grant, so that a job that starts on several hosts runs once. An earlier
+    /// release returns at once, and leaves the lease for the rest of the time. After a crash the lock is free after its ttl.
+    #[must_use]
+    pub const fn hold_at_least(self, time: Duration) -> Self {
+        Self { hold_at_least: time, ..self }
+    }
+
+    /// Gives the lock up after this long, with [`Lost::HeldTooLong`](crate::Lost::HeldTooLong): for work that may hang.
+    #[must_use]
+    pub const fn max_hold(self, time: Duration) -> Self {
+        Self { max_hold: Some(time), ..self }
     }
 
     /// Shares the lock with other shared holders, but not with an exclusive one: for readers, while a writer takes the same
@@ -85,10 +120,20 @@ impl Options {
     pub const fn limit(self, holders: u32) -> Self {
         Self { mode: Mode::Limit(holders), ..self }
     }
+
+    /// An error if these options cannot work on that many nodes.
+    pub(crate) fn check(&self, nodes: usize) -> Result<(), ConfigError> {
+        self.ttl.map_or(Ok(()), check_ttl)?;
+        in_range("hold_at_least", self.hold_at_least, Duration::ZERO, MAX_TIME)?;
+        if let Some(time) = self.max_hold.filter(|time| *time < MIN_TIME) {
+            return Err(ConfigError::BadMaxHold(time));
+        }
+        check_mode(self.mode, nodes)
+    }
 }
 
 /// An error if that many nodes do not support the mode.
-pub(crate) const fn check_mode(mode: Mode, nodes: usize) -> Result<(), ConfigError> {
+const fn check_mode(mode: Mode, nodes: usize) -> Result<(), ConfigError> {
     match mode {
         Mode::Limit(n) if n == 0 || n > limits::HOLDERS_MAX => Err(ConfigError::BadLimit(n)),
         Mode::Limit(_) if nodes > 1 => Err(ConfigError::LimitOnQuorum { nodes }),

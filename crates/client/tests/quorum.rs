@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use lockfence_client::quorum::{
-    Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Hold, Loss, NodeId, Outcome, Reply,
-    SendId, Settings, WaitLimit,
+    Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Hold, Loss, NodeId, Outcome,
+    OwnerId, Release, Released, Reply, SendId, Settings, WaitLimit,
 };
 use lockfence_core::clock::{Instant, Now, Wall};
 use lockfence_core::ids::Mode;
@@ -346,5 +346,99 @@ fn a_node_that_refuses_every_wait_is_asked_again_only_after_a_pause() {
             }
         }
         assert!((10..600).contains(&asked), "{asked} times: {to_wait:?}");
+    }
+}
+
+/// After restarts, a node refuses tokens that are more than 10 s above its own.
+#[test]
+fn a_free_lock_is_won_although_nodes_refuse_each_others_tokens() {
+    let token = |seconds: u64| TOKEN + seconds * 1_000_000;
+    for (floors, expected) in [(&[0, 30, 32][..], 32), (&[30, 41, 52], 41), (&[0, 30, 41, 52, 63], 41)] {
+        let mut story = Story::new();
+        let mut attempt = story.attempt(Settings::new(floors.len(), TTL_MS), WaitLimit::None);
+        while let Some(Effect::Send { id, node, command, .. }) = attempt.effect() {
+            let reply = match command {
+                Command::Extend { min_token, .. } if min_token > Some(token(floors[node.0] + 10)) => {
+                    failed(FailureKind::TooFarAhead)
+                }
+                Command::Extend { .. } => Reply::Done(true),
+                _ => Reply::Granted { token: token(floors[node.0]) },
+            };
+            story.step(|cx| attempt.on_reply(cx, id, reply));
+        }
+        let outcome = attempt.outcome();
+        assert!(
+            matches!(&outcome, Some(Outcome::Won(grant)) if grant.token == token(expected)),
+            "{floors:?}: {outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn a_stalled_holder_does_not_blame_the_nodes() {
+    for has_asked in [false, true] {
+        let mut story = Story::new();
+        let mut hold = story.held(Settings::new(1, TTL_MS));
+        if has_asked {
+            story.at = hold.deadline().unwrap();
+            story.step(|cx| hold.on_time(cx));
+        }
+        story.at = story.at.plus_ms(TTL_MS);
+        story.step(|cx| hold.on_time(cx));
+        assert_eq!(hold.loss(), Some(Loss::Expired));
+    }
+}
+
+#[test]
+fn a_wait_that_ends_during_a_round_does_not_blame_the_nodes() {
+    let mut story = Story::new();
+    let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::Until(story.at.plus_ms(5)));
+    let asked = sent(|| attempt.effect());
+    story.answer(&mut attempt, &asked, std::iter::repeat(taken(0)));
+    let wait = sent(|| attempt.effect());
+    story.answer(&mut attempt, &wait, [granted()]);
+    story.wait(&mut attempt);
+    assert!(matches!(attempt.outcome(), Some(Outcome::TimedOut(Some(_)))));
+}
+
+#[test]
+fn a_grant_from_the_queue_counts_from_its_request_or_is_renewed_first() {
+    for (waited_ms, is_won) in [(TTL_MS / 3, true), (TTL_MS / 3 + 1, false)] {
+        let mut story = Story::new();
+        let (began, settings) = (story.at, Settings::new(1, TTL_MS));
+        let mut attempt =
+            story.step(|cx| Attempt::start_in_queue(settings, vec![NodeId(0)], WaitLimit::Forever, 0, cx));
+        let wait = sent(|| attempt.effect());
+        story.at = began.plus_ms(waited_ms);
+        story.answer(&mut attempt, &wait, [granted()]);
+        let round = sent(|| attempt.effect());
+        assert_eq!(round.is_empty(), is_won);
+        story.answer(&mut attempt, &round, [granted()]);
+        let counts_from = if is_won { began } else { story.at };
+        assert_eq!(
+            story.hold(settings, attempt).valid_until(story.at),
+            Some(settings.lease_end(counts_from))
+        );
+    }
+}
+
+#[test]
+fn a_release_is_repeated_while_it_can_still_end_a_lease() {
+    for (reply, outcome, requests) in [
+        (Reply::Done(true), Released::Ended, 1..=1),
+        (Reply::Done(false), Released::NotHeld, 2..=2),
+        (failed(FailureKind::Fatal), Released::Unconfirmed, 1..=1),
+        (failed(FailureKind::NotSent), Released::Unconfirmed, 30..=40),
+    ] {
+        let (mut now, mut count) = (Story::new().at, 0);
+        let mut release = Release::start(Settings::new(1, TTL_MS), OwnerId(1), &[NodeId(0)], now);
+        while let Some(Effect::Send { id, .. }) = release.effect() {
+            count += 1;
+            release.on_reply(now, id, &reply);
+            assert_eq!(release.outcome(), Some(outcome));
+            now = now.plus_ms(1_000);
+            release.on_time(now);
+        }
+        assert!(requests.contains(&count) && release.deadline().is_none(), "{reply:?}: {count}");
     }
 }

@@ -1,23 +1,30 @@
 //! The data that a client and its locks share.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use lockfence_core::clock::Instant;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
+use super::data::DataNode;
 use super::durable::Durability;
-use crate::clock;
-use crate::error::Lost;
+use super::local_queue::LocalQueues;
+use crate::error::ConfigError;
+use crate::stats::Counters;
 use crate::transport::identity::Identities;
-use crate::transport::node::Node;
+use crate::transport::node::{Node, Target};
+
+/// How many releases are retried at once. The leases of further ones expire.
+const RETRIES_MAX: usize = 16_384;
+/// The same for releases that a majority has confirmed: while one node is down, that is every release.
+const MINORITY_RETRIES_MAX: usize = 256;
 
 /// The settings of a client.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) ttl: Duration,
     pub(crate) node_timeout: Option<Duration>,
+    pub(crate) wait_slice: Option<Duration>,
     pub(crate) fence_timeout: Duration,
     pub(crate) durability: Durability,
     pub(crate) name: String,
@@ -28,6 +35,7 @@ impl Default for Config {
         Self {
             ttl: Duration::from_secs(30),
             node_timeout: None,
+            wait_slice: None,
             fence_timeout: Duration::from_secs(5),
             durability: Durability::default(),
             name: String::new(),
@@ -41,23 +49,52 @@ pub(crate) struct ClientState {
     /// Which servers the nodes of a quorum lead to.
     pub(crate) identities: Arc<Identities>,
     /// Connections for data beside the locks, if there is one server for both.
-    pub(crate) data: OnceLock<Arc<Node>>,
+    data: OnceLock<Arc<DataNode>>,
     pub(crate) config: Config,
     /// The highest token of any grant.
     pub(crate) seen: AtomicU64,
     /// How many tasks still hold or release something.
     pub(crate) busy: watch::Sender<usize>,
+    pub(crate) counters: Counters,
+    pub(super) queues: LocalQueues,
+    retries: Semaphore,
+    minority_retries: Semaphore,
 }
 
 impl ClientState {
-    /// The connections for data on the locks' own server; none on a quorum.
-    pub(crate) fn data(&self) -> Option<Arc<Node>> {
-        match self.nodes.as_slice() {
-            [node] => {
-                Some(self.data.get_or_init(|| Arc::new(Node::new(node.target().clone(), None))).clone())
-            }
-            _ => None,
+    pub(crate) fn new(targets: Vec<Target>, config: Config) -> Self {
+        let names: Vec<String> = targets.iter().map(|target| target.name.clone()).collect();
+        let identities = Identities::new(&names);
+        // Only the nodes of a quorum must be different servers.
+        let identity = |node| (names.len() > 1).then(|| identities.node(node));
+        let nodes =
+            targets.into_iter().enumerate().map(|(node, target)| Arc::new(Node::new(target, identity(node))));
+        Self {
+            nodes: nodes.collect(),
+            identities,
+            data: OnceLock::new(),
+            config,
+            seen: AtomicU64::new(0),
+            busy: watch::Sender::new(0),
+            counters: Counters::default(),
+            queues: LocalQueues::default(),
+            retries: Semaphore::new(RETRIES_MAX),
+            minority_retries: Semaphore::new(MINORITY_RETRIES_MAX),
         }
+    }
+
+    /// The connections for data on the locks' own server.
+    pub(crate) fn data(&self) -> Result<Arc<DataNode>, ConfigError> {
+        match self.nodes.as_slice() {
+            [node] => Ok(self.data.get_or_init(|| DataNode::new(node.target().clone())).clone()),
+            nodes => Err(ConfigError::DataOnQuorum { nodes: nodes.len() }),
+        }
+    }
+
+    /// Lets one more release go on through an outage, unless too many do.
+    pub(super) fn permit_to_retry(&self, is_majority_free: bool) -> Option<SemaphorePermit<'_>> {
+        let retries = if is_majority_free { &self.minority_retries } else { &self.retries };
+        retries.try_acquire().ok()
     }
 }
 
@@ -74,20 +111,5 @@ impl Busy {
 impl Drop for Busy {
     fn drop(&mut self) {
         self.0.busy.send_modify(|count| *count = count.saturating_sub(1));
-    }
-}
-
-/// A lease, as the task that renews it shows it to the program.
-#[derive(Debug)]
-pub(crate) struct Lease {
-    /// Until when the lock is held, on this machine's own clock; in the past once it is lost.
-    pub(crate) valid_until: AtomicI64,
-    pub(crate) lost: watch::Sender<Option<Lost>>,
-}
-
-impl Lease {
-    /// How long the lock is held if no further renewal succeeds.
-    pub(crate) fn remaining(&self) -> Duration {
-        clock::until(Instant::from_micros(self.valid_until.load(Ordering::Acquire)))
     }
 }

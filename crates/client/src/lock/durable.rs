@@ -12,11 +12,10 @@ use redis::{Cmd, Value};
 use crate::error::Error;
 use crate::quorum::{Failure, FailureKind, Reply};
 use crate::transport::node::Node;
-use crate::transport::pool::Request;
 use crate::transport::wire::{self, Answer};
 
-/// How long replicas and the disk may take at most.
-const WITHIN_MAX: Duration = Duration::from_secs(5);
+/// How long replicas and the disk may take by default.
+const WITHIN: Duration = Duration::from_secs(5);
 
 /// What must acknowledge each lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,6 +24,8 @@ pub(crate) struct Durability {
     pub(crate) replicas: u32,
     /// The primary's disk.
     pub(crate) disk: bool,
+    /// How long each of them may take, if not the default.
+    pub(crate) timeout: Option<Duration>,
 }
 
 /// What has acknowledged it.
@@ -92,7 +93,7 @@ pub(crate) struct Acks {
 impl Acks {
     /// `None` if nothing must be acknowledged. Renewals must keep up with the lease, so each takes a sixth of it at most.
     pub(crate) fn new(durability: Durability, ttl: Duration, node_timeout_us: u64) -> Option<Self> {
-        let within = WITHIN_MAX.min(ttl / 6);
+        let within = durability.timeout.unwrap_or(WITHIN).min(ttl / 6);
         let node_timeout = Duration::from_micros(node_timeout_us);
         durability.is_asked().then_some(Self { durability, within, node_timeout })
     }
@@ -113,7 +114,7 @@ impl Acks {
             cmds.push(wire::command_of(["WAITAOF", "1", "0", &ms]));
         }
         let longest = self.node_timeout.saturating_add(self.within).saturating_add(self.within);
-        let answer = node.send_alone(Request::batch(cmds), lock, self.node_timeout, Some(longest)).await;
+        let answer = node.send_durable(cmds, lock, self.node_timeout, longest).await;
         self.durability.read(answer)
     }
 
@@ -133,6 +134,8 @@ impl Acks {
 /// The server cannot do that: it is too old, has no append-only file, or does not allow this user.
 fn cannot(what: &str, answer: Option<Value>) -> Failure {
     let why = match answer {
+        // Not for good: the server became a replica meanwhile.
+        Some(Value::ServerError(error)) if error.code() == "UNBLOCKED" => return wire::failure(&error),
         Some(Value::ServerError(error)) => wire::line(&error),
         other => wire::not_understood(&other.unwrap_or(Value::Nil)).text,
     };

@@ -1,26 +1,14 @@
 //! Writes that the server rejects once a later holder has the lock.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use redis::{Cmd, ToRedisArgs, Value};
 
-use crate::error::{ConfigError, Error};
-use crate::transport::node::{Node, Place, Target};
+use super::transaction::{Check, Guard, Transaction, append};
+use crate::error::Error;
+use crate::quorum::FailureKind;
 use crate::transport::wire::line;
-
-/// The server with the data, as [`Held::fence`](crate::Held::fence) takes it: a `&redis::Client`, or a `&Lockfence` of one
-/// node, which may be a primary behind sentinels or a cluster. It must have the module.
-#[derive(Clone, Debug)]
-pub struct DataServer(pub(crate) Result<Arc<Node>, ConfigError>);
-
-impl From<&redis::Client> for DataServer {
-    fn from(client: &redis::Client) -> Self {
-        let info = client.get_connection_info().clone();
-        let target = Target { name: info.addr().to_string(), place: Place::Server(info.into()) };
-        Self(Ok(Arc::new(Node::new(target, None))))
-    }
-}
 
 /// A handle for fenced writes. Cheap to clone. It connects when it is first used, and again if its connection broke. Every
 /// command ends within the client's [`fence_timeout`](crate::Builder::fence_timeout), connecting included.
@@ -29,22 +17,45 @@ impl From<&redis::Client> for DataServer {
 /// [`Held::fence`](crate::Held::fence) again.
 #[derive(Clone, Debug)]
 pub struct Fenced {
-    node: Arc<Node>,
-    fence: Vec<u8>,
-    token: u64,
-    within: Duration,
+    pub(super) guard: Guard,
+    /// Whether single commands need the script, too: there are several fences, or the module does not know this one.
+    needs_script: bool,
 }
 
 impl Fenced {
-    pub(crate) const fn new(node: Arc<Node>, fence: Vec<u8>, token: u64, within: Duration) -> Self {
-        Self { node, fence, token, within }
+    pub(super) const fn by_module(guard: Guard) -> Self {
+        Self { guard, needs_script: false }
     }
 
-    /// Advances the fence to the token: from now on, the server rejects lower ones.
-    pub(crate) async fn advance(&self) -> Result<(), Error> {
-        let mut cmd = redis::cmd("FENCE.ADVANCE");
-        cmd.arg(&self.fence).arg(self.token);
-        self.run(&cmd).await.map(|_| ())
+    pub(super) const fn by_script(guard: Guard) -> Self {
+        Self { guard, needs_script: true }
+    }
+
+    /// Advances one fence to its token: from now on, the server rejects lower ones.
+    pub(super) async fn advance(guard: Guard, expiry: Option<Duration>) -> Result<Self, Error> {
+        let mut forbidden = None;
+        if !guard.data.lacks_module.load(Ordering::Relaxed) {
+            let mut cmd = with_token("FENCE.ADVANCE", &guard);
+            cmd.arg(expiry.map(|expiry| ("PX", expiry.as_millis().to_string())));
+            match guard.send(cmd).await {
+                Ok(Value::ServerError(error)) if line(&error).starts_with("ERR unknown command") => {
+                    guard.data.lacks_module.store(true, Ordering::Relaxed);
+                }
+                Ok(Value::ServerError(error)) if error.code() == "NOPERM" => forbidden = Some(line(&error)),
+                // The fence may be older than the server's module.
+                Ok(Value::ServerError(error)) if error.code() == "WRONGTYPE" => {}
+                // The error for an unknown command quotes the key, and redis-rs reads only errors in UTF-8.
+                Err(failure) if failure.kind == FailureKind::NotUnderstood => {}
+                answer => return guard.data.result(answer).map(|_| Self::by_module(guard)),
+            }
+        }
+        let advance = Guard { check: Check::Advance { expiry }, ..guard.clone() };
+        match (advance.run(&[]).await, forbidden) {
+            (Err(Error::Refused(why)), Some(forbidden)) => {
+                Err(Error::Refused(format!("{forbidden}; as a script: {why}")))
+            }
+            (result, _) => result.map(|_| Self::by_script(guard)),
+        }
     }
 
     /// `SET key value`, unless the fence has seen a higher token.
@@ -53,9 +64,12 @@ impl Fenced {
     /// [`Error::Fenced`] if the token is stale, and [`Error::Refused`] with the server's own error or if it cannot be reached:
     /// nothing was written. [`Error::Indeterminate`] if no answer came in time.
     pub async fn write(&self, key: impl ToRedisArgs, value: impl ToRedisArgs) -> Result<(), Error> {
-        let mut cmd = redis::cmd("FENCE.WRITE");
-        cmd.arg(&self.fence).arg(self.token).arg(key).arg(value);
-        self.run(&cmd).await.map(|_| ())
+        if self.needs_script {
+            return self.call(redis::cmd("SET").arg(key).arg(value)).await.map(drop);
+        }
+        let mut cmd = with_token("FENCE.WRITE", &self.guard);
+        cmd.arg(key).arg(value);
+        self.send(cmd).await.map(drop)
     }
 
     /// Any data command with a key, unless the fence has seen a higher token. Returns the command's own answer.
@@ -63,16 +77,17 @@ impl Fenced {
     /// # Errors
     /// As [`Self::write`].
     pub async fn call(&self, command: &Cmd) -> Result<Value, Error> {
-        let mut cmd = redis::cmd("FENCE.CALL");
-        cmd.arg(&self.fence).arg(self.token);
-        for word in command.args_iter() {
-            match word {
-                redis::Arg::Simple(word) => cmd.arg(word),
-                redis::Arg::Cursor => cmd.arg(0),
-                _ => return Err(Error::Refused("a command with an argument of an unknown kind".to_owned())),
-            };
+        if self.needs_script {
+            return Ok(self.guard.run(std::slice::from_ref(command)).await?.pop().unwrap_or(Value::Nil));
         }
-        self.run(&cmd).await
+        let mut cmd = with_token("FENCE.CALL", &self.guard);
+        append(&mut cmd, command)?;
+        self.send(cmd).await
+    }
+
+    /// Several commands in one step, unless the fence has seen a higher token.
+    pub fn transaction(&self) -> Transaction {
+        Transaction::new(Ok(self.guard.clone()))
     }
 
     /// Whether the token is still valid: check it right before a side effect elsewhere.
@@ -80,20 +95,20 @@ impl Fenced {
     /// # Errors
     /// [`Error::Fenced`] if it is not; otherwise as [`Self::write`].
     pub async fn check(&self) -> Result<(), Error> {
-        let mut cmd = redis::cmd("FENCE.CHECK");
-        cmd.arg(&self.fence).arg(self.token);
-        self.run(&cmd).await.map(|_| ())
+        if self.needs_script {
+            return self.guard.run(&[]).await.map(drop);
+        }
+        self.send(with_token("FENCE.CHECK", &self.guard)).await.map(drop)
     }
 
-    async fn run(&self, cmd: &Cmd) -> Result<Value, Error> {
-        match self.node.send(cmd.clone(), &self.fence, self.within).await {
-            Ok(Value::ServerError(error)) if error.code() == "FENCED" => {
-                Err(Error::Fenced(error.details().unwrap_or_default().to_owned()))
-            }
-            Ok(Value::ServerError(error)) => Err(Error::Refused(line(&error))),
-            Ok(value) => Ok(value),
-            Err(failure) if failure.kind.may_have_happened() => Err(Error::Indeterminate(failure.text)),
-            Err(failure) => Err(Error::Refused(format!("{}: {}", self.node.name(), failure.text))),
-        }
+    async fn send(&self, cmd: Cmd) -> Result<Value, Error> {
+        self.guard.data.result(self.guard.send(cmd).await)
     }
+}
+
+/// A command of the module, with the guard's only fence and its token.
+fn with_token(name: &str, guard: &Guard) -> Cmd {
+    let mut cmd = redis::cmd(name);
+    cmd.arg(guard.tokens.first());
+    cmd
 }

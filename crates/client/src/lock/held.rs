@@ -7,39 +7,34 @@ use std::time::Duration;
 use lockfence_core::ids::Mode;
 use tokio::sync::{mpsc, oneshot};
 
-use super::client_state::{ClientState, Lease};
-use super::fenced::{DataServer, Fenced};
+use super::data::{DataNode, DataServer};
+use super::detached::Detached;
+use super::fenced::Fenced;
+use super::lease::{Lease, Order};
+use super::link::Link;
+use super::transaction::{Check, Guard, Transaction};
+use crate::clock;
 use crate::error::{ConfigError, Error, Lost};
-use crate::transport::wire::LockRequest;
-
-/// How a release ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Released {
-    /// The lock was held until now.
-    Ended,
-    /// The lock was not held any more.
-    NotHeld,
-    /// Too few nodes answered. The lock expires with its lease at the latest.
-    Unconfirmed,
-}
+use crate::options::{MAX_TIME, check_time};
+use crate::quorum::{OwnerId, Released};
 
 /// A lock that is held. It is renewed in the background, and released when this is dropped.
 ///
 /// A lease alone cannot stop the late write of a program that was paused. The token can, if the server with the data checks
 /// it: see [`Self::fence`].
 pub struct Held {
-    pub(crate) client: Arc<ClientState>,
-    pub(crate) request: Arc<LockRequest>,
-    pub(crate) token: u64,
-    pub(crate) lease: Arc<Lease>,
+    pub(super) link: Arc<Link>,
+    pub(super) owner: OwnerId,
+    pub(super) token: u64,
+    pub(super) lease: Arc<Lease>,
     /// Dropping this releases the lock.
-    pub(crate) release: mpsc::Sender<oneshot::Sender<Released>>,
+    pub(super) orders: mpsc::UnboundedSender<Order>,
 }
 
 impl fmt::Debug for Held {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Held")
-            .field("lock", &self.request.lock.escape_ascii().to_string())
+            .field("lock", &self.link.request.lock.escape_ascii().to_string())
             .field("token", &self.token)
             .field("remaining", &self.remaining())
             .finish_non_exhaustive()
@@ -50,7 +45,7 @@ impl Held {
     /// The lock's name.
     #[must_use]
     pub fn name(&self) -> &[u8] {
-        &self.request.lock
+        &self.link.request.lock
     }
 
     /// The fencing token: higher than that of every grant before.
@@ -80,7 +75,7 @@ impl Held {
             biased;
             reason = lost.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
             // The task that renews it has ended with its runtime.
-            () = self.release.closed() => None,
+            () = self.orders.closed() => None,
         };
         reason.unwrap_or(Lost::Released)
     }
@@ -94,14 +89,56 @@ impl Held {
 
     /// Why the lock is not held right now; `None` if it is.
     pub(crate) fn why_not_held(&self) -> Option<Lost> {
-        (!self.is_held()).then(|| self.loss().unwrap_or(Lost::Expired))
+        self.lease.why_not_held()
+    }
+
+    /// Starts the time of `hold_at_least`, when the program gets the lock.
+    pub(crate) fn hand_over(self) -> Self {
+        self.lease.stays_until.get_or_init(|| clock::after(self.link.options.hold_at_least));
+        self
+    }
+
+    /// Renews the lease now, for one ttl. Only a lock [`without_renewal`](crate::Options::without_renewal) needs this.
+    ///
+    /// # Errors
+    /// [`Error::Lost`]; [`Error::NoQuorum`] if too few nodes renewed it, in which case the old lease still counts.
+    pub async fn extend(&self) -> Result<(), Error> {
+        let (tell, result) = oneshot::channel();
+        self.orders.send(Order::Extend(tell)).map_err(|_| self.ended())?;
+        result.await.map_err(|_| self.ended())?
+    }
+
+    /// Renews the lease once, stops renewing, and returns a string for [`resume`](crate::Lockfence::resume) in another process,
+    /// in any of the libraries. That must happen within one ttl. Keep the string out of logs: it is enough to release the lock.
+    ///
+    /// # Errors
+    /// As [`Self::extend`]. The lock is then released.
+    pub async fn detach(self) -> Result<String, Error> {
+        self.extend().await?;
+        self.orders.send(Order::Detach).map_err(|_| self.ended())?;
+        let Link { request, settings, .. } = &*self.link;
+        let detached = Detached {
+            name: request.lock.clone(),
+            owner: request.owner(self.owner).into(),
+            token: self.token,
+            ttl: Duration::from_millis(request.ttl_ms),
+            mode: request.mode,
+            nodes: settings.nodes,
+            hold_at_least: self.lease.stays_until.get().copied().map(clock::until).unwrap_or_default(),
+        };
+        Ok(detached.encode())
+    }
+
+    /// Why the task that renewed the lock has ended.
+    fn ended(&self) -> Error {
+        Error::Lost(self.loss().unwrap_or(Lost::Released))
     }
 
     /// Releases the lock at all nodes, and returns when a majority has answered. [`Released::Unconfirmed`] also if the
     /// runtime that renewed the lock has ended.
     pub async fn release(self) -> Released {
         let (tell, result) = oneshot::channel();
-        if self.release.send(tell).await.is_ok()
+        if self.orders.send(Order::Release(tell)).is_ok()
             && let Ok(released) = result.await
         {
             return released;
@@ -112,6 +149,7 @@ impl Held {
 
     /// A handle for fenced writes on the server with the data, with the fence `fence:` + the lock's name. This advances the
     /// fence to the lock's token. Once a later holder advances it further, the server rejects writes through this handle.
+    /// The key stays forever, unless you set [`DataServer::fence_expiry`].
     ///
     /// # Errors
     /// [`Error::Fenced`] if the fence has already seen a higher token; [`Error::Lost`] if the lock is not held any more;
@@ -121,7 +159,7 @@ impl Held {
     /// [`ConfigError::DataOnQuorum`](crate::ConfigError::DataOnQuorum).
     pub async fn fence(&self, data: impl Into<DataServer>) -> Result<Fenced, Error> {
         let mut fence = b"fence:".to_vec();
-        fence.extend_from_slice(&self.request.lock);
+        fence.extend_from_slice(&self.link.request.lock);
         self.fence_at(data, fence).await
     }
 
@@ -135,16 +173,16 @@ impl Held {
         data: impl Into<DataServer>,
         fence: impl Into<Vec<u8>>,
     ) -> Result<Fenced, Error> {
-        if self.request.mode != Mode::Exclusive {
-            return Err(ConfigError::FenceNotExclusive { mode: self.request.mode.name() }.into());
+        if self.link.request.mode != Mode::Exclusive {
+            return Err(ConfigError::FenceNotExclusive { mode: self.link.request.mode.name() }.into());
         }
-        let node = data.into().0?;
-        if let Some(lost) = self.why_not_held() {
-            // The fence may have been deleted, and a successor's higher token with it.
-            return Err(Error::Lost(lost));
-        }
-        let fenced = Fenced::new(node, fence.into(), self.token, self.client.config.fence_timeout);
-        fenced.advance().await?;
+        let DataServer { node, expiry } = data.into();
+        check_time("the fence's expiry", expiry, MAX_TIME)?;
+        let guard = self.guard(node?, Check::Fences, fence.into());
+        // The fence may have expired, and a successor's higher token with it. That can also happen during the request.
+        self.lease.ensure_held()?;
+        let fenced = Fenced::advance(guard, expiry).await?;
+        self.lease.ensure_held()?;
         Ok(fenced)
     }
 
@@ -155,7 +193,21 @@ impl Held {
     /// The data uses connections of its own, so that it does not delay renewals.
     #[must_use]
     pub fn fence_here(&self) -> Option<Fenced> {
-        let node = self.client.data()?;
-        Some(Fenced::new(node, self.request.lock.clone(), self.token, self.client.config.fence_timeout))
+        self.guard_here().ok().map(Fenced::by_module)
+    }
+
+    /// Several commands in one step on the lock's own server, if the token is still valid. On a quorum, use the transaction
+    /// of a [fence](Self::fence).
+    pub fn transaction(&self) -> Transaction {
+        Transaction::new(self.guard_here())
+    }
+
+    pub(super) fn guard_here(&self) -> Result<Guard, Error> {
+        Ok(self.guard(self.link.client.data()?, Check::Locks, self.name().to_vec()))
+    }
+
+    fn guard(&self, data: Arc<DataNode>, check: Check, key: Vec<u8>) -> Guard {
+        let within = self.link.client.config.fence_timeout;
+        Guard { data, check, tokens: vec![(key, self.token)], leases: Vec::new(), within }
     }
 }

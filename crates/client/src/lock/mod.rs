@@ -1,7 +1,21 @@
 //! Drives the protocol of [`crate::quorum`] over the transport, and gives the program its handles.
+//!
+//! Each lock has one task: [`session`] gets the lock, [`renewal`] keeps it, [`release`] ends it. The program sees the lease
+//! through [`held`] or [`group`], and writes through [`fenced`] and [`transaction`].
 
 pub(crate) mod client_state;
-pub(crate) mod durable;
+pub(crate) mod data;
+pub(crate) mod detached;
 pub(crate) mod fenced;
+pub(crate) mod group;
 pub(crate) mod held;
+pub(crate) mod link;
 pub(crate) mod session;
+pub(crate) mod transaction;
+
+mod durable;
+mod in_flight;
+mod lease;
+mod local_queue;
+mod release;
+mod renewal;

@@ -1,348 +1,185 @@
-//! The task behind one lock. It feeds the state machines of [`crate::quorum`] with replies and the time, and carries out their
-//! effects. It outlives the program's future, so that locks are released even if that is dropped.
+//! The task behind one lock, until it has the lock. It outlives the program's future, so that the lock is released even if
+//! that is dropped.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, BoxFuture, abortable};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
-use lockfence_core::clock::Instant;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::oneshot;
+use tracing::Instrument as _;
 
-use super::client_state::{Busy, ClientState, Lease};
-use super::durable::Acks;
-use super::held::{Held, Released};
+use super::client_state::Busy;
+use super::held::Held;
+use super::in_flight::{InFlight, step};
+use super::link::Link;
+use super::release;
+use super::renewal::Renewal;
 use crate::clock;
-use crate::error::{Error, Lost, NodeError};
-use crate::quorum::{
-    Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Grant, Hold, Loss, NodeId, Outcome,
-    OwnerId, PerNode, Reply, SendId, Settings, WaitLimit,
-};
-use crate::transport::wire::{self, LockRequest};
+use crate::error::{Error, Lost};
+use crate::quorum::{Attempt, Grant, Outcome, OwnerId, Resume, WaitLimit};
 
-/// How often to read the clock. Timers stop while the machine is suspended, but leases do not.
-const CLOCK_CHECK: Duration = Duration::from_secs(1);
+/// With waiters for more locks than this, each tries first: requests for free locks then share one connection.
+const QUEUED_AT_ONCE_MAX: usize = 16;
 
-/// How long a program that ends waits for the last nodes: until then RELEASE was sent to them, or they do not answer.
-const SENT_WITHIN: Duration = Duration::from_millis(30);
+/// The pause after a grant whose acknowledgement met an outage.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(100);
 
-/// How a lock is to be acquired and held.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SessionOptions {
-    /// How long to wait, in µs; `None` without limit.
-    pub(crate) wait_us: Option<u64>,
-    pub(crate) renew: bool,
-    /// How replicas and the disk are asked to acknowledge each lease, if they must.
-    pub(crate) acks: Option<Acks>,
+/// The error of an attempt whose future was dropped. The program never sees it.
+const CANCELLED: Error = Error::TimedOut { by: None };
+
+/// How to get the lock.
+#[derive(Clone, Copy)]
+pub(crate) enum Start {
+    Acquire(WaitLimit),
+    Resume { token: u64 },
 }
 
-/// The task behind one lock.
-#[derive(Clone)]
-pub(crate) struct Session {
-    pub(crate) client: Arc<ClientState>,
-    pub(crate) request: Arc<LockRequest>,
-    pub(crate) settings: Settings,
-    pub(crate) order: Vec<NodeId>,
-    pub(crate) options: SessionOptions,
+struct Session {
+    link: Arc<Link>,
+    in_flight: InFlight,
+    tell: oneshot::Sender<Result<Held, Error>>,
 }
 
-/// Requests that have no answer yet.
-#[derive(Default)]
-struct InFlight {
-    replies: FuturesUnordered<BoxFuture<'static, (SendId, Reply)>>,
-    /// The request that waits in a node's queue.
-    wait: Option<AbortHandle>,
+/// Starts a lock's task, and waits until it has the lock.
+pub(crate) async fn start(link: Arc<Link>, start: Start) -> Result<Held, Error> {
+    let counters = &link.client.counters;
+    counters.asked.fetch_add(1, Ordering::Relaxed);
+    let span = tracing::debug_span!("lockfence", lock = %link.request.lock.escape_ascii());
+    let (tell, result) = oneshot::channel();
+    let session = Session { link: link.clone(), in_flight: InFlight::new(link.clone()), tell };
+    tokio::spawn(session.run(start).instrument(span));
+    let result = result.await.unwrap_or_else(|_| Err(Error::Indeterminate("the runtime ended".to_owned())));
+    let counter = if result.is_ok() { &counters.granted } else { &counters.refused };
+    counter.fetch_add(1, Ordering::Relaxed);
+    result
 }
-
-type Tell = oneshot::Sender<Result<Held, Error>>;
 
 impl Session {
-    /// Acquires the lock, hands it to the program, and holds it until it is lost or released. If the program has dropped its
-    /// future, the attempt is cancelled.
-    pub(crate) async fn run(self, mut tell: Tell) {
-        let _busy = Busy::new(&self.client);
-        let mut in_flight = InFlight::default();
-        let error = match self.acquire(&mut tell, &mut in_flight).await {
-            Ok(Outcome::Won(grant)) => match self.acknowledged(&grant, &mut tell).await {
-                Ok(()) => return self.hold(&grant, tell, in_flight).await,
-                Err(error) => {
-                    drop(self.release(grant.owner, self.order.clone()));
-                    error
-                }
-            },
-            Ok(outcome) => self.error(outcome),
-            Err(error) => error,
+    async fn run(mut self, start: Start) {
+        let _busy = Busy::new(&self.link.client);
+        let granted = match start {
+            Start::Acquire(limit) => self.acquire(limit).await,
+            Start::Resume { token } => self.resume(token).await,
         };
-        // The program may have dropped its future.
-        let _ = tell.send(Err(error));
+        match granted {
+            Ok(grant) => {
+                tracing::debug!(token = grant.token, "granted");
+                let (renewal, held) = Renewal::new(self.link, &grant, self.in_flight);
+                // If the program has dropped its future, `held` is dropped here, which releases the lock.
+                drop(self.tell.send(Ok(held)));
+                renewal.run().await;
+            }
+            Err(error) => drop(self.tell.send(Err(error))),
+        }
     }
 
-    async fn acquire(&self, tell: &mut Tell, in_flight: &mut InFlight) -> Result<Outcome, Error> {
-        let limit = match self.options.wait_us {
-            None => WaitLimit::Forever,
-            Some(0) => WaitLimit::None,
-            Some(us) => WaitLimit::Until(clock::mono().plus_us(us)),
-        };
-        let seen = self.client.seen.load(Ordering::Relaxed);
-        let mut attempt = step(|cx| Attempt::start(self.settings, self.order.clone(), limit, seen, cx));
-        let mut refused = None;
+    /// Gets a grant that replicas and disk have acknowledged, if they must.
+    async fn acquire(&mut self, limit: WaitLimit) -> Result<Grant, Error> {
         loop {
+            let grant = self.attempt_in_turn(limit).await?;
+            let acknowledged = tokio::select! {
+                biased;
+                () = self.tell.closed() => Err(CANCELLED),
+                acknowledged = self.link.acknowledged(grant.owner) => acknowledged,
+            };
+            let Err(error) = acknowledged else { return Ok(grant) };
+            self.release(grant.owner);
+            // The next attempt numbers its requests from the start.
+            self.in_flight = InFlight::new(self.link.clone());
+            let is_outage = matches!(error, Error::Lost(_) | Error::Indeterminate(_) | Error::NoQuorum(_));
+            if !is_outage || limit.left_us(clock::mono()) == 0 {
+                return Err(error);
+            }
+            tokio::time::sleep(OUTAGE_PAUSE).await;
+        }
+    }
+
+    /// Waits behind this client's other waiters for the lock, and then at the nodes.
+    async fn attempt_in_turn(&mut self, limit: WaitLimit) -> Result<Grant, Error> {
+        if limit == WaitLimit::None {
+            return self.attempt(limit).await;
+        }
+        let link = self.link.clone();
+        let waiter = link.client.queues.join(&link.request.lock);
+        let turn = tokio::select! {
+            biased;
+            () = self.tell.closed() => return Err(CANCELLED),
+            turn = waiter.turn() => turn,
+            () = tokio::time::sleep(Duration::from_micros(limit.left_us(clock::mono()))) => None,
+        };
+        if turn.is_some() && limit.left_us(clock::mono()) > 0 {
+            return self.attempt(limit).await;
+        }
+        // The time is over. One try tells who has the lock, or that the nodes are down.
+        self.attempt(WaitLimit::None).await.map_err(|error| match error {
+            Error::Held { by, .. } => Error::TimedOut { by },
+            error => error,
+        })
+    }
+
+    async fn attempt(&mut self, limit: WaitLimit) -> Result<Grant, Error> {
+        let Link { client, settings, order, options, acks, .. } = &*self.link;
+        // A lease that counts from before the wait is shorter, so a renewal must be able to follow at once.
+        let queues_at_once = options.renew && acks.is_none() && client.queues.count() <= QUEUED_AT_ONCE_MAX;
+        let start = if queues_at_once { Attempt::start_in_queue } else { Attempt::start };
+        let seen = client.seen.load(Ordering::Relaxed);
+        let mut attempt = step(|cx| start(*settings, order.clone(), limit, seen, cx));
+        let mut refused = None;
+        let outcome = loop {
             while let Some(effect) = attempt.effect() {
-                self.carry_out(effect, in_flight);
+                self.in_flight.carry_out(effect);
             }
             if let Some(outcome) = attempt.outcome() {
-                let Some(error) = refused else { return Ok(outcome) };
-                if let Outcome::Won(grant) = outcome {
-                    drop(self.release(grant.owner, self.order.clone()));
-                }
-                return Err(error);
+                break outcome;
             }
             tokio::select! {
                 biased;
-                () = tell.closed() => step(|cx| attempt.cancel(cx)),
-                Some((id, reply)) = in_flight.replies.next() => step(|cx| attempt.on_reply(cx, id, reply)),
-                () = sleep_until(attempt.deadline()) => step(|cx| attempt.on_time(cx)),
+                () = self.tell.closed() => step(|cx| attempt.cancel(cx)),
+                reply = self.in_flight.next(attempt.deadline()) => match reply {
+                    Some((id, reply)) => step(|cx| attempt.on_reply(cx, id, reply)),
+                    None => step(|cx| attempt.on_time(cx)),
+                },
             }
-            refused = self.client.identities.same().map(Error::Config);
+            refused = client.identities.same();
             if refused.is_some() {
                 step(|cx| attempt.cancel(cx));
             }
-        }
-    }
-
-    /// Waits until replicas and disk have acknowledged the lease, if they must.
-    async fn acknowledged(&self, grant: &Grant, tell: &mut Tell) -> Result<(), Error> {
-        let extend = Command::Extend { owner: grant.owner, min_token: None };
-        let (Some(acks), Some(node), Some(cmd)) =
-            (self.options.acks, self.client.nodes.first(), self.request.command(extend))
-        else {
-            return Ok(());
         };
-        let answer = tokio::select! {
-            biased;
-            () = tell.closed() => return Err(Error::TimedOut { by: None }),
-            answer = acks.ask(node, &self.request.lock, cmd) => answer,
-        };
-        match answer {
-            Ok(Some(acknowledged)) => acks.durability.check(acknowledged),
-            Ok(None) => Err(Error::Lost(Lost::Broken(Vec::new()))),
-            Err(failure) if failure.kind.is_final() => Err(Error::Refused(failure.text)),
-            Err(failure) => Err(self.failed(&failure)),
-        }
-    }
-
-    async fn hold(&self, grant: &Grant, tell: Tell, mut in_flight: InFlight) {
-        self.client.seen.fetch_max(grant.token, Ordering::Relaxed);
-        let mut hold = step(|cx| Hold::new(self.settings, grant, self.options.renew, cx));
-        let lease = Arc::new(Lease { valid_until: AtomicI64::new(i64::MIN), lost: watch::Sender::new(None) });
-        show(&hold, &lease);
-        let (release, mut released) = mpsc::channel(1);
-        let held = Held {
-            client: self.client.clone(),
-            request: self.request.clone(),
-            token: grant.token,
-            lease: lease.clone(),
-            release,
-        };
-        tracing::debug!(token = grant.token, "granted");
-        // If the program has dropped its future, `held` is dropped here, which releases the lock.
-        let _ = tell.send(Ok(held));
-        let loss = loop {
-            while let Some(effect) = hold.effect() {
-                self.carry_out(effect, &mut in_flight);
+        match (outcome, refused) {
+            (Outcome::Won(grant), None) => {
+                client.seen.fetch_max(grant.token, Ordering::Relaxed);
+                Ok(grant)
             }
-            show(&hold, &lease);
-            if let Some(loss) = hold.loss() {
-                break loss;
+            (Outcome::Won(grant), Some(refused)) => {
+                self.release(grant.owner);
+                Err(refused.into())
             }
-            tokio::select! {
-                biased;
-                asked = released.recv() => {
-                    hold.release();
-                    show(&hold, &lease);
-                    lease.lost.send_replace(Some(Lost::Released));
-                    let release = self.release(grant.owner, self.order.clone());
-                    if let Some(asked) = asked {
-                        let _ = asked.send(release.await.unwrap_or(Released::Unconfirmed));
-                    }
-                    return;
-                }
-                Some((id, reply)) = in_flight.replies.next() => step(|cx| hold.on_reply(cx, id, reply)),
-                () = sleep_until(hold.deadline()) => step(|cx| hold.on_time(cx)),
+            (outcome, refused) => Err(refused.map_or_else(|| self.link.error(outcome), Error::Config)),
+        }
+    }
+
+    async fn resume(&mut self, token: u64) -> Result<Grant, Error> {
+        // The link writes the other process's owner in place of this one.
+        let owner = OwnerId(0);
+        let mut resume = Resume::start(self.link.settings, owner, token, clock::mono());
+        loop {
+            while let Some(effect) = resume.effect() {
+                self.in_flight.carry_out(effect);
             }
-        };
-        let lost = self.lost(loss);
-        tracing::warn!(why = %lost, "lost");
-        lease.lost.send_replace(Some(lost));
-    }
-
-    fn carry_out(&self, effect: Effect, in_flight: &mut InFlight) {
-        match effect {
-            Effect::Send { id, node, command, answer_by } => {
-                let reply = self.ask(node, command, answer_by);
-                if matches!(command, Command::Acquire { wait_ms: Some(_), .. }) {
-                    let (reply, wait) = abortable(reply);
-                    in_flight.wait = Some(wait);
-                    let abandoned = || Reply::Failed(Failure::new(FailureKind::Unknown, "abandoned"));
-                    let reply = async move { (id, reply.await.unwrap_or_else(|_| abandoned())) };
-                    in_flight.replies.push(Box::pin(reply));
-                } else {
-                    in_flight.replies.push(Box::pin(async move { (id, reply.await) }));
-                }
+            match resume.outcome(clock::mono()) {
+                Some(Outcome::Won(grant)) => return Ok(grant),
+                Some(Outcome::Held(_)) => return Err(Error::Lost(Lost::Broken(Vec::new()))),
+                Some(outcome) => return Err(self.link.error(outcome)),
+                None => {}
             }
-            // This closes its connection.
-            Effect::Abandon(_) => in_flight.wait.take().iter().for_each(AbortHandle::abort),
-            Effect::Release { owner, nodes } => drop(self.release(owner, nodes)),
-        }
-    }
-
-    /// Sends `command` to `node`.
-    fn ask(
-        &self,
-        node: NodeId,
-        command: Command,
-        answer_by: Option<Instant>,
-    ) -> impl Future<Output = Reply> + Send + use<> {
-        let (node, request, acks) =
-            (self.client.nodes.get(node.0).cloned(), self.request.clone(), self.options.acks);
-        let timeout = Duration::from_micros(self.settings.node_timeout_us);
-        async move {
-            let (Some(node), Some(cmd)) = (node, request.command(command)) else {
-                return Reply::Failed(Failure::new(FailureKind::Fatal, "not a command that can be sent"));
-            };
-            let within = answer_by.map(clock::until);
-            let answer = match (command, acks) {
-                (Command::Acquire { wait_ms: Some(_), .. }, _) => {
-                    node.send_alone(cmd, &request.lock, timeout, within).await
-                }
-                (Command::Extend { .. }, Some(acks)) => return acks.renew(&node, &request.lock, cmd).await,
-                _ => node.send(cmd, &request.lock, within.unwrap_or(timeout)).await,
-            };
-            wire::reply(command, answer)
-        }
-    }
-
-    /// Sends RELEASE to `nodes` in the background. The result is there as soon as a majority has answered.
-    fn release(&self, owner: OwnerId, nodes: Vec<NodeId>) -> oneshot::Receiver<Released> {
-        let (tell, result) = oneshot::channel();
-        let mut release = self.clone().release_at(owner, nodes, tell, Busy::new(&self.client)).boxed();
-        // This queues the requests on the shared connections now: after their ACQUIRE, and before any later request.
-        if (&mut release).now_or_never().is_none() {
-            tokio::spawn(release);
-        }
-        result
-    }
-
-    /// Sends RELEASE to each node, and a moment later again to those that had no lease: an ACQUIRE may have been late.
-    async fn release_at(
-        self,
-        owner: OwnerId,
-        mut nodes: Vec<NodeId>,
-        tell: oneshot::Sender<Released>,
-        busy: Busy,
-    ) {
-        let (majority, mut tell, mut busy) = (self.settings.majority(), Some(tell), Some(busy));
-        let (mut ended, mut may_have_it) = (0_usize, self.settings.nodes);
-        for _ in 0..2 {
-            let ask = |node: &NodeId| {
-                let (node, reply) = (*node, self.ask(*node, Command::Release { owner }, None));
-                async move { (node, reply.await) }
-            };
-            let mut replies: FuturesUnordered<_> = nodes.iter().map(ask).collect();
-            // A majority answers, even on a busy machine. If fewer nodes are asked, none of them may.
-            let mut awaited = if nodes.len() < majority { 0 } else { majority };
-            loop {
-                tokio::select! {
-                    reply = replies.next() => match reply {
-                        Some((node, Reply::Done(held))) => {
-                            awaited = awaited.saturating_sub(1);
-                            if held {
-                                ended = ended.saturating_add(1);
-                                nodes.retain(|other| *other != node);
-                            } else {
-                                may_have_it = may_have_it.saturating_sub(1);
-                            }
-                        }
-                        Some(_) => {}
-                        None => break,
-                    },
-                    () = tokio::time::sleep(SENT_WITHIN), if busy.is_some() && awaited == 0 => busy = None,
-                }
-                if ended >= majority || may_have_it < majority {
-                    let released = if ended >= majority { Released::Ended } else { Released::NotHeld };
-                    // The program may have dropped the future that waits for this.
-                    let _ = tell.take().map(|tell| tell.send(released));
-                }
+            match self.in_flight.next(Some(resume.deadline())).await {
+                Some((id, reply)) => resume.on_reply(clock::mono(), id, reply),
+                None => resume.on_time(clock::mono()),
             }
-            let _ = tell.take().map(|tell| tell.send(Released::Unconfirmed));
-            if nodes.is_empty() {
-                return;
-            }
-            tokio::time::sleep(Duration::from_micros(self.settings.node_timeout_us / 16)).await;
         }
     }
 
-    fn error(&self, outcome: Outcome) -> Error {
-        let by = |contention: &Option<Contention>| contention.as_ref().and_then(|it| it.owner.clone());
-        match outcome {
-            Outcome::Held(contention) => Error::Held {
-                by: by(&contention),
-                retry_after: Duration::from_millis(contention.map_or(0, |it| it.ttl_ms)),
-            },
-            Outcome::TimedOut(contention) => Error::TimedOut { by: by(&contention) },
-            Outcome::Refused(failures) => Error::RefusedByNodes(self.causes(&failures)),
-            Outcome::NoQuorum(failures) => match failures.only() {
-                Some(Some(failure)) => self.failed(failure),
-                _ => Error::NoQuorum(self.causes(&failures)),
-            },
-            Outcome::Cancelled | Outcome::Won(_) => Error::TimedOut { by: None },
-        }
-    }
-
-    /// The only node failed.
-    fn failed(&self, failure: &Failure) -> Error {
-        match failure.kind {
-            FailureKind::Unknown => Error::Indeterminate(failure.text.clone()),
-            _ => Error::NoQuorum(self.named([(NodeId(0), failure.text.clone())])),
-        }
-    }
-
-    fn lost(&self, loss: Loss) -> Lost {
-        let named = |nodes: &PerNode<Option<String>>| {
-            self.named(nodes.iter().filter_map(|(node, cause)| Some((node, cause.clone()?))))
-        };
-        match loss {
-            Loss::Expired => Lost::Expired,
-            Loss::Broken(nodes) => Lost::Broken(named(&nodes)),
-            Loss::NoQuorum(nodes) => Lost::NoQuorum(named(&nodes)),
-        }
-    }
-
-    fn causes(&self, failures: &PerNode<Option<Failure>>) -> Vec<NodeError> {
-        self.named(failures.iter().filter_map(|(node, failure)| Some((node, failure.as_ref()?.text.clone()))))
-    }
-
-    fn named(&self, causes: impl IntoIterator<Item = (NodeId, String)>) -> Vec<NodeError> {
-        let name = |node: NodeId| self.client.nodes.get(node.0).map(|node| node.name().to_owned());
-        let named = |(node, cause)| Some(NodeError { node: name(node)?, cause });
-        causes.into_iter().filter_map(named).collect()
-    }
-}
-
-fn step<T>(step: impl FnOnce(&mut Context<'_>) -> T) -> T {
-    step(&mut Context { now: clock::now(), bits: &mut clock::bits })
-}
-
-fn show(hold: &Hold, lease: &Lease) {
-    let until = hold.valid_until(clock::mono()).map_or(i64::MIN, Instant::micros);
-    lease.valid_until.store(until, Ordering::Release);
-}
-
-async fn sleep_until(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep(clock::until(at).min(CLOCK_CHECK)).await,
-        None => std::future::pending().await,
+    fn release(&self, owner: OwnerId) {
+        release::start(&self.link, owner, &self.link.order, None, None);
     }
 }

@@ -11,21 +11,25 @@
 //! A try that wins a majority without the queue node gives way: the head of the queue has that node. Otherwise a client
 //! that releases and asks again at once would always win.
 //!
+//! With one node, a waiter can skip the try and the round: see [`Attempt::start_in_queue`].
+//!
 //! After any other failure, the attempt pauses and starts again with a try.
 
 use lockfence_core::clock::{Instant, sooner};
 use lockfence_core::limits;
 
-use super::message::{Command, Contention, Effect, Failure, FailureKind, Outbox, OwnerId, Reply, SendId};
+use super::message::{
+    Command, Contention, Effect, Failure, FailureKind, Outbox, OwnerId, Reply, SendId, WAIT_FOREVER_MS,
+};
 use super::nodes::{NodeId, PerNode};
-use super::round::{Ballot, Round, Verdict};
+use super::round::{Ballot, Grant, Round, Verdict};
 use super::settings::{Context, Settings};
 use crate::owner::Owner;
 
 /// How often the head of the queue asks again before it gives up its place.
 const HEAD_ROUNDS: u32 = 8;
 
-/// The same for a client that does not wait.
+/// The least for a client that does not wait.
 const TRY_ROUNDS: u32 = 3;
 
 /// The first pause before it starts again.
@@ -52,22 +56,15 @@ pub enum WaitLimit {
     Forever,
 }
 
-/// A lock that was won.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Grant {
-    /// The owner of its leases.
-    pub owner: OwnerId,
-    /// The fencing token.
-    pub token: u64,
-    /// When the clock was read for the round that won it.
-    pub started: Instant,
-    /// Until when it is surely held.
-    pub valid_until: Instant,
-    /// This owner's token at each node that granted it.
-    pub tokens: PerNode<Option<u64>>,
-    /// Requests of that round that slower nodes have not answered yet. Hand in the answers to the [`Hold`](super::Hold).
-    pub(super) asked: PerNode<Option<SendId>>,
-    pub(super) out: Outbox,
+impl WaitLimit {
+    /// How long the wait may still last, in µs.
+    pub(crate) fn left_us(self, now: Instant) -> u64 {
+        match self {
+            Self::None => 0,
+            Self::Until(at) => at.since_us(now),
+            Self::Forever => u64::MAX,
+        }
+    }
 }
 
 /// How an attempt ended.
@@ -104,12 +101,14 @@ enum Phase {
 }
 
 /// A place in the queue of one node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Queued {
     node: NodeId,
     owner: OwnerId,
     wait: SendId,
     since: Instant,
+    /// Whether the attempt began here, without a try.
+    is_first_request: bool,
     /// The open request that checks whether the node still has this waiter.
     probe: Option<SendId>,
     /// When to send the next one, or to stop waiting for its answer.
@@ -122,6 +121,8 @@ pub struct Attempt {
     settings: Settings,
     order: Vec<NodeId>,
     limit: WaitLimit,
+    /// Until then a head that does not wait asks again, so that of clients that try at the same moment one wins.
+    insists_until: Instant,
     /// The highest token of any grant that this client has had.
     seen: u64,
     phase: Phase,
@@ -145,10 +146,42 @@ impl Attempt {
         seen: u64,
         cx: &mut Context<'_>,
     ) -> Self {
-        let mut attempt = Self {
+        let mut attempt = Self::new(settings, order, limit, seen, cx.mono());
+        let owner = cx.owner();
+        attempt.ask_all(owner, None, cx);
+        attempt
+    }
+
+    /// As [`Self::start`], but a waiter on one node queues at once. If the grant comes within a third of the ttl, the lease
+    /// counts from the sending of that one request.
+    pub fn start_in_queue(
+        settings: Settings,
+        order: Vec<NodeId>,
+        limit: WaitLimit,
+        seen: u64,
+        cx: &mut Context<'_>,
+    ) -> Self {
+        let now = cx.mono();
+        let wait_us = limit.left_us(now);
+        // A wait that times out must have had time for a probe, which tells a held lock from a silent node.
+        let node = match order[..] {
+            [node] if wait_us > settings.node_timeout_us / 2 => node,
+            _ => return Self::start(settings, order, limit, seen, cx),
+        };
+        let mut attempt = Self::new(settings, order, limit, seen, now);
+        attempt.failures[node] = Some(Failure::timed_out());
+        let queued = attempt.queue(node, Some(seen.saturating_add(1)), cx);
+        let next_probe = queued.next_probe.min(now.plus_us(wait_us / 2));
+        attempt.phase = Phase::Queued(Queued { is_first_request: true, next_probe, ..queued });
+        attempt
+    }
+
+    fn new(settings: Settings, order: Vec<NodeId>, limit: WaitLimit, seen: u64, now: Instant) -> Self {
+        Self {
             settings,
             order,
             limit,
+            insists_until: now.plus_us(settings.node_timeout_us / 4),
             seen,
             phase: Phase::Ended(None),
             pauses: 0,
@@ -156,10 +189,7 @@ impl Attempt {
             failures: PerNode::new(settings.nodes, |_| None),
             contention: None,
             out: Outbox::default(),
-        };
-        let owner = cx.owner();
-        attempt.ask_all(owner, None, cx);
-        attempt
+        }
     }
 
     /// The next thing to do.
@@ -188,19 +218,10 @@ impl Attempt {
     pub fn on_reply(&mut self, cx: &mut Context<'_>, id: SendId, reply: Reply) {
         match &mut self.phase {
             Phase::Asking { round, .. } => round.on_reply(id, reply, cx.mono(), &mut self.out),
-            Phase::Queued(queued) if queued.wait == id => match reply {
-                Reply::Granted { .. } => self.become_head(cx),
-                _ => self.leave_queue(cx),
-            },
-            Phase::Queued(queued) if queued.probe == Some(id) => match reply {
-                Reply::Granted { .. } => self.become_head(cx),
-                _ if may_still_wait(&reply) => {
-                    queued.probe = None;
-                    queued.next_probe = cx.mono().plus_us(self.settings.probe_every_us());
-                }
-                // The node does not answer, or has no waiters: the connection of the WAIT was cut silently.
-                _ => self.leave_queue(cx),
-            },
+            Phase::Queued(queued) if queued.wait == id || queued.probe == Some(id) => {
+                let queued = *queued;
+                self.on_queue_reply(queued, id, reply, cx);
+            }
             Phase::Queued(_) | Phase::Pausing { .. } | Phase::Ended(_) => {}
         }
         self.proceed(cx);
@@ -254,7 +275,10 @@ impl Attempt {
         if let Phase::Asking { round, head_of } = &self.phase {
             match self.verdict(round, *head_of, cx.mono()) {
                 Verdict::Pending => {}
-                Verdict::Won(token) => return self.win(token),
+                Verdict::Won(token) => {
+                    let grant = round.grant(token, core::mem::take(&mut self.out));
+                    self.phase = Phase::Ended(Some(Outcome::Won(grant)));
+                }
                 Verdict::Lost => self.round_lost(cx),
             }
         }
@@ -291,28 +315,6 @@ impl Attempt {
         self.order.iter().copied().rev().filter(answers).max_by_key(waiters)
     }
 
-    fn win(&mut self, token: u64) {
-        let Phase::Asking { round, .. } = &self.phase else { return };
-        let granted = |node| match round.ballots()[node] {
-            Ballot::Granted(token) => Some(token),
-            _ => None,
-        };
-        let asked = |node| match round.ballots()[node] {
-            Ballot::Asked { id, .. } => Some(id),
-            _ => None,
-        };
-        let grant = Grant {
-            owner: round.owner(),
-            token,
-            started: round.started(),
-            valid_until: round.valid_until(),
-            tokens: PerNode::new(self.settings.nodes, granted),
-            asked: PerNode::new(self.settings.nodes, asked),
-            out: core::mem::take(&mut self.out),
-        };
-        self.phase = Phase::Ended(Some(Outcome::Won(grant)));
-    }
-
     fn round_lost(&mut self, cx: &mut Context<'_>) {
         let Phase::Asking { round, head_of } = core::mem::replace(&mut self.phase, Phase::Ended(None)) else {
             return;
@@ -322,8 +324,11 @@ impl Attempt {
         let leases = round.may_have_lease();
         // With the queue node's lease it is at the head of the queue, even if it has not waited there.
         let head_of = queue_node.filter(|node| leases.contains(node));
-        let rounds = if self.limit == WaitLimit::None { TRY_ROUNDS } else { HEAD_ROUNDS };
-        if let Some(node) = head_of.filter(|_| has_quorum && self.pauses < rounds) {
+        let asks_again = match self.limit {
+            WaitLimit::None => self.pauses < TRY_ROUNDS || cx.mono() < self.insists_until,
+            WaitLimit::Until(_) | WaitLimit::Forever => self.pauses < HEAD_ROUNDS,
+        };
+        if let Some(node) = head_of.filter(|_| has_quorum && asks_again) {
             let took_us = cx.mono().since_us(round.started());
             return self.pause(took_us, Some((node, round.owner())), cx);
         }
@@ -336,7 +341,9 @@ impl Attempt {
                 let outcome = self.not_acquired(Outcome::Held);
                 self.end(outcome, cx);
             }
-            Some(node) if has_quorum && head_of.is_none() && !self.has_queued => self.queue(node, cx),
+            Some(node) if has_quorum && head_of.is_none() && !self.has_queued => {
+                self.phase = Phase::Queued(self.queue(node, None, cx));
+            }
             _ => self.pause(PAUSE_US, None, cx),
         }
     }
@@ -347,7 +354,7 @@ impl Attempt {
             Ballot::Failed(failure) => Some(failure.clone()),
             // An earlier round may know more.
             Ballot::Asked { .. } => self.failures[node].clone().or_else(|| Some(Failure::timed_out())),
-            Ballot::Below => Some(Failure::new(FailureKind::TooFarAhead, BELOW)),
+            Ballot::Below(_) => Some(Failure::new(FailureKind::TooFarAhead, BELOW)),
             Ballot::Granted(_) | Ballot::Taken(_) => None,
         };
         self.failures = PerNode::new(self.settings.nodes, failure);
@@ -366,7 +373,10 @@ impl Attempt {
     }
 
     fn time_out(&mut self, cx: &mut Context<'_>) {
-        if let Phase::Asking { round, .. } = &self.phase {
+        // A round that is cut short says less than an earlier one that found the lock held.
+        if let Phase::Asking { round, .. } = &self.phase
+            && self.contention.is_none()
+        {
             let round = round.clone();
             self.record_round(&round);
         }
@@ -384,18 +394,61 @@ impl Attempt {
         }
     }
 
-    fn queue(&mut self, node: NodeId, cx: &mut Context<'_>) {
+    fn queue(&mut self, node: NodeId, min_token: Option<u64>, cx: &mut Context<'_>) -> Queued {
         let owner = cx.owner();
-        let command = Command::Acquire { owner, min_token: None, wait_ms: Some(self.wait_ms(cx.mono())) };
+        let command = Command::Acquire { owner, min_token, wait_ms: Some(self.wait_ms(cx.mono())) };
         let wait = self.out.send(node, command, None);
         let (since, next_probe) = (cx.mono(), cx.mono().plus_us(self.settings.probe_every_us()));
         self.has_queued = true;
-        self.phase = Phase::Queued(Queued { node, owner, wait, since, probe: None, next_probe });
+        Queued { node, owner, wait, since, is_first_request: false, probe: None, next_probe }
     }
 
-    /// How long the node lets it wait, in ms; 0 without limit. A node refuses more than the longest ttl.
+    /// Takes the reply to the waiting request, or to a probe.
+    fn on_queue_reply(&mut self, queued: Queued, id: SendId, reply: Reply, cx: &mut Context<'_>) {
+        let is_probe = id != queued.wait;
+        let is_soon = cx.mono().since_us(queued.since) <= self.settings.ttl_us() / 3;
+        if let Reply::Taken(contention) = &reply
+            && queued.is_first_request
+        {
+            self.failures[queued.node] = None;
+            self.contention = Some(contention.clone());
+        }
+        match reply {
+            Reply::Granted { token } if !is_probe && queued.is_first_request && is_soon => {
+                self.win_in_queue(queued, token)
+            }
+            Reply::Granted { .. } => self.become_head(cx),
+            _ if is_probe && may_still_wait(&reply) => {
+                let next_probe = cx.mono().plus_us(self.settings.probe_every_us());
+                self.phase = Phase::Queued(Queued { probe: None, next_probe, ..queued });
+            }
+            // There is nothing to release.
+            Reply::Failed(failure) if !failure.kind.may_have_happened() && queued.probe.is_none() => {
+                self.end_wait(cx);
+                self.pause(PAUSE_US, None, cx);
+            }
+            // The wait has ended, the node does not answer, or it has no waiters: the connection was cut silently.
+            _ => self.leave_queue(cx),
+        }
+    }
+
+    fn win_in_queue(&mut self, queued: Queued, token: u64) {
+        let grant = Grant {
+            owner: queued.owner,
+            token,
+            started: queued.since,
+            valid_until: self.settings.lease_end(queued.since),
+            tokens: PerNode::new(1, |_| Some(token)),
+            tokens_may_be_higher: false,
+            asked: PerNode::new(1, |_| None),
+            out: core::mem::take(&mut self.out),
+        };
+        self.phase = Phase::Ended(Some(Outcome::Won(grant)));
+    }
+
+    /// How long the node lets it wait, in ms. A node refuses more than the longest ttl.
     fn wait_ms(&self, now: Instant) -> u64 {
-        self.ends_at().map_or(0, |at| at.left_ms(now).clamp(1, limits::TTL_MS_MAX))
+        self.ends_at().map_or(WAIT_FOREVER_MS, |at| at.left_ms(now).clamp(1, limits::TTL_MS_MAX))
     }
 
     /// The queue node has granted. That lease began at an unknown time, so it is asked for again with all others.
@@ -443,7 +496,7 @@ fn may_still_wait(reply: &Reply) -> bool {
 }
 
 /// Whether so many nodes refuse for good that no majority is left.
-fn is_hopeless(failures: &PerNode<Option<Failure>>, settings: &Settings) -> bool {
+pub(super) fn is_hopeless(failures: &PerNode<Option<Failure>>, settings: &Settings) -> bool {
     let refusing = failures.count(|failure| failure.as_ref().is_some_and(|failure| failure.kind.is_final()));
     settings.nodes.saturating_sub(refusing) < settings.majority()
 }

@@ -9,11 +9,10 @@
 //! after a renewal that succeeds without it. If too few nodes count, the lock is lost.
 
 use lockfence_core::clock::{Instant, sooner};
-use lockfence_core::ids::Mode;
 
-use super::attempt::Grant;
 use super::message::{Command, Effect, Failure, FailureKind, Outbox, OwnerId, Reply, SendId};
 use super::nodes::{NodeId, PerNode};
+use super::round::Grant;
 use super::settings::{Context, Settings};
 
 /// How often the nodes are asked whether the token is still valid: once a second.
@@ -78,6 +77,7 @@ pub struct Hold {
     settings: Settings,
     owner: OwnerId,
     token: u64,
+    tokens_may_be_higher: bool,
     nodes: PerNode<AtNode>,
     /// When the last renewal that a majority granted was sent.
     granted_at: Instant,
@@ -105,6 +105,7 @@ impl Hold {
             settings,
             owner: grant.owner,
             token: grant.token,
+            tokens_may_be_higher: grant.tokens_may_be_higher,
             nodes: PerNode::new(settings.nodes, at_node),
             granted_at: grant.started,
             renewed_at: grant.started,
@@ -156,6 +157,27 @@ impl Hold {
         }
     }
 
+    /// Renews the lease now, even if it is not renewed otherwise. [`Self::extended`] tells the result.
+    pub(crate) fn extend(&mut self, cx: &mut Context<'_>) {
+        if self.valid_until(cx.mono()).is_some() {
+            self.renew(cx);
+        }
+    }
+
+    /// The result of the renewal that began at `began`, or why the nodes failed; `None` while it is open.
+    pub(crate) fn extended(
+        &self,
+        began: Instant,
+        now: Instant,
+    ) -> Option<Result<(), PerNode<Option<String>>>> {
+        self.valid_until(now)?;
+        if self.granted_at >= began {
+            return Some(Ok(()));
+        }
+        let is_open = |at: &&AtNode| at.open.iter().any(|(_, question)| *question == Question::Extend(began));
+        (self.nodes.count(is_open) == 0).then(|| Err(self.reasons(now)))
+    }
+
     /// Does what is due.
     pub fn on_time(&mut self, cx: &mut Context<'_>) {
         let now = cx.mono();
@@ -201,10 +223,8 @@ impl Hold {
                 at.granted_at = Some(self.renewed_at);
             }
             (Question::Extend(sent), Reply::Done(true)) => at.granted_at = at.granted_at.max(Some(sent)),
-            // At a node of a quorum, a shared lease may have a higher token. A renewal tells whether it is still there.
-            (Question::Check, Reply::Done(false))
-                if self.settings.mode == Mode::Shared && self.settings.nodes > 1 =>
-            {
+            // The lease may have a higher token. A renewal tells whether it is still there.
+            (Question::Check, Reply::Done(false)) if self.tokens_may_be_higher => {
                 at.token = None;
                 self.next_renewal = self.next_renewal.map(|_| now);
             }
@@ -259,7 +279,7 @@ impl Hold {
         }
         // If this renewal fails, the next one is soon.
         let pause_us = self.settings.node_timeout_us.max(self.settings.ttl_us() / 12);
-        self.next_renewal = Some(now.plus_us(cx.jittered(pause_us)));
+        self.next_renewal = self.next_renewal.map(|_| now.plus_us(cx.jittered(pause_us)));
         self.next_check = now.plus_us(CHECK_EVERY_US);
     }
 
@@ -305,7 +325,8 @@ impl Hold {
     }
 
     fn expire(&mut self, now: Instant) {
-        let nodes = self.reasons(now);
+        // If this program has stalled since its last deadline, the nodes are not to blame for that time.
+        let nodes = self.reasons(self.deadline().unwrap_or(now));
         let silent = nodes.count(|reason| reason.is_some());
         let loss = if self.next_renewal.is_some()
             && self.settings.nodes.saturating_sub(silent) < self.settings.majority()
@@ -335,7 +356,7 @@ impl Hold {
                 None if at.lease == LeaseState::Missing && at.granted_at.is_some() => {
                     Some("the lease is gone".to_owned())
                 }
-                None => (silent_us > silent_from).then_some(silent),
+                None => (silent_us > silent_from && !at.open.is_empty()).then_some(silent),
             }
         })
     }

@@ -8,6 +8,9 @@ use lockfence_core::clock::Instant;
 use super::nodes::NodeId;
 use crate::owner::Owner;
 
+/// The server's way to write a wait without limit.
+pub(crate) const WAIT_FOREVER_MS: u64 = 0;
+
 /// The owner of a lease: 128 random bits, drawn for one try and never used for another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OwnerId(pub u128);
@@ -79,8 +82,7 @@ pub enum Effect {
     },
     /// Close the connection of that waiting request, so that the node takes it out of its queue.
     Abandon(SendId),
-    /// Send RELEASE to these nodes, and a moment later again to those that did not answer 1: an ACQUIRE may have
-    /// overtaken the first one. If both are lost the lease expires.
+    /// Run a [`Release`](super::Release) in the background.
     Release {
         /// The owner. It is not used again.
         owner: OwnerId,

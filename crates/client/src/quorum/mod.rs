@@ -1,8 +1,10 @@
 //! The quorum protocol: what a client of N independent nodes sends, when it holds a lock, and until when.
 //!
-//! There are two state machines. Each gets replies and the time, and returns what to send and when to call it again:
+//! Each state machine gets replies and the time, and returns what to send and when to call it again:
 //! - [`Attempt`] gets a lock. It asks all nodes at once (a [`Round`]); if the lock is taken it queues at one of them.
-//! - [`Hold`] keeps the lock: it renews the lease, notices a loss and says why, and releases.
+//! - [`Hold`] keeps the lock: it renews the lease, notices a loss and says why.
+//! - [`Release`] ends the leases of a lock, or of a try that failed.
+//! - `Resume` takes over a lock from another process.
 //!
 //! # Invariants
 //! - No clock, no socket, no randomness of its own: the time and the random bits come with each call ([`Context`]).
@@ -14,12 +16,17 @@ mod attempt;
 mod hold;
 mod message;
 mod nodes;
+mod release;
+mod resume;
 mod round;
 mod settings;
 
-pub use attempt::{Attempt, Grant, Outcome, WaitLimit};
+pub use attempt::{Attempt, Outcome, WaitLimit};
 pub use hold::{Hold, Loss};
+pub(crate) use message::WAIT_FOREVER_MS;
 pub use message::{Command, Contention, Effect, Failure, FailureKind, OwnerId, Reply, SendId};
 pub use nodes::{NodeId, PerNode, order};
-pub use round::Round;
+pub use release::{Release, Released};
+pub(crate) use resume::Resume;
+pub use round::{Grant, Round};
 pub use settings::{Context, Settings};

@@ -2,11 +2,15 @@
 //!
 //! Usually all nodes answer with the token `MINTOKEN`, and the round is won when a majority did. Otherwise T is the
 //! lowest token that a majority can reach: nodes below it are raised to T with EXTEND, which acts on a live lease only.
-//! The round is won when a majority has the token T.
+//! The round is won when a majority has exactly the token T: a node with a higher one may have given T to a rival.
+//!
+//! After restarts a node may refuse T as too far ahead. T is then chosen again without that node. Higher tokens count only
+//! if no token is within reach of a majority.
 //!
 //! A round counts only replies to its own requests: a lease that began before [`Round::started`] proves nothing.
 
 use lockfence_core::clock::Instant;
+use lockfence_core::ids::Mode;
 
 use super::message::{Command, Contention, Failure, FailureKind, Outbox, OwnerId, Reply, SendId};
 use super::nodes::{NodeId, PerNode};
@@ -31,8 +35,8 @@ pub(super) enum Ballot {
     },
     /// Granted, with that token.
     Granted(u64),
-    /// Granted, but T is too far ahead of this node's clock. The lease still keeps others out.
-    Below,
+    /// Granted with that token, but T is too far ahead of this node's clock. The lease still keeps others out.
+    Below(u64),
     /// Another client has the lock, or this owner's lease is lost.
     Taken(Contention),
     Failed(Failure),
@@ -44,8 +48,40 @@ pub(super) enum Question {
     Grant,
     /// ACQUIRE without it: the node refused it as too far ahead of its clock.
     GrantAnyToken,
-    /// EXTEND to T.
-    Raise,
+    /// EXTEND from that token to T.
+    Raise(u64),
+    /// EXTEND of a lease that another process took.
+    Resume,
+}
+
+impl Ballot {
+    /// The token of the owner's lease at this node.
+    pub(super) const fn token(&self) -> Option<u64> {
+        match self {
+            Self::Granted(token) | Self::Below(token) => Some(*token),
+            _ => None,
+        }
+    }
+}
+
+/// A lock that was won.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Grant {
+    /// The owner of its leases.
+    pub owner: OwnerId,
+    /// The fencing token.
+    pub token: u64,
+    /// When the clock was read for the round that won it.
+    pub started: Instant,
+    /// Until when it is surely held.
+    pub valid_until: Instant,
+    /// This owner's token at each node that granted it.
+    pub tokens: PerNode<Option<u64>>,
+    /// Whether a node may have a higher token for this owner than `tokens` says.
+    pub(super) tokens_may_be_higher: bool,
+    /// Requests of that round that slower nodes have not answered yet. Hand in the answers to the [`Hold`](super::Hold).
+    pub(super) asked: PerNode<Option<SendId>>,
+    pub(super) out: Outbox,
 }
 
 /// A round.
@@ -74,13 +110,33 @@ impl Round {
         now: Instant,
         out: &mut Outbox,
     ) -> Self {
-        let by = settings.node_deadline(now);
         let command = Command::Acquire { owner, min_token: Some(min_token), wait_ms: None };
-        let ballots = PerNode::new(settings.nodes, |node| Ballot::Asked {
-            id: out.send(node, command, Some(by)),
-            by,
-            question: Question::Grant,
-        });
+        Self { lost_before, ..Self::ask_all(settings, owner, command, Question::Grant, now, out) }
+    }
+
+    /// Asks all nodes to renew the leases of a lock that was won with `token`.
+    pub(super) fn resume(
+        settings: Settings,
+        owner: OwnerId,
+        token: u64,
+        now: Instant,
+        out: &mut Outbox,
+    ) -> Self {
+        let command = Command::Extend { owner, min_token: (settings.nodes > 1).then_some(token) };
+        Self { token: Some(token), ..Self::ask_all(settings, owner, command, Question::Resume, now, out) }
+    }
+
+    fn ask_all(
+        settings: Settings,
+        owner: OwnerId,
+        command: Command,
+        question: Question,
+        now: Instant,
+        out: &mut Outbox,
+    ) -> Self {
+        let by = settings.node_deadline(now);
+        let ask = |node| Ballot::Asked { id: out.send(node, command, Some(by)), by, question };
+        let ballots = PerNode::new(settings.nodes, ask);
         Self {
             settings,
             owner,
@@ -89,7 +145,7 @@ impl Round {
             token: None,
             settles_at: None,
             is_over: false,
-            lost_before,
+            lost_before: 0,
         }
     }
 
@@ -118,10 +174,12 @@ impl Round {
         });
         let Some((node, by, question)) = asked else { return };
         self.ballots[node] = match (question, reply) {
-            (Question::Raise, Reply::Done(true)) => self.token.map_or(Ballot::Below, Ballot::Granted),
-            (Question::Raise, Reply::Done(false)) => Ballot::Taken(Contention::default()),
-            (Question::Raise, Reply::Failed(failure)) if failure.kind == FailureKind::TooFarAhead => {
-                Ballot::Below
+            (Question::Raise(_) | Question::Resume, Reply::Done(is_held)) => match self.token {
+                Some(token) if is_held => Ballot::Granted(token),
+                _ => Ballot::Taken(Contention::default()),
+            },
+            (Question::Raise(own), Reply::Failed(failure)) if failure.kind == FailureKind::TooFarAhead => {
+                Ballot::Below(own)
             }
             // A clock far ahead of this node's, this client's or another node's, must not shut the node out.
             (Question::Grant, Reply::Failed(failure)) if failure.kind == FailureKind::TooFarAhead => {
@@ -164,17 +222,67 @@ impl Round {
 
     pub(super) fn verdict(&self, now: Instant) -> Verdict {
         let majority = self.settings.majority();
-        let is_level = |ballot: &&Ballot| match ballot {
-            Ballot::Granted(own) => self.token.is_none_or(|token| *own == token),
-            _ => false,
-        };
-        let (level, asked) = (self.ballots.count(is_level), self.ballots.count(is_asked));
+        if now >= self.valid_until() {
+            return Verdict::Lost;
+        }
+        let (level, asked) = (self.level(), self.ballots.count(is_asked));
         match self.token {
-            _ if now >= self.valid_until() => Verdict::Lost,
             Some(token) if level >= majority => Verdict::Won(token),
+            Some(_) if let Some(token) = self.token_out_of_reach() => Verdict::Won(token),
             Some(_) if level.saturating_add(asked) >= majority => Verdict::Pending,
             _ if self.is_settled() => Verdict::Lost,
             _ => Verdict::Pending,
+        }
+    }
+
+    /// How many nodes have exactly T.
+    fn level(&self) -> usize {
+        self.ballots.count(|ballot| matches!(ballot, Ballot::Granted(own) if Some(*own) == self.token))
+    }
+
+    /// Whether refusals have left T without a majority.
+    fn is_token_refused(&self) -> bool {
+        let is_raising =
+            |ballot: &&Ballot| matches!(ballot, Ballot::Asked { question: Question::Raise(_), .. });
+        self.ballots.count(|ballot| matches!(ballot, Ballot::Below(_))) > 0
+            && self.ballots.count(is_raising) == 0
+            && self.is_settled()
+            && self.level() < self.settings.majority()
+    }
+
+    /// If no majority can be raised to one token: the token that a majority has not passed, and a majority has reached.
+    fn token_out_of_reach(&self) -> Option<u64> {
+        if !self.is_token_refused() {
+            return None;
+        }
+        let token = self.lowest_for_majority(Ballot::token)?;
+        let reached = self.ballots.count(|ballot| ballot.token() >= Some(token));
+        (reached >= self.settings.majority()).then_some(token)
+    }
+
+    /// The lowest of these tokens that a majority has not passed.
+    fn lowest_for_majority(&self, token: impl Fn(&Ballot) -> Option<u64>) -> Option<u64> {
+        let mut tokens: Vec<u64> = self.ballots.iter().filter_map(|(_, ballot)| token(ballot)).collect();
+        tokens.sort_unstable();
+        tokens.get(self.settings.majority().checked_sub(1)?).copied()
+    }
+
+    /// The lock that this round has won with `token`.
+    pub(super) fn grant(&self, token: u64, out: Outbox) -> Grant {
+        let asked = |node| match self.ballots[node] {
+            Ballot::Asked { id, .. } => Some(id),
+            _ => None,
+        };
+        Grant {
+            owner: self.owner,
+            token,
+            started: self.started,
+            valid_until: self.valid_until(),
+            tokens: PerNode::new(self.settings.nodes, |node| self.ballots[node].token()),
+            // A node does not give a shared lease the token of another reader, but a higher one.
+            tokens_may_be_higher: self.settings.mode == Mode::Shared && self.settings.nodes > 1,
+            asked: PerNode::new(self.settings.nodes, asked),
+            out,
         }
     }
 
@@ -200,8 +308,8 @@ impl Round {
             self.settles_at = Some(now.plus_us(grace_us.saturating_mul(factor)));
         }
         self.is_over |= self.settles_at.is_some_and(|at| at <= now);
-        if self.token.is_none() {
-            self.token = self.choose_token();
+        if self.token.is_none() || self.is_token_refused() {
+            self.token = self.choose_token().or(self.token);
         }
         if let Some(token) = self.token {
             self.raise(token, now, out);
@@ -211,15 +319,12 @@ impl Round {
     /// Chooses T at once if a majority has it or all nodes have answered; otherwise when the slower nodes have had their time.
     /// So a single node whose clock is ahead does not determine T.
     fn choose_token(&self) -> Option<u64> {
-        let majority = self.settings.majority();
-        let mut tokens: Vec<u64> = self
-            .ballots
-            .iter()
-            .filter_map(|(_, ballot)| if let Ballot::Granted(token) = ballot { Some(*token) } else { None })
-            .collect();
-        tokens.sort_unstable();
-        let token = *tokens.get(majority.checked_sub(1)?)?;
-        let is_level = tokens.iter().filter(|own| **own == token).count() >= majority;
+        let token = self.lowest_for_majority(|ballot| match ballot {
+            Ballot::Granted(token) => Some(*token),
+            _ => None,
+        })?;
+        let is_level =
+            self.ballots.count(|ballot| **ballot == Ballot::Granted(token)) >= self.settings.majority();
         (is_level || self.is_settled()).then_some(token)
     }
 
@@ -228,9 +333,14 @@ impl Round {
         let by = self.settings.node_deadline(now);
         let command = Command::Extend { owner: self.owner, min_token: Some(token) };
         for (node, ballot) in self.ballots.iter_mut() {
-            if matches!(*ballot, Ballot::Granted(own) if own < token) {
-                *ballot =
-                    Ballot::Asked { id: out.send(node, command, Some(by)), by, question: Question::Raise };
+            if let Ballot::Granted(own) = *ballot
+                && own < token
+            {
+                *ballot = Ballot::Asked {
+                    id: out.send(node, command, Some(by)),
+                    by,
+                    question: Question::Raise(own),
+                };
             }
         }
     }

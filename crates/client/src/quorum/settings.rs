@@ -8,6 +8,8 @@ use lockfence_core::limits;
 
 use super::message::OwnerId;
 
+const PROBE_EVERY_US: u64 = 1_000_000;
+
 /// Passed to each call: the time, read just before, and a source of random bits.
 pub struct Context<'a> {
     /// This client's own clocks. `mono` must count suspended time and never step.
@@ -96,7 +98,7 @@ impl Settings {
 
     /// How often a waiter asks its queue node whether it still waits there: once a second, by default.
     pub(super) fn probe_every_us(&self) -> u64 {
-        (self.ttl_us() / 30).max(self.node_timeout_us)
+        (self.ttl_us() / 30).min(PROBE_EVERY_US).max(self.node_timeout_us)
     }
 
     pub(super) const fn ttl_us(&self) -> u64 {

@@ -1,19 +1,19 @@
 //! Which server of a cluster has a key: learned from redirects, not from the whole map.
 //!
-//! If the owner of a slot is unknown, the request goes to any server, which redirects it. An owner that does not answer is
-//! forgotten. A redirected request was not carried out, so it can be sent again.
+//! If the owner of a slot is unknown, the request goes to a server that has not failed, which redirects it. An owner that does
+//! not answer is forgotten. A redirected request was not carried out, so it can be sent again.
 //!
-//! The cluster client of redis-rs would need a connection to every server for each request that waits.
+//! The cluster client of redis-rs sends commands again whose outcome is unknown, and would need a connection to every server
+//! for each request that waits.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crc::{CRC_16_XMODEM, Crc};
-use redis::{ServerError, Value};
+use redis::{ConnectionAddr, ServerError, Value};
 
 use super::connect::Server;
-use super::identity::Identity;
-use super::pool::{ConnectionPool, Endpoint};
+use super::pool::{Checks, ConnectionPool};
 use super::wire::bytes;
 
 const SLOTS: u16 = 16_384;
@@ -21,8 +21,6 @@ const SLOTS: u16 = 16_384;
 /// The nodes of a cluster, as far as they are known.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    /// A configured server. Its login and TLS settings are used for all others.
-    like: Server,
     map: Mutex<Map>,
 }
 
@@ -30,7 +28,7 @@ pub(crate) struct Cluster {
 struct Map {
     owners: HashMap<u16, Arc<ConnectionPool>>,
     pools: Vec<(String, Arc<ConnectionPool>)>,
-    /// The index of the next server to ask about an unknown slot.
+    /// The index of the server to ask about an unknown slot.
     turn: usize,
 }
 
@@ -68,25 +66,33 @@ impl<'a> Redirect<'a> {
 }
 
 impl Cluster {
-    /// A cluster with those servers, and perhaps others. `None` if there are none.
-    pub(crate) fn new(seeds: &[Server], identity: Option<&Identity>) -> Option<Self> {
-        let like = seeds.first()?.clone();
+    /// A cluster with those servers, and perhaps others.
+    pub(crate) fn new(seeds: &[Server], checks: &Checks) -> Self {
         let pool = |info: &Server| {
-            let pool = ConnectionPool::new(Endpoint::Fixed(info.clone()), identity.cloned());
+            let pool = ConnectionPool::new(info.clone(), checks.clone());
             (info.addr().to_string(), Arc::new(pool))
         };
         let pools = seeds.iter().map(pool).collect();
-        Some(Self { like, map: Mutex::new(Map { pools, ..Map::default() }) })
+        Self { map: Mutex::new(Map { pools, ..Map::default() }) }
     }
 
     /// The owner of that slot, or a server that will redirect to it.
     pub(crate) fn pool(&self, slot: u16) -> Option<Arc<ConnectionPool>> {
+        let map = self.map();
+        map.owners.get(&slot).or_else(|| map.pools.get(map.turn).map(|(_, pool)| pool)).cloned()
+    }
+
+    /// The owner of that slot, if it is known.
+    pub(crate) fn owner(&self, slot: u16) -> Option<Arc<ConnectionPool>> {
+        self.map().owners.get(&slot).cloned()
+    }
+
+    /// Notes that `pool` has served a request for that slot.
+    pub(crate) fn confirm(&self, slot: u16, pool: &Arc<ConnectionPool>) {
         let mut map = self.map();
-        if let Some(owner) = map.owners.get(&slot) {
-            return Some(owner.clone());
+        if map.pools.len() > 1 {
+            map.owners.entry(slot).or_insert_with(|| pool.clone());
         }
-        map.turn = map.turn.checked_add(1).filter(|turn| *turn < map.pools.len()).unwrap_or(0);
-        map.pools.get(map.turn).map(|(_, pool)| pool.clone())
     }
 
     /// The server that the redirect of `from` leads to.
@@ -106,11 +112,12 @@ impl Cluster {
         }
     }
 
-    /// Forgets the owner of a slot after it did not answer.
-    pub(crate) fn forget(&self, slot: u16, pool: &Arc<ConnectionPool>) {
+    /// Forgets the slots of a server that has failed, and turns to another one.
+    pub(crate) fn forget(&self, pool: &Arc<ConnectionPool>) {
         let mut map = self.map();
-        if map.owners.get(&slot).is_some_and(|owner| Arc::ptr_eq(owner, pool)) {
-            map.owners.remove(&slot);
+        map.owners.retain(|_, owner| !Arc::ptr_eq(owner, pool));
+        if map.pools.get(map.turn).is_some_and(|(_, asked)| Arc::ptr_eq(asked, pool)) {
+            map.turn = (map.turn + 1) % map.pools.len();
         }
     }
 
@@ -139,17 +146,20 @@ impl Cluster {
     fn pool_to(&self, to: &str, from: &ConnectionPool) -> Option<Arc<ConnectionPool>> {
         let (host, port) = to.rsplit_once(':')?;
         let host = match host.trim_start_matches('[').trim_end_matches(']') {
-            "" => from.endpoint().host()?,
+            "" => match from.server().addr() {
+                ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => host,
+                _ => return None,
+            },
             "?" => return None, // the server does not know it
             host => host,
         };
-        let info = self.like.at(host, port.parse().ok()?);
+        let info = from.server().at(host, port.parse().ok()?);
         let name = info.addr().to_string();
         let mut map = self.map();
         if let Some((_, pool)) = map.pools.iter().find(|(other, _)| *other == name) {
             return Some(pool.clone());
         }
-        let pool = Arc::new(from.beside(Endpoint::Fixed(info)));
+        let pool = Arc::new(from.beside(info));
         map.pools.push((name, pool.clone()));
         Some(pool)
     }
@@ -179,7 +189,7 @@ fn split_at(bytes: &[u8], byte: u8) -> Option<(&[u8], &[u8])> {
 mod tests {
     use redis::IntoConnectionInfo as _;
 
-    use super::{Cluster, Redirect, Server, slot};
+    use super::{Checks, Cluster, Redirect, Server, slot};
 
     fn seed() -> Server {
         "redis://user:secret@first:7000"
@@ -200,7 +210,7 @@ mod tests {
             ("7001", None),
             ("host:seven", None),
         ] {
-            let cluster = Cluster::new(&[seed()], None).unwrap_or_else(|| unreachable!());
+            let cluster = Cluster::new(&[seed()], &Checks::default());
             let first = cluster.pool(5).unwrap_or_else(|| unreachable!());
             let pool = cluster.follow(Redirect::Moved { slot: 5, to }, &first);
             let known = cluster
@@ -229,7 +239,7 @@ mod tests {
             ("123456789", 12739),
             ("lock:{acct:42}", slot(b"acct:42")),
             ("{}foo", 9500),
-            ("foo{", slot(b"foo{")),
+            ("foo{", 7673),
             ("a{b}{c}", slot(b"b")),
         ] {
             assert_eq!(slot(key.as_bytes()), number, "{key}");

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redis::Value;
-use redis::aio::MultiplexedConnection;
+use redis::aio::MultiplexedConnection as Connection;
 
 use crate::error::ConfigError;
 use crate::quorum::{Failure, FailureKind};
@@ -57,7 +57,7 @@ impl Identities {
 
 impl Identity {
     /// Refuses a connection to a server that has a vote already.
-    pub(crate) async fn check(&self, connection: &mut MultiplexedConnection) -> Result<(), Failure> {
+    pub(crate) async fn check(&self, connection: &mut Connection) -> Result<(), Failure> {
         let mut info = redis::cmd("INFO");
         info.arg("server");
         let answer = connection.send_packed_command(&info).await;

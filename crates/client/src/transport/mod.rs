@@ -5,8 +5,10 @@ pub(crate) mod connect;
 pub(crate) mod identity;
 pub(crate) mod node;
 pub(crate) mod pool;
+pub(crate) mod request;
 pub(crate) mod tls;
 pub(crate) mod wire;
 
 mod cluster;
+mod group_commit;
 mod sentinel;

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::ServerError;
+use redis::{Cmd, Value};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, Redirect, slot};
 use super::connect::Server;
 use super::identity::Identity;
-use super::pool::{ConnectionPool, Endpoint, Request, deadline};
-use super::sentinel::Sentinels;
+use super::pool::{Checks, ConnectionPool, deadline};
+use super::request::Request;
+use super::sentinel::{Primary, Sentinels};
 use super::wire::{Answer, refusal};
 use crate::quorum::{Failure, FailureKind};
 
@@ -18,6 +19,8 @@ use crate::quorum::{Failure, FailureKind};
 const HOPS_MAX: u32 = 8;
 /// Pause before a request is sent again after a temporary refusal.
 const PAUSE: Duration = Duration::from_millis(20);
+/// How often a waiting request checks that its server still has the lock.
+const WATCH_EVERY: Duration = Duration::from_millis(250);
 
 /// A node, as configured.
 #[derive(Clone, Debug)]
@@ -38,39 +41,36 @@ pub(crate) enum Place {
     Cluster(Vec<Server>),
 }
 
-/// How requests reach a node.
+/// Finds the server that has a key now.
 #[derive(Debug)]
-enum Transport {
-    Server(Arc<ConnectionPool>),
-    /// The pool asks the sentinels for each connection.
-    Sentinel(Arc<ConnectionPool>),
-    Cluster(Box<Cluster>),
+enum Router {
+    Fixed(Arc<ConnectionPool>),
+    Sentinel(Arc<Primary>),
+    Cluster(Cluster),
 }
 
 /// A node and the connections to it.
 #[derive(Debug)]
 pub(crate) struct Node {
     target: Target,
-    transport: Option<Transport>,
+    router: Router,
+}
+
+/// Which connections a request uses. Requests in one lane never wait behind those in another.
+#[derive(Clone, Copy)]
+enum Lane {
+    Shared,
+    Waiting,
+    Durable,
 }
 
 /// How to send one request.
 #[derive(Clone, Copy)]
 struct Route {
+    lane: Lane,
     slot: u16,
-    until: Option<Instant>,
-    /// Set if the request needs its own connection: how long opening one may take.
-    alone: Option<Duration>,
-}
-
-impl Route {
-    async fn send(self, pool: &ConnectionPool, request: &Request) -> Answer {
-        let left = self.until.map(left);
-        match self.alone {
-            Some(connect_within) => pool.send_alone(request, connect_within, left).await,
-            None => pool.send(request, left.unwrap_or(Duration::MAX)).await,
-        }
-    }
+    connect_within: Duration,
+    until: Instant,
 }
 
 /// What to do about an answer.
@@ -88,17 +88,18 @@ enum Next {
 impl Node {
     /// `identity` is set for the nodes of a quorum.
     pub(crate) fn new(target: Target, identity: Option<Identity>) -> Self {
-        let pool = |endpoint, identity| Arc::new(ConnectionPool::new(endpoint, identity));
-        let transport = match &target.place {
-            Place::Server(info) => Some(Transport::Server(pool(Endpoint::Fixed(info.clone()), identity))),
-            Place::Sentinel(sentinels) => {
-                Some(Transport::Sentinel(pool(Endpoint::Primary(sentinels.clone()), identity)))
+        let checks = Checks { identity, is_primary: false };
+        let router = match &target.place {
+            // Redirects could lead several nodes of a quorum to one server.
+            Place::Server(server) if checks.identity.is_some() => {
+                Router::Fixed(Arc::new(ConnectionPool::new(server.clone(), checks)))
             }
-            Place::Cluster(seeds) => {
-                Cluster::new(seeds, identity.as_ref()).map(|cluster| Transport::Cluster(Box::new(cluster)))
-            }
+            // It may turn out to be part of a cluster.
+            Place::Server(server) => Router::Cluster(Cluster::new(std::slice::from_ref(server), &checks)),
+            Place::Cluster(seeds) => Router::Cluster(Cluster::new(seeds, &checks)),
+            Place::Sentinel(sentinels) => Router::Sentinel(Arc::new(Primary::new(sentinels, checks))),
         };
-        Self { target, transport }
+        Self { target, router }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -111,65 +112,110 @@ impl Node {
 
     /// Sends `request`, which is about `key`, on a shared connection.
     pub(crate) async fn send(&self, request: impl Into<Request>, key: &[u8], within: Duration) -> Answer {
-        let route = Route { slot: slot(key), until: Some(deadline(within)), alone: None };
+        let route =
+            Route { lane: Lane::Shared, slot: slot(key), connect_within: within, until: deadline(within) };
         self.carry_out(request.into(), route).await
     }
 
-    /// Sends `request`, which is about `key`, on a connection of its own, which closes if this future is dropped.
-    pub(crate) async fn send_alone(
+    /// Sends a request that waits in the queue of the lock `key`. Its connection closes if this future is dropped.
+    pub(crate) async fn send_waiting(&self, cmd: Cmd, key: &[u8], connect_within: Duration) -> Answer {
+        let route =
+            Route { lane: Lane::Waiting, slot: slot(key), connect_within, until: deadline(Duration::MAX) };
+        self.carry_out(cmd.into(), route).await
+    }
+
+    /// Sends a write to `key`, followed by commands that wait until replicas or the disk have it.
+    pub(crate) async fn send_durable(
         &self,
-        request: impl Into<Request>,
+        cmds: Vec<Cmd>,
         key: &[u8],
         connect_within: Duration,
-        within: Option<Duration>,
+        within: Duration,
     ) -> Answer {
-        let route = Route { slot: slot(key), until: within.map(deadline), alone: Some(connect_within) };
-        self.carry_out(request.into(), route).await
+        let route = Route { lane: Lane::Durable, slot: slot(key), connect_within, until: deadline(within) };
+        self.carry_out(Request::batch(cmds), route).await
     }
 
     /// All servers that have keys: one, or those of a cluster, which is asked for them.
     pub(crate) async fn servers(&self, within: Duration) -> Result<Vec<Arc<ConnectionPool>>, Failure> {
-        let here = self.pool(0).ok_or_else(no_server)?;
-        let Some(Transport::Cluster(cluster)) = &self.transport else { return Ok(vec![here]) };
+        let here = self.pool(0, within).await?;
+        let Router::Cluster(cluster) = &self.router else { return Ok(vec![here]) };
         let mut cmd = redis::cmd("CLUSTER");
         cmd.arg("SLOTS");
-        let slots = self.send(cmd, b"", within).await?;
-        cluster.primaries(&slots, &here).ok_or_else(|| {
-            Failure::new(FailureKind::Refused, "the cluster names no servers for some of its slots")
-        })
+        match (self.send(cmd, b"", within).await?, &self.target.place) {
+            (Value::ServerError(_), Place::Server(_)) => Ok(vec![here]),
+            (slots, _) => cluster.primaries(&slots, &here).ok_or_else(|| {
+                Failure::new(FailureKind::Refused, "the cluster names no servers for some of its slots")
+            }),
+        }
     }
 
-    fn pool(&self, slot: u16) -> Option<Arc<ConnectionPool>> {
-        match self.transport.as_ref()? {
-            Transport::Server(pool) | Transport::Sentinel(pool) => Some(pool.clone()),
-            Transport::Cluster(cluster) => cluster.pool(slot),
+    async fn pool(&self, slot: u16, within: Duration) -> Result<Arc<ConnectionPool>, Failure> {
+        match &self.router {
+            Router::Fixed(pool) => Ok(pool.clone()),
+            Router::Sentinel(primary) => primary.pool(within).await,
+            Router::Cluster(cluster) => cluster.pool(slot).ok_or_else(no_server),
         }
     }
 
     /// Sends `request`, and follows redirects while there is time.
     async fn carry_out(&self, mut request: Request, route: Route) -> Answer {
-        let mut pool = self.pool(route.slot).ok_or_else(no_server)?;
-        let mut answer = route.send(&pool, &request).await;
+        let mut pool = self.pool(route.slot, route.connect_within).await?;
+        let mut answer = self.send_to(&pool, &request, route).await;
         for _ in 0..HOPS_MAX {
-            let next = self.next(&answer, &pool, route.slot);
-            if matches!(next, Next::Take) || route.until.is_some_and(|until| left(until) <= PAUSE) {
-                break;
-            }
-            match next {
-                Next::Redirect { to, asking } => (pool, request.asking) = (to, asking),
-                Next::Retry | Next::Take => tokio::time::sleep(PAUSE).await,
-            }
-            answer = route.send(&pool, &request).await;
+            (pool, request.asking) = match self.next(&answer, &pool, &request, route.slot) {
+                Next::Redirect { to, asking } if !left(route.until).is_zero() => (to, asking),
+                Next::Retry if left(route.until) > PAUSE => {
+                    tokio::time::sleep(PAUSE).await;
+                    (self.pool(route.slot, route.connect_within).await?, false)
+                }
+                _ => break,
+            };
+            answer = self.send_to(&pool, &request, route).await;
         }
-        answer
+        answer.map_err(|failure| match self.router {
+            // The node's name does not have this address.
+            Router::Sentinel(_) => {
+                Failure::new(failure.kind, format!("{}: {}", pool.server().addr(), failure.text))
+            }
+            Router::Fixed(_) | Router::Cluster(_) => failure,
+        })
     }
 
-    fn next(&self, answer: &Answer, pool: &Arc<ConnectionPool>, slot: u16) -> Next {
-        match (&self.transport, refusal(answer)) {
-            // The pool opens a new connection, and so asks the sentinels again.
-            (Some(Transport::Sentinel(_)), Some(error)) if error.code() == "READONLY" => Next::Retry,
-            (Some(Transport::Cluster(cluster)), error) => next_in(cluster, answer, error, pool, slot),
-            _ => Next::Take,
+    async fn send_to(&self, pool: &Arc<ConnectionPool>, request: &Request, route: Route) -> Answer {
+        match route.lane {
+            Lane::Shared => pool.send(request, left(route.until)).await,
+            Lane::Durable => pool.send_durable(request, route.connect_within, left(route.until)).await,
+            // In a box, so that the futures of all other requests stay small.
+            Lane::Waiting => Box::pin(self.wait_at(pool, request, route)).await,
+        }
+    }
+
+    /// Waits until the server answers or is replaced: an old primary may hang, or not know of the failover.
+    async fn wait_at(&self, pool: &Arc<ConnectionPool>, request: &Request, route: Route) -> Answer {
+        let mut waiting = std::pin::pin!(pool.send_waiting(request, route.connect_within));
+        loop {
+            if let Ok(answer) = tokio::time::timeout(WATCH_EVERY, &mut waiting).await {
+                return answer;
+            }
+            let current = match &self.router {
+                Router::Sentinel(primary) => primary.pool(route.connect_within).await.ok(),
+                Router::Cluster(cluster) if !request.asking => cluster.owner(route.slot),
+                Router::Fixed(_) | Router::Cluster(_) => None,
+            };
+            if current.is_some_and(|current| !Arc::ptr_eq(&current, pool)) {
+                return Err(Failure::new(FailureKind::Unknown, "another server has taken over"));
+            }
+        }
+    }
+
+    fn next(&self, answer: &Answer, pool: &Arc<ConnectionPool>, request: &Request, slot: u16) -> Next {
+        match &self.router {
+            Router::Sentinel(_) if refusal(answer).is_some_and(|error| error.code() == "READONLY") => {
+                Next::Retry
+            }
+            Router::Cluster(cluster) => next_in(cluster, answer, pool, request, slot),
+            Router::Fixed(_) | Router::Sentinel(_) => Next::Take,
         }
     }
 }
@@ -177,29 +223,29 @@ impl Node {
 fn next_in(
     cluster: &Cluster,
     answer: &Answer,
-    error: Option<&ServerError>,
     pool: &Arc<ConnectionPool>,
+    request: &Request,
     slot: u16,
 ) -> Next {
-    let redirect = error.and_then(Redirect::of);
-    match (redirect, error) {
-        (Some(Redirect::TryAgain), _) => return Next::Retry,
-        (Some(redirect), _) => {
-            if let Some(to) = cluster.follow(redirect, pool) {
+    match (answer, refusal(answer)) {
+        (_, Some(error)) => match Redirect::of(error) {
+            Some(Redirect::TryAgain) => return Next::Retry,
+            Some(redirect) if let Some(to) = cluster.follow(redirect, pool) => {
                 return Next::Redirect { to, asking: matches!(redirect, Redirect::Ask { .. }) };
             }
+            None if matches!(error.code(), "CLUSTERDOWN" | "READONLY" | "MASTERDOWN") => cluster.forget(pool),
+            _ => {}
+        },
+        (Ok(_), None) if !request.asking => cluster.confirm(slot, pool),
+        // `Refused` comes from the pool itself, and says nothing about the server.
+        (Err(failure), None) if failure.kind != FailureKind::Refused => {
+            cluster.forget(pool);
+            let other = cluster.pool(slot).filter(|other| !Arc::ptr_eq(other, pool));
+            if let (FailureKind::NotSent, Some(to)) = (failure.kind, other) {
+                return Next::Redirect { to, asking: false };
+            }
         }
-        (None, Some(error)) if matches!(error.code(), "CLUSTERDOWN" | "READONLY" | "MASTERDOWN") => {
-            cluster.forget(slot, pool);
-        }
-        (None, _) => {}
-    }
-    if let Err(failure) = answer {
-        cluster.forget(slot, pool);
-        let other = cluster.pool(slot).filter(|other| !Arc::ptr_eq(other, pool));
-        if let (FailureKind::NotSent, Some(to)) = (failure.kind, other) {
-            return Next::Redirect { to, asking: false };
-        }
+        _ => {}
     }
     Next::Take
 }

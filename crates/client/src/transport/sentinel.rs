@@ -1,19 +1,32 @@
-//! Asking sentinels which server is the primary.
+//! Following the primary that sentinels name.
 //!
-//! They are asked for each new connection, because a primary that was replaced may still answer. The server must confirm its
-//! role on the new connection itself. (The sentinel client of redis-rs uses another connection for that, and has no time
-//! limits.)
+//! A primary that was replaced goes on answering as one, for seconds or until a partition ends. So the sentinels are asked
+//! again and again while the node is in use. They disagree during a failover: the highest configuration epoch is the latest.
+//!
+//! The sentinel client of redis-rs asks only when it connects, and takes the first answer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::Value;
-use redis::aio::MultiplexedConnection;
-use tokio::task::JoinSet;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::connect::Server;
-use super::wire::line;
+use super::pool::{Checks, ConnectionPool};
+use super::request::Request;
+use super::wire::{self, bytes, command_of, field};
 use crate::clock;
 use crate::quorum::{Failure, FailureKind};
+
+/// How often each sentinel is asked while requests are sent.
+const ASK_EVERY: Duration = Duration::from_millis(200);
+/// After this long without a question, a request waits for new reports.
+const STALE_AFTER: Duration = Duration::from_millis(500);
+/// How long it waits for slow sentinels, if a primary is known.
+const PATIENCE: Duration = Duration::from_millis(50);
+/// How long a sentinel may take, at least.
+const REPORT_WITHIN: Duration = Duration::from_secs(1);
 
 /// A primary's name, and the sentinels that know its address.
 #[derive(Clone, Debug)]
@@ -25,116 +38,181 @@ pub(crate) struct Sentinels {
     pub(crate) server: Server,
 }
 
-type Address = (String, u16);
+/// What one sentinel says about the primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Report {
+    /// `None` if the user may not ask for it.
+    epoch: Option<u64>,
+    address: (String, u16),
+}
 
-impl Sentinels {
-    /// Connects to the primary. All sentinels are asked at once, and the first that names a working primary wins: a dead
-    /// sentinel costs no time.
-    pub(crate) async fn connect(&self, within: Duration) -> Result<MultiplexedConnection, Failure> {
-        let mut ways = JoinSet::new();
-        for sentinel in &self.sentinels {
-            let (this, sentinel) = (self.clone(), sentinel.clone());
-            ways.spawn(async move {
-                this.primary_at(&ask(&sentinel, &this.primary, within).await?, within).await
-            });
+#[derive(Debug)]
+struct Sentinel {
+    pool: Arc<ConnectionPool>,
+    is_asked: bool,
+    report: Result<Report, Failure>,
+}
+
+#[derive(Debug)]
+struct View {
+    sentinels: Vec<Sentinel>,
+    asked_at: Option<Instant>,
+    /// Until then, requests wait for the reports.
+    awaited_until: Option<Instant>,
+    /// Stays as it is while no sentinel answers.
+    primary: Option<((String, u16), Arc<ConnectionPool>)>,
+}
+
+/// The primary, as the sentinels last named it.
+#[derive(Debug)]
+pub(super) struct Primary {
+    name: String,
+    like: Server,
+    checks: Checks,
+    view: watch::Sender<View>,
+}
+
+impl Primary {
+    pub(super) fn new(group: &Sentinels, checks: Checks) -> Self {
+        let sentinel = |server: &Server| Sentinel {
+            pool: Arc::new(ConnectionPool::new(server.clone(), Checks::default())),
+            is_asked: false,
+            report: Err(not_sent("no answer")),
+        };
+        let sentinels = group.sentinels.iter().map(sentinel).collect();
+        Self {
+            name: group.primary.clone(),
+            like: group.server.clone(),
+            checks: Checks { is_primary: true, ..checks },
+            view: watch::Sender::new(View { sentinels, asked_at: None, awaited_until: None, primary: None }),
         }
-        let in_time = tokio::time::timeout(within, async {
-            let mut failures: Vec<Failure> = Vec::new();
-            while let Some(found) = ways.join_next().await {
-                match found {
-                    Ok(Ok(connection)) => return Ok(connection),
-                    Ok(Err(failure)) => failures.push(failure),
-                    Err(_) => {} // the runtime is shutting down
+    }
+
+    /// The connections to the primary, for a request that may take `within`.
+    pub(super) async fn pool(self: &Arc<Self>, within: Duration) -> Result<Arc<ConnectionPool>, Failure> {
+        self.ask_if_due(within.max(REPORT_WITHIN));
+        // If these waits time out, the view says why.
+        let mut view = self.view.subscribe();
+        let is_known = view.wait_for(|view| view.primary.is_some() || view.is_complete());
+        let _ = tokio::time::timeout(within.mul_f32(0.75), is_known).await;
+        let awaited_until = view.borrow().awaited_until;
+        if let Some(left) = awaited_until.and_then(|until| until.checked_duration_since(Instant::now())) {
+            let _ = tokio::time::timeout(left.min(within / 4), view.wait_for(View::is_complete)).await;
+        }
+        let view = view.borrow();
+        view.primary.as_ref().map(|(_, pool)| pool.clone()).ok_or_else(|| self.unknown(&view, within))
+    }
+
+    fn ask_if_due(self: &Arc<Self>, within: Duration) {
+        let (now, mut due) = (Instant::now(), Vec::new());
+        self.view.send_if_modified(|view| {
+            let age = view.asked_at.map_or(Duration::MAX, |at| now.duration_since(at));
+            if age < ASK_EVERY && view.primary.is_some() {
+                return false;
+            }
+            view.asked_at = Some(now);
+            if age >= STALE_AFTER {
+                view.awaited_until = Some(now + PATIENCE);
+            }
+            for (index, sentinel) in view.sentinels.iter_mut().enumerate() {
+                if !std::mem::replace(&mut sentinel.is_asked, true) {
+                    due.push((index, sentinel.pool.clone()));
                 }
             }
-            Err(self.none(&failures))
+            false
         });
-        in_time.await.unwrap_or_else(|_| {
-            Err(not_sent(format!("no primary {:?} within {}", self.primary, clock::in_ms(within))))
-        })
-    }
-
-    /// Connects to that server, if it is a primary.
-    async fn primary_at(
-        &self,
-        address: &Address,
-        within: Duration,
-    ) -> Result<MultiplexedConnection, Failure> {
-        let (host, port) = address;
-        let mut connection = open(&self.server.at(host, *port), within).await?;
-        match command(&mut connection, redis::cmd("ROLE"), within).await? {
-            Value::Array(role) if is_text(role.first(), "master") => Ok(connection),
-            // The user may not run ROLE. A replica will refuse the first write.
-            Value::ServerError(error) if error.code() == "NOPERM" => Ok(connection),
-            other => Err(not_sent(format!("{host}:{port} is not a primary: {}", shown(&other)))),
+        for (index, pool) in due {
+            let question =
+                Question { primary: self.clone(), index, report: Err(not_sent("the runtime ended")) };
+            tokio::spawn(question.ask(pool, within));
         }
     }
 
-    fn none(&self, failures: &[Failure]) -> Failure {
-        let fatal = !failures.is_empty() && failures.iter().all(|failure| failure.kind == FailureKind::Fatal);
-        let kind = if fatal { FailureKind::Fatal } else { FailureKind::NotSent };
-        let texts: Vec<&str> = failures.iter().map(|failure| failure.text.as_str()).collect();
-        Failure::new(kind, format!("no primary {:?}: {}", self.primary, texts.join("; ")))
+    fn record(&self, index: usize, report: Result<Report, Failure>) {
+        self.view.send_modify(|view| {
+            if let Some(sentinel) = view.sentinels.get_mut(index) {
+                (sentinel.is_asked, sentinel.report) = (false, report);
+            }
+            let Some(address) = view.latest().map(|report| report.address.clone()) else { return };
+            match &view.primary {
+                Some((known, _)) if *known == address => return,
+                Some(_) => tracing::info!(?address, "the sentinels name a new primary"),
+                None => view.awaited_until = Some(Instant::now() + PATIENCE),
+            }
+            let pool = ConnectionPool::new(self.like.at(&address.0, address.1), self.checks.clone());
+            view.primary = Some((address, Arc::new(pool)));
+        });
     }
-}
 
-/// Connects, and names the address in a failure: the node's own name is another one.
-async fn open(info: &Server, within: Duration) -> Result<MultiplexedConnection, Failure> {
-    let named = |failure: Failure| Failure::new(failure.kind, format!("{}: {}", info.addr(), failure.text));
-    info.open(within).await.map_err(named)
-}
-
-/// The primary's address, as that sentinel knows it.
-async fn ask(sentinel: &Server, name: &str, within: Duration) -> Result<Address, Failure> {
-    let mut connection = open(sentinel, within).await?;
-    let mut cmd = redis::cmd("SENTINEL");
-    cmd.arg("GET-MASTER-ADDR-BY-NAME").arg(name);
-    match command(&mut connection, cmd, within).await? {
-        Value::Nil => {
-            Err(Failure::new(FailureKind::Fatal, format!("{} knows no such name", sentinel.addr())))
+    fn unknown(&self, view: &View, within: Duration) -> Failure {
+        let (mut kind, mut causes) = (FailureKind::Fatal, Vec::new());
+        for sentinel in &view.sentinels {
+            let failure = match &sentinel.report {
+                Err(failure) if !sentinel.is_asked || failure.kind.is_final() => failure.clone(),
+                _ => not_sent(format!("no answer within {}", clock::in_ms(within))),
+            };
+            if !failure.kind.is_final() {
+                kind = FailureKind::NotSent;
+            }
+            causes.push(format!("{}: {}", sentinel.pool.server().addr(), failure.text));
         }
-        Value::Array(address) => address_of(&address)
-            .ok_or_else(|| not_sent(format!("{} names no address: {address:?}", sentinel.addr()))),
-        Value::ServerError(error) if matches!(error.code(), "NOAUTH" | "NOPERM" | "WRONGPASS") => {
-            Err(Failure::new(FailureKind::Fatal, format!("{}: {}", sentinel.addr(), line(&error))))
+        Failure::new(kind, format!("no primary {:?}: {}", self.name, causes.join("; ")))
+    }
+}
+
+impl View {
+    fn is_complete(&self) -> bool {
+        !self.sentinels.iter().any(|sentinel| sentinel.is_asked)
+    }
+
+    /// The report with the highest epoch; among equals, the most frequent one.
+    fn latest(&self) -> Option<&Report> {
+        let reports = || self.sentinels.iter().filter_map(|sentinel| sentinel.report.as_ref().ok());
+        reports().max_by_key(|report| (report.epoch, reports().filter(|other| other == report).count()))
+    }
+}
+
+/// A question to one sentinel. It is recorded when it is dropped, so also if its runtime ends.
+struct Question {
+    primary: Arc<Primary>,
+    index: usize,
+    report: Result<Report, Failure>,
+}
+
+impl Question {
+    async fn ask(mut self, sentinel: Arc<ConnectionPool>, within: Duration) {
+        // MASTER has the epoch, but names the old address until all replicas follow the new primary.
+        let cmds = ["MASTER", "GET-MASTER-ADDR-BY-NAME"]
+            .map(|what| command_of(["SENTINEL", what, &self.primary.name]));
+        let answer = sentinel.send(&Request::batch(cmds.into()), within).await;
+        self.report = answer.and_then(|answer| report(&answer));
+    }
+}
+
+impl Drop for Question {
+    fn drop(&mut self) {
+        self.primary.record(self.index, self.report.clone());
+    }
+}
+
+fn report(answer: &Value) -> Result<Report, Failure> {
+    let report = match answer.as_sequence() {
+        Some([_, Value::Nil]) => return Err(Failure::new(FailureKind::Fatal, "knows no such name")),
+        Some([_, Value::ServerError(error)]) => return Err(wire::failure(error)),
+        Some([state, Value::Array(address)]) if let [host, port] = address.as_slice() => {
+            let epoch = field(state, "config-epoch").and_then(parsed);
+            parsed(host).zip(parsed(port)).map(|address| Report { epoch, address })
         }
-        other => Err(not_sent(format!("{}: {}", sentinel.addr(), shown(&other)))),
-    }
+        _ => None,
+    };
+    report.ok_or_else(|| not_sent("names no address"))
 }
 
-async fn command(
-    connection: &mut MultiplexedConnection,
-    cmd: redis::Cmd,
-    within: Duration,
-) -> Result<Value, Failure> {
-    match tokio::time::timeout(within, connection.send_packed_command(&cmd)).await {
-        Ok(answer) => answer.map_err(|error| not_sent(error.to_string())),
-        Err(_) => Err(not_sent(format!("no answer within {}", clock::in_ms(within)))),
-    }
+fn parsed<T: std::str::FromStr>(value: &Value) -> Option<T> {
+    std::str::from_utf8(bytes(value)?).ok()?.parse().ok()
 }
 
-fn address_of(answer: &[Value]) -> Option<Address> {
-    let [Value::BulkString(host), Value::BulkString(port)] = answer else { return None };
-    let host = std::str::from_utf8(host).ok()?.to_owned();
-    Some((host, std::str::from_utf8(port).ok()?.parse().ok()?))
-}
-
-fn is_text(value: Option<&Value>, text: &str) -> bool {
-    matches!(value, Some(Value::BulkString(bytes)) if bytes == text.as_bytes())
-}
-
-fn shown(value: &Value) -> String {
-    match value {
-        Value::Array(items) => match items.first() {
-            Some(Value::BulkString(first)) => first.escape_ascii().to_string(),
-            _ => format!("{value:?}"),
-        },
-        Value::ServerError(error) => line(error),
-        other => format!("{other:?}"),
-    }
-}
-
-/// All failures here happen before the request is sent.
-fn not_sent(text: String) -> Failure {
+/// All failures here happen before the lock's request is sent.
+fn not_sent(text: impl Into<String>) -> Failure {
     Failure::new(FailureKind::NotSent, text)
 }

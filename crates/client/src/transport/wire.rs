@@ -5,7 +5,7 @@ use lockfence_core::ids::{Mode, Owner, Token};
 use lockfence_core::request::{Acquire, Extend, Release, Wait};
 use redis::{ServerError, ToRedisArgs, Value};
 
-use crate::quorum::{Command, Contention, Failure, FailureKind, OwnerId, Reply};
+use crate::quorum::{Command, Contention, Failure, FailureKind, OwnerId, Reply, WAIT_FOREVER_MS};
 
 /// The server's answer to a request, which may be an error, or why there is none. An array for several commands.
 pub(crate) type Answer = Result<Value, Failure>;
@@ -27,18 +27,26 @@ pub(crate) struct LockRequest {
     pub(crate) lock: Vec<u8>,
     /// The lease.
     pub(crate) ttl_ms: u64,
-    /// The client's name: the prefix of its owners.
-    pub(crate) prefix: String,
+    pub(crate) owners: Owners,
     /// Exclusive, shared, or a semaphore.
     pub(crate) mode: Mode,
 }
 
+/// How a lock's owners are written.
+#[derive(Clone, Debug)]
+pub(crate) enum Owners {
+    /// The client's name, if it has one, and the digits.
+    Named(String),
+    /// The owner that another process chose.
+    Resumed(crate::owner::Owner),
+}
+
 impl LockRequest {
     pub(crate) fn owner(&self, owner: OwnerId) -> Vec<u8> {
-        if self.prefix.is_empty() {
-            owner.to_string().into_bytes()
-        } else {
-            format!("{}/{owner}", self.prefix).into_bytes()
+        match &self.owners {
+            Owners::Named(name) if name.is_empty() => owner.to_string().into_bytes(),
+            Owners::Named(name) => format!("{name}/{owner}").into_bytes(),
+            Owners::Resumed(owner) => owner.bytes().to_vec(),
         }
     }
 
@@ -50,7 +58,8 @@ impl LockRequest {
                 let owner = self.owner(owner);
                 let mut request = Acquire::new(Owner::new(&owner)?, ttl);
                 request.min_token = min_token.and_then(Token::new);
-                request.wait = wait_ms.map(|ms| if ms == 0 { Wait::Forever } else { Wait::Ms(ms) });
+                request.wait =
+                    wait_ms.map(|ms| if ms == WAIT_FOREVER_MS { Wait::Forever } else { Wait::Ms(ms) });
                 request.mode = self.mode;
                 request.with_info = true;
                 request.words(&self.lock)
@@ -192,6 +201,12 @@ pub(crate) fn failure(error: &ServerError) -> Failure {
     }
 }
 
+/// The server's minimum ttl in ms, if it has refused a shorter one.
+pub(crate) fn minimum_ttl_ms(reply: &Reply) -> Option<u64> {
+    let Reply::Failed(failure) = reply else { return None };
+    failure.text.strip_prefix("ERR ttl-ms must be at least ")?.split(' ').next()?.parse().ok()
+}
+
 /// The server's own line.
 pub(crate) fn line(error: &ServerError) -> String {
     match error.details() {
@@ -201,10 +216,10 @@ pub(crate) fn line(error: &ServerError) -> String {
 }
 
 fn kind(error: &ServerError) -> FailureKind {
+    let details = error.details().unwrap_or_default();
     match error.code() {
-        "ERR" if error.details().is_some_and(|details| details.contains("too far ahead")) => {
-            FailureKind::TooFarAhead
-        }
+        "ERR" if details.contains("too far ahead") => FailureKind::TooFarAhead,
+        "ERR" if details.starts_with("max number of clients") => FailureKind::Refused,
         "ERR" | "WRONGTYPE" | "NOAUTH" | "NOPERM" | "WRONGPASS" | "EXHAUSTED" => FailureKind::Fatal,
         _ => FailureKind::Refused,
     }
@@ -239,7 +254,12 @@ mod tests {
         // mode, and its words
         for (mode, words) in [(Mode::Exclusive, ""), (Mode::Shared, " SHARED"), (Mode::Limit(3), " LIMIT 3")]
         {
-            let request = LockRequest { lock: b"lock".to_vec(), ttl_ms: 5000, prefix: String::new(), mode };
+            let request = LockRequest {
+                lock: b"lock".to_vec(),
+                ttl_ms: 5000,
+                owners: Owners::Named(String::new()),
+                mode,
+            };
             let acquire = Command::Acquire { owner: OwnerId(1), min_token: None, wait_ms: None };
             let sent = request
                 .command(acquire)

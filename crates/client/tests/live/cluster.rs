@@ -66,6 +66,15 @@ server_tests! {
         });
     }
 
+    fn a_cluster_works_by_the_plain_address_of_any_of_its_servers(kind: ServerKind) {
+        let cluster = Cluster::start(kind);
+        let locks = client_of([cluster.node(from_to(&cluster).1).url().as_str()]).build().unwrap();
+        run(async {
+            let _held = get(&locks, Options::try_once()).await;
+            assert_eq!(locks.admin().list("*", 1).await[0].answer.as_ref().unwrap().len(), 1);
+        });
+    }
+
     /// The lock is on another server.
     fn a_fence_moves_with_the_slot_of_its_data(kind: ServerKind) {
         let (server, cluster) = (Server::start(kind), Cluster::start(kind));
@@ -120,10 +129,7 @@ server_tests! {
 
 #[test]
 fn a_lock_stays_held_when_a_replica_takes_over() {
-    if !ServerKind::Redis70.present() {
-        return;
-    }
-    let cluster = Cluster::builder(ServerKind::Redis70).replicas(1).start();
+    let cluster = Cluster::builder(ServerKind::System).replicas(1).start();
     let locks = client(&cluster);
     run(async {
         let owner = cluster.owner_index("lock");
@@ -136,5 +142,24 @@ fn a_lock_stays_held_when_a_replica_takes_over() {
         let token = held.token();
         assert_eq!(held.release().await, Released::Ended);
         assert!(get(&locks, Options::wait_up_to(LONG)).await.token() > token);
+    });
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn holders_and_waiters_leave_a_primary_that_hangs() {
+    let cluster = Cluster::builder(ServerKind::System).replicas(1).start();
+    let locks = client(&cluster);
+    run(async {
+        let owner = cluster.owner_index("lock");
+        let (primary, replica) = (cluster.node(owner), cluster.replicas_of(owner)[0]);
+        let held = get(&locks, Options::try_once().ttl(10 * LONG)).await;
+        let second = waiting(&locks, primary).await;
+        replica.wait_in_sync(primary);
+        primary.pause();
+        replica.wait_blocked_clients(1);
+        assert_eq!(held.release().await, Released::Ended);
+        assert!(second.await.unwrap().is_held());
+        primary.resume();
     });
 }

@@ -56,7 +56,7 @@ server_tests! {
         let locks = client_of([url.as_str()]).ttl(ms(30_000)).fsync().build().unwrap();
         run(async {
             let granted = locks.try_acquire("lock").await;
-            if kind == ServerKind::Redis70 {
+            if !kind.redis_at_least(7, 2) {
                 assert!(matches!(&granted, Err(Error::Refused(why)) if why.contains("7.2")), "{granted:?}");
                 assert!(locks.settled(LONG).await && is_free(&server));
                 return;
@@ -79,10 +79,7 @@ server_tests! {
 /// Otherwise the lease would end on the replica before it ends for the holder.
 #[test]
 fn a_renewal_that_no_replica_has_does_not_count() {
-    if !ServerKind::Redis70.present() {
-        return;
-    }
-    let (primary, replica) = pair(ServerKind::Redis70);
+    let (primary, replica) = pair(ServerKind::System);
     let url = primary.url();
     let locks = client_of([url.as_str()]).ttl(ms(8_000)).min_replicas(1).build().unwrap();
     run(async {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use lockfence_testkit::{Server, ServerKind, server_tests};
+use lockfence_testkit::{Server, ServerKind, cmd, server_tests};
 
 /// Cargo puts the examples beside the folder of this test program.
 fn example(name: &str) -> PathBuf {
@@ -65,6 +65,21 @@ server_tests! {
         assert_eq!(lines[1], "anna steps down");
         assert_eq!(lines[3], "anna steps down");
         assert_eq!(lines.len(), 4);
+    }
+
+    fn a_candidate_sees_who_leads(kind: ServerKind) {
+        let server = Server::start(kind);
+        cmd!(server.connect(), "LOCK.ACQUIRE", "leader", "bob/1", 600_000).token();
+        let args = ["anna".to_owned(), "1".to_owned(), url(&server)];
+        let candidate = std::thread::spawn(move || lines("leader_election", &args));
+        server.wait_blocked_clients(1);
+        cmd!(server.connect(), "LOCK.RELEASE", "leader", "bob/1").int();
+        assert_eq!(candidate.join().unwrap()[0], "anna follows bob");
+    }
+
+    fn sql(kind: ServerKind) {
+        let server = Server::start(kind);
+        assert_eq!(lines("sql", &[url(&server)]), ["bob: balance 130", "alice is fenced", "bob: balance 160"]);
     }
 
     fn worker_pool(kind: ServerKind) {

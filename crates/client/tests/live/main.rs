@@ -17,13 +17,18 @@ mod common;
 mod durable;
 mod examples;
 mod faults;
+mod leases;
 mod modes;
+mod outages;
 mod quorum;
 mod readme;
 mod refused;
+mod released;
 mod round_trips;
 mod sentinel;
 mod soak;
+mod transactions;
+mod waiters;
 mod without_runtime;
 
 use std::time::{Duration, Instant};

@@ -98,7 +98,7 @@ server_tests! {
         let server = Server::start(kind);
         make(&server, "worker");
         change(&server, "worker", "+ping");
-        if kind == ServerKind::Redis70 {
+        if !kind.redis_at_least(7, 2) {
             assert!(cmd!(server.connect(), "ACL", "SETUSER", "worker", "+client|setinfo").is_err());
         } else {
             change(&server, "worker", "+client|setinfo");
@@ -129,7 +129,7 @@ server_tests! {
         needs(&server, "worker", &["+select"], || once(client(&format!("{base}/3"))));
         change(&server, "worker", "+wait");
         needs(&server, "worker", &["+wait"], || once(client(&base).min_replicas(1)));
-        if kind == ServerKind::Redis70 {
+        if !kind.redis_at_least(7, 2) {
             assert!(cmd!(server.connect(), "ACL", "SETUSER", "worker", "+waitaof").is_err());
         } else {
             change(&server, "worker", "+waitaof");

@@ -171,7 +171,7 @@ fn configurations_that_cannot_work_are_refused() {
         (Lockfence::builder(), "no node is configured"),
         (one().node("redis://127.0.0.1:1/1"), "given twice"),
         (Lockfence::builder().node("redis+cluster://a,b").node("redis+cluster://B,a"), "given twice"),
-        (one().ttl(ms(99)), "the ttl must be from 100ms to 31536000s, not 99ms"),
+        (one().ttl(ms(9)), "the ttl must be from 10ms to 31536000s, not 9ms"),
         (one().ttl(most + ms(1)), "the ttl must be"),
         (one().node_timeout(Duration::ZERO), "the node timeout must be from 1ms to 7.5s, not 0ns"),
         (one().node_timeout(ms(7_501)), "the node timeout must be"),
@@ -190,9 +190,9 @@ fn configurations_that_cannot_work_are_refused() {
     run(async {
         for (locks, name, options, cause) in [
             (&one, "", Options::try_once(), "a lock needs a name"),
-            (&one, "lock", Options::try_once().ttl(ms(99)), "the ttl must be"),
-            (&one, "lock", Options::try_once().limit(0), "the limit must be from 1 to 4096"),
-            (&one, "lock", Options::try_once().limit(4097), "the limit must be"),
+            (&one, "lock", Options::try_once().ttl(ms(9)), "the ttl must be"),
+            (&one, "lock", Options::try_once().limit(0), "the limit must be from 1 to 1000000"),
+            (&one, "lock", Options::try_once().limit(1_000_001), "the limit must be"),
             (&three, "lock", Options::try_once().limit(2), "cannot enforce a limit"),
         ] {
             let refused = locks.acquire(name, options).await;

@@ -138,12 +138,11 @@ server_tests! {
         }
     }
 
-    /// The holder's release and the waiter's confirmation. On a busy machine a request may overtake another, and one
+    /// The holder's release, and on a quorum the waiter's round. On a busy machine a request may overtake another, and one
     /// more is sent; so one cheap round of 50 is enough.
-    fn a_lock_passed_to_a_waiter_costs_two_round_trips(kind: ServerKind) {
-        for count in [1, 3] {
+    fn a_lock_passed_to_a_waiter_costs_one_round_trip_and_two_on_a_quorum(kind: ServerKind) {
+        for (count, cost) in [(1, ONE), (3, Cost { requests: 2, round_trips: 2 })] {
             let nodes = Nodes::start(kind, count);
-            let two = vec![Cost { requests: 2, round_trips: 2 }; count];
             run(async {
                 let (one, other) = (nodes.client().await, nodes.client().await);
                 let is_cheap = async |round| {
@@ -159,7 +158,7 @@ server_tests! {
                     held.release().await;
                     let next = waiting.await.unwrap().unwrap();
                     nodes.wait_answered();
-                    let is_cheap = nodes.costs_since(&before) == two;
+                    let is_cheap = nodes.costs_since(&before) == vec![cost; count];
                     next.release().await;
                     assert!(one.settled(LONG).await && other.settled(LONG).await);
                     nodes.wait_answered();
@@ -168,6 +167,20 @@ server_tests! {
                 assert!(any_of_50(is_cheap).await, "{count} nodes");
             });
         }
+    }
+
+    fn a_contended_lock_on_one_server_costs_two_requests(kind: ServerKind) {
+        let nodes = Nodes::start(kind, 1);
+        run(async {
+            let locks = nodes.client().await;
+            let is_cheap = async |_| {
+                cmd!(nodes.servers[0].connect(), "LOCK.ACQUIRE", "lock", "other", 100).token();
+                let before = nodes.costs();
+                locks.acquire("lock", Options::wait_forever()).await.unwrap().release().await;
+                nodes.costs_since(&before)[0].requests == 2
+            };
+            assert!(any_of_50(is_cheap).await);
+        });
     }
 
     fn a_refused_try_costs_one_round_trip(kind: ServerKind) {

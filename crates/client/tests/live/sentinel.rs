@@ -39,14 +39,9 @@ fn waiters(server: &Server) -> Option<i64> {
     }
 }
 
-/// For long tests of the client alone: one kind of server is enough.
-fn watched_if_present() -> Option<Watched> {
-    ServerKind::Redis70.present().then(|| watched(ServerKind::Redis70))
-}
-
 #[test]
 fn a_lock_that_was_replicated_stays_held_after_a_failover() {
-    let Some(Watched { primary, replica, sentinel, locks }) = watched_if_present() else { return };
+    let Watched { primary, replica, sentinel, locks } = watched(ServerKind::System);
     run(async {
         let held = get(&locks, Options::try_once().ttl(ms(15_000))).await;
         replica.wait_in_sync(&primary);
@@ -66,7 +61,7 @@ fn a_lock_that_was_replicated_stays_held_after_a_failover() {
 /// refused.
 #[test]
 fn a_lock_that_was_not_replicated_is_lost_in_a_failover() {
-    let Some(Watched { primary, replica, sentinel, locks }) = watched_if_present() else { return };
+    let Watched { primary, replica, sentinel, locks } = watched(ServerKind::System);
     run(async {
         cmd!(replica.connect(), "CONFIG", "SET", "masterauth", "wrong").ok();
         cmd!(primary.connect(), "CLIENT", "KILL", "TYPE", "replica").int();
@@ -106,6 +101,39 @@ server_tests! {
             assert!(second.token() > token);
             assert_eq!(second.release().await, Released::Ended);
         });
+    }
+
+    /// The old primary never learns of the failover, and one sentinel goes on naming it.
+    fn holders_and_waiters_leave_an_old_primary_that_still_answers(kind: ServerKind) {
+        let (old, new) = (Server::start(kind), Server::start(kind));
+        let stale = Sentinel::watch(&old);
+        cmd!(old.connect(), "ACL", "SETUSER", "default", "-slaveof", "-replicaof", "-publish", "-client|kill").ok();
+        cmd!(new.connect(), "ACL", "SETUSER", "default", "-publish").ok();
+        new.replicate_from(&old);
+        new.wait_in_sync(&old);
+        let (leader, hung) = (Sentinel::watch(&old), Sentinel::watch(&old));
+        hung.server().pause();
+        leader.wait_known(1, 0);
+        let hosts = [&hung, &stale, &leader].map(|sentinel| format!("127.0.0.1:{}", sentinel.server().port()));
+        let url = format!("redis+sentinel://{}/main", hosts.join(","));
+        let locks = client_of([url.as_str()]).ttl(10 * LONG).build().unwrap();
+        run(async {
+            let held = get(&locks, Options::try_once()).await;
+            let fenced = held.fence_here().unwrap();
+            fenced.write("data", "before").await.unwrap();
+            let waiting = tokio::spawn(async move { get(&locks, Options::wait_up_to(2 * LONG)).await });
+            old.wait_blocked_clients(1);
+            new.wait_in_sync(&old);
+            leader.failover();
+            leader.wait_primary(&new);
+            cmd!(new.connect(), "ACL", "SETUSER", "default", "-slaveof", "-replicaof").ok();
+            wait_until("the waiter at the new primary", LONG, || waiters(&new), |waiters| *waiters == Some(1));
+            assert_eq!(cmd!(new.connect(), "LOCK.BREAK", "lock").int(), 1);
+            assert!(matches!(held.lost().await, Lost::Broken(_)));
+            assert!(waiting.await.unwrap().token() > held.token());
+            assert!(matches!(fenced.write("data", "late").await, Err(Error::Fenced(_))));
+        });
+        hung.server().resume();
     }
 
     fn sentinels_can_have_their_own_login_and_an_unknown_name_is_an_error(kind: ServerKind) {

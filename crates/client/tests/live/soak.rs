@@ -94,10 +94,7 @@ fn ask(server: &Server, command: &[&str]) -> Option<Reply> {
 /// In turn the primary is killed, is demoted, or loses its connections.
 #[test]
 fn tokens_rise_over_failovers() {
-    let kind = ServerKind::Redis70;
-    if !kind.present() {
-        return;
-    }
+    let kind = ServerKind::System;
     let servers: Vec<Server> = (0..3).map(|_| Server::builder(kind).may_die().start()).collect();
     for replica in &servers[1..] {
         replica.replicate_from(&servers[0]);
@@ -136,10 +133,7 @@ fn tokens_rise_over_failovers() {
 
 #[test]
 fn locks_keep_working_while_their_slots_move() {
-    let kind = ServerKind::Redis70;
-    if !kind.present() {
-        return;
-    }
+    let kind = ServerKind::System;
     let cluster = Cluster::start(kind);
     let url = format!("redis+cluster://127.0.0.1:{}", cluster.node(0).port());
     let builder = Lockfence::builder().node(url).ttl(ms(8_000)).node_timeout(ms(1_500));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use lockfence_testkit::Proxy;
+use lockfence_testkit::{Proxy, client_library};
 use tokio::task::block_in_place;
 
 use crate::judge::End;
@@ -19,36 +19,24 @@ pub(crate) struct Foreign {
     answers: BufReader<ChildStdout>,
 }
 
-/// The programs whose runtime and libraries are installed.
-pub(crate) fn programs() -> Vec<fn() -> Command> {
-    let mut programs: Vec<fn() -> Command> = Vec::new();
-    if libraries().join("redis").is_dir() {
-        programs.push(python);
-    }
-    if root().join("clients/node/dist/index.js").is_file() {
-        programs.push(node);
-    }
-    programs
-}
+pub(crate) const PROGRAMS: [fn() -> Command; 2] = [python, node];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Where scripts/clients puts redis-py.
-fn libraries() -> PathBuf {
-    let target = env::var_os("CARGO_TARGET_DIR").map_or_else(|| PathBuf::from("target"), PathBuf::from);
-    root().join(target).join("clients/python")
-}
-
 fn python() -> Command {
     let mut command = Command::new("python3");
-    let path = env::join_paths([libraries(), root().join("clients/python")]).expect("paths");
+    let path = env::join_paths([client_library("python"), root().join("clients/python")]).expect("paths");
     command.arg(root().join("clients/python/tests/worker.py")).env("PYTHONPATH", path);
     command
 }
 
 fn node() -> Command {
+    assert!(
+        root().join("clients/node/dist").is_dir(),
+        "the Node library is not built: run clients/node/run-tests"
+    );
     let mut command = Command::new("node");
     command.arg(root().join("clients/node/test/worker.js"));
     command

@@ -153,7 +153,7 @@ fn report(kind: ServerKind, workers: usize, seconds: u64, seed: u64, outcome: &O
 
 server_tests! {
     fn sixteen_contenders_under_faults(kind: ServerKind) {
-        let usual = if kind == ServerKind::Redis70 { 8 } else { 4 };
+        let usual = if kind == ServerKind::System { 8 } else { 4 };
         let seconds = number("LOCKFENCE_LIVE_SECONDS").unwrap_or(usual);
         let seed = number("LOCKFENCE_LIVE_SEED").unwrap_or(1);
         println!("{kind}, {seconds} s, seed {seed}: begins"); // so that a panic's output has the seed
@@ -171,25 +171,6 @@ server_tests! {
             if grants.len() >= 20 * WORKERS {
                 assert!(smallest_share(grants, WORKERS) >= 0.8, "{report}");
             }
-        }
-    }
-
-    fn clients_in_all_languages_share_a_lock_under_faults(kind: ServerKind) {
-        let programs = foreign::programs();
-        if programs.is_empty() {
-            eprintln!("skipped: neither scripts/clients nor clients/node/run-tests has fetched anything");
-            return;
-        }
-        let workers = 2 + 2 * programs.len();
-        let seconds = number("LOCKFENCE_LIVE_SECONDS").unwrap_or(8);
-        let seed = number("LOCKFENCE_LIVE_SEED").unwrap_or(2);
-        let outcome = contend(kind, 2, &programs, seconds, seed);
-        let report = report(kind, workers, seconds, seed, &outcome);
-        println!("{report}");
-        let violations = judge(&outcome.history);
-        assert!(violations.is_empty(), "{report}\n{}", violations.iter().map(|v| format!("{v}\n")).collect::<String>());
-        for worker in 0..workers {
-            assert!(outcome.history.grants.iter().any(|grant| grant.worker == worker), "{worker} got none; {report}");
         }
     }
 
@@ -222,5 +203,30 @@ server_tests! {
             assert!(reported <= deadline + REPORTED_WITHIN, "{:?} after the deadline", reported - deadline);
             assert!(deadline <= cut_off + TTL, "renewed after the cut");
         });
+    }
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn clients_in_all_languages_share_a_lock_under_faults() {
+    let kind = ServerKind::System;
+    let programs = foreign::PROGRAMS;
+    let workers = 2 + 2 * programs.len();
+    let seconds = number("LOCKFENCE_LIVE_SECONDS").unwrap_or(8);
+    let seed = number("LOCKFENCE_LIVE_SEED").unwrap_or(2);
+    let outcome = contend(kind, 2, &programs, seconds, seed);
+    let report = report(kind, workers, seconds, seed, &outcome);
+    println!("{report}");
+    let violations = judge(&outcome.history);
+    assert!(
+        violations.is_empty(),
+        "{report}\n{}",
+        violations.iter().map(|v| format!("{v}\n")).collect::<String>()
+    );
+    for worker in 0..workers {
+        assert!(
+            outcome.history.grants.iter().any(|grant| grant.worker == worker),
+            "{worker} got none; {report}"
+        );
     }
 }

@@ -27,6 +27,8 @@ pub(crate) struct Client {
     attempt: Option<Attempt>,
     hold: Option<Hold>,
     drawn: u8,
+    /// For [`ClientBug::CountsHigher`]: the token that it has chosen.
+    pub(crate) caps_tokens_at: Option<u64>,
     /// How often its wall clock was stepped back.
     pub(crate) steps: u8,
     /// The highest token that others had confirmed before the last round began.
@@ -76,6 +78,10 @@ impl Client {
     }
 
     fn take(&mut self, step: Step<'_>, machine: u8, id: SendId, reply: &Reply) {
+        let reply = match (reply, self.caps_tokens_at) {
+            (Reply::Granted { token }, Some(cap)) => &Reply::Granted { token: cap.min(*token) },
+            _ => reply,
+        };
         self.step(step, |client, cx| match (&mut client.hold, &mut client.attempt) {
             _ if machine != LOCK => {}
             (Some(hold), _) => hold.on_reply(cx, id, reply.clone()),

@@ -22,7 +22,7 @@
 //!
 //! Deliberate bugs in clients and nodes must be found by the rule that they break.
 //!
-//! `LOCKFENCE_TEST_ALL=1` adds the larger worlds. `LOCKFENCE_MODEL_DEPTH=n` adds n ticks to each world and takes
+//! `--include-ignored` adds the larger worlds. `LOCKFENCE_MODEL_DEPTH=n` adds n ticks to each world and takes
 //! minutes.
 #![allow(
     clippy::unwrap_used,
@@ -49,13 +49,6 @@ use setup::{Chances, ClientBug, Counters, NodeBug, READS, RENEWS, Setup, TRIES, 
 
 fn deeper() -> u64 {
     std::env::var("LOCKFENCE_MODEL_DEPTH").map_or(0, |value| value.parse().expect("a number"))
-}
-
-/// Like [`holds`], but only with `LOCKFENCE_TEST_ALL` or `LOCKFENCE_MODEL_DEPTH`.
-fn holds_all(name: &str, setup: Setup, seen: &[&str]) {
-    if std::env::var_os("LOCKFENCE_TEST_ALL").is_some() || deeper() > 0 {
-        holds(name, setup, seen);
-    }
 }
 
 /// Visits every state of `setup`, and asserts that no rule is broken and that everything in `seen` occurs.
@@ -112,6 +105,9 @@ const AT_ONCE: Setup = Setup { ticks: 0, ..LOW };
 const AT_ONCE_UNEVEN: Setup = Setup { ticks: 0, ..UNEVEN };
 const AT_ONCE_ONE_BELOW: Setup = Setup { ticks: 0, ..ONE_BELOW };
 
+const OUT_OF_REACH: Setup = Setup { restarts: [Some(22), Some(11), Some(0)], ..AT_ONCE };
+const TWO_AHEAD: Setup = Setup { restarts: [None, Some(0), Some(0)], ..AT_ONCE };
+
 const READER_AND_WRITER: Setup = Setup { behaviours: [READS, TRIES], ..AT_ONCE_UNEVEN };
 /// One client that renews, and a LOCK.BREAK at all nodes.
 const RENEWS_BROKEN: Setup = Setup {
@@ -136,53 +132,82 @@ const fn with_node_bug(setup: Setup, bug: NodeBug) -> Setup {
 
 #[test]
 fn the_rules_hold_for_two_clients_that_try() {
-    holds_all("low counters", LOW, &[BOTH]);
     holds("level counters", Setup { ticks: 0, ..LEVEL }, &[BOTH]);
-    holds_all("uneven counters", UNEVEN, &[BOTH, CONFIRMS]);
     holds("one counter below", AT_ONCE_ONE_BELOW, &[BOTH, CONFIRMS]);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn in_larger_worlds_the_rules_hold_for_two_clients_that_try() {
+    holds("low counters", LOW, &[BOTH]);
+    holds("uneven counters", UNEVEN, &[BOTH, CONFIRMS]);
 }
 
 #[test]
 fn the_rules_hold_when_a_node_loses_its_data() {
     let crash = |setup| Setup { chances: CRASH, ..setup };
     holds("amnesia, low counters, at once", crash(AT_ONCE), &[BOTH]);
-    holds_all("amnesia, uneven counters, at once", crash(AT_ONCE_UNEVEN), &[BOTH, CONFIRMS]);
-    holds_all("amnesia, low counters", Setup { in_turn: true, ..crash(LOW) }, &[BOTH]);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn in_larger_worlds_the_rules_hold_when_a_node_loses_its_data() {
+    let crash = |setup| Setup { chances: CRASH, ..setup };
+    holds("amnesia, uneven counters, at once", crash(AT_ONCE_UNEVEN), &[BOTH, CONFIRMS]);
+    holds("amnesia, low counters", Setup { in_turn: true, ..crash(LOW) }, &[BOTH]);
 }
 
 /// Two clients may then hold the lock, but tokens must still rise, thanks to the restart floor.
 #[test]
+#[ignore = "long: make test-all"]
 fn tokens_rise_when_a_node_loses_its_data_and_grants_at_once() {
     let crash = |setup| Setup { chances: CRASH, quarantine: false, ..setup };
-    holds_all("no quarantine, low counters", crash(AT_ONCE), &[BOTH]);
-    holds_all("no quarantine, one counter below", crash(AT_ONCE_ONE_BELOW), &[BOTH, CONFIRMS]);
+    holds("no quarantine, low counters", crash(AT_ONCE), &[BOTH]);
+    holds("no quarantine, one counter below", crash(AT_ONCE_ONE_BELOW), &[BOTH, CONFIRMS]);
 }
 
 /// Two clients may then hold the lock, but tokens must still rise.
 #[test]
 fn the_rules_hold_after_lock_break() {
-    holds_all("LOCK.BREAK at a node", Setup { chances: BREAK, ..AT_ONCE_ONE_BELOW }, &[BOTH, CONFIRMS]);
     holds("LOCK.BREAK everywhere", RENEWS_BROKEN, &[PROLONGS]);
 }
 
 #[test]
-fn the_rules_hold_when_a_connection_breaks_or_a_request_arrives_twice() {
+#[ignore = "long: make test-all"]
+fn in_larger_worlds_the_rules_hold_after_lock_break() {
+    holds("LOCK.BREAK at a node", Setup { chances: BREAK, ..AT_ONCE_ONE_BELOW }, &[BOTH, CONFIRMS]);
+}
+
+#[test]
+fn the_rules_hold_when_a_request_arrives_twice() {
     let chances = Chances { doubles: 1, ..NONE };
     holds("a request twice", Setup { chances, ..AT_ONCE_ONE_BELOW }, &[BOTH, CONFIRMS]);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn the_rules_hold_when_a_connection_breaks() {
     let chances = Chances { cuts: 1, ..NONE };
-    holds_all("a connection breaks", Setup { chances, ..AT_ONCE_ONE_BELOW }, &[BOTH, CONFIRMS]);
+    holds("a connection breaks", Setup { chances, ..AT_ONCE_ONE_BELOW }, &[BOTH, CONFIRMS]);
 }
 
 #[test]
 fn the_rules_hold_when_a_wall_clock_is_stepped_back() {
     let chances = Chances { steps: 1, ..NONE };
     holds("wall clock", Setup { chances, ..AT_ONCE }, &[BOTH]);
-    holds_all("wall clock, later", Setup { chances, in_turn: true, ..LOW }, &[BOTH]);
 }
 
 #[test]
+#[ignore = "long: make test-all"]
+fn in_larger_worlds_the_rules_hold_when_a_wall_clock_is_stepped_back() {
+    let chances = Chances { steps: 1, ..NONE };
+    holds("wall clock, later", Setup { chances, in_turn: true, ..LOW }, &[BOTH]);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
 fn the_rules_hold_with_renewals() {
-    holds_all("renewed", Setup { behaviours: [RENEWS, TRIES], ttl: 2, ..LOW }, &[PROLONGS]);
+    holds("renewed", Setup { behaviours: [RENEWS, TRIES], ttl: 2, ..LOW }, &[PROLONGS]);
 }
 
 #[test]
@@ -191,9 +216,29 @@ fn the_rules_hold_for_a_reader_and_a_writer() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_rules_hold_with_a_waiter() {
-    holds_all("waits", WAITS_FIRST, &[BOTH, QUEUES]);
-    holds_all("waits, not in turn", Setup { in_turn: false, ..WAITS_FIRST }, &[BOTH, QUEUES]);
+    holds("waits", WAITS_FIRST, &[BOTH, QUEUES]);
+    holds("waits, not in turn", Setup { in_turn: false, ..WAITS_FIRST }, &[BOTH, QUEUES]);
+}
+
+#[test]
+fn the_rules_hold_when_nodes_refuse_each_others_tokens() {
+    holds("out of reach", Setup { in_turn: true, ..OUT_OF_REACH }, &[BOTH, CONFIRMS]);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn in_larger_worlds_the_rules_hold_when_nodes_refuse_each_others_tokens() {
+    holds("out of reach, LOCK.BREAK", Setup { chances: BREAK, ..OUT_OF_REACH }, &[BOTH, CONFIRMS]);
+    holds("two ahead, LOCK.BREAK", Setup { chances: BREAK, ..TWO_AHEAD }, &[BOTH, CONFIRMS]);
+}
+
+/// Why a majority must have exactly the token.
+#[test]
+#[ignore = "long: make test-all"]
+fn finds_a_client_that_always_counts_higher_tokens() {
+    finds(with_client_bug(Setup { chances: BREAK, ..AT_ONCE_ONE_BELOW }, ClientBug::CountsHigher), UNIQUE);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::hash::{Hash, Hasher};
 
 use lockfence_client::quorum::{Command, Contention, Failure, FailureKind, OwnerId, Reply};
-use lockfence_core::clock::{Instant, Now, Ttl};
+use lockfence_core::clock::{Instant, Now, Ttl, Wall};
 use lockfence_core::codec::Changes;
 use lockfence_core::error::Refusal;
 use lockfence_core::event::Event;
@@ -14,7 +14,7 @@ use lockfence_core::request::Break;
 use lockfence_core::token::Issuer;
 use lockfence_core::transaction::Transaction;
 
-use crate::setup::{NodeBug, Setup, at};
+use crate::setup::{NodeBug, Setup, TICK_US, at};
 use crate::state::Key;
 
 /// The holder at the beginning, which is neither of the clients.
@@ -85,6 +85,12 @@ impl Node {
             quarantine_ends: self.quarantine_ends,
             waiting: &self.waiting,
         }
+    }
+
+    /// Raises the floor as a start did, that many ticks before the beginning.
+    pub(crate) fn restarted(&mut self, ticks_ago: u64) {
+        let now = at(0, 0);
+        self.issuer.start(Now { wall: Wall::from_micros(now.wall.micros() - ticks_ago * TICK_US), ..now });
     }
 
     /// The same node with the lock held by [`STRANGER`].

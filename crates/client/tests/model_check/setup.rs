@@ -18,6 +18,8 @@ const EPOCH_US: u64 = 1_000_000_000;
 pub(crate) enum ClientBug {
     /// It does not ask the nodes to confirm the token.
     ConfirmsItself,
+    /// It counts a node with a higher token as if it had the chosen one.
+    CountsHigher,
     /// All its attempts use one owner.
     OneOwner,
     /// It assumes that leases last longer than their ttl.
@@ -85,6 +87,8 @@ pub(crate) struct Chances {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup {
     pub(crate) counters: Counters,
+    /// How long before the beginning each node restarted. Its tokens are then ahead, and others may refuse them.
+    pub(crate) restarts: [Option<u64>; 3],
     pub(crate) behaviours: [Behaviour; 2],
     /// One or two clients.
     pub(crate) contenders: usize,
@@ -117,6 +121,7 @@ impl Setup {
     pub(crate) const fn new(counters: Counters) -> Self {
         Self {
             counters,
+            restarts: [None; 3],
             behaviours: [TRIES; 2],
             contenders: 2,
             in_turn: false,

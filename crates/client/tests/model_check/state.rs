@@ -66,7 +66,10 @@ impl State {
         Self {
             tick: 0,
             nodes: [0, 1, 2].map(|node| {
-                let it = Node::new(setup.counter(node as u64), setup);
+                let mut it = Node::new(setup.counter(node as u64), setup);
+                if let Some(ticks_ago) = setup.restarts[node] {
+                    it.restarted(ticks_ago);
+                }
                 Arc::new(if setup.taken[node] { it.taken() } else { it })
             }),
             clients: Default::default(),
@@ -265,6 +268,11 @@ impl State {
         match effect {
             Effect::Send { id, node, command, .. } => {
                 self.note(client, machine, command);
+                if let (Some(ClientBug::CountsHigher), Command::Extend { min_token, .. }) =
+                    (setup.client_bug, command)
+                {
+                    Arc::make_mut(&mut self.clients[client]).caps_tokens_at = min_token;
+                }
                 let confirms = matches!(command, Command::Extend { min_token: Some(_), .. });
                 let message = if confirms && setup.client_bug == Some(ClientBug::ConfirmsItself) {
                     Message::Reply(Reply::Done(true))

@@ -1,8 +1,8 @@
 //! A client: the protocol's state machines, its own clock, and a program that uses the lock.
 
 use lockfence_client::quorum::{
-    Attempt, Command, Contention, Context, Effect, Grant, Hold, Loss, NodeId, Outcome, OwnerId, Reply,
-    SendId, Settings, WaitLimit,
+    Attempt, Command, Contention, Context, Effect, Grant, Hold, Loss, NodeId, Outcome, OwnerId, Release,
+    Reply, Settings, WaitLimit,
 };
 use lockfence_core::clock::{Instant, Now, Wall};
 use lockfence_core::ids::Mode;
@@ -84,6 +84,8 @@ pub(crate) struct Client {
     seen: u64,
     next_key: u32,
     pub(crate) doing: Doing,
+    /// The releases that run in the background, with their keys.
+    releases: Vec<(u32, Release)>,
     pub(crate) paused_until: u64,
     pub(crate) timer: Option<u64>,
     pub(crate) rng: Rng,
@@ -134,6 +136,7 @@ impl Client {
             seen: 0,
             next_key: 0,
             doing: Doing::Nothing,
+            releases: Vec::new(),
             paused_until: 0,
             timer: None,
             rng,
@@ -205,7 +208,7 @@ impl Client {
         };
         let until = if let WaitLimit::Until(at) = limit { Some(at) } else { None };
         let attempt = self.step(now, |client, cx| {
-            Attempt::start(client.settings, client.order.clone(), limit, client.seen, cx)
+            Attempt::start_in_queue(client.settings, client.order.clone(), limit, client.seen, cx)
         });
         let key = self.key();
         self.doing = Doing::Trying(Box::new(Trying { key, attempt, since: now, until }));
@@ -249,10 +252,15 @@ impl Client {
 
     /// The program dies and sends nothing more.
     pub(crate) fn die(&mut self) {
+        self.releases.clear();
         self.doing = Doing::Nothing;
     }
 
     pub(crate) fn on_reply(&mut self, now: u64, msg: Msg, reply: Reply, did: &mut Vec<Did>) {
+        let mono = self.now(now).mono;
+        if let Some((_, release)) = self.releases.iter_mut().find(|(key, _)| *key == msg.key) {
+            release.on_reply(mono, msg.id, &reply);
+        }
         self.step(now, |client, cx| match &mut client.doing {
             Doing::Trying(trying) if trying.key == msg.key => trying.attempt.on_reply(cx, msg.id, reply),
             Doing::Holding(holding) if holding.key == msg.key => holding.hold.on_reply(cx, msg.id, reply),
@@ -263,6 +271,8 @@ impl Client {
     }
 
     pub(crate) fn on_time(&mut self, now: u64, did: &mut Vec<Did>) {
+        let mono = self.now(now).mono;
+        self.releases.iter_mut().for_each(|(_, release)| release.on_time(mono));
         self.step(now, |client, cx| match &mut client.doing {
             Doing::Trying(trying) => trying.attempt.on_time(cx),
             Doing::Holding(holding) => holding.hold.on_time(cx),
@@ -278,7 +288,8 @@ impl Client {
             Doing::Holding(holding) => holding.hold.deadline(),
             Doing::Nothing => None,
         };
-        at.map(|at| self.true_time(at))
+        let releases = self.releases.iter().filter_map(|(_, release)| release.deadline());
+        releases.chain(at).min().map(|at| self.true_time(at))
     }
 
     /// Collects the machine's effects and its outcome.
@@ -287,15 +298,26 @@ impl Client {
         let (key, effects): (u32, Vec<Effect>) = match &mut self.doing {
             Doing::Trying(trying) => (trying.key, std::iter::from_fn(|| trying.attempt.effect()).collect()),
             Doing::Holding(holding) => (holding.key, std::iter::from_fn(|| holding.hold.effect()).collect()),
-            Doing::Nothing => return,
+            Doing::Nothing => (0, Vec::new()),
         };
         for effect in effects {
-            let (key, id) = match effect {
-                Effect::Send { id, .. } | Effect::Abandon(id) => (key, id),
-                Effect::Release { .. } => (self.key(), SendId(0)),
-            };
-            did.push(Did::Effect(Msg { client, key, id, mode }, effect));
+            match effect {
+                Effect::Send { id, .. } | Effect::Abandon(id) => {
+                    did.push(Did::Effect(Msg { client, key, id, mode }, effect))
+                }
+                Effect::Release { owner, nodes } => {
+                    let key = self.key();
+                    self.releases
+                        .push((key, Release::start(self.settings, owner, &nodes, self.now(now).mono)));
+                }
+            }
         }
+        self.releases.retain_mut(|(key, release)| {
+            while let Some(effect @ Effect::Send { id, .. }) = release.effect() {
+                did.push(Did::Effect(Msg { client, key: *key, id, mode }, effect));
+            }
+            release.deadline().is_some()
+        });
         self.outcome(now, did);
     }
 

@@ -54,8 +54,9 @@ fn drops_in_a_calm_world(seed: u64, step: u32) -> bool {
 
 #[test]
 fn with_faults_a_drop_after_any_step_leaves_nothing_after_one_ttl() {
+    let seeds = worlds(200).max(10);
     let mut drops = 0;
-    for seed in 0..worlds(200) {
+    for seed in 0..seeds {
         let mut step = 0;
         while drops_in_any_world(seed, step) {
             step += 1;
@@ -63,7 +64,7 @@ fn with_faults_a_drop_after_any_step_leaves_nothing_after_one_ttl() {
         drops += step;
     }
     println!("{drops} drops");
-    assert!(u64::from(drops) > 15 * worlds(200));
+    assert!(u64::from(drops) > 15 * seeds);
 }
 
 #[test]

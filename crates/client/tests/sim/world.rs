@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use lockfence_client::quorum::{Command, Effect, NodeId, OwnerId, Reply, Settings, order};
+use lockfence_client::quorum::{Command, Effect, NodeId, Reply, Settings, order};
 use lockfence_core::ids::Mode;
 
 use crate::checks::{Granted, Report};
@@ -13,7 +13,7 @@ use crate::network::Network;
 use crate::node::{Make, Node, NodeBug};
 use crate::rng::Rng;
 use crate::stats::Stats;
-use crate::{Msg, NODE_TIMEOUT_US, TTL_US};
+use crate::{Msg, TTL_US};
 
 /// No new attempts after this time, if there were enough grants.
 const NO_MORE_AT: u64 = 45_000_000;
@@ -36,7 +36,6 @@ pub(crate) enum Event {
     ToNode(NodeId, Msg, Command),
     ToClient(Msg, Reply),
     Close(NodeId, Msg),
-    Release(NodeId, Msg, OwnerId),
     NodeTimer(NodeId),
     ClientTimer(usize),
     /// The client's program does the next thing.
@@ -268,7 +267,6 @@ impl World {
             Event::ToNode(node, msg, command) => self.arrive_at_node(node, msg, command),
             Event::ToClient(msg, reply) => self.arrive_at_client(msg, reply),
             Event::Close(node, msg) => self.close(node, msg),
-            Event::Release(node, msg, owner) => self.send(node, msg, Command::Release { owner }),
             Event::NodeTimer(node) => {
                 if self.node_timers[node.0] == Some(self.now) {
                     self.node_timers[node.0] = None;
@@ -439,14 +437,7 @@ impl World {
                     self.at(at, Event::Close(NodeId(node), msg));
                 }
             }
-            Effect::Release { owner, nodes } => {
-                // And once again.
-                for at in [self.now, self.now + NODE_TIMEOUT_US / 4] {
-                    for node in nodes.iter().copied() {
-                        self.at(at, Event::Release(node, msg, owner));
-                    }
-                }
-            }
+            Effect::Release { .. } => unreachable!("the client runs its releases"),
         }
     }
 

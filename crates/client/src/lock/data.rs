@@ -1,0 +1,71 @@
+//! The server with the data.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use redis::Value;
+
+use crate::error::{ConfigError, Error};
+use crate::transport::node::{Node, Place, Target};
+use crate::transport::wire::{Answer, line};
+
+/// The server with the data, as [`Held::fence`](crate::Held::fence) takes it: a `&redis::Client`, or a `&Lockfence` of one
+/// node, which may be a primary behind sentinels or a cluster. It needs the module, or Redis 6.2 and scripts.
+///
+/// Clones share their connection. Each conversion from a `&redis::Client` opens a new one.
+#[derive(Clone, Debug)]
+pub struct DataServer {
+    pub(crate) node: Result<Arc<DataNode>, ConfigError>,
+    pub(crate) expiry: Option<Duration>,
+}
+
+impl DataServer {
+    /// Lets a fence expire this long after the last call of `fence`, instead of staying forever. Choose a time that is longer
+    /// than the work: an expired fence rejects all writes.
+    #[must_use]
+    pub fn fence_expiry(self, expiry: Duration) -> Self {
+        Self { expiry: Some(expiry), ..self }
+    }
+}
+
+impl From<&Self> for DataServer {
+    fn from(data: &Self) -> Self {
+        data.clone()
+    }
+}
+
+impl From<&redis::Client> for DataServer {
+    fn from(client: &redis::Client) -> Self {
+        let info = client.get_connection_info().clone();
+        let target = Target { name: info.addr().to_string(), place: Place::Server(info.into()) };
+        Self { node: Ok(DataNode::new(target)), expiry: None }
+    }
+}
+
+/// The connections for data, and what they have shown about the server.
+#[derive(Debug)]
+pub(crate) struct DataNode {
+    pub(super) node: Node,
+    pub(super) lacks_module: AtomicBool,
+    pub(super) has_script: AtomicBool,
+}
+
+impl DataNode {
+    pub(super) fn new(target: Target) -> Arc<Self> {
+        Arc::new(Self { node: Node::new(target, None), lacks_module: false.into(), has_script: false.into() })
+    }
+
+    /// What the answer to a fenced command means for the program.
+    pub(super) fn result(&self, answer: Answer) -> Result<Value, Error> {
+        match answer {
+            Ok(Value::ServerError(error)) if error.code() == "FENCED" => {
+                Err(Error::Fenced(error.details().unwrap_or_default().to_owned()))
+            }
+            Ok(Value::ServerError(error)) => Err(Error::Refused(line(&error))),
+            Ok(value) => Ok(value),
+            Err(failure) if failure.kind.may_have_happened() => Err(Error::Indeterminate(failure.text)),
+            Err(failure) => Err(Error::Refused(format!("{}: {}", self.node.name(), failure.text))),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! What the task that renews a lock shares with the program's handles.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use lockfence_core::clock::Instant;
+use tokio::sync::{oneshot, watch};
+
+use crate::clock;
+use crate::error::{Error, Lost};
+use crate::quorum::Released;
+
+const LONG_AGO_US: i64 = i64::MIN;
+
+/// What the program asks of the task.
+pub(super) enum Order {
+    Release(oneshot::Sender<Released>),
+    Extend(oneshot::Sender<Result<(), Error>>),
+    /// Stop without a release.
+    Detach,
+}
+
+#[derive(Debug)]
+pub(super) struct Lease {
+    /// Until when the lock is held, on this machine's own clock.
+    valid_until_us: AtomicI64,
+    pub(super) lost: watch::Sender<Option<Lost>>,
+    /// A release leaves the lease until then. Set only when the program has the lock: before that, no work was done.
+    pub(super) stays_until: OnceLock<Instant>,
+}
+
+impl Lease {
+    pub(super) fn new() -> Self {
+        Self {
+            valid_until_us: AtomicI64::new(LONG_AGO_US),
+            lost: watch::Sender::new(None),
+            stays_until: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn set_valid_until(&self, until: Option<Instant>) {
+        self.valid_until_us.store(until.map_or(LONG_AGO_US, Instant::micros), Ordering::Release);
+    }
+
+    pub(super) fn end(&self, why: Lost) {
+        self.lost.send_modify(|lost| {
+            self.set_valid_until(None);
+            *lost = Some(why);
+        });
+    }
+
+    /// How long the lock is held if no further renewal succeeds.
+    pub(super) fn remaining(&self) -> Duration {
+        clock::until(Instant::from_micros(self.valid_until_us.load(Ordering::Acquire)))
+    }
+
+    /// Why the lock is not held right now; `None` if it is.
+    pub(super) fn why_not_held(&self) -> Option<Lost> {
+        self.remaining().is_zero().then(|| self.lost.borrow().clone().unwrap_or(Lost::Expired))
+    }
+
+    pub(super) fn ensure_held(&self) -> Result<(), Error> {
+        self.why_not_held().map_or(Ok(()), |lost| Err(Error::Lost(lost)))
+    }
+}

@@ -1,0 +1,192 @@
+//! Ending an owner's leases.
+//!
+//! A node that had no lease is asked once more: the RELEASE may have overtaken an ACQUIRE. A node that fails is asked again,
+//! with growing pauses, for as long as the lease may be live.
+
+use lockfence_core::clock::Instant;
+
+use super::message::{Command, Effect, Failure, Outbox, OwnerId, Reply, SendId};
+use super::nodes::{NodeId, PerNode};
+use super::settings::Settings;
+
+/// How long a program that ends waits for the slowest nodes: by then RELEASE was sent to them, or they do not answer.
+const SENT_WITHIN_US: u64 = 30_000;
+
+/// How many requests to each node it waits for.
+const AWAITED_TRIES: u32 = 2;
+
+/// The first pause is this part of the node timeout.
+const FIRST_PAUSE_PART: u64 = 16;
+
+/// How a release ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Released {
+    /// The lock was held until now.
+    Ended,
+    /// The lock was not held any more.
+    NotHeld,
+    /// Too few nodes answered. The client goes on trying, and the lock expires with its lease at the latest.
+    Unconfirmed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Asked { id: SendId, by: Instant },
+    Pausing { until: Instant },
+    Done,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct AtNode {
+    step: Step,
+    /// How many requests were answered or have failed.
+    tries: u32,
+    /// The answer to the first request. A later 0 says nothing: the first one may have ended the lease.
+    was_held: Option<bool>,
+}
+
+/// The release of one owner's leases.
+#[derive(Clone, Debug)]
+pub struct Release {
+    settings: Settings,
+    owner: OwnerId,
+    nodes: PerNode<AtNode>,
+    gives_up_at: Instant,
+    /// Set when a majority is free: slower nodes are waited for until then.
+    settles_at: Option<Instant>,
+    /// The time of the last call.
+    now: Instant,
+    out: Outbox,
+}
+
+impl Release {
+    /// Begins what an [`Effect::Release`] asks for.
+    #[must_use]
+    pub fn start(settings: Settings, owner: OwnerId, nodes: &[NodeId], now: Instant) -> Self {
+        let at_node = |node| {
+            if nodes.contains(&node) {
+                AtNode { step: Step::Pausing { until: now }, tries: 0, was_held: None }
+            } else {
+                AtNode { step: Step::Done, tries: 0, was_held: Some(false) }
+            }
+        };
+        let mut release = Self {
+            settings,
+            owner,
+            nodes: PerNode::new(settings.nodes, at_node),
+            gives_up_at: now.plus_ms(settings.ttl_ms),
+            settles_at: None,
+            now,
+            out: Outbox::default(),
+        };
+        release.on_time(now);
+        release
+    }
+
+    /// The next request to send.
+    pub fn effect(&mut self) -> Option<Effect> {
+        self.out.pop()
+    }
+
+    /// What to tell the holder, as soon as the first answers decide it.
+    #[must_use]
+    pub fn outcome(&self) -> Option<Released> {
+        let majority = self.settings.majority();
+        if self.nodes.count(|at| at.was_held == Some(true)) >= majority {
+            Some(Released::Ended)
+        } else if self.nodes.count(|at| at.was_held != Some(false)) < majority {
+            Some(Released::NotHeld)
+        } else {
+            (self.nodes.count(|at| at.tries == 0 && at.step != Step::Done) == 0)
+                .then_some(Released::Unconfirmed)
+        }
+    }
+
+    /// Whether a majority is known to be without the lease.
+    #[must_use]
+    pub fn is_majority_free(&self) -> bool {
+        self.nodes.count(|at| at.was_held.is_some()) >= self.settings.majority()
+    }
+
+    /// Whether a program may end now: only nodes that fail or do not answer are left.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let is_late = self.settles_at.is_some_and(|at| at <= self.now);
+        let is_awaited = |at: &&AtNode| {
+            at.step != Step::Done && at.tries < AWAITED_TRIES && (at.was_held.is_some() || !is_late)
+        };
+        self.nodes.count(is_awaited) == 0
+    }
+
+    /// Whether only nodes that have failed are left.
+    #[must_use]
+    pub fn is_retrying(&self) -> bool {
+        self.is_settled() && self.nodes.count(|at| at.tries == 0 && at.step != Step::Done) == 0
+    }
+
+    /// When to call [`Self::on_time`]; `None` after the end.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Instant> {
+        let due = self.nodes.iter().filter_map(|(_, at)| match at.step {
+            Step::Asked { by: due, .. } | Step::Pausing { until: due } => Some(due),
+            Step::Done => None,
+        });
+        let due = due.min()?;
+        Some(self.settles_at.filter(|at| *at > self.now).map_or(due, |at| at.min(due)))
+    }
+
+    /// Takes a reply.
+    pub fn on_reply(&mut self, now: Instant, id: SendId, reply: &Reply) {
+        let asked =
+            self.nodes.iter().find(|(_, at)| matches!(at.step, Step::Asked { id: open, .. } if open == id));
+        if let Some((node, _)) = asked {
+            self.take(node, reply, now);
+        }
+        self.proceed(now);
+    }
+
+    /// Does what is due.
+    pub fn on_time(&mut self, now: Instant) {
+        for node in (0..self.settings.nodes).map(NodeId) {
+            match self.nodes[node].step {
+                Step::Asked { by, .. } if by <= now => {
+                    self.take(node, &Reply::Failed(Failure::timed_out()), now)
+                }
+                Step::Pausing { until } if until <= now => {
+                    let by = self.settings.node_deadline(now);
+                    let id = self.out.send(node, Command::Release { owner: self.owner }, Some(by));
+                    self.nodes[node].step = Step::Asked { id, by };
+                }
+                _ => {}
+            }
+        }
+        self.proceed(now);
+    }
+
+    fn proceed(&mut self, now: Instant) {
+        self.now = now;
+        if self.settles_at.is_none() && self.is_majority_free() {
+            self.settles_at = Some(now.plus_us(SENT_WITHIN_US));
+        }
+    }
+
+    fn take(&mut self, node: NodeId, reply: &Reply, now: Instant) {
+        let at = &mut self.nodes[node];
+        let asks_again = match reply {
+            Reply::Done(was_held) if at.tries == 0 => {
+                at.was_held = Some(*was_held);
+                !was_held
+            }
+            Reply::Failed(failure) => !failure.kind.is_final() && now < self.gives_up_at,
+            _ => false,
+        };
+        let timeout_us = self.settings.node_timeout_us;
+        let pause_us = (timeout_us / FIRST_PAUSE_PART).saturating_mul(2_u64.saturating_pow(at.tries));
+        at.step = if asks_again {
+            Step::Pausing { until: now.plus_us(pause_us.min(timeout_us)) }
+        } else {
+            Step::Done
+        };
+        at.tries = at.tries.saturating_add(1);
+    }
+}

@@ -1,0 +1,62 @@
+//! Taking over a lock from another process: one round of renewals. It never acquires. If it fails it releases nothing, so
+//! it can be repeated after an outage.
+
+use lockfence_core::clock::Instant;
+
+use super::attempt::{Outcome, is_hopeless};
+use super::message::{Effect, Failure, Outbox, OwnerId, Reply, SendId};
+use super::nodes::PerNode;
+use super::round::{Ballot, Grant, Round, Verdict};
+use super::settings::Settings;
+
+#[derive(Debug)]
+pub(crate) struct Resume {
+    settings: Settings,
+    round: Round,
+    out: Outbox,
+}
+
+impl Resume {
+    pub(crate) fn start(settings: Settings, owner: OwnerId, token: u64, now: Instant) -> Self {
+        let mut out = Outbox::default();
+        Self { settings, round: Round::resume(settings, owner, token, now, &mut out), out }
+    }
+
+    pub(crate) fn effect(&mut self) -> Option<Effect> {
+        self.out.pop()
+    }
+
+    pub(crate) fn deadline(&self) -> Instant {
+        self.round.deadline()
+    }
+
+    pub(crate) fn on_reply(&mut self, now: Instant, id: SendId, reply: Reply) {
+        self.round.on_reply(id, reply, now, &mut self.out);
+    }
+
+    pub(crate) fn on_time(&mut self, now: Instant) {
+        self.round.on_time(now, &mut self.out);
+    }
+
+    /// How it ended, if it has. [`Outcome::Held`] means that the lock is lost.
+    pub(crate) fn outcome(&self, now: Instant) -> Option<Outcome> {
+        match self.round.verdict(now) {
+            Verdict::Pending => None,
+            Verdict::Won(token) => {
+                let grant = self.round.grant(token, self.out.clone());
+                Some(Outcome::Won(Grant { tokens_may_be_higher: self.settings.nodes > 1, ..grant }))
+            }
+            Verdict::Lost if self.round.answered() >= self.settings.majority() => Some(Outcome::Held(None)),
+            Verdict::Lost => {
+                let failures = PerNode::new(self.settings.nodes, |node| match &self.round.ballots()[node] {
+                    Ballot::Failed(failure) => Some(failure.clone()),
+                    Ballot::Asked { .. } => Some(Failure::timed_out()),
+                    _ => None,
+                });
+                let outcome =
+                    if is_hopeless(&failures, &self.settings) { Outcome::Refused } else { Outcome::NoQuorum };
+                Some(outcome(failures))
+            }
+        }
+    }
+}

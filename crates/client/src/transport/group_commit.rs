@@ -1,0 +1,86 @@
+//! Lets many writes share one WAIT or WAITAOF.
+//!
+//! These commands block their connection, and report on all its earlier writes. So the writes that arrive while all
+//! connections are busy are sent together, with one wait at their end.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use redis::{Cmd, Value};
+use tokio::sync::{Semaphore, oneshot};
+
+use super::request::Request;
+use super::wire::{Answer, not_understood};
+
+/// How many groups are on their way at once, each on its own connection.
+const GROUPS_MAX: usize = 8;
+
+struct Write {
+    cmd: Cmd,
+    /// The commands that wait for it.
+    waits: Vec<Cmd>,
+    asking: bool,
+    tell: oneshot::Sender<Answer>,
+}
+
+/// The writes that wait for a connection to one server.
+pub(super) struct GroupCommit {
+    pending: Mutex<Vec<Write>>,
+    connections: Semaphore,
+}
+
+impl GroupCommit {
+    pub(super) fn new() -> Self {
+        Self { pending: Mutex::default(), connections: Semaphore::new(GROUPS_MAX) }
+    }
+
+    /// Adds a request of one write and its waits. A [`Self::flush`] must follow.
+    pub(super) fn add(&self, request: Request) -> oneshot::Receiver<Answer> {
+        let (tell, answer) = oneshot::channel();
+        let mut cmds = request.cmds.into_iter();
+        let write = cmds.next().map(|cmd| Write { cmd, waits: cmds.collect(), asking: request.asking, tell });
+        self.pending().extend(write);
+        answer
+    }
+
+    /// Sends the next group, and answers each write as if it had been sent alone.
+    pub(super) async fn flush<Sent: Future<Output = Answer>>(&self, send: impl FnOnce(Request) -> Sent) {
+        let _connection = self.connections.acquire().await;
+        let group = self.next_group();
+        let Some(first) = group.first() else { return };
+        let cmds = group.iter().map(|write| &write.cmd).chain(&first.waits).cloned().collect();
+        let answer = send(Request { cmds, asking: first.asking }).await;
+        let writes = group.len();
+        for (index, write) in group.into_iter().enumerate() {
+            let own = match &answer {
+                Ok(Value::Array(all)) => Ok(Value::Array(
+                    all.get(index).into_iter().chain(all.iter().skip(writes)).cloned().collect(),
+                )),
+                Ok(other) => Err(not_understood(other)),
+                Err(failure) => Err(failure.clone()),
+            };
+            // Its time may be over.
+            let _ = write.tell.send(own);
+        }
+    }
+
+    /// The oldest write, and all that wait in the same way. ASKING covers only the first command.
+    fn next_group(&self) -> Vec<Write> {
+        let mut pending = self.pending();
+        pending.retain(|write| !write.tell.is_closed());
+        if pending.is_empty() {
+            return Vec::new();
+        }
+        let first = pending.remove(0);
+        let fits = |write: &mut Write| {
+            !write.asking
+                && write.waits.iter().flat_map(Cmd::args_iter).eq(first.waits.iter().flat_map(Cmd::args_iter))
+        };
+        let mut group: Vec<Write> = pending.extract_if(.., fits).collect();
+        group.insert(0, first);
+        group
+    }
+
+    fn pending(&self) -> MutexGuard<'_, Vec<Write>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,26 @@
+//! Programs written against each release. Never change them: if one stops compiling or working, so do those of users.
+#![allow(deprecated, reason = "they use the names of their time")]
+
+mod at_2c75dc3;
+mod at_7f1f49c;
+
+use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, server_tests};
+
+use crate::run;
+
+server_tests! {
+    fn programs_of_the_first_release_work(kind: ServerKind) {
+        let (server, cluster) = (Server::start(kind), Cluster::start(kind));
+        let sentinel = Sentinel::watch(&server);
+        run(at_7f1f49c::topologies(&sentinel.server().url(), &cluster.node(0).url())).unwrap();
+        run(at_7f1f49c::limits(&server.url())).unwrap();
+        at_7f1f49c::without_async(&server.url()).unwrap();
+        at_7f1f49c::bad_settings(&server.url());
+    }
+
+    fn programs_of_the_second_release_work(kind: ServerKind) {
+        let server = Server::start(kind);
+        run(at_2c75dc3::worker(&server.url())).unwrap();
+        at_2c75dc3::without_async(&server.url()).unwrap();
+    }
+}

@@ -1,0 +1,145 @@
+//! Many waiters and many held locks in one process.
+
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::join_all;
+use lockfence_client::{Builder, Error, Lockfence, Options, Released};
+use lockfence_testkit::{Server, ServerKind, cmd, server_tests, wait_until};
+
+use crate::{LONG, client_of, get, info, ms, renewed, run, three};
+
+const CONNECTIONS_MAX: u64 = 64;
+
+/// A client for which no request times out, so that it replaces no connection.
+fn patient(server: &Server) -> Builder {
+    client_of([server.url().as_str()]).ttl(2 * LONG).node_timeout(LONG / 2)
+}
+
+/// Asserts how many connections the server accepts during `work`.
+fn with_few_connections(server: &Server, work: impl Future<Output = ()>) {
+    let accepted = || server.info("stats")["total_connections_received"].parse::<u64>().unwrap();
+    let before = accepted();
+    run(work);
+    let connections = accepted() - before;
+    assert!(connections <= CONNECTIONS_MAX, "{connections}");
+}
+
+fn all_are_served(server: &Server, waiters: usize, names: usize) {
+    let locks = patient(server).build().unwrap();
+    let name = |n: usize| format!("lock:{}", n % names);
+    let mut control = server.connect();
+    with_few_connections(server, async {
+        let held = join_all((0..names).map(|n| locks.try_acquire(name(n)))).await;
+        let wait = |n| {
+            let (locks, name) = (locks.clone(), name(n));
+            tokio::spawn(async move {
+                locks.acquire(name, Options::wait_forever()).await.unwrap().release().await
+            })
+        };
+        let waiting: Vec<_> = (0..waiters).map(wait).collect();
+        let blocked = || cmd!(control, "CLIENT", "LIST").text().matches("flags=b").count();
+        wait_until("waiters", LONG, blocked, |blocked| *blocked >= names.min(40));
+        drop(held);
+        for waiter in waiting {
+            assert_eq!(waiter.await.unwrap(), Released::Ended);
+        }
+    });
+}
+
+async fn all_stay_held(locks: &Lockfence, count: usize, options: Options) {
+    let held = join_all((0..count).map(|n| locks.acquire(format!("lock:{n}"), options))).await;
+    let held: Vec<_> = held.into_iter().map(Result::unwrap).collect();
+    tokio::time::sleep(held.iter().map(|held| held.remaining()).max().unwrap()).await;
+    assert_eq!(held.iter().filter(|held| held.is_held()).count(), count);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn ten_thousand_waiters_are_served_and_ten_thousand_locks_stay_held() {
+    let server = Server::start(ServerKind::System);
+    all_are_served(&server, 10_000, 1);
+    all_are_served(&server, 10_000, 1_000);
+    let locks = patient(&server).build().unwrap();
+    run(all_stay_held(&locks, 10_000, Options::wait_forever().ttl(ms(30_000))));
+}
+
+server_tests! {
+    fn waiters_share_connections(kind: ServerKind) {
+        let server = Server::start(kind);
+        all_are_served(&server, 300, 1);
+        all_are_served(&server, 300, 150);
+    }
+
+    fn locks_that_replicas_acknowledge_share_connections(kind: ServerKind) {
+        let (server, replica) = (Server::start(kind), Server::start(kind));
+        replica.replicate_from(&server);
+        replica.wait_in_sync(&server);
+        let locks = patient(&server).min_replicas(1).build().unwrap();
+        with_few_connections(&server, async {
+            for held in join_all((0..300).map(|n| locks.try_acquire(format!("lock:{n}")))).await {
+                assert!(held.unwrap().is_held());
+            }
+        });
+    }
+
+    fn waiters_that_use_all_connections_delay_neither_other_locks_nor_renewals(kind: ServerKind) {
+        let server = Server::start(kind);
+        let locks = client_of([server.url().as_str()]).build().unwrap();
+        let mut control = server.connect();
+        run(async {
+            for n in 0..CONNECTIONS_MAX {
+                cmd!(control, "LOCK.ACQUIRE", n, "other", 600_000).token();
+                let locks = locks.clone();
+                tokio::spawn(async move { locks.acquire(n.to_string(), Options::wait_forever()).await });
+            }
+            cmd!(control, "LOCK.ACQUIRE", "lock", "other", 500).token();
+            let held = get(&locks, Options::wait_up_to(LONG)).await;
+            renewed(&held, 1).await;
+            assert_eq!(held.release().await, Released::Ended);
+        });
+    }
+
+    fn local_waiters_keep_their_order_and_their_own_deadlines(kind: ServerKind) {
+        let server = Server::start(kind);
+        let locks = patient(&server).name("first").build().unwrap();
+        let served = Arc::new(Mutex::new(Vec::new()));
+        // On one thread, tasks begin in the order in which they were spawned.
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let held = get(&locks, Options::try_once()).await;
+            let wait = |n| {
+                let (locks, served) = (locks.clone(), served.clone());
+                tokio::spawn(async move {
+                    let _held = get(&locks, Options::wait_up_to(LONG)).await;
+                    served.lock().unwrap().push(n);
+                })
+            };
+            let waiting: Vec<_> = (0..6).map(wait).collect();
+            while info(&server, "waiters") == "0" {
+                tokio::time::sleep(ms(5)).await;
+            }
+            let late = locks.acquire("lock", Options::wait_up_to(ms(50))).await;
+            assert!(matches!(&late, Err(Error::TimedOut { by: Some(by) }) if by.to_string() == "first"), "{late:?}");
+            assert_eq!(info(&server, "waiters"), "1");
+            waiting[0].abort();
+            waiting[3].abort();
+            drop(held);
+            join_all(waiting).await;
+        });
+        assert_eq!(*served.lock().unwrap(), [1, 2, 4, 5]);
+    }
+
+    /// As cron starts a job on all hosts.
+    fn of_clients_that_try_at_the_same_moment_one_wins(kind: ServerKind) {
+        let servers = three(kind);
+        run(async {
+            for round in 0..20 {
+                let try_once = |_| {
+                    let locks = crate::client(&servers);
+                    tokio::spawn(async move { locks.try_acquire(format!("lock:{round}")).await })
+                };
+                let results = join_all((0..5).map(try_once)).await;
+                assert_eq!(results.iter().flatten().flatten().count(), 1, "{results:?}");
+            }
+        });
+    }
+}
