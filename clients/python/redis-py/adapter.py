@@ -1,7 +1,6 @@
 """Runs redis-py's own tests of locks on lockfence: a pytest plugin, for `./run-tests redis-py`.
 
-What only redis-py has is added here: `owned`, `locked`, `extend`, `reacquire`, and a key whose value is the owner and
-whose TTL is the lease.
+What only redis-py has is added here: `reacquire`, and a key whose value is the owner and whose TTL is the lease.
 """
 
 from __future__ import annotations
@@ -11,13 +10,11 @@ from typing import Any
 
 import pytest
 import redis.lock
-from redis.exceptions import LockError
 
 import lockfence
-from lockfence.threads import in_background
 
 HAS_END = "a lock without `timeout` also has an end: 30 s, and it is renewed"
-RENEWED = "a lock is renewed for as long as it is held, so there is no time to be added or to run out"
+RENEWED = "a lock is renewed for as long as it is held, so its time does not run out"
 NO_POLLING = "the test counts the pauses between polls; here the server has a queue"
 OWN_OWNER = "the owner is always drawn at random: a caller that chose it could use it twice"
 RAISES = "`raise_on_release_error=False` does not exist: catch `LockLost`"
@@ -26,8 +23,6 @@ DIFFERENT = {
     "test_extending_lock_with_no_timeout_raises_error": HAS_END,
     "test_reacquiring_lock_with_no_timeout_raises_error": HAS_END,
     "test_context_manager_reacquiring_lock_with_no_timeout_raises_error": HAS_END,
-    "test_extend_lock": RENEWED,
-    "test_extend_lock_float": RENEWED,
     "test_reacquire_lock": RENEWED,
     "test_context_manager_not_raise_on_release_lock_not_owned_error": RENEWED,
     "test_blocking_timeout": NO_POLLING,
@@ -60,24 +55,10 @@ class Lock(lockfence.Lock):
 
     @property
     def local(self) -> SimpleNamespace:
-        return SimpleNamespace(token=self._owner.encode() or None)
-
-    def locked(self) -> bool:
-        return lease(self.redis, self.name) is not None
-
-    def owned(self) -> bool:
-        return self.local.token is not None and self.lost is None
+        return SimpleNamespace(token=self._tenure.hold.owner if self._is_held else None)
 
     def reacquire(self) -> bool:
-        if not self._owner:
-            raise LockError("not held", self.name)
-        in_background(Lock._extend)(self, list(self._ends))
-        if self.lost:
-            raise self.lost
-        return True
-
-    def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
-        return self.reacquire()
+        return self.extend()
 
 
 def lease(client: redis.Redis, name: str) -> dict[str, Any] | None:

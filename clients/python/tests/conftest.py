@@ -3,7 +3,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 import pytest
+import redis
 from servers import Proxy, Server
+
+from lockfence import Lockfence
 
 
 @pytest.fixture(scope="session")
@@ -39,3 +42,23 @@ def proxy(server: Server) -> Iterator[Proxy]:
     proxy = Proxy(server)
     yield proxy
     proxy.close()
+
+
+@pytest.fixture
+def client(server: Server) -> Iterator[redis.Redis]:
+    with server.client() as client:
+        yield client
+
+
+@pytest.fixture
+def locks(client: redis.Redis) -> Lockfence:
+    return Lockfence(client)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--long", action="store_true", help="also run the long tests")
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("long") and not item.config.getoption("--long"):
+        pytest.skip("long: run-tests long")

@@ -42,9 +42,9 @@ def eventually(check: Callable[[], Any], seconds: float = 60) -> Any:
 
 
 class Server:
-    def __init__(self, *options: str, sentinel: bool = False) -> None:
+    def __init__(self, *options: str, sentinel: bool = False, plain: bool = False) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="lockfence-python-"))
-        self.options, self.sentinel = options, sentinel
+        self.options, self.sentinel, self.plain = options, sentinel, plain
         self.port = 0
         self.start()
 
@@ -57,7 +57,7 @@ class Server:
             if not (again and self.sentinel):
                 lines = [f"port {self.port}", "bind 127.0.0.1", f"dir {self.folder}", *self.options]
                 if not self.sentinel:
-                    lines += ['save ""', f"loadmodule {module()}"]
+                    lines += ['save ""', "repl-diskless-sync-delay 0", "" if self.plain else f"loadmodule {module()}"]
                 config.write_text("\n".join(lines) + "\n")
             command = [os.environ.get("REDIS_SERVER", "redis-server"), str(config)]
             if shutil.which("setpriv"):

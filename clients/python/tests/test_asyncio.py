@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 from redis.asyncio import Redis
-from servers import Server, eventually
-from test_threads import data, info, is_free
+from servers import Server
+from test_threads import data, in_line, info, is_free
 
 from lockfence import Fenced, LockHeld, LockLost
 from lockfence.asyncio import Lockfence
@@ -50,7 +50,7 @@ def test_first_come_first_served(server: Server, name: str) -> None:
         async with connect(server) as (_, locks), asyncio.TaskGroup() as group, locks.lock(name):
             for number in range(20):
                 group.create_task(wait(number))
-                while info(server, name)["waiters"] != number + 1:
+                while info(server, name)["waiters"] != 1 or in_line(locks, name) != number:
                     await asyncio.sleep(0.01)
 
     asyncio.run(main())
@@ -147,4 +147,3 @@ def test_many_event_loops(server: Server, name: str) -> None:
     for _ in range(3):
         asyncio.run(main())
     assert is_free(server, name)
-    eventually(lambda: True)

@@ -30,6 +30,11 @@ def locks(servers: list[Server]) -> Lockfence:
     return Lockfence([server.client() for server in servers])
 
 
+def counting(lock: lockfence.Lock) -> int:
+    """A server that was slow at the grant, or has lost the lease, counts only a little later."""
+    return sum(lease.counts for lease in lock._tenure.hold._leases.copy().values())
+
+
 def test_one_token(servers: list[Server], locks: Lockfence, name: str) -> None:
     tokens = []
     for _ in range(20):
@@ -100,6 +105,7 @@ def test_it_bears_one_server_less(start: Callable[..., Server], name: str) -> No
     servers = [start() for _ in range(3)]
     locks = Lockfence([server.client() for server in servers])
     with locks.lock(name, timeout=2) as lock:
+        eventually(lambda: counting(lock) == 3)
         servers[0].kill()
         time.sleep(2.5)
         assert lock.lost is None
@@ -111,16 +117,46 @@ def test_it_bears_one_server_less(start: Callable[..., Server], name: str) -> No
         pass
 
 
-def test_a_server_that_lost_the_lease_never_counts_again(servers: list[Server], locks: Lockfence, name: str) -> None:
+def test_a_server_that_lost_the_lease_is_taken_again(servers: list[Server], locks: Lockfence, name: str) -> None:
     with pytest.raises(LockLost, match="broken"), locks.lock(name) as lock:
-        nodes = [server.client() for server in servers]
-        owner = info(servers[0], name)["owner"]
-        nodes[0].execute_command("LOCK.BREAK", name)
-        time.sleep(2)
-        assert lock.lost is None
-        nodes[0].execute_command("LOCK.ACQUIRE", name, owner, 30_000)  # a request that was under way all the time
-        nodes[1].execute_command("LOCK.BREAK", name)
+        for server in servers:
+            eventually(lambda: counting(lock) == 3)
+            server.client().execute_command("LOCK.BREAK", name)
+            eventually(lambda server=server: info(server, name)["state"] == "held")
+            assert lock.owned()
+        for server in servers[:2]:
+            server.client().set(name, "no lock")
         eventually(lambda: lock.lost)
+        eventually(lambda: is_free(servers[2], name))
+
+
+def test_waiters_are_served_in_order(servers: list[Server], locks: Lockfence, name: str) -> None:
+    served = []
+
+    def wait(number: int) -> None:
+        with Lockfence([server.client() for server in reversed(servers)]).lock(name):
+            served.append(number)
+
+    with ThreadPoolExecutor(4) as threads, locks.lock(name):
+        for number in range(4):
+            threads.submit(wait, number)
+            eventually(lambda number=number: max(info(server, name)["waiters"] for server in servers) == number + 1)
+    assert served == [0, 1, 2, 3]
+
+
+def test_a_server_has_one_vote(servers: list[Server], name: str) -> None:
+    clients = [servers[0].client(host="127.0.0.1"), servers[0].client(host="localhost", db=1)]
+    with pytest.raises(NoQuorum, match="one vote"):
+        Lockfence(clients).lock(name).acquire()
+    eventually(lambda: is_free(servers[0], name))
+
+
+@pytest.mark.parametrize("offset", [-3600, 3600])
+def test_a_wrong_clock(locks: Lockfence, name: str, monkeypatch: pytest.MonkeyPatch, offset: int) -> None:
+    right = time.time
+    monkeypatch.setattr(time, "time", lambda: right() + offset)
+    with locks.lock(name, blocking_timeout=30) as lock:
+        assert abs(lock.token / 1e6 - right()) < 600
 
 
 def test_data_elsewhere(servers: list[Server], locks: Lockfence, server: Server, name: str) -> None:

@@ -31,6 +31,11 @@ def is_free(server: Server, name: str) -> bool:
     return found["state"] == "free" and found["waiters"] == 0
 
 
+def in_line(locks: Lockfence, name: str) -> int:
+    """How many wait in this process, behind the one that is in the server's queue."""
+    return len(locks._drivers.current()._turns._waiting.get(name.encode(), ()))
+
+
 def data(name: str) -> str:
     return name.removeprefix("lock:") + ":data"
 
@@ -106,7 +111,7 @@ def test_waiting(server: Server, name: str) -> None:
     with ThreadPoolExecutor(20) as threads, locks.lock(name):
         for number in range(20):
             threads.submit(wait, number)
-            eventually(lambda waiters=number + 1: info(server, name)["waiters"] == waiters)
+            eventually(lambda behind=number: info(server, name)["waiters"] == 1 and in_line(locks, name) == behind)
     assert served == list(range(20))
 
 
@@ -237,7 +242,7 @@ def test_a_server_that_refuses_for_a_while(start, name: str, setting: str) -> No
 
 
 def test_a_server_that_is_away_is_an_error(start, name: str) -> None:
-    """Without `blocking_timeout` too: after the length of a lease."""
+    """Without `blocking_timeout` too, since it was never reached: after the length of a lease."""
     server = start()
     server.kill()
     with pytest.raises(NoQuorum, match="Connect"):

@@ -42,13 +42,15 @@ def use(client: Any, name: str) -> None:
 
 async def use_async(client: Any, name: str) -> None:
     locks = lockfence.asyncio.Lockfence(client)
+    late = locks.lock(name)
+    assert await late.acquire()  # a block would be cancelled as soon as the loss is known
+    await client.execute_command("LOCK.BREAK", name)
+    async with locks.lock(name) as lock:
+        await lock.write(data(name), 3)
+        with pytest.raises(Fenced):
+            await late.write(data(name), 1)
     with pytest.raises(LockLost):
-        async with locks.lock(name) as late:
-            await client.execute_command("LOCK.BREAK", name)
-            async with locks.lock(name) as lock:
-                await lock.write(data(name), 3)
-                with pytest.raises(Fenced):
-                    await late.write(data(name), 1)
+        await late.release()
     assert int(await client.get(data(name))) == 3
     await locks.aclose()
     await client.aclose()

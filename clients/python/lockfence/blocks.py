@@ -1,0 +1,67 @@
+"""Knows which `with` blocks are running, even if a signal handler has cut one short.
+
+A handler can raise between the end of a block and the first line of `__exit__`. No `try` covers that point, and the
+lock would be renewed for ever. But a `with` statement keeps its `__exit__` object for exactly as long as it runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from contextvars import ContextVar
+from functools import partial
+from threading import get_ident
+from typing import Any, Generic, TypeVar, cast
+from weakref import ref
+
+F = TypeVar("F", bound=Callable[..., object])
+T = TypeVar("T")
+
+
+class Use:
+    """One use of a lock object: from `acquire` to `release`, or one block."""
+
+    def __init__(self, is_block: bool = False, exit: ref[Any] | None = None) -> None:
+        self.is_block, self._exit = is_block, exit
+
+    def is_running(self) -> bool:
+        return self._exit is None or self._exit() is not None
+
+
+class _WatchedExit:
+    def __init__(self, method: Callable[..., object]) -> None:
+        self._method = method
+
+    def __get__(self, instance: Any, owner: type | None = None) -> Callable[..., object]:
+        if instance is None:
+            return self._method
+        bound = partial(self._method, instance)
+        instance._next_exit = (get_ident(), ref(bound))
+        return bound
+
+
+def watched(exit_method: F) -> F:
+    return cast(F, _WatchedExit(exit_method))
+
+
+def entering(instance: object) -> Use:
+    """For `__enter__`. Without a `with` statement, as from `ExitStack`, there is nothing to watch."""
+    thread, exit = instance.__dict__.pop("_next_exit", (None, None))
+    return Use(is_block=True, exit=exit if thread == get_ident() and exit() else None)
+
+
+class Enclosing(Generic[T]):
+    """What the blocks around the current code hold.
+
+    The thread alone does not tell: a pool's thread may enter a block for one request, and then serve another. Neither
+    does the context, which new tasks inherit.
+    """
+
+    def __init__(self) -> None:
+        self._held: ContextVar[tuple[int, dict[Hashable, T]]] = ContextVar("lockfence")
+
+    def of(self, caller: int) -> dict[Hashable, T]:
+        found = self._held.get(None)
+        if found is None or found[0] != caller:
+            found = (caller, {})
+            self._held.set(found)
+        return found[1]

@@ -1,0 +1,120 @@
+"""The options of a lock, and their checks."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import lru_cache
+from math import inf, isnan
+from socket import gethostname
+from typing import SupportsFloat, TypedDict
+
+from redis.exceptions import LockError
+
+from .errors import LockLost
+from .protocol.terms import EXCLUSIVE, MAX_TTL_MS, OWNER_RANDOM_BYTES, Mode, owner_of
+
+Duration = float | timedelta
+"""A number is in seconds."""
+OnLost = Callable[[LockLost], object]
+
+DEFAULT_TIMEOUT = 30
+MAX_HOLDER_BYTES = 512 - len("/") - 2 * OWNER_RANDOM_BYTES
+
+
+class LockOptions(TypedDict, total=False):
+    """The keyword arguments of `lock` and `lock_all`."""
+
+    shared: bool
+    limit: int | None
+    renew: bool
+    hold_at_least: Duration | None
+    holder: str | None
+    min_replicas: int | None
+
+
+@dataclass(frozen=True)
+class Options:
+    mode: Mode = EXCLUSIVE
+    renew: bool = True
+    hold_at_least: float = 0
+    holder: str | None = None
+    min_replicas: int = 0
+
+    def overridden(self, given: LockOptions, servers: int) -> Options:
+        """The holder's name and `min_replicas` stay unless they are given."""
+        if not given:
+            return self
+        if unknown := given.keys() - LockOptions.__optional_keys__:
+            known = ", ".join(LockOptions.__annotations__)
+            raise TypeError(f"unexpected keyword argument {min(unknown)!r}; the options of a lock include {known}")
+        holder = given.get("holder") or self.holder
+        if holder is not None and (not isinstance(holder, str) or len(holder.encode()) > MAX_HOLDER_BYTES):
+            raise LockError(f"the holder's name must be a string of at most {MAX_HOLDER_BYTES} bytes")
+        replicas, minimum = given.get("min_replicas"), given.get("hold_at_least")
+        if replicas and servers > 1:
+            raise LockError("min_replicas works on one server only: a quorum does not rely on replicas")
+        return Options(
+            mode=_mode(bool(given.get("shared")), given.get("limit"), servers),
+            renew=given.get("renew", True),
+            hold_at_least=lease_ms("hold_at_least", minimum) / 1000 if minimum else 0,
+            holder=holder,
+            min_replicas=self.min_replicas if replicas is None else _count("min_replicas", replicas, least=0),
+        )
+
+    def holder_name(self) -> bytes:
+        return self.holder.encode() if self.holder else _process_name(os.getpid())
+
+
+def seconds(what: str, time: Duration) -> float:
+    if isinstance(time, timedelta):
+        return time.total_seconds()
+    if not isinstance(time, (int, float, SupportsFloat)):
+        raise TypeError(f"{what} must be a number of seconds or a timedelta, not {time!r}")
+    if isnan(time):
+        raise LockError(f"{what} is not a number")
+    return float(time)
+
+
+def lease_ms(what: str, time: Duration) -> int:
+    ms = 1000 * seconds(what, time)
+    if not 1 <= ms <= MAX_TTL_MS:
+        raise LockError(f"{what} must be from 0.001 seconds to 365 days, not {time}")
+    return round(ms)
+
+
+def deadline_of(now: float, blocking: bool, timeout: Duration | None) -> float | None:
+    """None: the wait has no limit."""
+    if not blocking:
+        return now
+    if timeout is None or timeout == inf:
+        return None
+    return now + max(seconds("blocking_timeout", timeout), 0)
+
+
+def new_owner() -> str:
+    """A new, unique name. `lockfence ls` shows the part before the slash."""
+    return owner_of(_process_name(os.getpid()), os.urandom(OWNER_RANDOM_BYTES)).decode()
+
+
+def _mode(shared: bool, limit: int | None, servers: int) -> Mode:
+    if limit is None:
+        return Mode(shared)
+    if shared:
+        raise LockError("a lock is either shared or has a limit, not both")
+    if servers > 1:
+        raise LockError("limit works on one server only: the majorities of a quorum could admit more holders")
+    return Mode(limit=_count("limit", limit, least=1))
+
+
+def _count(what: str, number: object, least: int) -> int:
+    if not isinstance(number, int) or isinstance(number, bool) or number < least:
+        raise LockError(f"{what} must be a whole number of at least {least}, not {number!r}")
+    return number
+
+
+@lru_cache(maxsize=1)
+def _process_name(pid: int) -> bytes:
+    return f"{gethostname()}:{pid}".encode()

@@ -1,0 +1,234 @@
+"""Keeping a lock: renewal and loss.
+
+Only servers that never lost the lease count. A server that lost it is asked for it again, but another client may have
+had the lock there. So it counts only after a majority has renewed the lock without it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from .messages import NO_ANSWER, STALL, Cause, Failures, Port, Request, Steps, ask, failures, gather
+from .release import release
+from .terms import DRIFT_FACTOR, DRIFT_SECONDS, Grant, Terms, granted_token, milliseconds
+
+RENEWAL_INTERVAL = 0.8
+"""In seconds: a holder learns within a second that its lock was broken."""
+TICKS_PER_INTERVAL = 8
+"""Renewals happen on a tick, so that those of many locks share one write. A failed one is repeated sooner."""
+TICKS_AFTER_FAILURE = 3
+
+BROKEN = "it was broken or deleted, or another client has it"
+
+
+class Question(Enum):
+    EXTEND = auto()
+    RETAKE = auto()
+    CHECK = auto()
+
+
+@dataclass(slots=True)
+class Asked:
+    question: Question
+    request: Request
+    sent: float
+    lease_end: float  # if it is granted
+
+
+@dataclass(slots=True)
+class Lease:
+    """At one server."""
+
+    token: int | None
+    confirmed: float
+    end: float
+    counts: bool = True
+
+
+class Hold:
+    """A lock that is held. `keep`, `refresh` and `linger` run on one thread; the rest is for any."""
+
+    def __init__(self, terms: Terms, grant: Grant, renews: bool) -> None:
+        self.terms, self.owner, self.token, self.renews = terms, grant.owner, grant.token, renews
+        self.may_have_lease = grant.may_have_lease
+        self.valid_until = end = terms.lease_end(grant.sent)
+        self.is_kept = True
+        self._loss: str | None = None
+        self._leases = {server: Lease(token, grant.sent, end) for server, token in grant.tokens.items()}
+        self._open: list[Asked] = []
+        self._failures: Failures = {}
+        self._wanted_until = grant.sent  # renewals do not cut short what `refresh` has asked for
+        self._tick = min(RENEWAL_INTERVAL, terms.ttl / 3) / TICKS_PER_INTERVAL
+        is_everywhere = len(grant.tokens) == len(terms.servers)
+        self.due = self._ticks_after(grant.sent, TICKS_PER_INTERVAL if is_everywhere else 1)
+
+    def loss(self, now: float) -> str | None:
+        """Why the lock is lost. That is final: a renewal that is confirmed after the lease's end proves nothing."""
+        if self._loss is None and now >= self.valid_until:
+            self.lose(self._why_expired())
+        return self._loss
+
+    def time_left(self, now: float) -> float:
+        """As the servers see it, without the allowance for drift."""
+        return (self.valid_until - now + DRIFT_SECONDS) / (1 - DRIFT_FACTOR)
+
+    def lose(self, why: str) -> None:
+        self._loss = self._loss or why
+
+    def keep(self, port: Port, is_wanted: Callable[[], bool]) -> Steps[None]:
+        """Renews the lease, or watches one that is not renewed, until the lock is lost or given up."""
+        while self.is_kept and is_wanted():
+            now = port.now()
+            self._read_replies(now)
+            if self.loss(now):
+                return
+            if now < self.due:
+                yield min(self.due, self.valid_until)
+                continue
+            if now < self.due + STALL:
+                self._note_silence(now)
+            self.due = self._ticks_after(now, TICKS_PER_INTERVAL)
+            self._ask_all(port, self._next_ttl_ms(now) if self.renews else None)
+
+    def stop_retaking(self) -> set[int]:
+        """Returns the servers that may still grant the lease, after `keep` has ended."""
+        requests = [asked.request for asked in self._open if asked.question is Question.RETAKE]
+        for request in requests:
+            request.close(NO_ANSWER)
+        return {request.server for request in requests if request.is_sent}
+
+    def refresh(self, port: Port, seconds: float | None) -> Steps[Failures]:
+        """Lets the lease last for `seconds` from now; with None, only asks. Returns why no majority answered."""
+        now = port.now()
+        self._read_replies(now)
+        if self.loss(now):
+            return {}
+        earlier, ttl_ms = self._wanted_until, None
+        if seconds is not None:
+            self._wanted_until, ttl_ms = now + seconds, milliseconds(seconds)
+        if self.renews:
+            ttl_ms = self._next_ttl_ms(now)
+        if seconds is not None:
+            self._shorten_to(self.terms.lease_end(now, ttl_ms))
+        requests = self._ask_all(port, ttl_ms)
+        yield from gather(port, requests, self.terms.extend(self.owner).timeout, self.terms.majority)
+        self._read_replies(port.now())
+        failed = failures(requests)
+        if sum(lease.counts for server, lease in self._leases.items() if server not in failed) >= self.terms.majority:
+            return {}
+        self._wanted_until = earlier  # it may be over the server's limit
+        return failed
+
+    def release(self, port: Port) -> Steps[None]:
+        self._note_gone((yield from release(port, self.terms, self.owner, self.may_have_lease, self.terms.timeout)))
+
+    def linger(self, port: Port, until: float) -> Steps[Failures]:
+        """In place of a release, lets the lease end at `until`. Returns why no majority did that."""
+        terms, ttl_ms = self.terms, milliseconds(until - port.now())
+        requests = yield from ask(port, list(self.may_have_lease), terms.extend(self.owner, ttl_ms), terms.majority)
+        for index, request in enumerate(requests):
+            if request.cause and (least := re.match(r"ERR ttl-ms must be at least (\d+)", request.reply.text)):
+                (requests[index],) = yield from ask(port, [request.server], terms.extend(self.owner, int(least[1])))
+            terms.judge_extension(requests[index])
+        self._note_gone({request.server for request in requests if request.lease_is_gone})
+        lasts = until <= self.valid_until or sum(request.reply == 1 for request in requests) >= terms.majority
+        return {} if lasts else failures(requests)
+
+    def _note_gone(self, servers: set[int]) -> None:
+        if servers and len(self.may_have_lease - servers) < self.terms.majority:
+            self.lose(BROKEN)
+
+    def _next_ttl_ms(self, now: float) -> int:
+        return max(self.terms.ttl_ms, int(1000 * (self._wanted_until - now)))
+
+    def _ticks_after(self, time: float, ticks: int) -> float:
+        return (time // self._tick + ticks) * self._tick
+
+    def _shorten_to(self, end: float) -> None:
+        """A shorter lease applies from the sending of its request, since the reply may be lost."""
+        self.valid_until = min(self.valid_until, end)
+        for lease in self._leases.values():
+            lease.end = min(lease.end, end)
+        for asked in self._open:
+            asked.lease_end = min(asked.lease_end, end)
+
+    def _ask_all(self, port: Port, ttl_ms: int | None) -> list[Request]:
+        """Renews for `ttl_ms`, or only checks the token. Returns the requests to the servers that have the lease."""
+        terms, now, requests = self.terms, port.now(), []
+        for server in terms.servers:
+            lease = self._leases.get(server)
+            if lease and ttl_ms:
+                question, command = Question.EXTEND, terms.extend(self.owner, ttl_ms)
+            elif lease and lease.token:
+                question, command = Question.CHECK, terms.check(lease.token)
+            elif not lease and self.renews:
+                is_behind = self._failures.get(server, NO_ANSWER).cause is Cause.TOO_FAR_AHEAD
+                question = Question.RETAKE
+                command = terms.acquire(self.owner, terms.timeout, None if is_behind else self.token)
+            else:
+                continue
+            request = port.send(server, command)
+            self._open.append(Asked(question, request, now, terms.lease_end(now, ttl_ms if lease else None)))
+            if lease:
+                requests.append(request)
+        return requests
+
+    def _note_silence(self, now: float) -> None:
+        for asked in self._open:
+            if now - asked.sent >= self._tick:
+                self._failures.setdefault(asked.request.server, NO_ANSWER)
+
+    def _read_replies(self, now: float) -> None:
+        answered = [asked for asked in self._open if not asked.request.is_open]
+        if not answered or self.loss(now):
+            return
+        self._open = [asked for asked in self._open if asked.request.is_open]
+        for asked in answered:
+            self._read_reply(asked, now)
+        majority = self.terms.majority
+        counting = [lease for lease in self._leases.values() if lease.counts]
+        if len(counting) < majority:
+            self.lose(BROKEN)
+            return
+        self.valid_until = sorted([lease.end for lease in counting])[-majority]
+        for lease in self._leases.values():
+            lease.counts = lease.counts or sum(other.confirmed >= lease.confirmed for other in counting) >= majority
+        if self.terms.no_majority_without(len(self._failures)):
+            self.due = min(self.due, self._ticks_after(now, TICKS_AFTER_FAILURE))
+
+    def _read_reply(self, asked: Asked, now: float) -> None:
+        request, server = asked.request, asked.request.server
+        lease = self._leases.get(server)
+        if asked.question is Question.EXTEND:
+            self.terms.judge_extension(request)
+        elif asked.question is Question.RETAKE and (request.is_in_doubt or granted_token(request)):
+            self.may_have_lease = self.may_have_lease | {server}
+        self._failures.pop(server, None)
+        if request.lease_is_gone:
+            self._leases.pop(server, None)
+        elif asked.question is Question.CHECK:
+            if lease and request.cause is Cause.FINAL:
+                lease.token = None  # no permission: do not fill the server's ACL LOG
+        elif request.cause:
+            self._failures[server] = request.reply
+        elif asked.question is Question.RETAKE:
+            if not lease and (token := granted_token(request)):
+                self._leases[server] = Lease(token, now, asked.lease_end, counts=False)
+                self.due = now
+        elif lease and asked.sent >= lease.confirmed:
+            lease.end = asked.lease_end
+            if lease.counts:
+                lease.confirmed = asked.sent
+
+    def _why_expired(self) -> str:
+        if not self.is_kept:
+            return "it was released"
+        if not self.renews:
+            return "its lease has expired"
+        failed = self._failures.copy()
+        if len(self._leases.copy().keys() - failed.keys()) < self.terms.majority:
+            return f"it was not renewed in time ({self.terms.explain(failed)})"
+        return "it was not renewed in time: this process or its event loop was stalled"

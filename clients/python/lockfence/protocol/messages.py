@@ -1,0 +1,177 @@
+"""Requests and replies, and the port through which the protocol reaches servers and clocks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Any, Protocol, TypeVar
+
+T = TypeVar("T")
+Words = tuple[bytes, ...]
+Steps = Generator[float, None, T]
+"""A running procedure. It yields a time, and continues then, or as soon as one of its requests has a reply."""
+
+STALL = 0.1
+"""A procedure that continues this many seconds late was stalled. Silence in that time is not the server's fault."""
+GRACE = 0.02
+"""Once a majority has answered, the others get twice as long again, and this many seconds."""
+CONNECT_GRACE = 0.25
+"""In addition, for a server whose connection is being opened."""
+
+
+class Cause(Enum):
+    SILENT = auto()  # no answer, or no connection
+    REFUSED = auto()  # for now: the server is loading, read-only, out of memory …
+    TOO_FAR_AHEAD = auto()  # of the server's clock: MINTOKEN
+    FINAL = auto()  # it will be refused again
+    SECOND_VOTE = auto()  # two addresses lead to one server
+
+
+FINAL_CODES = frozenset({"ERR", "WRONGTYPE", "NOAUTH", "NOPERM", "WRONGPASS", "EXHAUSTED"})
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """An error reply, or the reason why there is no reply."""
+
+    cause: Cause
+    text: str
+    code: str | None = None  # the first word of an error reply
+    error: Exception | None = None
+
+    @classmethod
+    def from_reply(cls, line: str) -> Failure:
+        code = line.partition(" ")[0]
+        if line.startswith("ERR MINTOKEN") and "too far ahead" in line:
+            return cls(Cause.TOO_FAR_AHEAD, line, code)
+        is_final = code in FINAL_CODES and not line.startswith("ERR max number of clients")
+        return cls(Cause.FINAL if is_final else Cause.REFUSED, line, code)
+
+
+NO_ANSWER = Failure(Cause.SILENT, "no answer in time")
+Failures = dict[int, Failure]
+"""By server. A server is its index among the user's clients."""
+
+
+class Channel(Enum):
+    """Requests that may take long stay off the connection of the others."""
+
+    MAIN = auto()
+    WAITING = auto()
+    REPLICATED = auto()
+    DATA = auto()
+
+
+@dataclass(slots=True)
+class Command:
+    key: bytes
+    words: Words
+    timeout: float
+    channel: Channel = Channel.MAIN
+    is_repeatable: bool = True  # whether it may be sent again if its connection breaks
+    then: Words | None = None  # follows on the same connection; the reply is then a list of both
+
+
+class Request:
+    """A command on its way to one server."""
+
+    server: int
+    is_open = True
+    is_sent = False
+    reply: Any = None
+    address: object = None  # changes with a failover
+    silent_since: float  # earlier than this request if the server already owed an answer
+
+    def close(self, reply: object) -> None:
+        """Later replies are ignored, and a request that is not sent yet never will be."""
+        self.is_open, self.reply = False, reply
+
+    @property
+    def cause(self) -> Cause | None:
+        return self.reply.cause if isinstance(self.reply, Failure) else None
+
+    @property
+    def code(self) -> str | None:
+        return self.reply.code if isinstance(self.reply, Failure) else None
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the server may have run it without saying so."""
+        return self.is_sent and self.cause is Cause.SILENT
+
+    @property
+    def lease_is_gone(self) -> bool:
+        """WRONGTYPE: the lock's key was overwritten."""
+        return self.reply == 0 or self.code in ("WRONGTYPE", "FENCED")
+
+
+class Port(Protocol):
+    def now(self) -> float:
+        """Seconds on a clock that cannot be set."""
+
+    def wall_us(self) -> int: ...
+
+    def random(self, size: int) -> bytes: ...
+
+    def send(self, server: int, command: Command) -> Request: ...
+
+    def abandon(self, request: Request) -> None:
+        """Closes the connection of a waiting request, so that it leaves the server's queue."""
+
+    def background(self, procedure: Procedure[None]) -> None:
+        """Starts a procedure that outlives this one."""
+
+
+Procedure = Callable[[Port], Steps[T]]
+
+
+def gather(
+    port: Port, requests: Sequence[Request], timeout: float, enough: int | None = None, grace: float = GRACE
+) -> Steps[None]:
+    """Waits for the replies, and closes all requests. After `enough` answers the others get only a little longer."""
+    started = now = port.now()
+    deadline, was_stalled = started + timeout, False
+    took = None
+    while late := [request for request in requests if request.is_open]:
+        if took is None and enough is not None and len(requests) - len(late) - len(failures(requests)) >= enough:
+            took = now - started
+        until = deadline
+        if took is not None:
+            ends = (request.silent_since + grace + (0 if request.is_sent else CONNECT_GRACE) for request in late)
+            until = min(deadline, 3 * took + max(ends))
+        if now >= until:
+            break
+        yield until
+        now = port.now()
+        if now > until + STALL and not was_stalled:
+            deadline, was_stalled = now + timeout, True
+    for request in late:
+        port.abandon(request)
+
+
+def ask(port: Port, servers: Sequence[int], command: Command, enough: int | None = None) -> Steps[list[Request]]:
+    """Sends one command to all of `servers` at once, and gathers the replies."""
+    requests = [port.send(server, command) for server in servers]
+    yield from gather(port, requests, command.timeout, enough)
+    return requests
+
+
+def pause(port: Port, seconds: float) -> Steps[None]:
+    until = port.now() + seconds
+    while port.now() < until:
+        yield until
+
+
+def jittered(port: Port, seconds: float) -> float:
+    """Less up to half at random: clients that collided once should not collide again."""
+    return seconds * (1 - port.random(1)[0] / 512)
+
+
+def failures(requests: Sequence[Request]) -> Failures:
+    return {request.server: request.reply for request in requests if isinstance(request.reply, Failure)}
+
+
+def fields(reply: object) -> dict[bytes, Any]:
+    """A map, which arrives as a flat list. Empty for any other reply."""
+    return dict(zip(reply[::2], reply[1::2], strict=False)) if isinstance(reply, list) else {}

@@ -1,0 +1,38 @@
+"""Giving a lock back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+
+from .messages import NO_ANSWER, Cause, Port, Steps, ask, pause
+from .terms import SHORT_TIMEOUT, Terms
+
+FIRST_PAUSE = SHORT_TIMEOUT / 16
+
+
+def release(port: Port, terms: Terms, owner: bytes, servers: Iterable[int], timeout: float) -> Steps[set[int]]:
+    """Releases the lease at `servers`. Returns those at which it was gone before."""
+    command, asked = terms.release(owner, timeout), list(servers)
+    enough = len(asked) - (len(terms.servers) - terms.majority)
+    requests = yield from ask(port, asked, command, enough if terms.is_quorum else None)
+    unconfirmed = [request for request in requests if request.reply != 1]
+    if not unconfirmed:
+        return set()
+    # Also where the answer is 0: the request may have overtaken a LOCK.ACQUIRE on another connection.
+    port.background(partial(release_later, terms=terms, owner=owner, servers=[each.server for each in unconfirmed]))
+    if len(requests) - len(unconfirmed) < terms.majority:
+        # The process may end now, so one repeat does not wait for the background.
+        again = [request.server for request in unconfirmed if request.is_sent and request.reply is not NO_ANSWER]
+        yield from ask(port, again, terms.release(owner, SHORT_TIMEOUT))
+    return {request.server for request in unconfirmed if request.lease_is_gone}
+
+
+def release_later(port: Port, terms: Terms, owner: bytes, servers: list[int]) -> Steps[None]:
+    """Asks each server until it answers, or the lease has expired."""
+    end, seconds = port.now() + terms.ttl, FIRST_PAUSE
+    while servers and port.now() < end:
+        yield from pause(port, seconds)
+        requests = yield from ask(port, servers, terms.release(owner, SHORT_TIMEOUT))
+        servers = [request.server for request in requests if request.cause in (Cause.SILENT, Cause.REFUSED)]
+        seconds = min(2 * seconds, SHORT_TIMEOUT)

@@ -1,0 +1,97 @@
+"""One round: LOCK.ACQUIRE at all servers under one owner, then one token for a majority of them."""
+
+from __future__ import annotations
+
+from .messages import GRACE, Cause, Failures, Port, Request, Steps, ask, fields, gather
+from .order import rank
+from .terms import MAX_TOKEN, Grant, Terms, granted_token
+
+LEAD_US = 200_000
+"""Tokens follow the servers' clocks. If asked for one this far ahead, all servers issue the same."""
+
+
+class Round:
+    def __init__(self, port: Port, terms: Terms, owner: bytes) -> None:
+        self._port, self._terms, self._owner = port, terms, owner
+        self.started = port.now()
+        # Each server that was asked is in one of these three.
+        self.tokens: dict[int, int] = {}
+        self.waiters: dict[int, int] = {}  # where another client has the lock
+        self.failures: Failures = {}
+        self.may_have_lease: set[int] = set()
+
+    def collect(self, highest_token: int, timeout: float, lost_before: int) -> Steps[None]:
+        """Asks all servers for the lock. Slow ones get twice as long for each round that was lost before."""
+        port, terms = self._port, self._terms
+        proposal = min(max(port.wall_us() + LEAD_US, highest_token + 1), MAX_TOKEN) if terms.is_quorum else None
+        command = terms.acquire(self._owner, timeout, proposal)
+        requests = [port.send(server, command) for server in terms.servers]
+        yield from gather(port, requests, timeout, terms.majority, GRACE * 2**lost_before)
+        self._count(requests)
+        # A wrong clock, here or at another server, must not shut a server out.
+        if behind := [request.server for request in requests if request.cause is Cause.TOO_FAR_AHEAD]:
+            self._count((yield from ask(port, behind, terms.acquire(self._owner, timeout))))
+
+    def _count(self, requests: list[Request]) -> None:
+        for request in requests:
+            server, token = request.server, granted_token(request)
+            self.failures.pop(server, None)
+            if token is not None:
+                self.tokens[server] = token
+            elif request.cause:
+                self.failures[server] = request.reply
+            else:
+                self.waiters[server] = fields(request.reply).get(b"waiters", 0)
+            if token is not None or request.is_in_doubt:
+                self.may_have_lease.add(server)
+
+    def queue_server(self) -> int:
+        """Of those that answered, the one with the most waiters, or the first in the lock's order."""
+
+        def place(server: int) -> tuple[int, int]:
+            return -self.waiters.get(server, 0), rank(self._terms.name, self._terms.server_names[server])
+
+        return min([*self.tokens, *self.waiters], key=place)
+
+    def agree(self) -> Steps[Grant | None]:
+        """Brings a majority to exactly one token. A server with a higher one may just have given it to a rival."""
+        majority = self._terms.majority
+        behind: Failures = {}
+        while len(candidates := [own for server, own in self.tokens.items() if server not in behind]) >= majority:
+            token = sorted(candidates)[majority - 1]
+            refused = yield from self._raise_to(token, behind)
+            if list(self.tokens.values()).count(token) >= majority:
+                return self._grant(token)
+            behind |= refused
+            if not behind:
+                return None
+        # After restarts, no token may be within reach of a majority. Only then do higher tokens count.
+        if len(self.tokens) >= majority:
+            token = sorted(self.tokens.values())[majority - 1]
+            if sum(own >= token for own in self.tokens.values()) >= majority:
+                return self._grant(token)
+        self.failures |= behind
+        return None
+
+    def _raise_to(self, token: int, behind: Failures) -> Steps[Failures]:
+        """Returns the servers for which `token` is too far ahead. They keep their lease and their token."""
+        low = [server for server, own in self.tokens.items() if own < token and server not in behind]
+        refused: Failures = {}
+        if not low:
+            return refused
+        for request in (yield from ask(self._port, low, self._terms.extend(self._owner, min_token=token))):
+            server = request.server
+            if request.reply == 1:
+                self.tokens[server] = token
+            elif request.cause is Cause.TOO_FAR_AHEAD:
+                refused[server] = request.reply
+            elif request.lease_is_gone:
+                del self.tokens[server]
+                self.waiters[server] = 0
+            else:
+                del self.tokens[server]
+                self.failures[server] = request.reply
+        return refused
+
+    def _grant(self, token: int) -> Grant:
+        return Grant(self._owner, token, self.started, dict(self.tokens), self.may_have_lease)

@@ -1,0 +1,65 @@
+"""Fences for data in PostgreSQL or SQLite, through psycopg 3, sqlite3, Django or SQLAlchemy.
+
+Call `create_table` once, and `lock.fence_sql(connection)` first in each transaction, before any read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from typing import Any, Protocol, overload
+
+from redis.exceptions import LockError
+
+from .errors import Fenced, about
+from .transport.databases import Dialect, database_of
+from .transport.driver import complete
+
+__all__ = ["advance", "create_table"]
+
+TABLE = "CREATE TABLE IF NOT EXISTS lockfence_fences (name TEXT PRIMARY KEY, token BIGINT NOT NULL)"
+CREATE = {
+    Dialect.SQLITE: TABLE,
+    # IF NOT EXISTS fails if another transaction creates the table at the same time.
+    Dialect.POSTGRESQL: f"DO $$ BEGIN {TABLE}; "
+    "EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$",
+}
+ADVANCE = (
+    "INSERT INTO lockfence_fences (name, token) VALUES (:name, :token) "
+    "ON CONFLICT (name) DO UPDATE SET token = excluded.token WHERE lockfence_fences.token <= excluded.token "
+    "RETURNING token"
+)
+
+
+class AsyncConnection(Protocol):
+    async def commit(self) -> None: ...
+
+
+@overload
+def create_table(connection: AsyncConnection) -> Coroutine[Any, Any, None]: ...
+@overload
+def create_table(connection: object) -> object: ...
+def create_table(connection: object) -> object:
+    """Creates the table of fences if it is missing, and commits that unless the connection is in a transaction.
+
+    With a connection for asyncio, await it.
+    """
+    database = database_of(connection)
+    work = database.define(CREATE)
+    return work if database.is_async else complete(work)
+
+
+def advance(connection: object, name: str, token: int) -> None:
+    """`lock.fence_sql` for code that has only the lock's name and token, such as a function in `sync_to_async`."""
+    complete(advance_all(connection, {name: token}, may_await=False))
+
+
+async def advance_all(connection: object, tokens: dict[str, int], may_await: bool) -> None:
+    database = database_of(connection)
+    if database.is_async and not may_await:
+        raise TypeError("a connection for asyncio needs the locks of lockfence.asyncio")
+    for name, token in tokens.items():
+        if not await database.rows(ADVANCE, {"name": name, "token": token}):
+            raise Fenced(f"token {token} is stale: {about(name)} has had a later holder. Stop working.", name)
+        # Only now does this tell: most drivers begin a transaction with its first statement.
+        if not await database.is_in_transaction():
+            raise LockError("fence_sql protects nothing in autocommit mode: call it inside a transaction", name)

@@ -1,0 +1,210 @@
+"""The driver for asyncio. Tasks share pipelined connections, and the event loop renews the locks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Hashable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+from weakref import WeakKeyDictionary
+
+from ..protocol.messages import Procedure
+from . import clock
+from .driver import Driver, Drivers
+from .gates import Gates
+from .link import DISCONNECTED, Link, State, Timer
+from .router import Job, Router, reporting
+from .routes import Endpoint
+from .servers import Servers
+
+T = TypeVar("T")
+
+WAITING_CONNECTIONS = 48
+
+_reactors: dict[asyncio.AbstractEventLoop, AsyncReactor] = {}
+
+
+class AsyncReactor:
+    """All that locks have in one event loop. It ends with that loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.drivers: WeakKeyDictionary[Drivers, AsyncDriver] = WeakKeyDictionary()
+        self.links: set[StreamLink] = set()
+        self.connecting: set[asyncio.Task[None]] = set()
+        self.is_closed = False
+        # A loop closes its generators after its last task has ended. There is no other hook for that moment.
+        self._life = self._live()
+        with suppress(StopIteration):
+            self._life.asend(None).send(None)
+
+    @classmethod
+    def current(cls) -> AsyncReactor:
+        loop = asyncio.get_running_loop()
+        if loop not in _reactors:
+            for other in _reactors.copy():
+                if other.is_closed():
+                    _reactors.pop(other, None)  # closed by hand, without closing its generators
+            _reactors[loop] = cls(loop)
+        return _reactors[loop]
+
+    async def _live(self) -> AsyncGenerator[None, None]:
+        try:
+            yield
+        finally:
+            self.is_closed = True
+            _reactors.pop(self.loop, None)
+            for link in list(self.links):
+                link.close()
+            await asyncio.gather(*self.connecting, return_exceptions=True)
+
+    def open(self, servers: Servers, endpoint: Endpoint) -> Link:
+        return StreamLink(self, servers, endpoint)
+
+    def call_at(self, time: float, callback: Callable[[], object]) -> Timer:
+        return self.loop.call_later(time - clock.now(), callback)
+
+    def post(self, callback: Callable[[], object]) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self.loop.call_soon_threadsafe(callback)
+
+
+class StreamLink(Link, asyncio.Protocol):
+    def __init__(self, reactor: AsyncReactor, servers: Servers, endpoint: Endpoint) -> None:
+        super().__init__(servers, endpoint)
+        self._reactor = reactor
+        self._writer: asyncio.StreamWriter | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._output: list[bytes] = []
+        if reactor.is_closed:
+            self.refused(DISCONNECTED)
+        else:
+            reactor.links.add(self)
+            self._start_connecting()
+
+    def _start_connecting(self) -> None:
+        self._task = self._reactor.loop.create_task(self._connect())
+        self._task.add_done_callback(self._connecting_ended)
+        self._reactor.connecting.add(self._task)
+
+    def _connecting_ended(self, task: asyncio.Task[None]) -> None:
+        self._reactor.connecting.discard(task)
+        self._task = None
+        if self.state is not State.OPENING:
+            return
+        # A program that ends cancels all tasks, but its locks still have to be released.
+        if task.cancelled() and any(exchange.is_wanted for exchange in self.pending):
+            self._start_connecting()
+        else:
+            self.close()
+
+    async def _connect(self) -> None:
+        client, address = self.endpoint
+        try:
+            self._writer, run_id = await client.connect_async(address, self.servers.has_vote(self.endpoint))
+        except Exception as error:  # a credential provider can raise anything
+            self.refused(client.failure_for(error))
+            return
+        if self.state is State.CLOSED or self._writer.is_closing():
+            self.close()
+        else:
+            self._writer.transport.set_protocol(self)
+            self.opened(run_id)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._writer = None
+        self.close()
+
+    def _write(self, data: bytes) -> None:
+        """A lone request leaves at once. Those behind it share a write."""
+        self._output.append(data)
+        if len(self.pending) == 1:
+            self._flush()
+        elif len(self._output) == 1:
+            self._reactor.loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        if self._writer and not self._writer.is_closing():
+            self._writer.write(b"".join(self._output))
+        self._output.clear()
+
+    def _disconnect(self) -> None:
+        self._reactor.links.discard(self)
+        if self._reactor.loop.is_closed():
+            return
+        if self._writer:
+            self._writer.transport.abort()
+        elif self._task:
+            self._task.cancel()
+
+
+class AsyncDriver(Driver):
+    def __init__(self, servers: Servers, reactor: AsyncReactor) -> None:
+        super().__init__(Router(servers, reactor), WAITING_CONNECTIONS)
+        self._loop = reactor.loop
+
+    async def run(self, procedure: Procedure[T], may_queue: bool = False) -> T:
+        result: asyncio.Future[T] = self._loop.create_future()
+        job: Job[None] = Job(self.background)
+        try:
+            job.start(reporting(procedure, partial(_settle, result)))
+            return await result
+        finally:
+            job.cancel()
+
+    async def finish(self, procedure: Procedure[T]) -> T:
+        # Cancelling the task cancels the future that it awaits, so there are two.
+        result: asyncio.Future[T] = self._loop.create_future()
+        ended: asyncio.Future[None] = self._loop.create_future()
+
+        def report(outcome: T | Exception) -> None:
+            _settle(result, outcome)
+            _settle(ended, None)
+
+        self.background.start(reporting(procedure, report))
+        try:
+            return await result
+        except asyncio.CancelledError:
+            await ended
+            raise
+
+    run_with_renewals = finish
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def wait_at(self, gates: Gates, visitor: object, key: Hashable, deadline: float | None) -> None:
+        inside: asyncio.Future[None] = self._loop.create_future()
+        if not gates.enter(visitor, key, partial(_settle, inside, None)):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if deadline is None else deadline - clock.now()):
+                    await inside
+
+    def caller(self) -> int:
+        return id(asyncio.current_task())
+
+    def notifier(self) -> Callable[[Callable[[], object]], object]:
+        return self._loop.call_soon
+
+    async def close(self) -> None:
+        self.background.close_idle()
+        await asyncio.sleep(0)  # sockets close in the next turn of the loop
+
+
+class AsyncDrivers(Drivers):
+    def __init__(self, clients: Sequence[object]) -> None:
+        self.servers = Servers(clients, is_async=True)
+
+    def current(self) -> Driver:
+        reactor = AsyncReactor.current()
+        return reactor.drivers.get(self) or reactor.drivers.setdefault(self, AsyncDriver(self.servers, reactor))
+
+
+def _settle(future: asyncio.Future[T], outcome: T | Exception) -> None:
+    if future.done():
+        return
+    if isinstance(outcome, Exception):
+        future.set_exception(outcome)
+    else:
+        future.set_result(outcome)

@@ -1,0 +1,191 @@
+"""The adapter for redis-py and for valkey-py, which is a fork of it with the same layout.
+
+The driver opens each connection, with the class and the settings of the user's client: address, TLS, login, database.
+Then the transport uses its socket. Only this file touches the drivers' private attributes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from importlib import import_module
+from typing import Any, Protocol
+
+from ..protocol.messages import Cause, Failure
+
+Address = tuple[str, int]
+Value = bytes | bytearray | memoryview | str | int | float
+Name = str | bytes
+
+CLASS_NAMES = {"redis": ("Redis", "RedisCluster"), "valkey": ("Valkey", "ValkeyCluster")}
+CONNECT_TIMEOUT = 5.0
+KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPALIVE": 5, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}  # each system knows some
+NOT_INHERITED = re.compile(
+    "retry.*|health_check_interval"
+    "|connection_class|max_connections|response_callbacks"  # these belong to the pool of an asyncio cluster
+    "|.*maint_notifications.*|cache_enabled|client_cache"  # these subscribe to messages for the user's pool
+)
+
+
+class BlockingClient(Protocol):
+    """`Redis` or `RedisCluster` of redis-py, or the same of valkey-py."""
+
+    def __enter__(self) -> object: ...
+
+    def execute_command(self, *args: Any, **options: Any) -> Any: ...
+
+
+class AsyncClient(Protocol):
+    """The same from `redis.asyncio` or `valkey.asyncio`."""
+
+    async def __aenter__(self) -> object: ...
+
+    async def execute_command(self, *args: Any, **options: Any) -> Any: ...
+
+
+@dataclass(frozen=True)
+class Sentinels:
+    service: str
+    clients: list[Adapter]
+    min_others: int
+    forced_host: str | None
+
+
+@dataclass(frozen=True)
+class Cluster:
+    seeds: list[Address]
+    remap: Callable[[Address], Address]
+
+
+class Adapter:
+    """What locks need of one of the user's clients."""
+
+    def __init__(self, client: Any, is_async: bool) -> None:
+        self._package = _package_of(client, is_async)
+        self.errors = import_module(f"{self._package}.exceptions")
+        encoder = client.get_encoder()
+        self._encode: Callable[[object], bytes] = encoder.encode
+        self.decode: Callable[[object], object] = encoder.decode
+        self.encoding: str = encoder.encoding
+        self.topology: Sentinels | Cluster | None = None
+        if nodes := getattr(client, "nodes_manager", None):
+            seeds = [(node.host, int(node.port)) for node in list(nodes.startup_nodes.values())]
+            self.topology = Cluster(seeds, nodes.address_remap or (lambda address: address))
+            self._pool = client
+            if not is_async:  # only the pool of a node knows the connection class
+                self._pool = getattr(client, f"get_{self._package}_connection")(client.get_nodes()[0]).connection_pool
+        else:
+            self._pool = client.connection_pool
+        if manager := getattr(self._pool, "sentinel_manager", None):
+            sentinels = [Adapter(sentinel, is_async) for sentinel in manager.sentinels]
+            forced_host = getattr(manager, "_force_master_ip", None)
+            self.topology = Sentinels(self._pool.service_name, sentinels, manager.min_other_sentinels, forced_host)
+        settings = self._pool.connection_kwargs
+        self.database = int(settings.get("db") or 0)
+        self.timeout: float | None = settings.get("socket_timeout")
+
+    @property
+    def place(self) -> str:
+        """The address, as all of lockfence's libraries write it."""
+        if isinstance(self.topology, Cluster):
+            return "cluster " + ",".join(sorted({f"{host}:{port}".lower() for host, port in self.topology.seeds}))
+        if isinstance(self.topology, Sentinels):
+            return f"{self.topology.service}@" + ",".join(sorted({each.place for each in self.topology.clients}))
+        settings = self._pool.connection_kwargs
+        return str(settings.get("path") or f"{settings.get('host', 'localhost')}:{settings.get('port', 6379)}".lower())
+
+    def encode(self, value: object) -> bytes:
+        return bytes(self._encode(value))
+
+    def error_for(self, failure: Failure) -> Exception:
+        """The exception that the user's client would raise."""
+        if failure.code is None:
+            return failure.error or self.errors.ConnectionError(failure.text)
+        error: Exception = import_module(f"{self._package}.connection").DefaultParser.parse_error(failure.text)
+        return error
+
+    def failure_for(self, error: Exception) -> Failure:
+        """Why a connection could not be opened."""
+        errors = self.errors
+        is_final = isinstance(error, errors.AuthenticationError | errors.NoPermissionError | errors.DataError)
+        # The drivers remove the code ERR, but not BUSY, for example.
+        is_final = is_final or (type(error) is errors.ResponseError and not re.match("[A-Z]{4,}", str(error)))
+        return Failure(Cause.FINAL if is_final else Cause.SILENT, f"{type(error).__name__}: {error}", error=error)
+
+    def leave_old_primary(self, primary: Address) -> object:
+        """After a failover the old primary accepts writes for some seconds, and loses them. May be awaitable."""
+        if self._pool.is_master and self._pool.master_address not in (None, primary):
+            return self._pool.disconnect(inuse_connections=False)
+        return None
+
+    def connect(self, address: Address | None, identify: bool) -> tuple[socket.socket, str | None]:
+        """Returns the socket, and with `identify` the server's run_id."""
+        connection, connect = self._new_connection(address)
+        try:
+            connect()
+            info = None
+            if identify:
+                with suppress(self.errors.ResponseError):
+                    connection.send_command("INFO", "server")
+                    info = connection.read_response()
+            opened, connection._sock = connection._sock, None
+            return opened, _run_id(info)
+        finally:
+            connection.disconnect()
+
+    async def connect_async(self, address: Address | None, identify: bool) -> tuple[asyncio.StreamWriter, str | None]:
+        connection, connect = self._new_connection(address)
+        try:
+            await connect()
+            info = None
+            if identify:
+                with suppress(self.errors.ResponseError):
+                    await connection.send_command("INFO", "server")
+                    info = await connection.read_response()
+            opened, connection._writer = connection._writer, None
+            return opened, _run_id(info)
+        finally:
+            await connection.disconnect(nowait=True)
+
+    def _new_connection(self, address: Address | None) -> tuple[Any, Callable[[], Any]]:
+        users = dict(self._pool.connection_kwargs)
+        settings = {name: value for name, value in users.items() if not NOT_INHERITED.fullmatch(name)}
+        settings |= {"socket_timeout": CONNECT_TIMEOUT, "socket_connect_timeout": CONNECT_TIMEOUT}
+        if "path" not in settings and not isinstance(settings.get("socket_keepalive_options"), dict):
+            # Routers drop a silent connection, and a waiting one is silent.
+            intervals = {getattr(socket, name): value for name, value in KEEPALIVE.items() if hasattr(socket, name)}
+            settings |= {"socket_keepalive": True, "socket_keepalive_options": intervals}
+        if address:
+            settings["host"], settings["port"] = address
+        connection = (users.get("connection_class") or self._pool.connection_class)(**settings)
+        if isinstance(self.topology, Sentinels):
+            return connection, lambda: connection.connect_to(address)
+        return connection, connection.connect
+
+
+def is_error(error: BaseException, name: str) -> bool:
+    """Whether it is the exception of that name in either driver."""
+    modules = [sys.modules.get(f"{package}.exceptions") for package in CLASS_NAMES]
+    return any(isinstance(error, getattr(module, name, ())) for module in modules)
+
+
+def _package_of(client: object, is_async: bool) -> str:
+    suffix = ".asyncio" if is_async else ""
+    for package, names in CLASS_NAMES.items():
+        module = sys.modules.get(package + suffix)
+        if module and isinstance(client, tuple(getattr(module, name) for name in names)):
+            return package
+    raise TypeError(
+        f"lockfence{suffix} needs a client such as redis{suffix}.Redis, redis{suffix}.RedisCluster or "
+        f"valkey{suffix}.Valkey, not {type(client).__module__}.{type(client).__name__}"
+    )
+
+
+def _run_id(info: object) -> str | None:
+    found = re.search(r"run_id:(\w+)", repr(info))
+    return found[1] if found else None

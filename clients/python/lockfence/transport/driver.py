@@ -1,0 +1,139 @@
+"""What the API needs of threads or of asyncio.
+
+The API is written once, as coroutines. Those of the driver for threads block and never suspend, so `complete` runs them
+without an event loop.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Hashable, Sequence
+from functools import partial
+from inspect import isawaitable
+from typing import Any, TypeVar
+
+from ..protocol.attempt import Attempt
+from ..protocol.messages import Procedure
+from ..protocol.terms import Grant
+from . import clock
+from .gates import Gates
+from .router import Router
+from .servers import Servers
+
+T = TypeVar("T")
+
+
+class Driver(ABC):
+    """The connections and waiters of one `Lockfence` in one process, or in one event loop."""
+
+    def __init__(self, background: Router, waiting_connections: int) -> None:
+        self.servers = background.servers
+        self.background = background
+        self._turns = Gates(1)  # by lock: only the first waiter asks the servers
+        self._waiting_connections = Gates(waiting_connections)
+        self._scheduled: dict[Procedure[None], None] = {}
+        self._starts_at = clock.now()
+
+    @abstractmethod
+    async def run(self, procedure: Procedure[T], may_queue: bool = False) -> T:
+        """Runs it for the caller. It stops if the caller is cancelled or interrupted.
+
+        `may_queue`: it has been given one of the waiting connections.
+        """
+
+    @abstractmethod
+    async def finish(self, procedure: Procedure[T]) -> T:
+        """The same, but a task that is cancelled waits for its end."""
+
+    @abstractmethod
+    async def run_with_renewals(self, procedure: Procedure[T]) -> T:
+        """Runs it on the thread and the connections of the renewals, so that none of them overtakes it."""
+
+    @abstractmethod
+    async def sleep(self, seconds: float) -> None: ...
+
+    @abstractmethod
+    async def wait_at(self, gates: Gates, visitor: object, key: Hashable, deadline: float | None) -> None:
+        """Returns when the visitor is inside, or at the deadline."""
+
+    @abstractmethod
+    def caller(self) -> int:
+        """Identifies the current thread or task."""
+
+    @abstractmethod
+    def notifier(self) -> Callable[[Callable[[], object]], object]:
+        """A function through which the background calls the current caller's code, without waiting for it."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Closes the connections that are not in use."""
+
+    async def take(self, attempt: Attempt) -> Grant | None:
+        """Runs an attempt to its end. After an exception, call `leave`."""
+        name, waits = attempt.terms.name, attempt.deadline != attempt.started
+        if waits and not self._turns.enter(attempt, name):
+            # At its deadline a waiter tries once, which tells a held lock from an outage.
+            await self.wait_at(self._turns, attempt, name, attempt.deadline)
+        while True:
+            may_queue = waits and self._waiting_connections.enter(attempt)
+            grant = await self.run(partial(attempt.run, may_queue=may_queue), may_queue)
+            if grant or attempt.is_over or self._seems_misconfigured(attempt):
+                self.leave(attempt)
+                return grant
+            self._waiting_connections.leave(attempt)
+            await self.sleep(attempt.pause)
+
+    def leave(self, attempt: Attempt) -> None:
+        self._waiting_connections.leave(attempt)
+        self._turns.leave(attempt, attempt.terms.name)
+
+    def _seems_misconfigured(self, attempt: Attempt) -> bool:
+        """A wait without limit outlasts any outage, but a wrong address must not hang the program."""
+        is_endless = attempt.deadline is None and not self.servers.were_reached
+        return is_endless and clock.now() > attempt.started + attempt.terms.ttl
+
+    def schedule(self, procedure: Procedure[None], due: float) -> None:
+        """Starts it in the background by `due`. Most locks are released before, and cost the background nothing."""
+        self._scheduled[procedure] = None
+        if not clock.now() < self._starts_at <= due:
+            reactor = self.background.reactor
+            reactor.post(partial(reactor.call_at, due, partial(self._start_scheduled, due)))
+            self._starts_at = due
+
+    def unschedule(self, procedure: Procedure[None]) -> None:
+        self._scheduled.pop(procedure, None)
+
+    def _start_scheduled(self, due: float) -> None:
+        if clock.now() < due:
+            # asyncio's timers can be early, and `schedule` counts on this call until `due`.
+            self.background.reactor.call_at(due, partial(self._start_scheduled, due))
+        for procedure in self._scheduled.copy():
+            self.unschedule(procedure)
+            self.background.start(procedure)
+
+
+class Drivers(ABC):
+    """Processes and event loops cannot share connections: each gets a driver of its own."""
+
+    servers: Servers
+
+    @abstractmethod
+    def __init__(self, clients: Sequence[object]) -> None: ...
+
+    @abstractmethod
+    def current(self) -> Driver: ...
+
+
+def complete(coroutine: Coroutine[Any, Any, T]) -> T:
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    coroutine.close()
+    raise TypeError("a client or connection for asyncio needs the locks of lockfence.asyncio")
+
+
+async def resolved(value: Any) -> Any:
+    """The result of a call on a client of either kind."""
+    return await value if isawaitable(value) else value

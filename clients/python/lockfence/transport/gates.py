@@ -1,0 +1,47 @@
+"""Waiting within one process, first come, first served."""
+
+from __future__ import annotations
+
+from _thread import RLock
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
+
+
+class Gates:
+    """For each key, lets `capacity` visitors in at a time.
+
+    A signal handler may raise at any point. So `leave` is right in every state, and can be repeated.
+    """
+
+    def __init__(self, capacity: int) -> None:
+        self._capacity = capacity
+        self._mutex = RLock()  # a signal handler may use locks, too
+        self._inside: dict[Hashable, set[object]] = {}
+        self._waiting: dict[Hashable, OrderedDict[object, Callable[[], object]]] = {}
+
+    def enter(self, visitor: object, key: Hashable = None, wake: Callable[[], object] | None = None) -> bool:
+        """Returns whether the visitor is inside. Otherwise it joins the line if it has a `wake` to be called."""
+        with self._mutex:
+            inside = self._inside.setdefault(key, set())
+            if len(inside) < self._capacity:
+                inside.add(visitor)
+            elif wake:
+                self._waiting.setdefault(key, OrderedDict())[visitor] = wake
+            return visitor in inside
+
+    def leave(self, visitor: object, key: Hashable = None) -> None:
+        with self._mutex:
+            inside = self._inside.get(key)
+            if inside is None:
+                return
+            inside.discard(visitor)
+            if waiting := self._waiting.get(key):
+                waiting.pop(visitor, None)
+            while waiting and len(inside) < self._capacity:
+                first = next(iter(waiting))
+                waiting[first]()
+                inside.add(first)
+                del waiting[first]
+            if not inside:
+                self._waiting.pop(key, None)
+                self._inside.pop(key, None)

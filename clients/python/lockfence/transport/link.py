@@ -1,0 +1,128 @@
+"""One pipelined connection, apart from its socket. Nothing here blocks."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Any, Protocol
+
+from ..protocol.messages import Cause, Failure
+from . import clock
+from .resp import Parser, ProtocolError
+from .routes import Endpoint
+from .servers import Servers
+
+OPEN_WITHIN = 30.0
+"""Seconds. The driver's own timeouts do not cover a name server or a credential provider."""
+DISCONNECTED = Failure(Cause.SILENT, "the connection was closed")
+
+
+class Exchange(Protocol):
+    """One or several commands, and the place for their replies."""
+
+    payload: bytes
+    replies_due: int
+    timeout: float
+    is_sent: bool
+    silent_since: float
+
+    @property
+    def is_wanted(self) -> bool: ...
+
+    def answered(self, replies: list[Any]) -> None: ...
+
+    def failed(self, failure: Failure) -> None: ...
+
+
+class State(Enum):
+    OPENING = auto()
+    OPEN = auto()
+    CLOSED = auto()
+
+
+class Link(ABC):
+    def __init__(self, servers: Servers, endpoint: Endpoint) -> None:
+        self.servers, self.endpoint = servers, endpoint
+        self.state = State.OPENING
+        self.failure: Failure | None = None  # why it could not be opened
+        self.has_answered = False
+        self.silent_since = clock.now()
+        self.pending: deque[Exchange] = deque()
+        self._parser = Parser()
+        self._replies: list[Any] = []
+
+    @abstractmethod
+    def _write(self, data: bytes) -> None: ...
+
+    @abstractmethod
+    def _disconnect(self) -> None: ...
+
+    def submit(self, exchange: Exchange, now: float) -> None:
+        if self.state is State.OPENING:
+            while self.pending and not self.pending[0].is_wanted:
+                self.pending.popleft()
+            self.pending.append(exchange)
+            exchange.silent_since = self.silent_since
+            return
+        if not self.pending:
+            self.silent_since = now
+        self.pending.append(exchange)
+        exchange.is_sent, exchange.silent_since = True, self.silent_since
+        self._write(exchange.payload)
+
+    def hangs(self, now: float) -> bool:
+        if self.state is State.OPENING:
+            return now > self.silent_since + OPEN_WITHIN
+        return bool(self.pending) and now > self.silent_since + self.pending[0].timeout
+
+    def opened(self, run_id: str | None) -> None:
+        if failure := self.servers.admit(self.endpoint, run_id):
+            self.refused(failure)
+            return
+        backlog, self.pending, self.state = self.pending, deque(), State.OPEN
+        for exchange in backlog:
+            if exchange.is_wanted:
+                self.submit(exchange, clock.now())
+
+    def refused(self, failure: Failure) -> None:
+        self.failure = failure
+        self.close(failure)
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            replies = self._parser.feed(data)
+        except ProtocolError as error:
+            self.close(Failure(Cause.SILENT, str(error)))
+            return
+        self.has_answered, self.silent_since = True, clock.now()
+        for reply in replies:
+            if not self.pending:
+                self.close()
+                return
+            self._replies.append(reply)
+            if len(self._replies) == self.pending[0].replies_due:
+                complete, self._replies = self._replies, []
+                self.pending.popleft().answered(complete)
+
+    def close(self, failure: Failure = DISCONNECTED) -> None:
+        self.state = State.CLOSED
+        self._disconnect()
+        while self.pending:
+            self.pending.popleft().failed(failure)
+
+
+class Timer(Protocol):
+    def cancel(self) -> None: ...
+
+
+class Reactor(Protocol):
+    """An event loop: asyncio's, or our own for threads."""
+
+    def open(self, servers: Servers, endpoint: Endpoint) -> Link: ...
+
+    def call_at(self, time: float, callback: Callable[[], object]) -> Timer: ...
+
+    def post(self, callback: Callable[[], object]) -> None:
+        """Calls it on the loop. This is the only method for other threads."""

@@ -1,0 +1,84 @@
+"""The wire format, RESP2 and RESP3.
+
+redis-py's parsers read from the socket themselves, and block. One thread can serve several servers, of which one hangs,
+only with a parser that is fed.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ..protocol.messages import Failure, Words
+
+INTEGER, SIMPLE, ERROR, NULL, BOOLEAN, DOUBLE, BULK, VERBATIM, ARRAY, SET, MAP, PUSH = b":+-_#,$=*~%>"
+CRLF = b"\r\n"
+
+
+class ProtocolError(Exception):
+    pass
+
+
+def pack(words: Words) -> bytes:
+    return b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words])
+
+
+class Parser:
+    """Gives maps as flat lists and errors as `Failure`, and drops push messages."""
+
+    def __init__(self) -> None:
+        self._rest = bytearray()
+        self._needed = 0  # the size of `_rest` below which it is incomplete
+        self._lists: list[tuple[int, int, list[Any]]] = []  # unfinished ones: kind, length, items
+
+    def feed(self, data: bytes) -> list[Any]:
+        """Returns the replies that are complete now."""
+        if self._rest:
+            self._rest += data
+            if len(self._rest) < self._needed:
+                return []
+            data, self._rest, self._needed = bytes(self._rest), bytearray(), 0
+        replies: list[Any] = []
+        start = 0
+        while (end := data.find(CRLF, start)) >= 0:
+            kind, line, after = data[start], data[start + 1 : end], end + len(CRLF)
+            if kind in (BULK, VERBATIM) and (size := int(line)) >= 0:
+                if after + size + len(CRLF) > len(data):
+                    self._needed = after + size + len(CRLF) - start
+                    break
+                self._add(data[after : after + size], replies)
+                after += size + len(CRLF)
+            elif kind in (ARRAY, MAP, SET, PUSH) and (size := int(line)) > 0:
+                self._lists.append((kind, 2 * size if kind == MAP else size, []))
+            else:
+                self._add(_value_of_line(kind, line), replies)
+            start = after
+        self._rest += data[start:]
+        return replies
+
+    def _add(self, value: object, replies: list[Any]) -> None:
+        while self._lists:
+            kind, length, items = self._lists[-1]
+            items.append(value)
+            if len(items) < length:
+                return
+            self._lists.pop()
+            if kind == PUSH:
+                return
+            value = items
+        replies.append(value)
+
+
+def _value_of_line(kind: int, line: bytes) -> object:
+    if kind == INTEGER:
+        return int(line)
+    if kind in (SIMPLE, DOUBLE):
+        return line
+    if kind == ERROR:
+        return Failure.from_reply(line.decode(errors="replace"))
+    if kind == BOOLEAN:
+        return line == b"t"
+    if kind == NULL or line == b"-1":
+        return None
+    if kind in (ARRAY, MAP, SET):
+        return []
+    raise ProtocolError("the answer is not from a Redis server")

@@ -1,0 +1,262 @@
+"""Runs procedures on one reactor, and takes each of their requests to the right connection."""
+
+from __future__ import annotations
+
+import os
+import time
+import weakref
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from ..protocol.messages import NO_ANSWER, Cause, Channel, Command, Failure, Port, Procedure, Request, Steps
+from . import clock
+from .link import Link, Reactor, State, Timer
+from .resp import pack
+from .routes import FRESH_FOR, ChangingRoute, ClusterRoute, Endpoint
+from .servers import Servers
+
+T = TypeVar("T")
+Links = dict[tuple[Endpoint, Channel], list[Link]]
+
+MAX_REDIRECTS = 8
+RECONNECT_PAUSE = 0.05
+"""Seconds. A quorum works without a server that is down, and must not try to connect for each lock."""
+ASKING = pack((b"ASKING",))
+OUTDATED_ROUTE_CODES = ("MOVED", "READONLY", "UNBLOCKED", "CLUSTERDOWN")
+
+
+class Job(Generic[T]):
+    """A running procedure, and its port."""
+
+    result: T
+
+    def __init__(self, router: Router) -> None:
+        self.router = router
+        self.is_done = False
+        self._paused: Steps[T] | None = None
+        self._timer: Timer | None = None
+
+    def start(self, procedure: Procedure[T]) -> None:
+        self._paused = procedure(self)
+        self.step()
+
+    def step(self) -> None:
+        steps = self._take_steps()
+        if steps is None:
+            return
+        try:
+            until = next(steps)
+        except StopIteration as stop:
+            self.result, self.is_done = stop.value, True
+        else:
+            self._paused, self._timer = steps, self.router.reactor.call_at(until, self.step)
+
+    def cancel(self) -> None:
+        self.is_done = True
+        if steps := self._take_steps():
+            steps.close()
+
+    def _take_steps(self) -> Steps[T] | None:
+        """None if the procedure has ended or is running: a request can fail while it is being sent."""
+        steps, self._paused = self._paused, None
+        if self._timer:
+            self._timer.cancel()
+            self._timer = None
+        return steps
+
+    def now(self) -> float:
+        return clock.now()
+
+    def wall_us(self) -> int:
+        return int(time.time() * 1_000_000)
+
+    def random(self, size: int) -> bytes:
+        return os.urandom(size)
+
+    def send(self, server: int, command: Command) -> Request:
+        call = Call(self, server, command)
+        self.router.route(call)
+        return call
+
+    def abandon(self, request: Request) -> None:
+        if request.is_open:
+            request.close(NO_ANSWER)
+            if isinstance(request, Call) and request.link and request.command.channel is Channel.WAITING:
+                request.link.close()
+
+    def background(self, procedure: Procedure[None]) -> None:
+        (self.router.background or self.router).post(procedure)
+
+
+class Call(Request):
+    """A request, as the transport sees it."""
+
+    link: Link | None = None
+    route: ChangingRoute | None = None  # if one has chosen the link
+    _was_repeated = False
+    _redirects = 0
+    _is_asking = False
+
+    def __init__(self, job: Job[Any], server: int, command: Command) -> None:
+        self._job, self.server, self.command = job, server, command
+        self.timeout, self.silent_since = command.timeout, clock.now()
+        self._pack()
+
+    def _pack(self) -> None:
+        self.payload, self.replies_due = pack(self.command.words), 1
+        if self.command.then:
+            self.payload += pack(self.command.then)
+            self.replies_due += 1
+        if self._is_asking:
+            self.payload = ASKING + self.payload
+            self.replies_due += 1
+
+    @property
+    def is_wanted(self) -> bool:
+        return self.is_open and not self._job.is_done
+
+    def answered(self, replies: list[Any]) -> None:
+        replies = replies[1:] if self._is_asking else replies
+        if isinstance(replies[0], Failure):
+            self._refused(replies[0])
+        else:
+            self.finish(replies if self.command.then else replies[0])
+
+    def failed(self, failure: Failure) -> None:
+        """Tries once more if the server may have closed an idle connection, or has just been replaced."""
+        router, link = self._job.router, self.link
+        is_harmless = self.command.is_repeatable or not self.is_sent
+        may_repeat = is_harmless and self.is_wanted and failure is not NO_ANSWER and not self._was_repeated
+        self._was_repeated = True
+        if self.route and self.is_wanted:
+            self.route.fresh_until = None
+        if may_repeat and self.route:
+            router.route(self)
+        elif may_repeat and link and link.has_answered:
+            router.submit(self, link.endpoint)
+        else:
+            self.finish(failure)
+
+    def finish(self, reply: object) -> None:
+        if self.is_open:
+            self.close(reply)
+            self._job.step()
+
+    def _refused(self, failure: Failure) -> None:
+        router, route = self._job.router, self.route
+        if route and failure.code in OUTDATED_ROUTE_CODES:
+            route.fresh_until = None
+        if failure.code == "READONLY" and self.link:
+            self.link.close(NO_ANSWER)  # the same host name may lead to the new primary
+        if failure.code not in ("MOVED", "ASK") or not self.is_wanted or self._redirects == MAX_REDIRECTS:
+            self.finish(failure)
+        elif isinstance(route, ClusterRoute) and isinstance(self.address, tuple):
+            self._redirects += 1
+            self._is_asking = failure.code == "ASK"
+            self._pack()
+            router.submit(self, route.redirected(failure, self.address))
+        else:
+            self.finish(Failure(Cause.FINAL, f"{failure.text}: this is a cluster, so use a cluster client"))
+
+
+class Router:
+    """A router with a `background` runs one procedure at a time, and leaves the rest to that one."""
+
+    def __init__(self, servers: Servers, reactor: Reactor, background: Router | None = None) -> None:
+        self.servers, self.reactor, self.background = servers, reactor, background
+        self._links: Links = {}
+        self._parked: dict[int, list[Call]] = {}  # by server, while its route is being discovered
+        weakref.finalize(self, reactor.post, partial(_close, self._links, lambda link: True)).atexit = False
+
+    def start(self, procedure: Procedure[None]) -> None:
+        job: Job[None] = Job(self)
+        job.start(procedure)
+
+    def post(self, procedure: Procedure[None]) -> None:
+        """`start`, from any thread."""
+        self.reactor.post(partial(self.start, procedure))
+
+    def close_idle(self) -> None:
+        _close(self._links, lambda link: not any(exchange.is_wanted for exchange in link.pending))
+
+    def route(self, call: Call) -> None:
+        route = self.servers.routes[call.server]
+        call.route = changing = route if isinstance(route, ChangingRoute) else None
+        if call.server in self._parked:
+            self._parked[call.server].append(call)
+        elif changing and ((until := changing.fresh_until) is None or clock.now() > until):
+            self._parked[call.server] = [call]
+            job: Job[None] = Job(self)
+            job.start(lambda port: self._discover(job, call.server, changing))
+        else:
+            self.submit(call, route.endpoint(call.command.key))
+
+    def _discover(self, job: Job[None], server: int, route: ChangingRoute) -> Steps[None]:
+        def send(endpoint: Endpoint, command: Command) -> Request:
+            call = Call(job, server, command)
+            self.submit(call, endpoint)
+            return call
+
+        try:
+            yield from route.discover(job, send)
+        finally:
+            parked = self._parked.pop(server)
+        route.fresh_until = clock.now() + FRESH_FOR
+        for call in parked:
+            if call.is_wanted:
+                self.submit(call, route.endpoint(call.command.key))
+
+    def submit(self, call: Call, endpoint: Endpoint | Failure) -> None:
+        if isinstance(endpoint, Failure):
+            call.finish(endpoint)
+            return
+        now, channel = clock.now(), call.command.channel
+        if channel is Channel.WAITING:
+            link = self._unused_link(endpoint)
+        else:
+            link = self._shared_link(endpoint, Channel.MAIN if self.background else channel, now)
+        call.link, call.address = link, endpoint.address
+        if link.failure:
+            call.finish(link.failure)
+        else:
+            link.submit(call, now)
+
+    def _unused_link(self, endpoint: Endpoint) -> Link:
+        links = self._links.setdefault((endpoint, Channel.WAITING), [])
+        for link in links:
+            if not link.pending and link.state is State.OPEN:
+                return link
+        links[:] = [link for link in links if link.state is not State.CLOSED]
+        links.append(self.reactor.open(self.servers, endpoint))
+        return links[-1]
+
+    def _shared_link(self, endpoint: Endpoint, channel: Channel, now: float) -> Link:
+        links = self._links.setdefault((endpoint, channel), [])
+        if links and links[0].hangs(now):
+            links[0].close(NO_ANSWER)
+        if not links or (links[0].state is State.CLOSED and not self._has_just_failed(links[0], now)):
+            links[:] = [self.reactor.open(self.servers, endpoint)]
+        return links[0]
+
+    def _has_just_failed(self, link: Link, now: float) -> bool:
+        return len(self.servers) > 1 and link.failure is not None and now < link.silent_since + RECONNECT_PAUSE
+
+
+def reporting(procedure: Procedure[T], report: Callable[[T | Exception], object]) -> Procedure[None]:
+    """The same procedure for a caller that waits elsewhere."""
+
+    def run(port: Port) -> Steps[None]:
+        try:
+            result = yield from procedure(port)
+        except Exception as error:
+            report(error)
+        else:
+            report(result)
+
+    return run
+
+
+def _close(links: Links, should_close: Callable[[Link], bool]) -> None:
+    for link in [link for group in links.values() for link in group if should_close(link)]:
+        link.close()

@@ -1,0 +1,153 @@
+"""Modes, minimum times, replicas, extending, and handing a lock on."""
+
+import asyncio
+import json
+from datetime import timedelta
+from math import inf, nan
+
+import pytest
+from redis.exceptions import LockError
+from servers import ROOT, eventually
+from test_asyncio import connect
+from test_threads import data, is_free
+
+from lockfence import Lockfence, LockLost, NoQuorum
+from lockfence.protocol.detached import Detached
+
+DETACHED = json.loads((ROOT / "clients/conformance/shared/detached.json").read_text())
+
+
+@pytest.fixture(params=[1, 3])
+def anywhere(request, server):
+    """Locks on one server, and on a quorum of its databases."""
+    return Lockfence([server.client(db=db) for db in range(request.param)], holder="web")
+
+
+def test_readers_and_semaphores(locks, name):
+    with locks.lock(name, shared=True), locks.lock(name, shared=True):
+        assert (locks.info(name).mode, locks.info(name).holders) == ("shared", 2)
+        assert not locks.lock(name).acquire(blocking=False)
+    with locks.lock(name, limit=2), locks.lock(name, limit=2):
+        assert locks.info(name).limit == 2
+        assert not locks.lock(name, limit=2).acquire(blocking_timeout=timedelta(milliseconds=10))
+
+
+def test_who_holds_it(anywhere, name):
+    lock, other = anywhere.lock(name, timedelta(minutes=10)), anywhere.lock(name, holder="job/7")
+    assert (anywhere.info(name), lock.owned(), lock.locked()) == (None, False, False)
+    with lock:
+        found = anywhere.info(name)
+        assert (found.holder, found.token, found.waiters) == ("web", lock.token, 0) and 500 < found.ttl <= 600
+        assert lock.owned() and other.locked() and not other.owned()
+    with other:
+        assert anywhere.info(name).holder == "job/7" and not lock.owned()
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        *({"timeout": wrong} for wrong in (-1, nan, inf, "30")),
+        *({"limit": wrong} for wrong in (0, True, 1.5)),
+        {"blocking_timeout": nan},
+        {"hold_at_least": -5},
+        {"holder": "x" * 500},
+        {"min_replicas": -1},
+        {"shared": True, "limit": 2},
+        {"sharde": True},
+    ],
+)
+def test_a_wrong_option_is_named(locks, name, options):
+    with pytest.raises((TypeError, ValueError), match=next(iter(options))):
+        locks.lock(name, **options).acquire()
+
+
+@pytest.mark.parametrize("option", ["limit", "min_replicas"])
+def test_options_for_one_server_only(server, option):
+    with pytest.raises(LockError, match="one server only"):
+        Lockfence([server.client(db=db) for db in range(3)]).lock("a", **{option: 2})
+
+
+def test_without_renewal(anywhere, name):
+    told = []
+    with pytest.raises(LockLost, match="expired"), anywhere.lock(name, 100, renew=False, on_lost=told.append) as lock:
+        assert lock.extend(200) and 250 < anywhere.info(name).ttl <= 301
+        assert lock.extend(50, replace_ttl=True) and anywhere.info(name).ttl <= 50
+        assert lock.extend() and 50 < anywhere.info(name).ttl <= 100
+        lock.extend(0.3, replace_ttl=True)
+        eventually(lambda: told)
+        with pytest.raises(LockLost):
+            lock.extend()
+
+
+def test_a_renewal_keeps_added_time(locks, name):
+    with locks.lock(name) as lock:
+        lock.extend(600)
+        assert lock.owned() and locks.info(name).ttl > 500
+
+
+def test_a_minimum_time(anywhere, name):
+    with pytest.raises(ZeroDivisionError), anywhere.lock(name, hold_at_least=timedelta(minutes=10)):
+        raise ZeroDivisionError
+    assert 500 < anywhere.info(name).ttl <= 600
+
+
+def test_a_minimum_time_outside_of_the_servers_limits(start):
+    client = start().client()
+    client.execute_command("CONFIG", "SET", "lockfence.min-ttl-ms", 100_000, "lockfence.max-ttl-ms", 300_000)
+    locks = Lockfence(client)
+    with locks.lock("short", 200, hold_at_least=50):
+        pass
+    assert 50 < locks.info("short").ttl <= 100
+    with pytest.raises(NoQuorum, match="minimum time"), locks.lock("long", 200, hold_at_least=600):
+        pass
+
+
+def test_replicas(start, name):
+    primary = start()
+    locks = Lockfence(primary.client(), min_replicas=1)
+    with pytest.raises(NoQuorum, match="0 of 1 replicas"):
+        locks.lock(name, timeout=2).acquire()
+    assert is_free(primary, name)
+    replica = start(f"replicaof 127.0.0.1 {primary.port}")
+    eventually(lambda: primary.client().pipeline(transaction=False).set("k", 1).wait(1, 100).execute()[1])
+    with pytest.raises(LockLost, match="not renewed"), locks.lock(name, timeout=3) as lock:
+        assert not is_free(replica, name)
+        replica.kill()
+        eventually(lambda: lock.lost)
+
+
+def test_handing_a_lock_on(anywhere, name):
+    with anywhere.lock(name, 600, shared=True) as first:
+        text = first.detach()
+        assert first.lost and not first.owned()
+    with anywhere.resume(f" {text}\n") as second:
+        assert (second.name, second.token, second.timeout) == (name, first.token, 600)
+        assert second.owned() and anywhere.info(name).mode == "shared"
+    with pytest.raises(LockLost):
+        anywhere.resume(text)
+    assert anywhere.info(name) is None
+
+
+def test_the_shared_strings(locks):
+    for valid in DETACHED["valid"]:
+        parsed = Detached.parse(valid["text"])
+        assert (parsed.name.decode(), parsed.token, parsed.format()) == (valid["name"], valid["token"], valid["text"])
+    for damaged in DETACHED["damaged"]:
+        with pytest.raises(ValueError, match="damaged"):
+            locks.resume(damaged)
+    with pytest.raises(ValueError, match="3 servers"):
+        locks.resume(DETACHED["valid"][1]["text"])
+
+
+def test_with_asyncio(server, locks, name):
+    async def main(text):
+        async with connect(server) as (_, others), await others.resume(text) as lock:
+            assert await lock.extend() and await lock.owned() and await lock.locked()
+            assert (await others.info(name)).token == lock.token
+            await lock.write(data(name), 1)
+            return await lock.detach()
+
+    lock = locks.lock(name, hold_at_least=600)
+    lock.acquire()
+    locks.resume(asyncio.run(main(lock.detach()))).release()
+    assert locks.info(name).ttl > 500

@@ -1,0 +1,134 @@
+"""Fences in SQLite and PostgreSQL, through each kind of connection. The long tests import what only they need."""
+
+import asyncio
+import sqlite3
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from importlib import import_module
+
+import pytest
+from postgres import Postgres
+from redis.exceptions import LockError
+from servers import eventually
+from test_asyncio import connect
+
+from lockfence import Fenced, sql
+
+
+def exercise(locks, name, connection, transaction):
+    name += "'); DROP TABLE lockfence_fences; -- %s :x"
+    sql.create_table(connection)
+    connection.rollback()
+    with locks.lock_all(["first " + name, name]) as group:
+        for _ in range(2):
+            with transaction():
+                group.fence_sql(connection)
+                sql.create_table(connection)
+        with transaction():
+            sql.advance(connection, name, group.locks[1].token + 1)
+        for stale in (group, group.locks[1]):
+            with pytest.raises(Fenced, match="later holder"), transaction():
+                stale.fence_sql(connection)
+
+
+def assert_autocommit_is_refused(locks, name, connection):
+    with locks.lock(name) as lock, pytest.raises(LockError, match="autocommit"):
+        lock.fence_sql(connection)
+
+
+def test_sqlite3(locks, name):
+    with closing(sqlite3.connect(":memory:")) as connection:
+        exercise(locks, name, connection, lambda: connection)
+        connection.isolation_level = None
+        assert_autocommit_is_refused(locks, name, connection)
+        with locks.lock(name, shared=True) as lock, pytest.raises(LockError, match="shared"):
+            lock.fence_sql(connection)
+        with pytest.raises(TypeError, match="needs a connection"):
+            sql.create_table(connection.cursor())
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    with closing(Postgres()) as server:
+        yield server
+
+
+@pytest.mark.long
+def test_psycopg(locks, name, postgres):
+    with postgres.connect() as connection:
+        exercise(locks, name, connection, connection.transaction)
+        connection.autocommit = True
+        assert_autocommit_is_refused(locks, name, connection)
+
+
+@pytest.mark.long
+def test_sqlalchemy(locks, name, postgres, tmp_path):
+    import sqlalchemy.orm
+
+    for url in (postgres.url, f"sqlite:///{tmp_path}/db"):
+        engine = sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool)
+        with engine.connect() as connection, sqlalchemy.orm.Session(engine) as session:
+            exercise(locks, name + "session", session, session.begin)
+            exercise(locks, name, connection, connection.begin)
+            assert_autocommit_is_refused(locks, name, connection.execution_options(isolation_level="AUTOCOMMIT"))
+
+
+@pytest.mark.long
+def test_django(locks, name, postgres):
+    from django import conf, db
+
+    place = {"HOST": "127.0.0.1", "PORT": postgres.port, "USER": "postgres", "NAME": "postgres"}
+    lite = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+    conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", **place}, "lite": lite})
+    for connection in (db.connection, db.connections["lite"]):
+        atomic = import_module("django.db.transaction").atomic(connection.alias)
+        exercise(locks, name, connection, lambda atomic=atomic: atomic)
+        assert_autocommit_is_refused(locks, name, connection)
+        connection.close()
+
+
+@pytest.mark.long
+def test_with_asyncio(server, name, postgres):
+    import psycopg
+    from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+    async def check(locks, name, connection):
+        await sql.create_table(connection)
+        async with locks.lock(name) as lock:
+            await lock.fence_sql(connection)
+            await connection.commit()
+            with postgres.connect() as other:
+                sql.advance(other, name, lock.token + 1)
+            with pytest.raises(Fenced):
+                await lock.fence_sql(connection)
+
+    async def main():
+        engine = create_async_engine(postgres.url)
+        async with connect(server) as (_, locks):
+            kinds = [await psycopg.AsyncConnection.connect(postgres.dsn), engine.connect(), AsyncSession(engine)]
+            for number, kind in enumerate(kinds):
+                async with kind as connection:
+                    await check(locks, f"{name}{number}", connection)
+        await engine.dispose()
+
+    asyncio.run(main())
+
+
+@pytest.mark.long
+def test_a_second_transaction_waits_for_the_first(postgres):
+    """Both to create the table, and to pass the fence."""
+    options = {"options": "-c search_path=race"}
+    with postgres.connect(autocommit=True) as admin, ThreadPoolExecutor(1) as threads:
+        admin.execute("CREATE SCHEMA race")
+        with postgres.connect(**options) as first, postgres.connect(**options) as second:
+
+            def race(action, later):
+                with first.transaction():
+                    action(first)
+                    waiting = threads.submit(later, second)
+                    eventually(lambda: admin.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall())
+                waiting.result()
+
+            race(sql.create_table, sql.create_table)
+            with pytest.raises(Fenced):
+                race(lambda each: sql.advance(each, "a", 2), lambda each: sql.advance(each, "a", 1))
