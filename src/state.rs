@@ -139,7 +139,7 @@ pub(crate) struct State {
     pub(crate) key_lookup: KeyLookup,
     /// By name, in lower case.
     pub(crate) command_flags: BTreeMap<Vec<u8>, CommandFlags>,
-    /// When the last script began in which FENCE.CALL has written at the memory limit, µs since 1970.
+    /// When the last script began that made a fenced write at the memory limit, µs since 1970.
     pub(crate) script_that_wrote: Option<u64>,
     /// See [`crate::incomplete`].
     pub(crate) unapplied_changes: u64,

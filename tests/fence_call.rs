@@ -29,10 +29,10 @@ fn assert_refused(server: &Server, token: u64, prefix: &str, inner: &[&str]) {
 }
 
 server_tests! {
-    /// Byte for byte, errors too.
+    /// Byte for byte, errors too. Without COMMAND, each command runs as one of another module would.
     fn a_call_replies_and_writes_like_the_command_itself(kind: ServerKind) {
-        let server = Server::start(kind);
-        for mut conn in [server.connect(), server.connect_resp3()] {
+        let servers = [Server::start(kind), Server::builder(kind).config_line(r#"rename-command COMMAND """#).start()];
+        for (server, mut conn) in servers.iter().flat_map(|server| [(server, server.connect()), (server, server.connect_resp3())]) {
             let mut run = |fenced: bool| {
                 cmd!(conn, "FLUSHALL").ok();
                 let token = hold(&mut conn, "lock", "me");

@@ -43,6 +43,12 @@ server_tests! {
         });
     }
 
+    /// The module decides once, when it is loaded, whether the server may ask it for keys.
+    fn only_valkey_can_start_threads_later(kind: ServerKind) {
+        let server = Server::start(kind);
+        assert!(cmd!(server.connect(), "CONFIG", "SET", "io-threads", 2).is_err() || kind.is_valkey());
+    }
+
     fn every_key_needs_its_permission(kind: ServerKind) {
         on_both(kind, |server| {
             let mut admin = server.connect();

@@ -70,5 +70,7 @@ server_tests! {
         cmd!(conn, "EVAL", format!("{PUSH} {POP}"), 0, token).assert_err_prefix("OOM ");
         conn.cmd(call(token, "RPUSH done job")).assert_err_prefix("OOM ");
         assert_eq!(jobs(&mut conn), [1, 1]);
+        let write = "redis.call('FENCE.WRITE', 'lock', ARGV[1], 'k', 'v')";
+        cmd!(conn, "EVAL", format!("#!lua flags=allow-oom\n{write} {PUSH}"), 0, token).no_err();
     }
 }

@@ -110,7 +110,7 @@ fn run_inner(
     let reply = call.ctx.call(modes, &command, args);
     let error = reply.error();
     if error.is_none() {
-        limit.note_success(call.ctx);
+        limit.note_write(call.ctx);
     }
     if error.is_some_and(|line| line.starts_with("ERR acl verification failed")) {
         // Redis 7.0 does not say NOPERM.

@@ -1,5 +1,5 @@
-//! FENCE.CALL at `maxmemory`. The server does not see the command inside, so it cannot keep a transaction from removing an
-//! item and then failing to store it.
+//! Fenced writes at `maxmemory`. The server does not see the command inside FENCE.CALL, so it cannot keep a transaction from
+//! removing an item and then failing to store it.
 
 use redis_module::raw;
 
@@ -37,8 +37,8 @@ impl MemoryLimit {
         Ok(if has_written { Self::Lifted } else { Self::DecidesScript })
     }
 
-    /// The command has succeeded.
-    pub(super) fn note_success(self, ctx: Ctx) {
+    /// The limit has let the command through.
+    pub(super) fn note_write(self, ctx: Ctx) {
         if self == Self::DecidesScript {
             let script = ctx.command_began_us();
             state::with(|state| state.script_that_wrote = script);

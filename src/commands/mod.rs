@@ -101,7 +101,11 @@ fn require_complete_primary() -> Result<(), Failure> {
 fn check_token(key: &mut Key<'_>, token: Token) -> Result<u64, Failure> {
     let (ctx, floor_at_start) = (key.ctx(), state::with(|state| state.issuer.floor_at_start()));
     let checked = match value(key) {
-        Value::Lock(record) => record.lock().check_after_start(token, floor_at_start, || time_of_check(ctx)),
+        Value::Lock(record) => {
+            let check = |at: &dyn Fn() -> Instant| record.lock().check_after_start(token, floor_at_start, at);
+            // The clock is faster to read, and decides nearly every check.
+            check(&|| clock::now().mono).or_else(|_| check(&|| time_of_check(ctx)))
+        }
         Value::Fence(fence) => fence.check(token),
         Value::Nothing => Err(Refusal::NoRecord),
         Value::Other => return Err(Failure::WrongType),

@@ -3,6 +3,7 @@
 use lockfence_core::error::Refusal;
 use lockfence_core::request::split_fenced;
 
+use super::memory_limit::MemoryLimit;
 use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, key_checks, require_complete_primary};
 use crate::ffi::{Arg, Call, Command, InnerKeys, Key, Keys, ServerStr};
 use crate::records::{Value, value};
@@ -51,10 +52,12 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     if matches!(value(&mut Key::to_inspect(call.ctx, *data)), Value::Lock(_) | Value::Fence(_)) {
         return Err(Failure::WrongType);
     }
+    let limit = MemoryLimit::of_write(call.ctx)?;
     let mut key = Key::to_write(call.ctx, call.key());
     check_token(&mut key, token)?;
     advance::raise(&mut key, token, None);
     drop(key);
+    limit.note_write(call.ctx);
     // Runs as the server, not as the user, who needs permission for FENCE.WRITE and its keys, but not for SET.
     // !: replicated as its effect. 0: in the caller's protocol. E: errors as replies.
     Ok(call.ctx.call(c"!0E", c"SET", call.words_from(DATA_KEY)).pass_on()?)
