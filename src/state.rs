@@ -106,6 +106,7 @@ pub(crate) enum Delivery {
 pub(crate) struct CommandFlags {
     pub(crate) of_module: bool,
     pub(crate) read_only: bool,
+    pub(crate) movable_keys: bool,
 }
 
 /// What the log has warned of: see [`crate::warnings`].

@@ -193,6 +193,22 @@ server_tests! {
     }
 }
 
+/// The module API does not find the keys of MSETEX, and the server would store them in the lock's slot.
+#[test]
+#[ignore = "long: make test-all"]
+fn the_keys_of_msetex_must_be_in_the_slot_of_the_lock() {
+    let has_msetex = |kind: ServerKind| kind.redis_at_least(8, 4) || kind.valkey_at_least(9, 1);
+    on_servers_with(has_msetex, |kind| {
+        let cluster = Cluster::builder(kind).primaries(1).start();
+        let mut conn = cluster.node(0).connect();
+        let token = hold(&mut conn, LOCK, "me");
+        let mut set =
+            |key: &str| cmd!(conn, "FENCE.CALL", LOCK, token, "MSETEX", 2, "{s}a", 1, key, 2, "EX", 100);
+        set("{t}b").assert_err_prefix("CROSSSLOT ");
+        assert_eq!(set("{s}b").int(), 1);
+    });
+}
+
 fn moves_slots_in_one_step(kind: ServerKind) -> bool {
     kind.valkey_at_least(9, 0) || kind.redis_at_least(8, 4)
 }

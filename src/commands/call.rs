@@ -45,10 +45,10 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     if is_refused(name) {
         return Err(Failure::Line(format!("ERR FENCE.CALL does not run {}", quoted(name))));
     }
-    if key_checks::are_needed() {
-        key_checks::of_call(call.ctx, call.key(), inner)?;
-    }
     let flags = flags_of(call.ctx, name);
+    if key_checks::are_needed() || flags.movable_keys {
+        key_checks::of_call(call.ctx, call.key(), inner, flags)?;
+    }
     let limit = if flags.read_only { MemoryLimit::Applies } else { MemoryLimit::of_write(call.ctx)? };
     let mut key = Key::to_write(call.ctx, call.key());
     check_token(&mut key, token)?;
@@ -69,12 +69,18 @@ fn flags_of(ctx: Ctx, command: &[u8]) -> CommandFlags {
         return known;
     }
     let info = ctx.call_with(c"E", c"COMMAND", &[b"INFO", &name]);
-    if info.text_at(&[0, FLAGS]).is_none() {
+    if info.bytes_at(&[0, FLAGS]).is_none() {
         // The command is unknown. Or COMMAND is disabled: then any command may be a module's.
-        return CommandFlags { of_module: info.error().is_some(), read_only: false };
+        return CommandFlags { of_module: info.error().is_some(), ..CommandFlags::default() };
     }
-    let has = |flag| (0..).map_while(|index| info.text_at(&[0, FLAGS, index])).any(|other| other == flag);
-    let flags = CommandFlags { of_module: has("module"), read_only: has("readonly") };
+    let has = |flag: &str| {
+        (0..).map_while(|index| info.bytes_at(&[0, FLAGS, index])).any(|other| other == flag.as_bytes())
+    };
+    let flags = CommandFlags {
+        of_module: has("module"),
+        read_only: has("readonly"),
+        movable_keys: has("movablekeys"),
+    };
     // The server ignores what follows a NUL, so there is no end of such names.
     if !name.contains(&0) {
         state::with(|state| state.command_flags.insert(name, flags));

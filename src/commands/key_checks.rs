@@ -6,9 +6,9 @@
 use lockfence_core::text::quoted;
 use redis_module::raw;
 
-use crate::ffi::{Ctx, InnerKeys, KeyLookup, ServerStr, hash_tag_of, server_version, slot_of};
+use crate::ffi::{Ctx, InnerKeys, KeyLookup, ServerStr, ServerString, hash_tag_of, server_version, slot_of};
 use crate::reply::Failure;
-use crate::state;
+use crate::state::{self, CommandFlags};
 
 // The server's own lines: cluster clients act on them.
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -54,19 +54,33 @@ pub(super) fn of_write(
 }
 
 /// FENCE.CALL. The server has checked the lock, and checks the permissions of `command` when it runs.
-pub(super) fn of_call(ctx: Ctx, lock: ServerStr<'_>, command: &[ServerStr<'_>]) -> Result<(), Failure> {
-    if !is_cluster(ctx) {
-        return Ok(());
-    }
+///
+/// A command with movable keys needs this on any server: the module API misses some of those, such as the keys of MSETEX.
+pub(super) fn of_call(
+    ctx: Ctx,
+    lock: ServerStr<'_>,
+    command: &[ServerStr<'_>],
+    flags: CommandFlags,
+) -> Result<(), Failure> {
+    let Some(slot) = slot_of(lock).filter(|_| is_cluster(ctx)) else { return Ok(()) };
+    let movable = if flags.movable_keys { all_keys(ctx, command) } else { Vec::new() };
     let mut keys = vec![lock];
     keys.extend(InnerKeys::of(ctx, command).positions().filter_map(|position| command.get(position)));
+    keys.extend(movable.iter().map(ServerString::get));
     // This comes first: after one call with keys of two slots, Valkey 9.1 refuses later calls, too.
-    let slot = slot_of(lock);
-    if keys.iter().any(|key| slot_of(*key) != slot) {
+    if keys.iter().any(|key| slot_of(*key) != Some(slot)) {
         return Err(Failure::Line(CROSS_SLOT.to_owned()));
     }
-    refuse_multi_in_moving_slot(ctx, lock)?;
+    if are_needed() {
+        refuse_multi_in_moving_slot(ctx, lock)?;
+    }
     require_local(ctx, &keys)
+}
+
+fn all_keys(ctx: Ctx, command: &[ServerStr<'_>]) -> Vec<ServerString> {
+    let subcommand = ctx.string(b"GETKEYS");
+    let keys = ctx.call(c"E", c"COMMAND", &[&[subcommand.get()], command].concat());
+    (0..).map_while(|index| keys.bytes_at(&[index])).map(|key| ctx.string(&key)).collect()
 }
 
 fn is_cluster(ctx: Ctx) -> bool {

@@ -83,26 +83,25 @@ impl CallReply {
         }
         // SAFETY: the reply is live.
         let kind = unsafe { api!(RedisModule_CallReplyType(self.raw)) } as isize;
-        (kind == raw::REDISMODULE_REPLY_ERROR).then(|| self.text())
+        (kind == raw::REDISMODULE_REPLY_ERROR).then(|| String::from_utf8_lossy(self.bytes()).into_owned())
     }
 
     /// The text of a string, status or error; empty for anything else.
-    pub(crate) fn text(&self) -> String {
+    fn bytes(&self) -> &[u8] {
         let mut len = 0;
         // SAFETY: the server returns bytes of the reply, which live as long as it does, or null.
-        let bytes = unsafe {
+        unsafe {
             let start = api!(RedisModule_CallReplyStringPtr(self.raw, &raw mut len));
             if start.is_null() { &[] } else { std::slice::from_raw_parts(start.cast::<u8>(), len) }
-        };
-        String::from_utf8_lossy(bytes).into_owned()
+        }
     }
 
     /// The text of an element of nested arrays, with an index for each level.
-    pub(crate) fn text_at(&self, path: &[usize]) -> Option<String> {
+    pub(crate) fn bytes_at(&self, path: &[usize]) -> Option<Vec<u8>> {
         let element = path.iter().try_fold(NonNull::new(self.raw)?, |array, index| {
             // SAFETY: the reply is live; an element belongs to it and is not freed by itself.
             NonNull::new(unsafe { api!(RedisModule_CallReplyArrayElement(array.as_ptr(), *index)) })
         })?;
-        Some(std::mem::ManuallyDrop::new(Self { ctx: self.ctx, raw: element.as_ptr() }).text())
+        Some(std::mem::ManuallyDrop::new(Self { ctx: self.ctx, raw: element.as_ptr() }).bytes().to_vec())
     }
 }

@@ -21,7 +21,7 @@ impl Ctx {
 
     /// A setting of the server. `None` if it has no such setting, or CONFIG is disabled.
     pub(crate) fn setting(self, name: &str) -> Option<String> {
-        self.call_with(c"E", c"CONFIG", &[b"GET", name.as_bytes()]).text_at(&[1])
+        String::from_utf8(self.call_with(c"E", c"CONFIG", &[b"GET", name.as_bytes()]).bytes_at(&[1])?).ok()
     }
 
     /// When the running command began, or the EXEC or script that it is part of: µs since 1970. The server renews this time
