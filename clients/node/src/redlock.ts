@@ -89,7 +89,7 @@ export class Lock {
   /** `SET key value`, with its options. Rejects with Fenced once another client has got the lock of `resource`. */
   async write(resource: string, key: string, value: Value, ...options: Value[]): Promise<unknown> {
     const isHandedOver = this.resources.includes(resource) && !this.held.has(resource);
-    if (isHandedOver) await takeOver(new Quorum([...this.redlock.clients]), this, Fenced);
+    if (isHandedOver) await takeOver(Quorum.of(this.redlock.clients), this, Fenced);
     const lock = this.held.get(resource);
     if (!lock) throw new Error(`this lock is on ${this.resources.join(', ')}, not on ${resource}`);
     return lock.write(key, value, ...options);
@@ -119,7 +119,7 @@ export class Redlock extends EventEmitter {
     if (this.clients.size === 0) throw new Error('Redlock needs at least one client');
     warnOfUnknown(settings, Object.keys(DEFAULTS));
     this.settings = { ...DEFAULTS, ...settings };
-    this.#quorum = new Quorum([...this.clients]);
+    this.#quorum = Quorum.of(this.clients);
     if (this.settings.redlockKeys) this.#keys = new RedlockKeys(this.#quorum, (error) => this.emit('error', error));
   }
 

@@ -4,19 +4,24 @@ import { clearTimeout, setImmediate, setTimeout } from 'node:timers';
 
 /** Node.js fires a longer timer at once. */
 const TIMER_MAX_MS = 2 ** 31 - 1;
+const BATCH_MS = 10;
 
 /** Milliseconds on a monotonic clock. */
 export function now(): number {
   return performance.now();
 }
 
-/** A timer that is cheap to postpone. It rings after the event loop has read the answers that have arrived. */
+/** A timer that is cheap to set. It rings after the event loop has read the answers that have arrived. */
 export class Alarm {
+  /** Most alarms are cleared within a moment. So they get a timer only if they are still set when this batch is due. */
+  static #batch?: { readonly due: number; readonly alarms: Alarm[] };
+
   readonly #ring: () => void;
   #due?: number;
-  #timer?: NodeJS.Timeout;
-  #timerDue = 0;
   #keepsAlive = true;
+  /** When its batch or its timer is due. */
+  #wakesAt?: number;
+  #timer?: NodeJS.Timeout;
 
   constructor(ring: () => void) {
     this.#ring = ring;
@@ -24,29 +29,50 @@ export class Alarm {
 
   /** `keepsAlive`: whether the process must go on until then. */
   set(due: number, keepsAlive = true): void {
-    if (!this.#timer || due < this.#timerDue) {
-      clearTimeout(this.#timer);
-      this.#timer = setTimeout(this.#onTimer, Math.min(Math.max(Math.ceil(due - now()), 1), TIMER_MAX_MS));
-      this.#timerDue = due;
-    }
     this.#due = due;
     this.#keepsAlive = keepsAlive;
-    if (keepsAlive) this.#timer.ref();
-    else this.#timer.unref();
+    this.#wakesAt ??= Alarm.#addToBatch(this);
+    if (due < this.#wakesAt) this.#startTimer();
+    else if (keepsAlive) this.#timer?.ref();
+    else this.#timer?.unref();
   }
 
   clear(): void {
-    clearTimeout(this.#timer);
+    if (this.#timer) clearTimeout(this.#timer);
     this.#timer = undefined;
+    this.#wakesAt = undefined;
     this.#due = undefined;
   }
 
-  readonly #onTimer = (): void => {
-    this.#timer = undefined;
-    setImmediate(() => {
-      if (this.#due === undefined) return;
-      if (now() < this.#due) this.set(this.#due, this.#keepsAlive);
-      else this.#ring();
-    });
-  };
+  /** Returns when the batch is due. */
+  static #addToBatch(alarm: Alarm): number {
+    if (!Alarm.#batch) {
+      const alarms: Alarm[] = [];
+      Alarm.#batch = { due: now() + BATCH_MS, alarms };
+      setTimeout(() => {
+        Alarm.#batch = undefined;
+        for (const each of alarms) if (!each.#timer) each.#startTimer();
+      }, BATCH_MS);
+    }
+    Alarm.#batch.alarms.push(alarm);
+    return Alarm.#batch.due;
+  }
+
+  #startTimer(): void {
+    if (this.#due === undefined) return;
+    clearTimeout(this.#timer);
+    const ms = Math.min(Math.max(Math.ceil(this.#due - now()), 1), TIMER_MAX_MS);
+    this.#timer = setTimeout(() => setImmediate(() => this.#wake()), ms);
+    this.#wakesAt = this.#due;
+    if (!this.#keepsAlive) this.#timer.unref();
+  }
+
+  #wake(): void {
+    if (this.#due === undefined || now() < this.#due) {
+      this.#startTimer();
+    } else {
+      this.clear();
+      this.#ring();
+    }
+  }
 }

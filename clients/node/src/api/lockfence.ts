@@ -28,7 +28,7 @@ export class Lockfence {
   /** Locks on the server behind `redis`; with clients of several independent servers, on a majority of them. */
   constructor(redis: Redis | Redis[], defaults: Defaults = {}) {
     warnOfUnknown(defaults, [...OPTIONS, 'name']);
-    this.#quorum = new Quorum([redis].flat());
+    this.#quorum = Quorum.of([redis].flat());
     this.#defaults = { holder: defaults?.name, ...defaults };
   }
 

@@ -1,5 +1,5 @@
 // Drives the state machines of one lock, one after another: gives them replies and the time, and sends their requests.
-import { randomFillSync } from 'node:crypto';
+import { randomBytes } from 'node:crypto';
 import { type Command, type Effects, type Machine, Owner, type Request } from '../protocol/message.js';
 import { Release } from '../protocol/release.js';
 import type { Quorum } from '../transport/quorum.js';
@@ -7,10 +7,10 @@ import type { Wait } from '../transport/waiting.js';
 import { Alarm, now } from './clock.js';
 import type { Terms } from './options.js';
 
-const OWNER_BYTES = 16;
+const OWNER_DIGITS = 32;
 /** One call to the system for many owners. */
-const random = Buffer.alloc(256 * OWNER_BYTES);
-let randomUsed = random.length;
+const RANDOM_BYTES = 4096;
+let randomDigits = '';
 
 /** While a server of a quorum is down, every release fails there. Only this many are repeated for a minority. */
 const STRAGGLERS_MAX = 256;
@@ -95,12 +95,9 @@ export class Session implements Effects {
   }
 
   newOwner(): Owner {
-    if (randomUsed === random.length) {
-      randomFillSync(random);
-      randomUsed = 0;
-    }
-    const digits = random.toString('hex', randomUsed, randomUsed + OWNER_BYTES);
-    randomUsed += OWNER_BYTES;
+    randomDigits ||= randomBytes(RANDOM_BYTES).toString('hex');
+    const digits = randomDigits.slice(0, OWNER_DIGITS);
+    randomDigits = randomDigits.slice(OWNER_DIGITS);
     return new Owner(this.terms.ownerPrefix + digits, this.terms.servers);
   }
 

@@ -13,7 +13,6 @@ import { Session } from './session.js';
 const RELEASE_MS = 100;
 
 interface Line {
-  readonly id: string;
   /** The one that asks the servers; undefined for a moment after it has left. */
   first: Waiter | undefined;
   /** The others, in order. */
@@ -22,7 +21,17 @@ interface Line {
   writers: number;
 }
 
-const lines = new Map<string, Line>();
+const allLines = new WeakMap<Quorum, Map<string, Line>>();
+
+/** By the name of their lock. */
+function linesOf(quorum: Quorum): Map<string, Line> {
+  let lines = allLines.get(quorum);
+  if (!lines) {
+    lines = new Map();
+    allLines.set(quorum, lines);
+  }
+  return lines;
+}
 
 /** Resolves when the lock is granted. */
 export function waitFor(quorum: Quorum, terms: Terms): Promise<Lease> {
@@ -34,6 +43,7 @@ class Waiter {
   readonly #terms: Terms;
   readonly #resolve: (lease: Lease) => void;
   readonly #reject: (reason: unknown) => void;
+  readonly #lines: Map<string, Line>;
   #line?: Line;
   #attempt?: Attempt;
   /** Rings if its time runs out behind others. */
@@ -42,12 +52,13 @@ class Waiter {
   constructor(session: Session, resolve: (lease: Lease) => void, reject: (reason: unknown) => void) {
     this.#session = session;
     this.#terms = session.terms;
+    this.#lines = linesOf(session.quorum);
     this.#resolve = resolve;
     this.#reject = reject;
   }
 
   start(): void {
-    const { signal, limit, mode } = this.#terms;
+    const { name, signal, limit, mode } = this.#terms;
     if (signal) {
       signal.throwIfAborted();
       setMaxListeners(0, signal); // Many waits may share it: Node.js would warn at the eleventh.
@@ -55,7 +66,7 @@ class Waiter {
     }
     if (limit === 'none') {
       this.#ask('none');
-    } else if (mode !== 'exclusive' && !lines.get(this.#lineId)?.writers) {
+    } else if (mode !== 'exclusive' && !this.#lines.get(name)?.writers) {
       // Several can hold this lock, so they try side by side and line up only if that fails.
       this.#ask('none', false, () => this.#join());
     } else {
@@ -63,18 +74,13 @@ class Waiter {
     }
   }
 
-  get #lineId(): string {
-    return `${this.#session.quorum.id} ${this.#terms.name}`;
-  }
-
   #join(): void {
     const { name, mode, limit } = this.#terms;
-    const id = this.#lineId;
-    const line = lines.get(id) ?? { id, first: this, behind: undefined, writers: 0 };
+    const line = this.#lines.get(name) ?? { first: this, behind: undefined, writers: 0 };
     this.#line = line;
     if (mode !== 'shared') line.writers++;
     if (line.first === this) {
-      lines.set(id, line);
+      this.#lines.set(name, line);
       this.#ask(limit, this.#session.quorum.first.hasWaitedFor(name));
       return;
     }
@@ -99,14 +105,14 @@ class Waiter {
     if (line.first !== this) return;
     line.first = undefined;
     // Not at once: the signal that has cancelled this waiter may cancel the next ones, too.
-    if (line.behind?.size) void Promise.resolve().then(() => Waiter.#advance(line, hasWon));
-    else lines.delete(line.id);
+    if (line.behind?.size) void Promise.resolve().then(() => this.#advance(line, hasWon));
+    else this.#lines.delete(this.#terms.name);
   }
 
-  static #advance(line: Line, isHeld: boolean): void {
+  #advance(line: Line, isHeld: boolean): void {
     const [next] = line.behind ?? [];
     if (!next) {
-      lines.delete(line.id);
+      this.#lines.delete(this.#terms.name);
       return;
     }
     line.first = next;

@@ -102,7 +102,9 @@ export class Round {
     const ballot = this.ballots[request.server];
     if (ballot?.kind !== 'asked' || ballot.request !== request) return;
     this.ballots[request.server] = this.#ballotOf(ballot, reply, now);
-    this.#proceed(now);
+    // One server's token needs no agreement.
+    if (this.ballots.length === 1 && reply.kind === 'granted') this.#token = reply.token;
+    else this.#proceed(now);
   }
 
   onTime(now: number): void {

@@ -40,6 +40,7 @@ export function longestPause(ttl: number): number {
 
 /** A value for each server. */
 export function perServer<T>(servers: number, valueAt: (server: number) => T): T[] {
+  if (servers === 1) return [valueAt(0)];
   const values = [];
   for (let server = 0; server < servers; server++) values.push(valueAt(server));
   return values;

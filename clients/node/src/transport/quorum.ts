@@ -9,19 +9,37 @@ const TOKEN_LEAD_MS = 200;
 const TOKENS_PER_MS = 1000;
 const ONLY_SERVER = [0];
 
+/** The quorum of a list of servers, and those of the lists that begin with it. */
+interface Known {
+  quorum?: Quorum;
+  readonly longer: WeakMap<Server, Known>;
+}
+
+const KNOWN: Known = { longer: new WeakMap() };
+
 export class Quorum {
   readonly servers: readonly Server[];
   readonly first: Server;
-  /** The same for all quorums of the same clients. */
-  readonly id: string;
   #highestToken = 0;
   #hasWarned = false;
 
-  constructor(clients: readonly Redis[]) {
-    this.servers = clients.map(Server.of);
+  private constructor(servers: readonly Server[]) {
+    this.servers = servers;
     if (!this.servers[0]) throw new TypeError('expected at least one client');
     this.first = this.servers[0];
-    this.id = this.servers.map(({ id }) => id).join();
+  }
+
+  /** The same for each use of these clients. */
+  static of(clients: Iterable<Redis>): Quorum {
+    const servers = [...clients].map(Server.of);
+    let known = KNOWN;
+    for (const server of servers) {
+      const next = known.longer.get(server) ?? { longer: new WeakMap() };
+      known.longer.set(server, next);
+      known = next;
+    }
+    known.quorum ??= new Quorum(servers);
+    return known.quorum;
   }
 
   /** The server, if there is only one. */

@@ -29,10 +29,8 @@ const SILENT = failure('unsent', 'no answer');
 const NO_CONNECTION = failure('unsent', 'all connections for waiting are in use');
 
 const servers = new WeakMap<Redis, Server>();
-let lastId = 0;
 
 export class Server {
-  readonly id = ++lastId;
   readonly identity: Identity;
   readonly #waiting: Waiting;
   readonly #replicas: Replicas;
@@ -80,7 +78,10 @@ export class Server {
       } else if (command.kind === 'acquire' && this.#isSwamped(sentAt)) {
         void Promise.resolve(SILENT).then(onReply);
       } else {
-        this.#send(key, words, sentAt).then(onAnswer, onError);
+        const answer = this.driver.send(key, words);
+        answer.then(onAnswer, onError);
+        // Only a quorum goes on taking locks while a server is silent.
+        if (subject.servers > 1) this.#addToBacklog(answer, sentAt);
       }
     } catch (error) {
       Promise.reject(error).catch(onError);
@@ -94,12 +95,10 @@ export class Server {
     return this.#waiting.start({ key, wait, acquire, release });
   }
 
-  #send(key: string, words: Words, now: number): Promise<unknown> {
-    const answer = this.driver.send(key, words);
+  #addToBacklog(answer: Promise<unknown>, now: number): void {
     this.#backlog++;
     this.#silentSince ??= now;
     answer.then(this.#onSettled, this.#onSettled);
-    return answer;
   }
 
   readonly #onSettled = (): void => {
