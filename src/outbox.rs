@@ -2,7 +2,7 @@
 //!
 //! The server sends such an answer after the commands that it has already read. If one of those is CLIENT UNBLOCK, Redis 7.0
 //! sends no reply at all, and 7.2 crashes (redis#13015). So these servers get the answers from a timer, which runs after the
-//! commands, in the same turn of the event loop.
+//! commands, in the same turn of the event loop. Only a long pipeline over TLS can still get a command in between.
 
 use std::ffi::c_void;
 
