@@ -298,6 +298,12 @@ impl Drop for Server {
         if thread::panicking() || crashed.is_some() {
             eprintln!("--- log of {self} in {}\n{}", self.dir().display(), self.log_tail());
         }
+        // A memory checker looks for leaks when the server exits.
+        if std::env::var_os("LOCKFENCE_STOP_CLEANLY").is_some() {
+            self.signal(libc::SIGTERM);
+            self.resume();
+            self.process().wait_end(PATIENCE);
+        }
         if std::env::var_os("LOCKFENCE_KEEP_DIRS").is_some()
             && let Some(dir) = self.dir.take()
         {
