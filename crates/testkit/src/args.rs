@@ -83,7 +83,7 @@ macro_rules! send {
 }
 
 /// The command in RESP, as every server reads it.
-pub(crate) fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
+pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {
         let arg = arg.as_ref();

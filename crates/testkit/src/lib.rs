@@ -50,13 +50,13 @@ mod wait;
 mod wall_clock;
 mod watch;
 
-pub use args::ToArg;
+pub use args::{ToArg, encode};
 pub use binaries::{ServerKind, Version, redis_cli};
 pub use cluster::{Cluster, ClusterBuilder, key_slot};
 pub use conn::{Conn, Received};
 pub use limits::raise_open_files;
 pub use matrix::{on_each_server, on_servers_with};
-pub use module::{client_library, module, program};
+pub use module::{client_library, module, program, released_module};
 pub use ports::PortLease;
 pub use proxy::{Direction, Proxy, ProxyStats};
 pub use random::Random;

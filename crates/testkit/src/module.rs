@@ -32,9 +32,17 @@ pub fn program() -> PathBuf {
 
 /// The folder in which `scripts/clients` has installed the drivers of a language. A missing one fails the test.
 pub fn client_library(language: &str) -> PathBuf {
-    let mut folders = target_dirs().into_iter().map(|target| target.join("clients").join(language));
-    let found = folders.find(|folder| folder.is_dir());
-    found.unwrap_or_else(|| panic!("no drivers for {language} are installed: run scripts/clients {language}"))
+    made_by_script(&format!("clients/{language}"), &format!("scripts/clients {language}"))
+}
+
+/// The module of a released commit. A missing one fails the test.
+pub fn released_module(commit: &str) -> PathBuf {
+    made_by_script(&format!("released/{commit}.so"), &format!("scripts/released {commit}"))
+}
+
+fn made_by_script(name: &str, script: &str) -> PathBuf {
+    let found = target_dirs().into_iter().map(|target| target.join(name)).find(|path| path.exists());
+    found.unwrap_or_else(|| panic!("the target folder has no {name}: run {script}"))
 }
 
 /// Folders where cargo may have put the build, most likely first.

@@ -181,7 +181,6 @@ impl ServerBuilder {
             Module::At(path) => path.clone(),
         };
         let mut line = format!("loadmodule {}", quote(path.as_os_str().as_encoded_bytes()));
-        line.push_str(" min-ttl-ms 1"); // most tests have no time for leases of 100 ms
         for arg in &self.module_args {
             line.push(' ');
             line.push_str(&quote(arg));
