@@ -9,8 +9,8 @@ use crate::lock::client_state::Config;
 use crate::options::Options;
 use crate::options::{MAX_TIME, MIN_TIME, check_time, check_ttl};
 use crate::transport::address::Address;
+use crate::transport::connect::{Access, Password};
 use crate::transport::node::Target;
-use crate::transport::tls::Tls;
 
 /// Each slice of a wait loses the place in the queue.
 const MIN_WAIT_SLICE: Duration = Duration::from_millis(100);
@@ -19,7 +19,7 @@ const MIN_WAIT_SLICE: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, Default)]
 pub struct Builder {
     pub(crate) nodes: Vec<Address>,
-    tls: Tls,
+    access: Access,
     pub(crate) config: Config,
 }
 
@@ -56,10 +56,13 @@ impl Builder {
     }
 
     /// Trusts these certificate authorities (PEM) instead of the system's, for all nodes with TLS.
+    ///
+    /// A certificate of theirs that names no host, such as `CN=redis` without alternative names, is accepted for any host, as
+    /// by `redis-cli`. [`Self::tls_name`] prevents that.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn tls_authorities(mut self, pem: impl Into<Vec<u8>>) -> Self {
-        self.tls.authorities = Some(pem.into());
+        self.access.tls.authorities = Some(pem.into());
         self
     }
 
@@ -68,7 +71,22 @@ impl Builder {
     #[must_use]
     pub fn tls_identity(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         let identity = redis::ClientTlsConfig { client_cert: certificate.into(), client_key: key.into() };
-        self.tls.identity = Some(identity);
+        self.access.tls.identity = Some(identity);
+        self
+    }
+
+    /// The name that the certificates of all nodes must have, instead of the host in their address.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn tls_name(mut self, name: impl Into<String>) -> Self {
+        self.access.tls.name = Some(name.into());
+        self
+    }
+
+    /// The password for servers whose address has none. Only a server that asks for a password gets it.
+    #[must_use]
+    pub fn fallback_password(mut self, password: impl Into<String>) -> Self {
+        self.access.fallback_password = Some(Password(password.into()));
         self
     }
 
@@ -140,13 +158,13 @@ impl Builder {
     /// # Errors
     /// [`ConfigError`] says which setting cannot work, and why.
     pub fn build(self) -> Result<Lockfence, ConfigError> {
-        let Self { nodes, tls, config } = self;
+        let Self { nodes, access, config } = self;
         if nodes.is_empty() {
             return Err(ConfigError::NoNodes);
         }
         let mut targets: Vec<Target> = Vec::new();
         for address in &nodes {
-            let target = address.target(&tls)?;
+            let target = address.target(&access)?;
             // The databases of a server are one server.
             let server = |target: &Target| target.name.rsplit_once('/').map(|(server, _)| server.to_owned());
             if targets.iter().any(|other| other.name == target.name || server(other) == server(&target)) {

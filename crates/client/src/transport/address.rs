@@ -6,9 +6,9 @@ use redis::io::tcp::TcpSettings;
 use redis::io::tcp::socket2::TcpKeepalive;
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, RedisConnectionInfo};
 
+use super::connect::{Access, Server};
 use super::node::{Place, Target};
 use super::sentinel::Sentinels;
-use super::tls::Tls;
 use crate::error::ConfigError;
 
 /// The default port of sentinels.
@@ -45,15 +45,15 @@ impl std::fmt::Debug for Address {
 
 impl Address {
     /// The node of that address.
-    pub(crate) fn target(&self, tls: &Tls) -> Result<Target, ConfigError> {
-        let infos = |urls: &[String]| {
-            urls.iter().map(|url| info(url, &shown(url), tls)).collect::<Result<Vec<_>, _>>()
+    pub(crate) fn target(&self, access: &Access) -> Result<Target, ConfigError> {
+        let servers = |urls: &[String]| {
+            urls.iter().map(|url| server(url, &shown(url), access)).collect::<Result<Vec<_>, _>>()
         };
         match self {
-            Self::Url(url) => target_of(url, tls),
-            Self::Cluster(urls) => cluster(infos(urls)?),
+            Self::Url(url) => target_of(url, access),
+            Self::Cluster(urls) => cluster(servers(urls)?),
             Self::Sentinel { primary, urls } => {
-                let sentinels = infos(urls)?;
+                let sentinels = servers(urls)?;
                 let server = sentinels.first().cloned().ok_or(ConfigError::NoNodes)?;
                 Ok(behind_sentinels(primary, server, sentinels, &RedisConnectionInfo::default()))
             }
@@ -61,14 +61,14 @@ impl Address {
     }
 }
 
-fn target_of(url: &str, tls: &Tls) -> Result<Target, ConfigError> {
+fn target_of(url: &str, access: &Access) -> Result<Target, ConfigError> {
     let bad = |cause: &str| ConfigError::BadNode { node: shown(url), cause: cause.to_owned() };
     let Some(group) = Group::parse(url) else {
-        let info = info(url, &shown(url), tls)?;
-        return Ok(Target { name: name(&info), place: Place::Server(info.into()) });
+        let server = server(url, &shown(url), access)?;
+        return Ok(Target { name: name(&server.info), place: Place::Server(server) });
     };
     let db = group.path.get(1).copied().unwrap_or_default();
-    let servers = group.infos(group.login, db, None, tls)?;
+    let servers = group.servers(group.login, db, None, access)?;
     match (group.kind, group.path.as_slice()) {
         (Kind::Cluster, [] | ["" | "0"]) => cluster(servers),
         (Kind::Cluster, _) => Err(bad("a cluster has no database but 0")),
@@ -77,30 +77,30 @@ fn target_of(url: &str, tls: &Tls) -> Result<Target, ConfigError> {
                 .sentinel_settings()
                 .ok_or_else(|| bad("an unknown option; there are sentinel_user and sentinel_password"))?;
             let server = servers.into_iter().next().ok_or(ConfigError::NoNodes)?;
-            Ok(behind_sentinels(primary, server, group.infos("", "", Some(SENTINEL_PORT), tls)?, &login))
+            Ok(behind_sentinels(primary, server, group.servers("", "", Some(SENTINEL_PORT), access)?, &login))
         }
         (Kind::Sentinel, _) => Err(bad("expected /name or /name/database after the sentinels")),
     }
 }
 
-fn cluster(seeds: Vec<ConnectionInfo>) -> Result<Target, ConfigError> {
+fn cluster(seeds: Vec<Server>) -> Result<Target, ConfigError> {
     if seeds.is_empty() {
         return Err(ConfigError::NoNodes);
     }
     let name = format!("cluster {}/0", hosts(&seeds));
-    Ok(Target { name, place: Place::Cluster(seeds.into_iter().map(Into::into).collect()) })
+    Ok(Target { name, place: Place::Cluster(seeds) })
 }
 
 /// `login` is for the sentinels.
 fn behind_sentinels(
     primary: &str,
-    server: ConnectionInfo,
-    sentinels: Vec<ConnectionInfo>,
+    server: Server,
+    sentinels: Vec<Server>,
     login: &RedisConnectionInfo,
 ) -> Target {
-    let name = format!("{primary}@{}/{}", hosts(&sentinels), server.redis_settings().db());
-    let sentinels = sentinels.into_iter().map(|info| info.set_redis_settings(login.clone()).into()).collect();
-    let sentinels = Sentinels { primary: primary.to_owned(), sentinels, server: server.into() };
+    let name = format!("{primary}@{}/{}", hosts(&sentinels), server.info.redis_settings().db());
+    let sentinels = sentinels.into_iter().map(|sentinel| sentinel.with_login(login.clone())).collect();
+    let sentinels = Sentinels { primary: primary.to_owned(), sentinels, server };
     Target { name, place: Place::Sentinel(sentinels) }
 }
 
@@ -139,17 +139,17 @@ impl<'u> Group<'u> {
         Some(Self { url, kind, scheme, login, hosts: hosts.split(',').collect(), path, query })
     }
 
-    fn infos(
+    fn servers(
         &self,
         login: &str,
         db: &str,
         port: Option<u16>,
-        tls: &Tls,
-    ) -> Result<Vec<ConnectionInfo>, ConfigError> {
+        access: &Access,
+    ) -> Result<Vec<Server>, ConfigError> {
         let each = self.hosts.iter().map(|host| {
             let has_port = host.rsplit_once(':').is_some_and(|(_, after)| !after.contains(']'));
             let port = port.filter(|_| !has_port).map(|port| format!(":{port}")).unwrap_or_default();
-            info(&format!("{}://{login}{host}{port}/{db}", self.scheme), &shown(self.url), tls)
+            server(&format!("{}://{login}{host}{port}/{db}", self.scheme), &shown(self.url), access)
         });
         each.collect()
     }
@@ -170,9 +170,9 @@ impl<'u> Group<'u> {
 }
 
 /// The hosts of a group, sorted, so that their order in the URL does not matter.
-fn hosts(infos: &[ConnectionInfo]) -> String {
+fn hosts(servers: &[Server]) -> String {
     let mut hosts: Vec<String> =
-        infos.iter().map(|info| info.addr().to_string().to_ascii_lowercase()).collect();
+        servers.iter().map(|server| server.addr().to_string().to_ascii_lowercase()).collect();
     hosts.sort_unstable();
     hosts.dedup();
     hosts.join(",")
@@ -187,13 +187,13 @@ fn name(info: &ConnectionInfo) -> String {
     format!("{address}/{}", info.redis_settings().db())
 }
 
-fn info(url: &str, shown: &str, tls: &Tls) -> Result<ConnectionInfo, ConfigError> {
+fn server(url: &str, shown: &str, access: &Access) -> Result<Server, ConfigError> {
     let bad = |cause: String| ConfigError::BadNode { node: shown.to_owned(), cause };
     if cfg!(not(feature = "tls")) && (url.starts_with("rediss:") || url.starts_with("valkeys:")) {
         return Err(bad("TLS needs the feature `tls` of lockfence-client".to_owned()));
     }
     let info = url.into_connection_info().map_err(|error| bad(error.to_string()))?;
-    tls.apply(info).map(with_settings).map_err(|error| bad(error.to_string()))
+    Server::new(with_settings(info), access).map_err(bad)
 }
 
 /// `CLIENT LIST` shows this client's name and version. Keep-alive finds connections that were cut silently, and keeps those
@@ -227,16 +227,16 @@ pub(crate) fn shown(url: &str) -> String {
 mod tests {
     use redis::ConnectionAddr;
 
-    use super::{Address, Place, Target, Tls};
+    use super::{Access, Address, Place, Target};
     use crate::transport::connect::Server;
 
     fn target(url: &str) -> Target {
-        let target = Address::Url(url.to_owned()).target(&Tls::default());
+        let target = Address::Url(url.to_owned()).target(&Access::default());
         target.unwrap_or_else(|error| unreachable!("{url}: {error}"))
     }
 
     /// Address, TLS, user, password, database.
-    fn shown(Server { info }: &Server) -> String {
+    fn shown(Server { info, .. }: &Server) -> String {
         let (settings, tls) = (info.redis_settings(), matches!(info.addr(), ConnectionAddr::TcpTls { .. }));
         let (user, password) = (settings.username().unwrap_or("-"), settings.password().unwrap_or("-"));
         format!("{} {tls} {user} {password} {}", info.addr(), settings.db())

@@ -6,8 +6,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redis::Value;
-use redis::aio::MultiplexedConnection as Connection;
 
+use super::connect::Connection;
 use crate::error::ConfigError;
 use crate::quorum::{Failure, FailureKind};
 

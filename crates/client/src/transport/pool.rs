@@ -17,12 +17,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use redis::aio::MultiplexedConnection as Connection;
 use redis::{ServerError, Value};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::connect::{Server, no_connection};
+use super::connect::{Connection, Server, no_connection};
 use super::group_commit::GroupCommit;
 use super::identity::Identity;
 use super::request::{Request, no_answer};

@@ -3,7 +3,7 @@
 use std::fs;
 
 use lockfence_client::{Builder, Error, Lockfence, Options, Released};
-use lockfence_testkit::{PortLease, Server, ServerKind, cmd, server_tests};
+use lockfence_testkit::{PortLease, Server, ServerKind, cmd, server_tests, wait_until};
 use rcgen::{CertificateParams, CertifiedKey, KeyPair};
 
 use crate::{LONG, client_of, get, is_free, ms, run};
@@ -24,6 +24,20 @@ fn works(locks: &Lockfence, server: &Server) {
         assert_eq!(second.release().await, Released::Ended);
         assert!(locks.settled(LONG).await && is_free(server));
     });
+}
+
+/// Asserts that the connection of a cancelled wait closes. That alone ends the wait here: the server refuses the release.
+fn closes_its_connections(builder: Builder, server: &Server) {
+    let mut conn = server.connect();
+    cmd!(conn, "LOCK.ACQUIRE", "busy", "other", 600_000).no_err();
+    cmd!(conn, "ACL", "SETUSER", "default", "-lock.release").ok();
+    let (runtime, locks) = (tokio::runtime::Runtime::new().unwrap(), builder.build().unwrap());
+    let waiting = runtime.spawn(async move { locks.acquire("busy", Options::wait_forever()).await });
+    let mut waiters = || cmd!(conn, "LOCK.INFO", "busy").field("waiters").int();
+    wait_until("a waiter", LONG, &mut waiters, |count| *count == 1);
+    waiting.abort();
+    wait_until("no waiter", LONG, &mut waiters, |count| *count == 0);
+    cmd!(conn, "ACL", "SETUSER", "default", "+lock.release").ok();
 }
 
 fn one(url: &str) -> Builder {
@@ -71,9 +85,6 @@ fn certificate() -> CertifiedKey<KeyPair> {
 
 #[test]
 fn tls_needs_the_right_authority_and_a_client_certificate_if_the_server_asks() {
-    if !ServerKind::Redis70.present() {
-        return;
-    }
     let (server_side, client_side, stranger) = (certificate(), certificate(), certificate());
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, text: String| {
@@ -83,21 +94,13 @@ fn tls_needs_the_right_authority_and_a_client_certificate_if_the_server_asks() {
     };
     for wants_to_see in [false, true] {
         let port = PortLease::take();
-        let server = Server::builder(ServerKind::Redis70)
+        let server = Server::builder(ServerKind::System)
             .arg("tls-port", port.port())
             .arg("tls-cert-file", file("server.pem", server_side.cert.pem()))
             .arg("tls-key-file", file("server.key", server_side.signing_key.serialize_pem()))
             .arg("tls-ca-cert-file", file("client.pem", client_side.cert.pem()))
             .arg("tls-auth-clients", if wants_to_see { "yes" } else { "no" });
-        let server = match server.try_start() {
-            Ok(server) => server,
-            Err(failure) if failure.to_string().contains("tls-port") => {
-                let required = std::env::var_os("LOCKFENCE_SERVERS").is_some();
-                assert!(!required, "a server without TLS: {failure}");
-                return eprintln!("skipped: this server was built without TLS");
-            }
-            Err(failure) => panic!("{failure}"),
-        };
+        let server = server.start();
         let of = |pem: String| one(&format!("rediss://localhost:{}", port.port())).tls_authorities(pem);
         let trusting = of(server_side.cert.pem());
         let known =
@@ -105,7 +108,8 @@ fn tls_needs_the_right_authority_and_a_client_certificate_if_the_server_asks() {
         let unknown =
             trusting.clone().tls_identity(stranger.cert.pem(), stranger.signing_key.serialize_pem());
         let mistrusting = of(stranger.cert.pem());
-        works(&known.build().unwrap(), &server);
+        works(&known.clone().build().unwrap(), &server);
+        closes_its_connections(known, &server);
         if !wants_to_see {
             works(&trusting.build().unwrap(), &server);
         }

@@ -1,0 +1,119 @@
+//! TLS with the user's authorities and certificate. redis-rs takes no verifier, so the handshake is made here.
+#![cfg(feature = "tls")]
+
+mod verifier;
+
+use std::sync::Arc;
+use std::{fmt, io};
+
+use futures_util::future::select_ok;
+use redis::io::tcp::TcpSettings;
+use redis::io::tcp::socket2::SockRef;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
+use tokio::net::{TcpStream, lookup_host};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use self::verifier::Verifier;
+
+/// Settings for addresses with TLS.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tls {
+    /// Trusted instead of the system's authorities, PEM.
+    pub(crate) authorities: Option<Vec<u8>>,
+    /// The client's certificate and key.
+    pub(crate) identity: Option<redis::ClientTlsConfig>,
+    /// The name in the servers' certificates, if it is not their host.
+    pub(crate) name: Option<String>,
+}
+
+#[derive(Clone)]
+pub(super) struct Connector {
+    tls: TlsConnector,
+    name: Option<ServerName<'static>>,
+}
+
+impl Tls {
+    /// `None` without settings: then redis-rs makes the handshake.
+    pub(super) fn connector(&self) -> Result<Option<Connector>, String> {
+        // rustls needs a provider of cryptography. Unless the program has set one, it is ring.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        if self.authorities.is_none() && self.identity.is_none() && self.name.is_none() {
+            return Ok(None);
+        }
+        let builder = ClientConfig::builder();
+        let provider = builder.crypto_provider().clone();
+        let builder = match &self.authorities {
+            Some(pem) => {
+                let authorities = certificates(pem).ok_or("the authorities contain no certificate (PEM)")?;
+                let verifier = Verifier::new(&authorities, &provider, self.name.is_some())
+                    .map_err(|error| format!("an authority cannot be read: {error}"))?;
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+            }
+            None => builder.with_root_certificates(system_authorities()),
+        };
+        let config = match &self.identity {
+            Some(pem) => builder.with_client_cert_resolver(Arc::new(identity(pem, &provider)?)),
+            None => builder.with_no_client_auth(),
+        };
+        let name = self.name.clone().map(ServerName::try_from).transpose();
+        let name = name.map_err(|_| "the TLS name must be a host name or an IP address")?;
+        Ok(Some(Connector { tls: Arc::new(config).into(), name }))
+    }
+}
+
+impl Connector {
+    pub(super) async fn connect(
+        &self,
+        host: &str,
+        port: u16,
+        tcp: &TcpSettings,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        // All addresses at once, as redis-rs does: one that hangs costs no time.
+        let attempts: Vec<_> =
+            lookup_host((host, port)).await?.map(TcpStream::connect).map(Box::pin).collect();
+        if attempts.is_empty() {
+            return Err(io::ErrorKind::AddrNotAvailable.into());
+        }
+        let socket = select_ok(attempts).await?.0;
+        socket.set_nodelay(tcp.nodelay())?;
+        if let Some(keepalive) = tcp.keepalive() {
+            SockRef::from(&socket).set_tcp_keepalive(keepalive)?;
+        }
+        let name = self.name.clone().map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
+        self.tls.connect(name.map_err(io::Error::other)?, socket).await
+    }
+}
+
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connector").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+fn system_authorities() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+}
+
+fn identity(pem: &redis::ClientTlsConfig, provider: &CryptoProvider) -> Result<SingleCertAndKey, String> {
+    let chain = certificates(&pem.client_cert).ok_or("the client's certificate is not PEM")?;
+    let key = PrivateKeyDer::from_pem_slice(&pem.client_key);
+    let key = key.map_err(|_| "the client's key is not PEM, or has a passphrase")?;
+    let key = provider.key_provider.load_private_key(key).map_err(|error| error.to_string())?;
+    let identity = CertifiedKey::new(chain, key);
+    // Any other error is for the server to judge: rustls cannot read a certificate of version 1.
+    if identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {
+        return Err("the client's key does not belong to its certificate".to_owned());
+    }
+    Ok(identity.into())
+}
+
+fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok().filter(|all| !all.is_empty())
+}
