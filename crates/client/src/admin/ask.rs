@@ -1,6 +1,7 @@
 //! Asks one node and parses its answers. After the first timeout, the node gets no further requests.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -19,10 +20,23 @@ pub(super) async fn names(node: &Node, pattern: &[u8], within: Duration) -> Resu
     // Without the module, SCAN would return an empty list instead of an error.
     check_module(node, pattern, within).await?;
     let mut names = BTreeSet::new(); // SCAN may return a name twice
-    for server in node.servers(within).await? {
+    for server in primaries(node, within).await? {
         scan(&server, pattern, within, &mut names).await?;
     }
     Ok(names.into_iter().collect())
+}
+
+/// The servers that have keys. A user who may not list those of a cluster gets an error, not a part of the locks.
+pub(super) async fn primaries(node: &Node, within: Duration) -> Result<Vec<Arc<ConnectionPool>>, NoAnswer> {
+    let servers = node.servers(within).await?;
+    if let [only] = servers.as_slice() {
+        // HELLO needs no permission, and changes nothing without an argument.
+        let hello = only.send(&command_of(["HELLO"]).into(), within).await?;
+        if field(&hello, "mode").and_then(bytes) == Some(b"cluster") {
+            answered(only.send(&command_of(["CLUSTER", "SLOTS"]).into(), within).await)?;
+        }
+    }
+    Ok(servers)
 }
 
 /// An error if the server does not have the module.

@@ -1,4 +1,4 @@
-//! Administration: lists locks with their holders and waiters, and breaks them.
+//! Administration: lists locks with their holders and waiters, breaks them, and reads the servers' logs and settings.
 //!
 //! ```no_run
 //! use lockfence_client::Lockfence;
@@ -18,6 +18,8 @@
 //! has a majority of the nodes.
 
 mod ask;
+mod inspect;
+mod log;
 mod state;
 
 use std::sync::Arc;
@@ -29,6 +31,8 @@ use lockfence_core::ids::Token;
 use lockfence_core::request::Break;
 
 use self::ask::{answered, is_of_that_key, names, states};
+pub use self::inspect::{Inspected, Report};
+pub use self::log::LogEntry;
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::client::Lockfence;
 use crate::transport::node::Node;
@@ -132,6 +136,22 @@ impl Admin {
         self.send_breaks(lock.as_ref(), |node| up_to(node, seen)).await
     }
 
+    /// The last `count` fenced writes, expired leases and breaks at each node, of all databases, the newest first.
+    pub async fn log(&self, count: usize) -> Vec<AtNode<Vec<LogEntry>>> {
+        self.at_all(|node| async move { log::read(&node, count, self.within).await }).await
+    }
+
+    /// Empties the log at each node.
+    pub async fn reset_log(&self) -> Vec<AtNode<()>> {
+        self.at_all(|node| async move { log::reset(&node, self.within).await }).await
+    }
+
+    /// The state and settings of each node's primaries, and of the replicas that are connected to them. Replicas are asked
+    /// with the node's login.
+    pub async fn inspect(&self) -> Vec<AtNode<Vec<Inspected>>> {
+        self.at_all(|node| async move { inspect::all(&node, self.within).await }).await
+    }
+
     /// Sends each node its request, and returns how many holders it had. 0 for nodes without a request.
     async fn send_breaks(
         &self,
@@ -178,6 +198,8 @@ mod tests {
         let client = crate::Lockfence::builder().node("redis://127.0.0.1:1").build();
         for admin in client.iter().map(crate::Lockfence::admin) {
             is_send(admin.list("*", 0));
+            is_send(admin.log(1));
+            is_send(admin.inspect());
             is_send(admin.look("lock", 0));
             is_send(admin.break_seen("lock", &[]));
         }

@@ -1,0 +1,81 @@
+//! `LOCK.LOG`: fenced writes, expired leases and breaks.
+
+use std::cmp::Reverse;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use redis::Value;
+
+use super::ask::{answered, primaries};
+use super::state::NoAnswer;
+use crate::transport::node::Node;
+use crate::transport::wire::{bytes, command_of, field, not_understood, number};
+
+/// An event in a server's log, with its repeats.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogEntry {
+    /// `fenced`, `expired` or `broken`.
+    pub event: String,
+    /// How often it happened.
+    pub count: u64,
+    /// When it first happened, by the server's clock.
+    pub first: SystemTime,
+    /// When it last happened.
+    pub last: SystemTime,
+    /// The lock's database.
+    pub db: u64,
+    /// The name of the lock or fence. The server cuts long names.
+    pub lock: Vec<u8>,
+    /// The token that was rejected, or whose lease ended.
+    pub token: u64,
+    /// The name of the token's holder, if the server knows it.
+    pub holder: Option<String>,
+    /// The address of the client that wrote, or broke the lock.
+    pub client: Option<String>,
+    /// That client's user.
+    pub user: Option<String>,
+}
+
+pub(super) async fn read(node: &Node, count: usize, within: Duration) -> Result<Vec<LogEntry>, NoAnswer> {
+    let mut entries = Vec::new();
+    for answer in send(node, &count.to_string(), within).await? {
+        let Value::Array(items) = &answer else { return Err(not_understood(&answer).into()) };
+        for item in items {
+            entries.push(entry(item).ok_or_else(|| not_understood(item))?);
+        }
+    }
+    entries.sort_by_key(|entry| Reverse(entry.last));
+    entries.truncate(count);
+    Ok(entries)
+}
+
+pub(super) async fn reset(node: &Node, within: Duration) -> Result<(), NoAnswer> {
+    send(node, "RESET", within).await.map(drop)
+}
+
+/// Each primary of a cluster has its own log.
+async fn send(node: &Node, argument: &str, within: Duration) -> Result<Vec<Value>, NoAnswer> {
+    let mut answers = Vec::new();
+    for server in primaries(node, within).await? {
+        answers.push(answered(server.send(&command_of(["LOCK.LOG", argument]).into(), within).await)?);
+    }
+    Ok(answers)
+}
+
+fn entry(value: &Value) -> Option<LogEntry> {
+    let number_of = |name| number(field(value, name)?);
+    let text = |name| Some(String::from_utf8_lossy(bytes(field(value, name)?)?).into_owned());
+    let time = |name| UNIX_EPOCH.checked_add(Duration::from_millis(number_of(name)?));
+    Some(LogEntry {
+        event: text("event")?,
+        count: number_of("count")?,
+        first: time("first-ms")?,
+        last: time("last-ms")?,
+        db: number_of("db")?,
+        lock: bytes(field(value, "lock")?)?.to_vec(),
+        token: number_of("token")?,
+        holder: text("holder"),
+        client: text("client"),
+        user: text("user"),
+    })
+}
