@@ -30,6 +30,7 @@ Examples:
   lockfence run --lock deploy -- ./deploy.sh    one deploy at a time, on all machines
   lockfence ls                                  who holds which lock
   lockfence break deploy                        take a lock from its holder
+  lockfence doctor                              check the servers
   lockfence help run                            more about a command";
 
 /// The servers that keep the locks.
@@ -43,7 +44,8 @@ pub(crate) struct Servers {
     /// for a cluster redis+cluster://host,host.
     ///
     /// Other users can see the options of a program (ps), but not its environment: put URLs with a password into
-    /// LOCKFENCE_NODES, separated by spaces or commas.
+    /// LOCKFENCE_NODES, separated by spaces or commas. If a server asks for a password and its URL has none, it gets
+    /// REDISCLI_AUTH.
     #[arg(long = "node", value_name = "URL", global = true)]
     pub(crate) nodes: Vec<String>,
 
@@ -54,6 +56,10 @@ pub(crate) struct Servers {
     /// Trust the certificate authorities in this file (PEM) instead of the system's
     #[arg(long, alias = "cacert", value_name = "FILE", global = true)]
     pub(crate) tls_ca: Option<PathBuf>,
+
+    /// The name in the servers' certificates, if it is not the host in their address
+    #[arg(long, alias = "sni", value_name = "HOST", global = true)]
+    pub(crate) tls_name: Option<String>,
 
     /// The client certificate (PEM), if the server asks for one
     #[arg(long, alias = "cert", value_name = "FILE", global = true)]
@@ -84,6 +90,18 @@ pub(crate) enum Command {
 
     /// List the locks again and again, the most contended first
     Watch(Watch),
+
+    /// Show the latest fenced writes, expired leases and breaks
+    Log(Log),
+
+    /// Check the servers and their replicas, and give a remedy for each finding
+    ///
+    /// Changes nothing. Ends with 1 if there are findings.
+    Doctor {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
 
     /// Print a shell completion script
     ///
@@ -154,6 +172,21 @@ pub(crate) struct Watch {
 }
 
 #[derive(Args, Debug)]
+pub(crate) struct Log {
+    /// How many entries to show, the newest first; 0 shows all
+    #[arg(long, short, short_alias = 'n', value_name = "N", default_value_t = 20)]
+    pub(crate) count: u16,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    /// Empty the log instead
+    #[arg(long, conflicts_with_all = ["count", "json"])]
+    pub(crate) reset: bool,
+}
+
+#[derive(Args, Debug)]
 pub(crate) struct Man {
     /// The command whose page to print, or an existing folder for all pages
     #[arg(value_name = "COMMAND|FOLDER", conflicts_with = "dir")]
@@ -193,6 +226,10 @@ pub(crate) struct Run {
     /// When lockfence stops the command: how long it may take to end after TERM, before it gets KILL
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = durations::parse)]
     pub(crate) grace: Duration,
+
+    /// Leave the lock taken for at least this long, even if the command ends sooner: for cron on several machines
+    #[arg(long, value_name = "DURATION", value_parser = durations::parse)]
+    pub(crate) hold_at_least: Option<Duration>,
 
     /// Stop the command, so that it has ended after this time: for work that may hang
     #[arg(long, value_name = "DURATION", value_parser = durations::parse_above_zero)]
@@ -242,7 +279,7 @@ client has the lock.
 
 Examples:
   lockfence run --lock deploy -- ./deploy.sh
-  lockfence run --lock nightly -n -q -E 0 -- ./nightly.sh
-      for cron on several machines: while one runs it, the others end with 0
+  lockfence run --lock nightly --hold-at-least 5m -n -q -E 0 -- ./nightly.sh
+      for cron on several machines: one runs it, the others end with 0
   lockfence run --lock nightly --max-hold 1h -- ./nightly.sh
       if the command may hang";

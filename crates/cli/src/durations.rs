@@ -1,6 +1,6 @@
 //! Durations, as people type and read them.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lockfence_client::Wait;
 
@@ -46,6 +46,11 @@ pub(crate) fn shown(time: Duration) -> String {
 
 pub(crate) fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// In milliseconds.
+pub(crate) fn since_1970(time: SystemTime) -> u64 {
+    ms(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 #[cfg(test)]

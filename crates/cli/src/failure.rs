@@ -10,6 +10,7 @@ use crate::text;
 
 /// Nobody holds the lock.
 pub(crate) const NOT_HELD: u8 = 1;
+pub(crate) const FINDINGS: u8 = 1;
 pub(crate) const CONFLICT: u8 = 117;
 pub(crate) const LOST: u8 = 118;
 pub(crate) const NO_QUORUM: u8 = 119;
@@ -29,8 +30,8 @@ Exit codes of run:
   128 + n  signal n ended the command
   other    the command's own exit code
 
-Other commands end with 0, 119 or 125; info and break end with 1 if nobody
-holds the lock.";
+Other commands end with 0, 119 or 125; info and break end with 1 if the lock
+is free, and doctor if it has findings.";
 
 /// Why lockfence ends early: an exit code, and a message unless it is empty.
 #[derive(Debug)]
@@ -117,26 +118,45 @@ fn of_server(error: &NodeError) -> String {
 
 /// Adds what to do about the errors that new users meet.
 fn with_hint(error: &str) -> String {
-    let hint = HINTS.iter().find(|(part, _)| error.contains(part));
-    error.to_owned() + &hint.map_or(String::new(), |(_, hint)| format!(" ({hint})"))
+    hint(error).map_or_else(|| error.to_owned(), |hint| format!("{error} ({hint})"))
+}
+
+pub(crate) fn hint(error: &str) -> Option<&'static str> {
+    HINTS.iter().find(|(part, _)| error.contains(part)).map(|(_, hint)| *hint)
 }
 
 /// Part of an error, and what to do. The first match counts.
-const HINTS: [(&str, &str); 20] = [
+const HINTS: &[(&str, &str)] = &[
     ("'SENTINEL'", "this server is not a sentinel: sentinels usually listen on port 26379"),
     ("WAITAOF", "--fsync needs Redis 7.2 or Valkey, and appendonly yes"),
+    ("unknown command 'LOCK.LOG'", "load the lockfence module into this server, or upgrade it"),
     ("unknown command", "load the lockfence module into this server"),
-    ("NOAUTH", "put user and password into the URL: redis://user:password@host"),
+    ("NOAUTH", "put user and password into the URL: redis://user:password@host; or set REDISCLI_AUTH"),
     ("uthentication", CHECK_LOGIN),
     ("WRONGPASS", CHECK_LOGIN),
     ("NOPERM", "allow the command and the key with ACL SETUSER"),
     ("READONLY", "name the primary, or its sentinels: redis+sentinel://host,host/name"),
     ("WRONGTYPE", "this key holds other data: choose another name for the lock"),
-    ("MOVED", "this is a cluster: use redis+cluster://host"),
+    ("MOVED", "a cluster counts as one server: write redis+cluster://host,host"),
     ("onnection refused", "check the port, and that the server runs"),
     ("lookup address", "check the host name"),
     ("InvalidContentType", "this server has no TLS: use redis://"),
-    ("invalid peer certificate", "name the certificate authority with --tls-ca"),
+    ("not valid for name", "use a name that the certificate has: in the URL, or with --tls-name"),
+    ("certificate: Expired", CHECK_DATES),
+    ("certificate expired", CHECK_DATES),
+    ("NotValidYet", CHECK_DATES),
+    ("not valid yet", CHECK_DATES),
+    ("InvalidPurpose", "give the server a certificate that is meant for servers"),
+    ("UnsupportedSignature", "sign with SHA-2 and RSA, P-256, P-384 or Ed25519"),
+    (
+        "invalid peer certificate",
+        "the authority that signed it, also an intermediate one, must be in the file of --tls-ca",
+    ),
+    ("UnknownCA", "the server does not trust the authority that signed --tls-cert"),
+    (
+        "HandshakeFailure",
+        "the server may want a client certificate, or have a key other than RSA, P-256, P-384 or Ed25519",
+    ),
     ("CertificateRequired", "the server wants a client certificate: use --tls-cert and --tls-key"),
     ("names no servers", "for a single server use redis://"),
     ("no connection within", CHECK_TLS),
@@ -145,4 +165,5 @@ const HINTS: [(&str, &str); 20] = [
     ("did not parse", "an address is like redis://host:6379"),
 ];
 const CHECK_LOGIN: &str = "check user and password; in a URL @ is %40, and / is %2F";
+const CHECK_DATES: &str = "renew the server's certificate, or correct this machine's clock";
 const CHECK_TLS: &str = "check the address; rediss:// uses TLS, redis:// does not";

@@ -1,21 +1,17 @@
 //! Locks as JSON. Scripts read these fields: add new ones, and change none.
 
 use std::io;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use lockfence_client::admin::{AtNode, Holder, LockState, Mode, Waiter};
 use serde_json::{Value, json};
 
-use crate::durations::ms;
+use crate::durations::{ms, since_1970};
 use crate::locks::{Lease, Lock, State};
 use crate::text::{self, lossy};
 
 pub(crate) fn print(value: &Value) -> io::Result<()> {
     text::print(&format!("{value:#}\n"))
-}
-
-pub(crate) fn since_1970(time: SystemTime) -> u64 {
-    ms(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 /// `ls`, and each line of `watch`.

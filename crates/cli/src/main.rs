@@ -7,10 +7,12 @@ compile_error!("the program `lockfence` needs Linux: it uses /proc and prctl");
 
 mod args;
 mod break_lock;
+mod doctor;
 mod durations;
 mod failure;
 mod json;
 mod locks;
+mod log;
 mod manual;
 mod run;
 mod servers;
@@ -49,6 +51,8 @@ async fn start() -> Result<u8, Failure> {
         Command::Watch(args) => show::watch(&servers.admin()?, &args).await,
         Command::Info(args) => show::info(&servers.admin()?, &args).await,
         Command::Break(args) => break_lock::run(&servers.admin()?, &args).await,
+        Command::Log(args) => log::run(&servers.admin()?, &args).await,
+        Command::Doctor { json } => doctor::run(&servers.admin()?, json).await,
         Command::Completions { shell } => manual::completions(shell),
         Command::Man(args) => manual::man(&args),
     }

@@ -3,18 +3,20 @@
 mod acquire;
 mod messages;
 mod processes;
+mod release;
 mod work;
 
 use std::ffi::OsString;
 use std::future;
 use std::time::Duration;
 
-use lockfence_client::{Held, Lockfence, Released};
+use lockfence_client::{Held, Released};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use self::acquire::{acquire, client, not_acquired};
-use self::messages::{SILENCE, about, detail, lost, say};
+use self::messages::{SILENCE, about, detail, lost};
+use self::release::{release, report, withdraw};
 use self::work::Work;
 use crate::args::{Run, Servers};
 use crate::failure::Failure;
@@ -23,10 +25,6 @@ use crate::{durations, text};
 
 /// How often to compare the lease with the clock. Timers stop while the machine is suspended, leases do not.
 const CHECK: Duration = Duration::from_secs(1);
-/// How long to wait for servers that have not answered a RELEASE when a majority has.
-const LAST_SERVERS: Duration = Duration::from_millis(50);
-/// How long to wait for them if the lock was not acquired, or no majority has answered.
-const RELEASE: Duration = Duration::from_millis(250);
 
 pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     let mut signals = Signals::listen()?;
@@ -40,11 +38,11 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     let held = match asked {
         Ok(Ok(held)) => held,
         Ok(Err(error)) => {
-            client.settled(RELEASE).await;
+            withdraw(&client).await;
             return not_acquired(error, args);
         }
         Err(signal) => {
-            client.settled(RELEASE).await;
+            withdraw(&client).await;
             return Ok(signals::exit_code(signal as i32));
         }
     };
@@ -64,11 +62,7 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
         let why = loss.map_or_else(String::new, |why| format!(": {why}"));
         return Err(lost(args, &format!("was lost before the command ended{why}")));
     }
-    if released == Released::Unconfirmed {
-        say(args, "was not released for certain: it becomes free when its ttl expires at the latest");
-    } else {
-        detail(args, "is released");
-    }
+    report(released, args);
     Ok(code)
 }
 
@@ -122,12 +116,6 @@ async fn ended(work: &mut Work, args: &Run, signals: &mut Signals) -> u8 {
         work.rest_ended(signals).await;
     }
     code
-}
-
-async fn release(held: Held, client: &Lockfence) -> Released {
-    let released = held.release().await;
-    client.settled(if released == Released::Ended { LAST_SERVERS } else { RELEASE }).await;
-    released
 }
 
 /// How long before the end of `time` the command gets TERM, so that it has ended by then.

@@ -17,6 +17,12 @@ const ANSWER: Duration = Duration::from_secs(1);
 impl Servers {
     pub(crate) fn builder(&self) -> Result<Builder, Failure> {
         let mut builder = self.urls()?.into_iter().fold(Lockfence::builder(), Builder::node);
+        if let Some(password) = variable("REDISCLI_AUTH") {
+            builder = builder.fallback_password(password);
+        }
+        if let Some(name) = &self.tls_name {
+            builder = builder.tls_name(name);
+        }
         if let Some(authorities) = &self.tls_ca {
             builder = builder.tls_authorities(read(authorities)?);
         }
@@ -38,7 +44,7 @@ impl Servers {
         } else {
             self.nodes.join(" ")
         };
-        let tls = self.tls_ca.is_some() || self.tls_cert.is_some();
+        let tls = self.tls_ca.is_some() || self.tls_cert.is_some() || self.tls_name.is_some();
         let urls: Vec<String> = split(&typed).iter().map(|node| url(node, tls)).collect::<Result<_, _>>()?;
         if urls.is_empty() {
             let message = "name a server with --node host:port, or in LOCKFENCE_NODES or REDIS_URL";

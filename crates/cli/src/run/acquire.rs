@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::process;
 
 use lockfence_client::{Error, Held, Lockfence, Options, Owner, Wait};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::messages::{SILENCE, say};
 use crate::args::{Run, Servers};
@@ -37,6 +37,7 @@ fn options(args: &Run, wait: Wait) -> Options {
         Wait::UpTo(time) => Options::wait_up_to(time),
         Wait::Forever => Options::wait_forever(),
     };
+    let options = args.hold_at_least.map_or(options, |time| options.hold_at_least(time));
     match args.limit {
         _ if args.shared => options.shared(),
         Some(limit) => options.limit(limit),
@@ -44,31 +45,31 @@ fn options(args: &Run, wait: Wait) -> Options {
     }
 }
 
-/// Before a long wait it asks once without waiting, so that it can say why it waits.
+/// Asks once without waiting first. That answer says why lockfence waits, and stands if the wait is too short for another.
 pub(super) async fn acquire(client: &Lockfence, args: &Run) -> Result<Held, Error> {
     let ask = |wait| client.acquire(args.lock.as_bytes(), options(args, wait));
-    if args.no_wait {
-        return ask(Wait::No).await;
-    }
-    if args.quiet || matches!(args.wait, Wait::UpTo(time) if time <= SILENCE) {
-        return ask(args.wait).await;
-    }
     let begin = Instant::now();
-    let why = match ask(Wait::No).await {
-        Err(Error::Held { by, .. }) => format!("{}: waiting", held_by(by.as_ref())),
-        Err(error @ (Error::NoQuorum(_) | Error::Indeterminate(_))) => {
-            format!("is not available yet: {}", Failure::from(error))
+    let first = match ask(Wait::No).await {
+        Err(error @ (Error::Held { .. } | Error::NoQuorum(_) | Error::Indeterminate(_))) if !args.no_wait => {
+            error
         }
         decided => return decided,
     };
-    let mut waiting = pin!(ask(match args.wait {
-        Wait::UpTo(time) => Wait::UpTo(time.saturating_sub(begin.elapsed())),
+    let rest = match args.wait {
+        Wait::UpTo(time) => Wait::UpTo(time.checked_sub(begin.elapsed()).ok_or_else(|| first.clone())?),
         unlimited => unlimited,
-    }));
-    if let Ok(decided) = timeout_at(begin + SILENCE, &mut waiting).await {
-        return decided;
+    };
+    let mut waiting = pin!(ask(rest));
+    match timeout(SILENCE, &mut waiting).await {
+        Ok(Err(Error::NoQuorum(_) | Error::Indeterminate(_))) => return Err(first),
+        Ok(decided) => return decided,
+        Err(_still_waiting) => {}
     }
-    say(args, &why);
+    match first {
+        _ if args.quiet => {}
+        Error::Held { by, .. } => say(args, &format!("{}: waiting", held_by(by.as_ref()))),
+        outage => say(args, &format!("is not available yet: {}", Failure::from(outage))),
+    }
     waiting.await
 }
 

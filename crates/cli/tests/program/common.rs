@@ -15,12 +15,12 @@ pub(crate) const LONG: Duration = Duration::from_secs(60);
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_lockfence");
 
 pub(crate) fn server() -> Server {
-    Server::start(ServerKind::Redis70)
+    Server::start(ServerKind::System)
 }
 
 /// Servers that a test may kill.
 pub(crate) fn three() -> [Server; 3] {
-    [(); 3].map(|()| Server::builder(ServerKind::Redis70).may_die().start())
+    [(); 3].map(|()| Server::builder(ServerKind::System).may_die().start())
 }
 
 /// `lockfence` with these servers.

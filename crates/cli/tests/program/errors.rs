@@ -36,7 +36,7 @@ fn server_errors_say_what_to_do() {
     let server = server();
     let place = format!("127.0.0.1:{}", server.port());
     cmd!(server.connect(), "SET", "data", 1).ok();
-    let without_module = Server::builder(ServerKind::Redis70).without_module().start();
+    let without_module = Server::builder(ServerKind::System).without_module().start();
     for (url, args, code, message) in [
         ("redis://127.0.0.1:1", "ls", 119, "check the port"),
         (&without_module.url(), "ls", 125, "load the lockfence module"),
@@ -50,7 +50,7 @@ fn server_errors_say_what_to_do() {
 
 #[test]
 fn passwords_are_not_printed() {
-    let server = Server::builder(ServerKind::Redis70).password("hunter2").start();
+    let server = Server::builder(ServerKind::System).password("hunter2").start();
     for args in [
         "ls --json",
         "info lock",

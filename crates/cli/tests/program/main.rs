@@ -9,11 +9,16 @@
 )]
 
 mod common;
+mod cron;
+mod doctor;
 mod errors;
 mod interrupted;
+mod log;
 mod lost;
 mod released;
 mod run;
 mod show;
 mod terminal;
+mod tls;
+mod topology;
 mod typed;

@@ -69,7 +69,11 @@ fn command_lines_of_both_releases() {
         (126, "", "lockfence run -l deploy -- ./cert.pem"),
         (127, "", "lockfence run -l deploy -- ./missing"),
         (143, "", "lockfence run -l deploy -- sh -c 'kill $$'"),
-        (125, "appendonly", "lockfence run -l deploy --ttl 6s --node-timeout 1500ms --min-replicas 1 --fsync -- true"),
+        (
+            125,
+            "appendonly",
+            "lockfence run -l deploy --ttl 6s --node-timeout 1500ms --min-replicas 1 --fsync -- true",
+        ),
         (0, "build7", "lockfence ls 'l[ao]c?*' --node $LOCKFENCE_NODES --node-timeout 5s"),
         (0, "build7", "lockfence ls --tls-ca cert.pem --tls-cert cert.pem --tls-key key.pem"),
         (0, "build8", "lockfence info lock"),

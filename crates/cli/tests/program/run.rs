@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use lockfence_testkit::{PortLease, Server, ServerKind, cmd, server_tests};
+use lockfence_testkit::{PortLease, Server, ServerKind, cmd, on_servers_with, server_tests};
 use nix::sys::signal::Signal;
 
 use crate::common::*;
@@ -129,19 +129,23 @@ fn readers_share_a_lock_and_a_limit_counts_its_holders() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn replicas_and_the_disk_can_vouch_for_the_lock() {
-    if !ServerKind::Redis82.present() {
-        return; // Redis 7.0 has no WAITAOF
-    }
-    let primary = Server::builder(ServerKind::Redis82).arg("appendonly", "yes").start();
-    end(&mut run_sh([&primary], "--min-replicas 1", "echo ran"))
-        .code(119)
-        .says("acknowledged by 0 of 1 replicas");
-    let replica = Server::start(ServerKind::Redis82);
-    replica.replicate_from(&primary);
-    replica.wait_in_sync(&primary);
-    end(&mut run_sh([&primary], "--min-replicas 1 --fsync", "echo ran")).code(0).prints("ran");
-    assert!(is_free(&primary));
+    // WAITAOF came with Redis 7.2.
+    on_servers_with(
+        |kind| kind.redis_at_least(7, 2),
+        |kind| {
+            let primary = Server::builder(kind).arg("appendonly", "yes").start();
+            end(&mut run_sh([&primary], "--min-replicas 1", "echo ran"))
+                .code(119)
+                .says("acknowledged by 0 of 1 replicas");
+            let replica = Server::start(kind);
+            replica.replicate_from(&primary);
+            replica.wait_in_sync(&primary);
+            end(&mut run_sh([&primary], "--min-replicas 1 --fsync", "echo ran")).code(0).prints("ran");
+            assert!(is_free(&primary));
+        },
+    );
 }
 
 #[test]
@@ -176,7 +180,7 @@ fn certificates_come_from_files() {
     fs::write(&certificate, identity.cert.pem()).unwrap();
     fs::write(&key, identity.signing_key.serialize_pem()).unwrap();
     let port = PortLease::take();
-    let _server = Server::builder(ServerKind::Redis70)
+    let _server = Server::builder(ServerKind::System)
         .arg("tls-port", port.port())
         .arg("tls-cert-file", certificate.to_str().unwrap())
         .arg("tls-key-file", key.to_str().unwrap())

@@ -44,7 +44,7 @@ fn options_of_redis_cli_get_the_right_form() {
 
 #[test]
 fn an_address_needs_no_scheme() {
-    let servers = [(); 3].map(|()| Server::builder(ServerKind::Redis70).unix().start());
+    let servers = [(); 3].map(|()| Server::builder(ServerKind::System).unix().start());
     servers.iter().for_each(|server| take(server, "build7/secret"));
     let [a, b, _] = servers.each_ref().map(Server::port);
     end(at("").args(["ls", "--node", &format!("127.0.0.1:{a}")])).code(0).prints("build7");
@@ -73,4 +73,24 @@ fn a_name_cannot_add_a_line_to_a_log() {
         let all = ended.out + &ended.err;
         assert!(all.lines().count() == 1 && all.contains(r"a\nb"), "{all}");
     }
+}
+
+#[test]
+fn rediscli_auth_is_sent_only_to_a_server_that_asks_for_a_password() {
+    const PASSWORD: &str = "p@s/s w,o#rd%";
+    let (open, closed) = (server(), Server::builder(ServerKind::System).password("hunter2").start());
+    cmd!(closed.connect(), "ACL", "SETUSER", "ann", "on", format!(">{PASSWORD}"), "~*", "+@all").ok();
+    let place = format!("127.0.0.1:{}", closed.port());
+    for (url, password, code) in [
+        (place.clone(), "hunter2", 0),
+        (format!("{place}/3"), "hunter2", 0),
+        (format!("redis://ann@{place}"), PASSWORD, 0),
+        (closed.url(), PASSWORD, 0),
+        (open.url(), PASSWORD, 0),
+        (place, PASSWORD, 125),
+    ] {
+        let ended = end(at(&url).env("REDISCLI_AUTH", password).args(["run", "-l", "lock", "true"]));
+        assert!(!ended.code(code).err.contains(password));
+    }
+    assert!(!cmd!(open.connect(), "INFO", "commandstats").text().contains("cmdstat_auth"));
 }

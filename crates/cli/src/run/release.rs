@@ -1,0 +1,63 @@
+//! Releases the lock before the program ends.
+
+use std::time::Duration;
+
+use lockfence_client::{Held, Lockfence, Released};
+use tokio::time::{sleep, timeout};
+
+use super::messages::{detail, say};
+use crate::args::Run;
+use crate::locks::{self, State};
+
+/// How long to wait for servers that have not answered a RELEASE when a majority has.
+const LAST_SERVERS: Duration = Duration::from_millis(50);
+/// How long to wait for them if the lock was not acquired, or is lost.
+const WITHDRAWN: Duration = Duration::from_millis(250);
+/// How long to stay while the client repeats a release that has failed, and how often to look whether it has succeeded.
+const REPEATED: Duration = Duration::from_secs(5);
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+pub(super) async fn release(held: Held, client: &Lockfence) -> Released {
+    let (name, token, left) = (held.name().to_vec(), held.token(), held.remaining());
+    let released = held.release().await;
+    client.settled(if released == Released::Ended { LAST_SERVERS } else { WITHDRAWN }).await;
+    if released == Released::Unconfirmed
+        && timeout(left.min(REPEATED), gone(client, &name, token)).await.is_ok()
+    {
+        return Released::Ended;
+    }
+    released
+}
+
+/// Lets the client release what single servers have granted.
+pub(super) async fn withdraw(client: &Lockfence) {
+    client.settled(WITHDRAWN).await;
+}
+
+pub(super) fn report(released: Released, args: &Run) {
+    match (released, args.hold_at_least) {
+        (Released::Ended, None) => detail(args, "is released"),
+        (Released::Ended, Some(_)) => detail(args, "is free once --hold-at-least is over"),
+        (_, None) => {
+            say(args, "was not released for certain: it becomes free when its ttl expires at the latest")
+        }
+        (_, Some(_)) => say(
+            args,
+            "may become free when its ttl expires: the servers did not answer, or --hold-at-least is above their \
+             lockfence.max-ttl-ms",
+        ),
+    }
+}
+
+/// Waits until the servers show the lock without that token's lease.
+async fn gone(client: &Lockfence, name: &[u8], token: u64) {
+    const ALL_HOLDERS: u64 = 0;
+    loop {
+        let answers = client.admin().within(WITHDRAWN).look(name, ALL_HOLDERS).await;
+        let lock = locks::one(name, &answers);
+        if lock.state != State::Unknown && lock.leases.iter().all(|lease| lease.token != token) {
+            return;
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+}

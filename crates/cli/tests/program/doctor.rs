@@ -1,0 +1,117 @@
+//! `lockfence doctor` finds each fault that is planted, and nothing else.
+
+use std::fs;
+use std::process::Command;
+
+use lockfence_testkit::{Proxy, Server, ServerBuilder, ServerKind, WallClock, cmd};
+use serde_json::Value;
+
+use crate::common::*;
+
+/// A server that is fit for a quorum.
+fn sound() -> ServerBuilder {
+    Server::builder(ServerKind::System).arg("appendonly", "yes").arg("appendfsync", "always")
+}
+
+fn set(server: &Server, name: &str, value: &str) {
+    cmd!(server.connect(), "CONFIG", "SET", name, value).ok();
+}
+
+/// Asserts the findings, each as its check and its server's port.
+#[track_caller]
+fn finds(mut lockfence: Command, expected: &[(&str, u16)]) -> Value {
+    let ended = end(lockfence.args(["doctor", "--json", "--node-timeout", "1m"]));
+    let report = ended.code(i32::from(!expected.is_empty())).json();
+    let findings = report["findings"].as_array().unwrap();
+    assert_eq!(findings.len(), expected.len(), "{report:#}");
+    for (finding, (check, port)) in findings.iter().zip(expected) {
+        assert_eq!(finding["check"], *check, "{report:#}");
+        assert!(finding["server"].as_str().unwrap().contains(&format!(":{port}")), "{report:#}");
+        assert!(!finding["remedy"].as_str().unwrap().is_empty());
+    }
+    report
+}
+
+#[test]
+fn a_single_server_needs_no_fsync() {
+    assert_eq!(end(lockfence([&server()]).arg("doctor")).code(0).out, "1 server, no findings\n");
+}
+
+#[test]
+fn a_module_that_is_missing_or_has_another_version() {
+    let bare = sound().without_module().start();
+    finds(lockfence([&bare]), &[("module", bare.port())]);
+    let mut module = fs::read(lockfence_testkit::module()).unwrap();
+    let version = concat!(env!("CARGO_PKG_VERSION"), "\0").as_bytes();
+    let at = module.windows(version.len()).position(|bytes| bytes == version).unwrap();
+    module[at] = b'9';
+    let file = bare.dir().join("other.so");
+    fs::copy(lockfence_testkit::module(), &file).unwrap(); // for its mode
+    fs::write(&file, module).unwrap();
+    let other = sound().module(file).start();
+    finds(lockfence([&other]), &[("version", other.port())]);
+}
+
+#[test]
+fn replicas_are_checked_too() {
+    let (primary, replica) = (sound().unix().start(), server());
+    replica.replicate_from(&primary);
+    replica.wait_in_sync(&primary);
+    end(lockfence([&primary]).arg("doctor")).code(0).prints("2 servers, no findings\n");
+    finds(lockfence([&replica]), &[("role", replica.port())]);
+    set(&replica, "maxmemory-policy", "allkeys-lru");
+    finds(at(primary.unix_path().to_str().unwrap()), &[("eviction", replica.port())]);
+    end(lockfence([&primary]).arg("doctor")).code(1).prints("allkeys-lru").prints("\n  remedy: set");
+    let mut conn = replica.connect();
+    cmd!(conn, "CONFIG", "SET", "requirepass", "other").ok();
+    assert_eq!(finds(lockfence([&primary]), &[])["not_checked"][0]["check"], "connection");
+    cmd!(conn, "CONFIG", "SET", "requirepass", "").ok();
+}
+
+#[test]
+fn a_quorum_needs_distinct_servers_that_forget_no_lease() {
+    let servers = [(); 3].map(|()| sound().may_die().start());
+    finds(lockfence(&servers), &[]);
+    set(&servers[1], "appendfsync", "everysec");
+    finds(lockfence(&servers), &[("durability", servers[1].port())]);
+    set(&servers[1], "lockfence.quarantine-ms", "30000");
+    let proxy = Proxy::to(&servers[0]);
+    finds(at(&[servers[0].url(), servers[1].url(), proxy.url()].join(",")), &[("duplicate", proxy.port())]);
+    servers[2].kill9();
+    finds(lockfence(&servers), &[("connection", servers[2].port())]);
+}
+
+#[test]
+fn clocks_that_are_apart_and_the_tokens_that_they_leave() {
+    let clocks = [-9, 0, 9].map(WallClock::shifted_by);
+    let servers = clocks.each_ref().map(|clock| sound().wall_clock(clock).start());
+    let (last, port) = (&servers[2], servers[2].port());
+    finds(lockfence(&servers), &[("clock", port)]);
+    clocks[2].set_shift(3600);
+    finds(lockfence([last]), &[("clock", port)]);
+    take(last, "build7/secret");
+    clocks[2].set_shift(0);
+    finds(lockfence(&servers), &[("tokens", port)]);
+    clocks[2].set_shift(-3600);
+    finds(lockfence(&servers), &[("clock", port), ("tokens", port)]);
+}
+
+#[test]
+fn a_change_that_could_not_be_applied() {
+    let server =
+        sound().file("appendonly.aof", b"*3\r\n$6\r\nLF.LOG\r\n$1\r\nx\r\n$1\r\n\xff\r\n".to_vec()).start();
+    finds(lockfence([&server]), &[("incomplete", server.port())]);
+}
+
+#[test]
+fn what_the_user_may_not_see_is_not_checked() {
+    let servers = [sound().start(), sound().start(), server()];
+    for (rights, check, remedy) in [("+info", "durability", "+config|get"), ("-info", "eviction", "+info")] {
+        cmd!(servers[2].connect(), "ACL", "SETUSER", "ann", "on", ">secret", rights).ok();
+        let urls = [servers[0].url(), servers[1].url(), servers[2].url().replace("://", "://ann:secret@")];
+        end(at(&urls.join(",")).arg("doctor"))
+            .code(0)
+            .prints(&format!("{check}: not checked"))
+            .prints(remedy);
+    }
+}

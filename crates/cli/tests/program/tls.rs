@@ -1,0 +1,113 @@
+//! TLS with certificates as `openssl` makes them.
+
+use std::process::Command;
+
+use lockfence_testkit::{PortLease, Server, ServerKind, cmd};
+use tempfile::TempDir;
+
+use crate::common::*;
+
+/// `root NAME SUBJECT` and `sign NAME AUTHORITY SUBJECT EXTENSIONS` write NAME.crt and NAME.key.
+const FUNCTIONS: &str = r#"set -e
+    key='ec -pkeyopt ec_paramgen_curve:P-256' days=2
+    root() { openssl req -x509 -newkey $key -nodes -keyout $1.key -out $1.crt -subj "/CN=$2" $3; }
+    sign() {
+        echo "$4" | tr ' ' '\n' >extensions
+        openssl req -newkey $key -nodes -keyout $1.key -subj "/CN=$3" |
+            openssl x509 -req -CA $2.crt -CAkey $2.key -set_serial 1 -days $days -out $1.crt ${4:+-extfile extensions}
+    }
+"#;
+
+/// A server that wants a client certificate.
+struct Setup {
+    server: Server,
+    port: PortLease,
+    folder: TempDir,
+}
+
+fn openssl(folder: &TempDir, script: &str) {
+    end(Command::new("sh").current_dir(folder).args(["-c", &format!("{FUNCTIONS} {script}")])).code(0);
+}
+
+impl Setup {
+    fn start() -> Self {
+        let (folder, port) = (tempfile::tempdir().unwrap(), PortLease::take());
+        openssl(&folder, "root ca Authority; sign client ca worker; sign server ca redis");
+        let file = |name| folder.path().join(name).display().to_string();
+        let server = Server::builder(ServerKind::System)
+            .arg("tls-port", port.port())
+            .arg("tls-cert-file", file("server.crt"))
+            .arg("tls-key-file", file("server.key"))
+            .arg("tls-ca-cert-file", file("ca.crt"))
+            .start();
+        Self { server, port, folder }
+    }
+
+    /// Gives the server the certificate that the script makes, and runs `lockfence ls`.
+    fn ls(&self, script: &str, protocol: &str, options: &str) -> Ended {
+        openssl(&self.folder, &format!("cp ca.crt trusted.crt; {script}"));
+        let mut conn = self.server.connect();
+        // Each change makes the server read its files again.
+        for protocols in ["", protocol] {
+            cmd!(conn, "CONFIG", "SET", "tls-protocols", protocols).ok();
+        }
+        let mut ls = at(&format!("localhost:{}", self.port.port()));
+        ls.args("ls --node-timeout 1m --cacert trusted.crt --cert client.crt --key client.key".split(' '));
+        end(ls.args(options.split_whitespace()).current_dir(&self.folder))
+    }
+}
+
+#[test]
+fn usual_certificates_are_accepted() {
+    let setup = Setup::start();
+    for (script, options) in [
+        ("sign server ca Generic-cert", ""),
+        ("sign server ca Server-only 'keyUsage=digitalSignature nsCertType=server'", ""),
+        ("sign server ca x subjectAltName=DNS:localhost", ""),
+        ("sign server ca x subjectAltName=DNS:db.example", "--tls-name db.example"),
+        ("sign server ca '*.example'", "--sni db.example"),
+        ("key=rsa:2048; root server localhost; cp server.crt trusted.crt", ""),
+        ("root server x '-addext subjectAltName=DNS:localhost'; cat server.crt >>trusted.crt", ""),
+        (
+            "sign mid ca Mid basicConstraints=CA:TRUE; sign server mid x nsCertType=server; cat mid.crt >>server.crt",
+            "",
+        ),
+    ] {
+        let again = "cp last.crt trusted.crt";
+        for (script, protocol) in
+            [(&*format!("{script}; cp trusted.crt last.crt"), "TLSv1.3"), (again, "TLSv1.2")]
+        {
+            let ended = setup.ls(script, protocol, options);
+            assert_eq!(ended.code, 0, "{script}: {ended:?}");
+        }
+    }
+}
+
+#[test]
+fn verification_stays_on() {
+    let setup = Setup::start();
+    let limited = "root some Some '-addext nameConstraints=permitted;DNS:example'; cp some.crt trusted.crt";
+    for (script, options, cause) in [
+        ("root server localhost", "", "UnknownIssuer"),
+        ("root twin Authority; sign server twin localhost", "", "invalid peer certificate"),
+        ("sign server twin localhost nsCertType=server", "", "BadSignature"),
+        ("sign server client localhost; cat client.crt >>server.crt", "", "invalid peer certificate"),
+        ("days=-1; sign server ca localhost", "", "renew"),
+        ("sign server ca localhost subjectAltName=DNS:db.example", "", "--tls-name"),
+        ("sign server ca db.example", "", "--tls-name"),
+        ("sign server ca worker", "--tls-name redis", "not valid for name"),
+        ("sign server ca localhost nsCertType=client", "", "meant for servers"),
+        (
+            "sign server ca localhost 'basicConstraints=CA:TRUE extendedKeyUsage=clientAuth'",
+            "",
+            "meant for servers",
+        ),
+        (&format!("{limited}; sign server some localhost"), "", "invalid peer certificate"),
+        (&format!("{limited}; sign server some localhost nsCertType=server"), "", "not valid for name"),
+    ] {
+        let ended = setup.ls(script, "TLSv1.3", options);
+        assert!(ended.code == 119 && ended.err.contains(cause), "{script}: {ended:?}");
+    }
+    setup.ls("cp ca.key trusted.crt", "TLSv1.3", "").code(125).says("no certificate");
+    setup.ls("root client x; cp ca.key client.key", "TLSv1.3", "").code(125).says("does not belong");
+}
