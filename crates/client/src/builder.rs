@@ -38,10 +38,9 @@ impl Builder {
     /// `/`, `:`, `?`, `#` and `%` as `%40` and so on.
     ///
     /// **Sentinels** are asked for the primary up to five times a second while the client is in use. So it follows a
-    /// failover, even if the old primary hangs or still answers.
-    /// Until the sentinels agree on a new primary, requests fail or wait as if the node were down;
-    /// give them time with [`Options::wait_up_to`]. A lock that the new primary does not know is lost; the next grant has a
-    /// higher token. User and password are the server's. If the sentinels have their own:
+    /// failover, even if the old primary hangs or still answers. Until the sentinels agree on a new primary, requests fail or
+    /// wait as if the node were down; give them time with [`Options::wait_up_to`]. A lock that the new primary does not know is
+    /// lost; the next grant has a higher token. User and password are the server's. If the sentinels have their own:
     /// `…?sentinel_user=name&sentinel_password=secret`.
     ///
     /// **A cluster** is one node: each lock is at the server that has its slot. Its servers are not independent, so they form

@@ -84,8 +84,6 @@ impl Session {
             };
             let Err(error) = acknowledged else { return Ok(grant) };
             self.release(grant.owner);
-            // The next attempt numbers its requests from the start.
-            self.in_flight = InFlight::new(self.link.clone());
             let is_outage = matches!(error, Error::Lost(_) | Error::Indeterminate(_) | Error::NoQuorum(_));
             if !is_outage || limit.left_us(clock::mono()) == 0 {
                 return Err(error);
@@ -107,8 +105,13 @@ impl Session {
             turn = waiter.turn() => turn,
             () = tokio::time::sleep(Duration::from_micros(limit.left_us(clock::mono()))) => None,
         };
-        if turn.is_some() && limit.left_us(clock::mono()) > 0 {
-            return self.attempt(limit).await;
+        let left_us = limit.left_us(clock::mono());
+        if turn.is_some() && left_us > 0 {
+            let is_too_short_to_blame_nodes = left_us < link.settings.node_timeout_us / 4;
+            match self.attempt(limit).await {
+                Err(Error::Indeterminate(_) | Error::NoQuorum(_)) if is_too_short_to_blame_nodes => {}
+                result => return result,
+            }
         }
         // The time is over. One try tells who has the lock, or that the nodes are down.
         self.attempt(WaitLimit::None).await.map_err(|error| match error {
@@ -118,6 +121,8 @@ impl Session {
     }
 
     async fn attempt(&mut self, limit: WaitLimit) -> Result<Grant, Error> {
+        // Each attempt numbers its requests from the start, so it must not get the replies of an earlier one.
+        self.in_flight = InFlight::new(self.link.clone());
         let Link { client, settings, order, options, acks, .. } = &*self.link;
         // A lease that counts from before the wait is shorter, so a renewal must be able to follow at once.
         let queues_at_once = options.renew && acks.is_none() && client.queues.count() <= QUEUED_AT_ONCE_MAX;

@@ -407,11 +407,13 @@ impl Attempt {
     fn on_queue_reply(&mut self, queued: Queued, id: SendId, reply: Reply, cx: &mut Context<'_>) {
         let is_probe = id != queued.wait;
         let is_soon = cx.mono().since_us(queued.since) <= self.settings.ttl_us() / 3;
-        if let Reply::Taken(contention) = &reply
-            && queued.is_first_request
-        {
-            self.failures[queued.node] = None;
-            self.contention = Some(contention.clone());
+        // No round has told yet why the lock is not granted.
+        if queued.is_first_request {
+            (self.failures[queued.node], self.contention) = match &reply {
+                Reply::Failed(failure) => (Some(failure.clone()), None),
+                Reply::Taken(contention) => (None, Some(contention.clone())),
+                Reply::Granted { .. } | Reply::Done(_) => (None, self.contention.take()),
+            };
         }
         match reply {
             Reply::Granted { token } if !is_probe && queued.is_first_request && is_soon => {

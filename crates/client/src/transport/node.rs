@@ -12,7 +12,7 @@ use super::identity::Identity;
 use super::pool::{Checks, ConnectionPool, deadline};
 use super::request::Request;
 use super::sentinel::{Primary, Sentinels};
-use super::wire::{Answer, refusal};
+use super::wire::{Answer, line, refusal};
 use crate::quorum::{Failure, FailureKind};
 
 /// How often one request is redirected at most.
@@ -173,13 +173,17 @@ impl Node {
             };
             answer = self.send_to(&pool, &request, route).await;
         }
-        answer.map_err(|failure| match self.router {
-            // The node's name does not have this address.
-            Router::Sentinel(_) => {
-                Failure::new(failure.kind, format!("{}: {}", pool.server().addr(), failure.text))
+        match (&self.router, answer) {
+            // The servers of one cluster were given as a quorum.
+            (Router::Fixed(_), Ok(Value::ServerError(error))) if error.code() == "MOVED" => {
+                Err(Failure::new(FailureKind::Fatal, line(&error)))
             }
-            Router::Fixed(_) | Router::Cluster(_) => failure,
-        })
+            // The node's name does not have this address.
+            (Router::Sentinel(_), Err(failure)) => {
+                Err(Failure::new(failure.kind, format!("{}: {}", pool.server().addr(), failure.text)))
+            }
+            (_, answer) => answer,
+        }
     }
 
     async fn send_to(&self, pool: &Arc<ConnectionPool>, request: &Request, route: Route) -> Answer {

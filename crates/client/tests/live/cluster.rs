@@ -72,6 +72,9 @@ server_tests! {
         run(async {
             let _held = get(&locks, Options::try_once()).await;
             assert_eq!(locks.admin().list("*", 1).await[0].answer.as_ref().unwrap().len(), 1);
+            let urls: Vec<String> = cluster.nodes().iter().map(Server::url).collect();
+            let as_quorum = client_of(urls.iter().map(String::as_str)).build().unwrap();
+            assert!(matches!(as_quorum.try_acquire("other").await, Err(Error::RefusedByNodes(_))));
         });
     }
 

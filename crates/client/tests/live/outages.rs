@@ -1,7 +1,7 @@
 //! Waits and releases while a server is unavailable.
 
-use lockfence_client::{Options, Released};
-use lockfence_testkit::{Proxy, Server, ServerKind, cmd, server_tests, wait_until};
+use lockfence_client::{Error, Options, Released};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, server_tests, wait_until};
 
 use crate::{LONG, client_of, get, is_free, ms, run};
 
@@ -19,6 +19,25 @@ server_tests! {
             proxy.pass();
             wait_until("the release", LONG, || is_free(&server), |free| *free);
         });
+    }
+
+    fn a_wait_shorter_than_a_round_trip_does_not_blame_the_server(kind: ServerKind) {
+        let server = Server::start(kind);
+        let proxy = Proxy::to(&server);
+        proxy.delay(Direction::ToClient, ms(50));
+        let locks = client_of([proxy.url().as_str()]).build().unwrap();
+        run(async {
+            let _held = get(&locks, Options::wait_up_to(ms(10))).await;
+            let late = locks.acquire("lock", Options::wait_up_to(ms(10))).await;
+            assert!(matches!(late, Err(Error::TimedOut { by: Some(_) })), "{late:?}");
+        });
+    }
+
+    fn a_wait_that_ends_during_a_quarantine_says_so(kind: ServerKind) {
+        let server = Server::builder(kind).arg("lockfence.quarantine-ms", 600_000).start();
+        let locks = client_of([server.url().as_str()]).build().unwrap();
+        let late = run(locks.acquire("lock", Options::wait_up_to(ms(3_000))));
+        assert!(matches!(&late, Err(Error::NoQuorum(nodes)) if nodes[0].cause.contains("QUARANTINE")), "{late:?}");
     }
 
     fn a_wait_outlasts_a_server_that_has_too_many_clients(kind: ServerKind) {
