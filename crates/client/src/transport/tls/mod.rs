@@ -117,3 +117,35 @@ fn identity(pem: &redis::ClientTlsConfig, provider: &CryptoProvider) -> Result<S
 fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok().filter(|all| !all.is_empty())
 }
+
+#[cfg(test)]
+mod tests {
+    use rustls::{ALL_VERSIONS, ServerConfig};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
+    use super::*;
+
+    /// A certificate is public. Redis refuses to start with another key, so this server is made here.
+    #[tokio::test]
+    async fn a_server_must_have_the_key_of_its_certificate() {
+        let [own, other] =
+            [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap());
+        let tls = Tls { authorities: Some(own.cert.pem().into()), ..Tls::default() };
+        let (connector, tcp) = (tls.connector().unwrap().unwrap(), TcpSettings::default());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        for version in ALL_VERSIONS {
+            for (key, refusal) in [(&own, None), (&other, Some("invalid peer certificate: BadSignature"))] {
+                let key = PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap();
+                let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
+                let shown = SingleCertAndKey::from(CertifiedKey::new(vec![own.cert.der().clone()], key));
+                let config = ServerConfig::builder_with_protocol_versions(&[version]).with_no_client_auth();
+                let acceptor = TlsAcceptor::from(Arc::new(config.with_cert_resolver(Arc::new(shown))));
+                let serve = async { acceptor.accept(listener.accept().await?.0).await };
+                let (connected, _) = tokio::join!(connector.connect("127.0.0.1", port, &tcp), serve);
+                assert_eq!(connected.err().map(|error| error.to_string()).as_deref(), refusal);
+            }
+        }
+    }
+}
