@@ -162,7 +162,7 @@ const HINTS: &[(&str, &str)] = &[
     ("no connection within", CHECK_TLS),
     ("onnection reset", CHECK_TLS),
     ("end of file", CHECK_TLS),
-    ("did not parse", "an address is like redis://host:6379"),
+    ("did not parse", "an address is like redis://host:6379; in a list, repeat redis:// for each server"),
 ];
 const CHECK_LOGIN: &str = "check user and password; in a URL @ is %40, and / is %2F";
 const CHECK_DATES: &str = "renew the server's certificate, or correct this machine's clock";

@@ -28,6 +28,9 @@ pub(crate) fn explain(error: &clap::Error) -> Result<u8, Failure> {
         Some(option) if OF_OTHER_PROGRAMS.contains(&option.as_str()) => {
             format!("there is no option {option}; {RIGHT_FORM}")
         }
+        Some(word) if word.parse::<i64>().is_ok_and(i64::is_negative) => {
+            "a time or number cannot be negative".to_owned()
+        }
         _ => without_urls(&rendered),
     };
     Err(Failure::new(USAGE, message))

@@ -21,6 +21,7 @@ fn usage_errors_say_what_is_wrong() {
         ("ls --tls-ca /nowhere", "cannot read /nowhere"),
         ("ls --node localhost:port", "an address is like redis://host:6379"),
         ("run -l lock --max-hold 0 true", "above 0"),
+        ("run -l lock --wait -1s true", "cannot be negative"),
         ("man nothing", "no command or folder nothing"),
         ("", "requires a subcommand"),
     ] {

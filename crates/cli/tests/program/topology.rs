@@ -22,6 +22,9 @@ fn the_address_of_one_server_leads_to_its_whole_cluster() {
     }
     assert_eq!(through_one("log").out.matches(" broken ").count(), 3);
     through_one("doctor").prints("3 servers, no findings");
+    for args in ["ls", "run -l a true"] {
+        end(lockfence(cluster.nodes()).args(args.split(' '))).code(125).says("redis+cluster://");
+    }
     // Without the list of servers, `ls` would show a part as if it were all.
     cmd!(cluster.node(0).connect(), "ACL", "SETUSER", "default", "-cluster|slots").ok();
     end(lockfence([cluster.node(0)]).arg("ls")).code(125).says("cluster|slots");
