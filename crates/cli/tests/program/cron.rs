@@ -40,6 +40,7 @@ fn the_lease_stays_for_the_rest_of_the_time_with_any_ttl() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn a_time_that_the_server_does_not_allow_is_reported() {
     let server = server();
     cmd!(server.connect(), "CONFIG", "SET", "lockfence.max-ttl-ms", 60_000).ok();

@@ -7,6 +7,9 @@ use serde_json::{Value, json};
 
 use crate::common::*;
 
+const BUILD7: &str = "build7/9f3c51d0a79f3c51d0a79f3c51d0a7ff";
+const BUILD8: &str = "build8/0123456789abcdef0123456789abcdef";
+
 /// Each row is the exit code, a part of the output, and the line.
 fn check(lines: &[(i32, &str, &str)]) {
     let (server, _waiter) = scene();
@@ -26,12 +29,12 @@ fn check(lines: &[(i32, &str, &str)]) {
 fn scene() -> (Server, Conn) {
     let server = server();
     let mut conn = server.connect();
-    take(&server, "build7/secret");
-    cmd!(conn, "LOCK.ACQUIRE", "pool", "a/1", 600_000, "LIMIT", 3).no_err();
-    cmd!(conn, "LOCK.ACQUIRE", "pool", "b/1", 600_000, "LIMIT", 3).no_err();
-    cmd!(conn, "LOCK.ACQUIRE", "old", "a/1", 600_000).no_err();
-    cmd!(conn, "LOCK.RELEASE", "old", "a/1").no_err();
-    send!(conn, "LOCK.ACQUIRE", "lock", "build8/secret", 600_000, "WAIT", 0);
+    take(&server, BUILD7);
+    cmd!(conn, "LOCK.ACQUIRE", "pool", BUILD7, 600_000, "LIMIT", 3).no_err();
+    cmd!(conn, "LOCK.ACQUIRE", "pool", BUILD8, 600_000, "LIMIT", 3).no_err();
+    cmd!(conn, "LOCK.ACQUIRE", "old", BUILD7, 600_000).no_err();
+    cmd!(conn, "LOCK.RELEASE", "old", BUILD7).no_err();
+    send!(conn, "LOCK.ACQUIRE", "lock", BUILD8, 600_000, "WAIT", 0);
     wait_waiters(&server, 1);
     (server, conn)
 }
@@ -95,9 +98,9 @@ fn command_lines_of_7f1f49c() {
         (0, "2\n", "lockfence watch -a -c 2 -i 10ms --json | wc -l"),
         (0, "ran", "lockfence run --lock report --shared --wait forever -- echo ran"),
         (0, "token", "lockfence run --lock deploy --verbose --max-hold 1h -- true"),
-        (118, "stopped", "lockfence run --lock deploy -v --max-hold 100ms -- sleep 600"),
-        (1, "", "lockfence info pool --count 1 >out || exit 9; grep '^b ' out"),
-        (0, "\nb ", "lockfence info pool --count 0"),
+        (118, "--max-hold", "lockfence run --lock deploy -v --max-hold 100ms -- sleep 600"),
+        (1, "", "lockfence info pool --count 1 >out || exit 9; grep '^build8 ' out"),
+        (0, "\nbuild8 ", "lockfence info pool --count 0"),
         (0, ".TH lockfence 1", "lockfence man"),
         (0, ".TH lockfence-run 1", "lockfence man run"),
         (0, "lockfence-ls.1", "lockfence man --dir man/man1 && ls man/man1"),
@@ -122,7 +125,7 @@ fn json_of_7f1f49c() {
     let printed = |args: &str, code| end(lockfence([&server]).args(args.split(' '))).code(code).json();
     let token = info(&server, "lock").field("token").token();
     let lock = json!({
-        "name": "lock", "state": "held", "mode": "exclusive", "limit": null, "owner": "build7/secret",
+        "name": "lock", "state": "held", "mode": "exclusive", "limit": null, "owner": BUILD7,
         "holder": "build7", "token": token, "waiters": 1, "held_ms": NUMBER, "ttl_ms": NUMBER, "held_at": 1,
     });
     let node = format!("127.0.0.1:{}/0", server.port());
@@ -135,9 +138,9 @@ fn json_of_7f1f49c() {
     );
     let record = json!({
         "state": "held", "mode": "exclusive", "limit": null, "counter": token, "grants": 1, "holders": 1, "waiters": 1,
-        "holder_list": [{ "owner": "build7/secret", "token": token, "ttl_ms": NUMBER, "held_ms": NUMBER }],
+        "holder_list": [{ "owner": BUILD7, "token": token, "ttl_ms": NUMBER, "held_ms": NUMBER }],
         "waiter_list": [
-            { "owner": "build8/secret", "mode": "exclusive", "waited_ms": NUMBER, "left_ms": null, "client_id": NUMBER },
+            { "owner": BUILD8, "mode": "exclusive", "waited_ms": NUMBER, "left_ms": null, "client_id": NUMBER },
         ],
     });
     assert_has(&printed("info lock --json", 0), &lock);
@@ -155,20 +158,20 @@ fn json_of_7f1f49c() {
             &json!({ "name": "pool", "ended": ended, "nodes": nodes }),
         );
     }
-    cmd!(server.connect(), "LOCK.ACQUIRE", b"x\\\xff", "a/1", 600_000).no_err();
+    cmd!(server.connect(), "LOCK.ACQUIRE", b"x\\\xff", BUILD7, 600_000).no_err();
     assert_has(&printed("watch x* --json -c 1", 0), &json!({ "locks": [{ "name": r"x\\\xff" }] }));
 }
 
 #[test]
 fn json_of_7f1f49c_during_an_outage() {
     let servers = three();
-    take(&servers[0], "build7/secret");
+    take(&servers[0], BUILD7);
     servers[1..].iter().for_each(Server::kill9);
     for (args, shape) in [
-        ("break lock -y --json", json!({ "nodes": [{}, { "ended": null }] })),
         ("ls --json", json!({ "locks": [{ "state": "unknown", "holder": "build7" }] })),
         ("watch --json --count 1", json!({ "locks": [{ "state": "unknown" }] })),
         ("info lock --json", json!({ "state": "unknown" })),
+        ("break lock -y --json", json!({ "nodes": [{}, { "ended": null }] })),
     ] {
         let printed = end(lockfence(&servers).args(args.split(' '))).code(119).json();
         assert_has(&printed, &shape);
@@ -181,7 +184,7 @@ fn json_of_2c75dc3() {
     let (server, _waiter) = scene();
     let printed = |args: &str| end(lockfence([&server]).args(args.split(' '))).code(0).json();
     let lease = json!({
-        "holder": "build7", "owner": "build7/secret", "token": NUMBER, "held_ms": NUMBER, "ttl_ms": NUMBER, "servers": 1,
+        "holder": "build7", "owner": BUILD7, "token": NUMBER, "held_ms": NUMBER, "ttl_ms": NUMBER, "servers": 1,
     });
     let lock =
         json!({ "name": "lock", "state": "held", "mode": "exclusive", "holders": [lease], "waiters": 1 });

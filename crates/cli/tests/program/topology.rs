@@ -103,6 +103,7 @@ fn a_release_is_sent_again_after_a_short_outage() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn a_program_that_stalled_does_not_blame_the_server() {
     let server = server();
     let run = start(&mut run_sh([&server], "--ttl 3s", "echo ready; exec sleep 600"));
