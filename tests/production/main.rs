@@ -1,1 +1,39 @@
-//! The module on servers as operators configure them.
+//! The module on servers as operators configure them, and with all that those servers offer.
+//!
+//! The load runs for `LOCKFENCE_PRODUCTION_SECONDS` (5 s) on each server. With `--nocapture` it prints figures.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
+
+mod data_commands;
+mod load;
+mod profile;
+mod worker;
+
+use std::time::Duration;
+
+use lockfence_testkit::{Cluster, Server, ServerKind, server_tests};
+
+use load::Shard;
+
+/// A lease that does not end while it is needed.
+const LONG_MS: u64 = 600_000;
+/// If a step takes longer, it hangs.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+server_tests! {
+    #[ignore = "long: make test-all"]
+    fn a_primary_and_its_replica_under_load(kind: ServerKind) {
+        let builder = profile::configure(kind, Server::builder(kind));
+        let (primary, replica) = (builder.clone().start(), builder.start());
+        replica.replicate_from(&primary);
+        replica.wait_in_sync(&primary);
+        load::run(&[Shard { primary: &primary, replica: &replica }], |_| &primary);
+    }
+
+    #[ignore = "long: make test-all"]
+    fn a_cluster_under_load(kind: ServerKind) {
+        let nodes = move |node| profile::configure(kind, node);
+        let cluster = Cluster::builder(kind).primaries(2).replicas(1).nodes(nodes).start();
+        let shards = [0, 1].map(|index| Shard { primary: cluster.node(index), replica: cluster.replicas_of(index)[0] });
+        load::run(&shards, |key| cluster.owner(key));
+    }
+}

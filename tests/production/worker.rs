@@ -1,0 +1,202 @@
+//! A client that sends every command in pipelines, and checks each reply.
+
+use std::sync::RwLock;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+
+use lockfence_testkit::{Conn, Random, Reply, Server, args, cmd};
+
+use crate::LONG_MS;
+use crate::profile::{PASSWORD, USER};
+
+const WAIT_MS: u64 = 200;
+const PERMITS: u64 = 2;
+const JOBS: i64 = 3;
+const CACHE_ENTRIES: u64 = 500;
+const CACHE_ENTRY_BYTES_MAX: usize = 8000;
+const REQUEUE: &str = "
+    local job = redis.call('FENCE.CALL', KEYS[1], ARGV[1], 'LPOP', KEYS[2])
+    return redis.call('FENCE.CALL', KEYS[1], ARGV[1], 'RPUSH', KEYS[2], job)";
+
+/// Keys with one hash tag, and what their workers know about them.
+pub(crate) struct Account<'a> {
+    server: &'a Server,
+    tag: String,
+    /// Held in the mode of the server's lock, and never waited for: a conflict is a second holder.
+    last_token: RwLock<u64>,
+    permits_in_use: AtomicU64,
+    deposits: AtomicU64,
+}
+
+impl<'a> Account<'a> {
+    pub(crate) fn open(server: &'a Server, tag: String) -> Self {
+        let account =
+            Self { server, tag, last_token: 1.into(), permits_in_use: 0.into(), deposits: 0.into() };
+        let mut conn = server.connect();
+        cmd!(conn, "SET", account.key("balance"), 0).ok();
+        for job in 0..JOBS {
+            cmd!(conn, "RPUSH", account.key("jobs"), job).int();
+        }
+        account
+    }
+
+    /// How many deposits the server has confirmed.
+    pub(crate) fn deposits(&self) -> u64 {
+        self.deposits.load(SeqCst)
+    }
+
+    pub(crate) fn audit(&self) {
+        self.audit_on(&mut self.server.connect());
+    }
+
+    fn audit_on(&self, conn: &mut Conn) {
+        let replies = conn.pipeline(&[args!["GET", self.key("balance")], args!["LLEN", self.key("jobs")]]);
+        assert_eq!(
+            replies[0].text(),
+            self.deposits().to_string(),
+            "a write was lost, or a stale one accepted"
+        );
+        assert_eq!(replies[1].int(), JOBS, "half of a transaction was applied");
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}:{name}", self.tag)
+    }
+}
+
+pub(crate) struct Worker<'a> {
+    account: &'a Account<'a>,
+    conn: Conn,
+    random: Random,
+}
+
+impl<'a> Worker<'a> {
+    pub(crate) fn new(account: &'a Account<'a>, seed: u64) -> Self {
+        let mut random = Random::new(seed);
+        let mut conn = account.server.connect_as(USER, PASSWORD);
+        cmd!(conn, "HELLO", random.pick(&[2, 3])).no_err();
+        Self { account, conn, random }
+    }
+
+    pub(crate) fn step(&mut self) {
+        match self.random.below(10) {
+            0..=3 => self.with_lock("lock", &[], Self::write),
+            4 => self.with_lock("lock", &args!["SHARED"], Self::read),
+            5 => self.with_lock("permits", &args!["LIMIT", PERMITS], Self::use_permit),
+            6..=8 => self.disturb_short_leases(),
+            _ => self.fill_cache(),
+        }
+    }
+
+    fn owner(&mut self) -> String {
+        format!("worker/{:x}", self.random.number())
+    }
+
+    fn with_lock(&mut self, name: &str, mode: &[Vec<u8>], work: fn(&mut Self, &str, u64)) {
+        let (lock, owner) = (self.account.key(name), self.owner());
+        let reply =
+            self.conn.cmd([&args!["LOCK.ACQUIRE", lock, owner, LONG_MS, "WAIT", WAIT_MS], mode].concat());
+        if reply.is_nil() || is_out_of_memory(&reply) {
+            return;
+        }
+        let token = reply.token();
+        work(self, &lock, token);
+        let replies = self.conn.pipeline(&[
+            args!["LOCK.EXTEND", lock, owner, LONG_MS],
+            args!["FENCE.CHECK", lock, token],
+            args!["LOCK.RELEASE", lock, owner],
+        ]);
+        assert!(replies.iter().all(|reply| reply.int() > 0), "{owner} lost {lock}: {replies:?}");
+    }
+
+    fn write(&mut self, lock: &str, token: u64) {
+        let account = self.account;
+        let mut last_token = account.last_token.try_write().expect("no other holder");
+        let stale = std::mem::replace(&mut *last_token, token);
+        assert!(token > stale, "token {token} came after {stale}");
+        let [balance, jobs, fence, notes] =
+            ["balance", "jobs", "fence", "notes"].map(|name| account.key(name));
+        let forbidden = format!("private:{}", account.tag);
+        let (calls, errors): (Vec<_>, Vec<_>) = [
+            (args!["FENCE.WRITE", lock, token, balance, account.deposits() + 1, "GET"], None),
+            (args!["FENCE.WRITE", lock, stale, balance, "stale"], Some("FENCED ")),
+            (args!["FENCE.CALL", lock, stale, "DEL", balance], Some("FENCED ")),
+            (args!["FENCE.WRITE", lock, token, forbidden, "x"], Some("NOPERM ")),
+            (args!["FENCE.CALL", lock, token, "MSET", balance, "x", forbidden, "x"], Some("NOPERM ")),
+            (args!["FENCE.ADVANCE", fence, token], None),
+            (args!["FENCE.CALL", lock, token, "HSET", notes, token % 200, token], None),
+            (args!["EVAL", REQUEUE, 2, lock, jobs, token], None),
+            (args!["MULTI"], None),
+            (args!["FENCE.CALL", lock, token, "LPOP", jobs], None),
+            (args!["FENCE.CALL", lock, token, "RPUSH", jobs, token], None),
+            (args!["EXEC"], None),
+        ]
+        .into_iter()
+        .unzip();
+        let replies = self.conn.pipeline(&calls);
+        for (reply, error) in replies.iter().zip(errors).filter(|(reply, _)| !is_out_of_memory(reply)) {
+            assert!(error.map_or(!reply.is_err(), |code| has_code(reply, code)), "{reply:?} in {replies:?}");
+        }
+        if !replies[0].is_err() {
+            account.deposits.fetch_add(1, SeqCst);
+        }
+        account.audit_on(&mut self.conn);
+    }
+
+    fn read(&mut self, _lock: &str, token: u64) {
+        let last_token = self.account.last_token.try_read().expect("no writer beside a reader");
+        assert!(token > *last_token, "token {token} came after {last_token}");
+        self.account.audit_on(&mut self.conn);
+    }
+
+    fn use_permit(&mut self, lock: &str, _token: u64) {
+        assert!(self.account.permits_in_use.fetch_add(1, SeqCst) < PERMITS, "too many holders");
+        assert!(cmd!(self.conn, "LOCK.INFO", lock, "FULL").field("holders").token() <= PERMITS);
+        self.account.permits_in_use.fetch_sub(1, SeqCst);
+    }
+
+    /// Leases expire, waiters disconnect, and keys are deleted, replaced and left idle.
+    fn disturb_short_leases(&mut self) {
+        let lock = self.account.key("short");
+        let idle = self.account.key(&format!("idle:{}", self.random.number()));
+        let request = |owner| args!["LOCK.ACQUIRE", lock, owner, 5, "WAIT", 10, "WITHINFO"];
+        if self.random.below(20) == 0 {
+            self.account.server.connect_as(USER, PASSWORD).send(request(self.owner()));
+        }
+        let disturbances = [
+            args!["LOCK.BREAK", lock],
+            args!["DEL", lock],
+            args!["UNLINK", lock, self.account.key("fence"), self.account.key("notes")],
+            args!["PEXPIRE", lock, 1],
+            args!["DUMP", lock],
+            args!["MEMORY", "USAGE", lock],
+            args!["LOCK.ACQUIRE", idle, self.owner(), 1],
+            args!["FENCE.ADVANCE", idle, 1, "PX", 20],
+        ];
+        let calls = [request(self.owner()), self.random.pick(&disturbances).clone(), request(self.owner())];
+        for reply in self.conn.pipeline(&calls) {
+            assert!(
+                !reply.is_err() || is_out_of_memory(&reply) || has_code(&reply, "LOCKLOST "),
+                "{reply:?}"
+            );
+        }
+    }
+
+    /// Keys that the server may evict. Their sizes differ, which fragments its memory.
+    fn fill_cache(&mut self) {
+        let calls = [(); 4].map(|()| {
+            let key = self.account.key(&format!("cache:{}", self.random.below(CACHE_ENTRIES)));
+            args!["SET", key, "x".repeat(self.random.index(CACHE_ENTRY_BYTES_MAX)), "PX", LONG_MS]
+        });
+        self.conn.pipeline(&calls).iter().filter(|reply| !is_out_of_memory(reply)).for_each(Reply::ok);
+    }
+}
+
+fn has_code(reply: &Reply, code: &str) -> bool {
+    reply.is_err() && reply.err().starts_with(code)
+}
+
+/// `EXEC` is aborted after an error of a queued command, which is checked by itself.
+fn is_out_of_memory(reply: &Reply) -> bool {
+    has_code(reply, "OOM ") || has_code(reply, "EXECABORT ")
+}
