@@ -37,12 +37,10 @@ server_tests! {
         }
     }
 
-    fn commands_reply_as_in_7f1f49c(kind: ServerKind) {
-        play(&Server::start(kind), &text("7f1f49c", "session.txt"));
-    }
-
-    fn commands_reply_as_in_2c75dc3(kind: ServerKind) {
-        play(&Server::start(kind), &text("2c75dc3", "session.txt"));
+    fn commands_reply_as_they_did(kind: ServerKind) {
+        for release in RELEASES {
+            play(&Server::start(kind), &text(release, "session.txt"));
+        }
     }
 }
 
