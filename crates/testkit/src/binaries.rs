@@ -26,18 +26,6 @@ pub enum ServerKind {
     Redis62,
 }
 
-// Former names, until the other crates have moved.
-#[allow(non_upper_case_globals)]
-impl ServerKind {
-    pub const Redis70: Self = Self::System;
-    pub const Redis82: Self = Self::Redis88;
-    pub const MATRIX: [Self; 3] = [Self::System, Self::Redis88, Self::Valkey91];
-
-    pub fn present(self) -> bool {
-        self.path().is_some()
-    }
-}
-
 impl ServerKind {
     pub const NEWEST: [Self; 2] = [Self::Redis88, Self::Valkey91];
     pub const OLDER: [Self; 3] = [Self::Redis72, Self::Redis74, Self::Valkey90];
