@@ -56,7 +56,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
 
 /// `lists` is the number of fields that follow.
 fn summary(ctx: Ctx, lock: &Lock, queue: Option<&Queue<BlockedClient>>, now: Instant, lists: usize) {
-    let (held, first) = (lock.live(now).count(), lock.live(now).next());
+    let (held, first) = (lock.holder_count() - lock.expired_count(now), lock.live(now).next());
     let (owner, mode) = (first.map(|holder| holder.owner.bytes()), first.map(|_| lock.mode()));
     let limit = mode.and_then(|mode| match mode {
         Mode::Exclusive => Some(1),

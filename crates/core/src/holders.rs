@@ -1,42 +1,14 @@
 //! The holders of a lock, in few bytes: nearly every lock has one exclusive holder, whose token is the lock's counter.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::clock::Instant;
 use crate::event::Lease;
+use crate::holder::{Holder, StoredHolder};
+use crate::holder_set::HolderSet;
 use crate::ids::Mode;
 use crate::owner::{Form, OwnerName, Packed};
-
-/// One holder of a lock. Its lease may have expired: time alone does not change the record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Holder<'a> {
-    /// The holder's name.
-    pub owner: OwnerName<'a>,
-    /// The fencing token of the grant.
-    pub token: u64,
-    /// The mode in which it holds.
-    pub mode: Mode,
-    /// When the grant was made.
-    pub since: Instant,
-    /// The lease.
-    pub lease: Lease,
-}
-
-impl Holder<'_> {
-    /// Whether the lease is live at `now`.
-    #[must_use]
-    pub fn is_live(&self, now: Instant) -> bool {
-        self.lease.is_live(now)
-    }
-
-    /// Whether a grant to `owner` in `mode` removes this holder from the record.
-    pub(crate) fn is_replaced_by(&self, owner: OwnerName<'_>, mode: Mode) -> bool {
-        let shares = mode != Mode::Exclusive && self.mode.same_kind(mode);
-        !shares || self.owner == owner
-    }
-}
 
 /// The holders of one lock. The token of a holder in one of the small forms is not stored: it is the lock's counter.
 #[derive(Clone, Debug)]
@@ -47,8 +19,8 @@ pub(crate) enum Holders {
     One { owner: Packed, term: Term },
     /// The same, with a name that does not pack.
     OneWithLongName { owner: Box<[u8]>, term: Term },
-    /// All others, in the order of their tokens.
-    Several(Vec<StoredHolder>),
+    /// All others.
+    Several(HolderSet),
 }
 
 /// When a holder was granted the lock, and its lease. Stored as bytes to avoid padding.
@@ -78,47 +50,6 @@ impl Term {
     }
 }
 
-/// A holder, stored in full.
-#[derive(Clone, Debug)]
-pub(crate) struct StoredHolder {
-    owner: StoredName,
-    token: u64,
-    mode: Mode,
-    since: Instant,
-    lease: Lease,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum StoredName {
-    Packed(Packed),
-    Long(Box<[u8]>),
-}
-
-impl StoredName {
-    fn get(&self) -> OwnerName<'_> {
-        OwnerName(match self {
-            Self::Packed(packed) => Form::Packed(*packed),
-            Self::Long(bytes) => Form::Long(bytes),
-        })
-    }
-}
-
-impl StoredHolder {
-    pub(crate) fn new(holder: Holder<'_>) -> Self {
-        let Holder { owner, token, mode, since, lease } = holder;
-        let owner = match owner.0 {
-            Form::Packed(packed) => StoredName::Packed(packed),
-            Form::Long(bytes) => StoredName::Long(bytes.into()),
-        };
-        Self { owner, token, mode, since, lease }
-    }
-
-    fn get(&self) -> Holder<'_> {
-        let Self { token, mode, since, lease, .. } = *self;
-        Holder { owner: self.owner.get(), token, mode, since, lease }
-    }
-}
-
 impl Default for Holders {
     fn default() -> Self {
         Self::None(Instant::default())
@@ -128,24 +59,56 @@ impl Default for Holders {
 impl Holders {
     /// These holders, whose tokens are at most `counter`; a lock that is free since `free_since` if there are none.
     /// `None` if two of them share a name or a token.
-    pub(crate) fn of(mut all: Vec<StoredHolder>, counter: u64, free_since: Instant) -> Option<Self> {
+    pub(crate) fn of(all: Vec<StoredHolder>, counter: u64, free_since: Instant) -> Option<Self> {
         let mut holders = Self::None(free_since);
         match &*all {
             [] => return Some(holders),
             [sole] if holders.set_sole(&sole.get(), counter) => return Some(holders),
             _ => {}
         }
-        all.sort_unstable_by_key(|holder| holder.token);
-        all.shrink_to_fit();
-        let names: BTreeSet<&StoredName> = all.iter().map(|holder| &holder.owner).collect();
-        let distinct = all.is_sorted_by(|low, high| low.token < high.token) && names.len() == all.len();
-        distinct.then_some(Self::Several(all))
+        let count = all.len();
+        let several = HolderSet::from_iter(all);
+        (several.len() == count).then_some(Self::Several(several))
     }
 
     /// All of them, in the order of their tokens. `counter` is the lock's.
     pub(crate) fn iter(&self, counter: u64) -> impl DoubleEndedIterator<Item = Holder<'_>> {
-        let several = if let Self::Several(several) = self { several.as_slice() } else { &[] };
-        self.sole(counter).into_iter().chain(several.iter().map(StoredHolder::get))
+        let several = self.several().into_iter().flat_map(HolderSet::iter);
+        self.sole(counter).into_iter().chain(several.map(StoredHolder::get))
+    }
+
+    /// The end and the token of each lease, earliest first.
+    pub(crate) fn ends(&self, counter: u64) -> impl Iterator<Item = (Instant, u64)> {
+        let sole = self.sole(counter).map(|sole| (sole.lease.ends, sole.token));
+        sole.into_iter().chain(self.several().into_iter().flat_map(HolderSet::ends))
+    }
+
+    pub(crate) fn by_owner(&self, owner: OwnerName<'_>, counter: u64) -> Option<Holder<'_>> {
+        match self {
+            Self::Several(several) => several.by_owner(owner),
+            _ => self.sole(counter).filter(|sole| sole.owner == owner),
+        }
+    }
+
+    pub(crate) fn by_token(&self, token: u64, counter: u64) -> Option<Holder<'_>> {
+        match self {
+            Self::Several(several) => several.by_token(token),
+            _ => self.sole(counter).filter(|sole| sole.token == token),
+        }
+    }
+
+    /// The mode of the holder with the highest token; exclusive if there is none.
+    pub(crate) fn mode(&self) -> Mode {
+        self.several().and_then(HolderSet::last).map_or(Mode::Exclusive, |holder| holder.mode)
+    }
+
+    /// Whether a grant in `mode` joins them. Otherwise it replaces them.
+    pub(crate) fn share_with(&self, mode: Mode) -> bool {
+        mode != Mode::Exclusive && self.mode().same_kind(mode)
+    }
+
+    const fn several(&self) -> Option<&HolderSet> {
+        if let Self::Several(several) = self { Some(several) } else { None }
     }
 
     fn sole(&self, counter: u64) -> Option<Holder<'_>> {
@@ -158,7 +121,7 @@ impl Holders {
         Some(Holder { owner: OwnerName(name), token: counter, mode: Mode::Exclusive, since, lease })
     }
 
-    pub(crate) const fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Self::None(_) => 0,
             Self::One { .. } | Self::OneWithLongName { .. } => 1,
@@ -171,21 +134,19 @@ impl Holders {
         match self {
             Self::None(since) => *since,
             Self::One { term, .. } | Self::OneWithLongName { term, .. } => term.lease().ends,
-            Self::Several(several) => {
-                several.iter().map(|holder| holder.lease.ends).max().unwrap_or_default()
-            }
+            Self::Several(several) => several.last_end().unwrap_or_default(),
         }
     }
 
-    /// Adds a holder. The lock's counter is at least its token from now on.
+    /// Adds a holder, or replaces the one of that name. The lock's counter is at least its token from now on.
     pub(crate) fn add(&mut self, holder: Holder<'_>, counter: &mut u64) {
         let before = *counter;
         *counter = before.max(holder.token);
         if matches!(self, Self::None(_)) && self.set_sole(&holder, *counter) {
             return;
         }
-        let mut several = core::mem::take(self).into_vec(before);
-        insert(&mut several, StoredHolder::new(holder));
+        let mut several = core::mem::take(self).into_set(before);
+        several.insert(StoredHolder::new(holder));
         *self = Self::Several(several);
     }
 
@@ -203,7 +164,7 @@ impl Holders {
         true
     }
 
-    fn into_vec(self, counter: u64) -> Vec<StoredHolder> {
+    fn into_set(self, counter: u64) -> HolderSet {
         if let Self::Several(several) = self {
             return several;
         }
@@ -212,7 +173,7 @@ impl Holders {
 
     /// Gives a holder another token and lease, if it is there. The lock's counter is at least its token from now on.
     pub(crate) fn change(&mut self, owner: OwnerName<'_>, token: u64, lease: Lease, counter: &mut u64) {
-        let Some(holder) = self.iter(*counter).find(|holder| holder.owner == owner) else { return };
+        let Some(holder) = self.by_owner(owner, *counter) else { return };
         if token >= *counter && !matches!(self, Self::Several(_)) {
             let changed = Term::new(holder.since, lease);
             if let Self::One { term, .. } | Self::OneWithLongName { term, .. } = self {
@@ -221,25 +182,39 @@ impl Holders {
             return;
         }
         let changed = StoredHolder::new(Holder { token, lease, ..holder });
-        let mut several = core::mem::take(self).into_vec(*counter);
-        several.retain(|holder| holder.owner != changed.owner);
-        insert(&mut several, changed);
+        let mut several = core::mem::take(self).into_set(*counter);
+        several.insert(changed);
         *self = Self::Several(several);
         *counter = token.max(*counter);
     }
 
-    /// Removes the holders for which `ended` is true. If none is left, the lock is free since `at`.
-    pub(crate) fn remove(&mut self, ended: impl Fn(&Holder<'_>) -> bool, at: Instant, counter: u64) {
-        if let Self::Several(several) = self {
-            several.retain(|holder| !ended(&holder.get()));
-            if several.len() < several.capacity() / 4 {
-                several.shrink_to_fit();
-            }
-            if several.is_empty() {
-                *self = Self::None(at);
-            }
-        } else if self.sole(counter).is_some_and(|sole| ended(&sole)) {
+    /// Removes the holder of that name. If it was the last, the lock is free since `at`.
+    pub(crate) fn remove(&mut self, owner: OwnerName<'_>, at: Instant, counter: u64) {
+        if let Some(holder) = self.by_owner(owner, counter) {
+            self.remove_known(holder.token, at);
+        }
+    }
+
+    /// The same for all holders with a token up to `max`.
+    pub(crate) fn remove_up_to(&mut self, max: u64, at: Instant, counter: u64) {
+        let tokens: Vec<u64> =
+            self.iter(counter).map(|holder| holder.token).take_while(|token| *token <= max).collect();
+        for token in tokens {
+            self.remove_known(token, at);
+        }
+    }
+
+    /// The same for all holders.
+    pub(crate) fn clear(&mut self, at: Instant) {
+        if self.len() > 0 {
             *self = Self::None(at);
+        }
+    }
+
+    fn remove_known(&mut self, token: u64, at: Instant) {
+        match self {
+            Self::Several(several) if several.len() > 1 => several.remove(token),
+            _ => *self = Self::None(at),
         }
     }
 
@@ -248,23 +223,8 @@ impl Holders {
         match self {
             Self::None(_) | Self::One { .. } => 0,
             Self::OneWithLongName { owner, .. } => owner.len(),
-            Self::Several(several) => {
-                let long_name = |holder: &StoredHolder| match &holder.owner {
-                    StoredName::Packed(_) => 0,
-                    StoredName::Long(bytes) => bytes.len(),
-                };
-                several.capacity() * size_of::<StoredHolder>() + several.iter().map(long_name).sum::<usize>()
-            }
+            Self::Several(several) => several.heap_bytes(),
         }
-    }
-}
-
-/// Inserts a holder in the order of tokens. It replaces one with the same token.
-fn insert(several: &mut Vec<StoredHolder>, new: StoredHolder) {
-    let place = several.partition_point(|other| other.token < new.token);
-    match several.get_mut(place) {
-        Some(other) if other.token == new.token => *other = new,
-        _ => several.insert(place, new),
     }
 }
 
@@ -307,13 +267,15 @@ mod tests {
             &[held(b"a", 3, Mode::Shared), held(LONG, 8, Mode::Shared), held(LONG_TOO, 9, Mode::Shared)],
             2,
         );
-        let capacity = |all: &Holders| if let Holders::Several(list) = all { list.capacity() } else { 0 };
+        let capacity = |all: &Holders| {
+            if let Holders::Several(HolderSet::List(list)) = all { list.capacity() } else { 0 }
+        };
         let list = capacity(&all) * size_of::<StoredHolder>();
         assert_eq!(all.heap_bytes(), list + LONG.len() + LONG_TOO.len());
         for token in 10..50_u64 {
             all.add(held(&token.to_le_bytes(), token, Mode::Shared), &mut { counter });
         }
-        all.remove(|holder| holder.token > 3, Instant::default(), 50);
+        all.remove_up_to(48, Instant::default(), 50);
         assert!(all.len() == 1 && capacity(&all) < 8, "the list gives memory back");
     }
 
@@ -339,7 +301,7 @@ mod tests {
                 all.change(OwnerName::new(name), token, lease, &mut counter);
                 assert_eq!(counter, raised);
                 assert!(all.iter(counter).eq([Holder { token, lease, ..before }]), "{all:?}");
-                all.remove(|holder| holder.owner == OwnerName::new(name), Instant::from_micros(1), counter);
+                all.remove(OwnerName::new(name), Instant::from_micros(1), counter);
                 assert!(all.len() == 0 && all.last_end() == Instant::from_micros(1));
             }
         }

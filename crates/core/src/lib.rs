@@ -17,6 +17,8 @@ pub mod error;
 pub mod event;
 pub mod fence;
 pub mod histogram;
+mod holder;
+mod holder_set;
 mod holders;
 pub mod idle_schedule;
 pub mod ids;

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use crate::clock::Instant;
 use crate::error::{RecordKind, Refusal};
 use crate::event::Event;
-pub use crate::holders::Holder;
+pub use crate::holder::Holder;
 use crate::holders::Holders;
 use crate::idle_schedule::ScheduledTick;
 use crate::ids::{Mode, Token};
@@ -55,7 +55,12 @@ impl Lock {
     /// The mode of the last grant among the holders in the record; exclusive if there is none.
     #[must_use]
     pub fn mode(&self) -> Mode {
-        self.holders().next_back().map_or(Mode::Exclusive, |holder| holder.mode)
+        self.holders.mode()
+    }
+
+    /// Whether a grant in `mode` joins the holders in the record. Otherwise it replaces them.
+    pub(crate) fn shares_with(&self, mode: Mode) -> bool {
+        self.holders.share_with(mode)
     }
 
     /// All holders in the record, expired ones included, in the order of their tokens.
@@ -65,7 +70,7 @@ impl Lock {
 
     /// How many holders are in the record.
     #[must_use]
-    pub const fn holder_count(&self) -> usize {
+    pub fn holder_count(&self) -> usize {
         self.holders.len()
     }
 
@@ -77,32 +82,42 @@ impl Lock {
     /// The holder of that name, if its lease is live at `now`.
     #[must_use]
     pub fn live_holder(&self, owner: OwnerName<'_>, now: Instant) -> Option<Holder<'_>> {
-        self.live(now).find(|holder| holder.owner == owner)
+        self.holder(owner).filter(|holder| holder.is_live(now))
+    }
+
+    /// The holder in the record that has this name.
+    pub(crate) fn holder(&self, owner: OwnerName<'_>) -> Option<Holder<'_>> {
+        self.holders.by_owner(owner, self.counter)
     }
 
     /// The holder in the record that has this token.
     #[must_use]
     pub fn holder_of(&self, token: Token) -> Option<Holder<'_>> {
-        self.holders().find(|holder| holder.token == token.get())
+        self.holders.by_token(token.get(), self.counter)
     }
 
-    /// The names of the holders in the record whose lease has expired at `now`.
+    /// The names of the holders in the record whose lease has expired at `now`: the first [`limits::EXPIRED_AT_ONCE`].
     #[must_use]
     pub fn expired(&self, now: Instant) -> Vec<Box<[u8]>> {
-        let expired = self.holders().filter(|holder| !holder.is_live(now));
+        let tokens = self.expired_tokens(now).take(limits::EXPIRED_AT_ONCE);
+        let expired = tokens.filter_map(|token| self.holders.by_token(token, self.counter));
         expired.map(|holder| (*holder.owner.bytes()).into()).collect()
     }
 
     /// How many holders are in the record whose lease has expired at `now`.
     #[must_use]
     pub fn expired_count(&self, now: Instant) -> usize {
-        self.holders().filter(|holder| !holder.is_live(now)).count()
+        self.expired_tokens(now).count()
+    }
+
+    fn expired_tokens(&self, now: Instant) -> impl Iterator<Item = u64> {
+        self.holders.ends(self.counter).map_while(move |(ends, token)| (ends <= now).then_some(token))
     }
 
     /// When the next live lease ends.
     #[must_use]
     pub fn next_end(&self, now: Instant) -> Option<Instant> {
-        self.live(now).map(|holder| holder.lease.ends).min()
+        self.holders.ends(self.counter).map(|(ends, _)| ends).find(|ends| *ends > now)
     }
 
     /// Whether a request of `mode` fits beside the live holders.
@@ -114,13 +129,12 @@ impl Lock {
     /// When a request of `mode` fits if no holder releases before its lease ends; `now` if it fits already.
     #[must_use]
     pub fn fits_from(&self, mode: Mode, now: Instant) -> Instant {
-        let must_leave = mode.must_leave(self.mode(), self.live(now).count());
-        if must_leave == 0 {
-            return now;
+        // Expired holders count here, and are the first to leave.
+        match mode.must_leave(self.mode(), self.holder_count()) {
+            0 => now,
+            all if all == self.holder_count() => self.last_end().max(now),
+            some => self.holders.ends(self.counter).nth(some - 1).map_or(now, |(ends, _)| ends.max(now)),
         }
-        let mut ends: Vec<Instant> = self.live(now).map(|holder| holder.lease.ends).collect();
-        ends.sort_unstable();
-        ends.get(must_leave - 1).copied().unwrap_or(now)
     }
 
     /// Since when the lock is free; `None` while a lease is live.
@@ -185,15 +199,17 @@ impl Lock {
         let Self { counter, holders, .. } = self;
         match *event {
             Event::Granted { owner, token, mode, at, lease } => {
-                holders.remove(|other| other.is_replaced_by(owner, mode), at, *counter);
+                if !holders.share_with(mode) {
+                    holders.clear(at);
+                }
                 holders.add(Holder { owner, token, mode, since: at, lease }, counter);
                 self.grants = self.grants.saturating_add(1);
             }
             Event::Extended { owner, token, lease } => holders.change(owner, token, lease, counter),
-            Event::Ended { owner, at } => holders.remove(|holder| holder.owner == owner, at, *counter),
-            Event::BrokenUpTo { max, at } => holders.remove(|holder| holder.token <= max, at, *counter),
+            Event::Ended { owner, at } => holders.remove(owner, at, *counter),
+            Event::BrokenUpTo { max, at } => holders.remove_up_to(max, at, *counter),
             Event::Broken { counter: used_up, at } => {
-                holders.remove(|_| true, at, *counter);
+                holders.clear(at);
                 *counter = used_up.max(*counter);
             }
         }

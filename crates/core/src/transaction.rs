@@ -171,14 +171,16 @@ impl<H> Transaction<'_, H> {
         }
         let token = self.issuer.next(self.lock.counter(), min, self.now)?;
         // This grant joins the holders in the record, so expired ones leave: some at a time, as there can be thousands.
-        if mode != Mode::Exclusive && self.lock.mode().same_kind(mode) {
-            for expired in self.lock.expired(at).iter().take(limits::EXPIRED_AT_ONCE) {
+        if self.lock.shares_with(mode) {
+            for expired in &self.lock.expired(at) {
                 let expired = OwnerName::new(expired);
-                self.note_lost(|holder| holder.owner == expired);
+                self.note_lost_by(expired);
                 self.apply(&Event::Ended { owner: expired, at });
             }
+            self.note_lost_by(owner);
+        } else if self.lock.holder_count() > 0 {
+            self.note_lost(|_| true);
         }
-        self.note_lost(|holder| holder.is_replaced_by(owner, mode));
         self.changes.notices.push(Notice::Granted);
         self.apply(&Event::Granted { owner, token: token.get(), mode, at, lease: asked });
         Ok(Grant { token, ttl_ms: ttl.ms(), renewed: false })
@@ -215,6 +217,13 @@ impl<H> Transaction<'_, H> {
         for holder in self.lock.holders().filter(is_removed) {
             self.changes.notices.push(Notice::lost(&holder, self.now.mono));
         }
+    }
+
+    /// The same for one holder, if it is in the record.
+    fn note_lost_by(&mut self, owner: OwnerName<'_>) {
+        self.changes
+            .notices
+            .extend(self.lock.holder(owner).map(|holder| Notice::lost(&holder, self.now.mono)));
     }
 
     fn apply(&mut self, event: &Event<'_>) {

@@ -8,5 +8,5 @@ mod record;
 mod replication;
 
 pub use crate::bytes::{Corrupt, Reader, VERSION, put_bytes, put_number};
-pub use record::{read_fence, read_highest, read_lock, write_fence, write_highest, write_lock};
+pub use record::{has_floor, read_fence, read_highest, read_lock, write_fence, write_highest, write_lock};
 pub use replication::{Change, Changes, FenceUpdate, read_changes};

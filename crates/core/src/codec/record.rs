@@ -6,7 +6,8 @@ use super::{Corrupt, Reader, put_bytes, put_number};
 use crate::clock::{Instant, Now, Wall};
 use crate::event::Lease;
 use crate::fence::Fence;
-use crate::holders::{Holders, StoredHolder};
+use crate::holder::StoredHolder;
+use crate::holders::Holders;
 use crate::ids::{Mode, Token};
 use crate::limits;
 use crate::lock::{Holder, Lock};
@@ -151,6 +152,13 @@ pub fn read_highest(bytes: &[u8]) -> Result<u64, Corrupt> {
     }
     reader.end()?;
     Ok(highest)
+}
+
+/// Whether aux data has a floor, and is therefore from the first release.
+#[must_use]
+pub fn has_floor(bytes: &[u8]) -> bool {
+    let mut reader = Reader::new(bytes);
+    reader.version().is_ok() && reader.number().is_ok() && read_floor(&mut reader).is_ok()
 }
 
 /// Reads a server's floor, as only the first release wrote it.

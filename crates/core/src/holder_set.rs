@@ -1,0 +1,157 @@
+//! Several holders of one lock. A few are kept in a list, which is small. Many are indexed, so that no command reads them all.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use crate::clock::Instant;
+use crate::holder::{Holder, StoredHolder, StoredName};
+use crate::owner::OwnerName;
+
+/// More holders than this are indexed.
+const LIST_MAX: usize = 64;
+/// The nodes of a B-tree are about half full.
+const TREE_OVERHEAD: usize = 2;
+
+/// No two holders share a name or a token.
+#[derive(Clone, Debug)]
+pub(crate) enum HolderSet {
+    /// In the order of their tokens.
+    List(Vec<StoredHolder>),
+    Indexed(Box<Index>),
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Index {
+    by_token: BTreeMap<u64, StoredHolder>,
+    tokens: BTreeMap<StoredName, u64>,
+    ends: BTreeSet<(Instant, u64)>,
+}
+
+impl Index {
+    fn insert(&mut self, holder: StoredHolder) {
+        self.tokens.insert(holder.owner.clone(), holder.token);
+        self.ends.insert((holder.lease.ends, holder.token));
+        self.by_token.insert(holder.token, holder);
+    }
+
+    fn remove(&mut self, token: u64) {
+        if let Some(holder) = self.by_token.remove(&token) {
+            self.tokens.remove(&holder.owner);
+            self.ends.remove(&(holder.lease.ends, token));
+        }
+    }
+}
+
+impl FromIterator<StoredHolder> for HolderSet {
+    fn from_iter<I: IntoIterator<Item = StoredHolder>>(holders: I) -> Self {
+        let holders = holders.into_iter();
+        let mut set = Self::List(Vec::with_capacity(holders.size_hint().0.min(LIST_MAX)));
+        holders.for_each(|holder| set.insert(holder));
+        set
+    }
+}
+
+impl HolderSet {
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::List(list) => list.len(),
+            Self::Indexed(index) => index.by_token.len(),
+        }
+    }
+
+    /// In the order of their tokens.
+    pub(crate) fn iter(&self) -> Box<dyn DoubleEndedIterator<Item = &StoredHolder> + '_> {
+        match self {
+            Self::List(list) => Box::new(list.iter()),
+            Self::Indexed(index) => Box::new(index.by_token.values()),
+        }
+    }
+
+    /// The end and the token of each lease, earliest first.
+    pub(crate) fn ends(&self) -> Box<dyn Iterator<Item = (Instant, u64)> + '_> {
+        match self {
+            Self::List(list) => {
+                let mut ends: Vec<_> = list.iter().map(|holder| (holder.lease.ends, holder.token)).collect();
+                ends.sort_unstable();
+                Box::new(ends.into_iter())
+            }
+            Self::Indexed(index) => Box::new(index.ends.iter().copied()),
+        }
+    }
+
+    pub(crate) fn last_end(&self) -> Option<Instant> {
+        match self {
+            Self::List(list) => list.iter().map(|holder| holder.lease.ends).max(),
+            Self::Indexed(index) => index.ends.last().map(|(ends, _)| *ends),
+        }
+    }
+
+    /// The holder with the highest token.
+    pub(crate) fn last(&self) -> Option<Holder<'_>> {
+        match self {
+            Self::List(list) => list.last().map(StoredHolder::get),
+            Self::Indexed(index) => index.by_token.last_key_value().map(|(_, holder)| holder.get()),
+        }
+    }
+
+    pub(crate) fn by_token(&self, token: u64) -> Option<Holder<'_>> {
+        match self {
+            Self::List(list) => list.iter().find(|holder| holder.token == token).map(StoredHolder::get),
+            Self::Indexed(index) => index.by_token.get(&token).map(StoredHolder::get),
+        }
+    }
+
+    pub(crate) fn by_owner(&self, owner: OwnerName<'_>) -> Option<Holder<'_>> {
+        match self {
+            Self::List(list) => list.iter().map(StoredHolder::get).find(|holder| holder.owner == owner),
+            Self::Indexed(index) => self.by_token(*index.tokens.get(&StoredName::new(owner))?),
+        }
+    }
+
+    /// Replaces the holders with the same name or token.
+    pub(crate) fn insert(&mut self, new: StoredHolder) {
+        match self {
+            Self::List(list) => {
+                list.retain(|other| other.token != new.token && other.owner != new.owner);
+                list.insert(list.partition_point(|other| other.token < new.token), new);
+                if list.len() > LIST_MAX {
+                    let mut index = Box::<Index>::default();
+                    list.drain(..).for_each(|holder| index.insert(holder));
+                    *self = Self::Indexed(index);
+                }
+            }
+            Self::Indexed(index) => {
+                if let Some(token) = index.tokens.get(&new.owner) {
+                    index.remove(*token);
+                }
+                index.remove(new.token);
+                index.insert(new);
+            }
+        }
+    }
+
+    pub(crate) fn remove(&mut self, token: u64) {
+        match self {
+            Self::List(list) => {
+                list.retain(|holder| holder.token != token);
+                if list.len() < list.capacity() / 4 {
+                    list.shrink_to_fit();
+                }
+            }
+            Self::Indexed(index) => index.remove(token),
+        }
+    }
+
+    /// For an index, an estimate.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        let names: usize = self.iter().map(|holder| holder.owner.heap_bytes()).sum();
+        match self {
+            Self::List(list) => list.capacity() * size_of::<StoredHolder>() + names,
+            Self::Indexed(_) => {
+                let entries = size_of::<((u64, StoredHolder), (StoredName, u64), (Instant, u64))>();
+                self.len() * entries * TREE_OVERHEAD + 2 * names
+            }
+        }
+    }
+}

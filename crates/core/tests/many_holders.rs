@@ -1,0 +1,62 @@
+//! Compares a lock with a plain list while it grows past the size at which its holders are indexed.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
+
+use lockfence_core::clock::Instant;
+use lockfence_core::event::{Event, Lease};
+use lockfence_core::ids::{Mode, Token};
+use lockfence_core::lock::{Holder, Lock};
+use lockfence_core::owner::OwnerName;
+use proptest::collection::vec;
+use proptest::strategy::{Strategy, ValueTree};
+use proptest::test_runner::TestRunner;
+
+const OWNERS: usize = 200;
+const NOW: Instant = Instant::from_micros(100);
+
+#[test]
+fn many_holders_behave_like_a_list() {
+    let names: Vec<String> = (0..OWNERS).map(|n| format!("{n}{}", "-".repeat(n % 30))).collect();
+    let steps = vec((0..10, 0..OWNERS, 1..1000_u64, 0..300_i64), 2000);
+    let (mut lock, mut list) = (Lock::default(), Vec::<Holder<'_>>::new());
+    for (action, name, token, ends) in steps.new_tree(&mut TestRunner::deterministic()).unwrap().current() {
+        let (owner, mode, at) = (OwnerName::new(names[name].as_bytes()), Mode::Limit(1000), NOW);
+        let lease = Lease { ends: Instant::from_micros(ends), length_ms: 1 };
+        let event = match action {
+            0 => Event::BrokenUpTo { max: token / 20, at },
+            1 | 2 => Event::Ended { owner, at },
+            3 | 4 => Event::Extended { owner, token, lease },
+            _ => Event::Granted { owner, token, mode, at, lease },
+        };
+        lock.apply(&event);
+        match event {
+            Event::BrokenUpTo { max, .. } => list.retain(|holder| holder.token > max),
+            Event::Ended { .. } => list.retain(|holder| holder.owner != owner),
+            Event::Extended { .. } if list.iter().all(|holder| holder.owner != owner) => {}
+            _ => {
+                list.retain(|holder| holder.owner != owner && holder.token != token);
+                list.push(Holder { owner, token, mode, since: at, lease });
+                list.sort_by_key(|holder| holder.token);
+            }
+        }
+        assert_same(&lock, &list);
+    }
+    assert!(list.len() > 100, "only {} holders", list.len());
+}
+
+fn assert_same(lock: &Lock, list: &[Holder<'_>]) {
+    assert!(lock.holders().eq(list.iter().copied()));
+    for holder in list {
+        assert_eq!(lock.holder_of(Token::new(holder.token).unwrap()), Some(*holder));
+        assert_eq!(lock.live_holder(holder.owner, NOW), holder.is_live(NOW).then_some(*holder));
+    }
+    let mut ends: Vec<Instant> =
+        list.iter().map(|holder| holder.lease.ends).filter(|ends| *ends > NOW).collect();
+    ends.sort();
+    assert_eq!(lock.expired_count(NOW), list.len() - ends.len());
+    assert_eq!(lock.next_end(NOW), ends.first().copied());
+    for (mode, beside) in
+        [(Mode::Exclusive, 0), (Mode::Shared, 0), (Mode::Limit(5), 4), (Mode::Limit(80), 79)]
+    {
+        assert_eq!(lock.fits_from(mode, NOW), *ends.iter().nth_back(beside).unwrap_or(&NOW), "{mode:?}");
+    }
+}
