@@ -7,30 +7,25 @@ use std::ffi::c_void;
 use lockfence_core::queue::Outcome;
 use redis_module::raw;
 
-use crate::ffi::{Ctx, api, guard, has_redis_slot_migration, slot_of};
-use crate::{clock, incomplete, periodic, state, waiters, warnings};
+use crate::ffi::{Ctx, EventHandler, guard, has_redis_slot_migration, slot_of};
+use crate::{clock, first_release, incomplete, outbox, periodic, state, waiters, warnings};
 
 /// Subscribes to all of them.
 pub(crate) fn subscribe(ctx: Ctx) -> bool {
-    let mut handlers: Vec<(u64, raw::RedisModuleEventCallback)> = vec![
-        (raw::REDISMODULE_EVENT_REPLICATION_ROLE_CHANGED, Some(role_changed)),
-        (raw::REDISMODULE_EVENT_LOADING, Some(loading)),
-        (raw::REDISMODULE_EVENT_FLUSHDB, Some(flushed)),
-        (raw::REDISMODULE_EVENT_SWAPDB, Some(swapped)),
-        (raw::REDISMODULE_EVENT_CRON_LOOP, Some(cron)),
-        (raw::REDISMODULE_EVENT_CONFIG, Some(settings_changed)),
+    let mut handlers: Vec<(u64, EventHandler)> = vec![
+        (raw::REDISMODULE_EVENT_REPLICATION_ROLE_CHANGED, role_changed),
+        (raw::REDISMODULE_EVENT_LOADING, loading),
+        (raw::REDISMODULE_EVENT_FLUSHDB, flushed),
+        (raw::REDISMODULE_EVENT_SWAPDB, swapped),
+        (raw::REDISMODULE_EVENT_CRON_LOOP, cron),
+        (raw::REDISMODULE_EVENT_CONFIG, settings_changed),
     ];
     // Valkey uses these numbers for other events. It removes the keys of a slot one by one, as DEL does.
     if has_redis_slot_migration() {
-        handlers.push((raw::REDISMODULE_EVENT_CLUSTER_SLOT_MIGRATION, Some(slots_migrated)));
-        handlers.push((raw::REDISMODULE_EVENT_CLUSTER_SLOT_MIGRATION_TRIM, Some(slots_trimmed)));
+        handlers.push((raw::REDISMODULE_EVENT_CLUSTER_SLOT_MIGRATION, slots_migrated));
+        handlers.push((raw::REDISMODULE_EVENT_CLUSTER_SLOT_MIGRATION_TRIM, slots_trimmed));
     }
-    handlers.into_iter().all(|(id, handler)| {
-        let event = raw::RedisModuleEvent { id, dataver: 1 };
-        // SAFETY: the handler has the signature that the server calls it with.
-        let status = unsafe { api!(RedisModule_SubscribeToServerEvent(ctx.raw(), event, handler)) };
-        status as isize == raw::REDISMODULE_OK
-    })
+    handlers.into_iter().all(|(id, handler)| ctx.on_event(id, handler))
 }
 
 unsafe extern "C" fn role_changed(
@@ -66,6 +61,9 @@ unsafe extern "C" fn loading(
         let sync_begins = step == raw::REDISMODULE_SUBEVENT_LOADING_REPL_START;
         let was_in_full_sync =
             state::with(|state| std::mem::replace(&mut state.is_in_full_sync, sync_begins));
+        if sync_begins {
+            first_release::end();
+        }
         if step != raw::REDISMODULE_SUBEVENT_LOADING_ENDED {
             return;
         }
@@ -173,8 +171,12 @@ unsafe extern "C" fn settings_changed(
     _step: u64,
     _data: *mut c_void,
 ) {
-    // SAFETY: the server passes a context.
-    guard(|| warnings::check_eviction(unsafe { Ctx::new(ctx) }));
+    guard(|| {
+        // SAFETY: the server passes a context.
+        let ctx = unsafe { Ctx::new(ctx) };
+        warnings::check_eviction(ctx);
+        outbox::check_settings(ctx);
+    });
 }
 
 unsafe extern "C" fn cron(

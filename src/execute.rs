@@ -4,6 +4,7 @@ use std::ffi::c_void;
 
 use lockfence_core::clock::{Instant, Now};
 use lockfence_core::codec::Changes;
+use lockfence_core::idle_schedule::ScheduledTick;
 use lockfence_core::incidents::Client;
 use lockfence_core::lock::Lock;
 use lockfence_core::notice::Notice;
@@ -13,11 +14,10 @@ use lockfence_core::transaction::Transaction;
 use redis_module::raw;
 
 use crate::ffi::{AbortOnPanic, BlockedClient, Ctx, Key, REPLAYS, ServerStr, api, guard, server_flags};
-use crate::persistence::LF_LOG;
-use crate::records::{LockRecord, Value, store_lock, value};
+use crate::records::{LF_LOG, LockRecord, Value, store_lock, value};
 use crate::reply::Failure;
 use crate::state::{self, State};
-use crate::{clock, monitor, timer, waiters};
+use crate::{clock, first_release, monitor, timer, waiters};
 
 /// Minimum delay before a queue is checked again: the transaction has just served it.
 const MIN_RECHECK_MS: u64 = 1;
@@ -136,5 +136,9 @@ fn leave_key(db: u32, name: &[u8], record: &mut LockRecord) {
         state.idle_schedule.forget(db, name, record.lock().scheduled);
         state.issuer.record_removed(record.lock().counter());
     });
-    record.change(Lock::leave_key);
+    if first_release::is_replaying() {
+        record.change(|lock| lock.scheduled = ScheduledTick::default());
+    } else {
+        record.change(Lock::leave_key);
+    }
 }

@@ -2,8 +2,9 @@
 //! accepts no token until a full sync or LF.RESUME.
 //!
 //! An RDB file or a rewritten AOF does not show that a change is missing, and on Redis 7.0 the module can add no AUX data. So
-//! an empty file beside the RDB file keeps this state across restarts.
+//! an empty file beside the RDB file keeps this state across restarts, and a primary tells its replicas.
 
+use std::ffi::CStr;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -12,6 +13,9 @@ use lockfence_core::queue::Outcome;
 
 use crate::ffi::{Ctx, Level, log};
 use crate::{state, waiters};
+
+/// The internal command that passes the state on to replicas.
+const LF_INCOMPLETE: &CStr = c"LF.INCOMPLETE";
 
 /// The server's working directory is its `dir`, which several servers may share.
 fn marker(ctx: Ctx) -> String {
@@ -46,6 +50,13 @@ pub(crate) fn restore(ctx: Ctx) {
     let marker = marker(ctx);
     if Path::new(&marker).exists() {
         enter(ctx, &format!("the file {marker} shows that an earlier run could not apply a change"));
+    }
+}
+
+/// For each run of a primary's cron: a replica may have copied the data since the last one.
+pub(crate) fn announce(ctx: Ctx) {
+    if state::with(|state| state.unapplied_changes > 0) {
+        ctx.send_to_replicas(LF_INCOMPLETE);
     }
 }
 

@@ -13,6 +13,8 @@ mod state;
 #[allow(unsafe_code, reason = "casts the values that the server keeps")]
 mod records;
 
+#[allow(unsafe_code, reason = "the callback of key events")]
+mod first_release;
 #[allow(unsafe_code, reason = "callbacks of the data types")]
 mod persistence;
 #[allow(unsafe_code, reason = "callbacks of the data types")]
@@ -23,7 +25,7 @@ mod reply;
 mod timer;
 mod warnings;
 
-#[allow(unsafe_code, reason = "the callback of a timer")]
+#[allow(unsafe_code, reason = "callbacks of timers and the event loop")]
 mod outbox;
 #[allow(unsafe_code, reason = "the callbacks of blocked clients")]
 mod waiters;

@@ -1,8 +1,8 @@
 //! Gives the server the answers to waiting clients.
 //!
 //! The server sends such an answer after the commands that it has already read. If one of those is CLIENT UNBLOCK, Redis 7.0
-//! sends no reply at all, and 7.2 crashes (redis#13015). So these servers get the answers from a timer, which runs after the
-//! commands, in the same turn of the event loop. Only a long pipeline over TLS can still get a command in between.
+//! sends no reply at all, and 7.2 crashes (redis#13015). So these servers get the answers after the commands, in the same turn
+//! of the event loop. Redis 7.0 has an event at just that point; 7.2 has only its timers.
 
 use std::ffi::c_void;
 
@@ -13,22 +13,38 @@ use crate::state::{self, Delivery, ReplyData};
 
 /// The delivery that is safe on this server.
 pub(crate) fn choose_delivery(ctx: Ctx) -> Delivery {
-    // Commands that I/O threads have read run after the timers.
-    let threads_read = || ctx.setting("io-threads-do-reads").as_deref() != Some("no");
     match server_version() {
-        [7, 2, _] if threads_read() => Delivery::WithoutClientUnblock,
-        [7, 0 | 2, _] => Delivery::ByTimer(ctx.detached()),
+        [7, 0, _] => Delivery::BeforeSleep(ctx.detached()),
+        [7, 2, _] => Delivery::ByTimer(ctx.detached()),
         _ => Delivery::AtOnce,
+    }
+}
+
+/// Disables CLIENT UNBLOCK if commands can run after the timers: those from I/O threads, and some from TLS connections. It stays
+/// disabled, because connections outlive the setting.
+pub(crate) fn check_settings(ctx: Ctx) {
+    let differs = |name, value| ctx.setting(name).as_deref() != Some(value);
+    if state::with(|state| matches!(state.delivery, Delivery::ByTimer(_)))
+        && (differs("io-threads-do-reads", "no") || differs("tls-port", "0"))
+    {
+        state::with(|state| state.ignores_client_unblock = true);
     }
 }
 
 /// Ends the wait of a client.
 pub(crate) fn send(client: BlockedClient, reply: Box<ReplyData>) {
     state::with(|state| {
-        let Delivery::ByTimer(ctx) = state.delivery else { return client.answer(reply) };
-        if state.outbox.is_empty() {
-            Timer::start(ctx, 0, Some(timer_fired));
-            wake_event_loop();
+        match state.delivery {
+            Delivery::AtOnce => return client.answer(reply),
+            _ if !state.outbox.is_empty() => {}
+            Delivery::ByTimer(ctx) => {
+                Timer::start(ctx, 0, Some(timer_fired));
+                wake_event_loop();
+            }
+            Delivery::BeforeSleep(ctx) => {
+                ctx.on_event(raw::REDISMODULE_EVENT_EVENTLOOP, event_loop_turned);
+                wake_event_loop();
+            }
         }
         state.outbox.push((client, reply));
     });
@@ -41,8 +57,15 @@ pub(crate) fn find(client: BlockedClient) -> Option<Box<ReplyData>> {
     })
 }
 
-/// Gives the server all answers. Only for timers and the cron.
-pub(crate) fn flush() {
+/// Stands in for a timer that is late because the wall clock was set back.
+pub(crate) fn cron() {
+    if state::with(|state| matches!(state.delivery, Delivery::ByTimer(_))) {
+        flush();
+    }
+}
+
+/// Gives the server all answers.
+fn flush() {
     for (client, reply) in state::with(|state| std::mem::take(&mut state.outbox)) {
         client.answer(reply);
     }
@@ -50,4 +73,31 @@ pub(crate) fn flush() {
 
 unsafe extern "C" fn timer_fired(_ctx: *mut raw::RedisModuleCtx, _data: *mut c_void) {
     guard(flush);
+}
+
+unsafe extern "C" fn event_loop_turned(
+    ctx: *mut raw::RedisModuleCtx,
+    _event: raw::RedisModuleEvent,
+    step: u64,
+    _data: *mut c_void,
+) {
+    guard(|| {
+        if step == raw::REDISMODULE_SUBEVENT_EVENTLOOP_BEFORE_SLEEP
+            && state::with(|state| !state.outbox.is_empty())
+        {
+            flush();
+            // SAFETY: the server passes a context.
+            Timer::start(unsafe { Ctx::new(ctx) }, 0, Some(unsubscribe));
+        }
+    });
+}
+
+/// The event costs time in every turn. Its own handler cannot unsubscribe: the server would then use freed memory.
+unsafe extern "C" fn unsubscribe(ctx: *mut raw::RedisModuleCtx, _data: *mut c_void) {
+    guard(|| {
+        if state::with(|state| state.outbox.is_empty()) {
+            // SAFETY: the server passes a context.
+            unsafe { Ctx::new(ctx) }.stop_event(raw::REDISMODULE_EVENT_EVENTLOOP);
+        }
+    });
 }

@@ -13,9 +13,9 @@ use lockfence_core::wait_queues::DbKey;
 use redis_module::raw;
 
 use crate::commands::run_handover;
-use crate::ffi::{Ctx, Key, guard, must_not_write};
+use crate::ffi::{Ctx, Key, REPLAYS, guard, must_not_write};
 use crate::records::{Value, value};
-use crate::{clock, monitor, outbox, state, timer, waiters};
+use crate::{clock, first_release, incomplete, monitor, outbox, state, timer, waiters};
 
 /// Delay before the next try while nothing may be written.
 const PAUSED_MS: u64 = 10;
@@ -40,7 +40,11 @@ pub(crate) unsafe extern "C" fn timer_fired(ctx: *mut raw::RedisModuleCtx, _data
 /// Called by the server's cron, ten times a second. Stands in for a timer that is late because the wall clock was set back,
 /// and sets the timer for work that came without a command: from a file, a replication link, a change of role.
 pub(crate) fn cron(ctx: Ctx) {
-    outbox::flush();
+    outbox::cron();
+    if ctx.flags() & REPLAYS == 0 && !must_not_write() {
+        first_release::announce_end(ctx);
+        incomplete::announce(ctx);
+    }
     let now = clock::now().mono;
     if !state::with(|state| state.timer.as_ref().is_some_and(|(_, due)| now > due.plus_ms(2))) {
         return timer::arm(ctx);

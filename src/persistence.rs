@@ -1,18 +1,15 @@
 //! RDB files, DUMP payloads and the rewritten AOF, in the formats of [`lockfence_core::codec`]. Input may be malicious: any
 //! client can send a payload with RESTORE.
 
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{c_char, c_int, c_void};
 
 use lockfence_core::codec::{self, Changes, Corrupt, FenceUpdate};
 use lockfence_core::fence::Fence;
 use redis_module::raw;
 
 use crate::ffi::{Level, REPLAYS, ServerStr, api, guard, is_in_foreign_slot, log, server_flags};
-use crate::records::LockRecord;
-use crate::{clock, state};
-
-/// The internal command `LF.LOG key changes`: what happened to a lock or fence, for replicas and the AOF.
-pub(crate) const LF_LOG: &CStr = c"LF.LOG";
+use crate::records::{LF_LOG, LockRecord};
+use crate::{clock, first_release, state};
 
 pub(crate) const VERSION: c_int = codec::VERSION as c_int;
 
@@ -85,6 +82,9 @@ pub(crate) unsafe extern "C" fn load_aux(io: *mut raw::RedisModuleIO, version: c
     let read = |bytes: &[u8]| {
         let highest = codec::read_highest(bytes).map_err(corrupt)?;
         state::with(|state| state.issuer.observe(highest));
+        if codec::has_floor(bytes) {
+            first_release::begin();
+        }
         Ok(())
     };
     // SAFETY: `io` is what the server passed.

@@ -1,5 +1,6 @@
 //! The values of the two data types, and how to read them from a key and store them there.
 
+use std::ffi::CStr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
 use lockfence_core::fence::Fence;
@@ -7,6 +8,9 @@ use lockfence_core::lock::Lock;
 use redis_module::raw;
 
 use crate::ffi::{Key, Stored};
+
+/// The internal command `LF.LOG key changes`: what happened to a lock or fence, for replicas and the AOF.
+pub(crate) const LF_LOG: &CStr = c"LF.LOG";
 
 static LOCK: AtomicPtr<raw::RedisModuleType> = AtomicPtr::new(std::ptr::null_mut());
 static FENCE: AtomicPtr<raw::RedisModuleType> = AtomicPtr::new(std::ptr::null_mut());

@@ -97,8 +97,8 @@ pub(crate) enum Delivery {
     AtOnce,
     /// By a timer in this context.
     ByTimer(Ctx),
-    /// At once, and CLIENT UNBLOCK has no effect.
-    WithoutClientUnblock,
+    /// By an event that is subscribed to in this context.
+    BeforeSleep(Ctx),
 }
 
 /// Flags of a command that FENCE.CALL runs.
@@ -118,6 +118,15 @@ pub(crate) struct Warned {
     pub(crate) evictable: bool,
 }
 
+/// See [`crate::first_release`].
+#[derive(Debug, Default)]
+pub(crate) struct FirstRelease {
+    /// Whether it wrote the current part of the AOF or the replication stream.
+    pub(crate) is_writer: bool,
+    /// The context that may subscribe to key events, until it has done so.
+    pub(crate) subscriber: Option<Ctx>,
+}
+
 /// The module's state.
 #[derive(Debug, Default)]
 pub(crate) struct State {
@@ -135,6 +144,8 @@ pub(crate) struct State {
     /// The one timer, and when it fires.
     pub(crate) timer: Option<(Timer, Instant)>,
     pub(crate) delivery: Delivery,
+    /// Whether CLIENT UNBLOCK could crash this server, and therefore has no effect on waiters.
+    pub(crate) ignores_client_unblock: bool,
     /// Answers that the server has not got yet.
     pub(crate) outbox: Vec<(BlockedClient, Box<ReplyData>)>,
     pub(crate) key_lookup: KeyLookup,
@@ -146,6 +157,7 @@ pub(crate) struct State {
     pub(crate) unapplied_changes: u64,
     /// Whether the data that is being loaded comes from a primary.
     pub(crate) is_in_full_sync: bool,
+    pub(crate) first_release: FirstRelease,
     pub(crate) stats: Stats,
     pub(crate) incidents: Incidents,
     pub(crate) warned: Warned,

@@ -17,7 +17,7 @@ use redis_module::raw;
 use crate::ffi::{BlockedClient, Callbacks, Ctx, Key, guard};
 use crate::records::{Value, value};
 use crate::reply::{self, Failure};
-use crate::state::{self, Delivery, PendingGrant, ReplyData, State};
+use crate::state::{self, PendingGrant, ReplyData, State};
 use crate::{clock, outbox, timer};
 
 impl ReplyData {
@@ -57,7 +57,7 @@ pub(crate) fn enqueue(
             Capacity { all: state.config.max_waiters, per_lock: state.config.max_waiters_per_lock };
         state.queues.check_capacity(db, name, capacity).inspect_err(|_| state.stats.queue_full += 1)
     })?;
-    let can_unblock = state::with(|state| !matches!(state.delivery, Delivery::WithoutClientUnblock));
+    let can_unblock = state::with(|state| !state.ignores_client_unblock);
     let callbacks = Callbacks {
         reply: Some(reply_callback),
         unblocked: if can_unblock { Some(unblocked) } else { None },

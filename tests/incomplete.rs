@@ -4,9 +4,9 @@ use std::fs::OpenOptions;
 use std::io::Write;
 
 use crate::common::{
-    LONG_MS, aof_tail, crash, hold, owner, pair, release, rewrite_aof, stat, with_aof, words,
+    LONG_MS, SOON, aof_tail, crash, hold, owner, pair, release, rewrite_aof, stat, with_aof, words,
 };
-use lockfence_testkit::{Server, ServerKind, args, cmd, server_tests};
+use lockfence_testkit::{Server, ServerKind, args, cmd, server_tests, wait_until};
 
 /// A server whose AOF has a change with an unknown tag; `me` holds `lock` with this token.
 pub(crate) fn with_unknown_change(kind: ServerKind) -> (Server, u64) {
@@ -69,10 +69,28 @@ server_tests! {
         hold(&mut crash(&replica), "lost", "bob");
     }
 
+    fn replicas_of_an_incomplete_primary_are_incomplete_until_it_resumes(kind: ServerKind) {
+        let (primary, _) = with_unknown_change(kind);
+        let (replica, chained) = (Server::start(kind), Server::start(kind));
+        for (server, source) in [(&replica, &primary), (&chained, &replica)] {
+            server.replicate_from(source);
+            server.wait_in_sync(&primary);
+            wait_until("the primary's state", SOON, || stat(server, "unapplied_changes"), |count| *count == 1);
+        }
+        chained.promote();
+        assert_incomplete(&chained);
+
+        cmd!(primary.connect(), "LF.RESUME").ok();
+        replica.wait_in_sync(&primary);
+        replica.promote();
+        hold(&mut replica.connect(), "lost", "bob");
+    }
+
     fn a_client_cannot_stop_grants_with_internal_commands(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();
         cmd!(conn, "LF.LOG", "lock", "nonsense").assert_err_prefix("ERR LF.LOG is for ");
+        cmd!(conn, "LF.INCOMPLETE").assert_err_prefix("ERR LF.INCOMPLETE is for ");
         cmd!(conn, "LF.RUN").assert_err_prefix("ERR LF.RUN is internal");
         hold(&mut conn, "lock", "me");
     }

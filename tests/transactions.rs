@@ -59,6 +59,26 @@ server_tests! {
         assert_eq!(jobs(&mut conn), [0, 1]);
     }
 
+    /// The forms that commands.md names for a mix of plain and fenced writes.
+    fn at_the_memory_limit_the_server_refuses_a_mix_that_declares_its_need(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        let token = hold(&mut conn, "lock", "me");
+        cmd!(conn, "RPUSH", "todo", "job").int();
+        let declare = args!["FENCE.WRITE", "lock", token, "last job", "job"];
+        let queued = [args!["MULTI"], declare, words("LPOP todo"), call(token, "RPUSH done job")];
+        conn.pipeline(&queued);
+        server.config_set("maxmemory", "1");
+        cmd!(conn, "EXEC").assert_err_prefix("EXECABORT ");
+        cmd!(conn, "EVAL", format!("#!lua\nredis.call('LPOP', 'todo') {PUSH}"), 0, token).assert_err_prefix("OOM ");
+        assert_eq!(jobs(&mut conn), [1, 0]);
+
+        server.config_set("maxmemory", "0");
+        conn.pipeline(&queued);
+        assert!(!cmd!(conn, "EXEC").items().iter().any(Reply::is_err));
+        assert_eq!(jobs(&mut conn), [0, 1]);
+    }
+
     /// As without the fence.
     fn at_the_memory_limit_the_first_write_of_a_script_decides(kind: ServerKind) {
         let server = Server::start(kind);

@@ -8,8 +8,7 @@ use lockfence_core::request::Advance;
 use super::{TOKEN, check_token, entry, require_complete_primary};
 use crate::clock;
 use crate::ffi::{Arg, Call, Command, Key, Keys};
-use crate::persistence::LF_LOG;
-use crate::records::{Value, store_fence, value};
+use crate::records::{LF_LOG, Value, store_fence, value};
 use crate::reply::Failure;
 
 pub(super) const COMMAND: Command = Command {

@@ -7,14 +7,13 @@ use lockfence_core::event::Event;
 use lockfence_core::fence::Fence;
 use lockfence_core::lock::Lock;
 use lockfence_core::text::quoted;
-use redis_module::raw;
 
-use super::entry;
+use super::{entry, refuse_clients};
 use crate::execute::remove_ttl;
 use crate::ffi::{AbortOnPanic, Arg, Call, Command, Key, Keys};
 use crate::records::{LockRecord, Value, store_fence, store_lock, value};
 use crate::reply::Failure;
-use crate::{clock, incomplete, state};
+use crate::{clock, first_release, incomplete, state};
 
 pub(super) const COMMAND: Command = Command {
     name: c"lf.log",
@@ -29,13 +28,8 @@ pub(super) const COMMAND: Command = Command {
     categories: "write admin dangerous",
 };
 
-/// The replication link, the AOF, and slot migration. (Not ASYNC_LOADING: clients are served meanwhile.)
-const TRUSTED: u32 = raw::REDISMODULE_CTX_FLAGS_REPLICATED | raw::REDISMODULE_CTX_FLAGS_LOADING;
-
 fn run(call: &Call<'_>) -> Result<(), Failure> {
-    if call.ctx.flags() & TRUSTED == 0 {
-        return Err(Failure::Line("ERR LF.LOG is for the replication link and the AOF only".to_owned()));
-    }
+    refuse_clients(call.ctx, "LF.LOG")?;
     let now = clock::now();
     // Also a change that cannot be applied goes to a replica's AOF: a newer module can read it there.
     call.ctx.replicate_verbatim();
@@ -50,13 +44,19 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         );
         format!("ERR lockfence replication: {cause}")
     })?;
+    if changes.is_empty() {
+        first_release::end();
+    }
     let mut key = Key::to_write(call.ctx, call.key());
     for change in changes {
         match change {
             Change::Lock(event) => apply(&mut key, &event, now),
             Change::Snapshot(by) => update(&mut key, now, |lock| lock.replace(by)),
             Change::Fence(update) => raise(&mut key, update),
-            Change::Floor(floor) => state::with(|state| state.issuer.observe(floor)),
+            Change::Floor(floor) => {
+                state::with(|state| state.issuer.observe(floor));
+                first_release::begin();
+            }
         }
     }
     call.ctx.signal_modified(call.key());

@@ -9,6 +9,7 @@ mod extend;
 mod info;
 mod key_checks;
 mod lf_handover;
+mod lf_incomplete;
 mod lf_log;
 mod lf_probe;
 mod lf_resume;
@@ -21,6 +22,7 @@ mod write;
 use lockfence_core::clock::{Instant, Wall};
 use lockfence_core::error::Refusal;
 use lockfence_core::ids::Token;
+use redis_module::raw;
 
 pub(crate) use lf_handover::run_handover;
 
@@ -41,8 +43,14 @@ const PUBLIC: [&Command; 10] = [
     &check::COMMAND,
     &advance::COMMAND,
 ];
-const INTERNAL: [&Command; 5] =
-    [&lf_probe::COMMAND, &lf_resume::COMMAND, &lf_run::COMMAND, &lf_log::COMMAND, &lf_handover::COMMAND];
+const INTERNAL: [&Command; 6] = [
+    &lf_incomplete::COMMAND,
+    &lf_probe::COMMAND,
+    &lf_resume::COMMAND,
+    &lf_run::COMMAND,
+    &lf_log::COMMAND,
+    &lf_handover::COMMAND,
+];
 
 // Arguments that several commands have.
 const LOCK: Arg = Arg::key(c"lock");
@@ -84,6 +92,14 @@ fn reply_to(call: &Call<'_>, body: fn(&Call<'_>) -> Result<(), Failure>) {
         let key = call.words_from(1).first().map(|key| key.bytes());
         call.ctx.reply_error(&failure.line(key.unwrap_or_default()));
     }
+}
+
+/// Admits the replication link, the AOF, and slot migration. (Not ASYNC_LOADING: clients are served meanwhile.)
+fn refuse_clients(ctx: Ctx, command: &str) -> Result<(), Failure> {
+    if ctx.flags() & (raw::REDISMODULE_CTX_FLAGS_REPLICATED | raw::REDISMODULE_CTX_FLAGS_LOADING) == 0 {
+        return Err(format!("ERR {command} is for the replication link and the AOF only").into());
+    }
+    Ok(())
 }
 
 /// On replicas even FENCE.CHECK is refused: their data may be old.

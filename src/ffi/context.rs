@@ -140,6 +140,12 @@ impl Ctx {
         };
     }
 
+    /// Sends a command without arguments to replicas, but not to the AOF.
+    pub(crate) fn send_to_replicas(self, command: &CStr) {
+        // SAFETY: the format names no argument.
+        unsafe { api!(RedisModule_Replicate(self.raw(), command.as_ptr(), c"A".as_ptr())) };
+    }
+
     /// Sends the command that is running to replicas and the AOF, as it came.
     pub(crate) fn replicate_verbatim(self) {
         // SAFETY: the context is that of a command.

@@ -10,6 +10,7 @@ mod client;
 mod cluster;
 mod command;
 mod context;
+mod event;
 mod guard;
 mod inner_keys;
 mod key;
@@ -25,6 +26,7 @@ pub(crate) use command::{Call, Command, KeyLookup, Keys, add_acl_category, run_c
 pub(crate) use context::{
     Ctx, IN_TRANSACTION, Level, REPLAYS, ServerStr, ServerString, log, must_not_write, server_flags,
 };
+pub(crate) use event::EventHandler;
 pub(crate) use guard::AbortOnPanic;
 pub(crate) use inner_keys::InnerKeys;
 pub(crate) use key::{Key, Stored};

@@ -24,7 +24,7 @@ impl Timer {
     }
 }
 
-/// Keeps the server from sleeping once. Redis 7.0 would oversleep a timer that is set right before.
+/// Keeps the server from sleeping once, for work that is scheduled right before.
 pub(crate) fn wake_event_loop() {
     unsafe extern "C" fn do_nothing(_data: *mut std::ffi::c_void) {}
     // SAFETY: the callback takes no data.
