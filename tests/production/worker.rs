@@ -4,13 +4,14 @@ use std::sync::RwLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
-use lockfence_testkit::{Conn, Random, Reply, Server, args, cmd};
+use lockfence_testkit::{Conn, Random, Reply, Server, args, cmd, encode};
 
-use crate::LONG_MS;
 use crate::profile::{PASSWORD, USER};
+use crate::{LONG_MS, PATIENCE};
 
 const WAIT_MS: u64 = 200;
 const PERMITS: u64 = 2;
+const BATCH: usize = 250;
 const JOBS: i64 = 3;
 const CACHE_ENTRIES: u64 = 500;
 const CACHE_ENTRY_BYTES_MAX: usize = 8000;
@@ -79,11 +80,12 @@ impl<'a> Worker<'a> {
     }
 
     pub(crate) fn step(&mut self) {
-        match self.random.below(10) {
+        match self.random.below(12) {
             0..=3 => self.with_lock("lock", &[], Self::write),
             4 => self.with_lock("lock", &args!["SHARED"], Self::read),
             5 => self.with_lock("permits", &args!["LIMIT", PERMITS], Self::use_permit),
-            6..=8 => self.disturb_short_leases(),
+            6 | 7 => self.with_lock("batch", &args!["SHARED"], Self::write_a_batch),
+            8..=10 => self.disturb_short_leases(),
             _ => self.fill_cache(),
         }
     }
@@ -153,6 +155,16 @@ impl<'a> Worker<'a> {
         assert!(self.account.permits_in_use.fetch_add(1, SeqCst) < PERMITS, "too many holders");
         assert!(cmd!(self.conn, "LOCK.INFO", lock, "FULL").field("holders").token() <= PERMITS);
         self.account.permits_in_use.fetch_sub(1, SeqCst);
+    }
+
+    /// Keeps an I/O thread parsing fenced commands while the main thread runs those of other clients.
+    fn write_a_batch(&mut self, lock: &str, token: u64) {
+        let key = self.account.key("imported");
+        let pair =
+            [args!["FENCE.WRITE", lock, token, key, "x"], args!["FENCE.CALL", lock, token, "SET", key, "y"]];
+        self.conn.send_raw(&pair.map(|call| encode(&call)).concat().repeat(BATCH / 2));
+        let replies = (0..BATCH).map(|_| self.conn.recv(PATIENCE));
+        replies.filter(|reply| !is_out_of_memory(reply)).for_each(|reply| reply.ok());
     }
 
     /// Leases expire, waiters disconnect, and keys are deleted, replaced and left idle.
