@@ -1,0 +1,105 @@
+"""Runs the code in docs/recipes.md."""
+
+import os
+import re
+import subprocess
+from types import SimpleNamespace
+
+import psycopg
+import pytest
+from worker import ROOT, TARGET
+
+from lockfence import LockHeld, LockLost
+
+PAGE = (ROOT / "docs/recipes.md").read_text()
+
+
+def blocks(language):
+    return re.findall(f"```{language}\n(.*?)```", PAGE, re.DOTALL)
+
+
+@pytest.fixture
+def recipe(with_module):
+    """Runs the page's first block and the one that defines a function. Returns their names."""
+    names = {}
+    start, *recipes = blocks("python")
+    exec(start.replace("7379", str(with_module.port)), names)
+
+    def load(function, **given):
+        [code] = [code for code in recipes if f"def {function}(" in code]
+        names.update(given)
+        exec(code, names)
+        return SimpleNamespace(**names)
+
+    yield load
+    names["locks"].close()
+
+
+def test_transfer(recipe):
+    page = recipe("transfer")
+    page.client.mset({"a": 100, "b": 100})
+    page.transfer("a", "b", 30)
+    with pytest.raises(ValueError, match="not enough"):
+        page.transfer("a", "b", 71)
+    assert page.client.mget("a", "b") == [b"70", b"130"]
+
+
+def test_sql(recipe, postgres):
+    with psycopg.connect(postgres, autocommit=True) as other, psycopg.connect(postgres) as connection:
+        other.execute("CREATE TABLE accounts AS SELECT 7 AS id, 100 AS balance")
+        recipe("add_interest", connection=connection).add_interest(7)
+        assert other.execute("SELECT balance FROM accounts").fetchall() == [(102,)]
+
+
+def test_managed_redis(recipe, plain):
+    managed = plain.client()
+    managed.set("order", "paid")
+    recipe("ship", managed=managed).ship("order")
+    assert managed.get("order") == b"shipped"
+    assert managed.ttl("fence:lock:order") > 0
+
+
+def test_once_across_hosts(recipe):
+    page = recipe("nightly")
+    for _ in range(3):
+        page.nightly(lambda: page.client.incr("runs"))
+    assert page.client.get("runs") == b"1"
+
+
+def test_cron(with_module, tmp_path):
+    [line] = blocks("sh")
+    job = tmp_path / "nightly.sh"
+    job.write_text("#!/bin/sh\necho ran\n")
+    job.chmod(0o755)
+    env = {"PATH": f"{TARGET}/debug:{os.defpath}", "LOCKFENCE_NODES": f"redis://127.0.0.1:{with_module.port}"}
+    printed = [subprocess.check_output(line, shell=True, cwd=tmp_path, env=env) for _ in range(3)]
+    assert printed == [b"ran\n", b"", b""]
+
+
+def test_several_holders(recipe):
+    page = recipe("convert")
+    assert page.convert(lambda: page.convert(lambda: page.locks.info("lock:converters").holders)) == 2
+
+
+def test_hand_over(recipe):
+    page, queue = recipe("task"), []
+    page.request(queue.append)
+    with pytest.raises(LockHeld):
+        page.request(queue.append)
+    page.task(*queue)
+    assert page.client.get("export") == b"done"
+    with pytest.raises(LockLost):
+        page.task(*queue)
+
+
+def test_leader(recipe):
+    page = recipe("campaign")
+
+    def step(term):
+        term.write("leader", page.leader())
+        page.client.execute_command("LOCK.BREAK", "lock:leader")
+        term.write("leader", "deposed")
+
+    page.campaign(step)
+    assert page.client.get("leader") == b"worker-1"
+    assert page.leader() is None

@@ -1,0 +1,144 @@
+"""The four ways to run servers for locks, and the faults of each."""
+
+import redis
+from redis.crc import REDIS_CLUSTER_HASH_SLOTS
+from servers import Server, eventually, free_port
+
+HOST = "127.0.0.1"
+PATIENCE = 60  # seconds, for a result that must come
+
+
+def connect(server):
+    return redis.Redis(HOST, server.port, protocol=2, decode_responses=True, socket_timeout=PATIENCE, retry=None)
+
+
+def as_map(reply):
+    return dict(zip(reply[::2], reply[1::2], strict=True)) if reply else {}
+
+
+def succeeds(request):
+    try:
+        request()
+    except redis.ResponseError:
+        return False
+    return True
+
+
+def is_primary(server):
+    try:
+        return connect(server).info("replication")["role"] == "master"
+    except redis.ConnectionError:  # Sentinel disconnects the clients of the server that it promotes
+        return False
+
+
+class Topology:
+    """Workers connect to `entries`. `primaries` have the locks whose names contain `{a}`."""
+
+    def __init__(self):
+        self.servers, self.entries, self.primaries = [], [], []
+
+    def __enter__(self):
+        try:
+            self.build()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_):
+        for server in self.servers:
+            server.close()
+
+    def start(self, *lines, **options):
+        self.servers.append(Server(*lines, **options))
+        return self.servers[-1]
+
+    def ask(self, *command):
+        replies = []
+        for server in self.primaries:
+            with connect(server) as client:
+                replies.append(client.execute_command(*command))
+        return replies
+
+    def count(self, name, field):
+        return sum(as_map(reply).get(field, 0) for reply in self.ask("LOCK.INFO", name))
+
+    def await_waiters(self, name, count):
+        eventually(lambda: self.count(name, "waiters") == count)
+
+    def take_away(self, name):
+        """Breaks the lock of the present holder, and not that of a waiter that follows it."""
+        for server, reply in zip(self.primaries, self.ask("LOCK.INFO", name), strict=True):
+            if reply:
+                with connect(server) as client:
+                    client.execute_command("LOCK.BREAK", name, "MAXTOKEN", as_map(reply)["counter"])
+
+
+class Single(Topology):
+    kind = "single"
+
+    def build(self):
+        self.entries = self.primaries = [self.start()]
+
+
+class Quorum(Topology):
+    kind = "quorum"
+
+    def build(self):
+        self.entries = self.primaries = [self.start() for _ in range(3)]
+
+
+class Replicated(Topology):
+    def await_replica(self):
+        with connect(self.primaries[0]) as primary:
+            primary.incr("{a}:replicated")
+            eventually(lambda: primary.wait(1, 1000))
+
+    def fail_over(self):
+        """Promotes the replica without the help of the primary, which may hang or go on answering."""
+        self.promote()
+        eventually(lambda: is_primary(self.replica))
+        self.primaries = [self.replica]
+
+
+class Sentinel(Replicated):
+    kind = "sentinel"
+
+    def build(self):
+        primary = self.start()
+        self.primaries = [primary]
+        self.replica = self.start(f"replicaof {HOST} {primary.port}")
+        self.await_replica()
+        self.entries = [self.start(f"sentinel monitor main {HOST} {primary.port} 2", sentinel=True) for _ in range(3)]
+        eventually(lambda: all(connect(entry).info()["master0"]["sentinels"] == 3 for entry in self.entries))
+
+    def promote(self):
+        sentinel = connect(self.entries[0])
+        eventually(lambda: succeeds(lambda: sentinel.execute_command("SENTINEL", "FAILOVER", "main")))
+
+
+class Cluster(Replicated):
+    kind = "cluster"
+
+    def build(self):
+        buses = [free_port() for _ in range(3)]
+        other, primary, self.replica = self.entries = [
+            self.start("cluster-enabled yes", f"cluster-port {bus}") for bus in buses
+        ]
+        self.primaries = [primary]
+        clients = [connect(entry) for entry in self.entries]
+        half = REDIS_CLUSTER_HASH_SLOTS // 2
+        connect(other).execute_command("CLUSTER", "ADDSLOTSRANGE", 0, half - 1)
+        connect(primary).execute_command("CLUSTER", "ADDSLOTSRANGE", half, 2 * half - 1)
+        for epoch, client in enumerate(clients, 1):
+            client.execute_command("CLUSTER", "SET-CONFIG-EPOCH", epoch)
+        for index, client in enumerate(clients):
+            client.execute_command("CLUSTER", "MEET", HOST, self.entries[index - 1].port, buses[index - 1])
+        primary_id = connect(primary).execute_command("CLUSTER", "MYID")
+        eventually(lambda: succeeds(lambda: clients[2].execute_command("CLUSTER", "REPLICATE", primary_id)))
+        eventually(lambda: all("cluster_state:ok" in client.execute_command("CLUSTER", "INFO") for client in clients))
+        eventually(lambda: all("slave" in client.execute_command("CLUSTER", "NODES") for client in clients))
+        self.await_replica()
+
+    def promote(self):
+        connect(self.replica).execute_command("CLUSTER", "FAILOVER", "TAKEOVER")

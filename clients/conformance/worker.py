@@ -1,0 +1,80 @@
+"""A process that uses one library as the test tells it. README.md describes the requests."""
+
+import json
+import os
+import select
+import signal
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+
+from topologies import PATIENCE
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+LIBRARIES = {
+    "threads": [sys.executable, HERE / "workers/worker.py", "threads"],
+    "asyncio": [sys.executable, HERE / "workers/worker.py", "asyncio"],
+    "node-redis": ["node", HERE / "workers/worker.mjs", "node-redis"],
+    "ioredis": ["node", HERE / "workers/worker.mjs", "ioredis"],
+    "rust": [TARGET / "debug/lockfence-conformance"],
+}
+
+
+class Failed(Exception):
+    """An error of the library. The text begins with its name, such as `LockHeld`."""
+
+
+class Exited(Exception):
+    pass
+
+
+class Worker:
+    def __init__(self, library, topology):
+        self.library = library
+        ports = [str(entry.port) for entry in topology.entries]
+        # setpriv ends a frozen worker if the test is killed.
+        command = ["setpriv", "--pdeathsig", "KILL", *LIBRARIES[library], topology.kind, *ports]
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+    def __repr__(self):
+        return self.library
+
+    def __getattr__(self, request):
+        """`worker.acquire(name=…)` sends that request and returns its result."""
+        return partial(self.ask, request)
+
+    def ask(self, request, **arguments):
+        self.send(request, **arguments)
+        return self.result()
+
+    def send(self, request, **arguments):
+        try:
+            os.write(self.process.stdin.fileno(), json.dumps([request, arguments]).encode() + b"\n")
+        except BrokenPipeError:
+            raise Exited(self.library) from None
+
+    def has_result(self, within=0):
+        return bool(select.select([self.process.stdout], [], [], within)[0])
+
+    def result(self):
+        assert self.has_result(PATIENCE), f"{self} does not answer"
+        line = self.process.stdout.readline()
+        if not line:
+            raise Exited(self.library)
+        reply = json.loads(line)
+        if "error" in reply:
+            raise Failed(f"{reply['error']} ({self})")
+        return reply.get("result")
+
+    def freeze(self):
+        self.process.send_signal(signal.SIGSTOP)
+
+    def thaw(self):
+        self.process.send_signal(signal.SIGCONT)
+
+    def close(self):
+        with self.process:
+            self.process.kill()

@@ -1,0 +1,174 @@
+//! Uses the Rust library as a test tells it. `clients/conformance/README.md` describes the requests.
+
+use std::time::Duration;
+use std::{env, io};
+
+use lockfence_client::{DataServer, Error, Fenced, Group, Held, Lockfence, Options, Transaction};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Arguments {
+    name: String,
+    names: Vec<String>,
+    ttl: Option<u64>,
+    wait: Option<u64>,
+    shared: bool,
+    limit: Option<u32>,
+    hold_at_least: Option<u64>,
+    key: String,
+    value: String,
+    commands: Vec<Vec<String>>,
+    port: u16,
+    expiry: Option<u64>,
+    text: String,
+}
+
+impl Arguments {
+    fn options(&self) -> Options {
+        let mut options = match self.wait {
+            None => Options::wait_forever(),
+            Some(0) => Options::try_once(),
+            Some(ms) => Options::wait_up_to(Duration::from_millis(ms)),
+        };
+        if let Some(ms) = self.ttl {
+            options = options.ttl(Duration::from_millis(ms));
+        }
+        if let Some(ms) = self.hold_at_least {
+            options = options.hold_at_least(Duration::from_millis(ms));
+        }
+        if let Some(holders) = self.limit {
+            options = options.limit(holders);
+        }
+        if self.shared { options.shared() } else { options }
+    }
+
+    fn data_server(&self) -> Result<DataServer> {
+        let server = DataServer::from(&redis::Client::open(("127.0.0.1", self.port))?);
+        Ok(match self.expiry {
+            Some(ms) => server.fence_expiry(Duration::from_millis(ms)),
+            None => server,
+        })
+    }
+}
+
+enum Taken {
+    One(Held),
+    Several(Group),
+}
+
+struct Worker {
+    locks: Lockfence,
+    taken: Option<Taken>,
+    fence: Option<Fenced>,
+}
+
+impl Worker {
+    async fn serve(&mut self, request: &str, with: Arguments) -> Result<Value> {
+        match request {
+            "acquire" => Ok(self.keep(self.locks.acquire(&with.name, with.options()).await?)),
+            "resume" => Ok(self.keep(self.locks.resume(&with.text).await?)),
+            "acquire_all" => {
+                self.taken = Some(Taken::Several(self.locks.acquire_all(&with.names, with.options()).await?));
+                self.fence = None;
+                Ok(Value::Null)
+            }
+            "release" => {
+                match self.taken.take().ok_or("no lock")? {
+                    Taken::One(held) => held.release().await,
+                    Taken::Several(group) => group.release().await,
+                };
+                Ok(Value::Null)
+            }
+            "detach" => match self.taken.take() {
+                Some(Taken::One(held)) => Ok(json!(held.detach().await?)),
+                _ => Err("no single lock".into()),
+            },
+            "lost" => Ok(json!(!match self.taken()? {
+                Taken::One(held) => held.is_held(),
+                Taken::Several(group) => group.is_held(),
+            })),
+            "fence" => {
+                self.fence = Some(match self.taken()? {
+                    Taken::One(held) => held.fence(with.data_server()?).await?,
+                    Taken::Several(group) => group.fence(with.data_server()?).await?,
+                });
+                Ok(Value::Null)
+            }
+            "write" => Ok(json!(self.fence.as_ref().ok_or("no fence")?.write(with.key, with.value).await?)),
+            "transaction" => commit(self.transaction()?, &with.commands).await,
+            "holder" => Ok(json!(self.locks.info(&with.name).await?.map(|info| info.holder.to_string()))),
+            _ => Err(format!("unknown request {request}").into()),
+        }
+    }
+
+    fn keep(&mut self, held: Held) -> Value {
+        let token = held.token();
+        self.fence = held.fence_here();
+        self.taken = Some(Taken::One(held));
+        json!(token)
+    }
+
+    fn taken(&self) -> Result<&Taken> {
+        Ok(self.taken.as_ref().ok_or("no lock")?)
+    }
+
+    fn transaction(&self) -> Result<Transaction> {
+        Ok(match (&self.fence, self.taken()?) {
+            (Some(fence), _) => fence.transaction(),
+            (None, Taken::One(held)) => held.transaction(),
+            (None, Taken::Several(group)) => group.transaction(),
+        })
+    }
+}
+
+async fn commit(mut transaction: Transaction, commands: &[Vec<String>]) -> Result<Value> {
+    for words in commands {
+        transaction = transaction.call(redis::Cmd::new().arg(words));
+    }
+    let as_json = |reply| match reply {
+        redis::Value::Int(number) => json!(number),
+        other => json!(format!("{other:?}")),
+    };
+    Ok(transaction.commit().await?.into_iter().map(as_json).collect())
+}
+
+/// The name that the other libraries have for the error.
+fn name_of(error: Option<&Error>) -> &'static str {
+    match error {
+        Some(Error::Held { .. } | Error::TimedOut { .. }) => "LockHeld",
+        Some(Error::Lost(_)) => "LockLost",
+        Some(Error::Fenced(_)) => "Fenced",
+        Some(Error::NoQuorum(_)) => "NoQuorum",
+        _ => "Error",
+    }
+}
+
+fn connect() -> Result<Lockfence> {
+    let kind = env::args().nth(1).ok_or("usage: lockfence-conformance topology port ...")?;
+    let hosts: Vec<_> = env::args().skip(2).map(|port| format!("127.0.0.1:{port}")).collect();
+    let builder = Lockfence::builder().name("rust");
+    let builder = match kind.as_str() {
+        "sentinel" => builder.node(format!("redis+sentinel://{}/main", hosts.join(","))),
+        "cluster" => builder.node(format!("redis+cluster://{}", hosts.join(","))),
+        _ => hosts.iter().fold(builder, |builder, host| builder.node(format!("redis://{host}"))),
+    };
+    Ok(builder.build()?)
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let mut worker = Worker { locks: connect()?, taken: None, fence: None };
+    for line in io::stdin().lines() {
+        let (request, arguments): (String, Arguments) = serde_json::from_str(&line?)?;
+        let reply = match worker.serve(&request, arguments).await {
+            Ok(result) => json!({ "result": result }),
+            Err(error) => json!({ "error": format!("{}: {error}", name_of(error.downcast_ref())) }),
+        };
+        println!("{reply}");
+    }
+    Ok(())
+}
