@@ -8,8 +8,6 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 
-TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
-
 .PHONY: help
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r target text; do printf '%-20s %s\n' "$$target" "$$text"; done
@@ -30,31 +28,57 @@ build: ## Build the module, target/release/liblockfence.so, and the program, tar
 install: ## Install the program lockfence for yourself (cargo install: into ~/.cargo/bin)
 	cargo install --path crates/cli --locked
 
+.PHONY: package
+package: ## Build the Debian package, the tarball and the libraries' packages in target/dist
+	scripts/setup build
+	packaging/build
+
 .PHONY: test
-test: ## Test the core, the module on Redis 7.0, the clients and the documents (minutes)
+test: ## Test the core, the module on the system's server, the clients and the documents (about 5 minutes)
 	scripts/setup run
 	scripts/test
 
-.PHONY: test-all
-test-all: ## Test on all servers, with long simulations, faults and a soak
+.PHONY: test-long
+test-long: ## Test on all servers, with faults, upgrades, real hosts and the packages
 	scripts/setup test
-	scripts/test --all
+	scripts/test --long
+
+.PHONY: test-all
+test-all: test test-long ## Both
+
+.PHONY: fuzz
+fuzz: ## Fuzz the request parser and the decoders
+	scripts/fuzz
+
+.PHONY: memcheck
+memcheck: ## Run the module's main tests under valgrind
+	scripts/setup run
+	scripts/memcheck
 
 .PHONY: lint
-lint: ## Format, clippy, docs, dependencies, texts: all without a warning
+lint: ## Format, linters, types, docs, dependencies, texts: all without a warning
 	scripts/setup build
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
 	cargo clippy -p lockfence-client -- -D warnings
 	RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps
-	if cargo deny --version >/dev/null 2>&1; then cargo deny check; else echo "cargo deny: not run, it is not installed"; fi
+	clients/python/run-tests lint
+	clients/node/run-tests lint
+	clients/conformance/run-tests lint
+	packaging/run-tests lint
+	crates/bench/run lint
+	scripts/deny
 	scripts/check-text
 
-.PHONY: bench-quick
-bench-quick: ## Compare with SET NX PX, BLPOP and plain keys on each server (about two minutes)
+.PHONY: bench
+bench: ## Compare the module and the libraries with their peers; write JSON and a chart
 	scripts/setup run
-	cargo build --release
-	LOCKFENCE_MODULE=$(TARGET)/release/liblockfence.so cargo run --release -p lockfence-bench
+	crates/bench/run
+
+.PHONY: bench-quick
+bench-quick: ## Compare only the module, with SET NX PX, BLPOP and plain keys
+	scripts/setup run
+	crates/bench/run --only acquire,fenced,handover,others,memory
 
 .PHONY: servers
 servers: ## Fetch the other servers that tests run on
