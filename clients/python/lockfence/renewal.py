@@ -51,11 +51,13 @@ class Tenure:
     def _keep(
         self, is_wanted: Callable[[], bool], tell: OnLost, notify: Callable[[Callable[[], object]], object], port: Port
     ) -> Steps[None]:
-        hold = self.hold
+        hold, all_kept = self.hold, self._driver.kept
+        all_kept.add(hold)
         try:
-            yield from hold.keep(port, is_wanted)
+            yield from hold.keep(port, is_wanted, all_kept)
         except Exception as error:
             hold.lose(f"its renewal failed: {error!r}")
+        all_kept.discard(hold)
         stray = hold.stop_retaking()
         if self.stage is Stage.HELD:
             hold.lose("its block has ended")

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import re
+import sqlite3
 import textwrap
+from contextlib import closing
 from pathlib import Path
 
 from servers import Server
+
+from lockfence import Lockfence
 
 README = Path(__file__).resolve().parents[1] / "README.md"
 
 
 def test_the_examples(server: Server) -> None:
-    threads, aio, several = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
+    threads, aio, transfer, in_sql, several = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
     client = server.client()
     address = f"Redis(port={server.port})"
     exec(threads.replace("Redis()", address), {})
@@ -22,6 +26,12 @@ def test_the_examples(server: Server) -> None:
     main = f"import asyncio\nfrom redis.asyncio import Redis\nasync def main():\n{textwrap.indent(aio, '    ')}"
     exec(f"{main}\n    await locks.aclose()\nasyncio.run(main())", {})
     assert client.get("{acct:42}:balance") == b"250"
+    exec(transfer, {"locks": Lockfence(client)})
+    assert client.mget("a", "b") == [b"-30", b"30"]
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.execute("CREATE TABLE accounts AS SELECT 42 AS id, 0 AS balance")
+        exec(in_sql, {"locks": Lockfence(client), "connection": connection})
+        assert connection.execute("SELECT balance FROM accounts").fetchall() == [(250,)]
     names = {name: server.client(db=db) for db, name in enumerate(("data", "redis1", "redis2", "redis3"))}
     exec(f"from lockfence import Lockfence\n{several}", {**names})
     assert client.get("acct:42:balance") == b"250"

@@ -4,7 +4,7 @@ import asyncio
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from importlib import import_module
+from functools import partial
 
 import pytest
 from postgres import Postgres
@@ -75,14 +75,15 @@ def test_sqlalchemy(locks, name, postgres, tmp_path):
 
 @pytest.mark.long
 def test_django(locks, name, postgres):
-    from django import conf, db
+    from django import conf, db, setup
+    from django.db.transaction import atomic
 
     place = {"HOST": "127.0.0.1", "PORT": postgres.port, "USER": "postgres", "NAME": "postgres"}
     lite = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
     conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", **place}, "lite": lite})
+    setup()
     for connection in (db.connection, db.connections["lite"]):
-        atomic = import_module("django.db.transaction").atomic(connection.alias)
-        exercise(locks, name, connection, lambda atomic=atomic: atomic)
+        exercise(locks, name, connection, partial(atomic, connection.alias))
         assert_autocommit_is_refused(locks, name, connection)
         connection.close()
 

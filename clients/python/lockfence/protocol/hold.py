@@ -7,7 +7,7 @@ had the lock there. So it counts only after a majority has renewed the lock with
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from dataclasses import dataclass
 from enum import Enum, auto
 
@@ -17,6 +17,8 @@ from .terms import DRIFT_FACTOR, DRIFT_SECONDS, Grant, Terms, granted_token, mil
 
 RENEWAL_INTERVAL = 0.8
 """In seconds: a holder learns within a second that its lock was broken."""
+MOST_RENEWALS_PER_SECOND = 2500
+"""With thousands of locks the interval grows, up to a third of the TTL, and leaves the processor to the program."""
 TICKS_PER_INTERVAL = 8
 """Renewals happen on a tick, so that those of many locks share one write. A failed one is repeated sooner."""
 TICKS_AFTER_FAILURE = 3
@@ -78,7 +80,7 @@ class Hold:
     def lose(self, why: str) -> None:
         self._loss = self._loss or why
 
-    def keep(self, port: Port, is_wanted: Callable[[], bool]) -> Steps[None]:
+    def keep(self, port: Port, is_wanted: Callable[[], bool], all_kept: Sized) -> Steps[None]:
         """Renews the lease, or watches one that is not renewed, until the lock is lost or given up."""
         while self.is_kept and is_wanted():
             now = port.now()
@@ -90,7 +92,8 @@ class Hold:
                 continue
             if now < self.due + STALL:
                 self._note_silence(now)
-            self.due = self._ticks_after(now, TICKS_PER_INTERVAL)
+            spread = min(len(all_kept) / MOST_RENEWALS_PER_SECOND, self.terms.ttl / 3)
+            self.due = self._ticks_after(now, max(TICKS_PER_INTERVAL, int(spread / self._tick)))
             self._ask_all(port, self._next_ttl_ms(now) if self.renews else None)
 
     def stop_retaking(self) -> set[int]:

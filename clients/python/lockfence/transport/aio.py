@@ -10,7 +10,7 @@ from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from ..protocol.messages import Procedure
-from . import clock
+from . import clock, host
 from .driver import Driver, Drivers
 from .gates import Gates
 from .link import DISCONNECTED, Link, State, Timer
@@ -94,7 +94,7 @@ class StreamLink(Link, asyncio.Protocol):
         if self.state is not State.OPENING:
             return
         # A program that ends cancels all tasks, but its locks still have to be released.
-        if task.cancelled() and any(exchange.is_wanted for exchange in self.pending):
+        if task.cancelled() and self.is_needed:
             self._start_connecting()
         else:
             self.close()
@@ -128,6 +128,11 @@ class StreamLink(Link, asyncio.Protocol):
         if self._writer and not self._writer.is_closing():
             self._writer.write(b"".join(self._output))
         self._output.clear()
+
+    def _has_input(self) -> bool:
+        if not self._writer or self._writer.is_closing():
+            return False
+        return bool(host.ready([self._writer.get_extra_info("socket").fileno()], [], 0))
 
     def _disconnect(self) -> None:
         self._reactor.links.discard(self)

@@ -24,6 +24,8 @@ WAITING_LANES = 24
 """The others stay free for releases and transactions."""
 LANE_PATIENCE = 0.5
 """A server that hangs takes up all lanes. After this many seconds, the renewal thread pipelines a request instead."""
+JUST_USED = 0.001
+"""A lane that has read within this many seconds saves a system call."""
 
 _renewal_loops: dict[int, RenewalLoop] = {}  # by process
 
@@ -31,12 +33,14 @@ _renewal_loops: dict[int, RenewalLoop] = {}  # by process
 class Lane:
     def __init__(self, background: Router) -> None:
         self._loop = Loop()
+        self._used = clock.now()
         self.router = Router(background.servers, self._loop, background)
 
     def run(self, procedure: Procedure[T]) -> T:
         job: Job[T] = Job(self.router)
         try:
-            self._loop.read(0)  # late replies, and connections that were closed meanwhile
+            if clock.now() > self._used + JUST_USED:
+                self._loop.read(0)  # late replies, and connections that were closed meanwhile
             job.start(procedure)
             while not job.is_done:
                 self._loop.turn()
@@ -45,6 +49,7 @@ class Lane:
             job.cancel()
             self.router.close_idle()
             raise
+        self._used = clock.now()
         return job.result
 
 

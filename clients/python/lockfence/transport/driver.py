@@ -13,6 +13,7 @@ from inspect import isawaitable
 from typing import Any, TypeVar
 
 from ..protocol.attempt import Attempt
+from ..protocol.hold import Hold
 from ..protocol.messages import Procedure
 from ..protocol.terms import Grant
 from . import clock
@@ -29,6 +30,7 @@ class Driver(ABC):
     def __init__(self, background: Router, waiting_connections: int) -> None:
         self.servers = background.servers
         self.background = background
+        self.kept: set[Hold] = set()  # the locks that the background is renewing
         self._turns = Gates(1)  # by lock: only the first waiter asks the servers
         self._waiting_connections = Gates(waiting_connections)
         self._scheduled: dict[Procedure[None], None] = {}

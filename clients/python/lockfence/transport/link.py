@@ -59,6 +59,13 @@ class Link(ABC):
     @abstractmethod
     def _disconnect(self) -> None: ...
 
+    @abstractmethod
+    def _has_input(self) -> bool: ...
+
+    @property
+    def is_needed(self) -> bool:
+        return any(exchange.is_wanted for exchange in self.pending)
+
     def submit(self, exchange: Exchange, now: float) -> None:
         if self.state is State.OPENING:
             while self.pending and not self.pending[0].is_wanted:
@@ -75,7 +82,8 @@ class Link(ABC):
     def hangs(self, now: float) -> bool:
         if self.state is State.OPENING:
             return now > self.silent_since + OPEN_WITHIN
-        return bool(self.pending) and now > self.silent_since + self.pending[0].timeout
+        is_overdue = bool(self.pending) and now > self.silent_since + self.pending[0].timeout
+        return is_overdue and not self._has_input()  # a process that was stalled has not read the answer yet
 
     def opened(self, run_id: str | None) -> None:
         if failure := self.servers.admit(self.endpoint, run_id):

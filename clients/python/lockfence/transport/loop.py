@@ -20,6 +20,8 @@ from .servers import Servers
 
 CHUNK = 65536
 """More than a TLS record, so that a read leaves nothing in a buffer that `poll` does not see."""
+TIMERS_PER_TURN = 1000
+"""With more work than time, requests must still be sent and answers read."""
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 log = logging.getLogger("lockfence")
@@ -62,7 +64,9 @@ class Loop:
         timer_due = self._next_due()
         self.read(host.LONGEST_WAIT if timer_due is None else min(max(timer_due - clock.now(), 0), host.LONGEST_WAIT))
         now = clock.now()
-        while (timer_due := self._next_due()) is not None and timer_due <= now:
+        for _ in range(TIMERS_PER_TURN):
+            if (timer_due := self._next_due()) is None or timer_due > now:
+                break
             if callback := heapq.heappop(self._timers)[2].callback:
                 callback()
 
@@ -199,6 +203,9 @@ class SocketLink(Link):
             self._loop.call_at(clock.now(), lambda: self.close(failure))
         if not self._output:
             del self._loop.writers[self._socket.fileno()]
+
+    def _has_input(self) -> bool:
+        return self._socket is not None and bool(host.ready([self._socket.fileno()], [], 0))
 
     def _disconnect(self) -> None:
         if self._socket:

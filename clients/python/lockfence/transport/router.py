@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import time
-import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -167,7 +167,10 @@ class Router:
         self.servers, self.reactor, self.background = servers, reactor, background
         self._links: Links = {}
         self._parked: dict[int, list[Call]] = {}  # by server, while its route is being discovered
-        weakref.finalize(self, reactor.post, partial(_close, self._links, lambda link: True)).atexit = False
+
+    def __del__(self) -> None:
+        with suppress(Exception):  # half built, or the interpreter is ending
+            self.reactor.post(partial(_close_idle, self._links))
 
     def start(self, procedure: Procedure[None]) -> None:
         job: Job[None] = Job(self)
@@ -178,7 +181,7 @@ class Router:
         self.reactor.post(partial(self.start, procedure))
 
     def close_idle(self) -> None:
-        _close(self._links, lambda link: not any(exchange.is_wanted for exchange in link.pending))
+        _close_idle(self._links)
 
     def route(self, call: Call) -> None:
         route = self.servers.routes[call.server]
@@ -257,6 +260,6 @@ def reporting(procedure: Procedure[T], report: Callable[[T | Exception], object]
     return run
 
 
-def _close(links: Links, should_close: Callable[[Link], bool]) -> None:
-    for link in [link for group in links.values() for link in group if should_close(link)]:
+def _close_idle(links: Links) -> None:
+    for link in [link for group in links.values() for link in group if not link.is_needed]:
         link.close()

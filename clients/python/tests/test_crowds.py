@@ -1,0 +1,97 @@
+"""Many waiters and many locks in one process."""
+
+import asyncio
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+from servers import eventually
+from test_asyncio import connect
+
+from lockfence import Lockfence
+
+LONG = pytest.mark.long
+MOST_CONNECTIONS = 64
+
+
+def taken(admin, count):
+    names = [f"lock:{number}" for number in range(count)]
+    for name in names:
+        admin.execute_command("LOCK.ACQUIRE", name, "other", 600_000)
+    admin.config_resetstat()
+    return names
+
+
+def release_when_waited_for(admin, names):
+    eventually(lambda: admin.info("lockfence")["lockfence_waiters"] >= min(len(names), 24))
+    assert admin.info()["connected_clients"] <= MOST_CONNECTIONS + 1
+    for name in names:
+        admin.execute_command("LOCK.RELEASE", name, "other")
+
+
+@pytest.mark.parametrize(("waiters", "count"), [(500, 100), *(pytest.param(10_000, n, marks=LONG) for n in (1, 1000))])
+def test_tasks(start, waiters, count):
+    server = start()
+    admin = server.client()
+    names = taken(admin, count)
+
+    async def wait(locks, name):
+        async with locks.lock(name) as lock:
+            return name, lock.token
+
+    async def main():
+        async with connect(server) as (_, locks):
+            served = asyncio.gather(*(wait(locks, names[number % count]) for number in range(waiters)))
+            await asyncio.to_thread(release_when_waited_for, admin, names)
+            assert len(set(await served)) == waiters
+            assert admin.info()["connected_clients"] <= MOST_CONNECTIONS + 1
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(("waiters", "count"), [(100, 80), pytest.param(2000, 200, marks=LONG)])
+def test_threads(start, waiters, count):
+    server = start()
+    admin, locks = server.client(), Lockfence(server.client())
+    names = taken(admin, count)
+
+    def wait(number):
+        with locks.lock(names[number % count]) as lock:
+            return lock.name, lock.token
+
+    with ThreadPoolExecutor(waiters) as threads, locks.lock("held meanwhile") as held:
+        served = threads.map(wait, range(waiters))
+        assert held.extend()
+        release_when_waited_for(admin, names)
+        assert len(set(served)) == waiters
+    assert admin.info()["connected_clients"] <= MOST_CONNECTIONS + 1
+
+
+def test_a_full_queue(start, name):
+    server = start()
+    admin = server.client()
+    admin.config_set("lockfence.max-waiters-per-lock", 1)
+
+    def wait(_):
+        with Lockfence(server.client()).lock(name) as lock:
+            return lock.token
+
+    with ThreadPoolExecutor(3) as threads, Lockfence(admin).lock(name):
+        served = threads.map(wait, range(3))
+        eventually(lambda: "errorstat_QUEUEFULL" in admin.info("errorstats"))
+        assert not Lockfence(admin).lock(name).acquire(blocking_timeout=0.05)
+    assert len(set(served)) == 3
+
+
+@LONG
+def test_ten_thousand_locks_stay_renewed(start):
+    client = start().client()
+    locks = Lockfence(client)
+    with ExitStack() as stack:
+        held = [stack.enter_context(locks.lock(f"lock:{number}", 15)) for number in range(10_000)]
+        client.config_resetstat()
+        time.sleep(16)
+        assert not any(lock.lost for lock in held)
+        stats = client.info("stats")
+        assert stats["total_commands_processed"] > 10 * stats["total_reads_processed"], "renewals are pipelined"

@@ -1,0 +1,74 @@
+"""Locks inside the programs that users run them in."""
+
+import os
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+from servers import eventually
+from test_threads import is_free
+
+from lockfence import Lockfence
+
+HERE = Path(__file__).resolve().parent
+
+
+@contextmanager
+def running(server, *arguments, **options):
+    paths = os.pathsep.join(map(str, [HERE.parent, HERE / "hosts"]))
+    environment = {**os.environ, "PORT": str(server.port), "PYTHONPATH": paths, "HOME": str(server.folder)}
+    with subprocess.Popen([sys.executable, *arguments], cwd=server.folder, env=environment, **options) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+@pytest.mark.long
+def test_gunicorn_with_gevent_and_django(start):
+    def get(path):
+        with closing(HTTPConnection(*listener.getsockname())) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().read()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        command = ["-m", "gunicorn", "-k", "gevent", "-w", "2", "-t", "120", "-b", f"fd://{listener.fileno()}", "web"]
+        with running(start(), *command, pass_fds=[listener.fileno()]), ThreadPoolExecutor(20) as threads:
+            assert sorted(map(int, threads.map(get, ["/count"] * 100))) == list(range(1, 101))
+            assert get("/never_yield") == get("/lose") == b"True"
+
+
+@pytest.mark.long
+def test_celery_with_a_time_limit(start):
+    from celery import Celery
+
+    server = start()
+    client = server.client()
+    command = ["-m", "celery", "-A", "tasks", "worker", "-P", "prefork", "-c", "2", "--without-mingle"]
+    with running(server, *command), Celery(broker=f"redis://127.0.0.1:{server.port}") as app:
+        for _ in range(8):
+            app.send_task("tasks.until_the_limit", ["lock:busy"])
+        with Lockfence(client).lock("lock:job", 600) as lock:
+            app.send_task("tasks.resume", [lock.detach()])
+        eventually(lambda: client.mget("limits", "resumed") == [b"8", b"%d" % lock.token], seconds=100)
+        eventually(lambda: is_free(server, "lock:busy") and is_free(server, "lock:job"))
+
+
+def test_the_leader_election_example(server, client):
+    def candidate(name):
+        command = [HERE.parent / "examples/leader_election.py", f"redis://127.0.0.1:{server.port}", name]
+        return running(server, *command, stdout=subprocess.PIPE, text=True)
+
+    with candidate("alice") as alice:
+        assert alice.stdout.readline() == "leading\n"
+        with candidate("bob") as bob:
+            assert bob.stdout.readline() == "following alice\n"
+            eventually(lambda: Lockfence(client).info("lock:{scheduler}").waiters)
+            client.execute_command("LOCK.BREAK", "lock:{scheduler}")
+            assert bob.stdout.readline() == "leading\n"
+            assert [alice.stdout.readline() for _ in range(2)] == ["stepping down\n", "following bob\n"]

@@ -1,0 +1,157 @@
+"""Signals, forks, nesting, and what is left when threads and event loops come and go."""
+
+import asyncio
+import contextvars
+import gc
+import itertools
+import subprocess
+import sys
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+import redis.asyncio
+from redis.exceptions import LockError
+from servers import eventually
+from test_asyncio import connect
+from test_threads import info, is_free
+
+import lockfence.asyncio
+from lockfence import Lockfence, LockLost
+from lockfence.protocol.hold import Hold
+
+
+def interrupted(work, at):
+    """Raises at one of the points where Python runs signal handlers. Returns the error, or None if `work` was done."""
+    points = itertools.count()
+
+    def strike(frame, event, argument):
+        if event in ("call", "c_return") and next(points) == at:
+            raise TimeoutError("time limit")
+
+    try:
+        sys.setprofile(strike)
+        work()
+    except TimeoutError as error:
+        return error
+    finally:
+        sys.setprofile(None)
+    return None if next(points) <= at else "raised in a finalizer"
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("kind", ["one", *(pytest.param(kind, marks=pytest.mark.long) for kind in ("group", "quorum"))])
+def test_a_signal_handler_raises_at_any_point(server, name, kind):
+    clients = [server.client(db=db) for db in range(3 if kind == "quorum" else 1)]
+    locks = Lockfence(clients)
+    kept = []  # as an error tracker does, which keeps the locks from being collected
+
+    def work(lock):
+        with lock:
+            pass
+
+    for point in range(5000):
+        work(locks.lock(name))
+        own = f"{name}{point}"
+        lock = locks.lock_all([own, own + "b"], 600) if kind == "group" else locks.lock(own, 600)
+        error = interrupted(lambda lock=lock: work(lock), point)
+        if error is None:
+            break
+        kept.append((lock, error))
+    assert 100 < len(kept) < 5000
+    for lock, error in kept:
+        for member in getattr(lock, "locks", [lock]):
+            eventually(lambda member=member: not member.locked())
+        assert lock.acquire(), error
+        lock.release()
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "with locks.lock(name) as lock:\n  os.fork() or sys.exit(lock.owned())\n"
+        "  print(os.wait()[1] == 0 and lock.owned())",
+        "lock = locks.lock(name); lock.acquire(); atexit.register(lock.release)\n"
+        "os.fork() or sys.exit()\nos.wait(); print(lock.owned())",
+        "def late():\n  with locks.lock(name) as lock: print(lock.owned())\natexit.register(late)",
+        "def late():\n  threading.main_thread().join()\n  with locks.lock(name) as lock: print(lock.owned())\n"
+        "threading.Thread(target=late).start()",
+    ],
+    ids=["child leaves the block", "child runs exit handlers", "in an exit handler", "after the main thread"],
+)
+def test_a_process_ends(server, name, code):
+    head = f"import atexit, os, sys, threading, redis, lockfence\nname = {name!r}\n"
+    head += f"locks = lockfence.Lockfence(redis.Redis(port={server.port}))\n"
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", head + code]
+    result = subprocess.run(command, capture_output=True, text=True)
+    assert (result.stdout, result.stderr) == ("True\n", "") and is_free(server, name)
+
+
+def test_a_nested_block_does_not_hang(server, locks, name):
+    with locks.lock(name):
+        for inner in (locks.lock(name, shared=True), Lockfence(server.client()).lock(name), locks.lock_all([name])):
+            with pytest.raises(LockError, match="not reentrant"), inner:
+                pass
+
+    async def main():
+        async with connect(server) as (_, locks):
+            async with locks.lock(name):
+                with pytest.raises(LockError, match="not reentrant"):
+                    await locks.lock(name).acquire()
+                other = locks.lock(name)
+                task = asyncio.create_task(other.acquire())
+                await asyncio.to_thread(eventually, lambda: info(server, name)["waiters"])
+            assert await task
+            await other.release()
+
+    asyncio.run(main())
+
+
+def test_one_thread_serves_two_requests(server, locks, name):
+    """As for FastAPI's dependencies: a pool's thread enters the block, and another thread leaves it."""
+    with ThreadPoolExecutor(1) as pool, ExitStack() as second:
+        with ExitStack() as first:
+            pool.submit(contextvars.Context().run, first.enter_context, locks.lock(name)).result()
+            waiting = pool.submit(contextvars.Context().run, second.enter_context, locks.lock(name))
+            eventually(lambda: info(server, name)["waiters"])
+        assert waiting.result().owned()
+
+
+def test_a_bug_in_the_renewal_is_told(locks, name, monkeypatch):
+    told = []
+    monkeypatch.setattr(Hold, "_ask_all", lambda *arguments: 1 / 0)
+    with pytest.raises(LockLost, match="ZeroDivisionError"), locks.lock(name, 600, on_lost=told.append):
+        eventually(lambda: told)
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # asyncio warns of the sockets of a loop that is closed by hand
+def test_nothing_leaks(server, client, name):
+    def connections():
+        gc.collect()
+        return sum(each["name"] == "leaks" for each in client.client_list())
+
+    def use(locks):
+        with locks.lock(name) as lock:
+            assert lock.owned()
+
+    async def main(locks):
+        loops.append(weakref.ref(asyncio.get_running_loop()))
+        async with locks.lock(name):
+            pass
+
+    shared, loops = Lockfence(server.client(client_name="leaks")), []
+    for_tasks = lockfence.asyncio.Lockfence(redis.asyncio.Redis(port=server.port, client_name="leaks"))
+    for _ in range(10):
+        with ThreadPoolExecutor(1) as threads:
+            threads.submit(use, shared).result()
+        use(Lockfence(server.client(client_name="leaks")))
+        by_hand = asyncio.new_event_loop()
+        by_hand.run_until_complete(main(for_tasks))
+        by_hand.close()
+        asyncio.run(main(for_tasks))
+    del by_hand
+    eventually(lambda: connections() == 3)
+    assert not any(loop() for loop in loops)
+    shared.close()
+    eventually(lambda: connections() == 0)

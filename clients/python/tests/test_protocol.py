@@ -1,0 +1,140 @@
+"""The protocol against scripted servers, on a clock of its own; and the wire format."""
+
+import random
+
+import pytest
+
+from lockfence.protocol.attempt import Attempt
+from lockfence.protocol.hold import Hold
+from lockfence.protocol.messages import NO_ANSWER, Failure, Request
+from lockfence.protocol.terms import Grant, Terms
+from lockfence.transport.resp import Parser
+
+NAMES = ("a:1/0", "b:2/0", "c:3/0")
+THREE, ONE = Terms(b"lock", 30_000, NAMES), Terms(b"lock", 30_000, NAMES[:1])
+HANGS = object()
+TOO_FAR = Failure.from_reply("ERR MINTOKEN 1 is too far ahead")
+
+
+class Port:
+    def __init__(self, answer):
+        self.answer, self.time, self.sent = answer, 1000.0, []
+        self.random = random.Random(1).randbytes
+
+    def now(self):
+        self.time += 1e-9
+        return self.time
+
+    def wall_us(self):
+        return 0
+
+    def send(self, server, command):
+        request = Request()
+        request.server, request.is_sent, request.silent_since = server, True, self.time
+        self.sent.append((server, command.words[0]))
+        if (reply := self.answer(server, command.words)) is not HANGS:
+            request.close(reply)
+        return request
+
+    def abandon(self, request):
+        if request.is_open:
+            request.close(NO_ANSWER)
+
+    def background(self, procedure):
+        pass
+
+    def run(self, steps):
+        try:
+            for _ in range(1000):
+                self.time = next(steps)
+        except StopIteration as stop:
+            return stop.value
+        pytest.fail("it does not end")
+
+
+def try_once(answer):
+    port = Port(lambda server, words: 1 if words[0] == b"LOCK.RELEASE" else answer(server, words))
+    attempt = Attempt(THREE, b"me", port.time, port.time, 0)
+    return port.run(attempt.run(port, may_queue=False)), attempt, port
+
+
+@pytest.mark.parametrize(
+    ("tokens", "expected"),
+    [([5, 5, 5], 5), ([1, 5, 9], 5), ([1, 5, None], 5), ([1, 30, 32], 32), ([30, 41, 52], 41), ([1, 30, None], None)],
+)
+def test_the_token_of_a_round(tokens, expected):
+    """Each server refuses a token that is more than 10 above its own."""
+
+    def answer(server, words):
+        if tokens[server] is None:
+            return HANGS
+        if words[0] == b"LOCK.ACQUIRE":
+            return [b"token", tokens[server]]
+        return TOO_FAR if int(words[-1]) > tokens[server] + 10 else 1
+
+    grant, attempt, _ = try_once(answer)
+    assert (grant and grant.token) == expected and attempt.has_quorum == bool(expected)
+
+
+def test_a_higher_token_does_not_count():
+    """The lowest server loses its lease during the round. The highest may have given the middle token to a rival."""
+    grant, _, _ = try_once(lambda server, words: [b"token", server + 1] if words[0] == b"LOCK.ACQUIRE" else 0)
+    assert grant is None
+
+
+@pytest.mark.parametrize("third", [HANGS, Failure.from_reply("NOPERM no"), [b"token", 1]])
+def test_held_at_a_majority_is_held(third):
+    grant, attempt, _ = try_once(lambda server, words: third if server == 2 else [b"waiters", 0])
+    assert grant is None and attempt.has_quorum
+
+
+def test_a_majority_does_not_overtake_the_queue():
+    grant, _, port = try_once(lambda server, words: [b"waiters", 1] if server == 1 else [b"token", 7])
+    assert grant is None and port.sent[3:] == [(0, b"LOCK.RELEASE"), (2, b"LOCK.RELEASE")]
+
+
+@pytest.mark.parametrize(("waited", "requests"), [(1, 1), (20, 2)])
+def test_only_a_long_wait_needs_a_second_request(waited, requests):
+    def answer(server, words):
+        port.time += waited if b"WAIT" in words else 0
+        return 7 if b"WAIT" in words else [b"token", 7]
+
+    port = Port(answer)
+    grant = port.run(Attempt(ONE, b"me", port.time, None, 0).run(port, may_queue=True))
+    assert len(port.sent) == requests and grant.sent == pytest.approx(1000 if requests == 1 else 1000 + waited)
+
+
+def kept(port):
+    hold = Hold(THREE, Grant(b"me/1", 7, 1000.0, dict.fromkeys(range(3), 7), {0, 1, 2}), renews=True)
+    port.run(hold.keep(port, lambda: port.time < 1100, [hold]))
+    return hold.loss(port.time)
+
+
+@pytest.mark.parametrize(("second_loss", "survives"), [(2, False), (3, False), (4, True)])
+def test_a_server_counts_again_only_after_a_renewal_without_it(second_loss, survives):
+    """Server 0 loses the lease at the first renewal and grants it again at the second. Then server 1 loses it."""
+
+    def answer(server, words):
+        renewal = sum(asked == server for asked, _ in port.sent)
+        return (
+            [b"token", 9] if words[0] == b"LOCK.ACQUIRE" else int((server, renewal) not in [(0, 1), (1, second_loss)])
+        )
+
+    port = Port(answer)
+    assert (kept(port) is None) == survives
+
+
+def test_who_is_blamed_for_an_expiry():
+    port = Port(lambda server, words: 1 if server == 0 else HANGS)
+    assert "b:2/0: no answer" in kept(port) and 1029 < port.time < 1030
+    port = Port(lambda server, words: 1)
+    port.time += 31
+    assert "stalled" in kept(port) and not port.sent
+
+
+def test_replies_in_pieces_of_any_size():
+    wire = b":1\r\n$4\r\na\r\nb\r\n>1\r\n+push\r\n%1\r\n+k\r\n*3\r\n_\r\n*0\r\n$0\r\n\r\n$-1\r\n-FENCED late\r\n"
+    for size in range(1, len(wire) + 1):
+        parser = Parser()
+        replies = [reply for start in range(0, len(wire), size) for reply in parser.feed(wire[start : start + size])]
+        assert replies == [1, b"a\r\nb", [b"k", [None, [], b""]], None, Failure.from_reply("FENCED late")]
