@@ -22,9 +22,10 @@ class Use:
 
     def __init__(self, is_block: bool = False, exit: ref[Any] | None = None) -> None:
         self.is_block, self._exit = is_block, exit
+        self.was_aborted = False
 
     def is_running(self) -> bool:
-        return self._exit is None or self._exit() is not None
+        return not self.was_aborted and (self._exit is None or self._exit() is not None)
 
 
 class _WatchedExit:

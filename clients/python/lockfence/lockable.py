@@ -112,6 +112,7 @@ class Lockable(Writer, ABC):
 
     async def _abort(self, use: Use | None, work_was_done: bool = False) -> None:
         if use and use is self._use:
+            use.was_aborted = True  # if this is interrupted too, the next use completes it
             with suppress(LockError):
                 await self._end(work_was_done)
 

@@ -155,3 +155,24 @@ def test_nothing_leaks(server, client, name):
     assert not any(loop() for loop in loops)
     shared.close()
     eventually(lambda: connections() == 0)
+
+
+def test_a_task_that_is_cancelled_at_every_await(server, name):
+    """As anyio does. The locks are released, and the object can be used again."""
+
+    async def work(group, held):
+        async with group:
+            held.set()
+            await asyncio.sleep(600)
+
+    async def main():
+        async with connect(server) as (_, locks):
+            group, held = locks.lock_all([name, name + "b"], 600), asyncio.Event()
+            task = asyncio.create_task(work(group, held))
+            await held.wait()
+            while task.cancel():
+                await asyncio.sleep(0)
+            async with group:
+                assert await group.owned()
+
+    asyncio.run(main())

@@ -7,6 +7,7 @@ import pytest
 from lockfence.protocol.attempt import Attempt
 from lockfence.protocol.hold import Hold
 from lockfence.protocol.messages import NO_ANSWER, Failure, Request
+from lockfence.protocol.order import rank
 from lockfence.protocol.terms import Grant, Terms
 from lockfence.transport.resp import Parser
 
@@ -138,3 +139,7 @@ def test_replies_in_pieces_of_any_size():
         parser = Parser()
         replies = [reply for start in range(0, len(wire), size) for reply in parser.feed(wire[start : start + size])]
         assert replies == [1, b"a\r\nb", [b"k", [None, [], b""]], None, Failure.from_reply("FENCED late")]
+
+
+def test_the_order_of_servers_stays_that_of_the_other_libraries():
+    assert [rank(b"lock", name) for name in NAMES[:2]] == [0x7B9C1016A2C4C6B6, 0xCB5E039A93F2E030]

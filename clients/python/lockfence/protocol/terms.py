@@ -123,7 +123,7 @@ def granted_token(request: Request) -> int | None:
 
 def milliseconds(seconds: float) -> int:
     """Rounded up, within the range that servers accept."""
-    return max(ceil(min(seconds * 1000, MAX_TTL_MS)), 1)
+    return max(ceil(min(round(seconds * 1000, 3), MAX_TTL_MS)), 1)
 
 
 def _at_least(token: int | None) -> Words:
