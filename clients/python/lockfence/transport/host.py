@@ -61,7 +61,10 @@ def notifier() -> Callable[[Callback], object]:
 
 
 def _in_new_thread(work: Callback) -> None:
-    threading.Thread(target=work, daemon=True).start()
+    try:
+        threading.Thread(target=work, daemon=True).start()
+    except RuntimeError:  # there are no more threads, but the holder must be told
+        work()
 
 
 class Flag:
