@@ -23,6 +23,8 @@ from .servers import Servers
 
 T = TypeVar("T")
 
+LEAST_POLL_PAUSE = 0.2
+
 
 class Driver(ABC):
     """The connections and waiters of one `Lockfence` in one process, or in one event loop."""
@@ -82,8 +84,13 @@ class Driver(ABC):
             if grant or attempt.is_over or self._seems_misconfigured(attempt):
                 self.leave(attempt)
                 return grant
-            self._waiting_connections.leave(attempt)
-            await self.sleep(attempt.pause)
+            if may_queue:
+                self._waiting_connections.leave(attempt)
+                await self.sleep(attempt.pause)
+            else:
+                # In line for a connection. Those may all wait for locks that stay taken, so it also asks again.
+                until = clock.now() + max(attempt.pause, LEAST_POLL_PAUSE)
+                await self.wait_at(self._waiting_connections, attempt, None, min(until, attempt.deadline or until))
 
     def leave(self, attempt: Attempt) -> None:
         self._waiting_connections.leave(attempt)
