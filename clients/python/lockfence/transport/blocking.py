@@ -44,6 +44,7 @@ class Lane:
             job.start(procedure)
             while not job.is_done:
                 self._loop.turn()
+            self._loop.flush()  # a request must not leave much later, with the lane's next use
         except BaseException:
             # A signal handler may have raised between any two steps, so the lane is not used again.
             job.cancel()

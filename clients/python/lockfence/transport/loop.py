@@ -59,8 +59,7 @@ class Loop:
 
     def turn(self) -> None:
         """Reads before it looks at the timers: after a stall, the answers are there."""
-        for write in list(self.writers.values()):
-            write()
+        self.flush()
         timer_due = self._next_due()
         self.read(host.LONGEST_WAIT if timer_due is None else min(max(timer_due - clock.now(), 0), host.LONGEST_WAIT))
         now = clock.now()
@@ -69,6 +68,10 @@ class Loop:
                 break
             if callback := heapq.heappop(self._timers)[2].callback:
                 callback()
+
+    def flush(self) -> None:
+        for write in list(self.writers.values()):
+            write()
 
     def read(self, seconds: float) -> None:
         if not self.readers:
