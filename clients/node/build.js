@@ -2,6 +2,9 @@
 import { execSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 
+// Older versions of npm run `prepare` in spite of --ignore-scripts.
+if (process.env.npm_lifecycle_event === 'prepare' && process.env.npm_config_ignore_scripts === 'true') process.exit();
+
 const folder = new URL('.', import.meta.url);
 // The output of `npm pack --json` must stay JSON.
 const run = (command) => execSync(command, { cwd: folder, stdio: ['ignore', process.stderr, process.stderr] });

@@ -128,6 +128,18 @@ test('an expired lease blames the servers only if the process was running', () =
   assert.equal(machine.loss.kind, 'noQuorum');
 });
 
+test('a server that has not answered gets no more checks, and a failed renewal is soon repeated', () => {
+  const { machine, open, answer } = hold();
+  machine.renew(60_000, 1);
+  answer(2, CONFIRMED, CONFIRMED, CONFIRMED);
+  for (const now of [1000, 2000, 3000]) machine.onTime(now);
+  assert.equal(open.length, 3);
+  machine.onTime(20_000);
+  answer(20_001, DOWN, DOWN, DOWN);
+  machine.onTime(25_000);
+  assert.equal(open[0].command.kind, 'extend');
+});
+
 test('the order of servers is that of docs/quorum.md', () => {
   const orders = ['a', 'b', 'c', 'lock:{42}', 'zäh'].map((lock) => orderOf(lock, ['a:1/0', 'b:2/0', 'c:3/0']).join(''));
   assert.deepEqual(orders, ['102', '021', '120', '012', '021']);

@@ -20,7 +20,7 @@ export class Session implements Effects {
   /** Resolves when the servers have answered the latest release in the background. */
   released?: Promise<void>;
   /** Whether the program awaits the machine, so that the process must not end. */
-  isAwaited = true;
+  #isAwaited = true;
   readonly #alarm = new Alarm(() => {
     this.#machine?.onTime(now());
     this.step();
@@ -39,7 +39,7 @@ export class Session implements Effects {
   run(machine: Machine, isAwaited: boolean, onStep: () => void): void {
     this.#machine = machine;
     this.#onStep = onStep;
-    this.isAwaited = isAwaited;
+    this.#isAwaited = isAwaited;
     this.step();
   }
 
@@ -48,7 +48,7 @@ export class Session implements Effects {
     this.run(release, isAwaited, () => {
       onStep();
       if (!release.result) return;
-      this.isAwaited = false;
+      this.#isAwaited = false;
       if (this.quorum.only || release.result === 'unconfirmed') return;
       stragglers.delete(release);
       if (release.deadline === undefined) return;
@@ -68,7 +68,7 @@ export class Session implements Effects {
     this.#onStep?.();
     const deadline = this.#machine?.deadline;
     if (deadline === undefined) this.#alarm.clear();
-    else this.#alarm.set(deadline, this.isAwaited);
+    else this.#alarm.set(deadline, this.#isAwaited);
   }
 
   send(server: number, owner: Owner, command: Command, sentAt: number): Request {

@@ -13,12 +13,15 @@ import {
   type Request,
 } from './message.js';
 import type { Ballot, Grant } from './round.js';
-import { leaseEnd, longestPause, majorityOf, type Settings } from './settings.js';
+import { leaseEnd, majorityOf, type Settings } from './settings.js';
 
 /** Often enough to notice within a second that the lock was broken. */
 const CHECK_EVERY_MS = 800;
-/** The parts of the ttl after which the lease is renewed: usually, and if a server lacks it or did not answer. */
+/** While a server has not answered, it is checked only this often. Otherwise checks would crowd out renewals. */
+const RECHECK_MS = 3000;
+/** The parts of the ttl after which the lease is renewed: usually, without an answer, and after a refusal. */
 const RENEWAL_FACTOR = 1 / 3;
+const RESEND_FACTOR = 1 / 4;
 const RETRY_FACTOR = 1 / 12;
 /** A process that wakes later than this part of the ttl has stalled. */
 const STALL_FACTOR = 1 / 4;
@@ -40,6 +43,8 @@ interface AtServer {
   claim: Request | undefined;
   /** Replies to requests with a lower id are about an earlier lease or ttl. */
   firstId: number;
+  /** When the last check or renewal was sent, if nothing has been answered since. */
+  askedAt: number | undefined;
   failure: Failure | undefined;
 }
 
@@ -98,6 +103,7 @@ export class Hold implements Machine {
     const at = this.#servers[request.server];
     // The clock comes first: a reply that arrives after the lease has ended proves nothing.
     if (!this.isHeld(now) || !at) return;
+    at.askedAt = undefined;
     if (request === at.claim) this.#onClaim(at, request, reply);
     else if (at.state === 'missing' || request.id < at.firstId) return;
     else if (request.command.kind === 'check') this.#onCheck(at, reply, now);
@@ -122,6 +128,7 @@ export class Hold implements Machine {
         return;
       }
       const { id } = this.#effects.send(server, this.owner, { kind: 'extend', ttl }, now);
+      at.askedAt = now;
       if (ttl < this.ttl) {
         // This shortens the lease even if its reply is lost.
         at.endsAt = Math.min(at.endsAt, leaseEnd(now, ttl));
@@ -130,7 +137,7 @@ export class Hold implements Machine {
     });
     this.ttl = ttl;
     this.#renewedAt = now;
-    this.#nextRenewal = now + this.#effects.jittered(Math.max(longestPause(ttl), ttl * RETRY_FACTOR));
+    this.#nextRenewal = now + this.#effects.jittered(ttl * RESEND_FACTOR);
     this.#nextCheck = now + CHECK_EVERY_MS;
     this.#tally();
   }
@@ -142,8 +149,10 @@ export class Hold implements Machine {
 
   #check(now: number): void {
     this.#nextCheck = now + CHECK_EVERY_MS;
-    this.#servers.forEach(({ state, token }, server) => {
-      if (state === 'missing') return;
+    this.#servers.forEach((at, server) => {
+      const { state, token, askedAt } = at;
+      if (state === 'missing' || (askedAt !== undefined && now < askedAt + RECHECK_MS)) return;
+      at.askedAt = now;
       if (token === undefined)
         this.#nextRenewal = now; // A renewal tells as much.
       else this.#effects.send(server, this.owner, { kind: 'check', token }, now);
@@ -164,6 +173,9 @@ export class Hold implements Machine {
     at.failure = reply.kind === 'failed' ? reply : undefined;
     if (reply.kind === 'confirmed') credit(at, request);
     else if (reply.kind === 'denied') at.state = 'missing';
+    else if (request.sentAt > this.grantedAt) {
+      this.#nextRenewal = Math.min(this.#nextRenewal, request.sentAt + this.ttl * RETRY_FACTOR);
+    }
   }
 
   #onCheck(at: AtServer, reply: Reply, now: number): void {
@@ -223,7 +235,7 @@ function atServer(ballot: Ballot, grantedAt: number, endsAt: number): AtServer {
   const token = 'token' in ballot ? ballot.token : undefined;
   const state = token !== undefined || ballot.kind === 'resumed' ? 'counts' : 'missing';
   const claim = ballot.kind === 'asked' ? ballot.request : undefined;
-  return { state, token, grantedAt, endsAt, claim, firstId: 0, failure: undefined };
+  return { state, token, grantedAt, endsAt, claim, firstId: 0, askedAt: undefined, failure: undefined };
 }
 
 /** The server has granted this request. */

@@ -223,5 +223,12 @@ function connect(redis: Client, overrides: object = {}): Connection {
   });
   copy.on('error', ignore); // The command fails, too.
   copy.on('connect', () => copy.stream?.unref());
-  return { send: (words) => copy.call(...words), close: () => copy.disconnect() };
+  return {
+    send: (words) => copy.call(...words),
+    close() {
+      copy.disconnect();
+      // `disconnect` alone waits for the server, or for the connection to be made.
+      copy.stream?.destroy();
+    },
+  };
 }

@@ -1,9 +1,12 @@
 // Connections for commands that block. They are reused, and closed when they are idle or lead to a former primary.
-import { clearInterval, setInterval } from 'node:timers';
+import { clearInterval, setInterval, setTimeout } from 'node:timers';
 import type { Connection, Driver } from './driver.js';
 
 const SWEEP_EVERY_MS = 250;
 const IDLE_SWEEPS = 12;
+/** The server needs a moment to notice a closed connection. Only this many are replaced before then. */
+const CLOSING_MS = 500;
+const CLOSING_MAX = 12;
 
 export interface Pooled {
   readonly connection: Connection;
@@ -19,6 +22,7 @@ export class Pool {
   readonly #all = new Set<Pooled>();
   /** The latest is last, so that connections which are not needed stay idle. */
   #idle: { readonly pooled: Pooled; sweeps: number }[] = [];
+  #closing = 0;
   #stopSweeping?: () => void;
 
   constructor(driver: Driver, size: number) {
@@ -40,6 +44,7 @@ export class Pool {
       pooled.key = key;
       return pooled;
     }
+    if (this.#all.size + this.#closing >= this.#size + CLOSING_MAX) return undefined;
     if (this.#all.size >= this.#size && this.#idle[0]) this.close(this.#idle[0].pooled);
     return this.#all.size < this.#size ? this.#open(key, route) : undefined;
   }
@@ -52,6 +57,8 @@ export class Pool {
     if (!this.#all.delete(pooled)) return;
     this.#unlist(pooled);
     pooled.connection.close();
+    this.#closing++;
+    setTimeout(() => this.#closing--, CLOSING_MS).unref();
     if (this.#all.size === 0) this.#stopSweeping?.();
   }
 

@@ -10,13 +10,14 @@ const isSynced = async (replica) => /master_link_status:up/.test(await replica.r
 // Sentinel disconnects all clients of the server that it promotes.
 const isPrimary = async (server) => (await server.run('ROLE').catch(() => []))[0] === 'master';
 
+/** The sentinels start no failover by themselves, however busy the machine is. */
 async function startSentinels(t) {
   const primary = await serve(t, { lines: [QUICK_SYNC] });
   const replica = await serve(t, { lines: [`replicaof ${host} ${primary.port}`] });
   await until(() => isSynced(replica));
   const lines = [
     `sentinel monitor main ${host} ${primary.port} 2`,
-    'sentinel down-after-milliseconds main 3000',
+    'sentinel down-after-milliseconds main 600000',
     'sentinel failover-timeout main 6000',
   ];
   const sentinels = await times(3, () => serve(t, { lines, isSentinel: true }));
@@ -76,7 +77,12 @@ describe('failovers', { concurrency: true }, () => {
 
   test('Sentinel: the old primary hangs', async (t) => {
     const group = await startSentinels(t);
-    await follows(group, () => group.primary.freeze());
+    await follows(group, () => {
+      group.primary.freeze();
+      return Promise.all(
+        group.sentinels.map((sentinel) => sentinel.run('SENTINEL SET main down-after-milliseconds 3000')),
+      );
+    });
   });
 
   test('cluster: a planned failover', async (t) => {
@@ -100,7 +106,7 @@ describe('failovers', { concurrency: true }, () => {
     const before = await connections();
     sentinels[0].freeze();
     await primary.run('LOCK.ACQUIRE a other 600000');
-    const waits = clients.map((redis) => new Lockfence(redis).using('a', {}, () => {}));
+    const waits = clients.map((redis) => new Lockfence(redis).using('a', { wait: 90_000 }, () => {}));
     await until(async () => (await waitersAt(primary, 'a')) === clients.length);
     await primary.run('LOCK.RELEASE a other');
     await Promise.all(waits);

@@ -22,10 +22,10 @@ for (const { name, single } of DRIVERS) {
 
   test(`${name}: held locks stay renewed`, async (t) => {
     const server = await serve(t);
-    const locks = new Lockfence(await single(t, server), { ttl: 15_000 });
+    const locks = new Lockfence(await single(t, server), { ttl: 30_000 });
     const held = await times(MANY, (index) => locks.acquire(`${index}`));
-    const firstLeasesEnd = performance.now() + 15_000;
-    await until(() => held.every(({ remaining }) => performance.now() + remaining > firstLeasesEnd));
+    const firstLeasesEnd = performance.now() + 30_000;
+    await until(() => held.every(({ remaining }) => remaining > 0 && performance.now() + remaining > firstLeasesEnd));
     assert((await stat(server, 'cmdstat_lock.extend')) >= MANY);
     await Promise.all(held.map((lock) => lock.release()));
   });
