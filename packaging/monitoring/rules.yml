@@ -29,6 +29,14 @@ groups:
           summary: "{{ $labels.instance }} is near its limit of waiting clients"
           description: '`lockfence watch` shows the longest queues. See "A queue grows".'
 
+      - alert: LockfenceQueueFull
+        expr: increase(redis_script_values{key="lockfence_queue_full_total"}[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refused clients that wanted to wait"
+          description: '`lockfence watch` shows the longest queues. See "A queue grows".'
+
       - alert: LockfenceLocksEvictable
         expr: redis_script_values{key="lockfence_evictable"} == 1
         for: 2m
