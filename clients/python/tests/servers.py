@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import fcntl
 import math
 import os
+import random
 import select
 import shutil
 import signal
@@ -19,6 +21,7 @@ from typing import Any
 import redis
 
 ROOT = Path(__file__).resolve().parents[3]
+PORTS = range(11_000, 32_000)  # below those that the kernel uses for outgoing connections
 
 
 def module() -> Path:
@@ -94,10 +97,19 @@ class Server:
 
 
 def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
+    """A port that no other test takes until this process ends. The lease is a lock on a file, as in crates/testkit."""
+    folder = Path(tempfile.gettempdir(), f"lockfence-ports-{os.geteuid()}")
+    folder.mkdir(exist_ok=True)
+    for port in random.SystemRandom().sample(PORTS, 1000):
+        lease = os.open(folder / str(port), os.O_CREAT | os.O_WRONLY, 0o666)
+        try:
+            fcntl.flock(lease, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            os.close(lease)
+        else:
+            return port
+    raise RuntimeError(f"no free port (leases: {folder})")
 
 
 class Proxy:
