@@ -8,6 +8,8 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 
+TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
+
 .PHONY: help
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r target text; do printf '%-20s %s\n' "$$target" "$$text"; done
@@ -52,7 +54,6 @@ fuzz: ## Fuzz the request parser and the decoders
 
 .PHONY: memcheck
 memcheck: ## Run the module's main tests under valgrind
-	scripts/setup run
 	scripts/memcheck
 
 .PHONY: lint
@@ -61,6 +62,9 @@ lint: ## Format, linters, types, docs, dependencies, texts: all without a warnin
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
 	cargo clippy -p lockfence-client -- -D warnings
+	cargo fmt --check --manifest-path fuzz/Cargo.toml
+	@# The variable spares clippy the build of libFuzzer.
+	CUSTOM_LIBFUZZER_PATH=./libnone.a cargo clippy --manifest-path fuzz/Cargo.toml --target-dir $(TARGET) -- -D warnings
 	RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps
 	clients/python/run-tests lint
 	clients/node/run-tests lint
