@@ -95,10 +95,11 @@ def test_few_rights(start: Start) -> None:
 @pytest.fixture
 def cluster(start: Start) -> list[Server]:
     """Two servers with half of the slots each."""
-    servers = [start("cluster-enabled yes", "cluster-node-timeout 2000") for _ in range(2)]
+    buses = [free_port(), free_port()]
+    servers = [start("cluster-enabled yes", f"cluster-port {bus}", "cluster-node-timeout 2000") for bus in buses]
     for server, slots in zip(servers, ((0, 8191), (8192, 16383)), strict=True):
         server.client().execute_command("CLUSTER", "ADDSLOTSRANGE", *slots)
-        server.client().execute_command("CLUSTER", "MEET", "127.0.0.1", servers[0].port)
+        server.client().execute_command("CLUSTER", "MEET", "127.0.0.1", servers[0].port, buses[0])
     for server in servers:
         eventually(lambda server=server: b"cluster_state:ok" in server.client().execute_command("CLUSTER", "INFO"))
         eventually(lambda server=server: len(server.client().execute_command("CLUSTER", "SLOTS")) == 2)
