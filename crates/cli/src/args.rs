@@ -54,6 +54,8 @@ pub(crate) struct Servers {
     pub(crate) node_timeout: Option<Duration>,
 
     /// Trust the certificate authorities in this file (PEM) instead of the system's
+    ///
+    /// A certificate of theirs that names no host, such as CN=redis, is accepted for any host, unless you add --tls-name.
     #[arg(long, alias = "cacert", value_name = "FILE", global = true)]
     pub(crate) tls_ca: Option<PathBuf>,
 

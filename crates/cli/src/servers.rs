@@ -24,7 +24,7 @@ impl Servers {
             builder = builder.tls_name(name);
         }
         if let Some(authorities) = &self.tls_ca {
-            builder = builder.tls_authorities(read(authorities)?);
+            builder = builder.tls_authorities(read(authorities)?).tls_lenient();
         }
         match (&self.tls_cert, &self.tls_key) {
             (Some(certificate), Some(key)) => Ok(builder.tls_identity(read(certificate)?, read(key)?)),

@@ -55,13 +55,23 @@ impl Builder {
     }
 
     /// Trusts these certificate authorities (PEM) instead of the system's, for all nodes with TLS.
-    ///
-    /// A certificate of theirs that names no host, such as `CN=redis` without alternative names, is accepted for any host, as
-    /// by `redis-cli`. [`Self::tls_name`] prevents that.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn tls_authorities(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.access.tls.authorities = Some(pem.into());
+        self
+    }
+
+    /// Also accepts certificates that `redis-cli --cacert` accepts and the rules of the web do not: of version 1, marked as an
+    /// authority, or with the host only in the common name. Signature, dates and purpose are still verified. This applies only
+    /// to [`Self::tls_authorities`], never to the system's.
+    ///
+    /// **A certificate that names no host, such as `CN=redis`, is then accepted for any host.** So is a client's certificate
+    /// of that kind that states no purpose. [`Self::tls_name`] prevents both.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn tls_lenient(mut self) -> Self {
+        self.access.tls.lenient = true;
         self
     }
 

@@ -1,7 +1,9 @@
 //! TLS with certificates as `openssl` makes them.
 
+use std::fs;
 use std::process::Command;
 
+use lockfence_client::Lockfence;
 use lockfence_testkit::{PortLease, Server, ServerKind, cmd};
 use tempfile::TempDir;
 
@@ -62,6 +64,8 @@ fn usual_certificates_are_accepted() {
     let setup = Setup::start();
     for (script, options) in [
         ("sign server ca Generic-cert", ""),
+        ("sign server ca 'Example Inc. Redis'", ""),
+        ("sign server ca redis subjectAltName=email:admin@db.example", ""),
         ("sign server ca Server-only 'keyUsage=digitalSignature nsCertType=server'", ""),
         ("sign server ca x subjectAltName=DNS:localhost", ""),
         ("sign server ca x subjectAltName=DNS:db.example", "--tls-name db.example"),
@@ -94,7 +98,10 @@ fn verification_stays_on() {
         ("sign server client localhost; cat client.crt >>server.crt", "", "invalid peer certificate"),
         ("days=-1; sign server ca localhost", "", "renew"),
         ("sign server ca localhost subjectAltName=DNS:db.example", "", "--tls-name"),
+        ("sign server ca redis subjectAltName=IP:192.0.2.1", "", "--tls-name"),
         ("sign server ca db.example", "", "--tls-name"),
+        ("sign server ca '*.example'", "", "--tls-name"),
+        ("sign server ca 2001:db8::1", "", "--tls-name"),
         ("sign server ca worker", "--tls-name redis", "not valid for name"),
         ("sign server ca localhost nsCertType=client", "", "meant for servers"),
         (
@@ -110,4 +117,23 @@ fn verification_stays_on() {
     }
     setup.ls("cp ca.key trusted.crt", "TLSv1.3", "").code(125).says("no certificate");
     setup.ls("root client x; cp ca.key client.key", "TLSv1.3", "").code(125).says("does not belong");
+}
+
+#[tokio::test]
+async fn the_library_stays_strict_where_the_program_is_lenient() {
+    let setup = Setup::start();
+    let read = |name| fs::read(setup.folder.path().join(name)).unwrap();
+    for (script, cause) in [
+        ("sign server ca worker basicConstraints=CA:FALSE", "not valid for name"),
+        ("sign server ca localhost basicConstraints=CA:FALSE", "not valid for name"),
+        ("sign server ca x 'basicConstraints=CA:TRUE subjectAltName=DNS:localhost'", "CaUsedAsEndEntity"),
+    ] {
+        setup.ls(script, "TLSv1.3", "").code(0);
+        let builder = Lockfence::builder()
+            .node(format!("rediss://localhost:{}", setup.port.port()))
+            .tls_authorities(read("ca.crt"))
+            .tls_identity(read("client.crt"), read("client.key"));
+        let answer = builder.build().unwrap().admin().within(LONG).look("lock", 1).await;
+        assert!(format!("{answer:?}").contains(cause), "{script}: {answer:?}");
+    }
 }

@@ -18,13 +18,15 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use self::verifier::Verifier;
+use self::verifier::LenientVerifier;
 
 /// Settings for addresses with TLS.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tls {
     /// Trusted instead of the system's authorities, PEM.
     pub(crate) authorities: Option<Vec<u8>>,
+    /// Certificates from these authorities go to the [`LenientVerifier`].
+    pub(crate) lenient: bool,
     /// The client's certificate and key.
     pub(crate) identity: Option<redis::ClientTlsConfig>,
     /// The name in the servers' certificates, if it is not their host.
@@ -50,9 +52,13 @@ impl Tls {
         let builder = match &self.authorities {
             Some(pem) => {
                 let authorities = certificates(pem).ok_or("the authorities contain no certificate (PEM)")?;
-                let verifier = Verifier::new(&authorities, &provider, self.name.is_some())
-                    .map_err(|error| format!("an authority cannot be read: {error}"))?;
-                builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+                let roots = roots(&authorities)?;
+                if self.lenient {
+                    let verifier = LenientVerifier::new(roots, &authorities, &provider, self.name.is_some());
+                    builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+                } else {
+                    builder.with_root_certificates(roots)
+                }
             }
             None => builder.with_root_certificates(system_authorities()),
         };
@@ -95,6 +101,14 @@ impl fmt::Debug for Connector {
     }
 }
 
+fn roots(authorities: &[CertificateDer<'_>]) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    for authority in authorities {
+        roots.add(authority.clone()).map_err(|error| format!("an authority cannot be read: {error}"))?;
+    }
+    Ok(roots)
+}
+
 fn system_authorities() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -131,7 +145,7 @@ mod tests {
     async fn a_server_must_have_the_key_of_its_certificate() {
         let [own, other] =
             [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap());
-        let tls = Tls { authorities: Some(own.cert.pem().into()), ..Tls::default() };
+        let tls = Tls { authorities: Some(own.cert.pem().into()), lenient: true, ..Tls::default() };
         let (connector, tcp) = (tls.connector().unwrap().unwrap(), TcpSettings::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

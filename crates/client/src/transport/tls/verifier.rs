@@ -1,10 +1,10 @@
-//! Verifies a server against authorities that the user has named.
+//! Verifies a server against authorities that the user has named, for `Builder::tls_lenient`.
 //!
 //! rustls follows the rules of the public web. Certificates for Redis usually come from a few `openssl` commands, and break
 //! three of those rules. This verifier also accepts a certificate that
 //! - has version 1 (`openssl x509 -req`), or is marked as an authority (`openssl req -x509`), if a named authority has signed
 //!   it directly;
-//! - has no alternative names, unless its common name is another host.
+//! - has no host among its alternative names, unless its common name is another host.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -19,6 +19,7 @@ use x509_cert::der::asn1::{BitStringRef, ObjectIdentifier};
 use x509_cert::der::oid::AssociatedOid as _;
 use x509_cert::der::oid::db::rfc5280::ID_KP_SERVER_AUTH;
 use x509_cert::der::{self, Decode as _, Encode as _};
+use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, NameConstraints, SubjectAltName};
 use x509_cert::{Certificate, Version};
 
@@ -27,7 +28,7 @@ const NETSCAPE_TYPE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1
 const NETSCAPE_SERVER_BIT: usize = 1;
 
 #[derive(Debug)]
-pub(super) struct Verifier {
+pub(super) struct LenientVerifier {
     roots: RootCertStore,
     /// The authorities that may sign any name.
     unconstrained: Vec<Certificate>,
@@ -36,22 +37,16 @@ pub(super) struct Verifier {
     name_required: bool,
 }
 
-impl Verifier {
+impl LenientVerifier {
     pub(super) fn new(
+        roots: RootCertStore,
         authorities: &[CertificateDer<'_>],
         provider: &CryptoProvider,
         name_required: bool,
-    ) -> Result<Self, Error> {
-        let mut roots = RootCertStore::empty();
-        authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
+    ) -> Self {
         let parsed = authorities.iter().filter_map(|authority| parse(authority).ok());
         let unconstrained = parsed.filter(is_unconstrained).collect();
-        Ok(Self {
-            roots,
-            unconstrained,
-            algorithms: provider.signature_verification_algorithms,
-            name_required,
-        })
+        Self { roots, unconstrained, algorithms: provider.signature_verification_algorithms, name_required }
     }
 
     fn check_signed_directly(&self, certificate: &Certificate) -> Result<(), Error> {
@@ -77,15 +72,14 @@ impl Verifier {
         let host = server.to_str().to_ascii_lowercase();
         let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
         let is_this_host = name == host || wildcard.as_ref() == Some(&name);
-        // Such as `redis` or `Generic-cert`.
-        let is_label = !name.contains('.') && !self.name_required;
+        let fits_any_host = is_label(&name) && !self.name_required;
         let mismatch =
             CertificateError::NotValidForNameContext { expected: server.to_owned(), presented: vec![name] };
-        require(is_this_host || is_label, mismatch)
+        require(is_this_host || fits_any_host, mismatch)
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for LenientVerifier {
     fn verify_server_cert(
         &self,
         der: &CertificateDer<'_>,
@@ -114,7 +108,7 @@ impl ServerCertVerifier for Verifier {
                 )?;
             }
         }
-        if extension(&certificate, SubjectAltName::OID).is_some() || self.limits_names(intermediates) {
+        if has_alternative_host(&certificate)? || self.limits_names(intermediates) {
             verify_server_name(&ParsedCertificate::try_from(der)?, server)?;
         } else {
             self.check_common_name(&certificate, server)?;
@@ -179,6 +173,17 @@ fn check_signature(
     let valid =
         algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signature).is_ok());
     require(valid, CertificateError::BadSignature)
+}
+
+/// A common name that is neither a domain nor an IP address, such as `redis` or `Example Inc.`
+fn is_label(name: &str) -> bool {
+    name.trim().contains(' ') || !name.contains(['.', ':'])
+}
+
+fn has_alternative_host(certificate: &Certificate) -> Result<bool, Error> {
+    let Some(value) = extension(certificate, SubjectAltName::OID) else { return Ok(false) };
+    let names = SubjectAltName::from_der(value).map_err(bad_encoding)?.0;
+    Ok(names.iter().any(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_))))
 }
 
 fn is_unconstrained(authority: &Certificate) -> bool {
