@@ -162,8 +162,13 @@ const HINTS: &[(&str, &str)] = &[
     ("no connection within", CHECK_TLS),
     ("onnection reset", CHECK_TLS),
     ("end of file", CHECK_TLS),
-    ("did not parse", "an address is like redis://host:6379; in a list, repeat redis:// for each server"),
+    (
+        "did not parse",
+        "an address is like redis://host:6379; in a list, repeat redis:// for each server; \
+         in a password, # is %23, / is %2F and ? is %3F",
+    ),
 ];
+pub(crate) const USE_A_SHELL: &str = "for a shell command, write -- sh -c 'COMMAND'";
 const CHECK_LOGIN: &str = "check user and password; in a URL @ is %40, and / is %2F";
 const CHECK_DATES: &str = "renew the server's certificate, or correct this machine's clock";
 const CHECK_TLS: &str = "check the address; rediss:// uses TLS, redis:// does not";

@@ -6,12 +6,14 @@ use clap::CommandFactory as _;
 use clap::error::{ContextKind, ErrorKind};
 
 use crate::args::Cli;
-use crate::failure::{Failure, USAGE};
+use crate::failure::{Failure, USAGE, USE_A_SHELL};
 use crate::text;
 
 /// Options by which redis-cli and similar programs name a server.
 const OF_OTHER_PROGRAMS: [&str; 11] =
     ["-p", "-a", "-u", "-s", "--host", "--port", "--url", "--user", "--pass", "--password", "--tls"];
+/// Options by which flock takes a shell command.
+const SHELL_OF_FLOCK: [&str; 2] = ["-c", "--command"];
 const RIGHT_FORM: &str =
     "name the server like this: --node redis://[user:password@]host:port (rediss:// for TLS)";
 
@@ -27,6 +29,9 @@ pub(crate) fn explain(error: &clap::Error) -> Result<u8, Failure> {
     let message = match error.get(ContextKind::InvalidArg).map(ToString::to_string) {
         Some(option) if OF_OTHER_PROGRAMS.contains(&option.as_str()) => {
             format!("there is no option {option}; {RIGHT_FORM}")
+        }
+        Some(option) if SHELL_OF_FLOCK.contains(&option.as_str()) && rendered.contains("lockfence run") => {
+            format!("there is no option {option}; {USE_A_SHELL}")
         }
         Some(word) if word.parse::<i64>().is_ok_and(i64::is_negative) => {
             "a time or number cannot be negative".to_owned()

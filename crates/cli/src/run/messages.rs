@@ -1,9 +1,11 @@
 //! What `run` says about its lock.
 
+use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::time::Duration;
 
 use crate::args::Run;
-use crate::failure::{Failure, LOST};
+use crate::failure::{Failure, LOST, NOT_EXECUTABLE, NOT_FOUND, USE_A_SHELL};
 use crate::text;
 
 /// After this time a person wants to know why nothing happens.
@@ -25,4 +27,19 @@ pub(super) fn say(args: &Run, what: &str) {
 
 pub(super) fn about(args: &Run, what: &str) -> String {
     format!("lock \"{}\" {what}", text::one_line(args.lock.display()))
+}
+
+pub(super) fn cannot_run(program: &Path, error: &io::Error) -> Failure {
+    let name = text::one_line(program.display());
+    let message = format!("cannot run {name}: {error}");
+    if error.kind() != ErrorKind::NotFound {
+        return Failure::new(NOT_EXECUTABLE, message);
+    }
+    let hint = match (program.is_file(), name.contains('/')) {
+        (true, true) => "its interpreter is missing: check the #! line, also for a Windows line end",
+        (true, false) => "for the file in this folder, write ./ before its name",
+        (false, _) if name.contains(' ') => USE_A_SHELL,
+        (false, _) => return Failure::new(NOT_FOUND, message),
+    };
+    Failure::new(NOT_FOUND, format!("{message}; {hint}"))
 }

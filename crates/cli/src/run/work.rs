@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::path::Path;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
@@ -18,10 +19,10 @@ use nix::unistd::{Pid, getpgid, getpgrp, getsid};
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::{Instant, timeout};
 
+use super::messages::cannot_run;
 use super::processes;
-use crate::failure::{Failure, NOT_EXECUTABLE, NOT_FOUND, USAGE};
+use crate::failure::{Failure, USAGE};
 use crate::signals::{self, Received, Signals};
-use crate::text;
 
 /// How often to send KILL again: a process may have started another one meanwhile.
 const KILL_AGAIN: Duration = Duration::from_millis(50);
@@ -59,10 +60,7 @@ impl Work {
         unsafe {
             command.pre_exec(|| Ok(prctl::set_pdeathsig(Signal::SIGKILL)?));
         }
-        let child = command.spawn().map_err(|error| {
-            let code = if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE };
-            Failure::new(code, format!("cannot run {}: {error}", text::one_line(program.display())))
-        })?;
+        let child = command.spawn().map_err(|error| cannot_run(Path::new(program), &error))?;
         let command = Pid::from_raw(child.id().cast_signed());
         Ok(Self { command, code: None, interrupted: BTreeSet::new(), inherited, child_ended })
     }

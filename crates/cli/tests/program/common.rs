@@ -59,7 +59,7 @@ pub(crate) fn run_sh<'s>(
 /// A command that prints `working`, needs a moment to stop after a signal, and then prints the lock's state.
 pub(crate) fn slow_worker(server: &Server) -> String {
     const SCRIPT: &str = "
-        trap 'stop=1' TERM HUP INT
+        trap 'stop=1' TERM HUP INT ALRM
         turns=$(seq 3000)
         echo working
         for _ in $turns; do [ $stop ] || sleep 0.02; done

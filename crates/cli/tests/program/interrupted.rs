@@ -26,6 +26,7 @@ fn a_signal_keeps_the_lock_until_the_worker_has_ended() {
     for (script, signal, code) in [
         ("$WORKER; echo done", Signal::SIGTERM, 143),
         ("$WORKER; echo done", Signal::SIGHUP, 129),
+        ("$WORKER; echo done", Signal::SIGALRM, 142),
         ("true | $WORKER", Signal::SIGTERM, 143),
         ("trap 'exit 0' TERM; $WORKER & wait", Signal::SIGTERM, 0),
         ("setsid $WORKER; echo done", Signal::SIGTERM, 143),

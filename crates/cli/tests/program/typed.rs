@@ -1,5 +1,7 @@
 //! The program reads what people type, or names the cause.
 
+use std::fs;
+
 use lockfence_testkit::{Server, ServerKind, cmd};
 
 use crate::common::*;
@@ -93,4 +95,34 @@ fn rediscli_auth_is_sent_only_to_a_server_that_asks_for_a_password() {
         assert!(!ended.code(code).err.contains(password));
     }
     assert!(!cmd!(open.connect(), "INFO", "commandstats").text().contains("cmdstat_auth"));
+}
+
+#[test]
+fn a_password_that_breaks_its_url_gets_the_right_form() {
+    let server = server();
+    for (sign, escaped) in [('#', "%23"), ('/', "%2F"), ('?', "%3F")] {
+        let ended = end(at(&format!("redis://:hunter{sign}hunter@127.0.0.1:{}", server.port())).arg("ls"));
+        assert!(!ended.code(125).says(escaped).err.contains("hunter"));
+    }
+}
+
+#[test]
+fn a_shell_command_as_for_flock_gets_the_right_form() {
+    let server = server();
+    for (before, code) in [("-c", 125), ("--command", 125), ("--", 127)] {
+        end(lockfence([&server]).args(["run", "-l", "lock", before, "echo ran"])).code(code).says("-- sh -c");
+    }
+    assert!(!end(lockfence([&server]).args(["-c", "ls"])).code(125).err.contains("sh -c"));
+}
+
+#[test]
+fn a_script_with_windows_line_ends_is_not_called_missing() {
+    let server = server();
+    fs::write(server.dir().join("text"), "#!/bin/sh\r\ntrue\r\n").unwrap();
+    // A file that this process has written may still be open in another test's child, and then cannot be executed.
+    end(with_usual_signals("install").args(["text", "job"]).current_dir(server.dir())).code(0);
+    let run =
+        |program| end(lockfence([&server]).args(["run", "-l", "lock", program]).current_dir(server.dir()));
+    run("./job").code(127).says("interpreter");
+    run("job").code(127).says("write ./");
 }
