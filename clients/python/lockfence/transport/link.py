@@ -85,6 +85,10 @@ class Link(ABC):
         is_overdue = bool(self.pending) and now > self.silent_since + self.pending[0].timeout
         return is_overdue and not self._has_input()  # a process that was stalled has not read the answer yet
 
+    def seems_closed(self) -> bool:
+        """By the server, while the event loop was too busy to notice."""
+        return self.state is State.OPEN and not self.pending and self._has_input()
+
     def opened(self, run_id: str | None) -> None:
         if failure := self.servers.admit(self.endpoint, run_id):
             self.refused(failure)

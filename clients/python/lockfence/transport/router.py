@@ -236,7 +236,8 @@ class Router:
 
     def _shared_link(self, endpoint: Endpoint, channel: Channel, now: float) -> Link:
         links = self._links.setdefault((endpoint, channel), [])
-        if links and links[0].hangs(now):
+        # A transaction cannot be repeated, so it is worth a look at the socket.
+        if links and (links[0].hangs(now) or (channel is Channel.DATA and links[0].seems_closed())):
             links[0].close(NO_ANSWER)
         if not links or (links[0].state is State.CLOSED and not self._has_just_failed(links[0], now)):
             links[:] = [self.reactor.open(self.servers, endpoint)]
