@@ -19,7 +19,6 @@ from .lockable import Lockable
 from .locks import BaseLockfence
 from .options import Duration, LockOptions, OnLost
 from .protocol.info import LockInfo
-from .transport.aio import AsyncDrivers
 from .transport.clients import AsyncClient, Name, Value
 
 __all__ = ["AsyncFence", "AsyncFences", "Client", "Fence", "Lock", "LockGroup", "LockHeld", "LockLost", "Lockfence"]
@@ -57,7 +56,7 @@ class AsyncLockable(AsyncWriter, Lockable):
 
     async def acquire(self, blocking: bool | None = None, blocking_timeout: Duration | None = None) -> bool:
         """Takes the lock, or returns False if another client keeps it. Call `release` in a `finally`."""
-        use = Use()
+        use = self._next_use()
         return await self._or_abort(use, self._acquire(use, blocking, blocking_timeout))
 
     async def release(self) -> None:
@@ -108,6 +107,9 @@ class AsyncLockable(AsyncWriter, Lockable):
             await self._abort(use, work_was_done)
             raise
 
+    def _caller(self) -> int:
+        return id(asyncio.current_task())
+
     def _tell(self, reason: LockLost) -> None:
         if self._block:
             self._block.reschedule(0)
@@ -142,7 +144,7 @@ class Lockfence(BaseLockfence[Lock, AsyncClient]):
     """Locks on the server of `redis`, or on a majority of several independent servers."""
 
     _Lock = Lock
-    _Drivers = AsyncDrivers
+    _Client = Redis
 
     def lock_all(
         self,

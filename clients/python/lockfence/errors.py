@@ -30,7 +30,9 @@ class LostAndFenced(LockLost, Fenced):
 
 def as_text(name: object) -> str:
     """A lock's name, which redis-py also takes as bytes or as a number."""
-    return name.decode(errors="backslashreplace") if isinstance(name, bytes) else str(name)
+    if isinstance(name, bytes | bytearray | memoryview):
+        return bytes(name).decode(errors="backslashreplace")
+    return str.__str__(name) if isinstance(name, str) else str(name)  # of an enum, redis-py sends the value
 
 
 def about(name: object) -> str:

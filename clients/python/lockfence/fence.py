@@ -5,18 +5,18 @@ from __future__ import annotations
 import re
 from collections.abc import Coroutine, Mapping
 from datetime import datetime, timedelta
-from inspect import iscoroutinefunction
-from typing import Any
+from typing import Any, Self
 
+from redis.crc import key_slot
 from redis.exceptions import LockError
 
-from .errors import Fenced, LockHeld, LockLost, NoQuorum
+from .errors import Fenced, LockHeld, LockLost, NoQuorum, as_text
 from .options import Duration, lease_ms
 from .protocol.script import Check
 from .transaction import Commands, Transaction, run_script
 from .transport.aio import AsyncDrivers
 from .transport.blocking import BlockingDrivers
-from .transport.clients import Name, Value, is_error
+from .transport.clients import Name, Value, is_cluster, is_error, is_for_asyncio
 from .transport.driver import Drivers, complete, resolved
 
 __all__ = ["Fence", "Fenced", "Fences", "LockHeld", "LockLost", "NoQuorum", "Writer"]
@@ -39,7 +39,7 @@ class Writer:
     def call(self, command: str, *arguments: Value) -> Any:
         """Any other command that changes data: `call("HSET", key, field, value)`. redis-py sends a command again if its
         connection breaks: an `INCRBY` may then count twice. A transaction is never sent again."""
-        return self._result(self._call(command, *arguments))
+        return self._result(self._call(*command.split(), *arguments))
 
     def check(self) -> Any:
         """Raises `Fenced` if a write would. Use it just before an effect elsewhere, such as an email."""
@@ -55,7 +55,7 @@ class Writer:
 
     @property
     def _is_async(self) -> bool:
-        return iscoroutinefunction(getattr(self.redis, "aclose", None))
+        return is_for_asyncio(self.redis)
 
     def _result(self, work: Coroutine[Any, Any, Any]) -> Any:
         return work if self._is_async else complete(work)
@@ -95,6 +95,7 @@ class Fence(Writer):
     """Writes under one token. On a server without the module, a script checks it."""
 
     _is_plain = False
+    _former_name: str | None = None
 
     def __init__(self, redis: Any, name: str, token: int = 0) -> None:
         self.redis, self.name, self.token = redis, name, token
@@ -103,10 +104,24 @@ class Fence(Writer):
         """Refuses all earlier holders from now on. With `expiry`, the fence's key is deleted after that time."""
         return self._result(self._advance(expiry))
 
+    @classmethod
+    def _of_lock(cls, redis: Any, lock_name: object, token: int) -> Self:
+        """For bytes or an enum, earlier releases use a key such as `fence:b'name'`. The fence then has both keys."""
+        name, former = f"fence:{as_text(lock_name)}", f"fence:{lock_name}"
+        fence = cls(redis, name, token)
+        has_two_keys = former != name and not isinstance(lock_name, memoryview)  # that one prints its address
+        if has_two_keys and (not is_cluster(redis) or key_slot(former.encode()) == key_slot(name.encode())):
+            fence._former_name = former
+        return fence
+
     def _tokens(self) -> Mapping[str, int]:
-        return {self.name: self.token}
+        return dict.fromkeys([self.name, self._former_name or self.name], self.token)
 
     async def _advance(self, expiry: Duration | None) -> Any:
+        if self._former_name:
+            for name in self._tokens():  # one by one: the script would create strings, which `FENCE.*` rejects
+                await Fence(self.redis, name, self.token)._advance(expiry)
+            return self.token
         expiry_ms = None if expiry is None else lease_ms("expiry", expiry)
         reply = await self._send("FENCE.ADVANCE", *(("PX", expiry_ms) if expiry_ms else ()))
         if reply is not NotImplemented:
@@ -130,7 +145,7 @@ class Fence(Writer):
         """Sends one of the module's commands through the user's client. NotImplemented: this takes the script."""
         self._require_data()
         drivers = self._known_drivers()
-        if self._is_plain or (drivers and drivers.servers.lacks_module):
+        if self._is_plain or self._former_name or (drivers and drivers.servers.lacks_module):
             return NotImplemented
         if drivers:
             await resolved(drivers.servers.leave_old_primary())

@@ -91,4 +91,4 @@ class BaseLockGroup(Lockable, Generic[L]):
     async def _fence(self, kind: type[F], redis: object, expiry: Duration | None) -> F:
         self._require_fence()
         fences = [await lock._fence(Fence, redis, None, expiry) for lock in self.locks]
-        return kind(redis, {fence.name: fence.token for fence in fences})
+        return kind(redis, {key: fence.token for fence in fences for key in fence._tokens()})

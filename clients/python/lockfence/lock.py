@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from redis.exceptions import LockError
 
 from .blocks import Enclosing, Use
-from .errors import LockLost, NoQuorum, about, as_text, no_quorum
+from .errors import LockLost, NoQuorum, about, no_quorum
 from .fence import Fence
 from .lockable import Lockable
 from .options import Duration, OnLost, Options, lease_ms, seconds
@@ -19,8 +19,10 @@ from .protocol.hold import Hold
 from .protocol.info import LockInfo, read_info
 from .protocol.terms import Grant, Terms
 from .renewal import Stage, Tenure
+from .servers import Servers
 from .transport import clock
-from .transport.driver import Driver, Drivers, resolved
+from .transport.clients import is_for_asyncio
+from .transport.driver import Driver, resolved
 
 F = TypeVar("F", bound=Fence)
 
@@ -30,16 +32,15 @@ _enclosing: Enclosing[BaseLock] = Enclosing()
 class BaseLock(Lockable, Fence):
     def __init__(
         self,
-        drivers: Drivers,
-        redis: Any,
+        servers: Servers,
         name: str,
         timeout: Duration,
         blocking: bool,
-        blocking_timeout: Duration | None,
+        wait: Duration | None,
         on_lost: OnLost | None,
-        options: Options,
+        options: Options | None = None,
     ) -> None:
-        super().__init__(drivers, redis, blocking, blocking_timeout, on_lost, options)
+        super().__init__(servers.drivers, servers.client, blocking, wait, on_lost, options or Options())
         self.name, self.token, self.timeout = name, 0, seconds("timeout", timeout)
         self._attempt: Attempt | None = None  # until it is won or given up
         self._tenure: Tenure | None = None  # the latest
@@ -66,7 +67,7 @@ class BaseLock(Lockable, Fence):
 
     async def _take(self, use: Use, started: float, deadline: float | None) -> bool:
         driver, terms = self._drivers.current(), self._terms()
-        enclosing, key = _enclosing.of(driver.caller()), (terms.name, driver.servers.names)
+        enclosing, key = _enclosing.of(self._caller()), (terms.name, driver.servers.names)
         outer = enclosing.get(key)
         if outer and deadline is None and outer._options.mode.excludes(terms.mode) and await outer._owned():
             why = "a `with` block around this code holds it. Locks are not reentrant: pass the lock on"
@@ -168,7 +169,9 @@ class BaseLock(Lockable, Fence):
 
     async def _fence(self, kind: type[F], redis: object, name: str | None, expiry: Duration | None) -> F:
         self._require_fence()
-        fence = kind(redis, name or f"fence:{as_text(self.name)}", self.token)
+        if is_for_asyncio(redis) and not self._is_async:
+            raise TypeError("a client for asyncio needs the locks of lockfence.asyncio")
+        fence = kind(redis, name, self.token) if name else kind._of_lock(redis, self.name, self.token)
         await fence._advance(expiry)
         if expiry is not None:
             self._require_valid()  # the process may have stalled for longer than a later holder's fence lasted

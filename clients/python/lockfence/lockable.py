@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Any
 
@@ -16,7 +17,7 @@ from .protocol.script import Check
 from .protocol.terms import EXCLUSIVE
 from .sql import advance_all
 from .transport import clock
-from .transport.driver import Drivers
+from .transport.driver import Drivers, resolved
 
 CURRENT = "current"
 
@@ -38,6 +39,14 @@ class Lockable(Writer, ABC):
         self._drivers, self._on_lost, self._options = drivers, on_lost, options
         self._uses: dict[str, Use] = {}  # a dict, because `setdefault` lets only one thread in
         self._is_resumed = False  # held, and free for a `with` block
+        self._entering: dict[int, Use] = {}  # by caller: the block that is about to call `acquire`
+
+    @abstractmethod
+    def acquire(self) -> bool | Awaitable[bool]: ...
+
+    @abstractmethod
+    def _caller(self) -> int:
+        """Identifies the current thread or task."""
 
     @property
     @abstractmethod
@@ -95,8 +104,18 @@ class Lockable(Writer, ABC):
             self._uses[CURRENT], self._is_resumed = use, False
             if lost := self.lost:
                 raise lost
-        elif not await self._acquire(use):
-            raise self._refusal()
+            return
+        caller = self._caller()
+        try:
+            self._entering[caller] = use
+            acquired = self.acquire()  # the public method: programs override or wrap it
+            if acquired is not True and not await resolved(acquired):
+                raise self._refusal()
+        finally:
+            self._entering.pop(caller, None)
+
+    def _next_use(self) -> Use:
+        return self._entering.pop(self._caller(), None) or Use()
 
     def _refusal(self) -> LockHeld:
         return LockHeld(f"{about(self.name)} is held by another client", self.name)

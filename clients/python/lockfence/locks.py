@@ -8,12 +8,15 @@ from typing import Any, ClassVar, Generic, TypeVar, Unpack
 
 from redis.exceptions import LockError
 
+from .deprecated import finish
+from .errors import LockLost, NoQuorum
+from .fence import Fence
 from .lock import BaseLock
 from .options import DEFAULT_TIMEOUT, Duration, LockOptions, OnLost, Options, new_owner
 from .protocol.detached import Detached
-from .transport.driver import Drivers
+from .servers import Servers
 
-__all__ = ["BaseLock", "BaseLockfence", "OnLost", "new_owner"]
+__all__ = ["BaseLock", "BaseLockfence", "Fence", "LockLost", "NoQuorum", "OnLost", "finish", "new_owner"]
 
 L = TypeVar("L", bound=BaseLock)
 C = TypeVar("C")
@@ -21,16 +24,14 @@ C = TypeVar("C")
 
 class BaseLockfence(Generic[L, C]):
     _Lock: type[L]
-    _Drivers: ClassVar[type[Drivers]]
+    _Client: ClassVar[type]
 
     def __init__(
         self, redis: C | Sequence[C], *, holder: str | None = None, name: str | None = None, min_replicas: int = 0
     ) -> None:
         """`holder` and `min_replicas` are defaults for `lock`. `name` is another word for `holder`."""
-        clients = list(redis) if isinstance(redis, Sequence) else [redis]
-        self._drivers = self._Drivers(clients)
-        self._redis = clients[0] if len(clients) == 1 else None
-        self._count = len(clients)
+        self._servers = Servers(redis, self._Client)
+        self._drivers, self._count = self._servers.drivers, len(self._servers)
         self._options = Options().overridden({"holder": holder or name, "min_replicas": min_replicas}, self._count)
 
     def lock(
@@ -53,11 +54,11 @@ class BaseLockfence(Generic[L, C]):
         """
         checked = self._options.overridden(options, self._count)
         timeout = timeout or DEFAULT_TIMEOUT
-        return self._Lock(self._drivers, self._redis, name, timeout, blocking, blocking_timeout, on_lost, checked)
+        return self._Lock(self._servers, name, timeout, blocking, blocking_timeout, on_lost, checked)
 
     async def aclose(self) -> None:
         """Closes the connections that locks have used."""
-        await self._drivers.current().close()
+        await self._servers.close()
 
     @staticmethod
     def _members(names: Iterable[str], make: Callable[[str], L]) -> list[L]:

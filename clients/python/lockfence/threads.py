@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Literal, Self, TypeVar, Unpack
 
+from redis import Redis
 from redis.exceptions import LockError
 
 from .blocks import Use, entering, watched
+from .deprecated import in_background
 from .errors import LockHeld, LockLost
 from .fence import Fence, Fences
 from .group import BaseLockGroup
@@ -16,11 +19,10 @@ from .lockable import Lockable
 from .locks import BaseLockfence
 from .options import Duration, LockOptions, OnLost
 from .protocol.info import LockInfo
-from .transport.blocking import BlockingDrivers
 from .transport.clients import BlockingClient
 from .transport.driver import complete
 
-__all__ = ["Fence", "Lock", "LockGroup", "LockHeld", "LockLost", "Lockfence"]
+__all__ = ["Fence", "Lock", "LockGroup", "LockHeld", "LockLost", "Lockfence", "in_background"]
 
 T = TypeVar("T")
 
@@ -30,7 +32,7 @@ class BlockingLockable(Lockable):
 
     def acquire(self, blocking: bool | None = None, blocking_timeout: Duration | None = None) -> bool:
         """Takes the lock, or returns False if another client keeps it. Call `release` in a `finally`."""
-        use = Use()
+        use = self._next_use()
         return self._or_abort(use, lambda: self._acquire(use, blocking, blocking_timeout))
 
     def release(self) -> None:
@@ -71,6 +73,9 @@ class BlockingLockable(Lockable):
             if kind is None:  # else the error of the block says more
                 raise
 
+    def _caller(self) -> int:
+        return threading.get_ident()
+
     def _or_abort(self, use: Use, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """A signal handler can raise at any point, also when the coroutine has already returned."""
         try:
@@ -108,7 +113,7 @@ class Lockfence(BaseLockfence[Lock, BlockingClient]):
     """Locks on the server of `redis`, or on a majority of several independent servers."""
 
     _Lock = Lock
-    _Drivers = BlockingDrivers
+    _Client = Redis
 
     def lock_all(
         self,

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 
 import pytest
 from redis.asyncio import Redis
@@ -147,3 +148,33 @@ def test_many_event_loops(server: Server, name: str) -> None:
     for _ in range(3):
         asyncio.run(main())
     assert is_free(server, name)
+
+
+def test_a_transaction_avoids_a_connection_that_was_closed_while_the_loop_was_busy(start):
+    server = start()
+
+    async def main():
+        async with connect(server) as (_, locks), locks.lock("a") as lock:
+            for count in (1, 2):
+                async with lock.transaction() as tx:
+                    tx.call("INCR", "k")
+                assert tx.results == [count]
+                server.client().client_kill_filter(_type="normal")
+
+    asyncio.run(main())
+    assert is_free(server, "a")
+
+
+def test_a_loss_is_reported_in_the_context_of_its_holder(server, name):
+    request = ContextVar("request")
+
+    async def main():
+        told = asyncio.Queue()
+        async with connect(server) as (client, locks):
+            for each in ("first", "second"):
+                request.set(each)
+                await locks.lock(name, on_lost=lambda _: told.put_nowait(request.get())).acquire()
+                await client.execute_command("LOCK.BREAK", name)
+                assert await told.get() == each
+
+    asyncio.run(main())

@@ -1,7 +1,10 @@
 """Fences on another server, with and without the module."""
 
 import asyncio
+import sqlite3
+from contextlib import closing
 from datetime import timedelta
+from enum import Enum
 
 import pytest
 import redis
@@ -9,7 +12,9 @@ from redis.exceptions import LockError
 from test_asyncio import connect
 from test_settings import cluster_of_one
 
-from lockfence import Fence, Fenced, LockLost
+from lockfence import Fence, Fenced, LockLost, sql
+
+Names = Enum("Names", {"JOB": "job"}, type=str)
 
 
 @pytest.fixture(params=["module", "plain"])
@@ -99,3 +104,54 @@ def test_with_asyncio(server, store, name):
                 await old.write("k", 1)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("given", [b"job", Names.JOB])
+def test_a_name_that_is_no_plain_string_also_has_its_released_fence(locks, store, given):
+    data = store.client()
+
+    def as_released():
+        with locks.lock(given) as lock:
+            return lock.fence(data, f"fence:{given}")
+
+    def as_string():
+        with locks.lock("job") as lock:
+            return lock.fence(data)
+
+    for rival in (as_released, as_string):
+        for holder in (locks.lock(given), locks.lock_all([given])):
+            earlier = rival()
+            with holder:
+                fence = holder.fence(data)
+                assert fence.write("{k}", 1) == b"OK"
+            assert_fenced(earlier)
+            rival()
+            assert_fenced(fence)
+
+
+def test_a_name_as_bytes_in_a_cluster(locks, start):
+    data = redis.RedisCluster("127.0.0.1", cluster_of_one(start).port)
+    for tag in ("{e}", "{é}"):
+        with locks.lock(tag.encode()) as lock:
+            assert lock.fence(data).write(tag, 1) == b"OK"
+    assert data.type("fence:b'{e}'") == b"fencemark"
+
+
+def test_a_name_has_one_row_in_sql_regardless_of_its_type(locks):
+    with closing(sqlite3.connect(":memory:")) as connection:
+        sql.create_table(connection)
+        for given in ("job", b"job", memoryview(b"job"), Names.JOB):
+            with locks.lock(given) as lock:
+                lock.fence_sql(connection)
+        assert connection.execute("SELECT name FROM lockfence_fences").fetchall() == [("job",)]
+
+
+def test_a_command_of_two_words(locks, store, name):
+    with locks.lock(name) as lock:
+        assert lock.fence(store.client()).call("XGROUP CREATE", "stream", "group", "$", "MKSTREAM") == b"OK"
+
+
+def test_a_lock_for_threads_refuses_a_client_for_asyncio(server, locks, name):
+    for holder in (locks.lock(name), locks.lock_all([name])):
+        with holder, pytest.raises(TypeError, match=r"lockfence\.asyncio"):
+            holder.fence(redis.asyncio.Redis(port=server.port))

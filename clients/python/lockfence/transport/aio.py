@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Hashable, Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from typing import TypeVar
 from weakref import WeakKeyDictionary
@@ -186,11 +187,8 @@ class AsyncDriver(Driver):
                 async with asyncio.timeout(None if deadline is None else deadline - clock.now()):
                     await inside
 
-    def caller(self) -> int:
-        return id(asyncio.current_task())
-
     def notifier(self) -> Callable[[Callable[[], object]], object]:
-        return self._loop.call_soon
+        return partial(self._loop.call_soon, context=copy_context())
 
     async def close(self) -> None:
         self.background.close_idle()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from typing import TypeVar
@@ -118,9 +117,6 @@ class BlockingDriver(Driver):
         inside = host.Flag()
         if not gates.enter(visitor, key, inside.set):
             inside.wait(None if deadline is None else deadline - clock.now())
-
-    def caller(self) -> int:
-        return threading.get_ident()
 
     def notifier(self) -> Callable[[Callable[[], object]], object]:
         return host.notifier()

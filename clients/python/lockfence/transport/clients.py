@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from importlib import import_module
+from inspect import iscoroutinefunction
 from typing import Any, Protocol
 
 from ..protocol.messages import Cause, Failure
@@ -157,15 +158,27 @@ class Adapter:
         settings = {name: value for name, value in users.items() if not NOT_INHERITED.fullmatch(name)}
         settings |= {"socket_timeout": CONNECT_TIMEOUT, "socket_connect_timeout": CONNECT_TIMEOUT}
         if "path" not in settings and not isinstance(settings.get("socket_keepalive_options"), dict):
-            # Routers drop a silent connection, and a waiting one is silent.
-            intervals = {getattr(socket, name): value for name, value in KEEPALIVE.items() if hasattr(socket, name)}
-            settings |= {"socket_keepalive": True, "socket_keepalive_options": intervals}
+            settings |= keepalive_settings()
         if address:
             settings["host"], settings["port"] = address
         connection = (users.get("connection_class") or self._pool.connection_class)(**settings)
         if isinstance(self.topology, Sentinels):
             return connection, lambda: connection.connect_to(address)
         return connection, connection.connect
+
+
+def keepalive_settings() -> dict[str, object]:
+    """Routers drop a silent connection, and a waiting one is silent."""
+    intervals = {getattr(socket, name): value for name, value in KEEPALIVE.items() if hasattr(socket, name)}
+    return {"socket_keepalive": True, "socket_keepalive_options": intervals}
+
+
+def is_for_asyncio(client: object) -> bool:
+    return iscoroutinefunction(getattr(client, "aclose", None))
+
+
+def is_cluster(client: object) -> bool:
+    return hasattr(client, "nodes_manager")
 
 
 def is_error(error: BaseException, name: str) -> bool:

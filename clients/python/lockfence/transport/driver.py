@@ -7,7 +7,7 @@ without an event loop.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Hashable, Sequence
+from collections.abc import Callable, Coroutine, Hashable
 from functools import partial
 from inspect import isawaitable
 from typing import Any, TypeVar
@@ -59,10 +59,6 @@ class Driver(ABC):
     @abstractmethod
     async def wait_at(self, gates: Gates, visitor: object, key: Hashable, deadline: float | None) -> None:
         """Returns when the visitor is inside, or at the deadline."""
-
-    @abstractmethod
-    def caller(self) -> int:
-        """Identifies the current thread or task."""
 
     @abstractmethod
     def notifier(self) -> Callable[[Callable[[], object]], object]:
@@ -125,9 +121,6 @@ class Drivers(ABC):
     """Processes and event loops cannot share connections: each gets a driver of its own."""
 
     servers: Servers
-
-    @abstractmethod
-    def __init__(self, clients: Sequence[object]) -> None: ...
 
     @abstractmethod
     def current(self) -> Driver: ...
