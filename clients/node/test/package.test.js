@@ -1,7 +1,7 @@
 // The package as users get it: from the file that `npm pack` makes.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -25,6 +25,13 @@ test('installs from the packed file, without dependencies', (t) => {
   writeFileSync(join(folder, 'main.js'), program);
   assert.equal(run(folder, process.execPath, 'main.js'), 'Lockfence Redlock\n');
   assert.equal(run(folder, 'ls', 'node_modules'), 'lockfence\n');
+
+  // A project may have an old version of the driver that it does not use for locks.
+  for (const name of ['redis', 'ioredis']) {
+    mkdirSync(join(folder, name));
+    writeFileSync(join(folder, name, 'package.json'), JSON.stringify({ name, version: '4.0.0' }));
+  }
+  run(folder, 'npm', 'install', '--offline', '--no-audit', '--no-fund', '--strict-peer-deps', './redis', './ioredis');
 });
 
 test('the types fit those of node-redis and ioredis', () => {
