@@ -82,12 +82,23 @@ export async function startSentinel() {
   return [primary, sentinel];
 }
 
-export function freePort() {
-  return new Promise((resolve, reject) => {
-    const probe = createServer().on('error', reject);
-    probe.listen(0, '127.0.0.1', () => {
-      const { port } = probe.address();
-      probe.close(() => resolve(port));
-    });
+// Below the ports that the system gives to connections, which could take one while its server starts or restarts.
+const FIRST_PORT = 7500;
+const PORTS = 1500;
+
+/** A port for as long as this process lives. To keep other tests off it, the process listens on its twin. */
+export async function freePort() {
+  for (let port = FIRST_PORT; port < FIRST_PORT + PORTS; port++) {
+    const probe = (await listenOn(port + PORTS)) && (await listenOn(port));
+    if (probe) return new Promise((resolve) => probe.close(() => resolve(port)));
+  }
+  throw new Error('no port is free');
+}
+
+/** Resolves with undefined if the port is taken. */
+function listenOn(port) {
+  return new Promise((resolve) => {
+    const listener = createServer((socket) => socket.destroy()).unref();
+    listener.on('error', () => resolve()).listen(port, '127.0.0.1', () => resolve(listener));
   });
 }
