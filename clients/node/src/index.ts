@@ -6,6 +6,8 @@
 //               session.ts drives the protocol over the transport.
 //   transport/  the user's clients behind one interface (driver.ts), connections for waiting, and failovers.
 //   protocol/   the rule of docs/quorum.md, as state machines without clock or socket.
+//
+// They take Node.js's own modules from builtins.ts.
 export { Fenced, LockHeld, LockLost, NoQuorum } from './api/errors.js';
 export { Fence, type FenceOptions, type Transaction, type Writer } from './api/fence.js';
 export { LockGroup } from './api/group.js';

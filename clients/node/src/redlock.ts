@@ -1,8 +1,6 @@
 // The API of `redlock` 5 on lockfence. Clients that wait are served in turn, and `lock.write` refuses the writes of a
 // client that has lost its lock.
-import { randomBytes } from 'node:crypto';
-import { EventEmitter } from 'node:events';
-import { setTimeout as sleep } from 'node:timers/promises';
+
 import { acquire, makeWhole, resume } from './api/acquire.js';
 import { Fenced, LockHeld } from './api/errors.js';
 import { holdingOf } from './api/info.js';
@@ -10,6 +8,7 @@ import type { Lease } from './api/lease.js';
 import { Lock as Held } from './api/lock.js';
 import { termsOf, warnOfUnknown } from './api/options.js';
 import { RedlockKeys } from './api/redlock-keys.js';
+import { EventEmitter, randomBytes, sleep } from './builtins.js';
 import { majorityOf, USUAL_MIN_TTL } from './protocol/settings.js';
 import type { Value } from './transport/driver.js';
 import { Quorum } from './transport/quorum.js';
@@ -118,7 +117,7 @@ export class Redlock extends EventEmitter {
     this.clients = new Set(clients);
     if (this.clients.size === 0) throw new Error('Redlock needs at least one client');
     warnOfUnknown(settings, Object.keys(DEFAULTS));
-    this.settings = { ...DEFAULTS, ...settings };
+    this.settings = merged(DEFAULTS, settings);
     this.#quorum = Quorum.of(this.clients);
     if (this.settings.redlockKeys) this.#keys = new RedlockKeys(this.#quorum, (error) => this.emit('error', error));
   }
@@ -219,7 +218,7 @@ export class Redlock extends EventEmitter {
     duration: number,
     settings?: Partial<Settings>,
   ): Promise<{ lock: Lock; leases: Lease[] }> {
-    const { retryCount, retryDelay, retryJitter } = { ...this.settings, ...settings };
+    const { retryCount, retryDelay, retryJitter } = merged(this.settings, settings);
     const value = randomBytes(VALUE_BYTES).toString('hex');
     const held: Lock['held'] = new Map();
     const leases: Lease[] = [];
@@ -275,6 +274,12 @@ export default Redlock;
 
 /** A name that redlock does not use, in the same slot of a cluster. */
 const nameOf = (resource: string) => (/\{.+\}/.test(resource) ? `lockfence:${resource}` : `lockfence:{${resource}}`);
+
+/** As in redlock, a setting that is undefined keeps its default. */
+function merged(defaults: Settings, settings?: Partial<Settings>): Settings {
+  const given = Object.entries(settings ?? {}).filter(([, value]) => value !== undefined);
+  return { ...defaults, ...Object.fromEntries(given) };
+}
 
 function isHeld({ resources, held }: Lock): boolean {
   return resources.every((resource) => (held.get(resource)?.remaining ?? 0) > 0);

@@ -10,6 +10,20 @@ import { format, parse } from '../dist/api/detached.js';
 import { DRIVERS, ioredis, nodeRedis, serve, times, until, waitersAt } from './helpers.js';
 
 describe('options', { concurrency: 4 }, () => {
+  test('the drop-in takes its default for a setting that is undefined', async (t) => {
+    const redlock = new Redlock([await ioredis.single(t, await serve(t))], { retryCount: undefined });
+    assert.equal(await redlock.using(['a'], 60_000, { retryDelay: undefined }, () => 'done'), 'done');
+  });
+
+  test('after a ttl that the server refuses, renewals keep the former one', async (t) => {
+    const server = await serve(t);
+    await server.run('CONFIG SET lockfence.max-ttl-ms 60000');
+    await new Lockfence(await ioredis.single(t, server)).using('a', async (lock) => {
+      assert.equal(await lock.extend(120_000), false);
+      assert.equal(await lock.extend(), true);
+    });
+  });
+
   for (const size of [1, 3]) {
     const start = async (t) => {
       const servers = await times(size, () => serve(t));

@@ -14,6 +14,26 @@ describe('transactions', { concurrency: 4 }, () => {
     assert.equal(SCRIPT, readFileSync(new URL('../../conformance/shared/transaction.lua', import.meta.url), 'utf8'));
   });
 
+  test('advance() makes a fence again, but not for a lock that has ended', async (t) => {
+    const locks = new Lockfence(await ioredis.single(t, await serve(t)));
+    for (const hasModule of [true, false]) {
+      const data = await ioredis.single(t, await serve(t, { hasModule }));
+      const lock = await locks.acquire('a');
+      const fence = await lock.fence(data, { expiry: 600_000 });
+      await data.del(fence.name);
+      assert.equal(await fence.advance(), fence);
+      assert((await data.pttl(fence.name)) > 0);
+      assert.equal(await fence.write('data', 1), 'OK');
+      assert.equal(await lock.advance(), lock);
+      await lock.release();
+      await locks.using('a', (next) => next.fence(data));
+      await assert.rejects(fence.advance(), Fenced);
+      await data.del(fence.name);
+      await assert.rejects(fence.advance(), Fenced);
+      await assert.rejects(lock.advance(), Fenced);
+    }
+  });
+
   test('in a cluster, keys in different slots are refused before any write', async (t) => {
     const servers = await startCluster();
     t.after(() => Promise.all(servers.map((server) => server.stop())));

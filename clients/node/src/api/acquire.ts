@@ -1,5 +1,5 @@
 // The ways to get leases: one, several, or one that another process had.
-import { setMaxListeners } from 'node:events';
+import { setMaxListeners } from '../builtins.js';
 import { isTimeUp } from '../protocol/attempt.js';
 import { Owner } from '../protocol/message.js';
 import { Resume } from '../protocol/resume.js';

@@ -1,6 +1,4 @@
-// Imported, not global: a test framework's fake timers must not stop renewals.
-import { performance } from 'node:perf_hooks';
-import { clearTimeout, setImmediate, setTimeout } from 'node:timers';
+import { clearTimeout, performance, setImmediate, setTimeout } from '../builtins.js';
 
 /** Node.js fires a longer timer at once. */
 const TIMER_MAX_MS = 2 ** 31 - 1;

@@ -1,6 +1,5 @@
 // The string that hands a lock to another process. docs/libraries.md has its format.
-import { isUtf8 } from 'node:buffer';
-import { createHash } from 'node:crypto';
+import { createHash, isUtf8 } from '../builtins.js';
 import { type Mode, TIME_MAX } from '../protocol/settings.js';
 
 export interface Detached {

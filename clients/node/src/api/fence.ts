@@ -83,13 +83,23 @@ export class Writer {
 
 /** Writes under one lock's token. */
 export class Fence extends Writer {
+  readonly #advance: () => Promise<void>;
+
   /** @internal */
   constructor(
     guard: () => Guard,
     readonly name: string,
     readonly token: number,
+    advance = () => guard().check(),
   ) {
     super(guard);
+    this.#advance = advance;
+  }
+
+  /** Makes the fence again, as `lock.fence` did. For a lock, or once the lock has ended, this is `check`. */
+  async advance(): Promise<this> {
+    await this.#advance();
+    return this;
   }
 }
 
@@ -110,8 +120,9 @@ export function claimOf(lease: Lease, name = `fence:${lease.terms.name}`): Claim
 
 /** Advances fences, and returns their guard. */
 export async function advance(redis: Redis, claims: readonly Claim[], expiry?: number): Promise<Guard> {
-  const guard = new Guard(Server.of(redis), 'fence', claims);
-  await guard.advance(expiry === undefined ? undefined : checkedTime('expiry', expiry, 1));
+  const ms = expiry === undefined ? undefined : checkedTime('expiry', expiry, 1);
+  const guard = new Guard(Server.of(redis), 'fence', claims, ms);
+  await guard.advance();
   return guard;
 }
 

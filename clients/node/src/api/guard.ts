@@ -1,5 +1,5 @@
 // Sends commands that a server runs only if tokens are valid: by the module's commands, or by the script.
-import { createHash } from 'node:crypto';
+import { createHash } from '../builtins.js';
 import { slotOf } from '../transport/cluster.js';
 import type { Value, Words } from '../transport/driver.js';
 import type { Server } from '../transport/server.js';
@@ -29,6 +29,8 @@ export class Guard {
     readonly server: Server,
     kind: 'lock' | 'fence',
     claims: readonly Claim[],
+    /** For how many ms `advance` makes fences. */
+    readonly expiry?: number,
   ) {
     this.#kind = kind;
     this.#claims = claims;
@@ -36,7 +38,8 @@ export class Guard {
   }
 
   /** Makes the server reject all earlier holders. */
-  async advance(expiry?: number): Promise<void> {
+  async advance(): Promise<void> {
+    const { expiry } = this;
     if (this.#direct && !withoutModule.has(this.server)) {
       try {
         await this.#send('FENCE.ADVANCE', this.#direct, expiry === undefined ? [] : ['PX', expiry]);

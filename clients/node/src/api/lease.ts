@@ -79,10 +79,13 @@ export class Lease {
   async extend(ttl = this.#hold.ttl): Promise<boolean> {
     if (!this.isHeld) return false;
     const sentAt = now();
+    const formerTtl = this.#hold.ttl;
     const isConfirmed = () => this.#hold.grantedAt >= sentAt;
+    const earlier = this.#hold.failures;
+    const isRefused = () => this.#hold.isRefusedSince(earlier);
     let watcher = () => {};
     const decided = new Promise<void>((resolve) => {
-      watcher = () => (this.#lost || this.#ended || isConfirmed()) && resolve();
+      watcher = () => (this.#lost || this.#ended || isConfirmed() || isRefused()) && resolve();
     });
     this.#watchers ??= new Set();
     this.#watchers.add(watcher);
@@ -90,7 +93,14 @@ export class Lease {
     this.#session.step();
     await patiently(decided, ANSWER_MS + (this.terms.minReplicas > 0 ? ACKNOWLEDGE_MS : 0));
     this.#watchers.delete(watcher);
-    return this.isHeld && isConfirmed();
+    if (!this.isHeld) return false;
+    if (isConfirmed()) return true;
+    // Servers that refuse this ttl would refuse every later renewal, too.
+    if (ttl > formerTtl && this.#hold.renews && isRefused()) {
+      this.#hold.renew(formerTtl, now());
+      this.#session.step();
+    }
+    return false;
   }
 
   /** As `extend`, but rejects with the reason why the lock could not be `verb`. */

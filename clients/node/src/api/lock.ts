@@ -34,7 +34,8 @@ export class Lock extends Fence {
     warnOfUnknown(named, ['name', 'expiry']);
     const claim = claimOf(this.#lease, named.name);
     const guard = await advance(redis, [claim], named.expiry);
-    return new Fence(() => guard, claim.name, claim.token);
+    const advanceAgain = () => (this.#lease.isHeld ? guard.advance() : guard.check());
+    return new Fence(() => guard, claim.name, claim.token, advanceAgain);
   }
 
   /** Call it after BEGIN and before any read. Rejects with Fenced if a later holder has been in this database. */

@@ -1,5 +1,5 @@
 // What users may set, and its checks.
-import { hostname } from 'node:os';
+import { hostname } from '../builtins.js';
 import type { WaitLimit } from '../protocol/attempt.js';
 import { type Mode, TIME_MAX, TTL_MIN } from '../protocol/settings.js';
 import type { Subject } from '../transport/server.js';

@@ -1,5 +1,5 @@
 // Drives the state machines of one lock, one after another: gives them replies and the time, and sends their requests.
-import { randomBytes } from 'node:crypto';
+import { randomBytes } from '../builtins.js';
 import { type Command, type Effects, type Machine, Owner, type Request } from '../protocol/message.js';
 import { Release } from '../protocol/release.js';
 import type { Quorum } from '../transport/quorum.js';

@@ -1,5 +1,5 @@
 // The waiters of this process. Those for one lock stand in a line, and only the first of them asks the servers.
-import { setMaxListeners } from 'node:events';
+import { setMaxListeners } from '../builtins.js';
 import { Attempt, type Outcome, type WaitLimit } from '../protocol/attempt.js';
 import type { Quorum } from '../transport/quorum.js';
 import { Alarm, now } from './clock.js';

@@ -13,7 +13,7 @@ import {
   type Request,
 } from './message.js';
 import type { Ballot, Grant } from './round.js';
-import { leaseEnd, majorityOf, type Settings } from './settings.js';
+import { count, leaseEnd, majorityOf, type Settings } from './settings.js';
 
 /** Often enough to notice within a second that the lock was broken. */
 const CHECK_EVERY_MS = 800;
@@ -91,6 +91,13 @@ export class Hold implements Machine {
   /** Why each server has not confirmed the last renewal. */
   get failures(): (Failure | undefined)[] {
     return this.#servers.map((at) => at.failure ?? (at.grantedAt === this.#renewedAt ? undefined : NO_ANSWER));
+  }
+
+  /** Whether final refusals that came after these `failures` leave no majority. */
+  isRefusedSince(earlier: readonly (Failure | undefined)[]): boolean {
+    const { length } = this.#servers;
+    const refusals = count(this.#servers, ({ failure }) => failure?.cause === 'final' && !earlier.includes(failure));
+    return length - refusals < majorityOf(length);
   }
 
   onTime(now: number): void {

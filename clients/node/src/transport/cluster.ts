@@ -1,5 +1,5 @@
 // What both drivers need for a cluster.
-import { clearInterval, setInterval } from 'node:timers';
+import { clearInterval, setInterval } from '../builtins.js';
 import { codeOf } from './wire.js';
 
 const SLOTS = 16_384;

@@ -1,5 +1,6 @@
 // The adapter for node-redis 5 and later. Members with an underscore are not public: node-redis has no others for them.
-import { setImmediate } from 'node:timers';
+import { setImmediate } from '../builtins.js';
+import { AnnouncementWatch } from './announcements.js';
 import { ClusterWatch, slotOf } from './cluster.js';
 import {
   type Address,
@@ -29,6 +30,7 @@ interface Client extends Base {
   sendCommand(args: Args, options?: object): Promise<unknown>;
   duplicate(options: object): Client;
   connect(): Promise<unknown>;
+  subscribe(channel: string, listener: (message: string) => void): Promise<void>;
   unref(): void;
   destroy(): void;
 }
@@ -98,20 +100,42 @@ function poolDriver(redis: Pool): Driver {
   };
 }
 
-/** node-redis listens to a sentinel, and follows a failover by itself. */
 function sentinelDriver(redis: Sentinel): Driver {
   const primary = () => redis._execute(ON_PRIMARY, (client) => client);
+  const route = () => {
+    const address = redis.getMasterNode();
+    return address && `${address.host}:${address.port}`;
+  };
+  const watch = new AnnouncementWatch({
+    primary: route,
+    subscribe(channel, listener) {
+      const copy = new Copy(primary());
+      copy.subscribe(channel, listener).catch(ignore); // The channel may be forbidden.
+      return () => copy.close();
+    },
+    rediscover: () => void rediscover(redis).catch(ignore),
+  });
   return {
-    ...basicsOf(redis, (_, words) => redis.sendCommand(ON_PRIMARY, argsOf(words))),
+    ...basicsOf(redis, (_, words) => {
+      watch.use();
+      return redis.sendCommand(ON_PRIMARY, argsOf(words));
+    }),
     name: 'sentinel',
     // The Sentinel client repeats a command if the connection breaks. The primary's own client does not.
     sendOnce: async (_, words) => (await primary()).sendCommand(argsOf(words), redis.commandOptions),
-    route() {
-      const address = redis.getMasterNode();
-      return address && `${address.host}:${address.port}`;
-    },
+    route,
     connect: () => new Copy(primary()),
   };
+}
+
+/** The client asks a sentinel when a task fails with READONLY, and then runs the task again. */
+function rediscover(redis: Sentinel): Promise<void> {
+  let hasFailed = false;
+  return redis._execute(ON_PRIMARY, () => {
+    if (hasFailed) return;
+    hasFailed = true;
+    throw new Error('READONLY the sentinels name another primary');
+  });
 }
 
 function clusterDriver(redis: Cluster): Driver {
@@ -160,6 +184,10 @@ class Copy implements Connection {
     const client = await this.#ready;
     if (this.#isClosed) throw new Error('the connection is closed');
     return client.sendCommand(argsOf(words));
+  }
+
+  async subscribe(channel: string, listener: (message: string) => void): Promise<void> {
+    await (await this.#ready).subscribe(channel, listener);
   }
 
   close(): void {

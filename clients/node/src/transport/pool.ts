@@ -1,5 +1,5 @@
 // Connections for commands that block. They are reused, and closed when they are idle or lead to a former primary.
-import { clearInterval, setInterval, setTimeout } from 'node:timers';
+import { clearInterval, setInterval, setTimeout } from '../builtins.js';
 import type { Connection, Driver } from './driver.js';
 
 const SWEEP_EVERY_MS = 250;

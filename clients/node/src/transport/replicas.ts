@@ -1,6 +1,6 @@
 // Renewals that replicas must acknowledge: EXTEND, then WAIT on the same connection, because WAIT reports on the writes
 // of its connection. Replicas get all writes in order, so one that has the EXTEND also has the grant before it.
-import { clearTimeout, setTimeout } from 'node:timers';
+import { clearTimeout, setTimeout } from '../builtins.js';
 import { ANSWER_MS } from '../protocol/timeout.js';
 import type { Driver, Words } from './driver.js';
 import { Pool } from './pool.js';

@@ -3,8 +3,7 @@
 // A primary that was replaced may hang, or accept writes for another ten seconds, and ioredis stays with it. So while
 // locks are in use, this asks all sentinels, and makes the client reconnect. A connection of the library's own would
 // not do: the holder would go on reading stale data through the client.
-import { lookup } from 'node:dns/promises';
-import { clearInterval, setInterval } from 'node:timers';
+import { clearInterval, lookup, setInterval } from '../builtins.js';
 import { type Address, type Connection, ignore } from './driver.js';
 import { fieldsOf } from './wire.js';
 

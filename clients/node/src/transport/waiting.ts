@@ -1,5 +1,5 @@
 // Requests that wait in a server's queue. Each blocks a connection, so they never go through the user's client.
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { nextTurn } from '../builtins.js';
 import { type Driver, ignore, type Words } from './driver.js';
 import { Pool, type Pooled } from './pool.js';
 import { codeOf } from './wire.js';

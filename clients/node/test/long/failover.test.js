@@ -6,12 +6,17 @@ import { ALL_DRIVERS, host, serve, stat, times, until, waitersAt } from '../help
 import { meet } from '../servers.js';
 
 const QUICK_SYNC = 'repl-diskless-sync-delay 0';
+// As the README advises, for ioredis and for node-redis.
+const SENTINEL_TIMEOUTS = {
+  sentinelCommandTimeout: 1000,
+  sentinelClientOptions: { pingInterval: 250, socket: { socketTimeout: 1000 } },
+};
 const isSynced = async (replica) => /master_link_status:up/.test(await replica.run('INFO replication'));
 // Sentinel disconnects all clients of the server that it promotes.
 const isPrimary = async (server) => (await server.run('ROLE').catch(() => []))[0] === 'master';
 
 /** The sentinels start no failover by themselves, however busy the machine is. */
-async function startSentinels(t) {
+async function startSentinels(t, options) {
   const primary = await serve(t, { lines: [QUICK_SYNC] });
   const replica = await serve(t, { lines: [`replicaof ${host} ${primary.port}`] });
   await until(() => isSynced(replica));
@@ -22,7 +27,7 @@ async function startSentinels(t) {
   ];
   const sentinels = await times(3, () => serve(t, { lines, isSentinel: true }));
   for (const sentinel of sentinels) await until(async () => /slaves=1,sentinels=3/.test(await sentinel.run('INFO')));
-  return { primary, replica, sentinels, connect: (driver) => driver.sentinel(t, sentinels) };
+  return { primary, replica, sentinels, connect: (driver) => driver.sentinel(t, sentinels, options) };
 }
 
 async function startCluster(t) {
@@ -64,6 +69,13 @@ async function follows({ primary, replica, connect }, failOver) {
   }
 }
 
+/** The old primary goes on answering. */
+async function failOverWithoutFirst({ primary, sentinels }) {
+  await primary.run('ACL SETUSER default -slaveof -replicaof -client|kill');
+  sentinels[0].freeze();
+  await until(() => sentinels[1].run('SENTINEL FAILOVER main').catch(() => false));
+}
+
 describe('failovers', { concurrency: true }, () => {
   test('Sentinel: the old primary goes on answering, and one sentinel hangs', async (t) => {
     const group = await startSentinels(t);
@@ -73,6 +85,31 @@ describe('failovers', { concurrency: true }, () => {
       await until(() => group.sentinels[0].run('SENTINEL FAILOVER main').catch(() => false));
     });
     assert(await isPrimary(group.primary));
+  });
+
+  test('Sentinel: the first sentinel hangs, and the clients have timeouts', async (t) => {
+    const group = await startSentinels(t, SENTINEL_TIMEOUTS);
+    await follows(group, () => failOverWithoutFirst(group));
+  });
+
+  test('Sentinel: the first sentinel hangs, and node-redis without timeouts stops renewing at the old primary', async (t) => {
+    const group = await startSentinels(t);
+    const clients = await Promise.all(
+      ALL_DRIVERS.filter(({ name }) => name.startsWith('node-redis')).map(group.connect),
+    );
+    const held = await times(clients.length, (index) => new Lockfence(clients[index]).acquire(`a${index}`));
+    // The library must have heard one announcement of the old primary.
+    const announcements = () => stat(group.primary, 'cmdstat_publish');
+    await until(
+      async () => (await group.primary.run('CLIENT LIST')).match(/ name= .* sub=1 /g)?.length === clients.length,
+    );
+    const before = await announcements();
+    await until(async () => (await announcements()) > before);
+    await failOverWithoutFirst(group);
+    await times(held.length, (index) => until(async () => !(await held[index].extend())));
+    group.sentinels[0].thaw();
+    for (const redis of clients)
+      await until(async () => (await redis.info()).includes(`tcp_port:${group.replica.port}`));
   });
 
   test('Sentinel: the old primary hangs', async (t) => {
@@ -101,8 +138,11 @@ describe('failovers', { concurrency: true }, () => {
   test('Sentinel: waiters do not need the first sentinel, and idle connections are closed', async (t) => {
     const { primary, sentinels, connect } = await startSentinels(t);
     const clients = await Promise.all(ALL_DRIVERS.map(connect));
-    const connections = async () =>
-      (await stat(primary, 'connected_clients')) + (await stat(sentinels[1], 'connected_clients'));
+    // Sentinels connect to each other at times of their own, so their connections do not count.
+    const connections = async () => {
+      const lists = await Promise.all([primary, sentinels[1]].map((server) => server.run('CLIENT LIST')));
+      return lists.join('').match(/ name=(?!sentinel-)/g).length;
+    };
     const before = await connections();
     sentinels[0].freeze();
     await primary.run('LOCK.ACQUIRE a other 600000');

@@ -1,0 +1,19 @@
+// What the library uses of Node.js.
+//
+// The functions are taken once: a test framework may replace the timers later, which must not stop renewals. A bundle
+// that is an ES module has no `require`, and Node.js before 20.16 has no `getBuiltinModule`.
+export const { isUtf8 }: typeof import('node:buffer') = builtin('buffer') ?? require('node:buffer');
+export const { createHash, randomBytes }: typeof import('node:crypto') = builtin('crypto') ?? require('node:crypto');
+export const { lookup }: typeof import('node:dns/promises') = builtin('dns/promises') ?? require('node:dns/promises');
+export const EventEmitter: typeof import('node:events') = builtin('events') ?? require('node:events');
+export const { setMaxListeners } = EventEmitter;
+export const { hostname }: typeof import('node:os') = builtin('os') ?? require('node:os');
+export const { performance }: typeof import('node:perf_hooks') = builtin('perf_hooks') ?? require('node:perf_hooks');
+export const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout }: typeof import('node:timers') =
+  builtin('timers') ?? require('node:timers');
+export const { setImmediate: nextTurn, setTimeout: sleep }: typeof import('node:timers/promises') =
+  builtin('timers/promises') ?? require('node:timers/promises');
+
+function builtin(name: string): object | undefined {
+  return process.getBuiltinModule?.(name);
+}

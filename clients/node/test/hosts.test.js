@@ -1,0 +1,40 @@
+// Programs that change what is around the library: its timers, and how it is loaded.
+import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
+import { test } from 'node:test';
+import { serve } from './helpers.js';
+
+async function run(t, body) {
+  const program = `
+    const redis = new (require('ioredis'))('${(await serve(t)).url}');
+    redis.ping().then(async () => { ${body} }).then(console.log).finally(() => redis.disconnect());`;
+  const options = { cwd: import.meta.dirname, encoding: 'utf8', timeout: 60_000 };
+  const { stdout, stderr } = spawnSync(process.execPath, ['--input-type=commonjs', '--eval', program], options);
+  assert.equal(stdout, 'done\n', stderr);
+}
+
+test('a holder is told of its loss under fake timers that replace node:timers, and after them', (t) =>
+  run(
+    t,
+    `const { mock } = require('node:test');
+    const locks = new (require('lockfence').Lockfence)(redis);
+    for (const change of ['enable', 'reset']) {
+      mock.timers[change]();
+      const { signal } = await locks.acquire('a');
+      await Promise.all([require('node:events').once(signal, 'abort'), redis.call('LOCK.BREAK', 'a')]);
+    }
+    return 'done';`,
+  ));
+
+test('works where built-in modules cannot be required, as in a bundle that is an ES module', (t) =>
+  run(
+    t,
+    `const { prototype, isBuiltin } = require('node:module');
+    const original = prototype.require;
+    prototype.require = function (name) {
+      if (isBuiltin(name)) throw new Error('cannot require ' + name);
+      return original.call(this, name);
+    };
+    require('lockfence');
+    return new (require('lockfence/redlock').default)([redis]).using(['a'], 60_000, () => 'done');`,
+  ));
