@@ -32,12 +32,11 @@ pub(crate) fn after(time: Duration) -> Instant {
     mono().plus_us(micros(time))
 }
 
-/// Sleeps until `at`, or until it is time to read the clock again; forever without `at`.
+/// Sleeps until `at`; forever without it. Timers stop while the machine is suspended, but leases do not: a holder's task
+/// notices that at its next check.
 pub(crate) async fn sleep_until(at: Option<Instant>) {
-    /// Timers stop while the machine is suspended, but leases do not.
-    const CLOCK_CHECK: Duration = Duration::from_secs(1);
     match at {
-        Some(at) => tokio::time::sleep(until(at).min(CLOCK_CHECK)).await,
+        Some(at) => tokio::time::sleep(until(at)).await,
         None => std::future::pending().await,
     }
 }

@@ -55,6 +55,8 @@ pub(crate) struct ClientState {
     pub(crate) seen: AtomicU64,
     /// How many tasks still hold or release something.
     pub(crate) busy: watch::Sender<usize>,
+    /// How many locks are held.
+    pub(super) held: AtomicU64,
     pub(crate) counters: Counters,
     pub(super) queues: LocalQueues,
     retries: Semaphore,
@@ -76,6 +78,7 @@ impl ClientState {
             config,
             seen: AtomicU64::new(0),
             busy: watch::Sender::new(0),
+            held: AtomicU64::new(0),
             counters: Counters::default(),
             queues: LocalQueues::default(),
             retries: Semaphore::new(RETRIES_MAX),

@@ -46,7 +46,7 @@ impl InFlight {
         }
     }
 
-    /// The next reply; `None` if it is time to read the clock.
+    /// The next reply; `None` at the deadline.
     pub(super) async fn next(&mut self, deadline: Option<Instant>) -> Option<(SendId, Reply)> {
         tokio::select! {
             biased;

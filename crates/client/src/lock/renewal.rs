@@ -36,6 +36,7 @@ impl Renewal {
         let (sender, orders) = mpsc::unbounded_channel();
         let held =
             Held { link: link.clone(), owner, token: grant.token, lease: lease.clone(), orders: sender };
+        link.client.held.fetch_add(1, Ordering::Relaxed);
         let gives_up_at = link.options.max_hold.map(clock::after);
         let mut renewal =
             Self { link, owner, hold, in_flight, lease, orders, gives_up_at, extends: Vec::new() };
@@ -58,6 +59,7 @@ impl Renewal {
                 return self.release(None);
             }
             self.publish(now);
+            self.hold.space_checks(self.link.client.held.load(Ordering::Relaxed));
             tokio::select! {
                 biased;
                 order = self.orders.recv() => match order {
@@ -108,5 +110,11 @@ impl Renewal {
 
     fn release(&self, tell: Option<oneshot::Sender<Released>>) {
         release::start(&self.link, self.owner, &self.link.order, self.lease.stays_until.get().copied(), tell);
+    }
+}
+
+impl Drop for Renewal {
+    fn drop(&mut self) {
+        self.link.client.held.fetch_sub(1, Ordering::Relaxed);
     }
 }

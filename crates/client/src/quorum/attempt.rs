@@ -38,6 +38,9 @@ const PAUSE_US: u64 = 1_000;
 /// The shortest pause.
 const PAUSE_MIN_US: u64 = 100;
 
+/// The longest pause, unless the node timeout is shorter.
+const PAUSE_MAX_US: u64 = 1_000_000;
+
 /// Pauses start over after a wait that lasted this long.
 const LASTING_US: u64 = 100_000;
 
@@ -480,7 +483,7 @@ impl Attempt {
     fn pause(&mut self, first_us: u64, head: Option<(NodeId, OwnerId)>, cx: &mut Context<'_>) {
         let factor = 1_u64.checked_shl(self.pauses).unwrap_or(u64::MAX);
         let pause_us = first_us.max(PAUSE_MIN_US).saturating_mul(factor).min(self.settings.node_timeout_us);
-        let pause_us = cx.jittered(pause_us);
+        let pause_us = cx.jittered(pause_us.min(PAUSE_MAX_US));
         self.pauses = self.pauses.saturating_add(1);
         self.has_queued = false;
         self.phase = Phase::Pausing { until: cx.mono().plus_us(pause_us), head };

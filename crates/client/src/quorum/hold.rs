@@ -18,6 +18,9 @@ use super::settings::{Context, Settings};
 /// How often the nodes are asked whether the token is still valid: once a second.
 const CHECK_EVERY_US: u64 = 1_000_000;
 
+/// With many locks the checks are rarer, so that they leave room for the renewals: one in this time, over all locks.
+const CHECK_SPACING_US: u64 = 1_000;
+
 /// Why a lock was lost.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Loss {
@@ -85,7 +88,8 @@ pub struct Hold {
     renewed_at: Instant,
     /// `None` if it is not renewed.
     next_renewal: Option<Instant>,
-    next_check: Instant,
+    checked_at: Instant,
+    check_every_us: u64,
     phase: Phase,
     out: Outbox,
 }
@@ -110,7 +114,8 @@ impl Hold {
             granted_at: grant.started,
             renewed_at: grant.started,
             next_renewal: None,
-            next_check: cx.mono().plus_us(CHECK_EVERY_US),
+            checked_at: cx.mono(),
+            check_every_us: CHECK_EVERY_US,
             phase: Phase::Held,
             out: grant.out.clone(),
         };
@@ -145,7 +150,7 @@ impl Hold {
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         match self.phase {
-            Phase::Held => sooner(self.next_renewal, Some(self.ends_at().min(self.next_check))),
+            Phase::Held => sooner(self.next_renewal, Some(self.ends_at().min(self.next_check()))),
             Phase::Ended(_) => None,
         }
     }
@@ -178,13 +183,18 @@ impl Hold {
         (self.nodes.count(is_open) == 0).then(|| Err(self.reasons(now)))
     }
 
+    /// Adapts the checks to the number of locks that the client holds.
+    pub(crate) fn space_checks(&mut self, locks: u64) {
+        self.check_every_us = CHECK_EVERY_US.max(locks.saturating_mul(CHECK_SPACING_US));
+    }
+
     /// Does what is due.
     pub fn on_time(&mut self, cx: &mut Context<'_>) {
         let now = cx.mono();
         match self.phase {
             Phase::Held if now >= self.ends_at() => self.expire(now),
             Phase::Held if self.next_renewal.is_some_and(|at| at <= now) => self.renew(cx),
-            Phase::Held if self.next_check <= now => self.check(now),
+            Phase::Held if self.next_check() <= now => self.check(now),
             Phase::Held | Phase::Ended(_) => {}
         }
     }
@@ -280,7 +290,7 @@ impl Hold {
         // If this renewal fails, the next one is soon.
         let pause_us = self.settings.node_timeout_us.max(self.settings.ttl_us() / 12);
         self.next_renewal = self.next_renewal.map(|_| now.plus_us(cx.jittered(pause_us)));
-        self.next_check = now.plus_us(CHECK_EVERY_US);
+        self.checked_at = now;
     }
 
     /// When to renew after a success. Sooner if a node lacks the lease: until it has one, the lock survives fewer failures.
@@ -290,10 +300,17 @@ impl Hold {
         self.granted_at.plus_us(cx.jittered(self.settings.ttl_us() / part))
     }
 
+    const fn next_check(&self) -> Instant {
+        self.checked_at.plus_us(self.check_every_us)
+    }
+
     fn check(&mut self, now: Instant) {
-        self.next_check = now.plus_us(CHECK_EVERY_US);
+        self.checked_at = now;
         for node in self.all_nodes() {
-            if self.nodes[node].lease != LeaseState::Missing {
+            let at = &self.nodes[node];
+            // Otherwise the checks of many locks would pile up in a busy process, and delay the renewals.
+            let is_asked = at.open.iter().any(|(_, question)| *question == Question::Check);
+            if at.lease != LeaseState::Missing && !is_asked {
                 self.ask(node, Question::Check, now);
             }
         }

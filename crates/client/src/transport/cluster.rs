@@ -8,15 +8,17 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use crc::{CRC_16_XMODEM, Crc};
 use redis::{ConnectionAddr, ServerError, Value};
 
 use super::connect::Server;
 use super::pool::{Checks, ConnectionPool};
-use super::wire::bytes;
+use super::wire::{bytes, command_of};
 
 const SLOTS: u16 = 16_384;
+const EXPLORE_WITHIN: Duration = Duration::from_secs(5);
 
 /// The nodes of a cluster, as far as they are known.
 #[derive(Debug)]
@@ -30,6 +32,7 @@ struct Map {
     pools: Vec<(String, Arc<ConnectionPool>)>,
     /// The index of the server to ask about an unknown slot.
     turn: usize,
+    is_explored: bool,
 }
 
 /// A redirect in a server's answer.
@@ -119,6 +122,20 @@ impl Cluster {
         if map.pools.get(map.turn).is_some_and(|(_, asked)| Arc::ptr_eq(asked, pool)) {
             map.turn = (map.turn + 1) % map.pools.len();
         }
+    }
+
+    /// Asks `from` for the other primaries, once and in the background: they can redirect when the configured servers fail.
+    pub(crate) fn explore(self: &Arc<Self>, from: &Arc<ConnectionPool>) {
+        if std::mem::replace(&mut self.map().is_explored, true) {
+            return;
+        }
+        let (cluster, from) = (self.clone(), from.clone());
+        tokio::spawn(async move {
+            match from.send(&command_of(["CLUSTER", "SLOTS"]).into(), EXPLORE_WITHIN).await {
+                Ok(slots) => drop(cluster.primaries(&slots, &from)),
+                Err(_) => cluster.map().is_explored = false,
+            }
+        });
     }
 
     /// The primaries in `from`'s answer to `CLUSTER SLOTS`. `None` if a slot has none.

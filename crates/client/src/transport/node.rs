@@ -46,7 +46,7 @@ pub(crate) enum Place {
 enum Router {
     Fixed(Arc<ConnectionPool>),
     Sentinel(Arc<Primary>),
-    Cluster(Cluster),
+    Cluster(Arc<Cluster>),
 }
 
 /// A node and the connections to it.
@@ -95,8 +95,10 @@ impl Node {
                 Router::Fixed(Arc::new(ConnectionPool::new(server.clone(), checks)))
             }
             // It may turn out to be part of a cluster.
-            Place::Server(server) => Router::Cluster(Cluster::new(std::slice::from_ref(server), &checks)),
-            Place::Cluster(seeds) => Router::Cluster(Cluster::new(seeds, &checks)),
+            Place::Server(server) => {
+                Router::Cluster(Cluster::new(std::slice::from_ref(server), &checks).into())
+            }
+            Place::Cluster(seeds) => Router::Cluster(Cluster::new(seeds, &checks).into()),
             Place::Sentinel(sentinels) => Router::Sentinel(Arc::new(Primary::new(sentinels, checks))),
         };
         Self { target, router }
@@ -172,6 +174,11 @@ impl Node {
                 _ => break,
             };
             answer = self.send_to(&pool, &request, route).await;
+        }
+        if let (Router::Cluster(cluster), Place::Cluster(_), Ok(_)) =
+            (&self.router, &self.target.place, &answer)
+        {
+            cluster.explore(&pool);
         }
         match (&self.router, answer) {
             // The servers of one cluster were given as a quorum.

@@ -152,15 +152,19 @@ fn a_lock_stays_held_when_a_replica_takes_over() {
 #[ignore = "long: make test-all"]
 fn holders_and_waiters_leave_a_primary_that_hangs() {
     let cluster = Cluster::builder(ServerKind::System).replicas(1).start();
-    let locks = client(&cluster);
+    // The client is given only the server that will hang.
+    let url = format!("redis+cluster://127.0.0.1:{}", cluster.owner("lock").port());
+    let locks = client_of([url.as_str()]).build().unwrap();
     run(async {
         let owner = cluster.owner_index("lock");
         let (primary, replica) = (cluster.node(owner), cluster.replicas_of(owner)[0]);
         let held = get(&locks, Options::try_once().ttl(10 * LONG)).await;
         let second = waiting(&locks, primary).await;
         replica.wait_in_sync(primary);
+        cluster.nodes().iter().for_each(|node| node.config_set("cluster-node-timeout", "2000"));
         primary.pause();
-        replica.wait_blocked_clients(1);
+        let clients = || replica.info("clients")["blocked_clients"].clone();
+        wait_until("the waiter at the new primary", LONG, clients, |blocked| blocked == "1");
         assert_eq!(held.release().await, Released::Ended);
         assert!(second.await.unwrap().is_held());
         primary.resume();

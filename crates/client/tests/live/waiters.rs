@@ -1,9 +1,10 @@
 //! Many waiters and many held locks in one process.
 
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use futures_util::future::join_all;
-use lockfence_client::{Builder, Error, Lockfence, Options, Released};
+use lockfence_client::{Builder, Error, Options, Released};
 use lockfence_testkit::{Server, ServerKind, cmd, server_tests, wait_until};
 
 use crate::{LONG, client_of, get, info, ms, renewed, run, three};
@@ -46,21 +47,33 @@ fn all_are_served(server: &Server, waiters: usize, names: usize) {
     });
 }
 
-async fn all_stay_held(locks: &Lockfence, count: usize, options: Options) {
-    let held = join_all((0..count).map(|n| locks.acquire(format!("lock:{n}"), options))).await;
-    let held: Vec<_> = held.into_iter().map(Result::unwrap).collect();
-    tokio::time::sleep(held.iter().map(|held| held.remaining()).max().unwrap()).await;
-    assert_eq!(held.iter().filter(|held| held.is_held()).count(), count);
+#[test]
+#[ignore = "long: make test-all"]
+fn ten_thousand_waiters_are_served() {
+    let server = Server::start(ServerKind::System);
+    all_are_served(&server, 10_000, 1);
+    all_are_served(&server, 10_000, 1_000);
 }
 
 #[test]
 #[ignore = "long: make test-all"]
-fn ten_thousand_waiters_are_served_and_ten_thousand_locks_stay_held() {
+fn ten_thousand_held_locks_are_renewed() {
     let server = Server::start(ServerKind::System);
-    all_are_served(&server, 10_000, 1);
-    all_are_served(&server, 10_000, 1_000);
     let locks = patient(&server).build().unwrap();
-    run(all_stay_held(&locks, 10_000, Options::wait_forever().ttl(ms(30_000))));
+    run(async {
+        let mut held = Vec::new();
+        for hundred in 0..100 {
+            let acquire = |n| locks.acquire(format!("lock:{hundred}:{n}"), Options::wait_forever());
+            held.extend(join_all((0..100).map(acquire)).await.into_iter().map(Result::unwrap));
+        }
+        let ends: Vec<_> = held.iter().map(|held| Instant::now() + held.remaining() + ms(1_000)).collect();
+        for (held, end) in held.iter().zip(ends) {
+            while held.is_held() && Instant::now() + held.remaining() < end {
+                tokio::time::sleep(ms(100)).await;
+            }
+        }
+        assert_eq!(held.iter().filter(|held| held.is_held()).count(), 10_000);
+    });
 }
 
 server_tests! {

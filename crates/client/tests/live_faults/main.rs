@@ -88,16 +88,14 @@ fn contend(kind: ServerKind, own: usize, foreign: &[fn() -> Command], seconds: u
     });
     let runtime = runtime();
     let data_client = || redis::Client::open(data_proxy.url()).unwrap();
-    // Only this crate's client queues. The others get the lock only if it is free at times.
-    let rest = if programs.is_empty() { Duration::ZERO } else { Duration::from_millis(200) };
     let mut workers = Vec::new();
     for id in 0..own {
         let client = Own::new(client(&proxies, TTL), data_client());
-        let worker = Worker { id, client, data: data_client(), shared: Arc::clone(&shared), old: None, rest };
+        let worker = Worker { id, client, data: data_client(), shared: Arc::clone(&shared), old: None };
         workers.push(runtime.spawn(worker.run()));
     }
     for (client, id) in programs.into_iter().zip(own..) {
-        let worker = Worker { id, client, data: data_client(), shared: Arc::clone(&shared), old: None, rest };
+        let worker = Worker { id, client, data: data_client(), shared: Arc::clone(&shared), old: None };
         workers.push(runtime.spawn(worker.run()));
     }
     let at = |quarters: u64| began + Duration::from_millis(seconds * 250 * quarters);

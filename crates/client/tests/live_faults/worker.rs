@@ -100,8 +100,6 @@ pub(crate) struct Worker<C> {
     pub(crate) shared: Arc<Shared>,
     /// The token of the previous grant, if it was fenced.
     pub(crate) old: Option<u64>,
-    /// The pause between two holds.
-    pub(crate) rest: Duration,
 }
 
 impl<C: Client> Worker<C> {
@@ -112,7 +110,6 @@ impl<C: Client> Worker<C> {
             match self.client.acquire(stalls).await {
                 Some(token) => {
                     self.holds(token, asked, stalls).await;
-                    tokio::time::sleep(self.rest).await;
                 }
                 None => {
                     self.shared.tally(|tally| tally.not_had += 1);
