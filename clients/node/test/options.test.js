@@ -1,6 +1,6 @@
 // The kinds of lock, and handing one over.
 import assert from 'node:assert/strict';
-import { once } from 'node:events';
+import { EventEmitter, once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { describe, test } from 'node:test';
 import { Fenced, Lockfence, LockHeld, LockLost } from 'lockfence';
@@ -21,6 +21,22 @@ describe('options', { concurrency: 4 }, () => {
     await new Lockfence(await ioredis.single(t, server)).using('a', async (lock) => {
       assert.equal(await lock.extend(120_000), false);
       assert.equal(await lock.extend(), true);
+    });
+  });
+
+  test('takes the signal of a polyfill, which is no EventTarget of Node.js', async (t) => {
+    const events = new EventEmitter();
+    const signal = {
+      throwIfAborted() {},
+      addEventListener: events.on.bind(events),
+      removeEventListener: events.off.bind(events),
+    };
+    const locks = new Lockfence(await ioredis.single(t, await serve(t)), { signal });
+    await locks.usingAll(['a', 'b'], async () => {
+      const waiting = locks.acquire('a');
+      signal.reason = new Error('cancelled');
+      events.emit('abort');
+      await assert.rejects(waiting, signal.reason);
     });
   });
 

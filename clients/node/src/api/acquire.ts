@@ -1,5 +1,4 @@
 // The ways to get leases: one, several, or one that another process had.
-import { setMaxListeners } from '../builtins.js';
 import { isTimeUp } from '../protocol/attempt.js';
 import { Owner } from '../protocol/message.js';
 import { Resume } from '../protocol/resume.js';
@@ -9,7 +8,7 @@ import { LockLost, lockLost, noQuorum } from './errors.js';
 import { Lease } from './lease.js';
 import type { Terms } from './options.js';
 import { Session } from './session.js';
-import { waitFor } from './waiter.js';
+import { onAbort, waitFor } from './waiter.js';
 
 /** A lease counts as whole while this part of it is left. */
 const WHOLE_FACTOR = 0.97;
@@ -51,8 +50,7 @@ async function tryAll(quorum: Quorum, names: readonly string[], terms: Terms): P
   const leases: Lease[] = [];
   const waiting = new AbortController();
   const cancel = () => waiting.abort(terms.signal?.reason);
-  if (terms.signal) setMaxListeners(0, terms.signal);
-  terms.signal?.addEventListener('abort', cancel);
+  if (terms.signal) onAbort(terms.signal, cancel);
   try {
     for (const name of names) {
       const lease = await acquire(quorum, { ...terms, name, renew: true, signal: waiting.signal });

@@ -38,6 +38,16 @@ export function waitFor(quorum: Quorum, terms: Terms): Promise<Lease> {
   return new Promise((resolve, reject) => new Waiter(new Session(quorum, terms), resolve, reject).start());
 }
 
+/** Many waits may share a signal, and Node.js would warn at the eleventh. */
+export function onAbort(signal: AbortSignal, listener: () => void): void {
+  try {
+    setMaxListeners(0, signal);
+  } catch {
+    // Node.js refuses a polyfill's signal.
+  }
+  signal.addEventListener('abort', listener);
+}
+
 class Waiter {
   readonly #session: Session;
   readonly #terms: Terms;
@@ -61,8 +71,7 @@ class Waiter {
     const { name, signal, limit, mode } = this.#terms;
     if (signal) {
       signal.throwIfAborted();
-      setMaxListeners(0, signal); // Many waits may share it: Node.js would warn at the eleventh.
-      signal.addEventListener('abort', this.#cancel);
+      onAbort(signal, this.#cancel);
     }
     if (limit === 'none') {
       this.#ask('none');
