@@ -38,7 +38,7 @@ use crate::rounds::{DEFAULT_ROUNDS, Effort};
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 const LAST_RELEASE: &str = "2c75dc3";
 
-/// Measures lockfence, and writes performance.json and performance.svg into <target>/bench
+/// Measures lockfence, and writes performance.json and performance.svg into target/bench
 #[derive(Parser)]
 struct Options {
     /// Measure these parts, and keep the earlier figures of the others
