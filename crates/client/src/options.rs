@@ -89,6 +89,9 @@ impl Options {
 
     /// Keeps the lock taken for this long after the grant, so that a job that starts on several hosts runs once. An earlier
     /// release returns at once, and leaves the lease for the rest of the time. After a crash the lock is free after its ttl.
+    ///
+    /// The same holds if the program ends before the release is sent, so await [`release`](crate::Held::release), and if the
+    /// rest is above the server's `lockfence.max-ttl-ms`.
     #[must_use]
     pub const fn hold_at_least(self, time: Duration) -> Self {
         Self { hold_at_least: time, ..self }

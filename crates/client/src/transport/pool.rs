@@ -6,6 +6,8 @@
 //! A blocking request leaves its connection to the next one. If the request is dropped, the connection is closed, and the
 //! server removes the request from its queue.
 //!
+//! A connection works only while the tokio runtime that opened it runs, so no other runtime uses it.
+//!
 //! The `ConnectionManager` of redis-rs cannot check a new connection before its first use, and keeps a connection that has
 //! stopped answering.
 
@@ -18,6 +20,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use redis::{ServerError, Value};
+use tokio::runtime::{self, Handle};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -51,8 +54,19 @@ type Connecting = Shared<BoxFuture<'static, Result<Connection, Failure>>>;
 /// A connection of an earlier epoch is not used again.
 struct Epoch<T> {
     epoch: u64,
+    runtime: runtime::Id,
     connection: T,
     used_at: Instant,
+}
+
+impl<T> Epoch<T> {
+    fn new(epoch: u64, connection: T) -> Self {
+        Self { epoch, runtime: Handle::current().id(), connection, used_at: Instant::now() }
+    }
+
+    fn is_recent(&self, epoch: u64) -> bool {
+        self.epoch == epoch && self.used_at.elapsed() < IDLE_FOR
+    }
 }
 
 /// The connections to one server.
@@ -63,7 +77,8 @@ pub(crate) struct ConnectionPool {
     commits: GroupCommit,
     /// Rises when the connections are given up.
     epoch: AtomicU64,
-    shared: Mutex<Option<Epoch<Connecting>>>,
+    /// One for each runtime.
+    shared: Mutex<Vec<Epoch<Connecting>>>,
     idle: Mutex<Vec<Epoch<Connection>>>,
 }
 
@@ -143,7 +158,7 @@ impl ConnectionPool {
         let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
         self.give_up_if_broken(&answer, epoch);
         if answer.is_ok() && epoch == self.epoch() {
-            lock(&self.idle).push(Epoch { epoch, connection, used_at: Instant::now() });
+            lock(&self.idle).push(Epoch::new(epoch, connection));
         }
         answer
     }
@@ -165,18 +180,19 @@ impl ConnectionPool {
 
     /// The shared connection, or the attempt to open it.
     fn shared(&self, within: Duration) -> (u64, Connecting) {
-        let (epoch, used_at) = (self.epoch(), Instant::now());
+        let (epoch, runtime) = (self.epoch(), Handle::current().id());
         let mut shared = lock(&self.shared);
-        if let Some(shared) = &mut *shared
+        if let Some(shared) = shared.iter_mut().find(|shared| shared.runtime == runtime)
             && shared.epoch == epoch
             && is_usable(shared)
         {
-            shared.used_at = used_at;
+            shared.used_at = Instant::now();
             return (epoch, shared.connection.clone());
         }
         // Some time must be left for the answer.
         let connection = self.connect(within.mul_f32(0.875));
-        *shared = Some(Epoch { epoch, connection: connection.clone(), used_at });
+        shared.retain(|other| other.runtime != runtime && other.is_recent(epoch) && is_usable(other));
+        shared.push(Epoch::new(epoch, connection.clone()));
         (epoch, connection)
     }
 
@@ -208,13 +224,18 @@ impl ConnectionPool {
     }
 
     fn idle(&self) -> Option<Connection> {
-        let epoch = self.epoch();
+        let (epoch, runtime) = (self.epoch(), Handle::current().id());
         let mut idle = lock(&self.idle);
-        idle.retain(|idle| idle.epoch == epoch && idle.used_at.elapsed() < IDLE_FOR);
-        while let Some(mut idle) = idle.pop() {
+        idle.retain(|idle| idle.is_recent(epoch));
+        while let Some(last) = idle.iter().rposition(|idle| idle.runtime == runtime) {
+            let mut idle = idle.remove(last);
             if idle.used_at.elapsed() < SURELY_OPEN || is_open(&mut idle.connection) {
                 return Some(idle.connection);
             }
+        }
+        // The limit is for all runtimes together: make room for a new connection.
+        if idle.len() > self.waiting.available_permits() {
+            idle.remove(0);
         }
         None
     }

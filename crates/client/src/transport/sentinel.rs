@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::connect::Server;
-use super::pool::{Checks, ConnectionPool};
+use super::pool::{Checks, ConnectionPool, deadline};
 use super::request::Request;
 use super::wire::{self, bytes, command_of, field};
 use crate::clock;
@@ -49,7 +49,8 @@ struct Report {
 #[derive(Debug)]
 struct Sentinel {
     pool: Arc<ConnectionPool>,
-    is_asked: bool,
+    /// Set while a question is open. One that is still open then is replaced: its runtime does not run.
+    overdue_at: Option<Instant>,
     report: Result<Report, Failure>,
 }
 
@@ -76,7 +77,7 @@ impl Primary {
     pub(super) fn new(group: &Sentinels, checks: Checks) -> Self {
         let sentinel = |server: &Server| Sentinel {
             pool: Arc::new(ConnectionPool::new(server.clone(), Checks::default())),
-            is_asked: false,
+            overdue_at: None,
             report: Err(not_sent("no answer")),
         };
         let sentinels = group.sentinels.iter().map(sentinel).collect();
@@ -105,6 +106,7 @@ impl Primary {
 
     fn ask_if_due(self: &Arc<Self>, within: Duration) {
         let (now, mut due) = (Instant::now(), Vec::new());
+        let overdue_at = deadline(within.saturating_mul(2));
         self.view.send_if_modified(|view| {
             let age = view.asked_at.map_or(Duration::MAX, |at| now.duration_since(at));
             if age < ASK_EVERY && view.primary.is_some() {
@@ -115,23 +117,30 @@ impl Primary {
                 view.awaited_until = Some(now + PATIENCE);
             }
             for (index, sentinel) in view.sentinels.iter_mut().enumerate() {
-                if !std::mem::replace(&mut sentinel.is_asked, true) {
+                if sentinel.overdue_at.is_none_or(|at| at <= now) {
+                    sentinel.overdue_at = Some(overdue_at);
                     due.push((index, sentinel.pool.clone()));
                 }
             }
             false
         });
         for (index, pool) in due {
-            let question =
-                Question { primary: self.clone(), index, report: Err(not_sent("the runtime ended")) };
+            let question = Question {
+                primary: self.clone(),
+                index,
+                overdue_at,
+                report: Err(not_sent("the runtime ended")),
+            };
             tokio::spawn(question.ask(pool, within));
         }
     }
 
-    fn record(&self, index: usize, report: Result<Report, Failure>) {
+    fn record(&self, question: &Question) {
         self.view.send_modify(|view| {
-            if let Some(sentinel) = view.sentinels.get_mut(index) {
-                (sentinel.is_asked, sentinel.report) = (false, report);
+            if let Some(sentinel) = view.sentinels.get_mut(question.index)
+                && sentinel.overdue_at == Some(question.overdue_at)
+            {
+                (sentinel.overdue_at, sentinel.report) = (None, question.report.clone());
             }
             let Some(address) = view.latest().map(|report| report.address.clone()) else { return };
             match &view.primary {
@@ -148,7 +157,7 @@ impl Primary {
         let (mut kind, mut causes) = (FailureKind::Fatal, Vec::new());
         for sentinel in &view.sentinels {
             let failure = match &sentinel.report {
-                Err(failure) if !sentinel.is_asked || failure.kind.is_final() => failure.clone(),
+                Err(failure) if sentinel.overdue_at.is_none() || failure.kind.is_final() => failure.clone(),
                 _ => not_sent(format!("no answer within {}", clock::in_ms(within))),
             };
             if !failure.kind.is_final() {
@@ -162,7 +171,7 @@ impl Primary {
 
 impl View {
     fn is_complete(&self) -> bool {
-        !self.sentinels.iter().any(|sentinel| sentinel.is_asked)
+        self.sentinels.iter().all(|sentinel| sentinel.overdue_at.is_none())
     }
 
     /// The report with the highest epoch; among equals, the most frequent one.
@@ -176,6 +185,7 @@ impl View {
 struct Question {
     primary: Arc<Primary>,
     index: usize,
+    overdue_at: Instant,
     report: Result<Report, Failure>,
 }
 
@@ -191,7 +201,7 @@ impl Question {
 
 impl Drop for Question {
     fn drop(&mut self) {
-        self.primary.record(self.index, self.report.clone());
+        self.primary.record(self);
     }
 }
 

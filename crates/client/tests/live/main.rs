@@ -25,6 +25,7 @@ mod readme;
 mod refused;
 mod released;
 mod round_trips;
+mod runtimes;
 mod sentinel;
 mod soak;
 mod transactions;
