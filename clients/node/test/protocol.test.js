@@ -72,6 +72,17 @@ test('a higher token does not stand in for a lease that was broken during the ro
   assert.notEqual(machine.outcome?.kind, 'won');
 });
 
+test('a higher token does not count while a lower server could still give T to a rival', () => {
+  const { machine, open, answer } = attempt('none');
+  const slow = open.pop();
+  answer(1, granted(30), granted(2));
+  machine.onTime(100);
+  machine.onReply(slow, granted(1), 100);
+  assert.equal(open.filter(({ command }) => command.minToken === 30).length, 2);
+  answer(101, undefined, TOO_FAR, TOO_FAR);
+  assert.notEqual(machine.outcome?.kind, 'won');
+});
+
 test('a try gives way to the queue, and waits where most others do', () => {
   for (const [replies, server] of [
     [[taken(0), granted(1), granted(1)], 0],

@@ -21,8 +21,8 @@ export type Ballot =
   /** Granted to the process that handed the lock over. The server's own token is not known. */
   | { readonly kind: 'resumed' }
   | { readonly kind: 'granted'; readonly token: number }
-  /** Granted, but T is too far ahead of this server's clock. The lease still keeps others out. */
-  | { readonly kind: 'below'; readonly token: number; readonly refusal: Failure }
+  /** Granted, but `refused` is too far ahead of this server's clock. The lease still keeps others out. */
+  | { readonly kind: 'below'; readonly token: number; readonly refused: number; readonly refusal: Failure }
   | { readonly kind: 'taken'; readonly waiters: number }
   | Failure;
 
@@ -125,7 +125,7 @@ export class Round {
     if (reply.kind === 'confirmed' && raise) return { kind: 'granted', token: raise.to };
     if (reply.kind === 'confirmed' || reply.kind === 'denied') return { kind: 'taken', waiters: 0 };
     if (reply.kind !== 'failed' || reply.cause !== 'tooFarAhead') return reply;
-    if (raise) return { kind: 'below', token: raise.from, refusal: reply };
+    if (raise) return { kind: 'below', token: raise.from, refused: raise.to, refusal: reply };
     // A clock far ahead of this server's, this client's or another server's, must not shut the server out.
     const hadProposal = command.kind === 'acquire' && command.minToken !== undefined;
     return hadProposal ? this.#ask(server, { kind: 'acquire', ttl: this.#settings.ttl }, now) : reply;
@@ -168,7 +168,9 @@ export class Round {
   }
 
   #votesFor(token: number): number {
-    return this.#countsHigher
+    // A lower server that has refused only a higher token can still give this one to a rival.
+    const isInReach = (ballot: Ballot) => ballot.kind === 'below' && ballot.token < token && token < ballot.refused;
+    return this.#countsHigher && !this.ballots.some(isInReach)
       ? count(this.ballots, (ballot) => 'token' in ballot && ballot.token >= token)
       : count(this.ballots, (ballot) => ballot.kind === 'granted' && ballot.token === token);
   }

@@ -57,18 +57,22 @@ class Round:
         """Brings a majority to exactly one token. A server with a higher one may just have given it to a rival."""
         majority = self._terms.majority
         behind: Failures = {}
+        refused_tokens: dict[int, int] = {}
         while len(candidates := [own for server, own in self.tokens.items() if server not in behind]) >= majority:
             token = sorted(candidates)[majority - 1]
             refused = yield from self._raise_to(token, behind)
             if list(self.tokens.values()).count(token) >= majority:
                 return self._grant(token)
             behind |= refused
+            refused_tokens |= dict.fromkeys(refused, token)
             if not behind:
                 return None
         # After restarts, no token may be within reach of a majority. Only then do higher tokens count.
         if len(self.tokens) >= majority:
             token = sorted(self.tokens.values())[majority - 1]
-            if sum(own >= token for own in self.tokens.values()) >= majority:
+            # A lower server that has refused only a higher token can still give this one to a rival.
+            is_in_reach = any(self.tokens[server] < token < refused_tokens[server] for server in behind)
+            if not is_in_reach and sum(own >= token for own in self.tokens.values()) >= majority:
                 return self._grant(token)
         self.failures |= behind
         return None

@@ -357,7 +357,7 @@ impl Attempt {
             Ballot::Failed(failure) => Some(failure.clone()),
             // An earlier round may know more.
             Ballot::Asked { .. } => self.failures[node].clone().or_else(|| Some(Failure::timed_out())),
-            Ballot::Below(_) => Some(Failure::new(FailureKind::TooFarAhead, BELOW)),
+            Ballot::Below { .. } => Some(Failure::new(FailureKind::TooFarAhead, BELOW)),
             Ballot::Granted(_) | Ballot::Taken(_) => None,
         };
         self.failures = PerNode::new(self.settings.nodes, failure);

@@ -35,8 +35,11 @@ pub(super) enum Ballot {
     },
     /// Granted, with that token.
     Granted(u64),
-    /// Granted with that token, but T is too far ahead of this node's clock. The lease still keeps others out.
-    Below(u64),
+    /// Granted with the token `own`, but `refused` is too far ahead of this node's clock. The lease still keeps others out.
+    Below {
+        own: u64,
+        refused: u64,
+    },
     /// Another client has the lock, or this owner's lease is lost.
     Taken(Contention),
     Failed(Failure),
@@ -48,8 +51,8 @@ pub(super) enum Question {
     Grant,
     /// ACQUIRE without it: the node refused it as too far ahead of its clock.
     GrantAnyToken,
-    /// EXTEND from that token to T.
-    Raise(u64),
+    /// EXTEND from the node's token to T.
+    Raise { own: u64, to: u64 },
     /// EXTEND of a lease that another process took.
     Resume,
 }
@@ -58,7 +61,7 @@ impl Ballot {
     /// The token of the owner's lease at this node.
     pub(super) const fn token(&self) -> Option<u64> {
         match self {
-            Self::Granted(token) | Self::Below(token) => Some(*token),
+            Self::Granted(token) | Self::Below { own: token, .. } => Some(*token),
             _ => None,
         }
     }
@@ -174,12 +177,14 @@ impl Round {
         });
         let Some((node, by, question)) = asked else { return };
         self.ballots[node] = match (question, reply) {
-            (Question::Raise(_) | Question::Resume, Reply::Done(is_held)) => match self.token {
+            (Question::Raise { .. } | Question::Resume, Reply::Done(is_held)) => match self.token {
                 Some(token) if is_held => Ballot::Granted(token),
                 _ => Ballot::Taken(Contention::default()),
             },
-            (Question::Raise(own), Reply::Failed(failure)) if failure.kind == FailureKind::TooFarAhead => {
-                Ballot::Below(own)
+            (Question::Raise { own, to }, Reply::Failed(failure))
+                if failure.kind == FailureKind::TooFarAhead =>
+            {
+                Ballot::Below { own, refused: to }
             }
             // A clock far ahead of this node's, this client's or another node's, must not shut the node out.
             (Question::Grant, Reply::Failed(failure)) if failure.kind == FailureKind::TooFarAhead => {
@@ -243,8 +248,8 @@ impl Round {
     /// Whether refusals have left T without a majority.
     fn is_token_refused(&self) -> bool {
         let is_raising =
-            |ballot: &&Ballot| matches!(ballot, Ballot::Asked { question: Question::Raise(_), .. });
-        self.ballots.count(|ballot| matches!(ballot, Ballot::Below(_))) > 0
+            |ballot: &&Ballot| matches!(ballot, Ballot::Asked { question: Question::Raise { .. }, .. });
+        self.ballots.count(|ballot| matches!(ballot, Ballot::Below { .. })) > 0
             && self.ballots.count(is_raising) == 0
             && self.is_settled()
             && self.level() < self.settings.majority()
@@ -257,7 +262,11 @@ impl Round {
         }
         let token = self.lowest_for_majority(Ballot::token)?;
         let reached = self.ballots.count(|ballot| ballot.token() >= Some(token));
-        (reached >= self.settings.majority()).then_some(token)
+        // A lower node that has refused only a higher token can still give this one to a rival.
+        let in_reach = self.ballots.count(
+            |ballot| matches!(**ballot, Ballot::Below { own, refused } if own < token && token < refused),
+        );
+        (reached >= self.settings.majority() && in_reach == 0).then_some(token)
     }
 
     /// The lowest of these tokens that a majority has not passed.
@@ -339,7 +348,7 @@ impl Round {
                 *ballot = Ballot::Asked {
                     id: out.send(node, command, Some(by)),
                     by,
-                    question: Question::Raise(own),
+                    question: Question::Raise { own, to: token },
                 };
             }
         }
