@@ -9,8 +9,8 @@ import Redlock, { ExecutionError } from 'redlock';
 
 const TTL_MS = 30_000;
 
-/** Without `retryMs`, the library uses its default. */
-type Acquire = (name: string, retryMs?: number) => Promise<{ release(): Promise<unknown> }>;
+/** Without `retryMs`, the library uses its default. After the round's `end`, it may give up without a lock. */
+type Acquire = (name: string, end: number, retryMs?: number) => Promise<{ release(): Promise<unknown> } | undefined>;
 
 const libraries: Record<string, (clients: Redis[]) => Acquire> = {
   lockfence(clients) {
@@ -20,11 +20,11 @@ const libraries: Record<string, (clients: Redis[]) => Acquire> = {
 
   redlock(clients) {
     const redlock = new Redlock(clients);
-    return async (name, retryMs) => {
+    return async (name, end, retryMs) => {
       // Between its own retries, redlock keeps the servers that it has won, so quick retries stall on a split vote.
       // It releases them when it gives up: to retry quickly, let it give up at once.
       const settings = retryMs ? { retryCount: 0 } : undefined;
-      for (;;) {
+      while (performance.now() < end) {
         try {
           return await redlock.acquire([name], TTL_MS, settings);
         } catch (error) {
@@ -32,11 +32,12 @@ const libraries: Record<string, (clients: Redis[]) => Acquire> = {
           if (retryMs) await sleep(retryMs * (0.5 + Math.random()));
         }
       }
+      return undefined;
     };
   },
 
   'redis-semaphore'(clients) {
-    return async (name, retryMs) => {
+    return async (name, _end, retryMs) => {
       const options = { lockTimeout: TTL_MS, retryInterval: retryMs };
       const mutex =
         clients.length > 1 ? new RedlockMutex(clients, name, options) : new Mutex(clients[0], name, options);
@@ -59,12 +60,12 @@ for await (const line of createInterface(process.stdin)) {
   let grants = 0;
   let longest = 0;
   for (let asked = performance.now(); asked < end; asked = performance.now()) {
-    const lock = await acquire(name, retryMs);
+    const lock = await acquire(name, end, retryMs);
     const granted = performance.now();
     longest = Math.max(longest, granted - asked);
     if (granted < end) grants += 1;
     if (hold > 0) await sleep(hold);
-    await lock.release();
+    await lock?.release();
   }
   console.log(`${grants} ${longest}`);
 }
