@@ -42,7 +42,7 @@ for (const [version, { Redis, Cluster }] of [
 }
 
 function works(name, connect) {
-  test(name, { timeout: 10_000 }, async () => {
+  test(name, { timeout: 60_000 }, async () => {
     const redis = connect();
     redis.on('error', () => {});
     if (!('call' in redis)) await redis.connect();

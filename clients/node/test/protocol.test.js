@@ -155,3 +155,21 @@ test('the order of servers is that of docs/quorum.md', () => {
   const orders = ['a', 'b', 'c', 'lock:{42}', 'zäh'].map((lock) => orderOf(lock, ['a:1/0', 'b:2/0', 'c:3/0']).join(''));
   assert.deepEqual(orders, ['102', '021', '120', '012', '021']);
 });
+
+for (const [name, reply, expected] of [
+  ['a quarantine', failure('temporary', 'QUARANTINE'), 'noQuorum'],
+  ['a holder', taken(1), 'held'],
+]) {
+  for (const until of [500, 1500]) {
+    test(`a wait of ${until} ms that began in the queue and times out names ${name}`, () => {
+      const plan = { limit: { until }, order: [0], isContended: true };
+      const { machine, open, answer } = drive((effects) => new Attempt({ ...THREE, servers: 1 }, effects, plan, 0));
+      const wait = open.pop();
+      machine.onTime(until - 1);
+      answer(until - 1, reply);
+      machine.onReply(wait, taken(0), until);
+      answer(until + 1, reply);
+      assert.equal(machine.outcome?.kind, expected);
+    });
+  }
+}

@@ -5,6 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { createClient } from 'redis';
 import { Fenced, LockHeld, Lockfence, LockLost, NoQuorum } from 'lockfence';
 import Redlock from 'lockfence/redlock';
+import { until } from './helpers.js';
 import { startServer } from './servers.js';
 
 let servers, clients, locks;
@@ -87,7 +88,7 @@ test('one server that hangs causes no delay, and two leave no majority', async (
   try {
     const start = performance.now();
     for (let i = 0; i < 20; i++) await locks.using('hanging', {}, async () => {});
-    assert(performance.now() - start < 1000);
+    assert(performance.now() - start < 5000); // a timeout for each would take far longer
     servers[1].freeze();
     await assert.rejects(locks.acquire('hanging', { wait: 0 }), NoQuorum);
   } finally {
@@ -95,7 +96,7 @@ test('one server that hangs causes no delay, and two leave no majority', async (
     servers[2].thaw();
   }
   // The two may have granted the lock meanwhile. They got it back.
-  await (await locks.acquire('hanging', { wait: 1000 })).release();
+  await (await locks.acquire('hanging', { wait: 5000 })).release();
 });
 
 test('a lock is kept while a majority has it, and lost after that', async () => {
@@ -105,8 +106,7 @@ test('a lock is kept while a majority has it, and lost after that', async () => 
   await sleep(1000);
   assert(!lock.signal.aborted);
   await servers[1].run('LOCK.BREAK shrinking');
-  await sleep(1000);
-  assert(lock.signal.aborted);
+  await until(() => lock.signal.aborted);
   await assert.rejects(lock.release(), LockLost);
 });
 

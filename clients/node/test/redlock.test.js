@@ -8,6 +8,7 @@ import { createClient } from 'redis';
 import OldRedlock from 'redlock';
 import { LockLost } from 'lockfence';
 import Redlock, { ExecutionError, Fenced, ResourceLockedError } from 'lockfence/redlock';
+import { until } from './helpers.js';
 import { startServer } from './servers.js';
 
 let server, redis, redlock;
@@ -21,21 +22,20 @@ after(() => (redis.disconnect(), server.stop()));
 const once = { retryCount: 0 };
 
 test('acquire, extend and release', async () => {
-  let lock = await redlock.acquire(['a'], 500);
+  let lock = await redlock.acquire(['a'], 2000);
   await assert.rejects(redlock.acquire(['a'], 500, once), ExecutionError);
-  await sleep(300);
-  lock = await lock.extend(500);
-  assert(lock.expiration > Date.now() + 400);
-  await sleep(300);
+  lock = await lock.extend(60_000);
+  assert(lock.expiration > Date.now() + 50_000);
+  await sleep(2100);
   await assert.rejects(redlock.acquire(['a'], 500, once), ExecutionError);
   await lock.release();
   await assert.rejects(lock.release(), ExecutionError);
-  await (await redlock.acquire(['a'], 500, once)).release();
+  await (await redlock.acquire(['a'], 5000, once)).release();
 });
 
 test('a lock that is not extended expires', async () => {
   const lock = await redlock.acquire(['expiring'], 300);
-  await (await redlock.acquire(['expiring'], 300)).release();
+  await (await redlock.acquire(['expiring'], 5000)).release();
   await assert.rejects(lock.extend(300), ExecutionError);
   await assert.rejects(lock.release(), ExecutionError);
 });
@@ -56,37 +56,36 @@ test('several resources: all or none, and never a deadlock', async () => {
 
 test('using: the lock outlives its duration, and the signal tells when it is lost', async () => {
   assert.equal(
-    await redlock.using(['long'], 700, async (signal) => {
-      await sleep(1200);
+    await redlock.using(['long'], 2000, async (signal) => {
+      await sleep(2500);
       await assert.rejects(redlock.acquire(['long'], 700, once), ExecutionError);
       return signal.aborted;
     }),
     false,
   );
-  const lost = redlock.using(['long'], 700, async (signal) => {
+  const lost = redlock.using(['long'], 2000, async (signal) => {
     await server.run('LOCK.BREAK lockfence:{long}');
-    await sleep(1000);
-    assert(signal.aborted);
+    await until(() => signal.aborted);
     throw signal.error;
   });
-  await assert.rejects(lost);
+  await assert.rejects(lost, LockLost);
 });
 
 test('using: a lock that is lost while redlock still has its key', async () => {
-  await redis.set('late', 'an old process', 'PX', 1500);
+  await redis.set('late', 'an old process');
   const lost = redlock.using(['late'], 60_000, { retryCount: 50 }, async (signal) => {
     for (let i = 0; !signal.aborted && i < 100; i++) await sleep(100);
     throw signal.error;
   });
-  await sleep(200);
+  await until(() => redis.exists('lockfence:{late}'));
   await server.run('LOCK.BREAK lockfence:{late}');
-  await assert.rejects(lost, LockLost);
+  await Promise.all([redis.pexpire('late', 1300), assert.rejects(lost, LockLost)]);
 });
 
 test('lock.write refuses a holder that was paused for too long', async () => {
-  const lock = await redlock.acquire(['paused', 'other'], 300);
+  const lock = await redlock.acquire(['paused', 'other'], 1500);
   assert.equal(await lock.write('paused', '{paused}:state', 1), 'OK');
-  spawnSync('sh', ['-c', `sleep 0.4; redis-cli -p ${server.port} LOCK.ACQUIRE lockfence:{paused} another 30000`]);
+  spawnSync('sh', ['-c', `sleep 1.6; redis-cli -p ${server.port} LOCK.ACQUIRE lockfence:{paused} another 30000`]);
   await assert.rejects(lock.write('paused', '{paused}:state', 2), Fenced);
   await assert.rejects(lock.write('unknown', 'state', 2), /not on unknown/);
   assert.equal(await redis.get('{paused}:state'), '1');
@@ -97,8 +96,8 @@ test('a failure is an error event, too, and says who voted how', async (t) => {
   const record = (error) => events.push(error);
   redlock.on('error', record);
   t.after(() => redlock.off('error', record));
-  const lock = await redlock.acquire(['event'], 1000);
-  const error = await redlock.acquire(['event'], 1000, once).catch((error) => error);
+  const lock = await redlock.acquire(['event'], 5000);
+  const error = await redlock.acquire(['event'], 5000, once).catch((error) => error);
   assert(events[0] instanceof ResourceLockedError);
   assert.equal((await error.attempts[0]).votesAgainst.get(redis), events[0]);
   await lock.release();
@@ -114,7 +113,7 @@ test('a rolling change: old and new processes keep each other out, until redlock
   const ours = await waiting;
   await assert.rejects(old.acquire(['shared'], 5000));
   await ours.release();
-  await (await old.acquire(['shared'], 300)).release();
+  await (await old.acquire(['shared'], 5000)).release();
 
   const later = new Redlock([redis], { redlockKeys: false });
   const lock = await later.acquire(['shared'], 5000);

@@ -8,6 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Redis } from 'ioredis';
 import { createClient, createClientPool } from 'redis';
 import { Fenced, LockHeld, Lockfence, LockLost } from 'lockfence';
+import { until } from './helpers.js';
 import { startServer } from './servers.js';
 
 let server;
@@ -35,10 +36,6 @@ async function info(lock) {
   const object = (list) => Object.fromEntries(list.flatMap((word, i) => (i % 2 ? [] : [[word, list[i + 1]]])));
   const { 'waiter-list': waiters = [], ...rest } = Array.isArray(words) ? object(words) : words;
   return { ...rest, waiters: waiters.map((waiter) => (Array.isArray(waiter) ? object(waiter) : waiter)) };
-}
-
-async function until(condition) {
-  while (!(await condition())) await sleep(10);
 }
 
 test('a waiting request does not block the client, whose timeouts do not reach it', async (t) => {
@@ -103,8 +100,8 @@ test('the waiting ends on time, although the server hangs', async (t) => {
   const clients = [await connect(t, { url: other.url }), connectIoredis(t, { port: other.port })];
   await other.run('LOCK.ACQUIRE hanging holder 30000');
   const start = performance.now();
-  const waiting = clients.map((redis) => new Lockfence(redis).acquire('hanging', { wait: 500 }));
-  while ((await other.run('LOCK.INFO hanging')).waiters < 2) await sleep(5);
+  const waiting = clients.map((redis) => new Lockfence(redis).acquire('hanging', { wait: 2000 }));
+  await until(async () => (await other.run('LOCK.INFO hanging')).waiters === 2);
   other.freeze();
   await Promise.allSettled(waiting);
   assert(performance.now() - start < 8000);
@@ -141,7 +138,7 @@ test('the server restarts without its data: the holder learns that the lock is l
     const locks = new Lockfence(redis);
     const lock = await locks.acquire('restarted');
     const next = locks.acquire('restarted');
-    while ((await other.run('LOCK.INFO restarted')).waiters === 0) await sleep(5);
+    await until(async () => (await other.run('LOCK.INFO restarted')).waiters > 0);
     await other.stop();
     other = await startServer({ port: other.port });
     assert((await next).token > lock.token);

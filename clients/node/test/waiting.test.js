@@ -117,4 +117,17 @@ describe('waiting', { concurrency: 4 }, () => {
     await assert.rejects((await quorumOf(t, [twice, twice, other])).acquire('a'), /are the same server/);
     await until(async () => (await twice.run('LOCK.INFO a')).state === 'free');
   });
+
+  test('a waiter leaves the queue when two clients turn out to lead to one server', async (t) => {
+    const [twice, other] = await times(2, () => serve(t));
+    await other.run('LOCK.ACQUIRE a other 600000');
+    // With a waiter, this server has the queue.
+    new Lockfence(await ioredis.single(t, other)).acquire('a').catch(() => {});
+    await until(() => waitersAt(other, 'a'));
+    const [slow, ...rest] = await Promise.all([twice, twice, other].map((at) => ioredis.single(t, at)));
+    const queued = until(async () => (await waitersAt(other, 'a')) === 2);
+    const call = slow.call.bind(slow);
+    slow.call = (...words) => (words[0] === 'INFO' ? queued.then(() => call(...words)) : call(...words));
+    await assert.rejects(new Lockfence([slow, ...rest]).acquire('a', { wait: 30_000 }), /are the same server/);
+  });
 });

@@ -218,7 +218,7 @@ export class Attempt implements Machine {
   }
 
   #afterProbe(queued: Queued, reply: Reply, now: number): Phase {
-    this.#failures ??= [reply.kind === 'failed' ? reply : undefined];
+    if (this.#settings.servers === 1) this.#failures = [reply.kind === 'failed' ? reply : undefined];
     if (mayStillWait(reply)) return { kind: 'queued', wait: queued.wait, nextProbe: now + PROBE_EVERY_MS };
     this.#effects.abandonWait();
     return this.#afterWait(queued.wait, reply, now);
@@ -233,8 +233,9 @@ export class Attempt implements Machine {
         : this.#askAll(now, { server, owner, since: now, repeats: 0 });
     }
     this.#effects.release(owner);
-    if (reply.kind === 'taken' && isTimeUp(this.#plan.limit, now)) return { kind: 'ended', outcome: { kind: 'held' } };
-    return this.#pause(now);
+    if (reply.kind !== 'taken' || !isTimeUp(this.#plan.limit, now)) return this.#pause(now);
+    // A timeout does not tell a held lock from a quarantine. If no other answer has, a try does.
+    return this.#failures ? { kind: 'ended', outcome: this.#refusal() } : this.#askAll(now);
   }
 
   #pause(now: number, first = FIRST_PAUSE_MS, head?: Head): Phase {

@@ -89,7 +89,7 @@ export class Round {
     return count(this.ballots, isAnswer) >= this.#majority;
   }
 
-  /** `late`: a majority granted the lock, but the lease is over already. */
+  /** `late`: a majority granted the lock, but the lease has expired already. */
   verdict(now: number): Grant | 'pending' | 'lost' | 'late' {
     const { owner, startedAt, ballots } = this;
     const token = this.#token;

@@ -66,7 +66,10 @@ export class Quorum {
     const server = this.servers[request.server];
     if (!server) throw new RangeError(`there is no server ${request.server}`);
     const { kind } = request.command;
-    if (this.only || (kind !== 'acquire' && kind !== 'extend')) return server.ask(subject, request, onReply);
+    if (this.only) return server.ask(subject, request, onReply);
+    // A waiter may have queued before the slowest server was known.
+    if (kind === 'probe') return server.ask(subject, request, (reply) => onReply(this.#doubleVote() ?? reply));
+    if (kind !== 'acquire' && kind !== 'extend') return server.ask(subject, request, onReply);
 
     void server.identity.learn();
     return server.ask(subject, request, (reply) => {
