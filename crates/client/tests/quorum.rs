@@ -401,6 +401,55 @@ fn a_wait_that_ends_during_a_round_does_not_blame_the_nodes() {
     assert!(matches!(attempt.outcome(), Some(Outcome::TimedOut(Some(_)))));
 }
 
+/// The outcome of a wait that begins in the queue, and that the node ends `early_us` before the client would.
+fn timed_out_by_the_node(to_probe: Option<Reply>, to_wait: Reply, early_us: u64) -> Outcome {
+    let mut story = Story::new();
+    let (began, wait_us) = (story.at, 1_500_000);
+    let (settings, limit) = (Settings::new(1, TTL_MS), WaitLimit::Until(began.plus_us(wait_us)));
+    let mut attempt = story.step(|cx| Attempt::start_in_queue(settings, vec![NodeId(0)], limit, 0, cx));
+    let wait = sent(|| attempt.effect());
+    let probe = story.wait(&mut attempt);
+    story.answer(&mut attempt, &probe, to_probe);
+    story.at = began.plus_us(wait_us - early_us);
+    story.answer(&mut attempt, &wait, [to_wait]);
+    while attempt.deadline().is_some() {
+        story.wait(&mut attempt);
+    }
+    attempt.outcome().unwrap()
+}
+
+#[test]
+fn a_wait_that_the_node_ends_keeps_its_cause() {
+    let no_holder = || Reply::Taken(Contention::default());
+    // The client's deadline comes with the reply, in the pause after it, or in the next round.
+    for early_us in [0, 100, 5_000] {
+        for (to_probe, kind) in
+            [(Some(failed(FailureKind::Refused)), FailureKind::Refused), (None, FailureKind::Unknown)]
+        {
+            let outcome = timed_out_by_the_node(to_probe, no_holder(), early_us);
+            let Outcome::NoQuorum(causes) = outcome else { panic!("{kind:?}, {early_us}: {outcome:?}") };
+            assert_eq!(causes[NodeId(0)].as_ref().map(|cause| cause.kind), Some(kind));
+        }
+    }
+}
+
+#[test]
+fn a_wait_that_the_node_ends_names_the_holder() {
+    for early_us in [0, 100, 5_000] {
+        for (to_probe, to_wait) in [
+            (Some(taken(1)), Reply::Taken(Contention::default())),
+            (Some(failed(FailureKind::Refused)), taken(0)),
+            (None, taken(0)),
+        ] {
+            let outcome = timed_out_by_the_node(to_probe, to_wait, early_us);
+            assert!(
+                matches!(outcome, Outcome::TimedOut(Some(Contention { owner: Some(_), .. }))),
+                "{early_us}: {outcome:?}"
+            );
+        }
+    }
+}
+
 #[test]
 fn a_grant_from_the_queue_counts_from_its_request_or_is_renewed_first() {
     for (waited_ms, is_won) in [(TTL_MS / 3, true), (TTL_MS / 3 + 1, false)] {

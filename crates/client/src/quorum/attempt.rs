@@ -410,8 +410,10 @@ impl Attempt {
     fn on_queue_reply(&mut self, queued: Queued, id: SendId, reply: Reply, cx: &mut Context<'_>) {
         let is_probe = id != queued.wait;
         let is_soon = cx.mono().since_us(queued.since) <= self.settings.ttl_us() / 3;
+        // A node ends a wait in the same way if the lock is free but cannot be granted, as during a quarantine.
+        let is_bare_timeout = !is_probe && matches!(reply, Reply::Taken(Contention { owner: None, .. }));
         // No round has told yet why the lock is not granted.
-        if queued.is_first_request {
+        if queued.is_first_request && !is_bare_timeout {
             (self.failures[queued.node], self.contention) = match &reply {
                 Reply::Failed(failure) => (Some(failure.clone()), None),
                 Reply::Taken(contention) => (None, Some(contention.clone())),
