@@ -24,7 +24,10 @@ pub(crate) fn prepare(ctx: Ctx) {
 pub(crate) fn begin() {
     state::with(|state| {
         state.first_release.is_writer = true;
-        if let Some(ctx) = state.first_release.subscriber.take() {
+        if let Some(ctx) = state.first_release.subscriber
+            && !state.first_release.is_subscribed
+        {
+            state.first_release.is_subscribed = true;
             let class = raw::REDISMODULE_NOTIFY_GENERIC as c_int;
             // SAFETY: the handler has the signature that the server calls it with.
             unsafe { api!(RedisModule_SubscribeToKeyspaceEvents(ctx.raw(), class, Some(key_changed))) };

@@ -123,8 +123,10 @@ pub(crate) struct Warned {
 pub(crate) struct FirstRelease {
     /// Whether it wrote the current part of the AOF or the replication stream.
     pub(crate) is_writer: bool,
-    /// The context that may subscribe to key events, until it has done so.
+    /// The context that may subscribe to key events.
     pub(crate) subscriber: Option<Ctx>,
+    /// Whether it has done so.
+    pub(crate) is_subscribed: bool,
 }
 
 /// The module's state.
