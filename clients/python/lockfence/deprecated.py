@@ -1,4 +1,4 @@
-"""Released functions that locks no longer use. They stay for programs that import them."""
+"""Released names that locks no longer use. They stay for programs that import them."""
 
 from __future__ import annotations
 
@@ -7,10 +7,12 @@ import os
 import re
 import threading
 from asyncio import AbstractEventLoop, new_event_loop, run_coroutine_threadsafe
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from functools import wraps
 from inspect import signature
+from time import monotonic
 from typing import Any, ParamSpec, TypeVar
+from weakref import WeakKeyDictionary
 
 import redis
 import redis.asyncio as aio
@@ -23,6 +25,51 @@ P = ParamSpec("P")
 T = TypeVar("T")
 _loops: dict[int, AbstractEventLoop] = {}  # by process: one that was forked needs its own
 _starting = threading.Lock()
+
+Answers = dict[int, Any]  # by server: its reply, or the exception that came instead
+SILENCE = errors.TimeoutError("no answer in time")
+
+
+class AskedServers:
+    """`Servers.ask`. Its replies and errors are those of redis-py, so it has clients of its own."""
+
+    def __init__(self, clients: list[Any]) -> None:
+        self._clients = clients
+        self._own: WeakKeyDictionary[AbstractEventLoop, list[Any]] = WeakKeyDictionary()
+        self.majority = len(clients) // 2 + 1
+        self.patience = 5 if len(clients) == 1 else 1  # seconds that a server has to answer
+
+    async def ask(self, command: tuple[Any, ...], seconds: float, servers: Sequence[int] | None = None) -> Answers:
+        """Asks all servers at once, or some. After a majority has answered, the others get three times as long."""
+        servers = range(len(self._clients)) if servers is None else servers
+        if len(servers) == 1:
+            return {servers[0]: await self._ask(servers[0], command, seconds)}
+        start = monotonic()
+        tasks = {server: asyncio.create_task(self._ask(server, command, seconds)) for server in servers}
+        late = set(tasks.values())
+        while late and (left := start + seconds - monotonic()) > 0:
+            _, late = await asyncio.wait(late, timeout=left, return_when=asyncio.FIRST_COMPLETED)
+            answered = [task for task in set(tasks.values()) - late if not isinstance(task.result(), Exception)]
+            if len(answered) >= self.majority:
+                seconds = min(seconds, 3 * (monotonic() - start) + 0.01)
+        return {server: task.result() if task.done() else SILENCE for server, task in tasks.items()}
+
+    async def _ask(self, server: int, command: tuple[Any, ...], seconds: float) -> Any:
+        loop = asyncio.get_running_loop()
+        if loop not in self._own:
+            self._own[loop] = [own_client(client) for client in self._clients]
+        try:
+            async with asyncio.timeout(seconds):
+                return await self._own[loop][server].execute_command(*command)
+        except TimeoutError:
+            return SILENCE
+        except (errors.RedisError, errors.RedisClusterException) as error:
+            return error
+
+    async def close(self) -> None:
+        if self._own:  # locks for threads close without an event loop
+            for client in self._own.pop(asyncio.get_running_loop(), []):
+                await client.aclose()
 
 
 def in_background(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:

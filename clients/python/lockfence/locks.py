@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Generic, TypeVar, Unpack
 
 from redis.exceptions import LockError
 
-from .deprecated import finish
+from .deprecated import Answers, finish, is_final
 from .errors import LockLost, NoQuorum
 from .fence import Fence
 from .lock import BaseLock
@@ -16,7 +16,18 @@ from .options import DEFAULT_TIMEOUT, Duration, LockOptions, OnLost, Options, ne
 from .protocol.detached import Detached
 from .servers import Servers
 
-__all__ = ["BaseLock", "BaseLockfence", "Fence", "LockLost", "NoQuorum", "OnLost", "finish", "new_owner"]
+__all__ = [
+    "Answers",
+    "BaseLock",
+    "BaseLockfence",
+    "Fence",
+    "LockLost",
+    "NoQuorum",
+    "OnLost",
+    "finish",
+    "is_final",
+    "new_owner",
+]
 
 L = TypeVar("L", bound=BaseLock)
 C = TypeVar("C")

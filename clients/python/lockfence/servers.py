@@ -6,19 +6,20 @@ from collections.abc import Sequence
 from types import UnionType
 from typing import Any, get_args
 
-from .deprecated import is_final, own_client, own_settings
+from .deprecated import SILENCE, Answers, AskedServers, is_final, own_client, own_settings
 from .transport.aio import AsyncDrivers
 from .transport.blocking import BlockingDrivers
-from .transport.clients import is_for_asyncio
+from .transport.clients import KEEPALIVE, is_for_asyncio
 
-__all__ = ["Servers", "is_final", "own_client", "own_settings"]
+__all__ = ["KEEPALIVE", "SILENCE", "Answers", "Servers", "is_final", "own_client", "own_settings"]
 
 
-class Servers:
+class Servers(AskedServers):
     """One client, or several of independent servers. `kind` is a class of clients, for threads or for asyncio."""
 
     def __init__(self, clients: Any, kind: type | UnionType) -> None:
         clients = list(clients) if isinstance(clients, Sequence) else [clients]
+        super().__init__(clients)
         is_async = any(map(is_for_asyncio, get_args(kind) or [kind]))
         self.drivers = AsyncDrivers(clients) if is_async else BlockingDrivers(clients)
         self.client = clients[0] if len(clients) == 1 else None
@@ -28,3 +29,4 @@ class Servers:
 
     async def close(self) -> None:
         await self.drivers.current().close()
+        await super().close()

@@ -11,7 +11,14 @@ HERE = Path(__file__).resolve().parent
 
 
 @pytest.mark.parametrize(
-    "program", ["2c75dc3/names.py", "2c75dc3/helpers.py", "2c75dc3/with_threads.py", "2c75dc3/with_asyncio.py"]
+    "program",
+    [
+        "2c75dc3/names.py",
+        "2c75dc3/helpers.py",
+        "2c75dc3/asking.py",
+        "2c75dc3/with_threads.py",
+        "2c75dc3/with_asyncio.py",
+    ],
 )
 def test_a_released_program(start, program):
     command = [sys.executable, HERE / "released" / program, *(str(start().port) for _ in range(3))]
