@@ -8,7 +8,7 @@ import pytest
 import redis
 import redis.asyncio
 import valkey
-from servers import eventually, free_port
+from servers import eventually, free_port, module
 from test_threads import info, is_free
 from test_topology import use
 
@@ -27,6 +27,15 @@ def test_a_wait_and_a_release_outlast_an_outage(start, name):
         time.sleep(1)
         server.start()
         assert waiting.result()
+
+
+def test_a_wait_that_ends_during_a_quarantine_names_it(start, name):
+    server = start(f"loadmodule {module()}", "lockfence.quarantine-ms 600000", plain=True)
+    with pytest.raises(NoQuorum, match="QUARANTINE"):
+        Lockfence(server.client()).lock(name).acquire(blocking_timeout=0.2)
+    for_tasks = lockfence.asyncio.Lockfence(redis.asyncio.Redis(port=server.port))
+    with pytest.raises(NoQuorum, match="QUARANTINE"):
+        asyncio.run(for_tasks.lock(name).acquire(blocking_timeout=0.2))
 
 
 def test_idle_connections_were_closed(start, name):

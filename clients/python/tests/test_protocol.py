@@ -15,6 +15,7 @@ NAMES = ("a:1/0", "b:2/0", "c:3/0")
 THREE, ONE = Terms(b"lock", 30_000, NAMES), Terms(b"lock", 30_000, NAMES[:1])
 HANGS = object()
 TOO_FAR = Failure.from_reply("ERR MINTOKEN 1 is too far ahead")
+QUARANTINE = Failure.from_reply("QUARANTINE this server grants no locks for another 9000 ms")
 
 
 class Port:
@@ -41,6 +42,9 @@ class Port:
         if request.is_open:
             request.close(NO_ANSWER)
 
+    def second_votes(self):
+        return {}
+
     def background(self, procedure):
         pass
 
@@ -53,9 +57,9 @@ class Port:
         pytest.fail("it does not end")
 
 
-def try_once(answer):
+def try_once(answer, terms=THREE):
     port = Port(lambda server, words: 1 if words[0] == b"LOCK.RELEASE" else answer(server, words))
-    attempt = Attempt(THREE, b"me", port.time, port.time, 0)
+    attempt = Attempt(terms, b"me", port.time, port.time, 0)
     return port.run(attempt.run(port, may_queue=False)), attempt, port
 
 
@@ -83,6 +87,20 @@ def test_a_higher_token_does_not_count():
     assert grant is None
 
 
+@pytest.mark.parametrize(("third_limit", "expected"), [(40, 40), (60, None)])
+def test_a_higher_token_does_not_count_while_a_lower_server_could_give_the_token_to_a_rival(third_limit, expected):
+    """If the third server reaches 60, the choice falls on 50. The fourth has 40, and has refused only 60."""
+    tokens, limits = [10, 20, 30, 40, 50, 60, 70], [15, 25, third_limit, 55, 55, 65, 75]
+
+    def answer(server, words):
+        if words[0] == b"LOCK.ACQUIRE":
+            return [b"token", tokens[server]]
+        return TOO_FAR if int(words[-1]) > limits[server] else 1
+
+    grant, _, _ = try_once(answer, Terms(b"lock", 30_000, list("abcdefg")))
+    assert (grant and grant.token) == expected
+
+
 @pytest.mark.parametrize("third", [HANGS, Failure.from_reply("NOPERM no"), [b"token", 1]])
 def test_held_at_a_majority_is_held(third):
     grant, attempt, _ = try_once(lambda server, words: third if server == 2 else [b"waiters", 0])
@@ -103,6 +121,21 @@ def test_only_a_long_wait_needs_a_second_request(waited, requests):
     port = Port(answer)
     grant = port.run(Attempt(ONE, b"me", port.time, None, 0).run(port, may_queue=True))
     assert len(port.sent) == requests and grant.sent == pytest.approx(1000 if requests == 1 else 1000 + waited)
+
+
+@pytest.mark.parametrize("early", [0, 0.0005])
+@pytest.mark.parametrize(("reply", "failures"), [(QUARANTINE, {0: QUARANTINE}), ([b"waiters", 0], {})])
+def test_a_wait_that_times_out_tells_a_quarantine_from_a_holder(reply, failures, early):
+    def answer(server, words):
+        if b"WAIT" not in words:
+            return reply
+        port.time += int(words[-1]) / 1000 - early
+        return None
+
+    port = Port(answer)
+    attempt = Attempt(ONE, b"me", port.time, port.time + 0.5, 0)
+    assert port.run(attempt.run(port, may_queue=True)) is None
+    assert (attempt.failures, attempt.is_over) == (failures, not early)
 
 
 def kept(port):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -149,6 +150,41 @@ def test_a_server_has_one_vote(servers: list[Server], name: str) -> None:
     with pytest.raises(NoQuorum, match="one vote"):
         Lockfence(clients).lock(name).acquire()
     eventually(lambda: is_free(servers[0], name))
+
+
+@pytest.mark.parametrize("kind", ["threads", "asyncio"])
+def test_a_waiter_leaves_the_queue_when_a_second_vote_comes_to_light(servers: list[Server], name: str, kind: str):
+    def waiters() -> int:
+        return sum(info(server, name)["waiters"] for server in servers)
+
+    queued = threading.Event()
+
+    class Late(redis.CredentialProvider):
+        def get_credentials(self):
+            queued.wait(60)
+            return "default", "any"
+
+        async def get_credentials_async(self):
+            return await asyncio.to_thread(self.get_credentials)
+
+    settings = [{"port": server.port} for server in servers[:2]]
+    settings.append({"port": servers[0].port, "credential_provider": Late()})
+
+    def wait() -> bool:
+        if kind == "threads":
+            return Lockfence([redis.Redis(**each) for each in settings]).lock(name).acquire(blocking_timeout=60)
+        locks = lockfence.asyncio.Lockfence([redis.asyncio.Redis(**each) for each in settings])
+        return asyncio.run(locks.lock(name).acquire(blocking_timeout=60))
+
+    for server in servers:
+        server.client().execute_command("LOCK.ACQUIRE", name, "other", 600_000)
+    with ThreadPoolExecutor(1) as threads:
+        waiting = threads.submit(wait)
+        eventually(waiters)
+        queued.set()
+        with pytest.raises(NoQuorum, match="one vote"):
+            waiting.result(timeout=30)
+    eventually(lambda: waiters() == 0)
 
 
 @pytest.mark.parametrize("offset", [-3600, 3600])

@@ -71,9 +71,10 @@ class Attempt:
         if may_queue:
             sent = port.now()
             token = yield from self._wait(port, 0)
-            if token is None:
+            if token is None and self.failures:
                 return None
-            if port.now() - sent <= SHORT_WAIT * self.terms.ttl:
+            # A wait that times out does not tell a held lock from a quarantine. The round below does.
+            if token is not None and port.now() - sent <= SHORT_WAIT * self.terms.ttl:
                 grant = Grant(self._owner, token, sent, {0: token}, {0})
         if grant is None:
             grant, _ = yield from self._rounds(port)
@@ -142,11 +143,12 @@ class Attempt:
             self.failures.pop(server, None)
             if last.code not in ("QUEUEFULL", "LOCKLOST"):
                 self.failures |= failures([last])
+            self.failures |= port.second_votes()
         return token
 
     def _watch(self, port: Port, wait: Request) -> Steps[Request]:
         """Checks now and then that the server still has this waiter. Returns the request whose reply ends the wait."""
-        while wait.is_open:
+        while wait.is_open and not port.second_votes():
             until = port.now() + self._within_deadline(port, PROBE_INTERVAL)
             while wait.is_open and port.now() < until:
                 yield until

@@ -119,6 +119,9 @@ class Port(Protocol):
     def abandon(self, request: Request) -> None:
         """Closes the connection of a waiting request, so that it leaves the server's queue."""
 
+    def second_votes(self) -> Failures:
+        """The servers that are the same as another. A slow connection shows that only after its round."""
+
     def background(self, procedure: Procedure[None]) -> None:
         """Starts a procedure that outlives this one."""
 

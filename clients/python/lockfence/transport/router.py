@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from ..protocol.messages import NO_ANSWER, Cause, Channel, Command, Failure, Port, Procedure, Request, Steps
+from ..protocol.messages import NO_ANSWER, Cause, Channel, Command, Failure, Failures, Port, Procedure, Request, Steps
 from . import clock
 from .link import Link, Reactor, State, Timer
 from .resp import pack
@@ -84,6 +84,9 @@ class Job(Generic[T]):
             request.close(NO_ANSWER)
             if isinstance(request, Call) and request.link and request.command.channel is Channel.WAITING:
                 request.link.close()
+
+    def second_votes(self) -> Failures:
+        return self.router.servers.second_votes()
 
     def background(self, procedure: Procedure[None]) -> None:
         (self.router.background or self.router).post(procedure)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..protocol.messages import Cause, Failure
+from ..protocol.messages import Cause, Failure, Failures
 from .clients import Adapter
 from .routes import Endpoint, SentinelRoute, route_of
 
@@ -39,6 +39,16 @@ class Servers:
         if run_id is None:
             return None
         self._run_ids[endpoint] = run_id
+        return self._second_vote(endpoint, run_id)
+
+    def second_votes(self) -> Failures:
+        return {
+            self.clients.index(endpoint.client): failure
+            for endpoint, run_id in self._run_ids.copy().items()
+            if (failure := self._second_vote(endpoint, run_id))
+        }
+
+    def _second_vote(self, endpoint: Endpoint, run_id: str) -> Failure | None:
         for other, known in self._run_ids.copy().items():
             if known == run_id and other.client is not endpoint.client:
                 return Failure(Cause.SECOND_VOTE, f"the same server as {other.client.place}: one server has one vote")
