@@ -253,6 +253,31 @@ fn of_clients_that_try_at_the_same_time_the_one_with_the_queue_node_wins() {
     assert!(matches!(winner.outcome(), Some(Outcome::Won(_))), "{winner:?}");
 }
 
+/// The rival that has the other nodes gives way to this client. If both gave up, a cron job would run on no host.
+#[test]
+fn a_try_that_a_rival_has_just_beaten_waits_a_moment_for_the_queue_node() {
+    for hangs in [false, true] {
+        let mut story = Story::new();
+        let began = story.at;
+        let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::None);
+        let asked = sent(|| attempt.effect());
+        let rival = Contention { owner: Some(b"rival".to_vec().into()), waiters: 0, ttl_ms: TTL_MS - 1 };
+        story.answer(&mut attempt, &asked[1..], std::iter::repeat(Reply::Taken(rival)));
+        story.wait(&mut attempt);
+        assert_eq!(attempt.outcome(), None);
+        if hangs {
+            story.wait(&mut attempt);
+            assert!(matches!(attempt.outcome(), Some(Outcome::Held(Some(_)))));
+            assert!(story.at.since_us(began) < 60_000);
+        } else {
+            story.answer(&mut attempt, &asked, [granted()]);
+            let asked = story.wait(&mut attempt);
+            story.answer(&mut attempt, &asked, std::iter::repeat(granted()));
+            assert!(matches!(attempt.outcome(), Some(Outcome::Won(_))));
+        }
+    }
+}
+
 /// After a failure of the first node, for example. A second queue would overtake the first.
 #[test]
 fn a_client_queues_where_others_wait() {

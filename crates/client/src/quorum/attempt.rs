@@ -32,6 +32,9 @@ const HEAD_ROUNDS: u32 = 8;
 /// The least for a client that does not wait.
 const TRY_ROUNDS: u32 = 3;
 
+/// Tries that are at most this far apart count as simultaneous.
+const SIMULTANEOUS_MS: u64 = 50;
+
 /// The first pause before it starts again.
 const PAUSE_US: u64 = 1_000;
 
@@ -209,7 +212,9 @@ impl Attempt {
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         let next = match &self.phase {
-            Phase::Asking { round, .. } => round.deadline(),
+            Phase::Asking { round, .. } => {
+                sooner(Some(round.deadline()), self.awaits_queue_node_until(round))?
+            }
             Phase::Pausing { until, .. } => *until,
             Phase::Queued(queued) => queued.next_probe,
             Phase::Ended(_) => return None,
@@ -292,6 +297,9 @@ impl Attempt {
 
     /// The state of the round. A try also needs the consent of the queue node.
     fn verdict(&self, round: &Round, head_of: Option<NodeId>, now: Instant) -> Verdict {
+        if self.awaits_queue_node_until(round).is_some_and(|until| now < until) {
+            return Verdict::Pending;
+        }
         let verdict = round.verdict(now);
         if head_of.is_some() {
             return verdict;
@@ -301,6 +309,20 @@ impl Attempt {
             Some(Ballot::Taken(_) | Ballot::Asked { .. }) if now < round.valid_until() => Verdict::Pending,
             _ => verdict,
         }
+    }
+
+    /// A client that does not wait, and has lost to a simultaneous try, gives the queue node more time. If that node has
+    /// granted, the rival gives way, and neither would have the lock.
+    fn awaits_queue_node_until(&self, round: &Round) -> Option<Instant> {
+        let is_simultaneous =
+            |rival: Contention| rival.ttl_ms.abs_diff(self.settings.ttl_ms) <= SIMULTANEOUS_MS;
+        let settles_at = round.settles_at()?;
+        let awaits = self.limit == WaitLimit::None
+            && self.pauses == 0
+            && matches!(round.ballots()[*self.order.first()?], Ballot::Asked { .. })
+            && round.verdict(round.started()) == Verdict::Lost
+            && contention(round).is_some_and(is_simultaneous);
+        awaits.then(|| settles_at.plus_ms(SIMULTANEOUS_MS))
     }
 
     /// The node with the queue: the one with the most waiters, or the first in the lock's order.

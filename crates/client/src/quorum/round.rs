@@ -165,6 +165,11 @@ impl Round {
         &self.ballots
     }
 
+    /// Until when slower nodes are waited for, once a majority has answered.
+    pub(super) const fn settles_at(&self) -> Option<Instant> {
+        self.settles_at
+    }
+
     /// Whether all nodes have answered, or the slower ones have had their time.
     pub(super) fn is_settled(&self) -> bool {
         self.is_over || self.ballots.count(is_asked) == 0

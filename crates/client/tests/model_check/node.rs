@@ -285,7 +285,7 @@ impl Node {
         let holder = self.lock.live(now.mono).next();
         Contention {
             owner: holder.map(|holder| holder.owner.bytes().to_vec().into()),
-            ttl_ms: 0, // for people: nothing is decided by it
+            ttl_ms: 0, // it decides only how soon a lost try ends
             waiters: self.waiting.len() as u64,
         }
     }
