@@ -1,5 +1,6 @@
 //! What `doctor` looks for, and the remedies.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -13,6 +14,9 @@ const REPLICA_CLOCKS_MS: i64 = 20_000;
 /// How far tokens may be ahead of the clock. A start puts them 30 s ahead.
 const TOKENS_AHEAD_MS: i64 = 60_000;
 
+/// The check that is about an address, not about its server.
+const DUPLICATE: &str = "duplicate";
+
 type Check = fn(&Server, &Setup) -> Result<(), Problem>;
 
 const CHECKS: [(&str, Check); 10] = [
@@ -22,7 +26,7 @@ const CHECKS: [(&str, Check); 10] = [
     ("replicas", replicas),
     ("eviction", eviction),
     ("durability", durability),
-    ("duplicate", duplicate),
+    (DUPLICATE, duplicate),
     ("clock", clock),
     ("tokens", tokens),
     ("incomplete", incomplete),
@@ -75,13 +79,16 @@ pub(super) fn all(nodes: &[AtNode<Vec<Inspected>>]) -> Vec<Note<'_>> {
             }
         }
     }
+    // Several nodes may lead to one server.
+    let mut noted = BTreeSet::new();
     for server in &setup.servers {
         for (check, run) in CHECKS {
-            notes.extend(run(server, &setup).err().map(|problem| Note {
-                server: server.address,
-                check,
-                problem,
-            }));
+            let subject = server.info("run_id").ok().filter(|_| check != DUPLICATE).unwrap_or(server.address);
+            if let Err(problem) = run(server, &setup)
+                && noted.insert((subject, check))
+            {
+                notes.push(Note { server: server.address, check, problem });
+            }
         }
     }
     notes
@@ -222,14 +229,13 @@ fn incomplete(server: &Server, _: &Setup) -> Result<(), Problem> {
 
 impl Server<'_> {
     fn info(&self, name: &str) -> Result<&str, Problem> {
-        let fields =
-            self.report.info.as_ref().map_err(|why| not_checked(why, "allow +info for this user"))?;
+        let fields = self.report.info.as_ref().map_err(|why| refused(why, "allow +info for this user"))?;
         fields.get(name).map(String::as_str).ok_or_else(|| not_reported(name))
     }
 
     fn setting(&self, name: &str) -> Result<&str, Problem> {
         let settings = self.report.settings.as_ref();
-        let settings = settings.map_err(|why| not_checked(why, "allow +config|get for this user"))?;
+        let settings = settings.map_err(|why| refused(why, "allow +config|get for this user"))?;
         settings.get(name).map(String::as_str).ok_or_else(|| not_reported(name))
     }
 
@@ -255,6 +261,12 @@ fn finding(message: impl Into<String>, remedy: &'static str) -> Result<(), Probl
 
 fn not_checked(why: impl ToString, remedy: &'static str) -> Problem {
     Problem { verdict: Verdict::NotChecked, message: why.to_string(), remedy }
+}
+
+/// No permission helps if the server does not know the command.
+fn refused(why: &NoAnswer, permission: &'static str) -> Problem {
+    const RENAMED: &str = "the command is renamed or disabled: check this in the server's configuration";
+    not_checked(why, if why.cause.contains("unknown command") { RENAMED } else { permission })
 }
 
 fn not_reported(name: &str) -> Problem {

@@ -82,6 +82,33 @@ fn a_quorum_needs_distinct_servers_that_forget_no_lease() {
 }
 
 #[test]
+fn a_server_that_is_named_twice_has_its_findings_once() {
+    let (twice, replica, other) = (sound().start(), sound().start(), sound().start());
+    replica.replicate_from(&twice);
+    replica.wait_in_sync(&twice);
+    for server in [&twice, &replica] {
+        set(server, "maxmemory-policy", "allkeys-lru");
+    }
+    let proxy = Proxy::to(&twice);
+    let mut expected =
+        [("eviction", twice.port()), ("eviction", replica.port()), ("duplicate", proxy.port())];
+    finds(at(&[twice.url(), other.url(), proxy.url()].join(",")), &expected);
+    expected[2] = ("role", replica.port());
+    finds(lockfence([&twice, &other, &replica]), &expected);
+}
+
+#[test]
+fn a_command_that_is_renamed_needs_no_permission() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("renamed.conf");
+    fs::write(&file, "rename-command CONFIG hidden\n").unwrap();
+    let servers = [sound().start(), sound().start(), sound().arg("include", file.to_str().unwrap()).start()];
+    let report = finds(lockfence(&servers), &[]);
+    assert_eq!(report["not_checked"][0]["check"], "durability");
+    assert!(report["not_checked"][0]["remedy"].as_str().unwrap().contains("renamed"), "{report:#}");
+}
+
+#[test]
 fn clocks_that_are_apart_and_the_tokens_that_they_leave() {
     let clocks = [-9, 0, 9].map(WallClock::shifted_by);
     let servers = clocks.each_ref().map(|clock| sound().wall_clock(clock).start());
