@@ -22,7 +22,7 @@ pub(crate) const NOT_FOUND: u8 = 127;
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes of run:
   117      another client holds the lock
-  118      the lock was lost before the command ended, or --max-hold is over
+  118      the lock was lost before the command ended, or --max-hold elapsed
   119      too few servers answered; trying again may help
   125      wrong usage or configuration, or the servers refuse the request
   126      the command cannot be executed

@@ -49,13 +49,13 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     let mut work = match start(&held, args) {
         Ok(work) => work,
         Err(failure) => {
-            release(held, &client).await;
+            release(held, Held::release_now, &client).await;
             return Err(failure);
         }
     };
     let outcome = supervise(&mut work, &held, args, &mut signals).await;
     let (was_held, loss) = (held.is_held(), held.loss());
-    let released = release(held, &client).await;
+    let released = release(held, Held::release, &client).await;
     let code = outcome?;
     if !was_held || released == Released::NotHeld {
         work.stop(args.grace).await;
@@ -90,7 +90,7 @@ async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signa
             let why = why.map_or_else(|_| "it could not be renewed".to_owned(), |why| why.to_string());
             format!("was lost, and the command was stopped: {why}")
         }
-        max_hold = nearly_over(args) => {
+        max_hold = near_max_hold(args) => {
             work.stop(margin(args, max_hold)).await;
             format!("may be held for {} (--max-hold): the command was stopped", durations::shown(max_hold))
         }
@@ -124,7 +124,7 @@ fn margin(args: &Run, time: Duration) -> Duration {
 }
 
 /// Waits until only the margin of --max-hold is left, and returns that limit.
-async fn nearly_over(args: &Run) -> Duration {
+async fn near_max_hold(args: &Run) -> Duration {
     let Some(max_hold) = args.max_hold else { return future::pending().await };
     sleep(max_hold - margin(args, max_hold)).await;
     max_hold

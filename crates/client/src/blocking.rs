@@ -267,6 +267,13 @@ impl Held {
         inner.run(async { Ok(held.release().await) }).unwrap_or(Released::Unconfirmed)
     }
 
+    /// As [`crate::Held::release_now`].
+    #[must_use = "it may not have been held any more"]
+    pub fn release_now(self) -> Released {
+        let Self { held, inner } = self;
+        inner.run(async { Ok(held.release_now().await) }).unwrap_or(Released::Unconfirmed)
+    }
+
     fn with(&self, fenced: crate::Fenced) -> Fenced {
         Fenced { fenced, inner: self.inner.clone() }
     }

@@ -55,7 +55,7 @@ fn pids_in_namespaces(number: u32) -> Vec<Pid> {
     pids.split_whitespace().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw).collect()
 }
 
-/// Empty if the process is gone.
+/// Empty if the process has exited.
 fn read(file: &Path) -> String {
     String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
 }

@@ -17,9 +17,13 @@ const WITHDRAWN: Duration = Duration::from_millis(250);
 const REPEATED: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-pub(super) async fn release(held: Held, client: &Lockfence) -> Released {
+pub(super) async fn release(
+    held: Held,
+    how: impl AsyncFnOnce(Held) -> Released,
+    client: &Lockfence,
+) -> Released {
     let (name, token, left) = (held.name().to_vec(), held.token(), held.remaining());
-    let released = held.release().await;
+    let released = how(held).await;
     client.settled(if released == Released::Ended { LAST_SERVERS } else { WITHDRAWN }).await;
     if released == Released::Unconfirmed
         && timeout(left.min(REPEATED), gone(client, &name, token)).await.is_ok()
@@ -37,7 +41,7 @@ pub(super) async fn withdraw(client: &Lockfence) {
 pub(super) fn report(released: Released, args: &Run) {
     match (released, args.hold_at_least) {
         (Released::Ended, None) => detail(args, "is released"),
-        (Released::Ended, Some(_)) => detail(args, "is free once --hold-at-least is over"),
+        (Released::Ended, Some(_)) => detail(args, "is free once --hold-at-least has elapsed"),
         (_, None) => {
             say(args, "was not released for certain: it becomes free when its ttl expires at the latest")
         }

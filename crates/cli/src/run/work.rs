@@ -1,7 +1,7 @@
 //! The work under the lock: a command, and the processes that it starts.
 //!
-//! Work that ends by itself is over when the command is: a deploy script may leave a daemon behind. Work that is interrupted
-//! is over when its last process is: a shell dies of TERM at once, while its worker still shuts down.
+//! Work usually ends when the command exits: a deploy script may leave a daemon behind. Work that is interrupted ends when
+//! its last process exits: TERM kills a shell at once, while its worker still shuts down.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

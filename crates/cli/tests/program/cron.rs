@@ -40,6 +40,17 @@ fn the_lease_stays_for_the_rest_of_the_time_with_any_ttl() {
 }
 
 #[test]
+fn a_job_that_cannot_start_is_left_to_the_next_machine() {
+    let server = server();
+    for (job, code) in [("no-such-command", 127), (server.dir().to_str().unwrap(), 126)] {
+        end(lockfence([&server]).args(["run", "-l", "lock", "--hold-at-least", "1h", job])).code(code);
+        assert!(is_free(&server), "{job}");
+    }
+    end(&mut run_sh([&server], "--hold-at-least 1h", "exit 127")).code(127);
+    assert!(!is_free(&server));
+}
+
+#[test]
 #[ignore = "long: make test-all"]
 fn a_time_that_the_server_does_not_allow_is_reported() {
     let server = server();

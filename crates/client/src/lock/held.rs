@@ -137,8 +137,17 @@ impl Held {
     /// Releases the lock at all nodes, and returns when a majority has answered. [`Released::Unconfirmed`] also if the
     /// runtime that renewed the lock has ended.
     pub async fn release(self) -> Released {
+        self.release_by(Order::Release).await
+    }
+
+    /// As [`Self::release`], but ignores [`hold_at_least`](crate::Options::hold_at_least): for work that could not begin.
+    pub async fn release_now(self) -> Released {
+        self.release_by(Order::ReleaseNow).await
+    }
+
+    async fn release_by(self, order: fn(oneshot::Sender<Released>) -> Order) -> Released {
         let (tell, result) = oneshot::channel();
-        if self.orders.send(Order::Release(tell)).is_ok()
+        if self.orders.send(order(tell)).is_ok()
             && let Ok(released) = result.await
         {
             return released;

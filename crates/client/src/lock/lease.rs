@@ -16,6 +16,8 @@ const LONG_AGO_US: i64 = i64::MIN;
 /// What the program asks of the task.
 pub(super) enum Order {
     Release(oneshot::Sender<Released>),
+    /// Release regardless of `stays_until`.
+    ReleaseNow(oneshot::Sender<Released>),
     Extend(oneshot::Sender<Result<(), Error>>),
     /// Stop without a release.
     Detach,

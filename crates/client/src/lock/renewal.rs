@@ -66,6 +66,7 @@ impl Renewal {
                     Some(Order::Extend(tell)) => self.extend(tell),
                     Some(Order::Detach) => return self.lease.end(Lost::Released),
                     Some(Order::Release(tell)) => return self.end(Some(tell)),
+                    Some(Order::ReleaseNow(tell)) => return self.end_now(tell),
                     None => return self.end(None),
                 },
                 reply = self.in_flight.next(sooner(self.hold.deadline(), self.gives_up_at)) => match reply {
@@ -106,6 +107,11 @@ impl Renewal {
     fn end(&self, tell: Option<oneshot::Sender<Released>>) {
         self.lease.end(Lost::Released);
         self.release(tell);
+    }
+
+    fn end_now(&self, tell: oneshot::Sender<Released>) {
+        self.lease.end(Lost::Released);
+        release::start(&self.link, self.owner, &self.link.order, None, Some(tell));
     }
 
     fn release(&self, tell: Option<oneshot::Sender<Released>>) {

@@ -113,7 +113,7 @@ impl Session {
                 result => return result,
             }
         }
-        // The time is over. One try tells who has the lock, or that the nodes are down.
+        // The wait has timed out. One try tells who has the lock, or that the nodes are down.
         self.attempt(WaitLimit::None).await.map_err(|error| match error {
             Error::Held { by, .. } => Error::TimedOut { by },
             error => error,

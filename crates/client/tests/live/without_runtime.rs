@@ -62,7 +62,9 @@ server_tests! {
         let refused = locks.with_lock("lock", Options::try_once(), |_| panic!("not held"));
         assert!(matches!(refused, Err::<(), _>(Error::Held { .. })), "{refused:?}");
         assert_eq!(held.release(), Released::Ended);
-        let limited = Options::try_once().ttl(ms(1_000)).without_renewal();
+        let unused = locks.acquire("lock", Options::try_once().hold_at_least(LONG)).unwrap();
+        assert!(unused.release_now() == Released::Ended && is_free(&server));
+        let limited = Options::wait_up_to(LONG).ttl(ms(1_000)).without_renewal();
         let lost = locks.with_lock("lock", limited, |held| {
             let began = Instant::now();
             while held.is_held() {
