@@ -15,17 +15,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let nodes: Vec<String> = urls.collect();
     let locks = |name: &str| {
         let builder = nodes.iter().fold(Lockfence::builder(), |builder, url| builder.node(url));
-        builder.ttl(Duration::from_secs(1)).name(name).build()
+        builder.ttl(Duration::from_secs(3)).name(name).build()
     };
+    let waiting = Options::wait_up_to(Duration::from_secs(30));
 
     // Alice's lease expires while she is busy: here, because she does not renew it.
-    let alice = locks("alice")?.acquire("acct:42", Options::try_once().without_renewal()).await?;
+    let alice = locks("alice")?.acquire("acct:42", waiting.without_renewal()).await?;
     let by_alice = alice.fence(&data).await?;
     by_alice.write("balance", 100).await?;
     println!("alice wrote 100");
 
     // Bob gets the lock when her lease expires. `fence` announces his token on the server with the data.
-    let bob = locks("bob")?.acquire("acct:42", Options::wait_up_to(Duration::from_secs(30))).await?;
+    let bob = locks("bob")?.acquire("acct:42", waiting).await?;
     let by_bob = bob.fence(&data).await?;
     by_bob.write("balance", 250).await?;
     println!("bob wrote 250; his token is higher: {}", bob.token() > alice.token());

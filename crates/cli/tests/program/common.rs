@@ -178,7 +178,7 @@ fn lines(from: impl Read + Send + 'static) -> Receiver<String> {
 
 /// A process that the program left behind may keep the pipe open: it is not waited for.
 fn rest(lines: &Receiver<String>) -> String {
-    std::iter::from_fn(|| lines.recv_timeout(Duration::from_secs(1)).ok()).map(|line| line + "\n").collect()
+    std::iter::from_fn(|| lines.recv_timeout(Duration::from_secs(5)).ok()).map(|line| line + "\n").collect()
 }
 
 pub(crate) fn info(server: &Server, lock: &str) -> Reply {

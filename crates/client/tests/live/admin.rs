@@ -8,6 +8,7 @@ use lockfence_client::{Lockfence, Lost, Options};
 use lockfence_testkit::{Cluster, Server, ServerKind, cmd, server_tests};
 
 use crate::common::{LONG, run};
+use crate::wait_everywhere;
 
 fn client(servers: &[Server]) -> Lockfence {
     let nodes = servers.iter().fold(Lockfence::builder(), |builder, server| builder.node(server.url()));
@@ -116,6 +117,7 @@ server_tests! {
         run(async {
             let client = client(&servers);
             let held = client.acquire("lock", Options::wait_up_to(LONG)).await.unwrap();
+            wait_everywhere(&servers);
             servers[2].kill9();
             let admin = client.admin();
             assert_eq!(admin.majority(), 2);

@@ -207,13 +207,20 @@ server_tests! {
                 for gives_back in [false, true] {
                     let other = nodes.direct();
                     let mut waited = 0;
+                    let mut used = Vec::new();
                     for pieces in 0..POINTS_MAX {
-                        let held = get(&other, "lock").await.unwrap();
-                        nodes.only_the_holder_left("lock");
+                        // A late request of the turn before must not take a node from this holder.
+                        let lock = format!("lock:{direction:?}:{gives_back}:{pieces}");
+                        used.push(lock.clone());
+                        let held = get(&other, &lock).await.unwrap();
+                        nodes.only_the_holder_left(&lock);
                         let locks = nodes.through_proxies();
                         nodes.hold_after(direction, pieces);
-                        let task = tokio::spawn(async move { get(&locks, "lock").await });
-                        let look = || (nodes.held_back(), nodes.has_waiter("lock"));
+                        let task = tokio::spawn({
+                            let lock = lock.clone();
+                            async move { get(&locks, &lock).await }
+                        });
+                        let look = || (nodes.held_back(), nodes.has_waiter(&lock));
                         let (_, waits) = wait_until("a waiter, or a message held back", LONG, look, |(held, waits)| {
                             *held > 0 || *waits
                         });
@@ -226,18 +233,19 @@ server_tests! {
                         }
                         drop(dropped(task).await);
                         if held.is_some() && direction == Direction::ToClient {
-                            nodes.only_the_holder_left("lock");
+                            nodes.only_the_holder_left(&lock);
                         }
                         nodes.pass();
                         if let Some(held) = held {
-                            nodes.only_the_holder_left("lock");
+                            nodes.only_the_holder_left(&lock);
                             assert_eq!(held.release().await, Released::Ended);
                         }
-                        nodes.nothing_left("lock", SOON);
+                        nodes.nothing_left(&lock, SOON);
                         if is_over {
                             break;
                         }
                     }
+                    used.iter().for_each(|lock| nodes.nothing_left(lock, SOON));
                     assert!(waited > 0, "{direction:?}, gives back {gives_back}");
                 }
             }
@@ -252,19 +260,21 @@ server_tests! {
             assert!(locks.settled(LONG).await);
             let _held = get(&other, "lock").await.unwrap();
             nodes.only_the_holder_left("lock");
-            let waiting = |server: &Server| {
+            let task = tokio::spawn({
+                let locks = locks.clone();
+                async move { get(&locks, "lock").await }
+            });
+            let waiting = |(node, server): (usize, &Server)| {
                 let clients = cmd!(server.connect(), "CLIENT", "LIST").text();
-                clients.lines().filter(|line| line.contains("cmd=lock.acquire") && line.contains("flags=b")).count()
+                let line = clients.lines().find(|line| line.contains("cmd=lock.acquire") && line.contains("flags=b"))?;
+                Some((node, line.strip_prefix("id=")?.split(' ').next()?.to_owned()))
             };
-            let connected = |server: &Server| server.info("clients")["connected_clients"].clone();
-            let before: Vec<String> = nodes.servers.iter().map(connected).collect();
-            let task = tokio::spawn(async move { get(&locks, "lock").await });
-            let all_waiting = || nodes.servers.iter().map(waiting).sum::<usize>();
-            wait_until("a connection that waits", LONG, all_waiting, |count| *count == 1);
+            let anywhere = || nodes.servers.iter().enumerate().find_map(waiting);
+            let (node, id) = wait_until("a connection that waits", LONG, anywhere, Option::is_some).unwrap();
             drop(dropped(task).await);
-            wait_until("none", SOON, all_waiting, |count| *count == 0);
-            let now = || nodes.servers.iter().map(connected).collect::<Vec<String>>();
-            wait_until("as many connections as before", SOON, now, |now| *now == before);
+            let listed = || cmd!(nodes.servers[node].connect(), "CLIENT", "LIST", "ID", &id).text();
+            wait_until("that connection to close", SOON, listed, String::is_empty);
+            assert_eq!(anywhere(), None);
         });
     }
 
@@ -286,7 +296,7 @@ server_tests! {
         });
     }
 
-    fn a_wait_dropped_just_as_it_is_granted_leaves_nothing_once_settled(kind: ServerKind) {
+    fn a_wait_dropped_just_as_it_is_granted_leaves_nothing(kind: ServerKind) {
         const LOCKS: u64 = 60;
         let nodes = Nodes::start(kind);
         let names: Vec<String> = (0..LOCKS).map(|n| format!("lock:{n}")).collect();
@@ -317,8 +327,7 @@ server_tests! {
             }
             assert!(locks.settled(SOON).await && other.settled(SOON).await);
             for name in &names {
-                let holders = nodes.info(name, "holders");
-                assert!(holders.iter().flatten().all(|count| count == "0"), "{name}: {holders:?}");
+                nodes.nothing_left(name, SOON); // `settled` does not wait for a slow node
             }
         });
     }

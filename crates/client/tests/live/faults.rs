@@ -16,17 +16,21 @@ fn close_all(server: &Server) {
     let ports: Vec<u16> = list.lines().filter(|line| !line.starts_with(&ours)).filter_map(port).collect();
     assert!(!ports.is_empty(), "{list}");
     cmd!(conn, "CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes").int();
-    wait_until("the clients to close them", LONG, || still_open(&ports), Vec::is_empty);
+    wait_until("the clients to close them", LONG, || still_open(&ports, server), Vec::is_empty);
+    // The client checks only connections that have been idle for 10 ms.
+    std::thread::sleep(ms(20));
 }
 
-/// The local ports among `ports` whose connection the client has not closed.
-fn still_open(ports: &[u16]) -> Vec<u16> {
+/// The local ports among `ports` whose connection to `server` the client has not closed.
+fn still_open(ports: &[u16], server: &Server) -> Vec<u16> {
     const ESTABLISHED_OR_CLOSE_WAIT: [&str; 2] = ["01", "08"];
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let open = table.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let port = u16::from_str_radix(words.get(1)?.rsplit_once(':')?.1, 16).ok()?;
-        (ports.contains(&port) && ESTABLISHED_OR_CLOSE_WAIT.contains(words.get(3)?)).then_some(port)
+        let port = |column: usize| u16::from_str_radix(words.get(column)?.rsplit_once(':')?.1, 16).ok();
+        let (local, remote) = (port(1)?, port(2)?);
+        let is_open = ESTABLISHED_OR_CLOSE_WAIT.contains(words.get(3)?);
+        (is_open && ports.contains(&local) && remote == server.port()).then_some(local)
     });
     open.collect()
 }
@@ -84,7 +88,7 @@ server_tests! {
             held = waiting.await.unwrap();
             assert_eq!(proxy.stats().connections, 3);
             // The client must notice that the server closed the connection before it sends on it.
-            cmd!(server.connect(), "CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes").int();
+            proxy.cut();
             let waiting = wait();
             assert_eq!(held.release().await, Released::Ended);
             drop(waiting.await.unwrap());

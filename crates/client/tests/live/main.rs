@@ -86,6 +86,13 @@ pub(crate) fn wait_everywhere(servers: &[Server]) {
     wait_until("held at all nodes", LONG, || servers.iter().all(|server| !is_free(server)), |held| *held);
 }
 
+/// Waits until a release has reached all nodes; `release` and `settled` do not wait for a slow one. A lease of
+/// [`client_of`] that was not released lasts longer than this waits.
+#[track_caller]
+pub(crate) fn wait_released(servers: &[Server]) {
+    wait_until("free at all nodes", ms(5_000), || servers.iter().all(is_free), |free| *free);
+}
+
 pub(crate) async fn get(locks: &Lockfence, options: Options) -> Held {
     locks.acquire("lock", options).await.unwrap()
 }

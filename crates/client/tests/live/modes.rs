@@ -3,7 +3,7 @@
 use lockfence_client::{ConfigError, Error, Held, Lockfence, Options};
 use lockfence_testkit::{Server, ServerKind, cmd, server_tests, wait_until};
 
-use crate::{LONG, client, get, info, is_free, ms, run, three};
+use crate::{LONG, client, get, info, ms, run, three, wait_released};
 
 async fn waiting(locks: &Lockfence, servers: &[Server], options: Options) -> tokio::task::JoinHandle<Held> {
     let locks = locks.clone();
@@ -36,7 +36,7 @@ server_tests! {
             assert!(read.token() > written);
             read.release().await;
             assert!(reader.settled(LONG).await && writer.settled(LONG).await);
-            assert!(servers.iter().all(is_free));
+            wait_released(&servers);
         });
     }
 

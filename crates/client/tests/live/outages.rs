@@ -49,7 +49,8 @@ server_tests! {
             let locks = client_of([url.as_str()]).build().unwrap();
             run(async {
                 let waiting = tokio::spawn(async move { get(&locks, Options::wait_forever()).await });
-                tokio::time::sleep(ms(200)).await;
+                let stats = || cmd!(control, "INFO", "stats").text();
+                wait_until("a rejected connection", LONG, stats, |stats| !stats.contains("rejected_connections:0"));
                 cmd!(control, "CONFIG", "SET", "maxclients", 100).ok();
                 assert!(waiting.await.unwrap().is_held());
             });

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use lockfence_client::{ConfigError, Error, Lost, Options, Released};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, server_tests, wait_until};
 
-use crate::{LONG, client, client_of, get, info, is_free, ms, renewed, run, three, wait_everywhere};
+use crate::{
+    LONG, client, client_of, get, info, is_free, ms, renewed, run, three, wait_everywhere, wait_released,
+};
 
 server_tests! {
     fn one_server_grants_refuses_and_releases(kind: ServerKind) {
@@ -56,9 +58,9 @@ server_tests! {
                 assert!(second.token() > before);
                 before = second.token();
                 assert_eq!(second.release().await, Released::Ended);
+                wait_released(&servers);
             }
             assert!(one.settled(LONG).await && other.settled(LONG).await);
-            assert!(servers.iter().all(is_free));
         });
     }
 
@@ -114,7 +116,7 @@ server_tests! {
         let servers = [Server::start(kind), Server::start(kind)];
         let locks = client(&servers[..1]);
         run(async {
-            let held = get(&locks, Options::try_once().ttl(ms(2_000))).await;
+            let held = get(&locks, Options::wait_up_to(LONG).ttl(ms(2_000))).await;
             servers[0].replicate_from(&servers[1]);
             let lost = held.lost().await.to_string();
             assert!(lost.contains(&format!(":{}/0 is a replica now (READONLY)", servers[0].port())), "{lost}");
@@ -175,7 +177,7 @@ server_tests! {
             ));
             assert_eq!(held.release().await, Released::Ended);
             assert!(locks.settled(LONG).await);
-            assert!(servers.iter().all(is_free));
+            wait_released(&servers);
         });
     }
 
@@ -280,7 +282,7 @@ server_tests! {
             let refused = locks.with_lock("lock", Options::try_once(), async |_| panic!("not held")).await;
             assert!(matches!(refused, Err::<(), _>(Error::Held { .. })), "{refused:?}");
             held.release().await;
-            let options = Options::try_once().ttl(ms(1_000)).without_renewal();
+            let options = Options::wait_up_to(LONG).ttl(ms(1_000)).without_renewal();
             let lost = locks.with_lock("lock", options, async |_| std::future::pending::<()>().await).await;
             assert!(matches!(lost, Err(Error::Lost(Lost::Expired))), "{lost:?}");
         });

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockfence_client::{ConfigError, Error, Lockfence, Options};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, server_tests, wait_until};
 
-use crate::{LONG, client_of, get, is_free, ms, run, three};
+use crate::{LONG, client_of, get, info, is_free, ms, run, three};
 
 server_tests! {
     /// It would have two votes. The client checks this in the background, so the first locks may still be granted,
@@ -49,6 +49,24 @@ server_tests! {
         run(async { drop(get(&client_of([one.as_str(), &other]).build().unwrap(), Options::try_once()).await) });
     }
 
+    fn a_waiter_is_refused_if_the_second_address_answers_after_it_has_queued(kind: ServerKind) {
+        let servers = [Server::start(kind), Server::start(kind)];
+        for server in &servers {
+            cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "other", 600_000).token();
+        }
+        let proxy = Proxy::to(&servers[0]);
+        proxy.black_hole();
+        let urls = [servers[0].url(), servers[1].url(), proxy.url()];
+        let locks = client_of(urls.iter().map(String::as_str)).ttl(10 * LONG).node_timeout(LONG).build().unwrap();
+        run(async {
+            let waiting = tokio::spawn(async move { locks.acquire("lock", Options::wait_forever()).await });
+            wait_until("a waiter", LONG, || servers.iter().any(|server| info(server, "waiters") == "1"), |seen| *seen);
+            proxy.pass();
+            let refused = waiting.await.unwrap();
+            assert!(matches!(refused, Err(Error::Config(ConfigError::OneServerTwice { .. }))), "{refused:?}");
+        });
+    }
+
     /// Some of these locks are won at the moment in which the request for another one finds this out.
     fn no_lock_stays_taken_when_one_server_with_two_addresses_is_refused(kind: ServerKind) {
         let servers = [Server::start(kind), Server::start(kind)];
@@ -67,7 +85,7 @@ server_tests! {
                 let acquire = async |name: &String| drop(locks.try_acquire(name).await);
                 futures_util::future::join_all(names.iter().map(acquire)).await;
                 assert!(locks.settled(LONG).await);
-                assert_eq!([holders(&servers[0]), holders(&servers[1])], [0, 0], "{delay} ms");
+                wait_until("the releases", LONG, || servers.each_ref().map(holders), |left| *left == [0, 0]);
             }
         });
     }

@@ -24,6 +24,13 @@ fn balances(server: &Server) -> [String; 2] {
     ["{x}a", "{x}b"].map(|key| cmd!(server.connect(), "GET", key).text())
 }
 
+/// Without PING: the check of an idle connection may send one.
+fn requests(proxy: &Proxy, server: &Server) -> i64 {
+    let calls = |stats: &String| stats.split(['=', ',']).nth(1).unwrap().parse().unwrap();
+    let pings: i64 = server.info("commandstats").get("cmdstat_ping").map_or(0, calls);
+    proxy.stats().requests.cast_signed() - pings
+}
+
 #[test]
 fn the_script_is_that_of_all_libraries() {
     let shared = include_str!("../../../../clients/conformance/shared/transaction.lua");
@@ -112,9 +119,9 @@ server_tests! {
 
                 let both = locks.acquire_all(["lock", "other"], Options::try_once()).await.unwrap();
                 let new = both.fence(data.fence_expiry(10 * LONG)).await.unwrap();
-                let before = proxy.stats().requests;
+                let before = requests(&proxy, &of_data);
                 transfer(new.transaction()).await.unwrap();
-                assert_eq!(proxy.stats().requests, before + 1);
+                assert_eq!(requests(&proxy, &of_data), before + 1);
                 assert!(cmd!(of_data.connect(), "PTTL", "fence:lock").int() > 0);
                 cmd!(of_data.connect(), "DEL", "fence:other").int();
                 for stale in [old, new] {

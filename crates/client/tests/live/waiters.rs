@@ -127,7 +127,9 @@ server_tests! {
                 })
             };
             let waiting: Vec<_> = (0..6).map(wait).collect();
+            let began = Instant::now();
             while info(&server, "waiters") == "0" {
+                assert!(began.elapsed() < LONG, "no waiter");
                 tokio::time::sleep(ms(5)).await;
             }
             let late = locks.acquire("lock", Options::wait_up_to(ms(50))).await;
