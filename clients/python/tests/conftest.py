@@ -55,6 +55,13 @@ def locks(client: redis.Redis) -> Lockfence:
     return Lockfence(client)
 
 
+@pytest.fixture
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests that need every server of a quorum in a round. Otherwise a slow one is left out."""
+    for constant in ("round.GRACE", "messages.CONNECT_GRACE", "terms.SHORT_TIMEOUT"):
+        monkeypatch.setattr(f"lockfence.protocol.{constant}", 20)
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", action="store_true", help="also run the long tests")
 

@@ -15,6 +15,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ import redis
 
 ROOT = Path(__file__).resolve().parents[3]
 PORTS = range(11_000, 32_000)  # below those that the kernel uses for outgoing connections
+SHORT_TTL = 4  # seconds: a test can wait for its end, and a holder keeps its lock through a stall
 
 
 def module() -> Path:
@@ -67,7 +69,8 @@ class Server:
                 command = ["setpriv", "--pdeathsig", "KILL", *command]  # if the test itself is killed
             with open(self.folder / "log", "a") as log:
                 self.process = subprocess.Popen(command + ["--sentinel"] * self.sentinel, stdout=log, stderr=log)
-            if eventually(lambda: self.process.poll() is not None or self._answers()) is True and self._answers():
+            eventually(lambda: self.process.poll() is not None or self._answers())
+            if self.process.returncode is None:
                 return
         raise RuntimeError((self.folder / "log").read_text())
 
@@ -137,7 +140,7 @@ class Proxy:
             threading.Thread(target=self._pass_on, args=(client,), daemon=True).start()
 
     def _pass_on(self, client: socket.socket) -> None:
-        with client, socket.create_connection(("127.0.0.1", self.server.port)) as server:
+        with suppress(ConnectionError), client, socket.create_connection(("127.0.0.1", self.server.port)) as server:
             while ready := select.select([client, server], [], [])[0]:
                 for source in ready:
                     data = source.recv(65536)

@@ -90,13 +90,14 @@ def test_the_event_loop_stands_still(server: Server, name: str) -> None:
 
 def test_other_errors_and_cancellations_stay_what_they_are(server: Server, name: str) -> None:
     async def main() -> None:
-        async with connect(server) as (client, locks):
+        async with connect(server) as (_, locks):
             with pytest.raises(ZeroDivisionError):
                 async with locks.lock(name):
-                    await client.execute_command("LOCK.BREAK", name)
+                    server.client().execute_command("LOCK.BREAK", name)
                     raise ZeroDivisionError
             with pytest.raises(TimeoutError):
-                async with asyncio.timeout(0.1), locks.lock(name):
+                async with asyncio.timeout(None) as limit, locks.lock(name):
+                    limit.reschedule(0)
                     await asyncio.sleep(60)
             assert is_free(server, name)
 

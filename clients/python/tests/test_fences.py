@@ -61,7 +61,7 @@ def test_a_group_checks_every_fence(locks, store, name):
 
 
 def test_the_server_gets_the_module_later(locks, start, name):
-    store = start("appendonly yes", plain=True)
+    store = start("appendonly yes", "appendfsync always", plain=True)
     with locks.lock(name) as lock:
         old = lock.fence(store.client())
     store.kill()

@@ -18,7 +18,7 @@ DETACHED = json.loads((ROOT / "clients/conformance/shared/detached.json").read_t
 
 
 @pytest.fixture(params=[1, 3])
-def anywhere(request, server):
+def anywhere(request, server, patient):
     """Locks on one server, and on a quorum of its databases."""
     return Lockfence([server.client(db=db) for db in range(request.param)], holder="web")
 
@@ -110,7 +110,8 @@ def test_replicas(start, name):
     assert is_free(primary, name)
     replica = start(f"replicaof 127.0.0.1 {primary.port}")
     eventually(lambda: primary.client().pipeline(transaction=False).set("k", 1).wait(1, 100).execute()[1])
-    with pytest.raises(LockLost, match="not renewed"), locks.lock(name, timeout=3) as lock:
+    # The replica has a sixth of the timeout to acknowledge.
+    with pytest.raises(LockLost, match="not renewed"), locks.lock(name, timeout=12) as lock:
         assert not is_free(replica, name)
         replica.kill()
         eventually(lambda: lock.lost)

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-from servers import Server, eventually
+from servers import SHORT_TTL, Server, eventually
 from test_threads import data, info, is_free
 
 import lockfence.asyncio
@@ -41,21 +41,24 @@ def test_one_token(servers: list[Server], locks: Lockfence, name: str) -> None:
     for _ in range(20):
         with locks.lock(name) as lock:
             tokens.append(lock.token)
-            standing = [info(server, name)["token"] for server in servers]
+            standing = [info(server, name).get("token") for server in servers]
             assert sum(token is not None and token >= lock.token for token in standing) >= 2
         eventually(lambda: all(is_free(server, name) for server in servers))
     assert tokens == sorted(set(tokens))
 
 
-def test_a_server_that_is_ahead_is_not_followed(servers: list[Server], locks: Lockfence, name: str) -> None:
-    """Its next token is 5 s ahead of the others'. The majority's is taken, and the lowest server raised to it."""
-    base = max(server.client().execute_command("LOCK.ACQUIRE", name, "before", 100) for server in servers)
-    for server, ahead in zip(servers, (5_000_000, 1_000_000, 500_000), strict=True):
-        server.client().execute_command("LOCK.ACQUIRE", name, "before", 100, "MINTOKEN", base + ahead)
-    time.sleep(0.2)
-    with locks.lock(name) as lock:
-        assert lock.token == base + 1_000_001
-        assert [info(server, name)["token"] for server in servers] == [base + 5_000_001, lock.token, lock.token]
+@pytest.mark.usefixtures("patient")
+def test_a_server_that_is_ahead_is_not_followed(start: Callable[..., Server], name: str) -> None:
+    """Its next token is seconds ahead of the others'. The majority's is taken, and the lowest server raised to it."""
+    servers = [start() for _ in range(3)]
+    clients = [server.client() for server in servers]
+    base = max(client.execute_command("LOCK.ACQUIRE", name, "before", 600_000) for client in clients)
+    for client, ahead in zip(clients, (9_500_000, 7_500_000, 7_000_000), strict=True):
+        client.execute_command("LOCK.ACQUIRE", name, "before", 600_000, "MINTOKEN", base + ahead)
+        client.execute_command("LOCK.RELEASE", name, "before")
+    with Lockfence(clients).lock(name) as lock:
+        assert lock.token == base + 7_500_001
+        assert [info(server, name)["token"] for server in servers] == [base + 9_500_001, lock.token, lock.token]
 
 
 def test_one_at_a_time(servers: list[Server], name: str) -> None:
@@ -105,10 +108,10 @@ def test_the_event_loop_ends_at_any_moment(servers: list[Server], name: str) -> 
 def test_it_bears_one_server_less(start: Callable[..., Server], name: str) -> None:
     servers = [start() for _ in range(3)]
     locks = Lockfence([server.client() for server in servers])
-    with locks.lock(name, timeout=2) as lock:
+    with locks.lock(name, timeout=SHORT_TTL) as lock:
         eventually(lambda: counting(lock) == 3)
         servers[0].kill()
-        time.sleep(2.5)
+        time.sleep(1.25 * SHORT_TTL)
         assert lock.lost is None
     servers[1].pause()
     with pytest.raises(NoQuorum, match="no answer"):
@@ -131,6 +134,7 @@ def test_a_server_that_lost_the_lease_is_taken_again(servers: list[Server], lock
         eventually(lambda: is_free(servers[2], name))
 
 
+@pytest.mark.usefixtures("patient")
 def test_waiters_are_served_in_order(servers: list[Server], locks: Lockfence, name: str) -> None:
     served = []
 

@@ -16,7 +16,7 @@ import pytest
 import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
-from servers import Proxy, Server, eventually
+from servers import SHORT_TTL, Proxy, Server, eventually
 
 from lockfence import Fenced, Lockfence, LockHeld, LockLost, NoQuorum
 
@@ -134,6 +134,7 @@ def test_timeouts_of_the_client_do_not_end_a_wait(server: Server, name: str) -> 
     with ThreadPoolExecutor(1) as threads:
         with locks.lock(name):
             waiting = threads.submit(locks.lock(name, blocking_timeout=30).acquire)
+            eventually(lambda: info(server, name)["waiters"] == 1)
             time.sleep(0.6)
             assert not waiting.done() and info(server, name)["waiters"] == 1
         assert waiting.result()
@@ -170,8 +171,8 @@ def test_a_whole_lease_after_a_wait(server: Server, proxy: Proxy, name: str) -> 
 
 
 def test_a_lock_outlives_its_timeout(server: Server, name: str) -> None:
-    with Lockfence(server.client()).lock(name, timeout=1) as lock:
-        time.sleep(2.5)
+    with Lockfence(server.client()).lock(name, timeout=SHORT_TTL) as lock:
+        time.sleep(2.5 * SHORT_TTL)
         assert lock.lost is None
 
 
@@ -252,8 +253,10 @@ def test_a_server_that_is_away_is_an_error(start, name: str) -> None:
 def keepalive(*ports: int) -> float:
     """In how many seconds TCP probes the connection between two ports, or 0 if it does not."""
     lines = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
-    (timer,) = [line[5] for line in lines if [end[-4:] for end in line[1:3]] == [f"{port:04X}" for port in ports]]
-    kind, left = timer.split(":")
+    timers = [line[5] for line in lines if [end[-4:] for end in line[1:3]] == [f"{port:04X}" for port in ports]]
+    if not timers:  # the table skips or repeats lines while other connections come and go
+        return 0
+    kind, left = timers[0].split(":")
     return int(left, 16) / 100 if kind == "02" else 0
 
 
@@ -311,9 +314,9 @@ def program(server: Server | Proxy, name: str, timeout: float) -> subprocess.Pop
 @pytest.mark.parametrize("how", ["exit", "interrupt", "kill"])
 def test_the_process_ends(server: Server, name: str, how: str) -> None:
     """One holds the lock, one waits for it, and both end."""
-    processes = [program(server, name, 2)]
+    processes = [program(server, name, SHORT_TTL)]
     assert processes[0].stdout and processes[0].stdout.readline() == "held\n"
-    processes.append(program(server, name, 2))
+    processes.append(program(server, name, SHORT_TTL))
     eventually(lambda: info(server, name)["waiters"] == 1)
     for process in reversed(processes):
         if how != "exit":
@@ -321,6 +324,7 @@ def test_the_process_ends(server: Server, name: str, how: str) -> None:
         if how == "kill" or process is processes[1]:
             process.kill() if how == "exit" else None
         process.communicate(timeout=30)
+        eventually(lambda: info(server, name)["waiters"] == 0)
     if how == "kill":
         eventually(lambda: is_free(server, name))  # when its lease ends
     assert is_free(server, name)
@@ -348,11 +352,11 @@ def test_a_forked_process(server: Server, name: str) -> None:
 
 
 def test_a_lock_can_be_used_again(server: Server, name: str) -> None:
-    lock = Lockfence(server.client()).lock(name, timeout=0.5)
+    lock = Lockfence(server.client()).lock(name, timeout=2)
     for _ in range(2):
         with pytest.raises(LockLost), lock:
             server.client().execute_command("LOCK.BREAK", name)
-        time.sleep(0.6)
+        time.sleep(2.1)
         with lock:
             assert lock.lost is None
-        time.sleep(0.6)
+        time.sleep(2.1)

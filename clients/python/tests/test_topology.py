@@ -14,7 +14,7 @@ import pytest
 import redis
 import redis.asyncio
 from redis.sentinel import Sentinel
-from servers import Server, eventually, free_port
+from servers import SHORT_TTL, Server, eventually, free_port
 from test_threads import data, info
 
 import lockfence.asyncio
@@ -87,8 +87,8 @@ def test_few_rights(start: Start) -> None:
         "user worker on >secret ~lock:* ~{acct:*}:* -@all +lock.acquire +lock.extend +lock.release +fence.write"
     )
     worker = server.client(username="worker", password="secret")
-    with Lockfence(worker).lock("lock:{acct:42}", timeout=1) as lock:
-        time.sleep(1.5)
+    with Lockfence(worker).lock("lock:{acct:42}", timeout=SHORT_TTL) as lock:
+        time.sleep(1.5 * SHORT_TTL)
         lock.write("{acct:42}:balance", 1)
 
 
@@ -140,7 +140,6 @@ def test_sentinel(start: Start, name: str) -> None:
     eventually(lambda: replica.client().info("replication")["master_link_status"] == "up")
     sentinel = start(
         f"sentinel monitor main 127.0.0.1 {primary.port} 1",
-        "sentinel down-after-milliseconds main 500",
         "sentinel failover-timeout main 5000",
         sentinel=True,
     )
@@ -159,10 +158,16 @@ def test_sentinel(start: Start, name: str) -> None:
         except redis.ConnectionError:
             return None
 
-    with locks.lock(name, timeout=30) as lock:
-        eventually(lambda: info(replica, name)["state"] == "held")
+    def down_after(ms: int) -> None:
+        """Short only for the failover: Sentinel would also take a stalled server for dead."""
+        sentinel.client().execute_command("SENTINEL", "SET", "main", "down-after-milliseconds", ms)
+
+    with locks.lock(name, timeout=600) as lock:
+        eventually(lambda: info(replica, name).get("token") == lock.token)
         primary.kill()
+        down_after(2000)
         eventually(lambda: address_of("main") == replica.port)
+        down_after(30_000)
         lock.write(data(name), 5)
     assert replica.client().get(data(name)) == b"5"
     assert info(replica, name)["state"] == "free"
