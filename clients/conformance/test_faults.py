@@ -61,6 +61,8 @@ def test_holders_and_waiters_follow_a_failover(topology, holders, waiters, old_p
     elif old_primary == "crashes":
         topology.primaries[0].kill()
     topology.fail_over()
+    if old_primary == "answers":
+        topology.await_holders(holders)  # until then, the old primary would accept their releases
     for name in waiters:
         topology.await_waiters(name, 1)
     hand_over(holders, waiters, tokens)
@@ -111,9 +113,15 @@ def test_a_majority_is_enough(topology, holders, waiters, fault):
 
 @on(Quorum)
 def test_a_holder_retakes_a_server_that_lost_its_lease(topology, holders):
+    ttl = 6000
+
+    def is_renewed_everywhere(name):
+        """A server that was slow at the grant counts only after renewals."""
+        return all((as_map(reply).get("held-ms") or 0) > ttl for reply in topology.ask("LOCK.INFO", name))
+
     for name, holder in holders.items():
-        holder.acquire(name=name, ttl=6000)
-        eventually(lambda name=name: topology.count(name, "holders") == 3)
+        holder.acquire(name=name, ttl=ttl)
+    eventually(lambda: all(map(is_renewed_everywhere, holders)))
     emptied = connect(topology.primaries[0])
     emptied.flushall()
     for name, holder in holders.items():

@@ -82,7 +82,12 @@ def test_one_holder_and_rising_tokens(topology, me, rival, name):
 
 
 @on(*EVERYWHERE)
-def test_all_languages_share_one_queue(topology, workers, name):
+def test_all_languages_share_one_queue(topology, workers, name, monkeypatch):
+    if isinstance(topology, Quorum):
+        # A waiter queues elsewhere if the queue's server is slow, unless there is no majority without it.
+        refusing, *needed = topology.primaries
+        connect(refusing).set(name, "no lock")
+        monkeypatch.setattr(topology, "primaries", needed)
     queue = list(workers.values())
     token = queue[0].acquire(name=name)
     for place, waiter in enumerate(queue[1:], 1):

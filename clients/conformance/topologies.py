@@ -1,5 +1,7 @@
 """The four ways to run servers for locks, and the faults of each."""
 
+import time
+
 import redis
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS
 from servers import Server, eventually, free_port
@@ -93,6 +95,16 @@ class Replicated(Topology):
         with connect(self.primaries[0]) as primary:
             primary.incr("{a}:replicated")
             eventually(lambda: primary.wait(1, 1000))
+
+    def await_holders(self, names):
+        """Waits until the holder of each lock renews or checks it at the present primary."""
+        missing, end = set(names), time.monotonic() + PATIENCE
+        with connect(self.primaries[0]) as primary, primary.monitor() as monitor:
+            while missing:
+                assert time.monotonic() < end, f"the holders of {missing} did not follow"
+                command, *arguments = monitor.next_command()["command"].split()
+                if command in ("LOCK.EXTEND", "FENCE.CHECK"):
+                    missing.discard(arguments[0])
 
     def fail_over(self):
         """Promotes the replica without the help of the primary, which may hang or go on answering."""
