@@ -173,3 +173,21 @@ for (const [name, reply, expected] of [
     });
   }
 }
+
+// The rival gives way to this client. If both gave up, a cron job would run on no host.
+test('a try that a rival has just beaten waits a moment for the queue server', () => {
+  for (const [ttl, answersAt, expected] of [
+    [2999, 40, 'won'],
+    [2999, 100, 'held'],
+    [2000, 40, 'held'],
+  ]) {
+    const { machine, open, answer } = attempt('none');
+    const [slow] = open;
+    answer(1, undefined, { ...taken(0), ttl }, { ...taken(0), ttl });
+    machine.onTime(answersAt);
+    machine.onReply(slow, granted(1), answersAt);
+    machine.onTime(200);
+    answer(201, granted(1), granted(1), granted(1));
+    assert.equal(machine.outcome?.kind, expected);
+  }
+});

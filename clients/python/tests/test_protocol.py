@@ -21,6 +21,7 @@ QUARANTINE = Failure.from_reply("QUARANTINE this server grants no locks for anot
 class Port:
     def __init__(self, answer):
         self.answer, self.time, self.sent = answer, 1000.0, []
+        self.abandoned = []
         self.random = random.Random(1).randbytes
 
     def now(self):
@@ -40,6 +41,7 @@ class Port:
 
     def abandon(self, request):
         if request.is_open:
+            self.abandoned.append(self.time)
             request.close(NO_ANSWER)
 
     def second_votes(self):
@@ -110,6 +112,13 @@ def test_held_at_a_majority_is_held(third):
 def test_a_majority_does_not_overtake_the_queue():
     grant, _, port = try_once(lambda server, words: [b"waiters", 1] if server == 1 else [b"token", 7])
     assert grant is None and port.sent[3:] == [(0, b"LOCK.RELEASE"), (2, b"LOCK.RELEASE")]
+
+
+def test_a_try_that_a_rival_has_just_beaten_waits_a_moment_for_the_queue_server():
+    """The rival gives way if that server has granted. If both gave up, a cron job would run on no host."""
+    first = min(THREE.servers, key=lambda server: rank(b"lock", NAMES[server]))
+    grant, attempt, port = try_once(lambda server, words: HANGS if server == first else [b"waiters", 0])
+    assert grant is None and attempt.has_quorum and 0.05 <= port.abandoned[0] - attempt.started < 0.1
 
 
 @pytest.mark.parametrize(("waited", "requests"), [(1, 1), (20, 2)])

@@ -145,7 +145,8 @@ export class Attempt implements Machine {
 
   #askAll(now: number, head?: Head): Phase {
     const owner = head?.owner ?? this.#effects.newOwner();
-    return { kind: 'asking', round: new Round(this.#settings, this.#effects, owner, this.#pauses, now), head };
+    const options = { lostBefore: this.#pauses, isTry: !head && this.#plan.limit === 'none' };
+    return { kind: 'asking', round: new Round(this.#settings, this.#effects, owner, options, now), head };
   }
 
   #judge(round: Round, head: Head | undefined, now: number): void {

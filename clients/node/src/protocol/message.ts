@@ -24,7 +24,7 @@ export interface Request {
 export type Reply =
   | { readonly kind: 'granted'; readonly token: number }
   /** Another client has the lock. */
-  | { readonly kind: 'taken'; readonly waiters: number }
+  | { readonly kind: 'taken'; readonly waiters: number; readonly ttl?: number }
   /** To extend, check and release: the owner had the lease, or it did not. */
   | { readonly kind: 'confirmed' }
   | { readonly kind: 'denied' }

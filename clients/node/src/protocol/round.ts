@@ -14,6 +14,8 @@ import { Timeout } from './timeout.js';
 
 /** When a majority has answered, slower servers have as long again, and at least this. */
 const GRACE_MS = 4;
+/** Tries that are at most this far apart count as simultaneous. */
+const SIMULTANEOUS_MS = 50;
 
 /** The latest answer of one server. */
 export type Ballot =
@@ -23,7 +25,7 @@ export type Ballot =
   | { readonly kind: 'granted'; readonly token: number }
   /** Granted, but `refused` is too far ahead of this server's clock. The lease still keeps others out. */
   | { readonly kind: 'below'; readonly token: number; readonly refused: number; readonly refusal: Failure }
-  | { readonly kind: 'taken'; readonly waiters: number }
+  | { readonly kind: 'taken'; readonly waiters: number; readonly ttl?: number }
   | Failure;
 
 interface Asked {
@@ -48,6 +50,7 @@ export class Round {
   readonly #effects: Effects;
   readonly #majority: number;
   readonly #lostBefore: number;
+  readonly #isTry: boolean;
   #timeout: Timeout;
   /** T, once it is chosen. */
   #token?: number;
@@ -61,13 +64,14 @@ export class Round {
     settings: Settings,
     effects: Effects,
     readonly owner: Owner,
-    lostBefore: number,
+    { lostBefore, isTry }: { lostBefore: number; isTry: boolean },
     readonly startedAt: number,
   ) {
     this.#settings = settings;
     this.#effects = effects;
     this.#majority = majorityOf(settings.servers);
     this.#lostBefore = lostBefore;
+    this.#isTry = isTry;
     this.#timeout = new Timeout(startedAt);
     const minToken = settings.servers > 1 ? effects.proposeToken() : undefined;
     const command: Command = { kind: 'acquire', ttl: settings.ttl, minToken };
@@ -134,10 +138,18 @@ export class Round {
   #proceed(now: number): void {
     if (this.#grace === 'notBegun' && !this.isSettled && this.hasQuorum) {
       const grace = Math.max(now - this.startedAt, GRACE_MS) * 2 ** this.#lostBefore;
-      this.#grace = { until: now + Math.min(grace, longestPause(this.#settings.ttl)) };
+      // If the queue server has granted, a simultaneous try gives way. So this one must not give up before it knows.
+      const extra = this.#isTry && this.#hasNewRival ? SIMULTANEOUS_MS : 0;
+      this.#grace = { until: now + Math.min(grace + extra, longestPause(this.#settings.ttl)) };
     }
     this.#chooseToken();
     if (this.#token !== undefined && !this.#countsHigher) this.#raise(this.#token, now);
+  }
+
+  /** Whether a server names another lease of the same length that has just begun. */
+  get #hasNewRival(): boolean {
+    const isNew = (left?: number) => left !== undefined && Math.abs(left - this.#settings.ttl) <= SIMULTANEOUS_MS;
+    return this.ballots.some((ballot) => ballot.kind === 'taken' && isNew(ballot.ttl));
   }
 
   #chooseToken(): void {

@@ -37,7 +37,8 @@ export function decode(command: Command, answer: unknown): Reply {
   if (answer === null) return { kind: 'taken', waiters: 0 };
   if (typeof answer !== 'object') return granted(answer);
   const fields = fieldsOf(answer);
-  return Number(fields.granted) === 0 ? { kind: 'taken', waiters: Number(fields.waiters) } : granted(fields.token);
+  if (Number(fields.granted) !== 0) return granted(fields.token);
+  return { kind: 'taken', waiters: Number(fields.waiters), ttl: Number(fields['ttl-ms']) };
 }
 
 export function decodeError(command: Command, thrown: unknown, isClosed: boolean): Reply {

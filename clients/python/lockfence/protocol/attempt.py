@@ -37,6 +37,7 @@ class Attempt:
         self.pause = 0.0
         self.may_have_lease: set[int] = set()
         self._holder, self._highest_token = holder, highest_token
+        self._is_try = deadline == started
         self._owner = b""
         self._backoff = FIRST_PAUSE
 
@@ -122,7 +123,7 @@ class Attempt:
     def _ask_all(self, port: Port, lost_before: int) -> Steps[Round]:
         earlier, self.may_have_lease = self.may_have_lease, set(self.terms.servers)
         round = Round(port, self.terms, self._owner)
-        yield from round.collect(self._highest_token, self._timeout(port), lost_before)
+        yield from round.collect(self._highest_token, self._timeout(port), lost_before, self._is_try)
         round.may_have_lease |= earlier
         self.may_have_lease, self.failures = round.may_have_lease, round.failures
         return round
@@ -185,7 +186,7 @@ class Attempt:
 
     def _timeout(self, port: Port) -> float:
         """Shorter near the deadline. A caller that does not wait at all gives the server its full time."""
-        if self.deadline == self.started:
+        if self._is_try:
             return self.terms.timeout
         return max(self._within_deadline(port, self.terms.timeout), SHORT_TIMEOUT)
 

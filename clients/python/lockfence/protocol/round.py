@@ -8,6 +8,8 @@ from .terms import MAX_TOKEN, Grant, Terms, granted_token
 
 LEAD_US = 200_000
 """Tokens follow the servers' clocks. If asked for one this far ahead, all servers issue the same."""
+SIMULTANEOUS = 0.05
+"""A try waits this much longer for slow servers. If the queue server has granted, a simultaneous try gives way."""
 
 
 class Round:
@@ -20,13 +22,14 @@ class Round:
         self.failures: Failures = {}
         self.may_have_lease: set[int] = set()
 
-    def collect(self, highest_token: int, timeout: float, lost_before: int) -> Steps[None]:
+    def collect(self, highest_token: int, timeout: float, lost_before: int, is_try: bool) -> Steps[None]:
         """Asks all servers for the lock. Slow ones get twice as long for each round that was lost before."""
         port, terms = self._port, self._terms
         proposal = min(max(port.wall_us() + LEAD_US, highest_token + 1), MAX_TOKEN) if terms.is_quorum else None
         command = terms.acquire(self._owner, timeout, proposal)
         requests = [port.send(server, command) for server in terms.servers]
-        yield from gather(port, requests, timeout, terms.majority, GRACE * 2**lost_before)
+        grace = GRACE * 2**lost_before + (SIMULTANEOUS if is_try else 0)
+        yield from gather(port, requests, timeout, terms.majority, grace)
         self._count(requests)
         # A wrong clock, here or at another server, must not shut a server out.
         if behind := [request.server for request in requests if request.cause is Cause.TOO_FAR_AHEAD]:
