@@ -14,6 +14,8 @@ use crate::{
 /// From the server's header: read errors are returned instead of ending the server (1); the module itself signals modified
 /// keys (2); replicas may load in the background (4); Valkey 9 allows CLUSTER MIGRATESLOTS (32). Servers ignore unknown bits.
 const OPTIONS: c_int = 1 | 2 | 4 | 32;
+/// Valkey does not look up the name of each command that the module replicates. Redis may give this bit another meaning.
+const SKIP_COMMAND_VALIDATION: c_int = 16;
 
 /// The server's entry.
 #[allow(non_snake_case, reason = "the server looks for this name")]
@@ -65,8 +67,9 @@ fn load(ctx: Ctx, words: &[&[u8]]) -> Result<(), String> {
     }
     commands::register(ctx)?;
     config::register(ctx, &arguments)?;
+    let options = if ctx.is_valkey() { OPTIONS | SKIP_COMMAND_VALIDATION } else { OPTIONS };
     // SAFETY: the context is that of the load.
-    unsafe { api!(RedisModule_SetModuleOptions(ctx.raw(), OPTIONS)) };
+    unsafe { api!(RedisModule_SetModuleOptions(ctx.raw(), options)) };
     info::register(ctx);
     if !events::subscribe(ctx) {
         return Err("the server refused to report its events".to_owned());
