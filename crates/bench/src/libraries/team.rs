@@ -1,8 +1,8 @@
 //! The workers of one library, each a process with its own connections.
 //!
 //! A worker gets the library's name and the servers' ports as arguments, and prints the library's version. Then it reads a
-//! line for each round: `<lock> <hold ms> <round ms> <setting>`. It takes, holds and releases the lock until the time is
-//! over, finishes its last turn, and prints `<grants within the time> <longest wait in ms>`.
+//! line for each round: `<lock> <hold ms> <round ms> <setting>`. It takes, holds and releases the lock until the round
+//! ends, finishes its last turn, and prints `<grants within the time> <longest wait in ms>`.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::fd::OwnedFd;
@@ -97,6 +97,7 @@ fn requests(server: &Server) -> f64 {
 }
 
 struct Worker {
+    library: String,
     process: Running,
     /// Its standard input and output. Unlike a pipe, a socket has a timeout.
     socket: BufReader<UnixStream>,
@@ -113,7 +114,7 @@ impl Worker {
             .stdin(OwnedFd::from(theirs.try_clone()?))
             .stdout(OwnedFd::from(theirs))
             .spawn()?;
-        Ok(Self { process: Running(child), socket: BufReader::new(ours) })
+        Ok(Self { library: library.to_owned(), process: Running(child), socket: BufReader::new(ours) })
     }
 
     fn name(&self) -> String {
@@ -134,8 +135,9 @@ impl Worker {
 
     fn read(&mut self) -> String {
         let mut line = String::new();
-        self.socket.read_line(&mut line).expect("the worker answers in time");
-        assert!(!line.is_empty(), "a worker has ended; its error is above");
+        let read = self.socket.read_line(&mut line);
+        assert!(read.is_ok(), "a worker of {} does not answer: {read:?}", self.library);
+        assert!(!line.is_empty(), "a worker of {} has ended; its error is above", self.library);
         line.trim_end().to_owned()
     }
 }
