@@ -43,9 +43,24 @@ pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     if values.len() % 2 == 1 { values[middle] } else { (values[middle - 1] + values[middle]) / 2.0 }
 }
 
+/// Of figures that were measured side by side, the pair with the median ratio. A shared machine changes its speed between
+/// rounds, so the medians of two sides may come from a fast and a slow time.
+pub(crate) fn median_pair(pairs: impl IntoIterator<Item = (f64, f64)>) -> (f64, f64) {
+    let mut pairs: Vec<(f64, f64)> = pairs.into_iter().collect();
+    let ratio = |(ours, theirs): &(f64, f64)| ours / theirs;
+    pairs.sort_by(|one, other| ratio(one).total_cmp(&ratio(other)));
+    pairs[pairs.len() / 2]
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{in_turns, median};
+    use super::{in_turns, median, median_pair};
+
+    #[test]
+    fn a_machine_that_slows_down_does_not_change_the_ratio() {
+        let (ours, theirs) = median_pair([(18.0, 20.0), (18.0, 10.0), (9.0, 10.0)]);
+        assert_eq!(ours / theirs, 0.9);
+    }
 
     #[test]
     fn each_side_is_first_in_turn() {

@@ -6,6 +6,7 @@ mod programs;
 mod team;
 
 use std::io;
+use std::iter::zip;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use self::lineup::{ETCD, Language, Lineup, QUORUM, Setting};
 use self::programs::Programs;
 use self::team::{Team, Workload};
 use crate::results::{Column, Entry, Goal, HOLD_MS, OURS, Race, Row, Score, WORKERS};
-use crate::rounds::{Effort, in_turns, median};
+use crate::rounds::{Effort, in_turns, median, median_pair};
 use crate::server;
 
 const WARM_UP: Duration = Duration::from_millis(1200);
@@ -100,12 +101,16 @@ impl Arena {
         ];
         let column = |workers| {
             let workload = self.scaled(Workload { workers, hold_ms: 0, length: LENGTH });
-            let scores = self
-                .scores(teams.len(), MANY_ROUNDS, |side| teams[side].round(workload, Setting::Default, None));
-            let [three, one, before] = std::array::from_fn(|side| scores[side].per_second);
+            let rates = in_turns(teams.len(), self.effort.rounds(), |side| {
+                teams[side].round(workload, Setting::Default, None).per_second
+            });
+            let row = |what: &str, side: usize| {
+                let (ours, theirs) = median_pair(zip(rates[0].clone(), rates[side].clone()));
+                Row::new(what, "/s", ours, theirs)
+            };
             let rows = vec![
-                Row::new("to one server", "/s", three, one).goal(Goal::AtLeast(0.33)),
-                Row::new(format!("to the library of {commit}"), "/s", three, before).goal(Goal::AtLeast(1.0)),
+                row("to one server", 1).goal(Goal::AtLeast(0.33)),
+                row(&format!("to the library of {commit}"), 2).goal(Goal::AtLeast(1.0)),
             ];
             Column { title: format!("{workers} contending"), rows }
         };

@@ -1,12 +1,13 @@
 //! Taking new locks: `LOCK.ACQUIRE` against `SET key owner NX PX`, pipelined and one by one.
 
+use std::iter::zip;
 use std::time::Instant;
 
 use lockfence_testkit::{Server, ServerKind};
 
 use super::wire::{OWNER, PLAIN_OWNER, TTL_MS, Wire, cpu_ns, encode};
 use crate::results::{Goal, Row};
-use crate::rounds::{Effort, median};
+use crate::rounds::{Effort, median_pair};
 
 /// Connections that keep the server busy in the pipelined rounds.
 const CONNECTIONS: usize = 8;
@@ -161,8 +162,12 @@ fn one_by_one(kind: ServerKind, rounds: usize) -> [Seen; 2] {
 }
 
 fn rows(how: &str, [ours, theirs]: [Seen; 2]) -> [Row; 2] {
+    let row = |what: &str, unit, rounds| {
+        let (ours, theirs) = median_pair(rounds);
+        Row::new(format!("{how}: {what}"), unit, ours, theirs)
+    };
     [
-        Row::new(format!("{how}: locks"), "/s", median(ours.rates), median(theirs.rates)),
-        Row::new(format!("{how}: processor time"), "ns", median(ours.cpu), median(theirs.cpu)),
+        row("locks", "/s", zip(ours.rates, theirs.rates)),
+        row("processor time", "ns", zip(ours.cpu, theirs.cpu)),
     ]
 }

@@ -4,7 +4,7 @@ use lockfence_testkit::{Server, ServerKind};
 
 use super::wire::{Wire, cpu_ns, encode};
 use crate::results::{Goal, Row};
-use crate::rounds::Effort;
+use crate::rounds::{Effort, median_pair};
 
 /// Pairs of servers: one process can be faster than another of the same program.
 const PAIRS: usize = 15;
@@ -72,10 +72,8 @@ pub(crate) fn measure(kind: ServerKind, effort: Effort) -> Vec<Row> {
     pairs.into_iter().zip(COMMANDS).map(|(pairs, command)| row(pairs, command)).collect()
 }
 
-fn row(mut pairs: Vec<[f64; 2]>, command: &str) -> Row {
-    let ratio = |[with, without]: &[f64; 2]| with / without;
-    pairs.sort_by(|one, other| ratio(one).total_cmp(&ratio(other)));
-    let [with, without] = pairs[pairs.len() / 2];
+fn row(pairs: Vec<[f64; 2]>, command: &str) -> Row {
+    let (with, without) = median_pair(pairs.into_iter().map(Into::into));
     let command = command.replace("k:#", "key").replace("n:#", "key");
     Row::new(format!("`{command}`"), "ns", with, without).goal(Goal::AtMost(1.03))
 }
