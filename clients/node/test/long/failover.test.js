@@ -64,7 +64,8 @@ async function follows({ primary, replica, connect }, failOver) {
     await (await waiting).release();
     await held.transaction((tx) => tx.call('INCR', `{${name}}:data`));
     assert.equal(await replica.run(`GET {${name}}:data`), '1');
-    assert(await held.extend());
+    // A driver holds commands back while it asks a sentinel that hangs. A lock that was lost is never extended.
+    await until(() => held.extend());
     await held.release();
   }
 }
