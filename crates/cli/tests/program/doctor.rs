@@ -99,10 +99,8 @@ fn a_server_that_is_named_twice_has_its_findings_once() {
 
 #[test]
 fn a_command_that_is_renamed_needs_no_permission() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("renamed.conf");
-    fs::write(&file, "rename-command CONFIG hidden\n").unwrap();
-    let servers = [sound().start(), sound().start(), sound().arg("include", file.to_str().unwrap()).start()];
+    let renamed = sound().config_line("rename-command CONFIG hidden").start();
+    let servers = [sound().start(), sound().start(), renamed];
     let report = finds(lockfence(&servers), &[]);
     assert_eq!(report["not_checked"][0]["check"], "durability");
     assert!(report["not_checked"][0]["remedy"].as_str().unwrap().contains("renamed"), "{report:#}");
