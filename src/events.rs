@@ -8,7 +8,10 @@ use lockfence_core::queue::Outcome;
 use redis_module::raw;
 
 use crate::ffi::{Ctx, EventHandler, guard, has_redis_slot_migration, slot_of};
-use crate::{clock, first_release, incomplete, outbox, periodic, state, waiters, warnings};
+use crate::{
+    aof_permissions, clock, first_release, incomplete, outbox, periodic, slot_export, state, waiters,
+    warnings,
+};
 
 /// Subscribes to all of them.
 pub(crate) fn subscribe(ctx: Ctx) -> bool {
@@ -24,6 +27,9 @@ pub(crate) fn subscribe(ctx: Ctx) -> bool {
     if has_redis_slot_migration() {
         handlers.push((raw::REDISMODULE_EVENT_CLUSTER_SLOT_MIGRATION, slots_migrated));
         handlers.push((raw::REDISMODULE_EVENT_CLUSTER_SLOT_MIGRATION_TRIM, slots_trimmed));
+    }
+    if slot_export::needs_watching(ctx) {
+        handlers.push((slot_export::EVENT, slot_export::migration_changed));
     }
     handlers.into_iter().all(|(id, handler)| ctx.on_event(id, handler))
 }
@@ -58,6 +64,11 @@ unsafe extern "C" fn loading(
     _data: *mut c_void,
 ) {
     guard(|| {
+        // SAFETY: the server passes a context.
+        let ctx = unsafe { Ctx::new(ctx) };
+        if step == raw::REDISMODULE_SUBEVENT_LOADING_AOF_START {
+            aof_permissions::begin_load(ctx);
+        }
         let sync_begins = step == raw::REDISMODULE_SUBEVENT_LOADING_REPL_START;
         let was_in_full_sync =
             state::with(|state| std::mem::replace(&mut state.is_in_full_sync, sync_begins));
@@ -67,9 +78,9 @@ unsafe extern "C" fn loading(
         if step != raw::REDISMODULE_SUBEVENT_LOADING_ENDED {
             return;
         }
+        aof_permissions::end_load(ctx);
         if was_in_full_sync {
-            // SAFETY: the server passes a context.
-            incomplete::leave(unsafe { Ctx::new(ctx) }, "a full sync");
+            incomplete::leave(ctx, "a full sync");
         }
         state::with(|state| {
             if !state.is_replica {
@@ -176,6 +187,7 @@ unsafe extern "C" fn settings_changed(
         let ctx = unsafe { Ctx::new(ctx) };
         warnings::check_eviction(ctx);
         outbox::check_settings(ctx);
+        slot_export::check_settings(ctx);
     });
 }
 
@@ -186,8 +198,10 @@ unsafe extern "C" fn cron(
     _data: *mut c_void,
 ) {
     guard(|| {
-        warnings::check_tokens(clock::now());
         // SAFETY: the server passes a context.
-        periodic::cron(unsafe { Ctx::new(ctx) });
+        let ctx = unsafe { Ctx::new(ctx) };
+        warnings::check_tokens(clock::now());
+        aof_permissions::check_default_user(ctx);
+        periodic::cron(ctx);
     });
 }

@@ -34,7 +34,7 @@ pub(crate) fn enter(ctx: Ctx, cause: &str) {
     }
     let line = format!(
         "WARNING: {cause}. This server may lack locks, so it answers INCOMPLETE to requests for locks and to fenced writes. \
-         Remedy: upgrade the module if it is older than the one that wrote the change. Then give a replica a full sync; \
+         Remedy: remove the cause. Then give a replica a full sync; \
          on a primary, wait for the longest TTL and send LF.RESUME"
     );
     log(Level::Warning, &line);

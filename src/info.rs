@@ -56,6 +56,7 @@ fn fields(state: &State) -> Vec<(String, u64)> {
         ("quarantine_left_ms", state.quarantine_ends.left_ms(now.mono)),
         ("unapplied_changes", state.unapplied_changes),
         ("evictable", state.warned.evictable.into()),
+        ("aof_at_risk", state.aof.is_at_risk.into()),
     ];
     let numbers = numbers.into_iter().map(|(name, value)| (name.to_owned(), value));
     numbers.chain(histogram("wait_ms", &stats.waits)).chain(histogram("hold_ms", &stats.holds)).collect()

@@ -34,6 +34,10 @@ mod waiters;
 mod execute;
 mod incomplete;
 
+mod aof_permissions;
+#[allow(unsafe_code, reason = "callbacks of events and a timer")]
+mod slot_export;
+
 mod commands;
 
 #[allow(unsafe_code, reason = "callbacks with C signatures")]

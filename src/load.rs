@@ -7,8 +7,8 @@ use redis_module::raw;
 
 use crate::ffi::{Ctx, Level, ServerStr, api, guard, log, missing, server_flags, server_version};
 use crate::{
-    clock, commands, config, events, execute, first_release, incomplete, info, outbox, periodic, state,
-    timer, types, warnings,
+    aof_permissions, clock, commands, config, events, execute, first_release, incomplete, info, outbox,
+    periodic, state, timer, types, warnings,
 };
 
 /// From the server's header: read errors are returned instead of ending the server (1); the module itself signals modified
@@ -84,6 +84,7 @@ fn load(ctx: Ctx, words: &[&[u8]]) -> Result<(), String> {
     warnings::check_eviction(ctx);
     outbox::check_settings(ctx);
     first_release::prepare(ctx);
+    aof_permissions::prepare(ctx);
     incomplete::restore(ctx);
     let quarantine_ms = state::with(|state| state.config.quarantine_ms);
     log(

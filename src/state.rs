@@ -129,6 +129,26 @@ pub(crate) struct FirstRelease {
     pub(crate) is_subscribed: bool,
 }
 
+/// See [`crate::aof_permissions`].
+#[derive(Debug, Default)]
+pub(crate) struct Aof {
+    /// Whether this server replays transactions as the user `default`.
+    pub(crate) needs_permissions: bool,
+    /// Whether it has an AOF, and that user lacks them.
+    pub(crate) is_at_risk: bool,
+    /// Set while the AOF is loaded.
+    pub(crate) errors_before_load: Option<ErrorCounts>,
+}
+
+/// Error replies, as the server counts them.
+#[derive(Debug)]
+pub(crate) struct ErrorCounts {
+    /// For lack of a permission.
+    pub(crate) denied: u64,
+    /// To commands from the AOF or a replication link.
+    pub(crate) replayed: u64,
+}
+
 /// The module's state.
 #[derive(Debug, Default)]
 pub(crate) struct State {
@@ -160,6 +180,9 @@ pub(crate) struct State {
     /// Whether the data that is being loaded comes from a primary.
     pub(crate) is_in_full_sync: bool,
     pub(crate) first_release: FirstRelease,
+    pub(crate) aof: Aof,
+    /// How many migrations [`crate::slot_export`] watches.
+    pub(crate) slot_exports: usize,
     pub(crate) stats: Stats,
     pub(crate) incidents: Incidents,
     pub(crate) warned: Warned,

@@ -13,6 +13,7 @@ mod clock;
 mod common;
 
 mod acl;
+mod aof_permissions;
 mod boundary;
 mod clients;
 mod cluster;
@@ -38,6 +39,7 @@ mod refused;
 mod replication;
 mod scripts;
 mod setup;
+mod slot_export;
 mod time;
 mod tls;
 mod tokens;

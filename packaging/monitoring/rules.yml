@@ -46,6 +46,15 @@ groups:
           summary: "{{ $labels.instance }} may evict locks"
           description: "Set maxmemory-policy to noeviction or a volatile-* policy."
 
+      - alert: LockfenceAofAtRisk
+        expr: redis_script_values{key="lockfence_aof_at_risk"} == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} may lose locks and writes at its next start"
+          description: 'The user default lacks rights. See "The server skips parts of its AOF".'
+
       - alert: LockfenceTokensAhead
         # Up to 40 s is normal after a start.
         expr: redis_script_values{key="lockfence_tokens_ahead_ms"} > 60000

@@ -18,6 +18,7 @@ HEALTHY = {
     "max_waiters": "100x10",
     "queue_full_total": "3x10",
     "evictable": "0x10",
+    "aof_at_risk": "0x10",
     "tokens_ahead_ms": "40000x10",
     "unapplied_changes": "0x10",
 }
@@ -27,6 +28,7 @@ FAULTS = {
     "LockfenceTooManyWaiters": {"waiters": "81x10"},
     "LockfenceQueueFull": {"queue_full_total": "3x9 4"},
     "LockfenceLocksEvictable": {"evictable": "1x10"},
+    "LockfenceAofAtRisk": {"aof_at_risk": "1x10"},
     "LockfenceTokensAhead": {"tokens_ahead_ms": "3600000x10"},
     "LockfenceIncomplete": {"unapplied_changes": "0x9 1"},
     "LockfenceModuleMissing": {"loaded": "0x10"},

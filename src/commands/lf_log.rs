@@ -25,7 +25,8 @@ pub(super) const COMMAND: Command = Command {
     args: &[Arg::key(c"key"), Arg::text(c"changes")],
     summary: c"Internal: what happened to a lock or fence, for replicas and the AOF.",
     complexity: c"O(1)",
-    categories: "write admin dangerous",
+    // Not "admin" or "dangerous": the user `default` often lacks those, and may have to replay the AOF. Clients are refused anyway.
+    categories: "write",
 };
 
 fn run(call: &Call<'_>) -> Result<(), Failure> {
@@ -38,10 +39,10 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         _ => Err("wrong number of arguments".to_owned()),
     };
     let changes = changes.map_err(|cause| {
-        incomplete::enter(
-            call.ctx,
-            &format!("cannot apply LF.LOG for {}: {cause}", quoted(call.key().bytes())),
-        );
+        let key = quoted(call.key().bytes());
+        let line =
+            format!("cannot apply LF.LOG for {key}: {cause}. If a newer module wrote it, upgrade this one");
+        incomplete::enter(call.ctx, &line);
         format!("ERR lockfence replication: {cause}")
     })?;
     if changes.is_empty() {

@@ -3,6 +3,7 @@
 //! All API functions that are called here exist on the oldest supported server, except for some that are checked before the
 //! call. Loading fails if one is missing ([`missing`]).
 
+mod acl;
 mod args;
 mod blocked;
 mod call_reply;

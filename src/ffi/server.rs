@@ -16,7 +16,7 @@ pub(crate) fn server_version() -> [u8; 3] {
 
 impl Ctx {
     pub(crate) fn is_valkey(self) -> bool {
-        self.server_info(c"valkey_version").is_some()
+        self.server_info(c"server", c"valkey_version").is_some()
     }
 
     /// A setting of the server. `None` if it has no such setting, or CONFIG is disabled.
@@ -29,14 +29,14 @@ impl Ctx {
     pub(crate) fn command_began_us(self) -> Option<u64> {
         // SAFETY: the static is copied out; the function takes nothing.
         let cached = unsafe { raw::RedisModule_CachedMicroseconds.map(|micros| micros().cast_unsigned()) };
-        cached.or_else(|| self.server_info(c"server_time_usec")?.parse().ok())
+        cached.or_else(|| self.server_info(c"server", c"server_time_usec")?.parse().ok())
     }
 
-    /// A field of `INFO server`.
-    fn server_info(self, field: &CStr) -> Option<String> {
+    /// A field of INFO.
+    pub(crate) fn server_info(self, section: &CStr, field: &CStr) -> Option<String> {
         // SAFETY: the server returns null or a C string, which is copied before the section is freed.
         unsafe {
-            let section = api!(RedisModule_GetServerInfo(self.raw(), c"server".as_ptr()));
+            let section = api!(RedisModule_GetServerInfo(self.raw(), section.as_ptr()));
             let value = api!(RedisModule_ServerInfoGetFieldC(section, field.as_ptr()));
             let value = (!value.is_null()).then(|| CStr::from_ptr(value).to_string_lossy().into_owned());
             api!(RedisModule_FreeServerInfo(self.raw(), section));

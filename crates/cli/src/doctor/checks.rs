@@ -19,13 +19,14 @@ const DUPLICATE: &str = "duplicate";
 
 type Check = fn(&Server, &Setup) -> Result<(), Problem>;
 
-const CHECKS: [(&str, Check); 10] = [
+const CHECKS: [(&str, Check); 11] = [
     ("module", module),
     ("version", version),
     ("role", role),
     ("replicas", replicas),
     ("eviction", eviction),
     ("durability", durability),
+    ("aof", aof),
     (DUPLICATE, duplicate),
     ("clock", clock),
     ("tokens", tokens),
@@ -168,6 +169,16 @@ fn durability(server: &Server, setup: &Setup) -> Result<(), Problem> {
     )
 }
 
+fn aof(server: &Server, _: &Setup) -> Result<(), Problem> {
+    if !server.report.has_module || server.number("lockfence_aof_at_risk")? == 0 {
+        return Ok(());
+    }
+    finding(
+        "its next start may lose locks and writes: it replays transactions of its AOF as the user default, which lacks rights",
+        "give clients their own users, and configure: user default off ~* &* +@all",
+    )
+}
+
 fn duplicate(server: &Server, setup: &Setup) -> Result<(), Problem> {
     if !setup.is_quorum || server.replica {
         return Ok(());
@@ -202,7 +213,7 @@ fn clock(server: &Server, setup: &Setup) -> Result<(), Problem> {
     Ok(())
 }
 
-fn tokens(server: &Server, _: &Setup) -> Result<(), Problem> {
+fn tokens(server: &Server, setup: &Setup) -> Result<(), Problem> {
     if !server.report.has_module {
         return Ok(());
     }
@@ -211,9 +222,11 @@ fn tokens(server: &Server, _: &Setup) -> Result<(), Problem> {
     if ahead_ms <= TOKENS_AHEAD_MS {
         return Ok(());
     }
+    let effect =
+        if setup.is_quorum { "it cannot count in a quorum" } else { "MIGRATE cannot move its locks" };
     finding(
-        format!("its tokens are {} ahead of its clock, so it cannot count in a quorum", shown(ahead_ms)),
-        "correct the clock and wait for that time, or see \"Tokens are far ahead of the clock\" in operations.md",
+        format!("its tokens are {} ahead of its clock, so {effect}", shown(ahead_ms)),
+        "wait for that time; unless several failovers caused this, correct the clock first. See \"Tokens are far ahead of the clock\" in operations.md",
     )
 }
 

@@ -2,8 +2,9 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
-use lockfence_testkit::{Proxy, Server, ServerBuilder, ServerKind, WallClock, cmd};
+use lockfence_testkit::{Proxy, Server, ServerBuilder, ServerKind, WallClock, cmd, wait_until};
 use serde_json::Value;
 
 use crate::common::*;
@@ -116,7 +117,8 @@ fn clocks_that_are_apart_and_the_tokens_that_they_leave() {
     finds(lockfence([last]), &[("clock", port)]);
     take(last, "build7/secret");
     clocks[2].set_shift(0);
-    finds(lockfence(&servers), &[("tokens", port)]);
+    assert!(finds(lockfence(&servers), &[("tokens", port)]).to_string().contains("count in a quorum"));
+    assert!(finds(lockfence([last]), &[("tokens", port)]).to_string().contains("MIGRATE cannot"));
     clocks[2].set_shift(-3600);
     finds(lockfence(&servers), &[("clock", port), ("tokens", port)]);
 }
@@ -126,6 +128,20 @@ fn a_change_that_could_not_be_applied() {
     let server =
         sound().file("appendonly.aof", b"*3\r\n$6\r\nLF.LOG\r\n$1\r\nx\r\n$1\r\n\xff\r\n".to_vec()).start();
     finds(lockfence([&server]), &[("incomplete", server.port())]);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_default_user_that_cannot_replay_the_aof() {
+    let builder = Server::builder(ServerKind::Redis74).arg("appendonly", "yes");
+    let server = builder.config_line("user default on nopass ~* +@all -@write").start();
+    wait_until(
+        "the warning",
+        Duration::from_secs(30),
+        || server.log(),
+        |log| log.contains("may skip transactions"),
+    );
+    finds(lockfence([&server]), &[("aof", server.port())]);
 }
 
 #[test]

@@ -1,0 +1,74 @@
+//! Many servers replay the transactions of their AOF as the user `default`, and skip each command that it may not run
+//! (redis#14541, valkey#3983). The AOF has a transaction wherever one step made several changes, such as a write that raises a
+//! fence.
+//!
+//! The module leaves permissions to the operator. It warns beforehand, and grants nothing after such a load.
+
+use redis_module::raw;
+
+use crate::ffi::{Ctx, Level, log, server_version};
+use crate::incomplete;
+use crate::state::{self, ErrorCounts};
+
+const REMEDY: &str = "Give that user all rights in the configuration; \"user default off ~* &* +@all\" \
+                      does so and allows no login";
+/// Commands that the module causes in the AOF. Only a pattern for all keys is likely to match `?`.
+const SAMPLES: [&str; 4] = ["LF.LOG ? changes", "SET ? value", "UNLINK ?", "SELECT 0"];
+
+/// At the start. The version decides only about the warning: a load is checked on every server.
+pub(crate) fn prepare(ctx: Ctx) {
+    let is_fixed = match (ctx.is_valkey(), server_version()) {
+        (true, [8, 1, patch]) => patch >= 10,
+        (true, [9, 0, patch]) => patch >= 6,
+        (true, version) => version >= [9, 1, 2],
+        (false, version) => version >= [8, 4, 4],
+    };
+    state::with(|state| state.aof.needs_permissions = !is_fixed);
+}
+
+/// For the cron: the server has no event for a change of permissions.
+pub(crate) fn check_default_user(ctx: Ctx) {
+    let is_at_risk = state::with(|state| state.aof.needs_permissions)
+        && ctx.flags() & raw::REDISMODULE_CTX_FLAGS_AOF != 0
+        && SAMPLES.iter().any(|command| ctx.denies("default", command));
+    let has_warned = state::with(|state| std::mem::replace(&mut state.aof.is_at_risk, is_at_risk));
+    if is_at_risk && !has_warned {
+        let line = format!(
+            "WARNING: the next start may skip transactions of the AOF, with locks and fenced writes, \
+             because this server replays them as the user default. {REMEDY}"
+        );
+        log(Level::Warning, &line);
+    }
+}
+
+pub(crate) fn begin_load(ctx: Ctx) {
+    let errors = count_errors(ctx);
+    state::with(|state| state.aof.errors_before_load = Some(errors));
+}
+
+/// After a load of any kind.
+pub(crate) fn end_load(ctx: Ctx) {
+    let Some(before) = state::with(|state| state.aof.errors_before_load.take()) else { return };
+    let after = count_errors(ctx);
+    // A skipped command is in both counts. Clients can be denied during a load, and a replay can fail for other reasons.
+    let denied = after.denied.saturating_sub(before.denied);
+    let skipped = denied.min(after.replayed.saturating_sub(before.replayed));
+    if skipped > 0 {
+        let cause = format!(
+            "the server skipped {skipped} commands of its AOF, because the user default may not run them. {REMEDY}. \
+             A restart then recovers them, unless the AOF was rewritten"
+        );
+        incomplete::enter(ctx, &cause);
+    }
+}
+
+fn count_errors(ctx: Ctx) -> ErrorCounts {
+    let count = |section, field| {
+        let text = ctx.server_info(section, field).unwrap_or_default();
+        text.trim_start_matches("count=").parse().unwrap_or(0)
+    };
+    ErrorCounts {
+        denied: count(c"errorstats", c"errorstat_NOPERM"),
+        replayed: count(c"stats", c"unexpected_error_replies"),
+    }
+}

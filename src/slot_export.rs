@@ -1,0 +1,99 @@
+//! Stops CLUSTER MIGRATESLOTS on Valkey before it loses a grant.
+//!
+//! The source must hold back new changes until it has sent its snapshot of the slots. Its I/O threads send them at once, and the
+//! snapshot then overwrites them (valkey#4104). The server uses these threads only under load, so a migration may run until they
+//! become active.
+
+use std::ffi::c_void;
+
+use redis_module::raw;
+
+use crate::ffi::{Ctx, Level, Timer, guard, log, server_version};
+use crate::state;
+
+// From Valkey's header.
+pub(crate) const EVENT: u64 = 19;
+const EXPORT_STARTED: u64 = 1;
+const EXPORT_ABORTED: u64 = 3;
+const EXPORT_COMPLETED: u64 = 5;
+
+const STOPPED: &str = "WARNING: stopped a slot migration, because this version of Valkey would lose locks and writes \
+                       while its I/O threads are active. Send CONFIG SET io-threads 1 to this node and migrate again, \
+                       or upgrade to Valkey 9.0.6 or 9.1.2";
+
+/// Whether this server has the fault.
+pub(crate) fn needs_watching(ctx: Ctx) -> bool {
+    ctx.is_valkey() && matches!(server_version(), [9, 0, ..6] | [9, 1, ..2])
+}
+
+/// The handler of [`EVENT`].
+pub(crate) unsafe extern "C" fn migration_changed(
+    ctx: *mut raw::RedisModuleCtx,
+    _event: raw::RedisModuleEvent,
+    step: u64,
+    _data: *mut c_void,
+) {
+    guard(|| {
+        // SAFETY: the server passes a context.
+        let ctx = unsafe { Ctx::new(ctx) };
+        match step {
+            EXPORT_STARTED => {
+                state::with(|state| state.slot_exports += 1);
+                check_settings(ctx);
+            }
+            EXPORT_ABORTED | EXPORT_COMPLETED => {
+                state::with(|state| state.slot_exports = state.slot_exports.saturating_sub(1));
+                Timer::start(ctx, 0, Some(unsubscribe));
+            }
+            _ => {}
+        }
+    });
+}
+
+/// Watches the threads, if there are any during an export. ([`crate::outbox`] uses the same event, but only on Redis 7.0.)
+pub(crate) fn check_settings(ctx: Ctx) {
+    if is_exporting() && ctx.setting("io-threads").as_deref() != Some("1") {
+        ctx.on_event(raw::REDISMODULE_EVENT_EVENTLOOP, event_loop_turned);
+    }
+}
+
+fn is_exporting() -> bool {
+    state::with(|state| state.slot_exports > 0)
+}
+
+/// The server activates threads when it wakes, and gives them output after its event "before sleep".
+unsafe extern "C" fn event_loop_turned(
+    ctx: *mut raw::RedisModuleCtx,
+    _event: raw::RedisModuleEvent,
+    step: u64,
+    _data: *mut c_void,
+) {
+    guard(|| {
+        // SAFETY: the server passes a context.
+        let ctx = unsafe { Ctx::new(ctx) };
+        if step == raw::REDISMODULE_SUBEVENT_EVENTLOOP_BEFORE_SLEEP
+            && ctx.server_info(c"server", c"io_threads_active").as_deref() == Some("1")
+        {
+            stop_exports(ctx);
+        }
+    });
+}
+
+/// Closes their connections. CLUSTER CANCELSLOTMIGRATIONS would also resume writes while the target takes the slots over.
+fn stop_exports(ctx: Ctx) {
+    let running = state::with(|state| state.slot_exports);
+    ctx.call_with(c"E", c"CLIENT", &[b"KILL", b"FLAGS", b"E"]);
+    if state::with(|state| state.slot_exports < running) {
+        log(Level::Warning, STOPPED);
+    }
+}
+
+/// The event costs time in every turn, and no handler of an event may unsubscribe.
+unsafe extern "C" fn unsubscribe(ctx: *mut raw::RedisModuleCtx, _data: *mut c_void) {
+    guard(|| {
+        if !is_exporting() {
+            // SAFETY: the server passes a context.
+            unsafe { Ctx::new(ctx) }.stop_event(raw::REDISMODULE_EVENT_EVENTLOOP);
+        }
+    });
+}

@@ -1,0 +1,98 @@
+//! CLUSTER MIGRATESLOTS on a Valkey with I/O threads, which can send a change before the snapshot that overwrites it.
+
+use crate::common::{LONG_MS, SOON, hold, owner, stat, use_once};
+use lockfence_testkit::{Cluster, Conn, Server, cmd, key_slot, on_servers_with, wait_until};
+
+const LOCK: &str = "{s}lock";
+const FENCE: &str = "{s}fence";
+
+fn on_valkey_9(test: impl Fn(&Cluster)) {
+    on_servers_with(
+        |kind| kind.valkey_at_least(9, 0),
+        |kind| test(&Cluster::builder(kind).primaries(2).start()),
+    );
+}
+
+fn start_threads(node: &Server) {
+    node.config_set("io-threads", "2");
+    if node.kind().valkey_at_least(9, 1) {
+        node.config_set("io-threads-always-active", "yes");
+    } else {
+        node.config_set("events-per-io-thread", "0");
+    }
+}
+
+fn begin_export(cluster: &Cluster, from: usize) {
+    let (slot, target) = (key_slot(LOCK.as_bytes()), cluster.id(1 - from));
+    let mut source = cluster.node(from).connect();
+    cmd!(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target).ok();
+}
+
+/// Waits until the latest migration is in one of these states, and returns it.
+#[track_caller]
+fn wait_state(conn: &mut Conn, states: &[&str]) -> String {
+    let state = || cmd!(conn, "CLUSTER", "GETSLOTMIGRATIONS").items()[0].field("state").text();
+    wait_until("the migration", SOON, state, |state| states.contains(&state.as_str()))
+}
+
+/// A grant and a fenced write during the snapshot. `meanwhile` runs before them.
+fn write_during_export(cluster: &Cluster, meanwhile: impl Fn(&Server)) {
+    let from = cluster.owner_index(LOCK);
+    let (node, mut source) = (cluster.node(from), cluster.node(from).connect());
+    use_once(&mut source, LOCK);
+    cmd!(source, "FENCE.ADVANCE", FENCE, 1).no_err();
+    cmd!(source, "FENCE.WRITE", FENCE, 1, "{s}data", "old").ok();
+    node.config_set("rdb-key-save-delay", "2000000");
+    begin_export(cluster, from);
+    wait_state(&mut source, &["snapshotting", "failed"]);
+    meanwhile(node);
+    hold(&mut source, LOCK, "alice");
+    cmd!(source, "FENCE.WRITE", FENCE, 2, "{s}data", "new").ok();
+
+    let mut target = cluster.node(1 - from).connect();
+    if wait_state(&mut source, &["success", "failed"]) == "failed" {
+        assert!(node.log().contains("CONFIG SET io-threads 1"), "{}", node.log());
+        node.config_set("io-threads", "1");
+        node.config_set("rdb-key-save-delay", "0");
+        begin_export(cluster, from);
+        wait_state(&mut source, &["success"]);
+    }
+    cmd!(target, "LOCK.ACQUIRE", LOCK, "bob", LONG_MS).nil();
+    cmd!(target, "FENCE.WRITE", FENCE, 1, "{s}data", "stale").assert_err_prefix("FENCED ");
+    assert_eq!(cmd!(target, "GET", "{s}data").text(), "new");
+    assert_eq!(stat(cluster.node(1 - from), "unapplied_changes"), 0);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn active_threads_lose_no_grant_and_no_write() {
+    on_valkey_9(|cluster| {
+        start_threads(cluster.owner(LOCK));
+        write_during_export(cluster, |_| ());
+    });
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn threads_that_start_during_the_snapshot_lose_nothing() {
+    on_valkey_9(|cluster| write_during_export(cluster, start_threads));
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_slot_moves_while_the_threads_of_its_node_are_idle() {
+    on_valkey_9(|cluster| {
+        let from = cluster.owner_index(LOCK);
+        let (node, target) = (cluster.node(from), cluster.node(1 - from));
+        node.config_set("io-threads", "2");
+        if !node.kind().valkey_at_least(9, 1) {
+            node.config_set("events-per-io-thread", "1000");
+        }
+        start_threads(target);
+        let mut source = node.connect();
+        hold(&mut source, LOCK, "alice");
+        begin_export(cluster, from);
+        wait_state(&mut source, &["success"]);
+        assert_eq!(owner(&mut target.connect(), LOCK).as_deref(), Some("alice"));
+    });
+}
