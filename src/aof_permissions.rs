@@ -10,8 +10,9 @@ use crate::ffi::{Ctx, Level, log, server_version};
 use crate::incomplete;
 use crate::state::{self, ErrorCounts};
 
-const REMEDY: &str = "Give that user all rights in the configuration; \"user default off ~* &* +@all\" \
-                      does so and allows no login";
+const AT_RISK: &str = "WARNING: the next start may skip transactions of the AOF, with locks and fenced writes, because \
+                       this server replays them as the user default. Give that user all rights in the configuration; \
+                       \"user default off ~* &* +@all\" does so and allows no login";
 /// Commands that the module causes in the AOF. Only a pattern for all keys is likely to match `?`.
 const SAMPLES: [&str; 4] = ["LF.LOG ? changes", "SET ? value", "UNLINK ?", "SELECT 0"];
 
@@ -33,11 +34,7 @@ pub(crate) fn check_default_user(ctx: Ctx) {
         && SAMPLES.iter().any(|command| ctx.denies("default", command));
     let has_warned = state::with(|state| std::mem::replace(&mut state.aof.is_at_risk, is_at_risk));
     if is_at_risk && !has_warned {
-        let line = format!(
-            "WARNING: the next start may skip transactions of the AOF, with locks and fenced writes, \
-             because this server replays them as the user default. {REMEDY}"
-        );
-        log(Level::Warning, &line);
+        log(Level::Warning, AT_RISK);
     }
 }
 
@@ -55,8 +52,8 @@ pub(crate) fn end_load(ctx: Ctx) {
     let skipped = denied.min(after.replayed.saturating_sub(before.replayed));
     if skipped > 0 {
         let cause = format!(
-            "the server skipped {skipped} commands of its AOF, because the user default may not run them. {REMEDY}. \
-             A restart then recovers them, unless the AOF was rewritten"
+            "the server skipped {skipped} commands of its AOF, because the user default may not run them. A rewrite or \
+             a failover makes the loss permanent: follow \"The server skips parts of its AOF\" in operations.md now"
         );
         incomplete::enter(ctx, &cause);
     }

@@ -20,6 +20,8 @@ const EXPORT_COMPLETED: u64 = 5;
 const STOPPED: &str = "WARNING: stopped a slot migration, because this version of Valkey would lose locks and writes \
                        while its I/O threads are active. Send CONFIG SET io-threads 1 to this node and migrate again, \
                        or upgrade to Valkey 9.0.6 or 9.1.2";
+const CANNOT_STOP: &str = "WARNING: with I/O threads, this slot migration can lose locks and writes. The module cannot \
+                           stop it, because CLIENT is renamed. See \"A slot migration fails\" in operations.md";
 
 /// Whether this server has the fault.
 pub(crate) fn needs_watching(ctx: Ctx) -> bool {
@@ -52,9 +54,13 @@ pub(crate) unsafe extern "C" fn migration_changed(
 
 /// Watches the threads, if there are any during an export. ([`crate::outbox`] uses the same event, but only on Redis 7.0.)
 pub(crate) fn check_settings(ctx: Ctx) {
-    if is_exporting() && ctx.setting("io-threads").as_deref() != Some("1") {
-        ctx.on_event(raw::REDISMODULE_EVENT_EVENTLOOP, event_loop_turned);
+    if !is_exporting() || ctx.setting("io-threads").as_deref() == Some("1") {
+        return;
     }
+    if ctx.call_with(c"E", c"CLIENT", &[b"ID"]).error().is_some() {
+        return log(Level::Warning, CANNOT_STOP);
+    }
+    ctx.on_event(raw::REDISMODULE_EVENT_EVENTLOOP, event_loop_turned);
 }
 
 fn is_exporting() -> bool {

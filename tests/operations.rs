@@ -7,7 +7,7 @@ use lockfence_testkit::{
     Conn, Sentinel, Server, ServerKind, cmd, module, server_tests, wait_for, wait_until,
 };
 
-use crate::common::{LONG_MS, SOON, pair, pair_of, put_tokens_ahead, stat, waiter};
+use crate::common::{LONG_MS, SOON, aof_tail, pair, pair_of, put_tokens_ahead, stat, waiter, with_aof};
 use crate::incomplete::with_unknown_change;
 use crate::readme::{blocks, run_shell};
 
@@ -121,6 +121,17 @@ server_tests! {
         let [resume] = scripts("The server answers INCOMPLETE");
         run(&resume, &server, &server);
         cmd!(server.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
+    }
+
+    fn the_aof_is_saved_before_a_rewrite(kind: ServerKind) {
+        let server = with_aof(kind).start();
+        cmd!(server.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
+        server.restart();
+        let [save] = scripts("The server skips parts of its AOF");
+        run(&save, &server, &server);
+        let tail = aof_tail(&server);
+        let copy = server.dir().join("appendonlydir.saved").join(tail.file_name().unwrap());
+        assert_eq!(fs::read(copy).unwrap(), fs::read(tail).unwrap());
     }
 
     fn tokens_far_ahead_are_reported_until_the_server_is_reset(kind: ServerKind) {

@@ -1,7 +1,9 @@
 //! CLUSTER MIGRATESLOTS on a Valkey with I/O threads, which can send a change before the snapshot that overwrites it.
 
 use crate::common::{LONG_MS, SOON, hold, owner, stat, use_once};
-use lockfence_testkit::{Cluster, Conn, Server, cmd, key_slot, on_servers_with, wait_until};
+use lockfence_testkit::{
+    Cluster, Conn, Server, ServerBuilder, ServerKind, cmd, key_slot, on_servers_with, wait_until,
+};
 
 const LOCK: &str = "{s}lock";
 const FENCE: &str = "{s}fence";
@@ -95,4 +97,15 @@ fn a_slot_moves_while_the_threads_of_its_node_are_idle() {
         wait_state(&mut source, &["success"]);
         assert_eq!(owner(&mut target.connect(), LOCK).as_deref(), Some("alice"));
     });
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn the_log_warns_if_the_module_cannot_stop_a_migration() {
+    let renamed = |node: ServerBuilder| node.arg("io-threads", 2).config_line("rename-command CLIENT hidden");
+    let cluster = Cluster::builder(ServerKind::Valkey90).primaries(2).nodes(renamed).start();
+    let from = cluster.owner_index(LOCK);
+    begin_export(&cluster, from);
+    let log = cluster.node(from).log();
+    assert!(log.contains("CLIENT is renamed"), "{log}");
 }
