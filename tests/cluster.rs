@@ -47,21 +47,7 @@ fn assert_arrived(node: &Server, token: u64) {
 #[track_caller]
 fn migrate(cluster: &Cluster, from: usize) -> usize {
     let (slot, to) = (key_slot(LOCK.as_bytes()), (from + 1) % 3);
-    if cluster.node(from).kind().is_valkey() {
-        cmd!(
-            cluster.node(from).connect(),
-            "CLUSTER",
-            "MIGRATESLOTS",
-            "SLOTSRANGE",
-            slot,
-            slot,
-            "NODE",
-            cluster.id(to)
-        )
-        .ok();
-    } else {
-        cmd!(cluster.node(to).connect(), "CLUSTER", "MIGRATION", "IMPORT", slot, slot).no_err();
-    }
+    cluster.begin_atomic_move(slot, from, to);
     to
 }
 

@@ -25,9 +25,7 @@ fn start_threads(node: &Server) {
 }
 
 fn begin_export(cluster: &Cluster, from: usize) {
-    let (slot, target) = (key_slot(LOCK.as_bytes()), cluster.id(1 - from));
-    let mut source = cluster.node(from).connect();
-    cmd!(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target).ok();
+    cluster.begin_atomic_move(key_slot(LOCK.as_bytes()), from, 1 - from);
 }
 
 /// Waits until the latest migration is in one of these states, and returns it.

@@ -198,6 +198,17 @@ impl Cluster {
         }
     }
 
+    /// Starts an atomic slot migration, and does not wait for its end. Needs Valkey 9.0 or Redis 8.4.
+    #[track_caller]
+    pub fn begin_atomic_move(&self, slot: u16, from: usize, to: usize) {
+        if self.node(from).kind().is_valkey() {
+            let mut source = self.node(from).connect();
+            cmd!(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", self.id(to)).ok();
+        } else {
+            cmd!(self.node(to).connect(), "CLUSTER", "MIGRATION", "IMPORT", slot, slot).no_err();
+        }
+    }
+
     #[track_caller]
     fn join(&self) {
         for (index, node) in self.nodes.iter().enumerate() {
