@@ -1,7 +1,11 @@
 -- lockfence: checks every token and then runs the commands, or changes nothing.
--- KEYS: locks or fences. ARGV: "lock", "fence" or "advance"; the fences' expiry in ms, or an empty string;
--- a token for each key; for each command, the number of its words and the words.
-local mode, expiry = ARGV[1], ARGV[2]
+-- KEYS: the data keys, if they are declared; then the locks or fences.
+-- ARGV: the mode; in mode "advance" the fences' expiry in ms, else the number of data keys, or an empty string;
+-- a token for each lock or fence; for each command, the number of its words and the words.
+local mode = ARGV[1]
+local expiry = mode == 'advance' and ARGV[2] or ''
+local data_keys = mode ~= 'advance' and tonumber(ARGV[2]) or 0
+local fences = #KEYS - data_keys
 
 -- A fence on a server without the module is a string: this prefix and the highest token.
 local PLAIN = 'lockfence:'
@@ -24,6 +28,18 @@ local function quoted(text)
   return '"' .. printable .. '"'
 end
 
+-- A proxy that shards by key sends a script to the shard of its first key.
+local function elsewhere(fence)
+  return 'key ' .. quoted(KEYS[1]) .. ' is not on the shard of ' .. quoted(fence) ..
+    ': give them the same part in braces'
+end
+
+local function missing(fence)
+  if mode == 'find' then return 'CROSSSLOT ' .. elsewhere(fence) .. '; nothing was changed' end
+  local or_else = data_keys > 0 and ' (or, behind a proxy, ' .. elsewhere(fence) .. ')' or ''
+  return 'FENCED there is no lock or fence ' .. quoted(fence) .. or_else
+end
+
 -- Each check returns an error, or nil and the command that raises the fence, if it needs one.
 local function check_in_module(key, token)
   local highest = redis.pcall('FENCE.CHECK', key, token)
@@ -43,7 +59,7 @@ local function check_fence(key, token)
   if highest and tonumber(token) < tonumber(highest) then
     return 'FENCED token ' .. token .. ' is stale: fence ' .. quoted(key) .. ' is at ' .. highest
   elseif not highest and mode ~= 'advance' then
-    return 'FENCED there is no lock or fence ' .. quoted(key)
+    return missing(key)
   elseif not highest and kind ~= 'none' then
     return 'WRONGTYPE key ' .. quoted(key) .. ' holds other data than a fence'
   end
@@ -68,12 +84,25 @@ local function hash_tag(key)
   return tag ~= '' and tag or key
 end
 
+local function keys_of(words)
+  if not is_allowed('COMMAND', 'GETKEYS', unpack(words)) then return {words[2]} end
+  return ask('COMMAND', 'GETKEYS', unpack(words)) or {}
+end
+
+local function distinct_keys(commands)
+  local keys, seen = {}, {}
+  for _, words in ipairs(commands) do
+    for _, key in ipairs(keys_of(words)) do
+      if not seen[key] then keys[#keys + 1] = key end
+      seen[key] = true
+    end
+  end
+  return keys
+end
+
 -- Compares tags itself: after one command with keys in two slots, Valkey 9.1.0 fails the commands of all later scripts.
 local function check_slot(words)
-  local keys = {words[2]}
-  if is_allowed('COMMAND', 'GETKEYS', unpack(words)) then
-    keys = ask('COMMAND', 'GETKEYS', unpack(words)) or {}
-  end
+  local keys = keys_of(words)
   for _, key in ipairs(keys) do
     if hash_tag(key) ~= hash_tag(KEYS[1]) then
       return 'CROSSSLOT key ' .. quoted(key) .. ' is not in the slot of ' .. quoted(KEYS[1]) ..
@@ -108,14 +137,17 @@ end
 
 local raises = {}
 local check = mode == 'lock' and check_in_module or check_fence
-for index, key in ipairs(KEYS) do
+for index = 1, fences do
+  local key = KEYS[data_keys + index]
   local failure, raise = check(key, ARGV[2 + index])
+  -- Mode "keys" has raised the fence, so a lower one is a stray copy on another shard.
+  if raise and mode == 'find' then failure = missing(key) end
   if failure then return redis.error_reply(failure) end
   raises[#raises + 1] = raise
 end
 
 local commands = {}
-local at = 3 + #KEYS
+local at = 3 + fences
 local has_slots = at <= #ARGV and is_cluster()
 while at <= #ARGV do
   local count = tonumber(ARGV[at])
@@ -134,13 +166,16 @@ for _, raise in ipairs(raises) do
   if error_of(reply) then return reply end
 end
 
+if mode == 'keys' then return distinct_keys(commands) end
+
 local replies = {}
 for index, words in ipairs(commands) do
   replies[index] = redis.pcall(unpack(words))
   local failure = error_of(replies[index])
+  if failure and index == 1 then return redis.error_reply(failure) end
   if failure then
-    local place = index > 1 and ' (command ' .. index .. ' of the transaction; those before it have run)' or ''
-    return redis.error_reply(failure .. place)
+    local place = ' (command ' .. index .. ' of the transaction; those before it have run)'
+    return redis.error_reply('PARTIAL ' .. index .. ' ' .. failure .. place)
   end
 end
 return replies

@@ -1,0 +1,69 @@
+"""The transaction script by itself, without a library."""
+
+import subprocess
+
+import pytest
+import redis
+from topologies import connect
+from worker import HERE, ROOT
+
+SCRIPT = (HERE / "shared/transaction.lua").read_text()
+
+
+def run(server, keys, mode, option, tokens, *commands):
+    words = [word for command in commands for word in (len(command.split()), *command.split())]
+    return connect(server).eval(SCRIPT, len(keys), *keys, mode, option, *tokens, *words)
+
+
+def rejected(pattern):
+    return pytest.raises(redis.RedisError, match=pattern)
+
+
+@pytest.fixture(params=["plain", "with_module"])
+def server(request):
+    """A server whose fence `f` is at 5."""
+    server = request.getfixturevalue(request.param)
+    if request.param == "plain":
+        run(server, ["f"], "advance", "", [5])
+    else:
+        connect(server).execute_command("FENCE.ADVANCE", "f", 5)
+    return server
+
+
+def test_every_library_has_this_script():
+    subprocess.run([ROOT / "scripts/share-script", "--check"], check=True)
+
+
+def test_only_an_error_after_other_commands_is_partial(server):
+    connect(server).set("text", "a")
+    with rejected(r"^WRONGTYPE [^(]*$"):
+        run(server, ["f"], "fence", "", [5], "LPUSH text 1", "INCR n")
+    with rejected(r"^PARTIAL 2 WRONGTYPE .*\(command 2 of the transaction"):
+        run(server, ["f"], "fence", "", [5], "INCR n", "LPUSH text 1", "INCR n")
+    assert connect(server).get("n") == "1"
+
+
+def test_data_keys_come_before_the_fences(server):
+    assert run(server, ["a", "b", "f"], "fence", 2, [5], "INCR a", "DECR b") == [1, -1]
+    with rejected("^FENCED token 4 is stale"):
+        run(server, ["a", "f"], "fence", 1, [4], "INCR a")
+    with rejected('^FENCED there is no lock or fence "g".*proxy'):
+        run(server, ["a", "f", "g"], "fence", 1, [5, 5], "INCR a")
+    assert connect(server).get("a") == "1"
+
+
+def test_mode_keys_names_the_keys_and_runs_nothing(server):
+    commands = ["MSET a 1 b 2", "PUBLISH channel text", "BITOP AND c a b"]
+    assert run(server, ["f"], "keys", "", [5], *commands) == ["a", "b", "c"]
+    assert connect(server).keys() == ["f"]
+    with rejected("^FENCED"):
+        run(server, ["f"], "keys", "", [4], *commands)
+
+
+def test_mode_find_needs_the_fence_at_its_token(server):
+    for fence, token in [("g", 5), ("f", 6)]:
+        with rejected(f'key "a" is not on the shard of "{fence}"'):
+            run(server, ["a", fence], "find", 1, [token])
+    assert run(server, ["a", "f"], "find", 1, [5]) == []
+    with rejected("^FENCED"):
+        run(server, ["a", "f"], "find", 1, [4])
