@@ -1,37 +1,41 @@
-// Uses the Node library as a test tells it: worker.mjs node-redis|ioredis topology port…
+// Uses the Node library as a test tells it: worker.mjs node-redis|ioredis topology [host:]port…
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
 
 const require = createRequire(new URL('../../node/package.json', import.meta.url));
 const { Lockfence } = require('lockfence');
 
-const host = '127.0.0.1';
-const [library, kind, ...ports] = process.argv.slice(2);
-const nodes = ports.map((port) => ({ host, port: Number(port) }));
+const [library, kind, ...lockServers] = process.argv.slice(2);
 const driver = require(library === 'ioredis' ? 'ioredis' : 'redis');
 const ignore = () => {};
 
 const factories = {
   ioredis: {
-    single: (node) => new driver.Redis(node),
-    sentinel: () => new driver.Redis({ name: 'main', sentinels: nodes, sentinelCommandTimeout: 1000 }),
-    cluster: () => new driver.Cluster(nodes),
+    single: ([node]) => new driver.Redis(node),
+    sentinel: (nodes) => new driver.Redis({ name: 'main', sentinels: nodes, sentinelCommandTimeout: 1000 }),
+    cluster: (nodes) => new driver.Cluster(nodes),
   },
   'node-redis': {
-    single: (socket) => driver.createClient({ socket }),
-    sentinel: () => driver.createSentinel({ name: 'main', sentinelRootNodes: nodes }),
-    cluster: () => driver.createCluster({ rootNodes: nodes.map((socket) => ({ socket })) }),
+    single: ([socket]) => driver.createClient({ socket }),
+    sentinel: (nodes) => driver.createSentinel({ name: 'main', sentinelRootNodes: nodes }),
+    cluster: (nodes) => driver.createCluster({ rootNodes: nodes.map((socket) => ({ socket })) }),
   },
 };
 
-async function connect(topology, node) {
-  if (topology === 'quorum') return Promise.all(nodes.map((each) => connect('single', each)));
-  const client = factories[library][topology](node).on('error', ignore);
+function address(server) {
+  const [port, host = '127.0.0.1'] = String(server).split(':').reverse();
+  return { host, port: Number(port) };
+}
+
+async function connect(topology, servers) {
+  if (topology === 'quorum') return Promise.all(servers.map((each) => connect('single', [each])));
+  const client = factories[library][topology](servers.map(address)).on('error', ignore);
   if (library === 'node-redis') await client.connect();
   return client;
 }
 
-const locks = new Lockfence(await connect(kind, nodes[0]), { holder: library });
+const minReplicas = Number(process.env.MIN_REPLICAS ?? 0);
+const locks = new Lockfence(await connect(kind, lockServers), { holder: library, minReplicas });
 const dataClients = {};
 let lock;
 let writer;
@@ -56,9 +60,9 @@ const requests = {
     writer.transaction((tx) => {
       for (const command of commands) tx.call(...command);
     }),
-  async fence({ port, expiry }) {
-    dataClients[port] ??= await connect('single', { host, port });
-    writer = await lock.fence(dataClients[port], { expiry });
+  async fence({ port, topology = 'single', servers = [port], expiry }) {
+    dataClients[servers] ??= await connect(topology, servers);
+    writer = await lock.fence(dataClients[servers], { expiry });
   },
   async begin({ url, fenced }) {
     if (!sql) {

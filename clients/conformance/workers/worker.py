@@ -1,8 +1,9 @@
-"""Uses the Python library as a test tells it: worker.py threads|asyncio topology port…"""
+"""Uses the Python library as a test tells it: worker.py threads|asyncio topology [host:]port…"""
 
 import asyncio
 import inspect
 import json
+import os
 import sys
 from functools import cache
 
@@ -14,22 +15,24 @@ import lockfence
 import lockfence.asyncio
 
 HOST = "127.0.0.1"
-library, kind, *ports = sys.argv[1:]
+library, topology, *servers = sys.argv[1:]
 is_async = library == "asyncio"
 driver = redis.asyncio if is_async else redis
 
 
+def address(server):
+    host, _, port = str(server).rpartition(":")
+    return host or HOST, int(port)
+
+
 @cache
-def client(port):
-    return driver.Redis(host=HOST, port=int(port))
-
-
-def connect():
-    if kind == "sentinel":
-        return driver.Sentinel([(HOST, int(port)) for port in ports], socket_timeout=5).master_for("main")
-    if kind == "cluster":
-        return driver.RedisCluster(host=HOST, port=int(ports[0]))
-    return [client(port) for port in ports] if kind == "quorum" else client(ports[0])
+def connect(topology, *servers):
+    if topology == "quorum":
+        return [connect("single", server) for server in servers]
+    if topology == "sentinel":
+        return driver.Sentinel([address(server) for server in servers], socket_timeout=5).master_for("main")
+    host, port = address(servers[0])
+    return (driver.RedisCluster if topology == "cluster" else driver.Redis)(host=host, port=port)
 
 
 async def done(result):
@@ -43,7 +46,9 @@ def seconds(ms):
 
 class Worker:
     def __init__(self):
-        self.locks = (lockfence.asyncio if is_async else lockfence).Lockfence(connect(), holder=library)
+        api = lockfence.asyncio if is_async else lockfence
+        min_replicas = int(os.environ.get("MIN_REPLICAS", 0))
+        self.locks = api.Lockfence(connect(topology, *servers), holder=library, min_replicas=min_replicas)
         self.lock = self.writer = self.sql = None
 
     async def take(self, make, name, ttl=30_000, wait=None, hold_at_least=0, **mode):
@@ -76,8 +81,9 @@ class Worker:
         info = await done(self.locks.info(name))
         return info and info.holder
 
-    async def fence(self, port, expiry=None):
-        self.writer = await done(self.lock.fence(client(port), expiry=seconds(expiry)))
+    async def fence(self, port=None, topology="single", servers=None, expiry=None):
+        data = connect(topology, *(servers or [port]))
+        self.writer = await done(self.lock.fence(data, expiry=seconds(expiry)))
 
     def write(self, key, value):
         return self.writer.write(key, value)

@@ -1,5 +1,6 @@
 //! Uses the Rust library as a test tells it. `clients/conformance/README.md` describes the requests.
 
+use std::collections::HashMap;
 use std::time::Duration;
 use std::{env, io};
 
@@ -23,6 +24,8 @@ struct Arguments {
     value: String,
     commands: Vec<Vec<String>>,
     port: u16,
+    topology: String,
+    servers: Vec<String>,
     expiry: Option<u64>,
     text: String,
 }
@@ -45,14 +48,6 @@ impl Arguments {
         }
         if self.shared { options.shared() } else { options }
     }
-
-    fn data_server(&self) -> Result<DataServer> {
-        let server = DataServer::from(&redis::Client::open(("127.0.0.1", self.port))?);
-        Ok(match self.expiry {
-            Some(ms) => server.fence_expiry(Duration::from_millis(ms)),
-            None => server,
-        })
-    }
 }
 
 enum Taken {
@@ -64,6 +59,7 @@ struct Worker {
     locks: Lockfence,
     taken: Option<Taken>,
     fence: Option<Fenced>,
+    data_clients: HashMap<Vec<String>, Lockfence>,
 }
 
 impl Worker {
@@ -92,9 +88,10 @@ impl Worker {
                 Taken::Several(group) => group.is_held(),
             })),
             "fence" => {
+                let data = self.data_server(&with)?;
                 self.fence = Some(match self.taken()? {
-                    Taken::One(held) => held.fence(with.data_server()?).await?,
-                    Taken::Several(group) => group.fence(with.data_server()?).await?,
+                    Taken::One(held) => held.fence(data).await?,
+                    Taken::Several(group) => group.fence(data).await?,
                 });
                 Ok(Value::Null)
             }
@@ -103,6 +100,21 @@ impl Worker {
             "holder" => Ok(json!(self.locks.info(&with.name).await?.map(|info| info.holder.to_string()))),
             _ => Err(format!("unknown request {request}").into()),
         }
+    }
+
+    fn data_server(&mut self, with: &Arguments) -> Result<DataServer> {
+        let server = if with.servers.is_empty() {
+            DataServer::from(&redis::Client::open(("127.0.0.1", with.port))?)
+        } else {
+            if !self.data_clients.contains_key(&with.servers) {
+                self.data_clients.insert(with.servers.clone(), connect(&with.topology, &with.servers, 0)?);
+            }
+            DataServer::from(&self.data_clients[&with.servers])
+        };
+        Ok(match with.expiry {
+            Some(ms) => server.fence_expiry(Duration::from_millis(ms)),
+            None => server,
+        })
     }
 
     fn keep(&mut self, held: Held) -> Value {
@@ -147,11 +159,12 @@ fn name_of(error: Option<&Error>) -> &'static str {
     }
 }
 
-fn connect() -> Result<Lockfence> {
-    let kind = env::args().nth(1).ok_or("usage: lockfence-conformance topology port ...")?;
-    let hosts: Vec<_> = env::args().skip(2).map(|port| format!("127.0.0.1:{port}")).collect();
-    let builder = Lockfence::builder().name("rust");
-    let builder = match kind.as_str() {
+fn connect(topology: &str, servers: &[String], min_replicas: u32) -> Result<Lockfence> {
+    let with_host =
+        |server: &String| if server.contains(':') { server.clone() } else { format!("127.0.0.1:{server}") };
+    let hosts: Vec<_> = servers.iter().map(with_host).collect();
+    let builder = Lockfence::builder().name("rust").min_replicas(min_replicas);
+    let builder = match topology {
         "sentinel" => builder.node(format!("redis+sentinel://{}/main", hosts.join(","))),
         "cluster" => builder.node(format!("redis+cluster://{}", hosts.join(","))),
         _ => hosts.iter().fold(builder, |builder, host| builder.node(format!("redis://{host}"))),
@@ -161,7 +174,11 @@ fn connect() -> Result<Lockfence> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let mut worker = Worker { locks: connect()?, taken: None, fence: None };
+    let topology = env::args().nth(1).ok_or("usage: lockfence-conformance topology [host:]port ...")?;
+    let servers: Vec<_> = env::args().skip(2).collect();
+    let min_replicas = env::var("MIN_REPLICAS").map_or(Ok(0), |count| count.parse())?;
+    let locks = connect(&topology, &servers, min_replicas)?;
+    let mut worker = Worker { locks, taken: None, fence: None, data_clients: HashMap::new() };
     for line in io::stdin().lines() {
         let (request, arguments): (String, Arguments) = serde_json::from_str(&line?)?;
         let reply = match worker.serve(&request, arguments).await {
