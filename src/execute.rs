@@ -2,15 +2,14 @@
 
 use std::ffi::c_void;
 
-use lockfence_core::clock::{Instant, Now};
+use lockfence_core::clock::Now;
 use lockfence_core::codec::Changes;
 use lockfence_core::idle_schedule::ScheduledTick;
 use lockfence_core::incidents::Client;
 use lockfence_core::lock::Lock;
 use lockfence_core::notice::Notice;
-use lockfence_core::owner::OwnerName;
-use lockfence_core::queue::{Answer, Outcome, Waiter};
-use lockfence_core::transaction::Transaction;
+use lockfence_core::queue::{Answer, Outcome};
+use lockfence_core::transaction::{Transaction, next_check};
 use redis_module::raw;
 
 use crate::ffi::{AbortOnPanic, BlockedClient, Ctx, Key, REPLAYS, ServerStr, api, guard, server_flags};
@@ -83,26 +82,13 @@ fn transact<R>(
     if has_queue {
         let soonest = now.mono.plus_ms(MIN_RECHECK_MS);
         queues.settle(db, name, answers, |first| {
-            next_check(Some(lock), first, now.mono, quarantine_ends).max(soonest)
+            next_check(Some(lock), first, now.mono).max(quarantine_ends).max(soonest)
         });
     }
     if !changes.is_empty() {
         state.schedule_idle_check(db, name, lock, now);
     }
     result
-}
-
-/// When to check the queue if no command comes: when enough leases have expired for its first waiter, and the quarantine
-/// has ended. At once if it holds the lock in another mode: then it gets an error.
-pub(crate) fn next_check(
-    lock: Option<&Lock>,
-    first: &Waiter<BlockedClient>,
-    now: Instant,
-    quarantine_ends: Instant,
-) -> Instant {
-    let holds = |lock: &&Lock| lock.live_holder(OwnerName::new(&first.owner), now).is_some();
-    let fits_from = lock.filter(|lock| !holds(lock)).map_or(now, |lock| lock.fits_from(first.mode, now));
-    fits_from.max(quarantine_ends)
 }
 
 /// Removes a TTL that was set with EXPIRE: it must not end a later lease.

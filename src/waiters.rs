@@ -8,13 +8,13 @@ use std::ffi::{c_int, c_void};
 use std::rc::Rc;
 
 use lockfence_core::clock::Instant;
-use lockfence_core::queue::{Answer, Contention, Outcome, Waiter};
+use lockfence_core::queue::{Answer, Contention, Outcome, Place, Request, Waiter};
 use lockfence_core::request::{Acquire, Wait};
-use lockfence_core::transaction::contention;
-use lockfence_core::wait_queues::{Capacity, DbKey};
+use lockfence_core::transaction::{contention, next_check};
+use lockfence_core::wait_queues::{Capacity, DbKey, Departure};
 use redis_module::raw;
 
-use crate::ffi::{BlockedClient, Callbacks, Ctx, Key, guard};
+use crate::ffi::{BlockedClient, Callbacks, Ctx, Key, ServerStr, guard};
 use crate::records::{Value, value};
 use crate::reply::{self, Failure};
 use crate::state::{self, PendingGrant, ReplyData, State};
@@ -44,19 +44,42 @@ fn is_grant(grant: &PendingGrant, key: &DbKey, token: u64) -> bool {
     (grant.token, grant.db, &grant.name) == (token, key.db, &key.name)
 }
 
-/// Blocks the client of this command until it gets the lock `name`. `Ok(false)` if the server cannot block it.
-pub(crate) fn enqueue(
-    ctx: Ctx,
-    name: &[u8],
-    request: &Acquire<'_>,
-    next_check: impl FnOnce(&Waiter<BlockedClient>) -> Instant,
-) -> Result<bool, Failure> {
+/// Queues a request that was not granted: blocks its client, or only keeps its place and replies at once.
+pub(crate) fn enqueue(ctx: Ctx, name: ServerStr<'_>, request: &Acquire<'_>) -> Result<(), Failure> {
     let (now, db) = (clock::now().mono, ctx.db());
     state::with(|state| {
         let capacity =
             Capacity { all: state.config.max_waiters, per_lock: state.config.max_waiters_per_lock };
-        state.queues.check_capacity(db, name, capacity).inspect_err(|_| state.stats.queue_full += 1)
+        let admitted = state.queues.check_capacity(db, name.bytes(), request, capacity);
+        admitted.inspect_err(|_| state.stats.queue_full += 1)
     })?;
+    let blocked = request.wait.and_then(|wait| block(ctx, request, wait, now));
+    let is_blocked = blocked.is_some();
+    let place = request.keep_ms.map(|ms| Place { ends: now.plus_ms(ms.into()), client_id: ctx.client_id() });
+    let mut key = Key::to_inspect(ctx, name);
+    let lock = if let Value::Lock(record) = value(&mut key) { Some(record.lock()) } else { None };
+    state::with(|state| {
+        if !is_blocked && place.is_none() {
+            state.stats.refused += 1;
+            return;
+        }
+        let requests = blocked.into_iter().collect();
+        let waiter =
+            Waiter { owner: request.owner.bytes().into(), mode: request.mode, since: now, place, requests };
+        let quarantine_ends = state.quarantine_ends;
+        let next_check = |first: &Waiter<_>| next_check(lock, first, now).max(quarantine_ends);
+        state.queues.enqueue(db, name.bytes(), waiter, next_check);
+    });
+    if !is_blocked {
+        let found = state::with(|state| contention(lock, state.queues.queue(db, name.bytes()), now));
+        reply::not_granted(ctx, &found, request.with_info);
+    }
+    timer::arm(ctx);
+    Ok(())
+}
+
+/// Blocks the client of this command. `None` if the server cannot block it.
+fn block(ctx: Ctx, request: &Acquire<'_>, wait: Wait, now: Instant) -> Option<Request<BlockedClient>> {
     let can_unblock = state::with(|state| !state.ignores_client_unblock);
     let callbacks = Callbacks {
         reply: Some(reply_callback),
@@ -64,24 +87,17 @@ pub(crate) fn enqueue(
         free: Some(free_reply_data),
         disconnect: Some(disconnected),
     };
-    let Some(handle) = BlockedClient::new(ctx, callbacks) else { return Ok(false) };
-    let waiter = Waiter {
-        owner: request.owner.bytes().into(),
+    Some(Request {
+        handle: BlockedClient::new(ctx, callbacks)?,
         ttl: request.ttl,
-        mode: request.mode,
         min_token: request.min_token,
         with_info: request.with_info,
-        since: now,
-        until: match request.wait {
-            Some(Wait::Ms(ms)) => Some(now.plus_ms(ms)),
-            Some(Wait::Forever) | None => None,
+        until: match wait {
+            Wait::Ms(ms) => Some(now.plus_ms(ms)),
+            Wait::Forever => None,
         },
         client_id: ctx.client_id(),
-        handle,
-    };
-    state::with(|state| state.queues.enqueue(db, name, waiter, next_check));
-    timer::arm(ctx);
-    Ok(true)
+    })
 }
 
 /// Answers clients that waited for a lock. They have left the queue already.
@@ -91,39 +107,59 @@ pub(crate) fn answer(db: u32, name: &[u8], answers: Vec<Answer<BlockedClient>>, 
     }
     let key = DbKey { db, name: name.into() };
     for Answer { waiter, outcome, .. } in answers {
-        if let Outcome::Granted(grant) = &outcome {
-            state::with(|state| {
+        match &outcome {
+            Outcome::Granted(grant) => state::with(|state| {
                 state.stats.waits.record(now.since_us(waiter.since));
-                add_pending_grant(state, &key, &waiter.owner, grant.token.get());
-            });
+                add_pending_grant(state, &key, &waiter, grant.token.get());
+            }),
+            Outcome::NotGranted(_) => count_lost_place(&waiter, now),
+            _ => {}
         }
-        send(&waiter, outcome, &key);
+        waiter.requests.iter().for_each(|request| send(request, outcome.clone(), &key));
     }
 }
 
-/// One grant can answer several requests of its owner. Their answers are adjacent.
-fn add_pending_grant(state: &mut State, key: &DbKey, owner: &[u8], token: u64) {
+/// One grant can answer several waiters of its owner. Their answers are adjacent.
+fn add_pending_grant(state: &mut State, key: &DbKey, waiter: &Waiter<BlockedClient>, token: u64) {
+    let replies = waiter.requests.len();
     let last = state.pending_grants.back_mut();
     if let Some(last) = last.filter(|last| is_grant(last, key, token)) {
-        last.replies_left += 1;
+        last.replies_left += replies;
         return;
     }
     state.stats.handovers += 1;
-    state.pending_grants.push_back(PendingGrant {
-        db: key.db,
-        name: Rc::clone(&key.name),
-        owner: owner.into(),
-        token,
-        replies_left: 1,
-        release_at: None,
+    // A reserved lock is granted by the reply to the running command.
+    if replies > 0 {
+        state.pending_grants.push_back(PendingGrant {
+            db: key.db,
+            name: Rc::clone(&key.name),
+            owner: waiter.owner.clone(),
+            token,
+            replies_left: replies,
+            release_at: None,
+        });
+    }
+}
+
+fn send(request: &Request<BlockedClient>, outcome: Outcome, key: &DbKey) {
+    outbox::send(
+        request.handle,
+        Box::new(ReplyData { outcome, with_info: request.with_info, key: key.clone() }),
+    );
+}
+
+fn count_timeout(waiter: &Waiter<BlockedClient>, now: Instant) {
+    state::with(|state| {
+        state.stats.timeouts += 1;
+        state.stats.waits.record(now.since_us(waiter.since));
     });
 }
 
-fn send(waiter: &Waiter<BlockedClient>, outcome: Outcome, key: &DbKey) {
-    outbox::send(
-        waiter.handle,
-        Box::new(ReplyData { outcome, with_info: waiter.with_info, key: key.clone() }),
-    );
+/// A place that ends without a grant counts as one timeout, because the timeouts of its requests do not count.
+fn count_lost_place(waiter: &Waiter<BlockedClient>, now: Instant) {
+    if waiter.place.is_some() {
+        count_timeout(waiter, now);
+    }
 }
 
 /// The owner got its token on another connection: the grant must not be released.
@@ -141,7 +177,8 @@ pub(crate) fn cancel_waits(db: u32, name: &[u8], outcome: &Outcome) {
     }
     state::with(|state| state.stats.lost += taken.len() as u64);
     let key = DbKey { db, name: name.into() };
-    taken.iter().for_each(|waiter| send(waiter, outcome.clone(), &key));
+    let requests = taken.iter().flat_map(|waiter| &waiter.requests);
+    requests.for_each(|request| send(request, outcome.clone(), &key));
 }
 
 /// The same for all locks of one database, or of the whole server.
@@ -151,32 +188,25 @@ pub(crate) fn cancel_all_waits(db: Option<u32>, outcome: &Outcome) {
     }
 }
 
-/// Ends the wait of the next client that has timed out. `false` if there is none.
+/// Ends the next request that has timed out, or the next place that has expired. `false` if there is none.
 pub(crate) fn time_out_next(ctx: Ctx, now: Instant) -> bool {
-    let Some(handle) = state::with(|state| state.queues.next_timed_out(now)) else { return false };
-    if let Some((key, waiter)) = remove_waiter(handle, now) {
-        state::with(|state| {
-            state.stats.timeouts += 1;
-            state.stats.waits.record(now.since_us(waiter.since));
-        });
-        send(&waiter, not_granted(ctx, &key, &waiter, now), &key);
+    let Some((key, departure)) = state::with(|state| state.queues.take_timed_out(now)) else { return false };
+    let requests = match departure {
+        Departure::Request(request) => vec![request],
+        Departure::Waiter(waiter) => {
+            count_timeout(&waiter, now);
+            waiter.requests
+        }
+    };
+    for request in &requests {
+        send(request, not_granted(ctx, &key, request, now), &key);
     }
     true
 }
 
-/// Removes a waiter from its queue, and schedules a check: the next one may fit now (a reader behind a writer that gave
-/// up).
-fn remove_waiter(handle: BlockedClient, now: Instant) -> Option<(DbKey, Waiter<BlockedClient>)> {
-    state::with(|state| {
-        let (key, waiter) = state.queues.remove(handle)?;
-        state.queues.schedule_check(key.db, &key.name, Some(now));
-        Some((key, waiter))
-    })
-}
-
-/// The answer to a waiter that timed out. Only WITHINFO needs to know who holds the lock.
-fn not_granted(ctx: Ctx, at: &DbKey, waiter: &Waiter<BlockedClient>, now: Instant) -> Outcome {
-    if !waiter.with_info {
+/// The answer to a request that timed out. Only WITHINFO needs to know who holds the lock.
+fn not_granted(ctx: Ctx, at: &DbKey, request: &Request<BlockedClient>, now: Instant) -> Outcome {
+    if !request.with_info {
         return Outcome::NotGranted(Contention::default());
     }
     let before = ctx.db();
@@ -208,7 +238,7 @@ unsafe extern "C" fn reply_callback(
     raw::REDISMODULE_OK as c_int
 }
 
-/// CLIENT UNBLOCK: the wait ends as if it had timed out, unless it has an answer already.
+/// CLIENT UNBLOCK: the request ends as if it had timed out, unless it has an answer already. Its place ends with it.
 unsafe extern "C" fn unblocked(
     ctx: *mut raw::RedisModuleCtx,
     _argv: *mut *mut raw::RedisModuleString,
@@ -218,9 +248,17 @@ unsafe extern "C" fn unblocked(
         // SAFETY: the server passes a context.
         let ctx = unsafe { Ctx::new(ctx) };
         let (handle, now) = (BlockedClient::of(ctx), clock::now().mono);
-        if let Some((key, waiter)) = remove_waiter(handle, now) {
-            reply::outcome(ctx, &not_granted(ctx, &key, &waiter, now), waiter.with_info, &key.name);
-            handle.forget();
+        if let Some((key, waiter)) = state::with(|state| state.queues.withdraw(handle, now)) {
+            count_lost_place(&waiter, now);
+            for request in &waiter.requests {
+                let outcome = not_granted(ctx, &key, request, now);
+                if request.handle == handle {
+                    reply::outcome(ctx, &outcome, request.with_info, &key.name);
+                    handle.forget();
+                } else {
+                    send(request, outcome, &key);
+                }
+            }
             timer::arm(ctx);
         } else if let Some(data) = outbox::find(handle) {
             data.reply(ctx);
@@ -253,9 +291,12 @@ unsafe extern "C" fn disconnected(ctx: *mut raw::RedisModuleCtx, client: *mut ra
     guard(|| {
         // SAFETY: the server passes a context and the client that disconnected.
         let (ctx, handle) = unsafe { (Ctx::new(ctx), BlockedClient::from_raw(client)) };
-        if remove_waiter(handle, clock::now().mono).is_some() {
-            handle.forget();
-            timer::arm(ctx);
+        let now = clock::now().mono;
+        let Some((_, departure)) = state::with(|state| state.queues.disconnect(handle, now)) else { return };
+        if let Departure::Waiter(waiter) = departure {
+            count_lost_place(&waiter, now);
         }
+        handle.forget();
+        timer::arm(ctx);
     });
 }

@@ -26,6 +26,7 @@ mod first_release;
 mod incomplete;
 mod info;
 mod io_threads;
+mod keep;
 mod keyspace;
 mod locks;
 mod memory;

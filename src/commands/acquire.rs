@@ -1,14 +1,13 @@
-//! `LOCK.ACQUIRE lock owner ttl-ms [WAIT timeout-ms] [SHARED | LIMIT n] [MINTOKEN t] [WITHINFO]`
+//! `LOCK.ACQUIRE lock owner ttl-ms [WAIT timeout-ms] [KEEP keep-ms] [SHARED | LIMIT n] [MINTOKEN t] [WITHINFO]`
 
 use lockfence_core::request::Acquire;
 use redis_module::raw;
 
 use super::{LOCK, MINTOKEN, OWNER, TTL, entry, require_complete_primary};
-use crate::execute::{next_check, with_lock};
-use crate::ffi::{Arg, Call, Command, Ctx, Key, Keys, ServerStr};
-use crate::records::{Value, value};
+use crate::execute::with_lock;
+use crate::ffi::{Arg, Call, Command, Keys};
 use crate::reply::{self, Failure};
-use crate::{clock, state, waiters, warnings};
+use crate::{state, waiters, warnings};
 
 pub(super) const COMMAND: Command = Command {
     name: c"lock.acquire",
@@ -21,6 +20,7 @@ pub(super) const COMMAND: Command = Command {
         OWNER,
         TTL,
         Arg::number(c"timeout-ms").after(c"WAIT").optional(),
+        Arg::number(c"keep-ms").after(c"KEEP").optional(),
         Arg::one_of(c"mode", &[Arg::word(c"shared", c"SHARED"), Arg::number(c"n").after(c"LIMIT")])
             .optional(),
         MINTOKEN,
@@ -54,20 +54,11 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
             }
             reply::granted(call.ctx, grant, request.with_info);
         }
+        Err(_) if request.queues() => waiters::enqueue(call.ctx, call.key(), &request)?,
         Err(contention) => {
-            if request.wait.is_none() || !wait_in_queue(call.ctx, call.key(), &request)? {
-                state::with(|state| state.stats.refused += 1);
-                reply::not_granted(call.ctx, &contention, request.with_info);
-            }
+            state::with(|state| state.stats.refused += 1);
+            reply::not_granted(call.ctx, &contention, request.with_info);
         }
     }
     Ok(())
-}
-
-/// Blocks the client until it gets the lock. `Ok(false)` if the server cannot block it.
-fn wait_in_queue(ctx: Ctx, name: ServerStr<'_>, request: &Acquire<'_>) -> Result<bool, Failure> {
-    let (now, mut key) = (clock::now().mono, Key::to_inspect(ctx, name));
-    let quarantine_ends = state::with(|state| state.quarantine_ends);
-    let lock = if let Value::Lock(record) = value(&mut key) { Some(record.lock()) } else { None };
-    waiters::enqueue(ctx, name.bytes(), request, |first| next_check(lock, first, now, quarantine_ends))
 }

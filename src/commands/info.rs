@@ -100,12 +100,16 @@ fn waiters(ctx: Ctx, queue: Option<&Queue<BlockedClient>>, count: usize, now: In
     ctx.reply_bytes(b"waiter-list");
     ctx.reply_array(listed.len());
     for waiter in listed {
+        // Of a place that has blocked requests, the latest one is shown.
+        let blocked = waiter.requests.last().map(|request| (request.until, request.client_id));
+        let place = waiter.place.map(|place| (Some(place.ends), place.client_id));
+        let (until, client_id) = blocked.or(place).unwrap_or_default();
         let fields = [
             ("owner", (&*waiter.owner).into()),
             ("mode", waiter.mode.name().into()),
             ("waited-ms", now.since_ms(waiter.since).into()),
-            ("left-ms", waiter.until.map(|until| until.left_ms(now)).into()),
-            ("client-id", waiter.client_id.into()),
+            ("left-ms", until.map(|until| until.left_ms(now)).into()),
+            ("client-id", client_id.into()),
         ];
         reply::map(ctx, &fields);
     }

@@ -9,6 +9,9 @@ pub const TOKEN_MAX: u64 = (1 << 53) - 1;
 /// Longest lease and longest WAIT, in ms: 365 days.
 pub const TTL_MS_MAX: u64 = 365 * 24 * 60 * 60 * 1000;
 
+/// Longest `KEEP`, in ms: the place of a client that has vanished stops its queue for that long.
+pub const KEEP_MS_MAX: u64 = 60_000;
+
 /// `lockfence.min-ttl-ms`: default.
 pub const MIN_TTL_MS_DEFAULT: u64 = 1;
 

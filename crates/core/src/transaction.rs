@@ -14,7 +14,7 @@ use crate::limits;
 use crate::lock::{Holder, Lock};
 use crate::notice::Notice;
 use crate::owner::OwnerName;
-use crate::queue::{Answer, Contention, Grant, Outcome, Queue, WaiterId};
+use crate::queue::{Answer, Contention, Grant, Outcome, Queue, Waiter, WaiterId};
 use crate::request::{Acquire, Break};
 use crate::token::Issuer;
 
@@ -39,12 +39,15 @@ pub struct Transaction<'t, H> {
 
 impl<H> Transaction<'_, H> {
     /// LOCK.ACQUIRE. `None` if another owner has the lock or is ahead in the queue, or the quarantine has not ended: then the
-    /// caller may queue the request.
+    /// caller may queue the request, or renew its place.
     ///
     /// # Errors
     /// The request is refused.
     pub fn acquire(&mut self, request: &Acquire<'_>) -> Result<Option<Grant>, Refusal> {
-        self.serve_queue();
+        if self.queue.is_some() {
+            self.end_expired_place(request.owner.bytes(), request.mode);
+            self.serve_queue();
+        }
         self.issuer.check_min_token(request.min_token, self.lock.counter(), self.now)?;
         let owner = OwnerName::new(request.owner.bytes());
         if self.lock.live_holder(owner, self.now.mono).is_none() {
@@ -53,16 +56,40 @@ impl<H> Transaction<'_, H> {
             }
             if self.now.mono < self.quarantine_ends {
                 let left_ms = self.quarantine_ends.left_ms(self.now.mono);
-                return if request.wait.is_some() { Ok(None) } else { Err(Refusal::Quarantine { left_ms }) };
+                return if request.queues() { Ok(None) } else { Err(Refusal::Quarantine { left_ms }) };
             }
             if self.queue.as_ref().is_some_and(|queue| !queue.is_empty()) {
-                return Ok(None);
+                return self.take_reservation(request);
             }
         }
         self.grant(owner, request.ttl, request.mode, request.min_token).map(Some)
     }
 
-    /// LOCK.RELEASE: whether `owner` held the lock. Its waiting requests are withdrawn, and the next in the queue is granted.
+    /// Grants a lock that the request fits, if it is reserved for this owner.
+    #[cold]
+    fn take_reservation(&mut self, request: &Acquire<'_>) -> Result<Option<Grant>, Refusal> {
+        let owner = request.owner.bytes();
+        let Some(queue) = self.queue.as_deref() else { return Ok(None) };
+        let Some((id, waiter)) = queue.place_of(owner, request.mode) else { return Ok(None) };
+        let is_first = queue.front().is_some_and(|front| core::ptr::eq(front, waiter));
+        if !is_first || waiter.absent_until().is_none() {
+            return Ok(None);
+        }
+        let grant = self.grant(OwnerName::new(owner), request.ttl, request.mode, request.min_token)?;
+        self.answer(&[id], &Outcome::Granted(grant));
+        self.serve_queue();
+        Ok(Some(grant))
+    }
+
+    /// Ends the owner's place if its time has passed: the timer may be late.
+    fn end_expired_place(&mut self, owner: &[u8], mode: Mode) {
+        let place = self.queue.as_deref().and_then(|queue| queue.place_of(owner, mode));
+        if let Some((id, _)) = place.filter(|(_, waiter)| waiter.has_expired(self.now.mono)) {
+            self.dismiss(&[id]);
+        }
+    }
+
+    /// LOCK.RELEASE: whether `owner` held the lock. It leaves the queue, and the next in the queue is granted.
     pub fn release(&mut self, owner: Owner<'_>) -> bool {
         let (name, at) = (OwnerName::new(owner.bytes()), self.now.mono);
         let held_us = self.lock.live_holder(name, at).map(|holder| at.since_us(holder.since));
@@ -71,10 +98,9 @@ impl<H> Transaction<'_, H> {
             self.apply(&Event::Ended { owner: name, at });
         }
         if let Some(queue) = self.queue.as_deref() {
-            let ids: Vec<WaiterId> = queue.requests_of(owner.bytes()).map(|(id, _)| id).collect();
+            let ids: Vec<WaiterId> = queue.of_owner(owner.bytes()).map(|(id, _)| id).collect();
             if !ids.is_empty() {
-                let waiters = queue.len() - ids.len();
-                self.answer(&ids, &Outcome::NotGranted(Contention { waiters, ..self.contention() }));
+                self.dismiss(&ids);
             }
         }
         self.serve_queue();
@@ -117,7 +143,7 @@ impl<H> Transaction<'_, H> {
     }
 
     /// Grants the lock to the head of the queue, as long as it fits. Called by every command, and by the timer, which also
-    /// continues after [`limits::GRANTS_AT_ONCE`].
+    /// continues after [`limits::GRANTS_AT_ONCE`]. A head without a blocked request reserves the lock: no waiter passes it.
     pub fn serve_queue(&mut self) {
         if self.now.mono < self.quarantine_ends {
             return;
@@ -125,23 +151,40 @@ impl<H> Transaction<'_, H> {
         for _ in 0..limits::GRANTS_AT_ONCE {
             let Some(front) = self.queue.as_ref().and_then(|queue| queue.front()) else { return };
             let (owner, mode) = (front.owner.clone(), front.mode);
+            if front.has_expired(self.now.mono) {
+                self.end_expired_place(&owner, mode);
+                continue;
+            }
             let holds = self.lock.live_holder(OwnerName::new(&owner), self.now.mono).is_some();
-            if !holds && !self.lock.fits(mode, self.now.mono) {
+            if !holds && (front.requests.is_empty() || !self.lock.fits(mode, self.now.mono)) {
                 return;
             }
             self.serve_owner(&owner, mode);
         }
     }
 
-    /// One grant answers every queued request of that owner and kind; its lease is the longest that any of them asked for.
+    /// One grant answers every blocked request of that owner and kind; its lease is the longest that any of them asked for.
     fn serve_owner(&mut self, owner: &[u8], mode: Mode) {
         let Some(queue) = self.queue.as_deref() else { return };
-        let requests = || queue.requests_of(owner).filter(|(_, waiter)| waiter.mode.same_kind(mode));
-        let Some(ttl) = requests().map(|(_, waiter)| waiter.ttl).max() else { return };
-        let min = requests().filter_map(|(_, waiter)| waiter.min_token).max();
-        let ids: Vec<WaiterId> = requests().map(|(id, _)| id).collect();
+        let (mut ids, mut ttl, mut min) = (Vec::new(), None, None);
+        for (id, waiter) in queue.of_kind(owner, mode) {
+            ids.push(id);
+            for request in &waiter.requests {
+                ttl = ttl.max(Some(request.ttl));
+                min = min.max(request.min_token);
+            }
+        }
+        // A place without a request gets here only if its owner holds the lock in another mode.
+        let Some(ttl) = ttl else { return self.dismiss(&ids) };
         let granted = self.grant(OwnerName::new(owner), ttl, mode, min);
         self.answer(&ids, &granted.map_or_else(Outcome::Refused, Outcome::Granted));
+    }
+
+    /// These waiters leave the queue without a grant.
+    fn dismiss(&mut self, ids: &[WaiterId]) {
+        let contention = self.contention();
+        let waiters = contention.waiters - ids.len();
+        self.answer(ids, &Outcome::NotGranted(Contention { waiters, ..contention }));
     }
 
     fn answer(&mut self, ids: &[WaiterId], outcome: &Outcome) {
@@ -242,10 +285,27 @@ impl<H> Transaction<'_, H> {
 /// Who holds a lock, and how many wait for it.
 #[must_use]
 pub fn contention<H>(lock: Option<&Lock>, queue: Option<&Queue<H>>, now: Instant) -> Contention {
+    let waiters = queue.map_or(0, Queue::len);
+    if let Some(first) = queue.and_then(Queue::front)
+        && let Some(reserved_until) = first.absent_until()
+        && lock.is_none_or(|lock| lock.fits(first.mode, now))
+    {
+        return Contention { ttl_ms: reserved_until.left_ms(now), owner: None, waiters };
+    }
     let holder = lock.and_then(|lock| lock.live(now).next());
     Contention {
         ttl_ms: lock.and_then(|lock| lock.next_end(now)).map_or(0, |ends| ends.left_ms(now)),
         owner: holder.map(|holder| (*holder.owner.bytes()).into()),
-        waiters: queue.map_or(0, Queue::len),
+        waiters,
     }
+}
+
+/// When to serve a queue if no command comes: when enough leases have expired for its first waiter, or when that waiter's
+/// reservation ends. At once if it holds the lock in another mode: then it gets an error.
+#[must_use]
+pub fn next_check<H>(lock: Option<&Lock>, first: &Waiter<H>, now: Instant) -> Instant {
+    if lock.is_some_and(|lock| lock.live_holder(OwnerName::new(&first.owner), now).is_some()) {
+        return now;
+    }
+    first.absent_until().unwrap_or_else(|| lock.map_or(now, |lock| lock.fits_from(first.mode, now)))
 }

@@ -65,6 +65,8 @@ fn wrong_arguments_get_an_error_that_names_them() {
         (Acquire, "me 100 WAIT", "ERR option WAIT needs a value"),
         (Acquire, "me 100 LIMIT", "ERR option LIMIT needs a value"),
         (Acquire, "me 100 WITHINFO MINTOKEN", "ERR option MINTOKEN needs a value"),
+        (Acquire, "me 100 KEEP", "ERR option KEEP needs a value"),
+        (Acquire, "me 100 KEEP 5 KEEP 5", "ERR unexpected argument \"KEEP\""),
         (Acquire, "me 100 WAIT 5 WAIT 5", "ERR unexpected argument \"WAIT\""),
         (Acquire, "me 100 SHARED WAIT 5 SHARED", "ERR unexpected argument \"SHARED\""),
         (Acquire, "me 100 LIMIT 2 LIMIT 3", "ERR unexpected argument \"LIMIT\""),
@@ -115,8 +117,9 @@ fn unexpected_words_are_escaped_and_cut_in_errors() {
 }
 
 /// Each number of each command: the words before and after it, its name in errors, its range.
-const NUMBERS: [(Command, &str, &str, &str, u64, u64); 13] = [
+const NUMBERS: [(Command, &str, &str, &str, u64, u64); 14] = [
     (Command::Acquire, "me", "", "ttl-ms", 1, TTL_MS_MAX),
+    (Command::Acquire, "me 100 KEEP", "", "KEEP keep-ms", 1, 60_000),
     (Command::Acquire, "me 100 WAIT", "", "WAIT timeout-ms", 0, TTL_MS_MAX),
     (Command::Acquire, "me 100 LIMIT", "", "LIMIT", 1, HOLDERS_MAX as u64),
     (Command::Acquire, "me 100 MINTOKEN", "", "MINTOKEN", 1, TOKEN_MAX),
@@ -278,10 +281,10 @@ proptest! {
     #[test]
     fn written_requests_are_parsed_unchanged(
         name in owner(), ttl in ttl(), wait in option::of(wait()), mode in mode(),
-        min_token in option::of(token()), with_info in any::<bool>(),
+        min_token in option::of(token()), with_info in any::<bool>(), keep_ms in option::of(1..=60_000_u32),
     ) {
         let owner = Owner::new(&name).unwrap();
-        let acquire = Acquire { owner, ttl, wait, mode, min_token, with_info };
+        let acquire = Acquire { owner, ttl, wait, keep_ms, mode, min_token, with_info };
         let words = acquire.words(b"lock");
         prop_assert_eq!(&words[..2], &[b"LOCK.ACQUIRE".to_vec(), b"lock".to_vec()]);
         prop_assert_eq!(Acquire::parse(&after_the_lock(&words), 1..=TTL_MS_MAX), Ok(acquire));

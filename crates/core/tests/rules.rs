@@ -9,11 +9,11 @@ use lockfence_core::codec::{Change, Changes, read_changes};
 use lockfence_core::error::Refusal;
 use lockfence_core::ids::{Mode, Owner, Token};
 use lockfence_core::lock::Lock;
-use lockfence_core::queue::{Outcome, Waiter};
+use lockfence_core::queue::{self, Outcome, Place, Waiter};
 use lockfence_core::request::{Acquire, Break, Wait};
 use lockfence_core::token::Issuer;
-use lockfence_core::transaction::{Transaction, contention};
-use lockfence_core::wait_queues::WaitQueues;
+use lockfence_core::transaction::{Transaction, contention, next_check};
+use lockfence_core::wait_queues::{Departure, WaitQueues};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -33,6 +33,7 @@ enum Step {
         mode: Mode,
         ttl_ms: u64,
         wait_ms: Option<u64>,
+        keep_ms: Option<u32>,
     },
     Release {
         owner: usize,
@@ -48,6 +49,10 @@ enum Step {
     Disconnect {
         nth: usize,
     },
+    /// CLIENT UNBLOCK.
+    Unblock {
+        nth: usize,
+    },
     Pass {
         ms: u64,
     },
@@ -58,12 +63,14 @@ fn step() -> impl Strategy<Value = Step> {
     let mode = prop_oneof![Just(Mode::Exclusive), Just(Mode::Shared), (1..4_u32).prop_map(Mode::Limit)];
     let wait_ms = prop_oneof![Just(None), (1..400_u64).prop_map(Some)];
     prop_oneof![
-        8 => (owner(), mode, 1..300_u64, wait_ms)
-            .prop_map(|(owner, mode, ttl_ms, wait_ms)| Step::Acquire { owner, mode, ttl_ms, wait_ms }),
+        10 => (owner(), mode, 1..300_u64, wait_ms, proptest::option::of(1..400_u32)).prop_map(
+            |(owner, mode, ttl_ms, wait_ms, keep_ms)| Step::Acquire { owner, mode, ttl_ms, wait_ms, keep_ms }
+        ),
         4 => owner().prop_map(|owner| Step::Release { owner }),
         2 => (owner(), 1..300_u64).prop_map(|(owner, ttl_ms)| Step::Extend { owner, ttl_ms }),
         1 => proptest::option::of(0..4_usize).prop_map(|up_to| Step::Break { up_to }),
         1 => (0..4_usize).prop_map(|nth| Step::Disconnect { nth }),
+        1 => (0..4_usize).prop_map(|nth| Step::Unblock { nth }),
         4 => (1..200_u64).prop_map(|ms| Step::Pass { ms }),
     ]
 }
@@ -108,13 +115,9 @@ impl Core {
             changes: &mut changes,
             answers: &mut answers,
         });
-        self.queues.settle(0, KEY, &answers, |first| self.lock.fits_from(first.mode, self.now.mono));
+        self.queues.settle(0, KEY, &answers, |first| next_check(Some(&self.lock), first, self.now.mono));
         for answer in answers {
-            assert_eq!(
-                self.replies.insert(answer.waiter.handle, reply_of(answer.outcome)),
-                None,
-                "two replies"
-            );
+            self.answer(&answer.waiter.requests, &reply_of(answer.outcome));
         }
         if !changes.is_empty() {
             for change in read_changes(changes.bytes(), self.now).unwrap() {
@@ -125,43 +128,63 @@ impl Core {
         result
     }
 
+    fn answer(&mut self, requests: &[queue::Request<usize>], reply: &Reply) {
+        for request in requests {
+            assert_eq!(self.replies.insert(request.handle, reply.clone()), None, "two replies");
+        }
+    }
+
     fn acquire(&mut self, id: usize, request: &Acquire<'_>) {
         let reply = match self.run(|transaction| transaction.acquire(request)) {
             Ok(Some(grant)) => reply_of(Outcome::Granted(grant)),
             Err(refusal) => reply_of(Outcome::Refused(refusal)),
-            Ok(None) => match request.wait {
-                None => Reply::NotGranted,
-                wait => return self.wait(id, request, wait),
-            },
+            Ok(None) => {
+                if request.queues() {
+                    self.enqueue(id, request);
+                }
+                if request.wait.is_some() {
+                    return;
+                }
+                Reply::NotGranted
+            }
         };
         self.replies.insert(id, reply);
     }
 
-    fn wait(&mut self, id: usize, request: &Acquire<'_>, wait: Option<Wait>) {
-        let Some(Wait::Ms(ms)) = wait else { panic!("{wait:?}") };
-        let waiter = Waiter {
-            owner: request.owner.bytes().into(),
+    fn enqueue(&mut self, id: usize, request: &Acquire<'_>) {
+        let (lock, now) = (&self.lock, self.now.mono);
+        let blocked = request.wait.map(|wait| queue::Request {
             ttl: request.ttl,
-            mode: request.mode,
             min_token: None,
             with_info: false,
-            since: self.now.mono,
-            until: Some(self.now.mono.plus_ms(ms)),
+            until: if let Wait::Ms(ms) = wait { Some(now.plus_ms(ms)) } else { None },
             client_id: 0,
             handle: id,
+        });
+        let waiter = Waiter {
+            owner: request.owner.bytes().into(),
+            mode: request.mode,
+            since: now,
+            place: request.keep_ms.map(|ms| Place { ends: now.plus_ms(ms.into()), client_id: 0 }),
+            requests: blocked.into_iter().collect(),
         };
-        let (lock, now) = (&self.lock, self.now.mono);
-        self.queues.enqueue(0, KEY, waiter, |first| lock.fits_from(first.mode, now));
+        self.queues.enqueue(0, KEY, waiter, |first| next_check(Some(lock), first, now));
     }
 
-    /// Does the work of the timer.
+    /// Does the work of the timer. Only what the core has scheduled is done.
     fn tick(&mut self) {
-        for _ in self.queues.due_checks(self.now.mono, 10) {
-            self.run(|transaction| transaction.serve_queue());
+        self.serve_if_due();
+        while let Some((_, departure)) = self.queues.take_timed_out(self.now.mono) {
+            match departure {
+                Departure::Waiter(waiter) => self.answer(&waiter.requests, &Reply::NotGranted),
+                Departure::Request(request) => self.answer(&[request], &Reply::NotGranted),
+            }
         }
-        while let Some(id) = self.queues.next_timed_out(self.now.mono) {
-            self.queues.remove(id).unwrap();
-            self.replies.insert(id, Reply::NotGranted);
+        self.serve_if_due();
+    }
+
+    fn serve_if_due(&mut self) {
+        for _ in self.queues.due_checks(self.now.mono, 10) {
             self.run(|transaction| transaction.serve_queue());
         }
     }
@@ -174,13 +197,30 @@ struct Holder {
     ends: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Request {
     id: usize,
-    owner: usize,
-    mode: Mode,
     ttl_ms: u64,
     until: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Position {
+    owner: usize,
+    mode: Mode,
+    /// The end of its place.
+    kept_until: Option<u64>,
+    blocked: Vec<Request>,
+}
+
+impl Position {
+    fn is_of(&self, owner: usize, mode: Mode) -> bool {
+        self.owner == owner && self.mode.same_kind(mode)
+    }
+
+    fn has(&self, id: usize) -> bool {
+        self.blocked.iter().any(|request| request.id == id)
+    }
 }
 
 /// The model.
@@ -188,7 +228,7 @@ struct Request {
 struct Model {
     now: u64,
     holders: Vec<Holder>,
-    waiters: Vec<Request>,
+    waiters: Vec<Position>,
     replies: BTreeMap<usize, Reply>,
 }
 
@@ -220,44 +260,100 @@ impl Model {
         Some(Reply::Granted { renewed: false, ttl_ms })
     }
 
+    fn holds(&self, owner: usize) -> bool {
+        self.holders.iter().any(|holder| holder.owner == owner)
+    }
+
+    /// The first position, if the lock is reserved for it.
+    fn reserving(&self) -> Option<&Position> {
+        self.waiters.first().filter(|first| first.blocked.is_empty() && self.fits(first.mode))
+    }
+
     fn serve(&mut self) {
-        while let Some(Request { owner, mode, .. }) = self.waiters.first().cloned() {
-            let same = |request: &&Request| request.owner == owner && request.mode.same_kind(mode);
-            let ttl_ms = self.waiters.iter().filter(same).map(|request| request.ttl_ms).max().unwrap();
-            let Some(reply) = self.take(owner, mode, ttl_ms) else { return };
-            let (served, left) = std::mem::take(&mut self.waiters).into_iter().partition(|r| same(&r));
-            self.waiters = left;
-            self.answer(served, &reply);
+        while let Some(Position { owner, mode, kept_until, .. }) = self.waiters.first().cloned() {
+            let same = |position: &Position| position.is_of(owner, mode);
+            let blocked = self.waiters.iter().filter(|other| same(other)).flat_map(|other| &other.blocked);
+            let longest = blocked.map(|request| request.ttl_ms).max();
+            let reply = match longest {
+                _ if kept_until.is_some_and(|until| until <= self.now) => Some(Reply::NotGranted),
+                Some(ttl_ms) => self.take(owner, mode, ttl_ms),
+                None => self.holds(owner).then_some(Reply::NotGranted),
+            };
+            let Some(reply) = reply else { return };
+            self.remove(same, &reply);
         }
     }
 
-    fn answer(&mut self, requests: Vec<Request>, reply: &Reply) {
-        self.replies.extend(requests.into_iter().map(|request| (request.id, reply.clone())));
-    }
-
-    fn acquire(&mut self, request: Request, waits: bool) {
-        let holds = self.holders.iter().any(|holder| holder.owner == request.owner);
-        let may = holds || self.waiters.is_empty();
-        let reply = if may { self.take(request.owner, request.mode, request.ttl_ms) } else { None };
-        match reply {
-            Some(reply) => self.answer(vec![request], &reply),
-            None if waits => self.waiters.push(request),
-            None => self.answer(vec![request], &Reply::NotGranted),
+    /// These positions leave the queue, and their requests get the reply.
+    fn remove(&mut self, leaves: impl Fn(&Position) -> bool, reply: &Reply) {
+        for position in self.waiters.extract_if(.., |position| leaves(position)) {
+            self.replies.extend(position.blocked.iter().map(|request| (request.id, reply.clone())));
         }
     }
 
-    /// Time passes until the next lease ends or the next wait times out, at most to `until`.
+    fn acquire(&mut self, id: usize, ttl_ms: u64, asking: Position) {
+        let Position { owner, mode, .. } = asking;
+        let is_next =
+            self.waiters.first().is_none_or(|first| first.is_of(owner, mode) && first.blocked.is_empty());
+        let held = self.holds(owner);
+        if let Some(reply) = (held || is_next).then(|| self.take(owner, mode, ttl_ms)).flatten() {
+            if !held {
+                self.remove(|position| position.is_of(owner, mode), &reply);
+                self.serve();
+            }
+            self.replies.insert(id, reply);
+            return;
+        }
+        if asking.blocked.is_empty() {
+            self.replies.insert(id, Reply::NotGranted);
+        }
+        if asking.kept_until.is_some() || !asking.blocked.is_empty() {
+            self.enqueue(asking);
+            self.serve();
+        }
+    }
+
+    /// An owner that has a place has only that one position for this kind of mode.
+    fn enqueue(&mut self, mut asking: Position) {
+        let (owner, mode) = (asking.owner, asking.mode);
+        let first = self.waiters.iter().position(|position| position.is_of(owner, mode));
+        asking.kept_until = asking.kept_until.or(first.and_then(|first| self.waiters[first].kept_until));
+        let Some(first) = first.filter(|_| asking.kept_until.is_some()) else {
+            return self.waiters.push(asking);
+        };
+        let shared = self.waiters.extract_if(.., |position| position.is_of(owner, mode));
+        asking.blocked.extend(shared.flat_map(|position| position.blocked));
+        self.waiters.insert(first, asking);
+    }
+
+    /// The id of the nth blocked request.
+    fn blocked(&self, nth: usize) -> Option<usize> {
+        self.waiters.iter().flat_map(|position| &position.blocked).nth(nth).map(|request| request.id)
+    }
+
+    fn disconnect(&mut self, id: usize) {
+        self.waiters.retain(|position| !position.has(id) || position.blocked.len() > 1);
+        self.waiters.iter_mut().for_each(|position| position.blocked.retain(|request| request.id != id));
+        self.serve();
+    }
+
+    /// Time passes until the next lease, place or wait ends, at most to `until`.
     fn pass_until(&mut self, until: u64) -> u64 {
-        let ends = self.holders.iter().map(|holder| holder.ends);
-        let next = ends.chain(self.waiters.iter().map(|request| request.until)).min();
-        self.now = next.unwrap_or(until).min(until);
-        let now = self.now;
+        let leases = self.holders.iter().map(|holder| holder.ends);
+        let places = self.waiters.iter().filter_map(|position| position.kept_until);
+        let waits = self.waiters.iter().flat_map(|position| &position.blocked).map(|request| request.until);
+        let now = leases.chain(places).chain(waits).fold(until, u64::min);
+        self.now = now;
         self.holders.retain(|holder| holder.ends > now);
         self.serve();
-        let (over, left): (Vec<_>, _) =
-            std::mem::take(&mut self.waiters).into_iter().partition(|request| request.until <= now);
-        self.waiters = left;
-        self.answer(over, &Reply::NotGranted);
+        for position in &mut self.waiters {
+            let timed_out = position.blocked.extract_if(.., |request| request.until <= now);
+            self.replies.extend(timed_out.map(|request| (request.id, Reply::NotGranted)));
+        }
+        let has_ended = |position: &Position| {
+            position.kept_until.map_or(position.blocked.is_empty(), |until| until <= now)
+        };
+        self.remove(has_ended, &Reply::NotGranted);
         self.serve();
         now
     }
@@ -286,13 +382,14 @@ impl World {
     fn step(&mut self, id: usize, step: &Step) {
         let Self { core, model, tokens } = self;
         match *step {
-            Step::Acquire { owner, mode, ttl_ms, wait_ms } => {
+            Step::Acquire { owner, mode, ttl_ms, wait_ms, keep_ms } => {
                 let mut request =
                     Acquire::new(Owner::new(OWNERS[owner]).unwrap(), Ttl::from_ms(ttl_ms).unwrap());
-                (request.mode, request.wait) = (mode, wait_ms.map(Wait::Ms));
+                (request.mode, request.wait, request.keep_ms) = (mode, wait_ms.map(Wait::Ms), keep_ms);
                 core.acquire(id, &request);
-                let until = model.now + wait_ms.unwrap_or(0);
-                model.acquire(Request { id, owner, mode, ttl_ms, until }, wait_ms.is_some());
+                let blocked = Vec::from_iter(wait_ms.map(|ms| Request { id, ttl_ms, until: model.now + ms }));
+                let kept_until = keep_ms.map(|ms| model.now + u64::from(ms));
+                model.acquire(id, ttl_ms, Position { owner, mode, kept_until, blocked });
             }
             Step::Release { owner } => {
                 let released =
@@ -300,11 +397,7 @@ impl World {
                 let before = model.holders.len();
                 model.holders.retain(|holder| holder.owner != owner);
                 assert_eq!(released, model.holders.len() < before);
-                let (withdrawn, left): (Vec<_>, _) = std::mem::take(&mut model.waiters)
-                    .into_iter()
-                    .partition(|request| request.owner == owner);
-                model.waiters = left;
-                model.answer(withdrawn, &Reply::NotGranted);
+                model.remove(|position| position.owner == owner, &Reply::NotGranted);
                 model.serve();
             }
             Step::Extend { owner, ttl_ms } => {
@@ -329,12 +422,16 @@ impl World {
                 assert_eq!(Reply::Number(broken), Reply::Number(ended));
             }
             Step::Disconnect { nth } => {
-                if let Some(id) = model.waiters.get(nth).map(|request| request.id) {
-                    model.waiters.remove(nth);
-                    model.serve();
-                    core.queues.remove(id).unwrap();
-                    core.run(|transaction| transaction.serve_queue());
-                }
+                let Some(id) = model.blocked(nth) else { return };
+                model.disconnect(id);
+                core.queues.disconnect(id, core.now.mono).unwrap();
+            }
+            Step::Unblock { nth } => {
+                let Some(id) = model.blocked(nth) else { return };
+                model.remove(|position| position.has(id), &Reply::NotGranted);
+                model.serve();
+                let (_, waiter) = core.queues.withdraw(id, core.now.mono).unwrap();
+                core.answer(&waiter.requests, &Reply::NotGranted);
             }
             Step::Pass { ms } => {
                 let until = model.now + ms;
@@ -346,6 +443,7 @@ impl World {
                 }
             }
         }
+        core.tick();
     }
 
     fn compare(&mut self) {
@@ -377,8 +475,9 @@ impl World {
         assert!(free_since.is_none_or(|since| since <= now));
         let contention = contention(Some(lock), self.core.queues.queue(0, KEY), now);
         assert_eq!(contention.waiters, model.waiters.len());
-        assert_eq!(contention.owner.is_some(), next_end.is_some());
-        assert_eq!(contention.ttl_ms, next_end.map_or(0, |ends| ends - model.now));
+        let reserved_until = model.reserving().and_then(|first| first.kept_until);
+        assert_eq!(contention.owner.is_some(), next_end.is_some() && reserved_until.is_none());
+        assert_eq!(contention.ttl_ms, reserved_until.or(next_end).map_or(0, |ends| ends - model.now));
     }
 
     /// Each new token is the highest so far. Valid are those of live holders, and the latest one.

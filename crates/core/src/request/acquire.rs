@@ -1,4 +1,4 @@
-//! `LOCK.ACQUIRE lock owner ttl-ms [WAIT timeout-ms] [SHARED | LIMIT n] [MINTOKEN t] [WITHINFO]`
+//! `LOCK.ACQUIRE lock owner ttl-ms [WAIT timeout-ms] [KEEP keep-ms] [SHARED | LIMIT n] [MINTOKEN t] [WITHINFO]`
 
 use alloc::string::ToString as _;
 use alloc::vec;
@@ -29,6 +29,8 @@ pub struct Acquire<'a> {
     pub ttl: Ttl,
     /// Whether to wait, and how long.
     pub wait: Option<Wait>,
+    /// How long the owner keeps its place in the queue after this request.
+    pub keep_ms: Option<u32>,
     /// How many may hold it.
     pub mode: Mode,
     /// The least token asked for.
@@ -41,7 +43,21 @@ impl<'a> Acquire<'a> {
     /// A plain request: exclusive, without waiting.
     #[must_use]
     pub const fn new(owner: Owner<'a>, ttl: Ttl) -> Self {
-        Self { owner, ttl, wait: None, mode: Mode::Exclusive, min_token: None, with_info: false }
+        Self {
+            owner,
+            ttl,
+            wait: None,
+            keep_ms: None,
+            mode: Mode::Exclusive,
+            min_token: None,
+            with_info: false,
+        }
+    }
+
+    /// Whether the request joins the queue if it is not granted.
+    #[must_use]
+    pub const fn queues(&self) -> bool {
+        self.wait.is_some() || self.keep_ms.is_some()
     }
 
     /// Reads the words after the lock's name.
@@ -78,6 +94,8 @@ impl<'a> Acquire<'a> {
             self.min_token = Some(token("MINTOKEN", value("MINTOKEN")?)?);
         } else if is(word, "WITHINFO") && !self.with_info {
             self.with_info = true;
+        } else if is(word, "KEEP") && self.keep_ms.is_none() {
+            self.keep_ms = Some(number("KEEP keep-ms", value("KEEP")?, 1, limits::KEEP_MS_MAX)? as u32);
         } else {
             return Err(unexpected(word));
         }
@@ -94,6 +112,10 @@ impl<'a> Acquire<'a> {
         if let Some(wait) = self.wait {
             let ms = if let Wait::Ms(ms) = wait { ms } else { 0 };
             push("WAIT");
+            push(&ms.to_string());
+        }
+        if let Some(ms) = self.keep_ms {
+            push("KEEP");
             push(&ms.to_string());
         }
         match self.mode {

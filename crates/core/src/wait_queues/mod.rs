@@ -1,12 +1,16 @@
 //! All queues of one server: which clients wait for which lock, when each gives up, and when to check each lock.
 
+mod index;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 
+use self::index::Index;
 use crate::clock::{Instant, sooner};
 use crate::error::Refusal;
-use crate::queue::{Answer, Queue, Waiter, WaiterId};
+use crate::queue::{Answer, Queue, Request, Waiter, WaiterId};
+use crate::request::Acquire;
 
 /// How many may wait: `lockfence.max-waiters` and `lockfence.max-waiters-per-lock`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +30,15 @@ pub struct DbKey {
     pub name: Rc<[u8]>,
 }
 
+/// What has left a queue.
+#[derive(Debug)]
+pub enum Departure<H> {
+    /// A waiter, with all its requests.
+    Waiter(Waiter<H>),
+    /// One request, whose place stays.
+    Request(Request<H>),
+}
+
 #[derive(Debug)]
 struct KeyQueue<H> {
     queue: Queue<H>,
@@ -34,39 +47,31 @@ struct KeyQueue<H> {
     next_check: Option<Instant>,
 }
 
-/// The queues of all locks. `H` is the caller's handle of a client, unique for each waiter.
+/// The queues of all locks. `H` is the caller's handle of a client, unique for each blocked request.
 #[derive(Debug)]
 pub struct WaitQueues<H> {
     queues: BTreeMap<u32, BTreeMap<Rc<[u8]>, KeyQueue<H>>>,
-    waiters: BTreeMap<H, (WaiterId, DbKey)>,
-    timeouts: BTreeSet<(Instant, WaiterId, H)>,
+    index: Index<H>,
     checks: BTreeSet<(Instant, DbKey)>,
-    last_id: u64,
 }
 
 impl<H> Default for WaitQueues<H> {
     fn default() -> Self {
-        Self {
-            queues: BTreeMap::new(),
-            waiters: BTreeMap::new(),
-            timeouts: BTreeSet::new(),
-            checks: BTreeSet::new(),
-            last_id: 0,
-        }
+        Self { queues: BTreeMap::new(), index: Index::default(), checks: BTreeSet::new() }
     }
 }
 
 impl<H: Copy + Ord> WaitQueues<H> {
     /// How many wait on the whole server.
     #[must_use]
-    pub fn len(&self) -> usize {
-        self.waiters.len()
+    pub const fn len(&self) -> usize {
+        self.index.len()
     }
 
     /// Whether no client waits at all.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.waiters.is_empty()
+    pub const fn is_empty(&self) -> bool {
+        self.len() == 0
     }
 
     /// The queue of one lock.
@@ -80,44 +85,60 @@ impl<H: Copy + Ord> WaitQueues<H> {
         Some(&mut self.queues.get_mut(&db)?.get_mut(name)?.queue)
     }
 
-    /// Whether one more client may wait for that lock.
+    /// Whether this request may wait for that lock. One that shares a place always may.
     ///
     /// # Errors
     /// [`Refusal::QueueFull`], naming the setting.
-    pub fn check_capacity(&self, db: u32, name: &[u8], capacity: Capacity) -> Result<(), Refusal> {
-        if self.len() as u64 >= capacity.all {
-            return Err(Refusal::QueueFull { setting: "lockfence.max-waiters", limit: capacity.all });
+    pub fn check_capacity(
+        &self,
+        db: u32,
+        name: &[u8],
+        request: &Acquire<'_>,
+        capacity: Capacity,
+    ) -> Result<(), Refusal> {
+        let queue = self.queue(db, name);
+        let (setting, limit) = if self.len() as u64 >= capacity.all {
+            ("lockfence.max-waiters", capacity.all)
+        } else if queue.map_or(0, Queue::len) as u64 >= capacity.per_lock {
+            ("lockfence.max-waiters-per-lock", capacity.per_lock)
+        } else {
+            return Ok(());
+        };
+        let (owner, keeps) = (request.owner.bytes(), request.keep_ms.is_some());
+        if queue.is_some_and(|queue| !queue.sharing(owner, request.mode, keeps).is_empty()) {
+            return Ok(());
         }
-        if self.queue(db, name).map_or(0, Queue::len) as u64 >= capacity.per_lock {
-            let setting = "lockfence.max-waiters-per-lock";
-            return Err(Refusal::QueueFull { setting, limit: capacity.per_lock });
-        }
-        Ok(())
+        Err(Refusal::QueueFull { setting, limit })
     }
 
-    /// Puts a waiter at the end of a lock's queue. `next_check` says when to check the queue, given its first waiter.
+    /// Puts a waiter at the end of a lock's queue, or into its owner's place. `next_check` says when to check the queue,
+    /// given its first waiter.
     pub fn enqueue(
         &mut self,
         db: u32,
         name: &[u8],
-        waiter: Waiter<H>,
+        mut waiter: Waiter<H>,
         next_check: impl FnOnce(&Waiter<H>) -> Instant,
     ) {
-        self.last_id += 1;
-        let (id, handle) = (WaiterId(self.last_id), waiter.handle);
-        if let Some(until) = waiter.until {
-            self.timeouts.insert((until, id, handle));
-        }
         let queues = self.queues.entry(db).or_default();
         let name: Rc<[u8]> = queues.get(name).map_or_else(|| name.into(), |queue| Rc::clone(&queue.name));
-        let queue = queues.entry(Rc::clone(&name)).or_insert_with(|| KeyQueue {
+        let KeyQueue { queue, .. } = queues.entry(Rc::clone(&name)).or_insert_with(|| KeyQueue {
             queue: Queue::default(),
             name: Rc::clone(&name),
             next_check: None,
         });
-        queue.queue.push(id, waiter);
-        self.schedule_first(db, &name, next_check);
-        self.waiters.insert(handle, (id, DbKey { db, name }));
+        let shared = queue.sharing(&waiter.owner, waiter.mode, waiter.place.is_some());
+        let id = shared.first().copied().unwrap_or_else(|| self.index.new_id());
+        for earlier_id in shared.into_iter().rev() {
+            let Some(mut earlier) = queue.remove(earlier_id) else { continue };
+            self.index.remove(earlier_id, &earlier);
+            earlier.requests.append(&mut waiter.requests);
+            waiter = Waiter { mode: waiter.mode, place: waiter.place.or(earlier.place), ..earlier };
+        }
+        let key = DbKey { db, name };
+        self.index.add(id, &waiter, &key);
+        queue.insert(id, waiter);
+        self.schedule_first(db, &key.name, next_check);
     }
 
     /// After a transaction: removes the waiters that were answered, and schedules the next check. `next_check` is as in
@@ -130,7 +151,7 @@ impl<H: Copy + Ord> WaitQueues<H> {
         next_check: impl FnOnce(&Waiter<H>) -> Instant,
     ) {
         for answer in answers {
-            self.forget(answer.id, &answer.waiter);
+            self.index.remove(answer.id, &answer.waiter);
         }
         self.schedule_first(db, name, next_check);
         self.drop_if_empty(db, name);
@@ -141,13 +162,53 @@ impl<H: Copy + Ord> WaitQueues<H> {
         self.schedule_check(db, name, at);
     }
 
-    /// Removes a waiter that disconnected or timed out. `None` if it does not wait any more.
-    pub fn remove(&mut self, handle: H) -> Option<(DbKey, Waiter<H>)> {
-        let (id, key) = self.waiters.get(&handle)?.clone();
-        let waiter = self.queue_mut(key.db, &key.name)?.remove(id)?;
-        self.forget(id, &waiter);
-        self.drop_if_empty(key.db, &key.name);
+    /// Removes the waiter of this request, with its place. `None` if the request does not wait any more.
+    pub fn withdraw(&mut self, handle: H, now: Instant) -> Option<(DbKey, Waiter<H>)> {
+        let (id, key) = self.index.waiter_of(handle)?;
+        let waiter = self.remove_waiter(&key, id, now)?;
         Some((key, waiter))
+    }
+
+    /// Removes the request of a client that has disconnected. A place goes with its last request.
+    pub fn disconnect(&mut self, handle: H, now: Instant) -> Option<(DbKey, Departure<H>)> {
+        self.remove_request(handle, now, |waiter| waiter.requests.len() > 1)
+    }
+
+    /// Removes the next request that has timed out at `now`, or the next waiter whose place has ended.
+    pub fn take_timed_out(&mut self, now: Instant) -> Option<(DbKey, Departure<H>)> {
+        if let Some((id, key)) = self.index.ended_place(now) {
+            let waiter = self.remove_waiter(&key, id, now)?;
+            return Some((key, Departure::Waiter(waiter)));
+        }
+        self.remove_request(self.index.timed_out(now)?, now, |waiter| waiter.place.is_some())
+    }
+
+    fn remove_request(
+        &mut self,
+        handle: H,
+        now: Instant,
+        stays: impl FnOnce(&Waiter<H>) -> bool,
+    ) -> Option<(DbKey, Departure<H>)> {
+        let (id, key) = self.index.waiter_of(handle)?;
+        let waiter = self.queue_mut(key.db, &key.name)?.get_mut(id)?;
+        let departure = if stays(waiter) {
+            let position = waiter.requests.iter().position(|request| request.handle == handle)?;
+            let request = waiter.requests.remove(position);
+            self.index.remove_request(&request);
+            Departure::Request(request)
+        } else {
+            Departure::Waiter(self.remove_waiter(&key, id, now)?)
+        };
+        Some((key, departure))
+    }
+
+    /// Schedules a check, too: the next waiter may fit now, such as a reader behind a writer that gave up.
+    fn remove_waiter(&mut self, key: &DbKey, id: WaiterId, now: Instant) -> Option<Waiter<H>> {
+        let waiter = self.queue_mut(key.db, &key.name)?.remove(id)?;
+        self.index.remove(id, &waiter);
+        self.drop_if_empty(key.db, &key.name);
+        self.schedule_check(key.db, &key.name, Some(now));
+        Some(waiter)
     }
 
     /// Removes all waiters of one lock, and returns them in order.
@@ -155,7 +216,7 @@ impl<H: Copy + Ord> WaitQueues<H> {
         let Some(queue) = self.queue_mut(db, name) else { return Vec::new() };
         let taken: Vec<_> = queue.drain().collect();
         for (id, waiter) in &taken {
-            self.forget(*id, waiter);
+            self.index.remove(*id, waiter);
         }
         self.drop_if_empty(db, name);
         taken.into_iter().map(|(_, waiter)| waiter).collect()
@@ -173,13 +234,7 @@ impl<H: Copy + Ord> WaitQueues<H> {
     /// When the next timeout or check is due.
     #[must_use]
     pub fn next_due(&self) -> Option<Instant> {
-        sooner(self.timeouts.first().map(|(at, ..)| *at), self.checks.first().map(|(at, _)| *at))
-    }
-
-    /// The next waiter that has timed out at `now`.
-    #[must_use]
-    pub fn next_timed_out(&self, now: Instant) -> Option<H> {
-        self.timeouts.first().filter(|(at, ..)| *at <= now).map(|(.., handle)| *handle)
+        sooner(self.index.next_due(), self.checks.first().map(|(at, _)| *at))
     }
 
     /// Locks that must be checked by `now`: at most `most` of them.
@@ -201,13 +256,6 @@ impl<H: Copy + Ord> WaitQueues<H> {
         }
         if let Some(at) = at {
             self.checks.insert((at, key));
-        }
-    }
-
-    fn forget(&mut self, id: WaiterId, waiter: &Waiter<H>) {
-        self.waiters.remove(&waiter.handle);
-        if let Some(until) = waiter.until {
-            self.timeouts.remove(&(until, id, waiter.handle));
         }
     }
 

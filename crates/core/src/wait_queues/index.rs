@@ -1,0 +1,90 @@
+//! Finds the waiters of all queues by their clients and by their deadlines.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use super::DbKey;
+use crate::clock::{Instant, sooner};
+use crate::queue::{Request, Waiter, WaiterId};
+
+#[derive(Debug)]
+pub(super) struct Index<H> {
+    requests: BTreeMap<H, (WaiterId, DbKey)>,
+    timeouts: BTreeSet<(Instant, H)>,
+    place_ends: BTreeMap<(Instant, WaiterId), DbKey>,
+    len: usize,
+    last_id: u64,
+}
+
+impl<H> Default for Index<H> {
+    fn default() -> Self {
+        Self {
+            requests: BTreeMap::new(),
+            timeouts: BTreeSet::new(),
+            place_ends: BTreeMap::new(),
+            len: 0,
+            last_id: 0,
+        }
+    }
+}
+
+impl<H: Copy + Ord> Index<H> {
+    /// The number of waiters.
+    pub(super) const fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) const fn new_id(&mut self) -> WaiterId {
+        self.last_id += 1;
+        WaiterId(self.last_id)
+    }
+
+    pub(super) fn add(&mut self, id: WaiterId, waiter: &Waiter<H>, key: &DbKey) {
+        self.len += 1;
+        if let Some(place) = waiter.place {
+            self.place_ends.insert((place.ends, id), key.clone());
+        }
+        for request in &waiter.requests {
+            self.requests.insert(request.handle, (id, key.clone()));
+            if let Some(until) = request.until {
+                self.timeouts.insert((until, request.handle));
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: WaiterId, waiter: &Waiter<H>) {
+        self.len -= 1;
+        if let Some(place) = waiter.place {
+            self.place_ends.remove(&(place.ends, id));
+        }
+        waiter.requests.iter().for_each(|request| self.remove_request(request));
+    }
+
+    pub(super) fn remove_request(&mut self, request: &Request<H>) {
+        self.requests.remove(&request.handle);
+        if let Some(until) = request.until {
+            self.timeouts.remove(&(until, request.handle));
+        }
+    }
+
+    pub(super) fn waiter_of(&self, handle: H) -> Option<(WaiterId, DbKey)> {
+        self.requests.get(&handle).cloned()
+    }
+
+    /// When the next request times out or the next place ends.
+    pub(super) fn next_due(&self) -> Option<Instant> {
+        if self.len == 0 {
+            return None;
+        }
+        let place_end = self.place_ends.first_key_value().map(|((at, _), _)| *at);
+        sooner(self.timeouts.first().map(|(at, _)| *at), place_end)
+    }
+
+    pub(super) fn timed_out(&self, now: Instant) -> Option<H> {
+        self.timeouts.first().filter(|(at, _)| *at <= now).map(|(_, handle)| *handle)
+    }
+
+    pub(super) fn ended_place(&self, now: Instant) -> Option<(WaiterId, DbKey)> {
+        let ((at, id), key) = self.place_ends.first_key_value()?;
+        (*at <= now).then(|| (*id, key.clone()))
+    }
+}
