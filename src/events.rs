@@ -7,11 +7,9 @@ use std::ffi::c_void;
 use lockfence_core::queue::Outcome;
 use redis_module::raw;
 
+use crate::compat::{aof_permissions, first_release, outbox, slot_export};
 use crate::ffi::{Ctx, EventHandler, guard, has_redis_slot_migration, slot_of};
-use crate::{
-    aof_permissions, clock, first_release, incomplete, outbox, periodic, slot_export, state, waiters,
-    warnings,
-};
+use crate::{clock, incomplete, periodic, state, waiters, warnings};
 
 /// Subscribes to all of them.
 pub(crate) fn subscribe(ctx: Ctx) -> bool {

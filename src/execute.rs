@@ -12,11 +12,12 @@ use lockfence_core::queue::{Answer, Outcome};
 use lockfence_core::transaction::{Transaction, next_check};
 use redis_module::raw;
 
+use crate::compat::first_release;
 use crate::ffi::{AbortOnPanic, BlockedClient, Ctx, Key, REPLAYS, ServerStr, api, guard, server_flags};
 use crate::records::{LF_LOG, LockRecord, Value, store_lock, value};
 use crate::reply::Failure;
 use crate::state::{self, State};
-use crate::{clock, first_release, monitor, timer, waiters};
+use crate::{clock, monitor, timer, waiters};
 
 /// Minimum delay before a queue is checked again: the transaction has just served it.
 const MIN_RECHECK_MS: u64 = 1;

@@ -5,7 +5,6 @@
 //! an empty file beside the RDB file keeps this state across restarts, and a primary tells its replicas.
 
 use std::ffi::CStr;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use lockfence_core::error::Refusal;
@@ -17,9 +16,24 @@ use crate::{state, waiters};
 /// The internal command that passes the state on to replicas.
 const LF_INCOMPLETE: &CStr = c"LF.INCOMPLETE";
 
-/// The server's working directory is its `dir`, which several servers may share.
+const SUFFIX: &str = "lockfence-incomplete";
+
+/// The server's working directory is its `dir`, which several servers may share. So the marker is named after the data
+/// files, or without CONFIG after the port.
 fn marker(ctx: Ctx) -> String {
-    format!("{}.lockfence-incomplete", ctx.setting("dbfilename").as_deref().unwrap_or("dump.rdb"))
+    let files = ["dbfilename", "appenddirname", "appendfilename"].map(|name| ctx.setting(name));
+    let files: Option<Vec<String>> = files.into_iter().collect();
+    files.map_or_else(|| marker_by_port(ctx), |files| format!("{}.{SUFFIX}", files.join(".")))
+}
+
+fn marker_by_port(ctx: Ctx) -> String {
+    format!("port-{}.{SUFFIX}", ctx.server_info(c"server", c"tcp_port").unwrap_or_default())
+}
+
+/// The markers that an earlier run may have left. Release 47dda2c named its own after the RDB file alone.
+fn markers_found(ctx: Ctx) -> impl Iterator<Item = String> {
+    let released = format!("{}.{SUFFIX}", ctx.setting("dbfilename").as_deref().unwrap_or("dump.rdb"));
+    [marker(ctx), marker_by_port(ctx), released].into_iter().filter(|marker| Path::new(marker).exists())
 }
 
 /// A change could not be applied.
@@ -47,8 +61,7 @@ pub(crate) fn enter(ctx: Ctx, cause: &str) {
 
 /// At the start: continues in the state of the last run.
 pub(crate) fn restore(ctx: Ctx) {
-    let marker = marker(ctx);
-    if Path::new(&marker).exists() {
+    if let Some(marker) = markers_found(ctx).next() {
         enter(ctx, &format!("the file {marker} shows that an earlier run could not apply a change"));
     }
 }
@@ -65,11 +78,13 @@ pub(crate) fn leave(ctx: Ctx, reason: &str) -> u64 {
     let unapplied = state::with(|state| std::mem::take(&mut state.unapplied_changes));
     if unapplied > 0 {
         log(Level::Notice, &format!("this server is no longer INCOMPLETE after {reason}"));
-        let marker = marker(ctx);
-        if let Err(error) = std::fs::remove_file(&marker)
-            && error.kind() != ErrorKind::NotFound
-        {
-            log(Level::Warning, &format!("cannot delete {marker}; delete it before the next start: {error}"));
+        for marker in markers_found(ctx) {
+            if let Err(error) = std::fs::remove_file(&marker) {
+                log(
+                    Level::Warning,
+                    &format!("cannot delete {marker}; delete it before the next start: {error}"),
+                );
+            }
         }
     }
     unapplied

@@ -1,7 +1,8 @@
 //! lockfence: distributed locks with fencing tokens, enforced by the server. A module for Redis and Valkey.
 //!
 //! The rules of locks are in `lockfence-core`. This package connects them to the server: keys, replies, replication,
-//! timers. Each module here imports only those above it in this list; docs/architecture.md has the map.
+//! timers. Each module here imports only those above it in this list, except that two workarounds in `compat`
+//! also use `incomplete` and `reply`. docs/architecture.md has the map.
 #![deny(unsafe_code)]
 
 #[allow(unsafe_code, reason = "the module API")]
@@ -13,8 +14,8 @@ mod state;
 #[allow(unsafe_code, reason = "casts the values that the server keeps")]
 mod records;
 
-#[allow(unsafe_code, reason = "the callback of key events")]
-mod first_release;
+mod compat;
+
 #[allow(unsafe_code, reason = "callbacks of the data types")]
 mod persistence;
 #[allow(unsafe_code, reason = "callbacks of the data types")]
@@ -25,18 +26,12 @@ mod reply;
 mod timer;
 mod warnings;
 
-#[allow(unsafe_code, reason = "callbacks of timers and the event loop")]
-mod outbox;
 #[allow(unsafe_code, reason = "the callbacks of blocked clients")]
 mod waiters;
 
 #[allow(unsafe_code, reason = "the callback of deleted keys")]
 mod execute;
 mod incomplete;
-
-mod aof_permissions;
-#[allow(unsafe_code, reason = "callbacks of events and a timer")]
-mod slot_export;
 
 mod commands;
 

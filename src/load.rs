@@ -5,10 +5,10 @@ use std::ffi::c_int;
 
 use redis_module::raw;
 
+use crate::compat::{aof_permissions, first_release, outbox, renamed};
 use crate::ffi::{Ctx, Level, ServerStr, api, guard, log, missing, server_flags, server_version};
 use crate::{
-    aof_permissions, clock, commands, config, events, execute, first_release, incomplete, info, outbox,
-    periodic, state, timer, types, warnings,
+    clock, commands, config, events, execute, incomplete, info, periodic, state, timer, types, warnings,
 };
 
 /// From the server's header: read errors are returned instead of ending the server (1); the module itself signals modified
@@ -16,6 +16,10 @@ use crate::{
 const OPTIONS: c_int = 1 | 2 | 4 | 32;
 /// Valkey does not look up the name of each command that the module replicates. Redis may give this bit another meaning.
 const SKIP_COMMAND_VALIDATION: c_int = 16;
+
+const NAMED_TWICE: &str = "not loaded: the module is already loaded, so it is named twice. Keep one loadmodule for it in the \
+                           configuration, its included files and the command line together: CONFIG REWRITE copies them all \
+                           into the main file";
 
 /// The server's entry.
 #[allow(non_snake_case, reason = "the server looks for this name")]
@@ -31,6 +35,8 @@ pub(crate) unsafe extern "C" fn RedisModule_OnLoad(
         raw::Export_RedisModule_Init(ctx, c"lockfence".as_ptr(), module_version(), api_version)
     };
     if status as isize != raw::REDISMODULE_OK {
+        // The only cause is that the name is taken. The server itself gives none.
+        guard(|| log(Level::Warning, NAMED_TWICE));
         return raw::REDISMODULE_ERR as c_int;
     }
     let loaded = guard(|| {
@@ -81,6 +87,7 @@ fn load(ctx: Ctx, words: &[&[u8]]) -> Result<(), String> {
         state.start(clock::now());
     });
     timer::set_callback(Some(periodic::timer_fired));
+    renamed::check(ctx);
     warnings::check_eviction(ctx);
     outbox::check_settings(ctx);
     first_release::prepare(ctx);

@@ -13,9 +13,10 @@ use lockfence_core::wait_queues::DbKey;
 use redis_module::raw;
 
 use crate::commands::run_handover;
+use crate::compat::{first_release, outbox};
 use crate::ffi::{Ctx, Key, REPLAYS, guard, must_not_write};
 use crate::records::{Value, value};
-use crate::{clock, first_release, incomplete, monitor, outbox, state, timer, waiters};
+use crate::{clock, incomplete, monitor, state, timer, waiters};
 
 /// Delay before the next try while nothing may be written.
 const PAUSED_MS: u64 = 10;
@@ -128,7 +129,7 @@ fn check_next_record(ctx: Ctx) -> bool {
                 let free_ms = lock.free_since(now.mono).map(|since| now.mono.since_ms(since));
                 let is_idle = free_ms.is_some_and(|ms| ms >= state.config.idle_ttl_ms);
                 let may_drop = is_idle
-                    && !state.is_replica
+                    && state.drops_idle_records()
                     && state.queues.queue(db, &name).is_none()
                     && state.issuer.can_forget(lock.counter(), now);
                 state.schedule_idle_check(db, &name, lock, now);
@@ -136,9 +137,10 @@ fn check_next_record(ctx: Ctx) -> bool {
             })
         })
     };
-    // In a cluster UNLINK fails while the record's slot is still being imported. Then the record stays.
+    // In a cluster this fails while the record's slot is still being imported. Then the record stays.
     if let Some(expired) = expired
-        && ctx.call(c"E!", c"UNLINK", &[key_name.get()]).error().is_none()
+        && let Some(delete) = state::with(|state| state.server_commands.delete)
+        && ctx.call(c"E!", delete, &[key_name.get()]).error().is_none()
     {
         state::with(|state| state.stats.idle_dropped += 1);
         expired.iter().for_each(|notice| monitor::notify(ctx, key_name.get(), notice));

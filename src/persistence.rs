@@ -7,9 +7,10 @@ use lockfence_core::codec::{self, Changes, Corrupt, FenceUpdate};
 use lockfence_core::fence::Fence;
 use redis_module::raw;
 
+use crate::compat::first_release;
 use crate::ffi::{Level, REPLAYS, ServerStr, api, guard, is_in_foreign_slot, log, server_flags};
 use crate::records::{LF_LOG, LockRecord};
-use crate::{clock, first_release, state};
+use crate::{clock, state};
 
 pub(crate) const VERSION: c_int = codec::VERSION as c_int;
 

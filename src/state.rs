@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
+use std::ffi::CStr;
 use std::rc::Rc;
 
 use lockfence_core::clock::{Instant, Now};
@@ -90,7 +91,7 @@ pub(crate) struct ReplyData {
     pub(crate) key: DbKey,
 }
 
-/// How answers to waiting clients reach the server: see [`crate::outbox`].
+/// How answers to waiting clients reach the server: see [`crate::compat::outbox`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Delivery {
     #[default]
@@ -118,7 +119,7 @@ pub(crate) struct Warned {
     pub(crate) evictable: bool,
 }
 
-/// See [`crate::first_release`].
+/// See [`crate::compat::first_release`].
 #[derive(Debug, Default)]
 pub(crate) struct FirstRelease {
     /// Whether it wrote the current part of the AOF or the replication stream.
@@ -129,7 +130,15 @@ pub(crate) struct FirstRelease {
     pub(crate) is_subscribed: bool,
 }
 
-/// See [`crate::aof_permissions`].
+/// See [`crate::compat::renamed`].
+#[derive(Debug, Default)]
+pub(crate) struct ServerCommands {
+    /// The command that deletes a key.
+    pub(crate) delete: Option<&'static CStr>,
+    pub(crate) has_set: bool,
+}
+
+/// See [`crate::compat::aof_permissions`].
 #[derive(Debug, Default)]
 pub(crate) struct Aof {
     /// Whether this server replays transactions as the user `default`.
@@ -181,7 +190,8 @@ pub(crate) struct State {
     pub(crate) is_in_full_sync: bool,
     pub(crate) first_release: FirstRelease,
     pub(crate) aof: Aof,
-    /// How many migrations [`crate::slot_export`] watches.
+    pub(crate) server_commands: ServerCommands,
+    /// How many migrations [`crate::compat::slot_export`] watches.
     pub(crate) slot_exports: usize,
     pub(crate) stats: Stats,
     pub(crate) incidents: Incidents,
@@ -212,16 +222,20 @@ pub(crate) fn try_with<R>(work: impl FnOnce(&State) -> R) -> Option<R> {
 }
 
 impl State {
+    pub(crate) const fn drops_idle_records(&self) -> bool {
+        !self.is_replica && self.server_commands.delete.is_some()
+    }
+
     /// Schedules the next check whether a lock's record is idle, unless an earlier one is scheduled.
     pub(crate) fn schedule_idle_check(&mut self, db: u32, name: &[u8], lock: &mut Lock, now: Now) {
         let latest = now.mono.plus_ms(MAX_IDLE_CHECK_MS);
         // A record stays until the clock has passed its counter (see `Issuer::can_forget`).
         let clock_passes = now.mono.plus_us(lock.counter().saturating_sub(now.wall.micros()));
         let idle_from = lock.last_end().plus_ms(self.config.idle_ttl_ms).max(clock_passes);
-        let due = if self.is_replica {
-            latest
-        } else {
+        let due = if self.drops_idle_records() {
             idle_from.max(now.mono.plus_ms(MIN_IDLE_CHECK_MS)).min(latest)
+        } else {
+            latest
         };
         if lock.scheduled.is_later_than(due) {
             lock.scheduled = self.idle_schedule.schedule(db, name, due);

@@ -14,11 +14,12 @@ use lockfence_core::transaction::{contention, next_check};
 use lockfence_core::wait_queues::{Capacity, DbKey, Departure};
 use redis_module::raw;
 
+use crate::compat::outbox;
 use crate::ffi::{BlockedClient, Callbacks, Ctx, Key, ServerStr, guard};
 use crate::records::{Value, value};
 use crate::reply::{self, Failure};
 use crate::state::{self, PendingGrant, ReplyData, State};
-use crate::{clock, outbox, timer};
+use crate::{clock, timer};
 
 impl ReplyData {
     /// The index of the pending grant that this reply delivers, unless another reply has delivered it.

@@ -49,7 +49,7 @@ pub(crate) fn check_tokens(now: Now) {
 
 /// An allkeys-* policy evicts held locks: each eviction ends a lease early. (volatile-* spares them: they have no TTL.)
 pub(crate) fn check_eviction(ctx: Ctx) {
-    let policy = ctx.setting("maxmemory-policy").unwrap_or_default();
+    let policy = ctx.server_info(c"memory", c"maxmemory_policy").unwrap_or_default();
     let evictable = policy.starts_with("allkeys");
     let has_warned = state::with(|state| std::mem::replace(&mut state.warned.evictable, evictable));
     if evictable && !has_warned {

@@ -6,11 +6,15 @@ use std::io::Write;
 use crate::common::{
     LONG_MS, SOON, aof_tail, crash, hold, owner, pair, release, rewrite_aof, stat, with_aof, words,
 };
-use lockfence_testkit::{Server, ServerKind, args, cmd, server_tests, wait_until};
+use lockfence_testkit::{Server, ServerBuilder, ServerKind, args, cmd, server_tests, wait_until};
 
 /// A server whose AOF has a change with an unknown tag; `me` holds `lock` with this token.
 pub(crate) fn with_unknown_change(kind: ServerKind) -> (Server, u64) {
-    let server = with_aof(kind).start();
+    start_with_unknown_change(with_aof(kind))
+}
+
+fn start_with_unknown_change(builder: ServerBuilder) -> (Server, u64) {
+    let server = builder.start();
     let token = hold(&mut server.connect(), "lock", "me");
     server.kill9();
     let mut aof = OpenOptions::new().append(true).open(aof_tail(&server)).unwrap();
@@ -53,6 +57,25 @@ server_tests! {
         assert_incomplete(&server);
         cmd!(conn, "DEBUG", "RELOAD").ok();
         assert_incomplete(&server);
+    }
+
+    fn a_neighbour_in_the_same_folder_is_not_incomplete(kind: ServerKind) {
+        for line in ["", "rename-command CONFIG hidden"] {
+            let (server, _) = start_with_unknown_change(with_aof(kind).config_line(line));
+            let neighbour = with_aof(kind).config_line(line).arg("appenddirname", "other");
+            let neighbour = neighbour.arg("dir", server.dir().to_str().unwrap()).start();
+            hold(&mut neighbour.connect(), "lost", "bob");
+            rewrite_aof(&server);
+            crash(&server);
+            assert_incomplete(&server);
+        }
+    }
+
+    fn the_marker_of_release_47dda2c_still_counts(kind: ServerKind) {
+        let server = Server::builder(kind).file("dump.rdb.lockfence-incomplete", Vec::new()).start();
+        assert_incomplete(&server);
+        cmd!(server.connect(), "LF.RESUME").ok();
+        hold(&mut crash(&server), "lost", "bob");
     }
 
     fn a_replica_that_missed_a_change_needs_a_full_sync(kind: ServerKind) {

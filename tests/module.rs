@@ -37,6 +37,7 @@ mod panics;
 mod persistence;
 mod readme;
 mod refused;
+mod renamed;
 mod replication;
 mod scripts;
 mod setup;

@@ -5,9 +5,10 @@ use std::ffi::CString;
 use lockfence_core::request::split_fenced;
 use lockfence_core::text::quoted;
 
-use super::lf_run::without_blocking;
+use super::internal::without_blocking;
 use super::memory_limit::MemoryLimit;
-use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, key_checks, require_complete_primary};
+use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, require_complete_primary};
+use crate::compat::key_checks;
 use crate::ffi::{Arg, Call, Command, Ctx, IN_TRANSACTION, InnerKeys, Key, Keys, ServerStr, Stored};
 use crate::reply::Failure;
 use crate::state::{self, CommandFlags};

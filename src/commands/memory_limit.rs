@@ -3,7 +3,7 @@
 
 use redis_module::raw;
 
-use super::lf_probe::began_out_of_memory;
+use super::internal::began_out_of_memory;
 use crate::ffi::{Ctx, IN_TRANSACTION};
 use crate::reply::Failure;
 use crate::state;

@@ -7,13 +7,7 @@ mod call;
 mod check;
 mod extend;
 mod info;
-mod key_checks;
-mod lf_handover;
-mod lf_incomplete;
-mod lf_log;
-mod lf_probe;
-mod lf_resume;
-mod lf_run;
+mod internal;
 mod log;
 mod memory_limit;
 mod release;
@@ -24,8 +18,9 @@ use lockfence_core::error::Refusal;
 use lockfence_core::ids::Token;
 use redis_module::raw;
 
-pub(crate) use lf_handover::run_handover;
+pub(crate) use internal::run_handover;
 
+use crate::compat::key_checks;
 use crate::ffi::{Arg, Call, Command, Ctx, IN_TRANSACTION, Key, add_acl_category};
 use crate::records::{Value, value};
 use crate::reply::Failure;
@@ -43,14 +38,6 @@ const PUBLIC: [&Command; 10] = [
     &check::COMMAND,
     &advance::COMMAND,
 ];
-const INTERNAL: [&Command; 6] = [
-    &lf_incomplete::COMMAND,
-    &lf_probe::COMMAND,
-    &lf_resume::COMMAND,
-    &lf_run::COMMAND,
-    &lf_log::COMMAND,
-    &lf_handover::COMMAND,
-];
 
 // Arguments that several commands have.
 const LOCK: Arg = Arg::key(c"lock");
@@ -66,7 +53,7 @@ pub(crate) fn register(ctx: Ctx) -> Result<(), String> {
     let lookup = key_checks::choose_lookup(ctx);
     state::with(|state| state.key_lookup = lookup);
     PUBLIC.iter().try_for_each(|command| command.register(ctx, category, lookup))?;
-    INTERNAL.iter().try_for_each(|command| command.register(ctx, "", lookup))
+    internal::COMMANDS.iter().try_for_each(|command| command.register(ctx, "", lookup))
 }
 
 /// Wraps a command's body in a function that the server can call.
@@ -79,7 +66,9 @@ macro_rules! entry {
             argc: std::ffi::c_int,
         ) -> std::ffi::c_int {
             // SAFETY: the server passes a command's context and arguments.
-            unsafe { $crate::ffi::run_command(ctx, argv, argc, |call| super::reply_to(call, $body)) }
+            unsafe {
+                $crate::ffi::run_command(ctx, argv, argc, |call| $crate::commands::reply_to(call, $body))
+            }
         }
         Some(entry)
     }};

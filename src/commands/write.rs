@@ -4,10 +4,12 @@ use lockfence_core::error::Refusal;
 use lockfence_core::request::split_fenced;
 
 use super::memory_limit::MemoryLimit;
-use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, key_checks, require_complete_primary};
+use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, require_complete_primary};
+use crate::compat::key_checks;
 use crate::ffi::{Arg, Call, Command, InnerKeys, Key, Keys, ServerStr};
 use crate::records::{Value, value};
 use crate::reply::Failure;
+use crate::state;
 
 pub(super) const COMMAND: Command = Command {
     name: c"fence.write",
@@ -28,6 +30,9 @@ pub(super) const COMMAND: Command = Command {
     categories: "write slow",
 };
 
+const NO_SET: &str = "ERR FENCE.WRITE needs the command SET, which this server has renamed or disabled. \
+                      FENCE.CALL can run it by its new name";
+
 /// Index of the data key.
 const DATA_KEY: usize = 3;
 /// Index of the first option of SET.
@@ -41,6 +46,9 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     }
     let (token, _) = split_fenced("fence.write", call.args, 2)?;
     require_complete_primary()?;
+    if !state::with(|state| state.server_commands.has_set) {
+        return Err(Failure::Line(NO_SET.to_owned()));
+    }
     let data = call.words_from(DATA_KEY).first().ok_or(Refusal::WrongArity("fence.write"))?;
     if key_checks::are_needed() {
         key_checks::of_write(call.ctx, call.key(), *data, data_key_flags(call))?;

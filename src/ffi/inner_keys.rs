@@ -56,6 +56,14 @@ impl InnerKeys {
 }
 
 impl Ctx {
+    /// Whether the server knows a command by this name.
+    pub(crate) fn has_command(self, name: &str) -> bool {
+        let name = self.string(name.as_bytes());
+        // The server sets errno on every path that finds no keys.
+        let keys = InnerKeys::of(self, &[name.get()]);
+        !keys.0.is_empty() || std::io::Error::last_os_error().raw_os_error() != Some(libc::ENOENT)
+    }
+
     /// Whether the server only asks where the keys are. Then nothing may be replied.
     pub(crate) fn asks_for_keys(self) -> bool {
         // SAFETY: the context is that of a command.

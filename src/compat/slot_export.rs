@@ -52,7 +52,7 @@ pub(crate) unsafe extern "C" fn migration_changed(
     });
 }
 
-/// Watches the threads, if there are any during an export. ([`crate::outbox`] uses the same event, but only on Redis 7.0.)
+/// Watches the threads, if there are any during an export. ([`crate::compat::outbox`] uses the same event, but only on Redis 7.0.)
 pub(crate) fn check_settings(ctx: Ctx) {
     if !is_exporting() || ctx.setting("io-threads").as_deref() == Some("1") {
         return;

@@ -1,6 +1,6 @@
 //! `LF.RESUME`: an administrator accepts that changes are missing. See [`crate::incomplete`].
 
-use super::entry;
+use crate::commands::entry;
 use crate::ffi::{Call, Command, Keys};
 use crate::incomplete;
 use crate::reply::Failure;

@@ -1,6 +1,6 @@
 //! `LF.PROBE`: internal. It does nothing, but the server refuses it at the memory limit.
 
-use super::entry;
+use crate::commands::entry;
 use crate::ffi::{Call, Command, Ctx, Keys};
 use crate::reply::Failure;
 
@@ -18,7 +18,7 @@ pub(super) const COMMAND: Command = Command {
 
 /// Whether the server was out of memory when the running transaction or script began. The flag of a context says whether it is
 /// now, which can change with each command.
-pub(super) fn began_out_of_memory(ctx: Ctx) -> bool {
+pub(in crate::commands) fn began_out_of_memory(ctx: Ctx) -> bool {
     // M: the memory limit. E: errors as replies.
     ctx.call(c"ME", COMMAND.name, &[]).error().is_some_and(|line| line.starts_with("OOM"))
 }

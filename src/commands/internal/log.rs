@@ -8,12 +8,13 @@ use lockfence_core::fence::Fence;
 use lockfence_core::lock::Lock;
 use lockfence_core::text::quoted;
 
-use super::{entry, refuse_clients};
+use crate::commands::{entry, refuse_clients};
+use crate::compat::first_release;
 use crate::execute::remove_ttl;
 use crate::ffi::{AbortOnPanic, Arg, Call, Command, Key, Keys};
 use crate::records::{LockRecord, Value, store_fence, store_lock, value};
 use crate::reply::Failure;
-use crate::{clock, first_release, incomplete, state};
+use crate::{clock, incomplete, state};
 
 pub(super) const COMMAND: Command = Command {
     name: c"lf.log",

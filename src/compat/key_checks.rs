@@ -15,7 +15,7 @@ const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot"
 const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";
 
 /// The server asks only if it is known to do so on its main thread.
-pub(super) fn choose_lookup(ctx: Ctx) -> KeyLookup {
+pub(crate) fn choose_lookup(ctx: Ctx) -> KeyLookup {
     let [major, minor, _] = server_version();
     let on_main_thread = if (major, minor) <= (7, 4) {
         true
@@ -29,12 +29,12 @@ pub(super) fn choose_lookup(ctx: Ctx) -> KeyLookup {
     if on_main_thread { KeyLookup::Asks } else { KeyLookup::Fixed }
 }
 
-pub(super) fn are_needed() -> bool {
+pub(crate) fn are_needed() -> bool {
     state::with(|state| state.key_lookup == KeyLookup::Fixed)
 }
 
 /// FENCE.WRITE. The server has checked the slots of both keys, and the permission to write them.
-pub(super) fn of_write(
+pub(crate) fn of_write(
     ctx: Ctx,
     lock: ServerStr<'_>,
     data: ServerStr<'_>,
@@ -56,7 +56,7 @@ pub(super) fn of_write(
 /// FENCE.CALL. The server has checked the lock, and checks the permissions of `command` when it runs.
 ///
 /// A command with movable keys needs this on any server: the module API misses some of those, such as the keys of MSETEX.
-pub(super) fn of_call(
+pub(crate) fn of_call(
     ctx: Ctx,
     lock: ServerStr<'_>,
     command: &[ServerStr<'_>],

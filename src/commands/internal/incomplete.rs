@@ -1,6 +1,6 @@
 //! `LF.INCOMPLETE`: internal. A primary says that its data lacks changes. See [`crate::incomplete`].
 
-use super::{entry, refuse_clients};
+use crate::commands::{entry, refuse_clients};
 use crate::ffi::{Call, Command, Keys};
 use crate::reply::Failure;
 use crate::{incomplete, state};

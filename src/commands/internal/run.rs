@@ -3,7 +3,7 @@
 //! The server crashes if a command that a module runs blocks its client, as VSIM does. To wait for it would be no better: it
 //! could write long after the token was checked. In a script such a command does its work at once, or the server refuses it.
 
-use super::entry;
+use crate::commands::entry;
 use crate::ffi::{Call, Command, Ctx, Keys, run_pending};
 use crate::reply::Failure;
 
@@ -20,7 +20,7 @@ pub(super) const COMMAND: Command = Command {
 };
 
 /// Runs `work` where no command can block.
-pub(super) fn without_blocking<R>(ctx: Ctx, work: impl Fn() -> R) -> Result<R, String> {
+pub(in crate::commands) fn without_blocking<R>(ctx: Ctx, work: impl Fn() -> R) -> Result<R, String> {
     ctx.inside_script("return redis.call('LF.RUN')", work).map_err(|cause| {
         format!("ERR without EVAL, FENCE.CALL runs commands of other modules only in MULTI ({cause})")
     })

@@ -4,7 +4,7 @@
 use lockfence_core::ids::Owner;
 use lockfence_core::owner::OwnerName;
 
-use super::{LOCK, entry, refuse_on_replica};
+use crate::commands::{LOCK, entry, refuse_on_replica};
 use crate::execute::with_lock;
 use crate::ffi::{Arg, Call, Command, Ctx, Keys};
 use crate::reply::Failure;

@@ -1,0 +1,21 @@
+//! Workarounds for single servers and old releases. A reader of the commands can skip them.
+//!
+//! | file | needed by | because |
+//! |---|---|---|
+//! | [`first_release`] | an AOF or a primary of release 7f1f49c | it treated `EXPIRE` and `RENAME` on locks differently |
+//! | [`outbox`] | Redis 7.0 and 7.2, Valkey 7.2 | `CLIENT UNBLOCK` can swallow an answer, or crash the server |
+//! | [`key_checks`] | Redis 8 with I/O threads, Valkey 8 and 9 in a cluster, untested versions | the question for a command's keys crashes them |
+//! | [`aof_permissions`] | Redis before 8.4.4; Valkey before 8.1.10, 9.0.6 and 9.1.2 | they skip parts of their AOF |
+//! | [`slot_export`] | Valkey 9.0 before 9.0.6, 9.1 before 9.1.2 | a slot migration can lose writes |
+//! | [`renamed`] | servers with `rename-command` | the module runs some of their commands |
+
+#[allow(unsafe_code, reason = "the callback of key events")]
+pub(crate) mod first_release;
+pub(crate) mod key_checks;
+#[allow(unsafe_code, reason = "callbacks of timers and the event loop")]
+pub(crate) mod outbox;
+pub(crate) mod renamed;
+
+pub(crate) mod aof_permissions;
+#[allow(unsafe_code, reason = "callbacks of events and a timer")]
+pub(crate) mod slot_export;
