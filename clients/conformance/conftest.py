@@ -1,10 +1,114 @@
-"""Servers for data."""
+"""Topologies and workers, which scenarios share, and servers for data."""
 
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 from postgres import Postgres
+from scenario import libraries_for
 from servers import Server
+from topologies import Single
+from worker import Worker
+
+RIVALS = {"threads": "rust", "asyncio": "node-redis", "node-redis": "threads", "ioredis": "rust", "rust": "asyncio"}
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "on: see scenario.py")
+
+
+def pytest_collection_modifyitems(items):
+    with open(__file__.replace("conftest.py", "pending.txt")) as file:
+        pending = file.read().split()
+    for item in items:
+        if item.originalname in pending:
+            item.add_marker(pytest.mark.xfail(run=False, reason="not in every library yet; --runxfail runs it"))
+
+
+def pytest_generate_tests(metafunc):
+    if not (marker := metafunc.definition.get_closest_marker("on")):
+        return
+    topologies, only = marker.kwargs["topologies"], marker.kwargs["only"]
+    if "me" in metafunc.fixturenames:
+        pairs = [(topology, library) for topology in topologies for library in libraries_for(topology, only)]
+        metafunc.parametrize(("topology", "me"), pairs, indirect=True)
+    else:
+        metafunc.parametrize("topology", topologies, indirect=True)
+
+
+@pytest.fixture(scope="module")
+def running():
+    """Topologies and their workers, started on first use."""
+    started = {}
+    yield started
+    for topology, workers in started.values():
+        for worker in workers.values():
+            worker.close()
+        topology.__exit__()
+
+
+@pytest.fixture
+def topology(request, running):
+    if request.param not in running:
+        running[request.param] = request.param().__enter__(), {}
+    return running[request.param][0]
+
+
+@pytest.fixture
+def libraries(request, topology):
+    return libraries_for(type(topology), request.node.get_closest_marker("on").kwargs["only"])
+
+
+@pytest.fixture
+def worker_of(request, running, topology):
+    workers = running[type(topology)][1]
+
+    def worker_of(library):
+        if topology.libraries:
+            return topology.new_user()
+        if library not in workers:
+            workers[library] = Worker(library, topology)
+        return workers[library]
+
+    failures = request.session.testsfailed
+    yield worker_of
+    while workers and request.session.testsfailed > failures:  # one may still be waiting or frozen
+        workers.popitem()[1].close()
+
+
+@pytest.fixture
+def workers(topology, libraries, worker_of):
+    """A worker for each library, or three users of a stand-in."""
+    if topology.libraries:
+        return {str(number): topology.new_user() for number in range(3)}
+    return {library: worker_of(library) for library in libraries}
+
+
+@pytest.fixture
+def me(request, worker_of):
+    return worker_of(request.param)
+
+
+@pytest.fixture
+def rival(me, worker_of):
+    return worker_of(RIVALS[me.library])
+
+
+@pytest.fixture
+def launch():
+    """Starts a worker for this test alone. It takes the arguments of `Worker`."""
+    with ExitStack() as stack:
+        yield lambda *arguments, **options: stack.enter_context(closing(Worker(*arguments, **options)))
+
+
+@pytest.fixture
+def name(request):
+    return "{a} \"ü'\n" + request.node.name
+
+
+@pytest.fixture
+def single():
+    with Single() as topology:
+        yield topology
 
 
 @pytest.fixture

@@ -4,15 +4,10 @@ import time
 from contextlib import ExitStack, closing
 
 import pytest
+from scenario import HOUR, on
 from servers import eventually, module
 from topologies import Cluster, Quorum, Sentinel, Single, as_map, connect
-from worker import LIBRARIES, Failed, Worker
-
-HOUR = 3_600_000  # no test can pass because such a lease expires
-
-
-def on(*topologies):
-    return pytest.mark.parametrize("topology", topologies, indirect=True)
+from worker import LARGE, Failed, Worker
 
 
 @pytest.fixture
@@ -21,10 +16,10 @@ def topology(request):
         yield topology
 
 
-def one_of_each(topology):
+def one_of_each(topology, libraries):
     """A connected worker for each library, by the name of its lock."""
     with ExitStack() as stack:
-        workers = {"{a}" + library: stack.enter_context(closing(Worker(library, topology))) for library in LIBRARIES}
+        workers = {"{a}" + library: stack.enter_context(closing(Worker(library, topology))) for library in libraries}
         for name, worker in workers.items():
             worker.acquire(name=name + ":connect")
             worker.release()
@@ -129,7 +124,7 @@ def test_a_holder_retakes_a_server_that_lost_its_lease(topology, holders):
         assert not holder.lost()
 
 
-@on(Single)
+@on(Single, only=LARGE)
 def test_a_fence_holds_when_its_server_gets_the_module(topology, holders, waiters, plain):
     data = connect(plain)
     for name, holder in holders.items():

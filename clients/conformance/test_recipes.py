@@ -3,13 +3,16 @@
 import os
 import re
 import subprocess
+from contextlib import closing
 from types import SimpleNamespace
 
 import psycopg
+import pymysql
 import pytest
+from mariadb_server import MariaDb
 from worker import ROOT, TARGET
 
-from lockfence import LockHeld, LockLost
+from lockfence import Fenced, LockHeld, LockLost
 
 PAGE = (ROOT / "docs/recipes.md").read_text()
 
@@ -25,10 +28,10 @@ def recipe(with_module):
     start, *recipes = blocks("python")
     exec(start.replace("7379", str(with_module.port)), names)
 
-    def load(function, **given):
+    def load(function, url="", **given):
         [code] = [code for code in recipes if f"def {function}(" in code]
         names.update(given)
-        exec(code, names)
+        exec(code.replace("postgresql://localhost/bank", url), names)
         return SimpleNamespace(**names)
 
     yield load
@@ -45,10 +48,29 @@ def test_transfer(recipe):
 
 
 def test_sql(recipe, postgres):
-    with psycopg.connect(postgres, autocommit=True) as other, psycopg.connect(postgres) as connection:
-        other.execute("CREATE TABLE accounts AS SELECT 7 AS id, 100 AS balance")
-        recipe("add_interest", connection=connection).add_interest(7)
+    page = recipe("add_interest", url=postgres)
+    with page.connection, psycopg.connect(postgres, autocommit=True) as other:
+        other.execute("CREATE TABLE accounts AS SELECT 'a' AS name, 100 AS balance")
+        page.add_interest("a")
         assert other.execute("SELECT balance FROM accounts").fetchall() == [(102,)]
+
+
+def test_mysql(recipe):
+    page, [table] = recipe("fence_mysql"), blocks("sql")
+    old, new, other = [page.locks.lock(name, renew=False) for name in ("lock:a", "lock:a", "lock:A")]
+    assert old.acquire() and page.client.execute_command("LOCK.BREAK", "lock:a") and new.acquire() and other.acquire()
+    with closing(MariaDb()) as server, server.connect() as first, server.connect() as second:
+        first.cursor().execute(table)
+        page.fence_mysql(first.cursor(), old)
+        second.cursor().execute("SET innodb_lock_wait_timeout = 1")
+        with pytest.raises(pymysql.OperationalError, match="Lock wait"):
+            page.fence_mysql(second.cursor(), new)
+        first.commit()
+        for lock in (other, new, new):
+            page.fence_mysql(second.cursor(), lock)
+            second.commit()
+        with pytest.raises(Fenced):
+            page.fence_mysql(first.cursor(), old)
 
 
 def test_managed_redis(recipe, plain):

@@ -36,6 +36,8 @@ def is_primary(server):
 class Topology:
     """Workers connect to `entries`. `primaries` have the locks whose names contain `{a}`."""
 
+    libraries = None  # a stand-in belongs to one library
+
     def __init__(self):
         self.servers, self.entries, self.primaries = [], [], []
 
@@ -67,6 +69,11 @@ class Topology:
 
     def await_waiters(self, name, count):
         eventually(lambda: self.count(name, "waiters") == count)
+
+    def occupy(self, name):
+        """Takes a lock without a library. Returns the function that releases it."""
+        assert all(self.ask("LOCK.ACQUIRE", name, "occupant", 3_600_000))
+        return lambda: self.ask("LOCK.RELEASE", name, "occupant")
 
     def take_away(self, name):
         """Breaks the lock of the present holder, and not that of a waiter that follows it."""

@@ -21,6 +21,10 @@ LIBRARIES = {
     "ioredis": ["node", HERE / "workers/worker.mjs", "ioredis"],
     "rust": [TARGET / "debug/lockfence-conformance"],
 }
+PYTHON = ("threads", "asyncio")
+NODE = ("node-redis", "ioredis")
+LARGE = (*PYTHON, *NODE, "rust")  # they have a quorum, detach, and fences on another Redis
+WITH_SQL = tuple(library for library in LIBRARIES if library != "rust")
 
 
 class Failed(Exception):
@@ -31,13 +35,11 @@ class Exited(Exception):
     pass
 
 
-class Worker:
-    def __init__(self, library, topology):
-        self.library = library
-        ports = [str(entry.port) for entry in topology.entries]
-        # setpriv ends a frozen worker if the test is killed.
-        command = ["setpriv", "--pdeathsig", "KILL", *LIBRARIES[library], topology.kind, *ports]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+class Conversation:
+    """Requests to one user of a library, and its replies."""
+
+    def __init__(self, library, requests, replies):
+        self.library, self.requests, self.replies = library, requests, replies
 
     def __repr__(self):
         return self.library
@@ -52,22 +54,38 @@ class Worker:
 
     def send(self, request, **arguments):
         try:
-            os.write(self.process.stdin.fileno(), json.dumps([request, arguments]).encode() + b"\n")
+            os.write(self.requests.fileno(), json.dumps([request, arguments]).encode() + b"\n")
         except BrokenPipeError:
             raise Exited(self.library) from None
 
     def has_result(self, within=0):
-        return bool(select.select([self.process.stdout], [], [], within)[0])
+        return bool(select.select([self.replies], [], [], within)[0])
 
     def result(self):
         assert self.has_result(PATIENCE), f"{self} does not answer"
-        line = self.process.stdout.readline()
+        line = self.replies.readline()
         if not line:
             raise Exited(self.library)
         reply = json.loads(line)
         if "error" in reply:
             raise Failed(f"{reply['error']} ({self})")
         return reply.get("result")
+
+    def close(self):
+        self.replies.close()
+
+
+class Worker(Conversation):
+    """Start it in the main thread: it ends with the thread that starts it."""
+
+    def __init__(self, library, topology, *, servers=None, program=None, environment=None, stderr=None):
+        servers = servers or [str(entry.port) for entry in topology.entries]
+        # setpriv ends a frozen worker if the test is killed.
+        command = ["setpriv", "--pdeathsig", "KILL", *(program or LIBRARIES[library]), topology.kind, *servers]
+        self.process = subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr, env=os.environ | (environment or {})
+        )
+        super().__init__(library, self.process.stdin, self.process.stdout)
 
     def freeze(self):
         self.process.send_signal(signal.SIGSTOP)

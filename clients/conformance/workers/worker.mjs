@@ -1,22 +1,25 @@
-// Uses the Node library as a test tells it: worker.mjs node-redis|ioredis topology [host:]port…
+// Uses the Node library as a test tells it: worker.mjs node-redis|ioredis topology [host:]port[/database]…
+// For the topology `stand-in`, the arguments are the port of the data, and a Unix socket with a user for each connection.
 import { createRequire } from 'node:module';
+import { createServer } from 'node:net';
 import { createInterface } from 'node:readline';
 
 const require = createRequire(new URL('../../node/package.json', import.meta.url));
 const { Lockfence } = require('lockfence');
 
 const [library, kind, ...lockServers] = process.argv.slice(2);
+const { DEFAULT_HOLDER, KEY_PREFIX: keyPrefix, MIN_REPLICAS = 0 } = process.env;
 const driver = require(library === 'ioredis' ? 'ioredis' : 'redis');
 const ignore = () => {};
 
 const factories = {
   ioredis: {
-    single: ([node]) => new driver.Redis(node),
+    single: ([node], db) => new driver.Redis({ ...node, db, keyPrefix }),
     sentinel: (nodes) => new driver.Redis({ name: 'main', sentinels: nodes, sentinelCommandTimeout: 1000 }),
     cluster: (nodes) => new driver.Cluster(nodes),
   },
   'node-redis': {
-    single: ([socket]) => driver.createClient({ socket }),
+    single: ([socket], database) => driver.createClient({ socket, database, keyPrefix }),
     sentinel: (nodes) => driver.createSentinel({ name: 'main', sentinelRootNodes: nodes }),
     cluster: (nodes) => driver.createCluster({ rootNodes: nodes.map((socket) => ({ socket })) }),
   },
@@ -24,74 +27,167 @@ const factories = {
 
 function address(server) {
   const [port, host = '127.0.0.1'] = String(server).split(':').reverse();
-  return { host, port: Number(port) };
+  return { host, port: Number.parseInt(port, 10) };
 }
 
 async function connect(topology, servers) {
   if (topology === 'quorum') return Promise.all(servers.map((each) => connect('single', [each])));
-  const client = factories[library][topology](servers.map(address)).on('error', ignore);
+  const [, database = 0] = String(servers[0]).split('/');
+  const client = factories[library][topology](servers.map(address), Number(database)).on('error', ignore);
   if (library === 'node-redis') await client.connect();
   return client;
 }
 
-const minReplicas = Number(process.env.MIN_REPLICAS ?? 0);
-const locks = new Lockfence(await connect(kind, lockServers), { holder: library, minReplicas });
-const dataClients = {};
-let lock;
-let writer;
-let sql;
+const clients = {};
 
-function keep(taken) {
-  lock = writer = taken;
-  return lock.token;
+async function clientOf(topology, servers) {
+  clients[servers] ??= await connect(topology, servers);
+  return clients[servers];
 }
 
-const requests = {
-  acquire: async ({ name, hold_at_least, ...options }) =>
-    keep(await locks.acquire(name, { holdAtLeast: hold_at_least, ...options })),
-  acquire_all: async ({ names, ...options }) => keep(await locks.acquireAll(names, options)),
-  resume: async ({ text }) => keep(await locks.resume(text)),
-  release: () => lock.release(),
-  detach: () => lock.detach(),
-  lost: () => lock.signal.aborted,
-  holder: async ({ name }) => (await locks.info(name))?.holder,
-  write: ({ key, value }) => writer.write(key, value),
-  transaction: ({ commands }) =>
-    writer.transaction((tx) => {
-      for (const command of commands) tx.call(...command);
-    }),
-  async fence({ port, topology = 'single', servers = [port], expiry }) {
-    dataClients[servers] ??= await connect(topology, servers);
-    writer = await lock.fence(dataClients[servers], { expiry });
-  },
-  async begin({ url, fenced }) {
-    if (!sql) {
-      sql = new (require('pg').Client)(url).on('error', ignore);
-      await sql.connect();
-    }
-    await sql.query('BEGIN');
-    if (fenced) await lock.fenceSql(sql);
-  },
-  async commit({ balances }) {
-    for (const row of balances) await sql.query('UPDATE accounts SET balance = $2 WHERE name = $1', row);
-    await sql.query('COMMIT');
-  },
-};
+async function openSql(url) {
+  const sql = new (require('pg').Client)(url).on('error', ignore);
+  await sql.connect();
+  return sql;
+}
 
-async function serve([request, values]) {
-  try {
-    return { result: await requests[request](values) };
-  } catch (error) {
-    let { name } = error;
-    await sql?.query('ROLLBACK').catch(() => {
-      name = 'SessionEnded';
-      sql = undefined;
+function optionsOf({ hold_at_least: holdAtLeast, max_hold: maxHold, ...options }) {
+  return { ...options, ...(holdAtLeast && { holdAtLeast }), ...(maxHold && { maxHold }) };
+}
+
+/** One user of the library. Its methods are the requests. */
+class User {
+  #locks;
+  #lock;
+  #writer;
+  #sql;
+
+  constructor(locks) {
+    this.#locks = locks;
+  }
+
+  #keep(taken) {
+    this.#lock = this.#writer = taken;
+    return taken.token;
+  }
+
+  async acquire({ name, ...options }) {
+    return this.#keep(await this.#locks.acquire(name, optionsOf(options)));
+  }
+
+  async acquire_all({ names, ...options }) {
+    return this.#keep(await this.#locks.acquireAll(names, optionsOf(options)));
+  }
+
+  async retake({ name, times }) {
+    let refused = 0;
+    for (let turn = 0; turn < times; turn++) {
+      try {
+        await this.#locks.using(name, { wait: 0 }, ignore);
+      } catch (error) {
+        if (error.name !== 'LockHeld') throw error;
+        refused++;
+      }
+    }
+    return refused;
+  }
+
+  break_in_block({ name }) {
+    return this.#locks.using(name, () => this.break_lock({ name }));
+  }
+
+  async break_lock({ name }) {
+    if (kind === 'stand-in') return this.#locks.breakLock(name);
+    for (const server of lockServers) {
+      const client = await clientOf('single', [server]);
+      await (library === 'ioredis' ? client.call('LOCK.BREAK', name) : client.sendCommand(['LOCK.BREAK', name]));
+    }
+  }
+
+  async resume({ text }) {
+    return this.#keep(await this.#locks.resume(text));
+  }
+
+  release() {
+    return this.#lock.release();
+  }
+
+  detach() {
+    return this.#lock.detach();
+  }
+
+  lost() {
+    return this.#lock.signal.aborted;
+  }
+
+  async holder({ name }) {
+    return (await this.#locks.info(name))?.holder;
+  }
+
+  async info({ name }) {
+    const info = await this.#locks.info(name);
+    return info && { ...info, 'ttl-ms': info.ttl };
+  }
+
+  write({ key, value }) {
+    return this.#writer.write(key, value);
+  }
+
+  transaction({ commands }) {
+    return this.#writer.transaction((tx) => {
+      for (const command of commands) tx.call(...command);
     });
-    return { error: `${name}: ${error.message}` };
+  }
+
+  async fence({ port, topology = 'single', servers = [port], expiry }) {
+    this.#writer = await this.#lock.fence(await clientOf(topology, servers), { expiry });
+  }
+
+  async create_table({ url }) {
+    const sql = await openSql(url);
+    await require('lockfence/sql').createTable(sql);
+    await sql.end();
+  }
+
+  async begin({ url, fenced, autocommit }) {
+    this.#sql ??= await openSql(url);
+    if (!autocommit) await this.#sql.query('BEGIN');
+    if (fenced) await this.#lock.fenceSql(this.#sql);
+  }
+
+  async commit({ balances }) {
+    for (const row of balances) await this.#sql.query('UPDATE accounts SET balance = $2 WHERE name = $1', row);
+    await this.#sql.query('COMMIT');
+  }
+
+  async serve([request, values]) {
+    try {
+      return { result: await this[request](values) };
+    } catch (error) {
+      let { name } = error;
+      await this.#sql?.query('ROLLBACK').catch(() => {
+        name = 'SessionEnded';
+        this.#sql = undefined;
+      });
+      return { error: `${name}: ${error.message}` };
+    }
   }
 }
 
-for await (const line of createInterface({ input: process.stdin })) {
-  console.log(JSON.stringify(await serve(JSON.parse(line))));
+async function converse(locks, input, output) {
+  const user = new User(locks);
+  for await (const line of createInterface({ input })) {
+    output.write(`${JSON.stringify(await user.serve(JSON.parse(line)))}\n`);
+  }
 }
-process.exit();
+
+const defaults = { ...(!DEFAULT_HOLDER && { holder: library }), minReplicas: Number(MIN_REPLICAS) };
+if (kind === 'stand-in') {
+  const [port, path] = lockServers;
+  const { FakeLockfence } = require('lockfence/testing');
+  const locks = new FakeLockfence(await connect('single', [port]), defaults);
+  createServer((socket) => converse(locks, socket, socket)).listen(path, () => console.log('{}'));
+} else {
+  await converse(new Lockfence(await connect(kind, lockServers), defaults), process.stdin, process.stdout);
+  process.exit();
+}

@@ -1,10 +1,15 @@
-"""Uses the Python library as a test tells it: worker.py threads|asyncio topology [host:]port…"""
+"""Uses the Python library as a test tells it: worker.py threads|asyncio topology [host:]port[/database]…
+
+For the topology `stand-in`, the arguments are the port of the data, and a Unix socket with a user for each connection.
+"""
 
 import asyncio
 import inspect
 import json
 import os
+import socket
 import sys
+import threading
 from functools import cache
 
 import psycopg
@@ -13,11 +18,13 @@ import redis.asyncio
 
 import lockfence
 import lockfence.asyncio
+import lockfence.sql
 
 HOST = "127.0.0.1"
 library, topology, *servers = sys.argv[1:]
 is_async = library == "asyncio"
 driver = redis.asyncio if is_async else redis
+holder = None if os.environ.get("DEFAULT_HOLDER") else library
 
 
 def address(server):
@@ -31,8 +38,11 @@ def connect(topology, *servers):
         return [connect("single", server) for server in servers]
     if topology == "sentinel":
         return driver.Sentinel([address(server) for server in servers], socket_timeout=5).master_for("main")
-    host, port = address(servers[0])
-    return (driver.RedisCluster if topology == "cluster" else driver.Redis)(host=host, port=port)
+    server, _, database = str(servers[0]).partition("/")
+    host, port = address(server)
+    if topology == "cluster":
+        return driver.RedisCluster(host=host, port=port)
+    return driver.Redis(host=host, port=port, db=int(database or 0))
 
 
 async def done(result):
@@ -45,14 +55,13 @@ def seconds(ms):
 
 
 class Worker:
-    def __init__(self):
-        api = lockfence.asyncio if is_async else lockfence
-        min_replicas = int(os.environ.get("MIN_REPLICAS", 0))
-        self.locks = api.Lockfence(connect(topology, *servers), holder=library, min_replicas=min_replicas)
+    def __init__(self, locks):
+        self.locks = locks
         self.lock = self.writer = self.sql = None
 
-    async def take(self, make, name, ttl=30_000, wait=None, hold_at_least=0, **mode):
-        lock = make(name, seconds(ttl), blocking_timeout=seconds(wait), hold_at_least=seconds(hold_at_least), **mode)
+    async def take(self, make, name, ttl=30_000, wait=None, **options):
+        times = {option: seconds(options[option]) for option in ("hold_at_least", "max_hold") if option in options}
+        lock = make(name, seconds(ttl), blocking_timeout=seconds(wait), **options | times)
         if not await done(lock.acquire()):
             raise lockfence.LockHeld("acquire() returned False")
         self.lock = self.writer = lock
@@ -63,6 +72,31 @@ class Worker:
 
     async def acquire_all(self, names, **options):
         await self.take(self.locks.lock_all, names, **options)
+
+    async def retake(self, name, times):
+        refused = 0
+        for _ in range(times):
+            lock = self.locks.lock(name, blocking=False)
+            if await done(lock.acquire()):
+                await done(lock.release())
+            else:
+                refused += 1
+        return refused
+
+    async def break_in_block(self, name):
+        if is_async:
+            async with self.locks.lock(name):
+                await self.break_lock(name)
+        else:
+            with self.locks.lock(name):
+                await self.break_lock(name)
+
+    async def break_lock(self, name):
+        if topology == "stand-in":
+            await done(self.locks.break_lock(name))
+        else:
+            for server in servers:
+                await done(connect("single", server).execute_command("LOCK.BREAK", name))
 
     async def resume(self, text):
         self.lock = self.writer = await done(self.locks.resume(text))
@@ -80,6 +114,12 @@ class Worker:
     async def holder(self, name):
         info = await done(self.locks.info(name))
         return info and info.holder
+
+    async def info(self, name):
+        info = await done(self.locks.info(name))
+        if info is None:
+            return None
+        return {"holders": info.holders, "waiters": info.waiters, "token": info.token, "ttl-ms": 1000 * info.ttl}
 
     async def fence(self, port=None, topology="single", servers=None, expiry=None):
         data = connect(topology, *(servers or [port]))
@@ -99,8 +139,17 @@ class Worker:
                     tx.call(*command)
         return tx.results
 
-    async def begin(self, url, fenced):
-        self.sql = self.sql or await done((psycopg.AsyncConnection if is_async else psycopg).connect(url))
+    async def open_sql(self, url, autocommit):
+        kind = psycopg.AsyncConnection if is_async else psycopg.Connection
+        return await done(kind.connect(url, autocommit=autocommit))
+
+    async def create_table(self, url):
+        connection = await self.open_sql(url, autocommit=True)
+        await done(lockfence.sql.create_table(connection))
+        await done(connection.close())
+
+    async def begin(self, url, fenced, autocommit=False):
+        self.sql = self.sql or await self.open_sql(url, autocommit)
         if fenced:
             await done(self.lock.fence_sql(self.sql))
 
@@ -123,12 +172,38 @@ class Worker:
             return {"error": f"{name}: {error}"}
 
 
+async def converse(locks, requests, replies):
+    worker, lines = Worker(locks), asyncio.StreamReader()
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), requests)
+    async for line in lines:
+        reply = json.dumps(await worker.serve(*json.loads(line)), default=bytes.decode)
+        os.write(replies.fileno(), reply.encode() + b"\n")
+
+
+async def host_stand_in(port, path):
+    from lockfence.testing import FakeLockfence
+
+    locks = FakeLockfence(connect("single", port), holder=holder)
+    listener = socket.create_server(path, family=socket.AF_UNIX)
+    listener.setblocking(False)
+    print("{}", flush=True)
+    async with asyncio.TaskGroup() as tasks:
+        while True:
+            connection, _ = await asyncio.get_running_loop().sock_accept(listener)
+            conversation = converse(locks, connection, connection)
+            if is_async:
+                tasks.create_task(conversation)
+            else:
+                threading.Thread(target=asyncio.run, args=[conversation]).start()
+
+
 async def main():
-    worker = Worker()
-    requests = asyncio.StreamReader()
-    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(requests), sys.stdin)
-    async for line in requests:
-        print(json.dumps(await worker.serve(*json.loads(line)), default=bytes.decode), flush=True)
+    if topology == "stand-in":
+        await host_stand_in(*servers)
+    api = lockfence.asyncio if is_async else lockfence
+    min_replicas = int(os.environ.get("MIN_REPLICAS", 0))
+    locks = api.Lockfence(connect(topology, *servers), holder=holder, min_replicas=min_replicas)
+    await converse(locks, sys.stdin, sys.stdout)
 
 
 asyncio.run(main())

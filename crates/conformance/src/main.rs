@@ -7,6 +7,7 @@ use std::{env, io};
 use lockfence_client::{DataServer, Error, Fenced, Group, Held, Lockfence, Options, Transaction};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tracing_subscriber::filter::LevelFilter;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -20,6 +21,9 @@ struct Arguments {
     shared: bool,
     limit: Option<u32>,
     hold_at_least: Option<u64>,
+    max_hold: Option<u64>,
+    renew: Option<bool>,
+    times: u32,
     key: String,
     value: String,
     commands: Vec<Vec<String>>,
@@ -43,6 +47,12 @@ impl Arguments {
         if let Some(ms) = self.hold_at_least {
             options = options.hold_at_least(Duration::from_millis(ms));
         }
+        if let Some(ms) = self.max_hold {
+            options = options.max_hold(Duration::from_millis(ms));
+        }
+        if self.renew == Some(false) {
+            options = options.without_renewal();
+        }
         if let Some(holders) = self.limit {
             options = options.limit(holders);
         }
@@ -57,6 +67,7 @@ enum Taken {
 
 struct Worker {
     locks: Lockfence,
+    servers: Vec<String>,
     taken: Option<Taken>,
     fence: Option<Fenced>,
     data_clients: HashMap<Vec<String>, Lockfence>,
@@ -77,6 +88,12 @@ impl Worker {
                     Taken::One(held) => held.release().await,
                     Taken::Several(group) => group.release().await,
                 };
+                Ok(Value::Null)
+            }
+            "retake" => self.retake(&with.name, with.times).await,
+            "break_in_block" => {
+                let body = async |_: &Held| self.break_lock(&with.name);
+                self.locks.with_lock(&with.name, with.options(), body).await??;
                 Ok(Value::Null)
             }
             "detach" => match self.taken.take() {
@@ -100,6 +117,26 @@ impl Worker {
             "holder" => Ok(json!(self.locks.info(&with.name).await?.map(|info| info.holder.to_string()))),
             _ => Err(format!("unknown request {request}").into()),
         }
+    }
+
+    /// Drops each lock, which releases it in the background. Returns how many tries were refused.
+    async fn retake(&self, name: &str, times: u32) -> Result<Value> {
+        let mut refused = 0;
+        for _ in 0..times {
+            match self.locks.try_acquire(name).await {
+                Err(Error::Held { .. }) => refused += 1,
+                other => drop(other?),
+            }
+        }
+        Ok(json!(refused))
+    }
+
+    fn break_lock(&self, name: &str) -> Result<()> {
+        for server in &self.servers {
+            let mut client = redis::Client::open(format!("redis://{}", with_host(server)))?;
+            redis::cmd("LOCK.BREAK").arg(name).exec(&mut client)?;
+        }
+        Ok(())
     }
 
     fn data_server(&mut self, with: &Arguments) -> Result<DataServer> {
@@ -154,16 +191,20 @@ fn name_of(error: Option<&Error>) -> &'static str {
         Some(Error::Held { .. } | Error::TimedOut { .. }) => "LockHeld",
         Some(Error::Lost(_)) => "LockLost",
         Some(Error::Fenced(_)) => "Fenced",
+        Some(Error::Incomplete(_)) => "PartlyApplied",
         Some(Error::NoQuorum(_)) => "NoQuorum",
         _ => "Error",
     }
 }
 
+fn with_host(server: &str) -> String {
+    if server.contains(':') { server.to_owned() } else { format!("127.0.0.1:{server}") }
+}
+
 fn connect(topology: &str, servers: &[String], min_replicas: u32) -> Result<Lockfence> {
-    let with_host =
-        |server: &String| if server.contains(':') { server.clone() } else { format!("127.0.0.1:{server}") };
-    let hosts: Vec<_> = servers.iter().map(with_host).collect();
-    let builder = Lockfence::builder().name("rust").min_replicas(min_replicas);
+    let hosts: Vec<_> = servers.iter().map(|server| with_host(server)).collect();
+    let builder = Lockfence::builder().min_replicas(min_replicas);
+    let builder = if env::var_os("DEFAULT_HOLDER").is_some() { builder } else { builder.name("rust") };
     let builder = match topology {
         "sentinel" => builder.node(format!("redis+sentinel://{}/main", hosts.join(","))),
         "cluster" => builder.node(format!("redis+cluster://{}", hosts.join(","))),
@@ -174,11 +215,12 @@ fn connect(topology: &str, servers: &[String], min_replicas: u32) -> Result<Lock
 
 #[tokio::main]
 async fn main() -> Result<()> {
+    tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).with_writer(io::stderr).init();
     let topology = env::args().nth(1).ok_or("usage: lockfence-conformance topology [host:]port ...")?;
     let servers: Vec<_> = env::args().skip(2).collect();
     let min_replicas = env::var("MIN_REPLICAS").map_or(Ok(0), |count| count.parse())?;
     let locks = connect(&topology, &servers, min_replicas)?;
-    let mut worker = Worker { locks, taken: None, fence: None, data_clients: HashMap::new() };
+    let mut worker = Worker { locks, servers, taken: None, fence: None, data_clients: HashMap::new() };
     for line in io::stdin().lines() {
         let (request, arguments): (String, Arguments) = serde_json::from_str(&line?)?;
         let reply = match worker.serve(&request, arguments).await {

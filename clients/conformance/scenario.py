@@ -1,0 +1,38 @@
+"""What scenarios are written with."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from topologies import Cluster, Quorum, Sentinel, Single
+from worker import LARGE, LIBRARIES, Failed
+
+HOUR = 3_600_000  # no test can pass because such a lease expires
+EVERYWHERE = (Single, Sentinel, Cluster, Quorum)
+WITH_DATA = (Single, Sentinel, Cluster)
+
+
+def on(*topologies, only=tuple(LIBRARIES)):
+    """Runs a scenario on these topologies, with each of these libraries that supports them."""
+    return pytest.mark.on(topologies=topologies, only=only)
+
+
+def libraries_for(topology, only=tuple(LIBRARIES)):
+    supported = LARGE if topology is Quorum else topology.libraries or LIBRARIES
+    return [library for library in only if library in supported]
+
+
+def raises(error):
+    return pytest.raises(Failed, match=error)
+
+
+def at_once(workers, name):
+    """A decorator that runs `scenario(me, name)` now, for all workers in parallel, each with a name of its own."""
+
+    def run(scenario):
+        with ThreadPoolExecutor(len(workers)) as threads:
+            runs = {key: threads.submit(scenario, worker, f"{name} {key}") for key, worker in workers.items()}
+        errors = {key: run.exception() for key, run in runs.items() if run.exception()}
+        if errors:
+            raise BaseExceptionGroup(f"the scenario failed for {', '.join(errors)}", list(errors.values()))
+
+    return run

@@ -1,0 +1,95 @@
+"""Several locks that are taken, lost and released together."""
+
+import time
+
+from scenario import EVERYWHERE, HOUR, at_once, on, raises
+from servers import eventually
+from stand_ins import STAND_INS
+from topologies import Quorum, Single
+from worker import LARGE
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_several_locks_are_taken_in_one_order_and_all_or_none(topology, me, rival, name):
+    first, second = name + "\uffee", name + "\U0001f512"  # UTF-16 sorts these the other way
+    rival.acquire(name=second)
+    with raises("^LockHeld"):
+        me.acquire_all(names=[second, first], wait=0, ttl=HOUR)
+    eventually(lambda: topology.count(first, "holders") == 0)
+    me.send("acquire_all", names=[second, first])
+    topology.await_waiters(second, 1)
+    assert topology.count(first, "holders")
+    rival.release()
+    me.result()
+    me.release()
+
+
+@on(Single, Quorum, *STAND_INS)
+def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, workers, name):
+    @at_once(workers, name)
+    def _(me, name):
+        broken, kept, busy = names = [name + "1", name + "2", name + "3"]
+        release = topology.occupy(busy)
+        me.send("acquire_all", names=names, ttl=HOUR)
+        topology.await_waiters(busy, 1)
+        eventually(lambda: topology.count(kept, "holders") == len(topology.primaries))
+        tokens = topology.count(kept, "token")
+        topology.take_away(broken)
+        eventually(lambda: topology.count(kept, "token") > tokens, 20)
+        assert topology.count(broken, "holders")
+        release()
+        me.result()
+        assert not me.lost()
+        me.release()
+
+
+@on(Single, *STAND_INS)
+def test_a_group_that_starts_again_keeps_its_deadline(topology, workers, name):
+    @at_once(workers, name)
+    def _(me, name):
+        broken, busy = names = [name + "1", name + "2"]
+        release = topology.occupy(busy)
+        me.send("acquire_all", names=names, ttl=HOUR, wait=2500)
+        eventually(lambda: topology.take_away(broken) or me.has_result(within=0.2), 20)
+        with raises("^LockHeld"):
+            me.result()
+        eventually(lambda: topology.count(broken, "holders") == 0)
+        release()
+
+
+@on(Single, Quorum, *STAND_INS, only=LARGE)
+def test_a_group_is_whole_at_its_grant_without_renewal(topology, workers, name):
+    ttl = 3000
+
+    @at_once(workers, name)
+    def _(me, name):
+        first, busy = names = [name + "1", name + "2"]
+        release = topology.occupy(busy)
+        me.send("acquire_all", names=names, ttl=ttl, renew=False)
+        topology.await_waiters(busy, 1)
+        time.sleep(1.1 * ttl / 1000)
+        release()
+        me.result()
+        assert topology.count(first, "holders") and not me.lost()
+        eventually(me.lost)
+
+
+@on(Single, *STAND_INS)
+def test_a_minimum_time_counts_from_the_grant_of_the_group(topology, workers, name):
+    waited = 2000
+
+    @at_once(workers, name)
+    def _(me, name):
+        first, busy = names = [name + "1", name + "2"]
+        release = topology.occupy(busy)
+        me.send("acquire_all", names=names, hold_at_least=HOUR)
+        topology.await_waiters(busy, 1)
+        time.sleep(waited / 1000)
+        before_grant = time.monotonic()
+        release()
+        me.result()
+        me.release()
+        for member in (first, busy):
+            eventually(lambda member=member: topology.count(member, "ttl-ms") > HOUR / 2)
+            left = topology.count(member, "ttl-ms")
+            assert left + 1000 * (time.monotonic() - before_grant) > HOUR - waited / 2

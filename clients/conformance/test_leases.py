@@ -1,0 +1,125 @@
+"""Renewal, loss, and limits on how long a lock is held."""
+
+import time
+from contextlib import suppress
+
+import pytest
+from scenario import EVERYWHERE, HOUR, at_once, on, raises
+from servers import eventually
+from stand_ins import STAND_INS
+from topologies import Quorum, Single, as_map
+from worker import LARGE, Failed
+
+SHORT_TTL = 1500
+
+
+def renewed_after(topology, name, ttl):
+    """The ms from the grant to the latest renewal, by the server's clock."""
+    info = as_map(*topology.ask("LOCK.INFO", name))
+    return info["held-ms"] + info["ttl-ms"] - ttl
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_a_lease_is_renewed_until_it_is_broken(topology, workers, name):
+    ttl = 3000
+    for library, worker in workers.items():
+        worker.acquire(name=name + library, ttl=ttl)
+    time.sleep(1.1 * ttl / 1000)
+    for library, worker in workers.items():
+        assert topology.count(name + library, "holders") and not worker.lost()
+        topology.take_away(name + library)
+    for worker in workers.values():
+        eventually(worker.lost)
+
+
+@on(*EVERYWHERE, only=LARGE)
+def test_a_frozen_holder_is_told_and_gets_no_fence(topology, workers, plain, name):
+    for library, worker in workers.items():
+        worker.acquire(name=name + library, ttl=SHORT_TTL)
+        worker.freeze()
+    for library, worker in workers.items():
+        eventually(lambda library=library: topology.count(name + library, "holders") == 0)
+        worker.thaw()
+        with raises("^LockLost"):
+            worker.fence(port=plain.port)
+        assert worker.lost()
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_a_lock_stays_for_its_minimum_time(topology, me, rival, name):
+    me.acquire(name=name, hold_at_least=HOUR)
+    me.release()
+    eventually(lambda: topology.count(name, "ttl-ms") > HOUR / 2 * len(topology.primaries))
+    with raises("^LockHeld"):
+        rival.acquire(name=name, wait=0)
+
+
+@on(Single)
+def test_a_lease_is_renewed_after_a_sixth_to_a_third_of_its_ttl(topology, workers, name):
+    ttl = 12_000
+
+    @at_once(workers, name)
+    def _(me, name):
+        me.acquire(name=name, ttl=ttl)
+        eventually(lambda: renewed_after(topology, name, ttl) > 100)
+        assert ttl / 8 < renewed_after(topology, name, ttl) < ttl / 2  # the margins are for a busy machine
+        me.release()
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_a_loss_is_noticed_between_renewals(topology, workers, name):
+    @at_once(workers, name)
+    def _(me, name):
+        me.acquire(name=name, ttl=HOUR)
+        topology.take_away(name)
+        eventually(me.lost, 10)
+
+
+@on(Single, Quorum, *STAND_INS, only=LARGE)
+def test_a_block_that_ends_after_a_break_reports_the_loss(topology, me, name):
+    with raises("^LockLost"):
+        me.break_in_block(name=name)
+
+
+@on(Single, Quorum, *STAND_INS, only=LARGE)
+def test_max_hold_ends_a_lock_as_a_loss(topology, workers, name):
+    @at_once(workers, name)
+    def _(me, name):
+        started = time.monotonic()
+        me.acquire(name=name, ttl=HOUR, max_hold=1000)
+        eventually(me.lost)
+        assert time.monotonic() - started >= 0.95
+        eventually(lambda: topology.count(name, "holders") == 0)
+
+
+@on(Single, *STAND_INS, only=LARGE)
+def test_max_hold_leaves_the_minimum_time(topology, workers, name):
+    @at_once(workers, name)
+    def _(me, name):
+        me.acquire(name=name, max_hold=1000, hold_at_least=HOUR)
+        eventually(me.lost)
+        eventually(lambda: topology.count(name, "ttl-ms") > HOUR / 2)
+
+
+@on(Single)
+def test_a_ttl_below_100_ms_reaches_the_server(topology, me, name):
+    with suppress(Failed):  # on a busy machine, the lease ends before the reply arrives
+        me.acquire(name=name, ttl=50, wait=0)
+        me.release()
+    assert topology.ask("EXISTS", name) == [1]
+
+
+@pytest.fixture
+def minimum_ttl(topology):
+    topology.ask("CONFIG", "SET", "lockfence.min-ttl-ms", HOUR)
+    yield HOUR
+    topology.ask("CONFIG", "SET", "lockfence.min-ttl-ms", 1)
+
+
+@on(Single)
+def test_the_server_sets_the_minimum_ttl(topology, me, name, minimum_ttl):
+    with raises(f"at least {minimum_ttl}"):
+        me.acquire(name=name, ttl=minimum_ttl // 2)
+    me.acquire(name=name, ttl=3 * minimum_ttl, hold_at_least=minimum_ttl // 2)
+    me.release()
+    eventually(lambda: minimum_ttl / 2 < topology.count(name, "ttl-ms") <= minimum_ttl, 10)

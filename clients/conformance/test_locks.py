@@ -1,0 +1,134 @@
+"""Locks and their queue. The rival uses another language."""
+
+import itertools
+
+from scenario import EVERYWHERE, WITH_DATA, at_once, on, raises
+from servers import eventually
+from stand_ins import STAND_INS
+from topologies import Quorum, Single, connect
+from worker import LARGE
+
+KEEP = 4  # seconds for which a waiter's place outlasts its last request
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_one_holder_and_rising_tokens(topology, me, rival, name):
+    first = rival.acquire(name=name)
+    for wait in (0, 200):
+        with raises("^LockHeld"):
+            me.acquire(name=name, wait=wait)
+    topology.await_waiters(name, 0)
+    me.send("acquire", name=name)
+    topology.await_waiters(name, 1)
+    rival.release()
+    assert me.result() > first
+    me.release()
+    eventually(lambda: topology.count(name, "holders") == 0, 20)
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_all_languages_share_one_queue(topology, workers, name, monkeypatch):
+    if isinstance(topology, Quorum):
+        # A waiter queues elsewhere if the queue's server is slow, unless there is no majority without it.
+        refusing, *needed = topology.primaries
+        connect(refusing).set(name, "no lock")
+        monkeypatch.setattr(topology, "primaries", needed)
+    queue = list(workers.values())
+    token = queue[0].acquire(name=name)
+    for place, waiter in enumerate(queue[1:], 1):
+        waiter.send("acquire", name=name)
+        topology.await_waiters(name, place)
+    for holder, waiter in itertools.pairwise(queue):
+        holder.release()
+        token, earlier = waiter.result(), token
+        assert token > earlier
+    queue[-1].release()
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_readers_share_a_lock(topology, me, workers, name):
+    readers = [worker for worker in workers.values() if worker is not me]
+    for reader in readers:
+        reader.acquire(name=name, shared=True)
+    with raises("^LockHeld"):
+        me.acquire(name=name, wait=0)
+    for reader in readers:
+        reader.release()
+
+
+@on(*WITH_DATA, *STAND_INS)
+def test_a_semaphore_admits_its_limit(topology, me, workers, name):
+    holders = [worker for worker in workers.values() if worker is not me]
+    for holder in holders:
+        holder.acquire(name=name, limit=len(holders))
+    with raises("^LockHeld"):
+        me.acquire(name=name, limit=len(holders), wait=0)
+    for holder in holders:
+        holder.release()
+
+
+@on(*EVERYWHERE, *STAND_INS, only=LARGE)
+def test_another_language_resumes_a_lock(topology, me, rival, name):
+    token = me.acquire(name=name)
+    assert rival.resume(text=me.detach() + "\n") == token
+    text = rival.detach()
+    with raises("^(?!LockLost)"):
+        me.resume(text=text[:-1])
+    assert me.resume(text=text) == token
+    me.release()
+    eventually(lambda: topology.count(name, "holders") == 0, 20)
+    with raises("^LockLost"):
+        rival.resume(text=text)
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_others_see_the_name_of_the_holder(topology, me, rival, name):
+    assert me.holder(name=name) is None
+    rival.acquire(name=name)
+    assert me.holder(name=name) == rival.library
+    rival.release()
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_a_client_never_loses_to_its_own_release(topology, me, name):
+    assert me.retake(name=name, times=50) == 0
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_a_try_takes_no_place_in_the_queue(topology, me, name):
+    release = topology.occupy(name)
+    with raises("^LockHeld"):
+        me.acquire(name=name, wait=0)
+    assert topology.count(name, "waiters") == 0
+    release()
+
+
+@on(Single)
+def test_a_waiter_keeps_its_place(topology, workers, name):
+    @at_once(workers, name)
+    def _(me, name):
+        release = topology.occupy(name)
+        me.send("acquire", name=name)
+        topology.await_waiters(name, 1)
+        topology.ask("LOCK.ACQUIRE", name, "later", 60_000, "KEEP", 60_000)
+        assert not me.has_result(within=KEEP + 1)
+        release()
+        me.result()
+        assert topology.count(name, "waiters") == 1
+        me.release()
+
+
+@on(*EVERYWHERE)
+def test_a_frozen_waiter_loses_its_place_and_queues_again(topology, workers, name):
+    @at_once(workers, name)
+    def _(me, name):
+        release = topology.occupy(name)
+        me.send("acquire", name=name)
+        topology.await_waiters(name, 1)
+        me.freeze()
+        eventually(lambda: topology.count(name, "waiters") == 0, 5 * KEEP)
+        me.thaw()
+        topology.await_waiters(name, 1)
+        release()
+        me.result()
+        me.release()

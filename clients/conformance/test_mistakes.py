@@ -1,0 +1,72 @@
+"""What a library says about its setup: names, servers that are given twice, and a module that is missing."""
+
+import socket
+from types import SimpleNamespace
+
+import pytest
+from scenario import raises
+from worker import LARGE, LIBRARIES, Exited, Failed
+
+
+@pytest.fixture
+def stderr(tmp_path):
+    with open(tmp_path / "stderr", "w") as file:
+        yield file
+
+
+def lines_with(text, stderr):
+    with open(stderr.name) as file:
+        return [line for line in file if text in line]
+
+
+def quorum_of(launch, library, stderr, *servers):
+    return launch(library, SimpleNamespace(kind="quorum"), servers=servers, stderr=stderr)
+
+
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_the_default_holder_is_the_host_and_the_process(single, launch, library):
+    me = launch(library, single, environment={"DEFAULT_HOLDER": "1"})
+    me.acquire(name="lock")
+    assert me.holder(name="lock") == f"{socket.gethostname()}:{me.process.pid}"
+
+
+@pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.parametrize("odd", [" odd", "odd\r", "odd\x1b[31mname"], ids=["space", "return", "escape"])
+def test_an_odd_name_gets_one_warning_and_is_used_as_it_is(single, launch, stderr, library, odd):
+    me = launch(library, single, stderr=stderr)
+    for name in ["usual name ü", odd, odd]:
+        me.acquire(name=name)
+        assert single.count(name, "holders") == 1
+        me.release()
+    assert not lines_with("usual", stderr)
+    [warning] = lines_with("odd", stderr)
+    assert warning.rstrip("\n").isprintable()
+
+
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_a_missing_module_is_named(plain, launch, library):
+    me = launch(library, SimpleNamespace(kind="single", entries=[plain]))
+    for request in (me.acquire, me.holder):
+        with raises("^(?!LockHeld).*module"):
+            request(name="lock")
+
+
+@pytest.mark.parametrize("library", LARGE)
+def test_two_databases_of_one_server_get_one_warning(with_module, launch, stderr, library):
+    port = with_module.port
+    me = quorum_of(launch, library, stderr, f"{port}/0", f"{port}/1", f"{port}/2")
+    for _ in range(3):
+        me.acquire(name="lock")
+        me.release()
+    assert len(lines_with("database", stderr)) == 1
+
+
+@pytest.mark.parametrize("library", LARGE)
+def test_the_same_database_twice_is_refused(with_module, plain, launch, stderr, library):
+    port = with_module.port
+    me = quorum_of(launch, library, stderr, f"127.0.0.1:{port}/1", f"localhost:{port}/1", str(plain.port))
+    with pytest.raises((Failed, Exited)) as refusal:
+        me.acquire(name="lock", wait=0)
+    with open(stderr.name) as file:
+        said = f"{refusal.value} {file.read()}"
+    assert any(words in said for words in ("same server", "one server", "twice")), said

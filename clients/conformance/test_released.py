@@ -1,0 +1,91 @@
+"""Today's libraries beside the module and the libraries of the last release."""
+
+import itertools
+import subprocess
+import sys
+
+import pytest
+from scenario import raises
+from topologies import Quorum, Single, connect
+from worker import LARGE, ROOT
+
+RELEASE = "47dda2c"
+
+
+@pytest.fixture(scope="module")
+def released_tree(tmp_path_factory):
+    tree = tmp_path_factory.mktemp(RELEASE)
+    archive = subprocess.check_output(["git", "archive", RELEASE, "clients"], cwd=ROOT)
+    subprocess.run(["tar", "--extract"], input=archive, cwd=tree, check=True)
+    (tree / "clients/node/node_modules").symlink_to(ROOT / "clients/node/node_modules")
+    subprocess.run(["node", "node_modules/typescript/bin/tsc", "--noCheck"], cwd=tree / "clients/node", check=True)
+    return tree / "clients"
+
+
+@pytest.fixture
+def released(released_tree, launch):
+    """Starts the released workers for Python and Node.js."""
+    workers = released_tree / "conformance/workers"
+    programs = {"threads": [sys.executable, workers / "worker.py"], "ioredis": ["node", workers / "worker.mjs"]}
+    environment = {"PYTHONPATH": str(released_tree / "python")}
+    return lambda topology: [
+        launch(f"released {library}", topology, program=[*program, library], environment=environment)
+        for library, program in programs.items()
+    ]
+
+
+@pytest.fixture
+def released_module(monkeypatch):
+    path = subprocess.check_output([ROOT / "scripts/released", RELEASE], text=True).strip()
+    monkeypatch.setenv("LOCKFENCE_MODULE", path)
+
+
+def take_turns(topology, queue):
+    token = queue[0].acquire(name="lock")
+    for place, waiter in enumerate(queue[1:], 1):
+        waiter.send("acquire", name="lock")
+        topology.await_waiters("lock", place)
+    assert not queue[1].has_result(within=1.5)  # each waiter sends a probe meanwhile
+    for holder, waiter in itertools.pairwise(queue):
+        holder.release()
+        token, earlier = waiter.result(), token
+        assert token > earlier
+
+
+def with_one_queue(topology):
+    """A waiter queues elsewhere if the queue's server is slow, unless there is no majority without it."""
+    if isinstance(topology, Quorum):
+        refusing, *topology.primaries = topology.primaries
+        connect(refusing).set("lock", "no lock")
+    return topology
+
+
+@pytest.mark.parametrize("kind", [Single, Quorum])
+def test_the_large_libraries_work_with_the_released_module(released_module, launch, kind):
+    with kind() as topology:
+        take_turns(with_one_queue(topology), [launch(library, topology) for library in [*LARGE, LARGE[0]]])
+
+
+@pytest.mark.parametrize("kind", [Single, Quorum])
+def test_released_libraries_share_a_queue_with_new_ones(released, launch, kind):
+    with kind() as topology:
+        new = [launch(library, topology) for library in ("rust", "asyncio", "node-redis")]
+        python, node = released(topology)
+        take_turns(with_one_queue(topology), [new[0], python, new[1], node, new[2]])
+
+
+@pytest.mark.parametrize("data", ["plain", "with_module"])
+def test_released_libraries_and_new_ones_fence_each_other(request, single, released, launch, data):
+    port = request.getfixturevalue(data).port
+    new = [launch(library, single) for library in LARGE]
+    for pair in itertools.product(released(single), new):
+        for earlier, later in (pair, pair[::-1]):
+            earlier.acquire(name="lock")
+            earlier.fence(port=port)
+            single.take_away("lock")
+            later.acquire(name="lock")
+            later.fence(port=port)
+            with raises("^(Fenced|LockLost)"):
+                earlier.transaction(commands=[["INCR", "count"]])
+            later.transaction(commands=[["INCR", "count"]])
+            later.release()

@@ -1,0 +1,160 @@
+"""Fenced writes and transactions in Redis."""
+
+import itertools
+
+import pytest
+from scenario import HOUR, WITH_DATA, on, raises
+from servers import eventually
+from stand_ins import STAND_INS
+from topologies import Cluster, Quorum, Single, connect
+from worker import LARGE, NODE
+
+
+@on(*WITH_DATA, *STAND_INS)
+def test_a_stale_write_is_rejected(topology, me, rival, name):
+    me.acquire(name=name)
+    me.write(key=name + "data", value="first")
+    topology.take_away(name)
+    rival.acquire(name=name)
+    rival.write(key=name + "data", value="second")
+    with raises("^Fenced"):
+        me.write(key=name + "data", value="late")
+    assert topology.ask("GET", name + "data") == ["second"]
+    rival.release()
+
+
+@on(Single, Quorum, only=LARGE)
+@pytest.mark.parametrize("data", ["plain", "with_module"])
+def test_a_fence_elsewhere_rejects_earlier_holders(request, topology, me, rival, name, data):
+    server = request.getfixturevalue(data)
+    me.acquire(name=name)
+    me.fence(port=server.port)
+    me.write(key=name, value="1")
+    topology.take_away(name)
+    rival.acquire(name=name)
+    rival.fence(port=server.port, expiry=HOUR)
+    with raises("^Fenced"):
+        me.write(key=name, value="late")
+    with raises("^(Fenced|LockLost)"):
+        me.transaction(commands=[["DEL", name]])
+    assert rival.transaction(commands=[["INCR", name]]) == [2]
+    assert HOUR / 2 < connect(server).pttl("fence:" + name) <= HOUR
+    rival.release()
+
+
+@on(*WITH_DATA, *STAND_INS)
+def test_a_transfer_is_whole_or_nothing(topology, me, name):
+    accounts = [name + "from", name + "to"]
+    transfer = [["DECRBY", accounts[0], "30"], ["INCRBY", accounts[1], "30"]]
+    me.acquire_all(names=[name + "2", name + "1", name + "2"])
+    assert me.transaction(commands=transfer) == [-30, 30]
+    for mistake, error in [(["INCRBY", accounts[1]], "wrong number"), (["INCBRY", accounts[1], "30"], "INCBRY")]:
+        with raises(error):
+            me.transaction(commands=[transfer[0], mistake])
+    topology.take_away(name + "2")
+    with raises("^(Fenced|LockLost)"):
+        me.transaction(commands=transfer)
+    assert topology.ask("MGET", *accounts) == [["-30", "30"]]
+    eventually(me.lost)
+
+
+@on(Cluster)
+def test_a_key_in_another_slot_stops_the_whole_transaction(topology, me, name):
+    me.acquire(name=name)
+    with raises("slot"):
+        me.transaction(commands=[["INCR", name + "data"], ["INCR", "{b}"]])
+    assert me.transaction(commands=[["INCR", name + "data"]]) == [1]
+    me.release()
+
+
+@on(Single)
+def test_a_transaction_is_one_request(topology, me, name):
+    def scripts():
+        calls = connect(topology.primaries[0]).info("commandstats")
+        return sum(stats["calls"] for command, stats in calls.items() if "eval" in command or "script" in command)
+
+    me.acquire_all(names=[name + "1", name + "2"])
+    topology.ask("SCRIPT", "FLUSH")
+    me.transaction(commands=[["INCR", name]])
+    before = scripts()
+    assert me.transaction(commands=[["INCR", name], ["INCR", name]]) == [2, 3]
+    assert scripts() == before + 1
+    me.release()
+
+
+@on(*WITH_DATA)
+def test_all_languages_fence_each_other(topology, workers, name):
+    for earlier, later in itertools.permutations(workers.values(), 2):
+        earlier.acquire(name=name)
+        topology.take_away(name)
+        later.acquire(name=name)
+        later.write(key=name + "data", value=later.library)
+        with raises("^(Fenced|LockLost)"):
+            earlier.transaction(commands=[["SET", name + "data", "late"]])
+        assert topology.ask("GET", name + "data") == [later.library]
+        later.release()
+
+
+@on(*WITH_DATA, *STAND_INS)
+def test_a_transaction_that_has_half_run_says_so(topology, me, name):
+    count, fails = ["INCR", name + "count"], ["LPUSH", name + "count", "1"]
+    me.acquire(name=name)
+    with raises("^PartlyApplied.*WRONGTYPE"):
+        me.transaction(commands=[count, fails, count])
+    with raises("^(?!PartlyApplied|Fenced).*WRONGTYPE"):
+        me.transaction(commands=[fails, count])
+    assert topology.ask("GET", name + "count") == ["1"]
+    me.release()
+
+
+@on(Single)
+def test_a_transaction_that_has_half_run_is_never_fenced(topology, me, name):
+    me.acquire(name=name)
+    with raises("^PartlyApplied"):
+        me.transaction(commands=[["INCR", name + "count"], ["FENCE.WRITE", name + "none", "1", name + "data", "1"]])
+    assert not me.lost()
+    me.release()
+
+
+@on(Single, only=LARGE)
+def test_a_plain_server_needs_no_braces_and_one_request(topology, me, name, plain):
+    data = connect(plain)
+    me.acquire(name=name)
+    me.fence(port=plain.port)
+    data.config_resetstat()
+    commands = [["INCR", "a"], ["MSETNX", "b", "1", "c", "1"], ["BITOP", "AND", "d", "a", "b"], ["PUBLISH", "e", "1"]]
+    assert me.transaction(commands=commands) == [1, 1, 1, 0]
+    assert sum(stats["calls"] for command, stats in data.info("commandstats").items() if "eval" in command) == 1
+    me.release()
+
+
+@on(Single, only=LARGE)
+def test_a_transaction_needs_only_the_keys_that_it_uses(topology, me, name, plain):
+    data = connect(plain)
+    data.execute_command("ACL", "SETUSER", "default", "resetkeys", "~fence:*", "~written", "%R~read")
+    me.acquire(name=name)
+    me.fence(port=plain.port)
+    commands = [["STRLEN", "read"], ["BITOP", "NOT", "written", "read"], ["INCR", "written"]]
+    assert me.transaction(commands=commands) == [0, 0, 1]
+    with raises("may not run|no permissions"):
+        me.transaction(commands=[["INCR", "written"], ["INCR", "read"]])
+    assert data.get("written") == "1"
+    me.release()
+
+
+@on(Single, only=NODE)
+@pytest.mark.parametrize("data", ["plain", "with_module"])
+def test_a_key_prefix_makes_no_second_fence(request, topology, me, rival, launch, name, data):
+    server = request.getfixturevalue(data)
+    prefixed = launch(me.library, topology, environment={"KEY_PREFIX": "app:"})
+    for (earlier, its_prefix), (later, prefix) in itertools.permutations([(rival, "app:"), (prefixed, "")]):
+        earlier.acquire(name=its_prefix + name)
+        earlier.fence(port=server.port)
+        topology.take_away("app:" + name)
+        later.acquire(name=prefix + name)
+        later.fence(port=server.port)
+        later.write(key=prefix + name, value="new")
+        with raises("^Fenced"):
+            earlier.write(key=its_prefix + name, value="late")
+        assert connect(server).get("app:" + name) == "new"
+        later.release()
