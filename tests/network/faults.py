@@ -1,0 +1,100 @@
+"""The faults of a history. Each ends when locks work again, and returns how many seconds that took."""
+
+import random
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+
+from clients import Client, sleep_until
+from history import Failover
+from nodes import Server
+from setups import FOLLOW_WITHIN, Quorum, Replicated
+from workload import TTL, Workload
+
+Harm = AbstractContextManager[None]
+Fault = Callable[[], float]
+REPLICATION_LAG = 1  # seconds: what a primary acknowledged just before a fault may not have left its host
+
+
+class Faults:
+    def __init__(self, workload: Workload) -> None:
+        self.workload, self.network, self.setup = workload, workload.network, workload.locks
+        self.choices = random.Random(workload.seed)
+
+    def plan(self) -> dict[str, Fault]:
+        """Each fault once, in an order that depends on the seed."""
+        faults = list((self._of_clients() | self._of_servers()).items())
+        self.choices.shuffle(faults)
+        if isinstance(self.setup, Quorum):
+            # For 20 s after a restart, a quorum may need all of its servers to agree on a token.
+            faults.sort(key=lambda fault: fault[0] == "server crashes")
+        return dict(faults)
+
+    def _of_clients(self) -> dict[str, Fault]:
+        network, workload = self.network, self.workload
+        harms: dict[str, Callable[[Client], Harm]] = {
+            "holder cut off": lambda client: network.isolation(client.host),
+            "holder cannot send": lambda client: network.isolation(client.host, incoming=False),
+            "holder cannot receive": lambda client: network.isolation(client.host, outgoing=False),
+            "holder paused": Client.paused,
+            "holder crashes": lambda client: nullcontext(client.crash()),
+            "holder vanishes": lambda client: nullcontext(client.host.vanish()),
+        }
+        return {name: partial(self.harm_holder, harm) for name, harm in harms.items()} | {
+            "all clients cut off": lambda: self._outage(network.isolation(*workload.hosts())),
+            "loss": lambda: self._outage(network.loss(workload.hosts(), percent=20)),
+        }
+
+    def _of_servers(self) -> dict[str, Fault]:
+        network, setup = self.network, self.setup
+        one_way = {self.choices.choice(["incoming", "outgoing"]): False}
+        harms: dict[str, Callable[[Server], Harm]] = {
+            "server cut off": lambda server: network.isolation(server.host),
+            "server cut off one way": lambda server: network.isolation(server.host, **one_way),
+            "server paused": Server.paused,
+            "server crashes": Server.crashed,
+        }
+        if isinstance(setup, Replicated):
+            harms["split brain"] = lambda server: network.partition(setup.sides(server))
+            return {name: partial(self._fail_over, setup, harm) for name, harm in harms.items()}
+        if isinstance(setup, Quorum):
+            return {name: partial(self._harm_minority, harm) for name, harm in harms.items()} | {
+                "majority cut off": lambda: self._outage(network.isolation(*self.choices.sample(setup.hosts(), 2)))
+            }
+        return {name: lambda harm=harm: self._outage(harm(setup.primary())) for name, harm in harms.items()}
+
+    def harm_holder(self, harm: Callable[[Client], Harm]) -> float:
+        """Counts from the start of the fault, which lasts until another holder has written."""
+        client, go_on = self.workload.catch_holder(self.choices.choice(self.workload.libraries))
+        with harm(client):
+            began = time.monotonic()
+            go_on.set()
+            return self.workload.await_turn(began)
+
+    def _outage(self, harm: Harm) -> float:
+        """Counts from the end of the fault."""
+        with harm:
+            time.sleep(self.choices.uniform(TTL / 2, 2 * TTL))
+        return self.workload.await_turn(time.monotonic())
+
+    def _harm_minority(self, harm: Callable[[Server], Harm]) -> float:
+        """Counts from the start of the fault. A turn that is under way may be followed by a gap, so two turns count."""
+        with harm(self.choices.choice(self.setup.servers)):
+            began = time.monotonic()
+            first = self.workload.await_turn(began)
+            second = self.workload.await_turn(time.monotonic())
+            sleep_until(began + TTL)
+        return max(first, second)
+
+    def _fail_over(self, setup: Replicated, harm: Callable[[Server], Harm]) -> float:
+        """Counts from the promotion. The fault lasts long enough to show a client that stays with the old primary."""
+        setup.await_health()
+        old, began = setup.primary(), time.monotonic()
+        with harm(old):
+            promoted = setup.await_promotion(old)
+            seconds = self.workload.await_turn(promoted)
+            sleep_until(promoted + 2 * FOLLOW_WITHIN)
+        setup.await_health()
+        self.workload.failovers.append(Failover(began - REPLICATION_LAG, promoted, demoted=time.monotonic()))
+        return seconds

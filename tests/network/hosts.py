@@ -1,0 +1,154 @@
+"""Hosts in network namespaces, and the switch between them, which can drop packets.
+
+The namespaces have no names and no route to anything else. Each ends with its last process.
+"""
+
+import logging
+import os
+import signal
+import subprocess
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from servers import eventually
+
+Process = subprocess.Popen[bytes]
+
+
+def send_signal(process: Process, number: signal.Signals) -> None:
+    """Reaches the children of the process too."""
+    if process.returncode is None:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, number)
+
+
+def kill(process: Process) -> None:
+    send_signal(process, signal.SIGKILL)
+    process.wait()
+
+
+class Namespace:
+    def __init__(self) -> None:
+        self._processes: list[Process] = []
+        self._anchor = subprocess.Popen(
+            ["unshare", "--net", "sh", "-c", "echo && exec cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        )
+        assert self._anchor.stdout.readline(), "cannot make a network namespace"
+        self.pid = self._anchor.pid
+        self._enter = ["nsenter", f"--net=/proc/{self.pid}/ns/net"]
+
+    def spawn(self, command: Sequence[str | Path], **options: Any) -> Process:
+        process = subprocess.Popen([*self._enter, *command], process_group=0, **options)
+        self._processes.append(process)
+        return process
+
+    def ip(self, *commands: str) -> None:
+        subprocess.run([*self._enter, "ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
+
+    def nft(self, *commands: str) -> None:
+        subprocess.run([*self._enter, "nft", "; ".join(commands)], check=True)
+
+    def kill_processes(self) -> None:
+        for process in self._processes:
+            kill(process)
+
+    def close(self) -> None:
+        self.kill_processes()
+        self._anchor.kill()
+        self._anchor.communicate()
+
+
+class Host(Namespace):
+    def __init__(self, address: str) -> None:
+        super().__init__()
+        self.address = address
+
+    def __repr__(self) -> str:
+        return self.address
+
+    def vanish(self) -> None:
+        """As after a power cut, its peers are not told that its connections have ended."""
+        logging.info("%s vanishes", self)
+        self.ip("link set eth0 down")
+        self.kill_processes()
+
+    def await_delivery(self) -> None:
+        """Waits until the kernel has nothing left to send. It goes on sending for sockets that were closed normally."""
+        eventually(lambda: self._unacknowledged_bytes() == 0)
+
+    def _unacknowledged_bytes(self) -> int:
+        tables = Path(f"/proc/{self.pid}/net").glob("tcp*")
+        sockets = [line.split() for table in tables for line in table.read_text().splitlines()[1:]]
+        return sum(int(queues.partition(":")[0], 16) for _, _, _, _, queues, *_ in sockets)
+
+
+class Network:
+    """A fault lasts for a `with` block, one at a time. No sender is told that its packets are dropped."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.hosts: list[Host] = []
+        self._adding = threading.Lock()
+        self._switch = Namespace()
+        self._switch.ip("link add name switch up type bridge")
+        self._switch.nft(
+            "add table bridge faults", "add chain bridge faults drops { type filter hook forward priority 0; }"
+        )
+
+    def add_host(self) -> Host:
+        with self._adding:
+            number = len(self.hosts) + 1
+            host = Host(f"192.0.2.{number}")
+            self.hosts.append(host)
+        self._switch.ip(f"link add name port{number} master switch up type veth peer name eth0 netns {host.pid}")
+        host.ip("link set lo up", f"address add {host.address}/24 dev eth0", "link set eth0 up")
+        return host
+
+    def close(self) -> None:
+        for namespace in [*self.hosts, self._switch]:
+            namespace.close()
+
+    @contextmanager
+    def partition(self, *pairs: tuple[Iterable[Host], Iterable[Host]]) -> Iterator[None]:
+        """Separates the two sides of each pair. All other links work."""
+        with self._dropping(*(_between(*sides) for pair in pairs for sides in (pair, pair[::-1]))):
+            yield
+
+    @contextmanager
+    def isolation(self, *hosts: Host, incoming: bool = True, outgoing: bool = True) -> Iterator[None]:
+        directions = ["daddr"] * incoming + ["saddr"] * outgoing
+        with self._dropping(*(f"ip {direction} {_set(hosts)}" for direction in directions)):
+            yield
+
+    @contextmanager
+    def loss(self, hosts: Sequence[Host], percent: int) -> Iterator[None]:
+        some = f"numgen random mod 100 < {percent}"
+        with self._dropping(f"ip saddr {_set(hosts)} {some}", f"ip daddr {_set(hosts)} {some}"):
+            yield
+
+    @contextmanager
+    def stalled_renewals(self) -> Iterator[None]:
+        """A partition that begins for each connection just as it sends a renewal, whenever a library does that."""
+        command = b"$11\r\nLOCK.EXTEND"
+        offset = len(b"*4\r\n")
+        with self._dropping(f"ip protocol tcp @ih,{8 * offset},{8 * len(command)} 0x{command.hex()}"):
+            yield
+
+    @contextmanager
+    def _dropping(self, *matches: str) -> Iterator[None]:
+        self._switch.nft(*(f"add rule bridge faults drops {match} drop" for match in matches))
+        logging.info("the switch drops %s", "; ".join(matches))
+        yield
+        self._switch.nft("flush chain bridge faults drops")
+        logging.info("the network is whole")
+
+
+def _set(hosts: Iterable[Host]) -> str:
+    return "{ " + ", ".join(host.address for host in hosts) + " }"
+
+
+def _between(senders: Iterable[Host], receivers: Iterable[Host]) -> str:
+    return f"ip saddr {_set(senders)} ip daddr {_set(receivers)}"

@@ -1,0 +1,91 @@
+"""A server or a sentinel on a host. Tests reach it through a Unix socket, which no partition cuts."""
+
+import logging
+import os
+import signal
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import redis
+
+from hosts import Host, kill, send_signal
+from servers import eventually, module
+from topologies import PATIENCE, as_map
+
+
+class Node:
+    def __init__(self, host: Host, parent: Path, port: int, settings: list[str], *flags: str) -> None:
+        self.host, self.address = host, f"{host.address}:{port}"
+        self.is_up = False
+        folder = Path(tempfile.mkdtemp(dir=parent))
+        socket, config = folder / "socket", folder / "config"
+        lines = [f"port {port}", "protected-mode no", f"dir {folder}", f"unixsocket {socket}", *settings]
+        config.write_text("\n".join(lines) + "\n")
+        self._command = [os.environ.get("REDIS_SERVER", "redis-server"), config, *flags]
+        self.redis = redis.Redis(
+            unix_socket_path=str(socket), protocol=2, decode_responses=True, socket_timeout=PATIENCE, retry=None
+        )
+        self._start()
+
+    def __repr__(self) -> str:
+        return self.address
+
+    def ask(self, *command: str | int) -> Any:
+        return self.redis.execute_command(*command)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        logging.info("%s is paused", self)
+        self.is_up = False
+        send_signal(self._process, signal.SIGSTOP)
+        yield
+        send_signal(self._process, signal.SIGCONT)
+        self.is_up = True
+        logging.info("%s continues", self)
+
+    @contextmanager
+    def crashed(self) -> Iterator[None]:
+        logging.info("%s crashes", self)
+        self.is_up = False
+        kill(self._process)
+        yield
+        self._start()
+
+    def _start(self) -> None:
+        self._process = self.host.spawn(self._command, stdin=subprocess.DEVNULL)
+        logging.info("%s starts as process %d", self, self._process.pid)
+        eventually(self._answers)
+        self.is_up = True
+
+    def _answers(self) -> bool:
+        assert self._process.poll() is None, f"{self} has exited"
+        try:
+            return self.redis.ping()
+        except redis.ConnectionError:
+            return False
+
+
+class Server(Node):
+    PORT = 6379
+
+    def __init__(self, host: Host, parent: Path, *settings: str) -> None:
+        durable = ['save ""', "appendonly yes", "appendfsync always", "repl-diskless-sync-delay 0"]
+        super().__init__(host, parent, self.PORT, [f"loadmodule {module()}", *durable, *settings])
+
+    def lock_info(self, name: str) -> dict[str, Any]:
+        return as_map(self.ask("LOCK.INFO", name))
+
+    def is_primary(self) -> bool:
+        return self.redis.info("replication")["role"] == "master"
+
+    def has_replicas(self, count: int) -> bool:
+        """Whether that many replicas confirm everything that this server has written."""
+        pipeline = self.redis.pipeline(transaction=False).incr("{a}replicated").wait(count, 200)
+        try:
+            return pipeline.execute()[-1] >= count
+        except redis.ResponseError:  # a cluster that is not ready
+            return False

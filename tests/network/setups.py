@@ -1,0 +1,194 @@
+"""The ways to run servers, each server on a host of its own. All keys of the tests contain `{a}`."""
+
+import logging
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import TypeVar
+
+import pytest
+import redis
+
+from hosts import Host, Network
+from nodes import Node, Server
+from topologies import PATIENCE, as_map
+
+T = TypeVar("T")
+DETECTION_MS = 2000  # until Sentinel or a cluster suspects a silent primary
+FOLLOW_WITHIN = 2  # seconds from a promotion, after which libraries use the new primary only
+
+
+def observe(check: Callable[[], T | None]) -> T:
+    """Waits until `check` returns something true. Sentinel disconnects a server's clients when it changes its role."""
+    end = time.monotonic() + PATIENCE
+    while True:
+        try:
+            if result := check():
+                return result
+        except redis.ConnectionError as error:
+            logging.info("asking again after: %s", error)
+        assert time.monotonic() < end, "this did not happen in time"
+        time.sleep(0.05)
+
+
+class Setup:
+    kind: str  # as workers call it
+    servers: list[Server]
+    min_replicas = 0
+
+    def hosts(self) -> list[Host]:
+        return [server.host for server in self.servers]
+
+    def addresses(self) -> list[str]:
+        """What a client is configured with."""
+        return [server.address for server in self.servers]
+
+    def primaries(self) -> list[Server]:
+        """The servers that decide who holds a lock."""
+        return self.servers
+
+    def primary(self) -> Server:
+        (server,) = self.primaries()
+        return server
+
+    def ask(self, *command: str | int) -> None:
+        for server in self.primaries():
+            server.ask(*command)
+
+    def count(self, name: str, field: str) -> int:
+        """The sum of a field of LOCK.INFO."""
+        return sum(server.lock_info(name).get(field) or 0 for server in self.primaries())
+
+    def await_waiters(self, name: str, count: int) -> None:
+        observe(lambda: self.count(name, "waiters") >= count)
+
+
+class Single(Setup):
+    kind = "single"
+
+    def __init__(self, network: Network) -> None:
+        self.servers = [Server(network.add_host(), network.folder)]
+
+
+class Quorum(Setup):
+    kind = "quorum"
+
+    def __init__(self, network: Network) -> None:
+        self.servers = [Server(network.add_host(), network.folder) for _ in range(3)]
+
+
+class Replicated(Setup, ABC):
+    """The first server begins as the primary. Clients that prefer their first address get the one that will fail."""
+
+    @abstractmethod
+    def elected(self) -> Server | None:
+        """The primary of the latest election."""
+
+    @abstractmethod
+    def is_healthy(self) -> bool:
+        """Whether the replicas have all data, and a further failover can succeed."""
+
+    def primaries(self) -> list[Server]:
+        return [observe(self.elected)]
+
+    def sides(self, server: Server) -> tuple[list[Host], list[Host]]:
+        """For a partition between this server and the others."""
+        return [server.host], [host for host in self.hosts() if host is not server.host]
+
+    def await_health(self) -> None:
+        observe(self.is_healthy)
+
+    def await_promotion(self, old: Server) -> float:
+        """Returns the time from which clients can learn of the new primary."""
+        observe(lambda: self.elected() not in (old, None))
+        logging.info("%s is promoted", self.elected())
+        return time.monotonic()
+
+
+class Sentinel(Replicated):
+    """Three hosts, each with a server and a sentinel."""
+
+    kind = "sentinel"
+
+    def __init__(self, network: Network) -> None:
+        primary = Server(network.add_host(), network.folder)
+        place = f"{primary.host.address} {Server.PORT}"
+        self.servers = [primary, *(Server(network.add_host(), network.folder, f"replicaof {place}") for _ in range(2))]
+        observe(lambda: primary.has_replicas(2))
+        settings = [
+            f"sentinel monitor main {place} 2",
+            f"sentinel down-after-milliseconds main {DETECTION_MS}",
+            f"sentinel failover-timeout main {2 * DETECTION_MS}",
+        ]
+        self.sentinels = [Node(host, network.folder, 26379, settings, "--sentinel") for host in self.hosts()]
+        self.await_health()
+
+    def addresses(self) -> list[str]:
+        return [sentinel.address for sentinel in self.sentinels]
+
+    def elected(self) -> Server:
+        latest = max(self.sentinels, key=lambda sentinel: int(self._view(sentinel)["config-epoch"]))
+        address = ":".join(latest.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main"))
+        return next(server for server in self.servers if server.address == address)
+
+    def is_healthy(self) -> bool:
+        primary = self.elected()
+        return primary.has_replicas(2) and all(self._sees_all(sentinel, primary) for sentinel in self.sentinels)
+
+    def _sees_all(self, sentinel: Node, primary: Server) -> bool:
+        view = self._view(sentinel)
+        replicas, peers = (map(as_map, sentinel.ask("SENTINEL", kind, "main")) for kind in ("REPLICAS", "SENTINELS"))
+        return (
+            (view["ip"], view["flags"]) == (primary.host.address, "master")
+            and [(replica["flags"], replica["role-reported"]) for replica in replicas] == [("slave", "slave")] * 2
+            and [peer["flags"] for peer in peers] == ["sentinel"] * 2
+        )
+
+    @staticmethod
+    def _view(sentinel: Node) -> dict[str, str]:
+        return as_map(sentinel.ask("SENTINEL", "MASTER", "main"))
+
+
+class SentinelWithMinReplicas(Sentinel):
+    min_replicas = 1
+
+
+class Cluster(Replicated):
+    """A primary with the slot of `{a}`, its replica, and two more primaries that can elect the replica."""
+
+    kind = "cluster"
+
+    def __init__(self, network: Network) -> None:
+        settings = ["cluster-enabled yes", f"cluster-node-timeout {DETECTION_MS}"]
+        self.servers = [Server(network.add_host(), network.folder, *settings) for _ in range(4)]
+        primary, replica, second, third = self.servers
+        for server, slots in {second: (0, 4999), third: (5000, 9999), primary: (10_000, 16_383)}.items():
+            server.ask("CLUSTER", "ADDSLOTSRANGE", *slots)
+        for epoch, server in enumerate(self.servers, 1):
+            server.ask("CLUSTER", "SET-CONFIG-EPOCH", epoch)
+        for server in self.servers[1:]:
+            server.ask("CLUSTER", "MEET", primary.host.address, Server.PORT)
+        primary_id = primary.ask("CLUSTER", "MYID")
+        observe(lambda: primary_id in replica.ask("CLUSTER", "NODES"))
+        replica.ask("CLUSTER", "REPLICATE", primary_id)
+        self.await_health()
+
+    def elected(self) -> Server | None:
+        claimants = [server for server in self.servers[:2] if server.is_up and server.is_primary()]
+        return max(claimants, key=lambda server: int(self._state(server)["cluster_my_epoch"]), default=None)
+
+    def is_healthy(self) -> bool:
+        return all(map(self._sees_all, self.servers)) and self.primary().has_replicas(1)
+
+    def _sees_all(self, server: Server) -> bool:
+        flags = [line.split()[2].removeprefix("myself,") for line in server.ask("CLUSTER", "NODES").splitlines()]
+        return sorted(flags) == ["master"] * 3 + ["slave"] and self._state(server)["cluster_state"] == "ok"
+
+    @staticmethod
+    def _state(server: Server) -> dict[str, str]:
+        return dict(line.split(":", 1) for line in server.ask("CLUSTER", "INFO").splitlines())
+
+
+def on(*setups: type[Setup]) -> pytest.MarkDecorator:
+    """Runs a test with each of these as its fixture `setup`."""
+    return pytest.mark.parametrize("setup", setups, indirect=True)
