@@ -1,0 +1,175 @@
+package lockfence
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// keep is how long the server keeps a waiter's place after each of its requests.
+const keep = 4 * time.Second
+
+type patience int
+
+const (
+	trying patience = iota
+	waiting
+)
+
+// attempt asks for one lock, always with the same owner, so a request whose reply was lost can be sent again.
+type attempt struct {
+	lease
+	options options
+	answer  *lastAnswer
+
+	// leftTrace says that the server may have a place or a lease for this owner.
+	leftTrace bool
+}
+
+func newAttempt(server *server, name string, chosen options, answer *lastAnswer) *attempt {
+	return &attempt{
+		lease:   lease{server: server, name: name, owner: chosen.newOwner(), ttl: chosen.ttl},
+		options: chosen,
+		answer:  answer,
+	}
+}
+
+// run returns the lease, or leaves nothing behind on the server.
+func (a *attempt) run(ctx context.Context, how patience) (lease, error) {
+	asking := start(ctx, func() error {
+		if how == trying {
+			return a.try(ctx)
+		}
+		return a.wait(ctx)
+	})
+	if asking.await(ctx) && (asking.err == nil || !a.leftTrace && ctx.Err() == nil) {
+		return a.lease, asking.err
+	}
+	isCutShort := ctx.Err() != nil
+	withdrawing := spawn(func() error { return a.withdraw(asking) })
+	isWithdrawn := withdrawing.awaitBriefly()
+	if !isCutShort {
+		return lease{}, asking.err
+	}
+	if how == waiting && isWithdrawn && a.leftTrace {
+		a.answer.record(withdrawing.err)
+	}
+	return lease{}, a.answer.explain(ctx, a.name)
+}
+
+func (a *attempt) try(ctx context.Context) error {
+	ask := func() error {
+		if _, err := a.server.prepare(ctx, a.name); err != nil {
+			return err
+		}
+		return a.request(ctx)
+	}
+	err := ask()
+	// The pool's connection may have broken while it was idle, or lead to a former primary.
+	if errors.Is(err, ErrUnavailable) && !isTimeout(err) && ctx.Err() == nil {
+		return ask()
+	}
+	return err
+}
+
+func (a *attempt) wait(ctx context.Context) error {
+	began := time.Now()
+	var pauses backoff
+	for isFirst := true; ctx.Err() == nil; isFirst = false {
+		err := a.queue(ctx, isFirst)
+		if ctx.Err() == nil {
+			a.answer.record(err)
+		}
+		switch {
+		case errors.Is(err, ErrHeld):
+			pauses = 0
+		case !errors.Is(err, ErrUnavailable):
+			return err
+		case a.isHopeless(ctx, began):
+			return err
+		default:
+			pauses.sleep(ctx)
+		}
+	}
+	return ctx.Err()
+}
+
+// isHopeless keeps a wrong address from looking like a wait without end.
+func (a *attempt) isHopeless(ctx context.Context, began time.Time) bool {
+	_, hasDeadline := ctx.Deadline()
+	return !hasDeadline && !a.server.reached.Load() && time.Since(began) >= a.ttl
+}
+
+// queue takes a place in the server's queue, or keeps it. It blocks there for a moment if the pool can spare a connection.
+func (a *attempt) queue(ctx context.Context, isFirst bool) error {
+	pool, err := a.server.prepare(ctx, a.name)
+	if err != nil {
+		return err
+	}
+	words := []any{"KEEP", keep.Milliseconds()}
+	if reserved := pool.reserve(ctx, isFirst); reserved != nil {
+		defer reserved.release()
+		if reserved == pool.blocking {
+			words = append(words, "WAIT", pool.waitSlice.Milliseconds())
+		}
+	}
+	err = a.request(ctx, words...)
+	if code, _ := errorReply(err); code == "QUEUEFULL" {
+		sleep(ctx, maxBackoff)
+		return held(a.name)
+	}
+	return err
+}
+
+// request sends LOCK.ACQUIRE once. Without an error, the lock is held and its lease is young.
+func (a *attempt) request(ctx context.Context, queueing ...any) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	words := append([]any{"LOCK.ACQUIRE", a.name, a.owner, a.ttl.Milliseconds()}, queueing...)
+	if a.options.shared {
+		words = append(words, "SHARED")
+	} else if a.options.limit > 0 {
+		words = append(words, "LIMIT", a.options.limit)
+	}
+	sent := time.Now()
+	token, err := a.server.send(ctx, keyOfCommand, words...).Int64()
+	if errors.Is(err, redis.Nil) {
+		a.leftTrace = a.leftTrace || len(queueing) > 0
+		return held(a.name)
+	}
+	if err != nil {
+		a.leftTrace = a.leftTrace || mayHaveRun(err)
+		return err
+	}
+	a.token, a.renewed, a.leftTrace = token, sent, true
+	if time.Now().Before(a.renewalDue()) {
+		return nil
+	}
+	// The lease counts from the request, and much of it may have passed in the queue.
+	a.renewed = time.Now()
+	isHeld, err := a.extend(ctx, a.ttl)
+	if err == nil && !isHeld {
+		return held(a.name)
+	}
+	return err
+}
+
+// withdraw ends the attempt on the server.
+func (a *attempt) withdraw(asking *task) error {
+	// A release ends a blocked request. But it can also overtake one, so only a release after the last reply is final.
+	for pauses := backoff(0); !asking.isDone(); {
+		a.server.send(context.Background(), keyOfCommand, "LOCK.RELEASE", a.name, a.owner)
+		select {
+		case <-asking.done:
+		case <-time.After(pauses.next()):
+		}
+	}
+	if !a.leftTrace {
+		return nil
+	}
+	_, err := a.release(time.Time{})
+	return err
+}

@@ -1,0 +1,144 @@
+package lockfence
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// Test for these errors with [errors.Is].
+var (
+	// ErrHeld means that another client has the lock. Try later, or wait longer.
+	ErrHeld = errors.New("lockfence: another client holds the lock")
+	// ErrLost means that the lock is lost. Stop working: another client may have begun. [LostError] has the reason.
+	ErrLost = errors.New("lockfence: the lock is lost")
+	// ErrFenced means that the lock is lost and the write was rejected. Nothing was changed.
+	ErrFenced = errors.New("lockfence: the write was rejected")
+	// ErrUnavailable means that the server did not answer, or refuses requests for now. A write may or may not have run.
+	ErrUnavailable = errors.New("lockfence: the server is unavailable")
+	// ErrPartlyApplied means that a command of a transaction failed after others had run. See [PartlyAppliedError].
+	ErrPartlyApplied = errors.New("lockfence: the transaction was partly applied")
+	// ErrReleased means that this program has released the lock.
+	ErrReleased = errors.New("lockfence: the lock was released")
+	// ErrModule means that the server has no lockfence module, or one that is too old.
+	ErrModule = errors.New("lockfence: the server needs the lockfence module, version 1.0 or later")
+)
+
+// Reason says why a lock was lost.
+type Reason string
+
+const (
+	// Expired means that no renewal was answered in time: the server was unavailable, or this process stalled.
+	Expired Reason = "its lease expired before a renewal was answered"
+	// Broken means that the server no longer has the lease, as after LOCK.BREAK or a failover.
+	Broken Reason = "the server no longer has its lease"
+	// Overtaken means that a fence rejected the lock's token.
+	Overtaken Reason = "a fence rejected its token"
+	// HeldTooLong means that the time of [MaxHold] has passed.
+	HeldTooLong Reason = "it was held for as long as MaxHold allows"
+)
+
+// LostError is the cause of a lost lock's context. It matches [ErrLost].
+type LostError struct {
+	Name   string // of the lock
+	Reason Reason
+	detail error // not wrapped: a loss must not also match ErrUnavailable or ErrFenced
+}
+
+func (e *LostError) Error() string {
+	text := fmt.Sprintf("lockfence: lock %q is lost: %s", e.Name, e.Reason)
+	if e.detail != nil {
+		return fmt.Sprintf("%s (%v)", text, e.detail)
+	}
+	return text
+}
+
+func (e *LostError) Unwrap() error { return ErrLost }
+
+// PartlyAppliedError names the command at which a transaction stopped. It matches [ErrPartlyApplied].
+type PartlyAppliedError struct {
+	Command int    // counted from 1. The commands before it have run
+	Message string // the server's error
+}
+
+func (e *PartlyAppliedError) Error() string {
+	return fmt.Sprintf("%v: %s", ErrPartlyApplied, e.Message)
+}
+
+func (e *PartlyAppliedError) Unwrap() error { return ErrPartlyApplied }
+
+// The codes with which a server refuses a request that it may accept later.
+var transientCodes = []string{
+	"BUSY", "CLUSTERDOWN", "INCOMPLETE", "LOADING", "LOCKLOST", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM", "QUARANTINE",
+	"QUEUEFULL", "READONLY", "TRYAGAIN", "UNBLOCKED",
+}
+
+func held(name string) error { return fmt.Errorf("%w %q", ErrHeld, name) }
+
+// ended is the error of a context that has ended. It also matches the context's cause.
+func ended(ctx context.Context) error {
+	if cause := context.Cause(ctx); cause != ctx.Err() {
+		return fmt.Errorf("%w: %w", ctx.Err(), cause)
+	}
+	return ctx.Err()
+}
+
+// errorReply splits an error reply of the server after its first word. The code is empty for any other error.
+func errorReply(err error) (code, rest string) {
+	if reply, ok := errors.AsType[redis.Error](err); ok {
+		code, rest, _ = strings.Cut(reply.Error(), " ")
+	}
+	return code, rest
+}
+
+// classify turns an error of go-redis into one of this package, which wraps it. Mistakes in a program or setup stay as they are.
+func classify(err error) error {
+	if err == nil || errors.Is(err, redis.Nil) {
+		return err
+	}
+	code, rest := errorReply(err)
+	switch {
+	case code == "FENCED":
+		return fmt.Errorf("%w: %w", ErrFenced, err)
+	case code == "PARTIAL":
+		number, message, _ := strings.Cut(rest, " ")
+		command, _ := strconv.Atoi(number)
+		return &PartlyAppliedError{Command: command, Message: message}
+	case strings.HasPrefix(rest, "unknown command 'LOCK."), strings.HasPrefix(rest, "unknown command 'FENCE."):
+		return fmt.Errorf("%w, and has not loaded it: %w", ErrModule, err)
+	case strings.HasPrefix(rest, `unexpected argument "KEEP"`):
+		return fmt.Errorf("%w, and has an older one: %w", ErrModule, err)
+	case slices.Contains(transientCodes, code), strings.HasPrefix(rest, "max number of clients"):
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	case code != "", isPermanent(err):
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrUnavailable, err)
+}
+
+// isPermanent tells the driver's errors that no retry cures.
+func isPermanent(err error) bool {
+	_, isUntrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	return isUntrusted || errors.Is(err, redis.ErrClosed) || strings.HasPrefix(err.Error(), "redis: can't marshal")
+}
+
+// mayHaveRun is false if the server refused a request, or it was never sent.
+func mayHaveRun(err error) bool {
+	if network, ok := errors.AsType[*net.OpError](err); ok && network.Op == "dial" {
+		return false
+	}
+	code, _ := errorReply(err)
+	return code == "" && !errors.Is(err, redis.ErrPoolTimeout) && !errors.Is(err, redis.ErrPoolExhausted)
+}
+
+func isTimeout(err error) bool {
+	network, ok := errors.AsType[net.Error](err)
+	return ok && network.Timeout()
+}

@@ -1,0 +1,140 @@
+package lockfence
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+)
+
+// Lock is a lock that was granted. It is renewed until Release, and is safe for concurrent use.
+type Lock struct{ *hold }
+
+// Name returns the name of the lock.
+func (l *Lock) Name() string { return l.renewals[0].name }
+
+// Token returns the fencing token. Each later grant of this lock has a higher one.
+func (l *Lock) Token() int64 { return l.renewals[0].token }
+
+// Group is several locks that were granted together. If one is lost, the group is lost. It is safe for concurrent use.
+type Group struct{ *hold }
+
+// Tokens returns the fencing tokens, by the names of the locks.
+func (g *Group) Tokens() map[string]int64 {
+	tokens := make(map[string]int64, len(g.renewals))
+	for _, r := range g.renewals {
+		tokens[r.name] = r.token
+	}
+	return tokens
+}
+
+func asLock(h *hold, err error) (*Lock, error) {
+	if err != nil {
+		return nil, err
+	}
+	return &Lock{h}, nil
+}
+
+func asGroup(h *hold, err error) (*Group, error) {
+	if err != nil {
+		return nil, err
+	}
+	return &Group{h}, nil
+}
+
+// hold is what a Lock and a Group have in common: leases that end together.
+type hold struct {
+	server   *server
+	options  options
+	renewals []*renewal // sorted by name
+	ctx      context.Context
+	end      context.CancelCauseFunc
+
+	notBefore time.Time   // the end of HoldAtLeast
+	limit     *time.Timer // for MaxHold
+
+	releaseOnce sync.Once
+	releasing   *task
+}
+
+func newHold(ctx context.Context, server *server, chosen options) *hold {
+	h := &hold{server: server, options: chosen}
+	h.ctx, h.end = context.WithCancelCause(context.WithoutCancel(ctx))
+	return h
+}
+
+func (h *hold) add(granted lease) {
+	h.renewals = append(h.renewals, startRenewal(h.ctx, h.end, granted))
+}
+
+// begin marks the grant of the whole.
+func (h *hold) begin() {
+	if h.options.holdAtLeast > 0 {
+		h.notBefore = time.Now().Add(h.options.holdAtLeast)
+	}
+	if h.options.maxHold > 0 {
+		h.limit = time.AfterFunc(h.options.maxHold, func() {
+			h.end(&LostError{Name: h.renewals[0].name, Reason: HeldTooLong})
+			h.startRelease(h.ctx)
+		})
+	}
+}
+
+// abandon releases the members of a group that did not become whole.
+func (h *hold) abandon() {
+	h.end(ErrReleased)
+	if len(h.renewals) > 0 {
+		h.startRelease(h.ctx).awaitBriefly()
+	}
+}
+
+func (h *hold) startRelease(ctx context.Context) *task {
+	h.releaseOnce.Do(func() {
+		h.releasing = start(ctx, func() error {
+			var failures []error
+			for _, r := range h.renewals {
+				failures = append(failures, r.finish(h.notBefore))
+			}
+			return errors.Join(failures...)
+		})
+	})
+	return h.releasing
+}
+
+// Context returns a context for the work under the lock. It is cancelled when the lock is lost or released, and
+// [context.Cause] then returns a [LostError] or [ErrReleased]. It has the values of the context that acquired the lock.
+func (h *hold) Context() context.Context { return h.ctx }
+
+// Err returns nil while the lock is held, and after that the cause of its context. It does not ask the server.
+func (h *hold) Err() error {
+	// After a stall, the caller may run before the timers do.
+	for _, r := range h.renewals {
+		r.checkDeadline()
+	}
+	return context.Cause(h.ctx)
+}
+
+// Renew renews the lock now. If it returns nil, the lock is held for another TTL. Call it just before an effect that no fence
+// protects, such as an email.
+func (h *hold) Renew(ctx context.Context) error { return renewAll(ctx, h.renewals) }
+
+// Release gives the lock to the next waiter. It returns a [LostError] if the lock was lost before. After [ErrUnavailable]
+// the release is repeated in the background. Further calls send nothing.
+//
+// The lock is released even if ctx has ended: ctx only limits the wait for a server that does not answer.
+func (h *hold) Release(ctx context.Context) error {
+	loss := h.Err()
+	h.end(ErrReleased)
+	if h.limit != nil {
+		h.limit.Stop()
+	}
+	if errors.Is(loss, ErrLost) {
+		// The server may still have the lease, or those of the group's other members.
+		h.startRelease(h.ctx).awaitBriefly()
+		return loss
+	}
+	if releasing := h.startRelease(ctx); releasing.await(ctx) || releasing.awaitBriefly() {
+		return releasing.err
+	}
+	return errNoAnswer
+}

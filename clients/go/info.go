@@ -1,0 +1,70 @@
+package lockfence
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// Info describes a lock that is held. Of several holders, it describes the first.
+type Info struct {
+	Holder  string
+	Token   int64
+	Mode    string // "exclusive", "shared" or "limit"
+	Limit   int    // how many may hold the lock; 0 if it is shared
+	Holders int
+	Waiters int           // in the server's queue: at most one for each Lockfence
+	TTL     time.Duration // until the lease ends, unless it is renewed
+	HeldFor time.Duration
+}
+
+// Info tells who holds a lock. It returns nil if the lock is free.
+func (l *Lockfence) Info(ctx context.Context, name string) (*Info, error) {
+	if err := checkNames([]string{name}); err != nil {
+		return nil, err
+	}
+	reply, err := l.server.send(ctx, keyOfCommand, "LOCK.INFO", name).Result()
+	if err != nil && err != redis.Nil {
+		return nil, err
+	}
+	fields := asMap(reply)
+	if fields["state"] != "held" {
+		return nil, nil
+	}
+	// A field that does not apply is null.
+	number := func(field string) int64 {
+		value, _ := fields[field].(int64)
+		return value
+	}
+	mode, _ := fields["mode"].(string)
+	holder, _ := fields["owner"].(string)
+	if slash := strings.LastIndexByte(holder, '/'); slash >= 0 {
+		holder = holder[:slash]
+	}
+	return &Info{
+		Holder:  holder,
+		Token:   number("token"),
+		Mode:    mode,
+		Limit:   int(number("limit")),
+		Holders: int(number("holders")),
+		Waiters: int(number("waiters")),
+		TTL:     time.Duration(number("ttl-ms")) * time.Millisecond,
+		HeldFor: time.Duration(number("held-ms")) * time.Millisecond,
+	}, nil
+}
+
+// asMap reads a map of RESP3, or the list that stands for it in RESP2.
+func asMap(reply any) map[any]any {
+	if fields, ok := reply.(map[any]any); ok {
+		return fields
+	}
+	list, _ := reply.([]any)
+	fields := map[any]any{}
+	for pair := range slices.Chunk(list, 2) {
+		fields[pair[0]] = pair[len(pair)-1]
+	}
+	return fields
+}

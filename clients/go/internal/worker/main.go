@@ -1,0 +1,223 @@
+// Uses the Go library as a test of clients/conformance tells it: worker single|sentinel|cluster [host:]port…
+package main
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"os"
+	"strings"
+	"time"
+
+	_ "github.com/jackc/pgx/v5/stdlib"
+	"github.com/redis/go-redis/v9"
+
+	"lockfence.invalid/lockfence"
+)
+
+type arguments struct {
+	Name, Key, Value, URL string
+	Names                 []string
+	TTL, Wait             *float64
+	HoldAtLeast           *float64 `json:"hold_at_least"`
+	MaxHold               *float64 `json:"max_hold"`
+	Limit                 *int
+	Times                 int
+	Shared, Fenced        bool
+	Commands, Balances    [][]any
+}
+
+// held is a Lock or a Group.
+type held interface {
+	Err() error
+	Release(context.Context) error
+	Transaction(context.Context, ...[]any) ([]any, error)
+	FenceSQL(context.Context, *sql.Tx) error
+}
+
+type worker struct {
+	locks *lockfence.Lockfence
+	held  held
+	url   string
+	db    *sql.DB
+	tx    *sql.Tx
+}
+
+var errSessionEnded = errors.New("the SQL session has ended")
+
+func main() {
+	var options []lockfence.Option
+	if os.Getenv("DEFAULT_HOLDER") == "" {
+		options = append(options, lockfence.Holder("go"))
+	}
+	locks, err := lockfence.New(connect(os.Args[1], os.Args[2:]), options...)
+	if err != nil {
+		log.Fatal(err)
+	}
+	w := worker{locks: locks}
+	requests, replies := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	for {
+		var request string
+		var given arguments
+		if err := requests.Decode(&[]any{&request, &given}); err == io.EOF {
+			return
+		} else if err != nil {
+			log.Fatal(err)
+		}
+		result, err := w.serve(context.Background(), request, given)
+		reply := map[string]any{"result": result}
+		if err != nil {
+			err = w.rollBack(err)
+			reply = map[string]any{"error": nameOf(err) + ": " + err.Error()}
+		}
+		if err := replies.Encode(reply); err != nil {
+			log.Fatal(err)
+		}
+	}
+}
+
+func connect(topology string, servers []string) redis.UniversalClient {
+	for i, server := range servers {
+		if !strings.Contains(server, ":") {
+			servers[i] = "127.0.0.1:" + server
+		}
+	}
+	switch topology {
+	case "single":
+		return redis.NewClient(&redis.Options{Addr: servers[0]})
+	case "sentinel":
+		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "main", SentinelAddrs: servers})
+	case "cluster":
+		return redis.NewClusterClient(&redis.ClusterOptions{Addrs: servers})
+	}
+	return nil
+}
+
+func nameOf(err error) string {
+	for name, kind := range map[string]error{
+		"LockHeld":      lockfence.ErrHeld,
+		"LockLost":      lockfence.ErrLost,
+		"Fenced":        lockfence.ErrFenced,
+		"NoQuorum":      lockfence.ErrUnavailable,
+		"PartlyApplied": lockfence.ErrPartlyApplied,
+		"SessionEnded":  errSessionEnded,
+	} {
+		if errors.Is(err, kind) {
+			return name
+		}
+	}
+	return "Error"
+}
+
+func (w *worker) serve(ctx context.Context, request string, given arguments) (any, error) {
+	switch request {
+	case "acquire":
+		lock, err := acquire(ctx, given.Name, given, w.locks.Acquire, w.locks.TryAcquire)
+		if err != nil {
+			return nil, err
+		}
+		w.held = lock
+		return lock.Token(), nil
+	case "acquire_all":
+		group, err := acquire(ctx, given.Names, given, w.locks.AcquireAll, w.locks.TryAcquireAll)
+		if err == nil {
+			w.held = group
+		}
+		return nil, err
+	case "retake":
+		return w.retake(ctx, given.Name, given.Times)
+	case "holder":
+		info, err := w.locks.Info(ctx, given.Name)
+		if info == nil {
+			return nil, err
+		}
+		return info.Holder, nil
+	case "create_table":
+		if err := w.open(given.URL); err != nil {
+			return nil, err
+		}
+		return nil, lockfence.CreateTable(ctx, w.db)
+	}
+	if w.held == nil {
+		return nil, fmt.Errorf("there is no lock for the request %q", request)
+	}
+	return w.serveHolder(ctx, request, given)
+}
+
+func (w *worker) serveHolder(ctx context.Context, request string, given arguments) (any, error) {
+	switch request {
+	case "release":
+		return nil, w.held.Release(ctx)
+	case "lost":
+		return errors.Is(w.held.Err(), lockfence.ErrLost), nil
+	case "write":
+		if lock, ok := w.held.(*lockfence.Lock); ok {
+			return nil, lock.Write(ctx, given.Key, given.Value, 0)
+		}
+		return w.held.Transaction(ctx, []any{"SET", given.Key, given.Value})
+	case "transaction":
+		return w.held.Transaction(ctx, given.Commands...)
+	case "begin":
+		return nil, w.begin(ctx, given.URL, given.Fenced)
+	case "commit":
+		return nil, w.commit(given.Balances)
+	}
+	return nil, fmt.Errorf("the Go library has no request %q", request)
+}
+
+func acquire[Names, Held any](
+	ctx context.Context, names Names, given arguments,
+	wait, try func(context.Context, Names, ...lockfence.Option) (Held, error),
+) (Held, error) {
+	if given.Wait == nil {
+		return wait(ctx, names, given.options()...)
+	}
+	if *given.Wait == 0 {
+		return try(ctx, names, given.options()...)
+	}
+	ctx, cancel := context.WithTimeout(ctx, duration(given.Wait))
+	defer cancel()
+	return wait(ctx, names, given.options()...)
+}
+
+func duration(milliseconds *float64) time.Duration {
+	return time.Duration(*milliseconds * float64(time.Millisecond))
+}
+
+func (given arguments) options() (options []lockfence.Option) {
+	if given.TTL != nil {
+		options = append(options, lockfence.TTL(duration(given.TTL)))
+	}
+	if given.HoldAtLeast != nil {
+		options = append(options, lockfence.HoldAtLeast(duration(given.HoldAtLeast)))
+	}
+	if given.MaxHold != nil {
+		options = append(options, lockfence.MaxHold(duration(given.MaxHold)))
+	}
+	if given.Limit != nil {
+		options = append(options, lockfence.Limit(*given.Limit))
+	}
+	if given.Shared {
+		options = append(options, lockfence.Shared())
+	}
+	return options
+}
+
+func (w *worker) retake(ctx context.Context, name string, times int) (refused int, err error) {
+	for range times {
+		lock, err := w.locks.TryAcquire(ctx, name)
+		if err == nil {
+			err = lock.Release(ctx)
+		}
+		if errors.Is(err, lockfence.ErrHeld) {
+			refused++
+		} else if err != nil {
+			return 0, err
+		}
+	}
+	return refused, nil
+}

@@ -1,0 +1,80 @@
+package lockfence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// lease is one grant of one lock.
+type lease struct {
+	server  *server
+	name    string
+	owner   string
+	ttl     time.Duration
+	token   int64
+	renewed time.Time // just before the latest request that the server granted was sent
+}
+
+// deadline is when the holder must stop. It is 1 % and 2 ms early, because clocks run at different rates.
+func (l *lease) deadline() time.Time {
+	return l.renewed.Add(l.ttl - l.ttl/100 - 2*time.Millisecond)
+}
+
+func (l *lease) renewalDue() time.Time { return l.renewed.Add(l.ttl / 4) }
+
+// extend makes the lease end after ttl, and reports whether the server still had it.
+func (l *lease) extend(ctx context.Context, ttl time.Duration) (bool, error) {
+	return wasHeld(l.server.send(ctx, keyOfCommand, "LOCK.EXTEND", l.name, l.owner, ttl.Milliseconds()).Bool())
+}
+
+// release ends the lease, at the given time if that is in the future, and reports whether the server still had it.
+// If the server is unavailable, it goes on in the background until the lease must have expired.
+func (l *lease) release(notBefore time.Time) (bool, error) {
+	isHeld, err := l.releaseOnce(notBefore)
+	if errors.Is(err, ErrUnavailable) {
+		go l.repeatRelease(notBefore)
+		return false, fmt.Errorf("%w; the release of %q is repeated in the background", err, l.name)
+	}
+	return isHeld, err
+}
+
+func (l *lease) repeatRelease(notBefore time.Time) {
+	var pauses backoff
+	for end := time.Now().Add(max(l.ttl, keep)); time.Now().Before(end); {
+		pauses.sleep(context.Background())
+		if _, err := l.releaseOnce(notBefore); !errors.Is(err, ErrUnavailable) {
+			return
+		}
+	}
+}
+
+func (l *lease) releaseOnce(notBefore time.Time) (bool, error) {
+	ctx := context.Background()
+	rest := time.Until(notBefore)
+	if rest <= 0 {
+		return wasHeld(l.server.send(ctx, keyOfCommand, "LOCK.RELEASE", l.name, l.owner).Bool())
+	}
+	isHeld, err := l.extend(ctx, (rest + time.Millisecond - 1).Truncate(time.Millisecond))
+	if least, ok := minimumTTL(err); ok {
+		return l.extend(ctx, least)
+	}
+	return isHeld, err
+}
+
+// minimumTTL reads the server's setting from its refusal of a shorter TTL.
+func minimumTTL(refusal error) (time.Duration, bool) {
+	_, text := errorReply(refusal)
+	var milliseconds int64
+	_, err := fmt.Sscanf(text, "ttl-ms must be at least %d", &milliseconds)
+	return time.Duration(milliseconds) * time.Millisecond, err == nil
+}
+
+// wasHeld counts a lock whose key was overwritten as not held.
+func wasHeld(reply bool, err error) (bool, error) {
+	if code, _ := errorReply(err); code == "WRONGTYPE" {
+		return false, nil
+	}
+	return reply, err
+}

@@ -1,0 +1,188 @@
+package lockfence_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"lockfence.invalid/lockfence"
+)
+
+func TestOneHolderAndRisingTokens(t *testing.T) {
+	s := startServer(t)
+	locks := s.locks(t)
+	first := take(t, locks, "a")
+	_, err := locks.TryAcquire(background, "a")
+	failsWith(t, err, lockfence.ErrHeld)
+	equal(t, s.count("a", "waiters"), 0)
+
+	must(t, first.Release(background))
+	must(t, first.Release(background))
+	failsWith(t, context.Cause(first.Context()), lockfence.ErrReleased)
+	second, err := locks.TryAcquire(background, "a")
+	must(t, err)
+	equal(t, second.Token() > first.Token(), true)
+	must(t, second.Release(background))
+}
+
+func TestAFreeLockCostsTwoRequests(t *testing.T) {
+	s := startServer(t)
+	locks := s.locks(t)
+	must(t, take(t, locks, "a").Release(background))
+	s.do(t, "CONFIG", "RESETSTAT")
+	must(t, take(t, locks, "a").Release(background))
+	equal(t, [3]int{s.calls("lock.acquire"), s.calls("lock.extend"), s.calls("lock.release")}, [3]int{1, 0, 1})
+}
+
+func TestALockOutlivesTheContextOfItsWait(t *testing.T) {
+	s := startServer(t)
+	type key struct{}
+	ctx, cancel := context.WithCancel(context.WithValue(background, key{}, "trace"))
+	lock, err := s.locks(t).Acquire(ctx, "a")
+	must(t, err)
+	cancel()
+	must(t, lock.Renew(background))
+	equal(t, lock.Context().Value(key{}), "trace")
+
+	lock.Release(ctx)
+	s.await(t, "a", "holders", 0)
+	equal(t, s.calls("lock.release"), 1)
+}
+
+func TestReadersAndSemaphores(t *testing.T) {
+	s := startServer(t)
+	locks := s.locks(t)
+	readers := []*lockfence.Lock{take(t, locks, "a", lockfence.Shared()), take(t, locks, "a", lockfence.Shared())}
+	writer := queueFor(t, locks, "a")
+	s.await(t, "a", "waiters", 1)
+	_, err := locks.Acquire(within(t, time.Second), "a", lockfence.Shared())
+	failsWith(t, err, lockfence.ErrHeld)
+	for _, reader := range readers {
+		must(t, reader.Release(background))
+	}
+	writer()
+
+	take(t, locks, "b", lockfence.Limit(2))
+	take(t, locks, "b", lockfence.Limit(2))
+	_, err = locks.TryAcquire(background, "b", lockfence.Limit(2))
+	failsWith(t, err, lockfence.ErrHeld)
+}
+
+func TestInfo(t *testing.T) {
+	s := startServer(t)
+	host, _ := os.Hostname()
+	for _, protocol := range []int{2, 3} {
+		locks := locksOn(t, redis.NewClient(&redis.Options{Addr: s.address, Protocol: protocol}))
+		for holder, options := range map[string][]lockfence.Option{
+			fmt.Sprint(host, ":", os.Getpid()): {lockfence.Limit(3)},
+			"web/7":                            {lockfence.Limit(3), lockfence.Holder("web/7")},
+		} {
+			free, err := locks.Info(background, "a")
+			must(t, err)
+			equal(t, free, nil)
+
+			lock := take(t, locks, "a", options...)
+			info, err := locks.Info(background, "a")
+			must(t, err)
+			equal(t, info.TTL > time.Second && info.TTL <= 30*time.Second, true)
+			info.TTL, info.HeldFor = 0, 0
+			equal(t, *info, lockfence.Info{Holder: holder, Token: lock.Token(), Mode: "limit", Limit: 3, Holders: 1})
+			must(t, lock.Release(background))
+		}
+	}
+}
+
+func TestHoldAtLeast(t *testing.T) {
+	s := startServer(t, "lockfence.min-ttl-ms 600000")
+	locks := s.locks(t, lockfence.TTL(time.Hour))
+	must(t, take(t, locks, "long", lockfence.HoldAtLeast(3*time.Hour)).Release(background))
+	equal(t, s.count("long", "ttl-ms") > (2*time.Hour).Milliseconds(), true)
+
+	must(t, take(t, locks, "below the minimum", lockfence.HoldAtLeast(time.Minute)).Release(background))
+	left := s.count("below the minimum", "ttl-ms")
+	equal(t, left > 60_000 && left <= 600_000, true)
+
+	past := take(t, locks, "past", lockfence.HoldAtLeast(time.Millisecond))
+	time.Sleep(2 * time.Millisecond)
+	must(t, past.Release(background))
+	equal(t, s.count("past", "holders"), 0)
+}
+
+func TestBadInputIsRefusedWithoutAServer(t *testing.T) {
+	t.Parallel()
+	client := redis.NewClient(&redis.Options{Addr: fmt.Sprint("127.0.0.1:", freePort())})
+	locks := locksOn(t, client)
+	for text, options := range map[string][]lockfence.Option{
+		"not 30ns":       {lockfence.TTL(30)},
+		"TTL":            {lockfence.TTL(0)},
+		"365 days":       {lockfence.TTL(400 * 24 * time.Hour)},
+		"HoldAtLeast":    {lockfence.HoldAtLeast(-time.Second)},
+		"MaxHold":        {lockfence.MaxHold(0)},
+		"Limit must":     {lockfence.Limit(0)},
+		"not both":       {lockfence.Shared(), lockfence.Limit(2)},
+		"479 bytes, not": {lockfence.Holder(strings.Repeat("x", 480))},
+	} {
+		_, err := locks.Acquire(background, "a", options...)
+		mentions(t, err, text)
+		_, err = lockfence.New(client, options...)
+		mentions(t, err, text)
+	}
+	_, err := locks.Acquire(background, "")
+	mentions(t, err, "empty")
+	_, err = locks.AcquireAll(background, nil)
+	mentions(t, err, "at least one")
+	_, err = lockfence.New(nil)
+	mentions(t, err, "<nil>")
+	ring := redis.NewRing(&redis.RingOptions{})
+	defer ring.Close()
+	_, err = lockfence.New(ring)
+	mentions(t, err, "two holders")
+}
+
+func TestAStrangeNameGetsOneWarning(t *testing.T) {
+	s := startBare(t, withModule())
+	var logged bytes.Buffer
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, nil)))
+	locks, strange := s.locks(t), s.address+"\r"
+	for _, name := range []string{strange, strange, "plain name"} {
+		lock := take(t, locks, name)
+		equal(t, s.count(name, "holders"), 1)
+		must(t, lock.Release(background))
+	}
+	equal(t, strings.Count(logged.String(), "white space"), 1)
+}
+
+func TestAMistakeInTheSetupEndsAWait(t *testing.T) {
+	s := startServer(t)
+	s.do(t, "SET", "text", "no lock")
+	_, err := s.locks(t).Acquire(background, "text")
+	mentions(t, err, "WRONGTYPE")
+
+	_, err = locksOn(t, redis.NewClient(&redis.Options{Addr: s.address, Username: "x", Password: "y"})).Acquire(background, "a")
+	mentions(t, err, "WRONGPASS")
+
+	_, err = startBare(t).locks(t).Acquire(background, "a")
+	failsWith(t, err, lockfence.ErrModule)
+	mentions(t, err, "has not loaded")
+
+	nowhere := locksOn(t, redis.NewClient(&redis.Options{Addr: fmt.Sprint("127.0.0.1:", freePort())}))
+	_, err = nowhere.Acquire(background, "a", lockfence.TTL(time.Millisecond))
+	failsWith(t, err, lockfence.ErrUnavailable)
+	mentions(t, err, "refused")
+}
+
+func TestAnOldModuleFailsTheFirstTry(t *testing.T) {
+	long(t)
+	t.Parallel()
+	_, err := startBare(t, "loadmodule "+os.Getenv("LOCKFENCE_OLD_MODULE")).locks(t).TryAcquire(background, "a")
+	failsWith(t, err, lockfence.ErrModule)
+	mentions(t, err, "older")
+}

@@ -1,0 +1,154 @@
+package lockfence
+
+import (
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+)
+
+const (
+	defaultTTL  = 30 * time.Second
+	maxDuration = 365 * 24 * time.Hour
+	maxLimit    = 1_000_000
+
+	ownerRandomBytes = 16
+	maxOwnerBytes    = 512
+	maxHolderBytes   = maxOwnerBytes - len("/") - 2*ownerRandomBytes
+)
+
+// Option changes how a lock is taken or held. Pass it to [New] for all locks, or with one acquisition.
+type Option func(*options) error
+
+type options struct {
+	ttl         time.Duration
+	shared      bool
+	limit       int // 0 unless the lock is a semaphore
+	holdAtLeast time.Duration
+	maxHold     time.Duration // 0 for no limit
+	holder      string
+}
+
+// TTL sets how long the lock stays taken if this process dies. The default is 30 seconds.
+func TTL(ttl time.Duration) Option {
+	return func(o *options) error {
+		o.ttl = ttl.Truncate(time.Millisecond)
+		return checkDuration("TTL", ttl)
+	}
+}
+
+// Shared is for readers: they hold the lock together, but not beside a writer.
+func Shared() Option {
+	return func(o *options) error {
+		o.shared = true
+		return nil
+	}
+}
+
+// Limit makes the lock a semaphore with this many holders. All clients of the lock should use the same number.
+func Limit(holders int) Option {
+	return func(o *options) error {
+		if holders < 1 || holders > maxLimit {
+			return fmt.Errorf("lockfence: Limit must be from 1 to %d, not %d", maxLimit, holders)
+		}
+		o.limit = holders
+		return nil
+	}
+}
+
+// HoldAtLeast keeps others out until this long after the grant, even if the lock is released earlier. The default is 0.
+func HoldAtLeast(minimum time.Duration) Option {
+	return func(o *options) error {
+		if o.holdAtLeast = minimum; minimum == 0 {
+			return nil
+		}
+		return checkDuration("HoldAtLeast", minimum)
+	}
+}
+
+// MaxHold gives the lock up this long after the grant, with the reason [HeldTooLong]. It is for work that may hang.
+func MaxHold(maximum time.Duration) Option {
+	return func(o *options) error {
+		o.maxHold = maximum
+		return checkDuration("MaxHold", maximum)
+	}
+}
+
+// Holder sets the name that other clients and `lockfence ls` see. The default is the host's name and the process id.
+func Holder(name string) Option {
+	return func(o *options) error {
+		if name == "" || len(name) > maxHolderBytes {
+			return fmt.Errorf("lockfence: Holder must have 1 to %d bytes, not %d", maxHolderBytes, len(name))
+		}
+		o.holder = name
+		return nil
+	}
+}
+
+func defaultOptions() options {
+	host, _ := os.Hostname() // the process id alone is still a name
+	return options{ttl: defaultTTL, holder: fmt.Sprintf("%s:%d", host, os.Getpid())}
+}
+
+func (o options) with(changes []Option) (options, error) {
+	for _, change := range changes {
+		if err := change(&o); err != nil {
+			return o, err
+		}
+	}
+	if o.shared && o.limit > 0 {
+		return o, errors.New("lockfence: a lock is either Shared or has a Limit, not both")
+	}
+	return o, nil
+}
+
+func (o options) newOwner() string {
+	var random [ownerRandomBytes]byte
+	rand.Read(random[:])
+	return o.holder + "/" + hex.EncodeToString(random[:])
+}
+
+func checkDuration(what string, duration time.Duration) error {
+	if duration < time.Millisecond || duration > maxDuration {
+		return fmt.Errorf("lockfence: %s must be from 1ms to 365 days, such as 30*time.Second, not %v", what, duration)
+	}
+	return nil
+}
+
+func checkNames(names []string) error {
+	if len(names) == 0 {
+		return errors.New("lockfence: a group needs at least one lock")
+	}
+	for _, name := range names {
+		if name == "" {
+			return errors.New("lockfence: the name of a lock must not be empty")
+		}
+		if name != strings.TrimSpace(name) || strings.ContainsFunc(name, unicode.IsControl) {
+			warnOnce(name)
+		}
+	}
+	return nil
+}
+
+// The bound keeps a program that generates such names from filling its memory and its log.
+const maxWarnings = 1000
+
+var (
+	warnedMutex sync.Mutex
+	warned      = map[string]bool{}
+)
+
+func warnOnce(name string) {
+	warnedMutex.Lock()
+	defer warnedMutex.Unlock()
+	if !warned[name] && len(warned) < maxWarnings {
+		warned[name] = true
+		slog.Warn("lockfence: this name has white space at an end or a control character, and is used as it is", "lock", name)
+	}
+}

@@ -1,0 +1,153 @@
+package lockfence
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+)
+
+// checkInterval leaves time for the reply, so that a holder learns of a loss within a second.
+const checkInterval = 750 * time.Millisecond
+
+// renewal keeps a lease alive until its context ends. It runs on timers: a lock that is held briefly costs no goroutine.
+type renewal struct {
+	ctx context.Context
+	end context.CancelCauseFunc
+
+	// sending is held during LOCK.EXTEND, so that the last request to be sent is also the last to run.
+	sending sync.Mutex
+
+	mutex sync.Mutex // guards lease.renewed and what follows
+	lease
+	failure error // of the latest renewal
+	pauses  backoff
+	step    *time.Timer
+	expiry  *time.Timer // apart from step, which may be waiting for a server that hangs
+}
+
+func startRenewal(ctx context.Context, end context.CancelCauseFunc, granted lease) *renewal {
+	r := &renewal{ctx: ctx, end: end, lease: granted}
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	r.step = time.AfterFunc(r.untilNextStep(), r.takeStep)
+	r.expiry = time.AfterFunc(time.Until(r.deadline()), r.checkDeadline)
+	return r
+}
+
+func (r *renewal) untilNextStep() time.Duration {
+	if r.failure != nil {
+		return min(r.pauses.next(), r.ttl/10)
+	}
+	return min(checkInterval, time.Until(r.renewalDue()))
+}
+
+func (r *renewal) takeStep() {
+	r.mutex.Lock()
+	due := r.renewalDue()
+	isDue := r.failure != nil || !time.Now().Before(due)
+	r.mutex.Unlock()
+
+	if isDue || r.seemsLost(due) {
+		_ = r.renew() // it records its outcome
+	}
+
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if r.ctx.Err() == nil {
+		r.step.Reset(r.untilNextStep())
+	}
+}
+
+// seemsLost asks with a command that is not replicated. Only a renewal decides: a cluster's client may have asked a
+// replica, and the user may lack the permission.
+func (r *renewal) seemsLost(due time.Time) bool {
+	ctx, cancel := context.WithDeadline(r.ctx, due)
+	defer cancel()
+	pool, err := r.server.poolOf(ctx, r.name)
+	if err != nil {
+		return true
+	}
+	select {
+	case pool.polling <- struct{}{}:
+		defer pool.polling.release()
+		return r.server.send(r.ctx, keyOfCommand, "FENCE.CHECK", r.name, r.token).Err() != nil
+	case <-ctx.Done():
+		return true
+	}
+}
+
+// renew returns nil if the lease now lasts for another TTL.
+func (r *renewal) renew() error {
+	r.sending.Lock()
+	defer r.sending.Unlock()
+	if r.checkDeadline(); r.ctx.Err() != nil {
+		return context.Cause(r.ctx)
+	}
+	sent := time.Now()
+	isHeld, err := r.extend(r.ctx, r.ttl)
+	// A reply that arrives after the lease has ended proves nothing.
+	r.checkDeadline()
+	if err == nil && !isHeld {
+		r.end(&LostError{Name: r.name, Reason: Broken})
+	}
+
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if r.ctx.Err() != nil {
+		return context.Cause(r.ctx)
+	}
+	if r.failure = err; err == nil {
+		r.renewed, r.pauses = sent, 0
+		r.expiry.Reset(time.Until(r.deadline()))
+	}
+	return err
+}
+
+func (r *renewal) checkDeadline() {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if !time.Now().Before(r.deadline()) {
+		r.end(&LostError{Name: r.name, Reason: Expired, detail: r.failure})
+	}
+}
+
+// finish releases the lease. The context must have ended.
+func (r *renewal) finish(notBefore time.Time) error {
+	r.mutex.Lock()
+	r.step.Stop()
+	r.expiry.Stop()
+	r.mutex.Unlock()
+	if time.Now().Before(notBefore) {
+		// A renewal that is under way would replace the minimum time with the TTL.
+		r.sending.Lock()
+		defer r.sending.Unlock()
+	}
+	isHeld, err := r.release(notBefore)
+	if err == nil && !isHeld {
+		return &LostError{Name: r.name, Reason: Broken}
+	}
+	return err
+}
+
+// renewAll renews each lease now.
+func renewAll(ctx context.Context, renewals []*renewal) error {
+	if len(renewals) == 0 {
+		return nil
+	}
+	renewing := start(ctx, func() error {
+		for _, r := range renewals {
+			if err := r.renew(); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if renewing.await(ctx) {
+		return renewing.err
+	}
+	if cause := context.Cause(renewals[0].ctx); cause != nil {
+		return cause
+	}
+	return errors.Join(errNoAnswer, ended(ctx))
+}

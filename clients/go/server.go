@@ -1,0 +1,108 @@
+package lockfence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// Where a command has its first key, for a cluster's routing.
+const (
+	keyOfCommand = 1
+	keyOfScript  = 3
+)
+
+// server is the user's client: one server, the primary that Sentinel names, or a cluster.
+type server struct {
+	client  redis.UniversalClient
+	cluster *redis.ClusterClient // nil unless the client is one
+	single  *pool                // nil in a cluster
+	reached atomic.Bool          // whether a server with the module has ever answered
+
+	mutex sync.Mutex
+	nodes map[*redis.Client]*pool
+}
+
+func newServer(client redis.UniversalClient) (*server, error) {
+	switch client := client.(type) {
+	case *redis.Client:
+		return &server{client: client, single: newPool(client)}, nil
+	case *redis.ClusterClient:
+		s := &server{client: client, cluster: client, nodes: map[*redis.Client]*pool{}}
+		client.OnNewNode(func(node *redis.Client) { s.poolOfNode(node) })
+		return s, nil
+	case *redis.Ring:
+		return nil, errors.New("lockfence: a *redis.Ring moves keys when a shard fails, so a lock could have two holders")
+	}
+	return nil, fmt.Errorf("lockfence: the client must be a *redis.Client or a *redis.ClusterClient, not %T", client)
+}
+
+// unrepeated is a command that go-redis does not send again when its reply is lost. It still follows a cluster's redirections.
+type unrepeated struct{ *redis.Cmd }
+
+func (unrepeated) NoRetry() bool { return true }
+
+// send sends a command once. The command's error is classified.
+func (s *server) send(ctx context.Context, firstKey int8, words ...any) *redis.Cmd {
+	command := redis.NewCmd(ctx, words...)
+	command.SetFirstKeyPos(firstKey)
+	command.SetErr(s.failure(ctx, s.client.Process(ctx, unrepeated{command})))
+	return command
+}
+
+func (s *server) failure(ctx context.Context, err error) error {
+	if err == nil || s.cluster == nil {
+		return classify(err)
+	}
+	if code, _ := errorReply(err); code == "MOVED" || code == "ASK" {
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+	// Otherwise go-redis may take a minute to find the successor of a primary that does not answer.
+	if err = classify(err); errors.Is(err, ErrUnavailable) && ctx.Err() == nil {
+		s.cluster.ReloadState(ctx)
+	}
+	return err
+}
+
+// poolOf returns the pool through which a lock's requests go at present.
+func (s *server) poolOf(ctx context.Context, name string) (*pool, error) {
+	if s.cluster == nil {
+		return s.single, nil
+	}
+	node, err := s.cluster.MasterForKey(ctx, name)
+	if err != nil {
+		return nil, s.failure(ctx, err)
+	}
+	return s.poolOfNode(node), nil
+}
+
+func (s *server) poolOfNode(node *redis.Client) *pool {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if s.nodes[node] == nil {
+		s.nodes[node] = newPool(node)
+	}
+	return s.nodes[node]
+}
+
+// prepare is poolOf, and on a pool's first use checks the module. An old one must fail the first lock, not the first wait.
+func (s *server) prepare(ctx context.Context, name string) (*pool, error) {
+	p, err := s.poolOf(ctx, name)
+	if err != nil || p.prepared.Load() {
+		return p, err
+	}
+	// Every module refuses this request. One that knows KEEP complains of its value.
+	err = s.send(ctx, keyOfCommand, "LOCK.ACQUIRE", name, "lockfence", defaultTTL.Milliseconds(), "KEEP", 0).Err()
+	if _, rest := errorReply(err); err != nil && !strings.HasPrefix(rest, "KEEP ") && !strings.HasPrefix(rest, "ttl-ms ") {
+		return nil, err
+	}
+	p.replaceUnhooked(ctx)
+	p.prepared.Store(true)
+	s.reached.Store(true)
+	return p, nil
+}

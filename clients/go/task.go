@@ -1,0 +1,86 @@
+package lockfence
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+)
+
+const (
+	// grace is how long a call still waits for its release after its context has ended. A server that answers is then
+	// left clean even if the program exits, and the caller's next try does not lose to its own release.
+	grace = 250 * time.Millisecond
+
+	minBackoff = 10 * time.Millisecond
+	maxBackoff = 500 * time.Millisecond
+)
+
+// task is work that its caller can stop waiting for. go-redis does not end a read when a context is cancelled.
+type task struct {
+	done chan struct{}
+	err  error // valid once done is closed
+}
+
+// start saves the goroutine if ctx can never end.
+func start(ctx context.Context, work func() error) *task {
+	if ctx.Done() != nil {
+		return spawn(work)
+	}
+	t := &task{done: make(chan struct{})}
+	t.run(work)
+	return t
+}
+
+func spawn(work func() error) *task {
+	t := &task{done: make(chan struct{})}
+	go t.run(work)
+	return t
+}
+
+func (t *task) run(work func() error) {
+	t.err = work()
+	close(t.done)
+}
+
+func (t *task) isDone() bool {
+	select {
+	case <-t.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// await reports whether the task is done before ctx.
+func (t *task) await(ctx context.Context) bool {
+	select {
+	case <-t.done:
+		return true
+	case <-ctx.Done():
+		return t.isDone()
+	}
+}
+
+func (t *task) awaitBriefly() bool {
+	ctx, cancel := context.WithTimeout(context.Background(), grace)
+	defer cancel()
+	return t.await(ctx)
+}
+
+// backoff gives the pauses between retries. Its zero value begins with the shortest.
+type backoff time.Duration
+
+func (b *backoff) next() time.Duration {
+	pause := min(max(2*time.Duration(*b), minBackoff), maxBackoff)
+	*b = backoff(pause)
+	return pause/2 + rand.N(pause/2)
+}
+
+func (b *backoff) sleep(ctx context.Context) { sleep(ctx, b.next()) }
+
+func sleep(ctx context.Context, pause time.Duration) {
+	select {
+	case <-time.After(pause):
+	case <-ctx.Done():
+	}
+}

@@ -1,0 +1,108 @@
+package lockfence_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/redis/go-redis/v9"
+
+	"lockfence.invalid/lockfence"
+)
+
+// startCluster gives all slots to the first node.
+func startCluster(t *testing.T, count int) []*server {
+	var nodes []*server
+	firstBus := 0
+	for i := range count {
+		bus := freePort()
+		node := startBare(t, withModule(), "cluster-enabled yes", fmt.Sprint("cluster-port ", bus),
+			"cluster-announce-ip 127.0.0.1", "repl-diskless-sync-delay 0")
+		node.do(t, "CLUSTER", "SET-CONFIG-EPOCH", i+1)
+		if i == 0 {
+			firstBus = bus
+			node.do(t, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+		} else {
+			node.do(t, "CLUSTER", "MEET", "127.0.0.1", nodes[0].port, firstBus)
+		}
+		nodes = append(nodes, node)
+	}
+	for _, node := range nodes {
+		eventually(t, "the cluster is up", func() bool {
+			info := node.admin.ClusterInfo(background).Val()
+			return strings.Contains(info, "cluster_state:ok") && strings.Contains(info, fmt.Sprint("cluster_known_nodes:", count))
+		})
+	}
+	return nodes
+}
+
+// followsFailover has a holder and a waiter, kills the primary, and promotes its replica.
+func followsFailover(t *testing.T, primary, replica *server, connect func() redis.UniversalClient, promote func()) {
+	holder := take(t, locksOn(t, connect(), anHour), "{a}")
+	waiter := queueFor(t, locksOn(t, connect()), "{a}")
+	primary.await(t, "{a}", "waiters", 1)
+	eventually(t, "the replica has the lock", func() bool { return len(replica.admin.Keys(background, "{a}").Val()) == 1 })
+	primary.kill()
+	promote()
+	replica.await(t, "{a}", "waiters", 1)
+	eventually(t, "the holder follows", func() bool { return holder.Renew(background) == nil })
+	_, err := holder.Transaction(background, []any{"INCR", "{a}:count"})
+	must(t, err)
+	must(t, holder.Release(background))
+	must(t, waiter().Call(background, "INCR", "{a}:count").Err())
+	equal(t, replica.do(t, "GET", "{a}:count"), "2")
+}
+
+func TestSentinelFailover(t *testing.T) {
+	long(t)
+	primary := startServer(t, "repl-diskless-sync-delay 0")
+	replica := startBare(t, withModule(), fmt.Sprint("replicaof 127.0.0.1 ", primary.port))
+	primary.do(t, "SET", "replicated", 1)
+	eventually(t, "the replica is connected", func() bool { return replica.admin.Exists(background, "replicated").Val() == 1 })
+	sentinel := startBare(t, fmt.Sprintf("sentinel monitor main 127.0.0.1 %d 1", primary.port))
+	connect := func() redis.UniversalClient {
+		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "main", SentinelAddrs: []string{sentinel.address}})
+	}
+	eventually(t, "Sentinel knows the replica", func() bool {
+		return strings.Contains(fmt.Sprint(sentinel.do(t, "SENTINEL", "REPLICAS", "main")), "master-link-status:ok")
+	})
+	followsFailover(t, primary, replica, connect, func() {
+		eventually(t, "the failover begins", func() bool { return sentinel.admin.Do(background, "SENTINEL", "FAILOVER", "main").Err() == nil })
+	})
+}
+
+func TestClusterFailover(t *testing.T) {
+	long(t)
+	t.Parallel()
+	nodes := startCluster(t, 2)
+	primary, replica := nodes[0], nodes[1]
+	replica.do(t, "CLUSTER", "REPLICATE", primary.do(t, "CLUSTER", "MYID"))
+	connect := func() redis.UniversalClient {
+		return redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{primary.address, replica.address}})
+	}
+	followsFailover(t, primary, replica, connect, func() { replica.do(t, "CLUSTER", "FAILOVER", "TAKEOVER") })
+}
+
+func TestAWriteFollowsAMovedSlot(t *testing.T) {
+	long(t)
+	t.Parallel()
+	nodes := startCluster(t, 2)
+	from, to := nodes[0], nodes[1]
+	locks := locksOn(t, redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{from.address}}))
+	lock := take(t, locks, "{a}")
+	slot, target := from.do(t, "CLUSTER", "KEYSLOT", "{a}"), to.do(t, "CLUSTER", "MYID")
+	to.do(t, "CLUSTER", "SETSLOT", slot, "IMPORTING", from.do(t, "CLUSTER", "MYID"))
+	from.do(t, "CLUSTER", "SETSLOT", slot, "MIGRATING", target)
+	from.do(t, "MIGRATE", "127.0.0.1", to.port, "{a}", 0, patience.Milliseconds())
+	must(t, lock.Renew(background))
+	to.do(t, "CLUSTER", "SETSLOT", slot, "NODE", target)
+	from.do(t, "CLUSTER", "SETSLOT", slot, "NODE", target)
+
+	must(t, lock.Write(background, "{a}:data", 1, 0))
+	equal(t, to.do(t, "GET", "{a}:data"), "1")
+	err := lock.Write(background, "{b}:data", 1, 0)
+	mentions(t, err, "slot")
+	failsWith(t, err)
+	_, err = locks.TryAcquire(background, "{a}")
+	failsWith(t, err, lockfence.ErrHeld)
+}
