@@ -1,0 +1,56 @@
+package lockfence;
+
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.Executor;
+import java.util.concurrent.SynchronousQueue;
+import java.util.concurrent.ThreadFactory;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
+
+/** Threads for work that may block. A task never waits for another, so a server that hangs delays only its own. */
+final class Background {
+    static final System.Logger LOG = System.getLogger("lockfence");
+
+    /** Idle threads end after three seconds, so there is nothing to shut down. */
+    static final Executor THREADS = new ThreadPoolExecutor(
+            0, Integer.MAX_VALUE, 3, TimeUnit.SECONDS, new SynchronousQueue<>(), daemons("lockfence-worker"));
+
+    private Background() {}
+
+    static ThreadFactory daemons(String name) {
+        return task -> {
+            Thread thread = new Thread(task, name);
+            thread.setDaemon(true);
+            return thread;
+        };
+    }
+
+    /** The error with which a future was completed, without the wrapper that its later stages add. */
+    static Throwable unwrap(Throwable error) {
+        return error instanceof CompletionException ? error.getCause() : error;
+    }
+
+    static <T> Optional<T> findCause(Throwable error, Class<T> type) {
+        for (Throwable cause = error; cause != null; cause = cause.getCause()) {
+            if (type.isInstance(cause)) {
+                return Optional.of(type.cast(cause));
+            }
+        }
+        return Optional.empty();
+    }
+
+    /** Waits without regard to interrupts, and throws the future's own error. */
+    static <T> T join(CompletableFuture<T> future) {
+        try {
+            return future.join();
+        } catch (CompletionException wrapper) {
+            if (wrapper.getCause() instanceof RuntimeException error) {
+                error.fillInStackTrace(); // the caller's stack says more than that of a driver's thread
+                throw error;
+            }
+            throw wrapper;
+        }
+    }
+}

@@ -1,0 +1,211 @@
+package lockfence;
+
+import java.lang.System.Logger.Level;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.Comparator;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Consumer;
+
+/**
+ * A lock, or a group of locks, that is renewed until you close it. Any thread may use it. If one lock of a group is
+ * lost, the group is lost.
+ *
+ * <p>Writes take strings, byte arrays and numbers. Their replies are null, Long, String or List. A write is never sent
+ * twice. It throws {@link FencedException} if the token is stale.
+ */
+public final class HeldLock implements AutoCloseable {
+    private static final Duration MIGRATION_PATIENCE = Duration.ofSeconds(2);
+    private static final Duration MIGRATION_PAUSE = Duration.ofMillis(20);
+
+    private final Session session;
+    private final List<Renewal> leases;
+    private final boolean isExclusive;
+    private final AtomicBoolean released = new AtomicBoolean();
+    private volatile Deadline keepUntil;
+
+    HeldLock(Session session, List<Renewal> leases, LockOptions options) {
+        this.session = session;
+        this.leases = List.copyOf(leases);
+        this.isExclusive = options.isExclusive();
+        this.keepUntil = Deadline.after(options.holdAtLeast);
+    }
+
+    /** The fencing token. The next grant of this lock has a higher one. */
+    public long token() {
+        if (leases.size() > 1) {
+            throw new IllegalStateException("each lock of a group has its own token: call token(name)");
+        }
+        return leases.get(0).token;
+    }
+
+    /** The fencing token of one lock of a group. */
+    public long token(String name) {
+        return leases.stream()
+                .filter(lease -> lease.name.equals(name))
+                .findAny()
+                .orElseThrow(() -> new IllegalArgumentException("this group has no lock " + Names.quoted(name)))
+                .token;
+    }
+
+    /** False once the lock is lost or released. This does not ask the server. */
+    public boolean isHeld() {
+        return leases.stream().allMatch(Renewal::isHeld);
+    }
+
+    /** Throws {@link LockLostException}, with the reason, if the lock is lost. This does not ask the server. */
+    public void ensureHeld() {
+        throwIfLost();
+        checkNotReleased();
+    }
+
+    /** For how long you hold the lock if no further renewal succeeds. */
+    public Duration remaining() {
+        return leases.stream().map(Renewal::remaining).min(Comparator.naturalOrder()).orElseThrow();
+    }
+
+    /** Calls the listener once, on a thread of its own, within a second of a loss. If the lock is lost already, at once. */
+    public void onLoss(Consumer<? super LockLostException> listener) {
+        var losses = leases.stream().map(lease -> lease.loss).toArray(CompletableFuture<?>[]::new);
+        var unused = CompletableFuture.anyOf(losses)
+                .thenAcceptAsync(message -> listener.accept(new LockLostException((String) message)), Background.THREADS)
+                .whenComplete((nothing, failure) -> {
+                    if (failure != null) {
+                        Background.LOG.log(Level.ERROR, "a listener of onLoss failed", Background.unwrap(failure));
+                    }
+                });
+    }
+
+    /** {@code SET} with its options, through the fence. False if an option such as {@code NX} prevented the write. */
+    public boolean write(String key, Object value, Object... options) {
+        if (leases.size() > 1) {
+            return transaction(tx -> tx.write(key, value, options)).get(0) != null;
+        }
+        return send(withToken("FENCE.WRITE").with(key, value).with(options)) != null;
+    }
+
+    /** Runs any other data command through the fence, and returns its reply. */
+    public Object call(String command, Object... arguments) {
+        if (leases.size() > 1) {
+            return transaction(tx -> tx.call(command, arguments)).get(0);
+        }
+        return send(withToken("FENCE.CALL").with(command).with(arguments));
+    }
+
+    /**
+     * Checks every token and runs the commands in one step, or changes nothing. Returns their replies.
+     *
+     * @throws PartlyAppliedException if a command failed after others had run
+     */
+    public List<Object> transaction(Consumer<Transaction> commands) {
+        Transaction transaction = new Transaction();
+        commands.accept(transaction);
+        return transaction.run(leases, this::send);
+    }
+
+    /** Asks the server if it would accept a write. Use it just before an effect elsewhere, such as an email. */
+    public void check() {
+        for (Renewal lease : leases) {
+            send(Request.of("FENCE.CHECK", lease.name, lease.token));
+        }
+    }
+
+    /**
+     * Protects the rest of a PostgreSQL transaction. Call it before you read, and roll back if it throws.
+     *
+     * @throws FencedException if a later holder has been here
+     * @see SqlFence#createTable
+     */
+    public void fenceSql(Connection connection) throws SQLException {
+        if (!isExclusive) {
+            throw new IllegalStateException("a fence needs an exclusive lock: several holders would fence each other");
+        }
+        ensureHeld();
+        for (Renewal lease : leases) {
+            if (!SqlFence.advance(connection, lease.name, lease.token)) {
+                throw fenced(new FencedException("token " + lease.token + " is stale: lock " + Names.quoted(lease.name)
+                        + " has had a later holder"));
+            }
+        }
+        ensureHeld(); // the statements may have waited long for an earlier holder's transaction
+    }
+
+    /**
+     * Gives the lock back. If the server cannot be reached, this is repeated in the background. Further calls do nothing.
+     *
+     * @throws LockLostException if the lock was lost before
+     */
+    @Override
+    public void close() {
+        if (released.compareAndSet(false, true)) {
+            // In reverse, so that a rival that gets the first lock finds the others free.
+            for (int index = leases.size() - 1; index >= 0; index--) {
+                leases.get(index).release(keepUntil);
+            }
+            throwIfLost();
+        }
+    }
+
+    /** Renews the lock now, with new times that count from now. */
+    boolean extend(LockOptions options) {
+        keepUntil = Deadline.after(options.holdAtLeast);
+        return leases.stream().allMatch(lease -> lease.extend(options.ttl));
+    }
+
+    boolean isReleased() {
+        return released.get();
+    }
+
+    private Request withToken(String command) {
+        return Request.of(command, leases.get(0).name, leases.get(0).token);
+    }
+
+    /** Also sends the write of a lock that is lost: the server decides. */
+    private Object send(Request request) {
+        checkNotReleased();
+        session.checkOpen();
+        Deadline deadline = Deadline.after(MIGRATION_PATIENCE);
+        while (true) {
+            try {
+                return session.driver.write(request);
+            } catch (FencedException rejection) {
+                throw fenced(rejection);
+            } catch (UnavailableException refusal) {
+                if (!isSlotMoving(refusal) || deadline.hasPassed()) {
+                    throw refusal;
+                }
+                Deadline.after(MIGRATION_PAUSE).awaitUninterruptibly(new CompletableFuture<>());
+            }
+        }
+    }
+
+    private static boolean isSlotMoving(UnavailableException refusal) {
+        return ServerErrors.hasCode(refusal, "TRYAGAIN")
+                || ServerErrors.hasCode(refusal, "MOVED")
+                || ServerErrors.hasCode(refusal, "ASK");
+    }
+
+    private FencedException fenced(FencedException rejection) {
+        leases.forEach(lease -> lease.lose(rejection.getMessage()));
+        return rejection;
+    }
+
+    private void throwIfLost() {
+        for (Renewal lease : leases) {
+            Optional<String> message = lease.lossMessage();
+            if (message.isPresent()) {
+                throw new LockLostException(message.get());
+            }
+        }
+    }
+
+    private void checkNotReleased() {
+        if (isReleased()) {
+            throw new IllegalStateException("lock " + Names.quoted(leases.get(0).name) + " has been released");
+        }
+    }
+}

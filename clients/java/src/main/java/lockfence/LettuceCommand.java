@@ -1,0 +1,124 @@
+package lockfence;
+
+import static java.nio.charset.StandardCharsets.US_ASCII;
+
+import io.lettuce.core.RedisCommandExecutionException;
+import io.lettuce.core.RedisCommandTimeoutException;
+import io.lettuce.core.codec.ByteArrayCodec;
+import io.lettuce.core.protocol.AsyncCommand;
+import io.lettuce.core.protocol.Command;
+import io.lettuce.core.protocol.CommandArgs;
+import io.lettuce.core.protocol.ProtocolKeyword;
+import io.netty.buffer.ByteBuf;
+import java.io.IOException;
+import java.util.concurrent.CompletableFuture;
+
+/**
+ * A command that runs at most once, and not after we gave it up. Lettuce sends unanswered commands again after it
+ * reconnects, and in a cluster even cancelled ones. It then gets a PING to send.
+ */
+final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
+    private static final byte[] PING = "*1\r\n$4\r\nPING\r\n".getBytes(US_ASCII);
+
+    /** Fails with a {@link LockfenceException}. */
+    final CompletableFuture<Object> reply = new CompletableFuture<>();
+
+    private boolean isSent;
+    private boolean isHeldBack;
+
+    private record Keyword(String name) implements ProtocolKeyword {
+        @Override
+        public byte[] getBytes() {
+            return name.getBytes(US_ASCII);
+        }
+
+        @Override
+        public String toString() {
+            return name;
+        }
+    }
+
+    LettuceCommand(Request request) {
+        super(new Command<>(new Keyword(request.command()), new LettuceReply(), argumentsOf(request)));
+    }
+
+    private static CommandArgs<byte[], byte[]> argumentsOf(Request request) {
+        CommandArgs<byte[], byte[]> arguments = new CommandArgs<>(ByteArrayCodec.INSTANCE);
+        for (int index = 0; index < request.arguments().size(); index++) {
+            if (index == request.keyIndex()) {
+                arguments.addKey(request.key());
+            } else {
+                arguments.add(request.arguments().get(index));
+            }
+        }
+        return arguments;
+    }
+
+    /** Says whether the command has been sent already. It may then still be on its way. */
+    synchronized boolean holdBack() {
+        isHeldBack = true;
+        return isSent;
+    }
+
+    void giveUp(Throwable cause) {
+        reply.completeExceptionally(
+                holdBack() ? UnavailableException.unanswered(cause) : UnavailableException.unsent(cause));
+    }
+
+    @Override
+    public void encode(ByteBuf buffer) {
+        if (maySend()) {
+            super.encode(buffer);
+        } else {
+            buffer.writeBytes(PING);
+            giveUp(new IOException("the connection broke"));
+        }
+    }
+
+    private synchronized boolean maySend() {
+        boolean isFirstRun = ((LettuceReply) getOutput()).takeRedirection() || !isSent;
+        if (isHeldBack || !isFirstRun) {
+            return false;
+        }
+        isSent = true;
+        return true;
+    }
+
+    @Override
+    protected void completeResult() {
+        if (getOutput().hasError()) {
+            reply.completeExceptionally(ServerErrors.toException(getError()));
+        } else {
+            reply.complete(getOutput().get());
+        }
+        complete(null);
+    }
+
+    @Override
+    public boolean completeExceptionally(Throwable failure) {
+        // The library has its own timeout. The client's may be shorter than a WAIT.
+        if (failure instanceof RedisCommandTimeoutException && !reply.isDone()) {
+            return false;
+        }
+        fail(failure);
+        return super.completeExceptionally(failure);
+    }
+
+    @Override
+    public boolean cancel(boolean mayInterruptIfRunning) {
+        giveUp(new IOException("the connection was closed"));
+        return super.cancel(mayInterruptIfRunning);
+    }
+
+    void fail(Throwable failure) {
+        if (!holdBack()) {
+            // A wrong password, or a client without a URI, is no outage: waiting would not help.
+            if (failure instanceof IllegalStateException) {
+                reply.completeExceptionally(new LockfenceException("cannot use the client: " + failure, failure));
+            }
+            Background.findCause(failure, RedisCommandExecutionException.class)
+                    .ifPresent(error -> reply.completeExceptionally(ServerErrors.toException(error.getMessage())));
+        }
+        giveUp(failure);
+    }
+}

@@ -1,0 +1,168 @@
+package lockfence;
+
+import io.lettuce.core.AbstractRedisClient;
+import io.lettuce.core.RedisChannelHandler;
+import io.lettuce.core.RedisClient;
+import io.lettuce.core.api.StatefulConnection;
+import io.lettuce.core.cluster.RedisClusterClient;
+import io.lettuce.core.codec.ByteArrayCodec;
+import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.Deque;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Supplier;
+
+/**
+ * The library's own connections: one that all short requests share, and a few for requests that block. A broken one is
+ * replaced, which asks the sentinels again. Lettuce's own reconnect would back off for up to 30 seconds.
+ */
+final class LettucePool {
+    private static final int MAX_BLOCKING = 16;
+    private static final Duration REDIAL = Duration.ofSeconds(1);
+
+    record Link(AbstractRedisClient client, StatefulConnection<byte[], byte[]> connection, long generation) {
+        /** A cluster's connection stands for those to all nodes, and Lettuce mends them one by one. */
+        boolean isUsable() {
+            return client instanceof RedisClusterClient ? !isClosed() : connection.isOpen();
+        }
+
+        /** On another thread, because Lettuce's locks must not be taken under the pool's monitor. */
+        void close() {
+            Background.THREADS.execute(() -> {
+                if (!isClosed()) {
+                    var unused = connection.closeAsync();
+                }
+            });
+        }
+
+        private boolean isClosed() {
+            return connection instanceof RedisChannelHandler<?, ?> handler && handler.isClosed();
+        }
+    }
+
+    private final Supplier<AbstractRedisClient> clients;
+    private final Deque<Link> idle = new ArrayDeque<>();
+    private CompletableFuture<Link> shared = CompletableFuture.failedFuture(new IllegalStateException("not yet open"));
+    private Deadline redialAt = Deadline.now();
+    private Deadline openBlockingAt = Deadline.now();
+    /** Rises when the shared connection is replaced. Older connections may lead to a former primary. */
+    private long generation;
+
+    private int blocking;
+    private boolean isClosed;
+    private volatile boolean hasConnected;
+
+    LettucePool(Supplier<AbstractRedisClient> clients) {
+        this.clients = clients;
+    }
+
+    boolean hasConnected() {
+        return hasConnected;
+    }
+
+    synchronized CompletableFuture<Link> shared() {
+        if (isClosed) {
+            return CompletableFuture.failedFuture(new IllegalStateException("this Lockfence is closed"));
+        }
+        Link link = sharedLink();
+        if (link != null && link.isUsable()) {
+            return shared;
+        }
+        if (link != null) {
+            discardShared(link);
+        }
+        if (shared.isDone()) {
+            shared = new CompletableFuture<>();
+            dialShared(shared);
+        } else if (redialAt.hasPassed()) {
+            dialShared(shared); // the earlier attempt may hang at a former primary
+        }
+        return shared;
+    }
+
+    synchronized void discardShared(Link link) {
+        if (link.equals(sharedLink())) {
+            shared = CompletableFuture.failedFuture(new IllegalStateException("discarded"));
+            generation++;
+            link.close();
+        }
+    }
+
+    /** Never waits. If no connection is idle, it opens one for the next time. */
+    synchronized Optional<Link> borrow() {
+        for (Link link = idle.poll(); link != null; link = idle.poll()) {
+            if (link.isUsable() && link.generation == generation) {
+                return Optional.of(link);
+            }
+            giveBack(link, false);
+        }
+        if (!isClosed && blocking < MAX_BLOCKING && openBlockingAt.hasPassed()) {
+            blocking++;
+            openBlockingAt = Deadline.after(REDIAL);
+            var unused = dial().whenComplete((link, failure) -> opened(link));
+        }
+        return Optional.empty();
+    }
+
+    synchronized void giveBack(Link link, boolean isSound) {
+        if (isSound && !isClosed) {
+            idle.push(link);
+        } else {
+            blocking--;
+            link.close();
+        }
+    }
+
+    synchronized void close() {
+        isClosed = true;
+        idle.forEach(Link::close);
+        idle.clear();
+        Optional.ofNullable(sharedLink()).ifPresent(this::discardShared);
+    }
+
+    private Link sharedLink() {
+        return shared.isCompletedExceptionally() ? null : shared.getNow(null);
+    }
+
+    private synchronized void opened(Link link) {
+        if (link == null) {
+            blocking--;
+        } else {
+            openBlockingAt = Deadline.now();
+            giveBack(link, true);
+        }
+    }
+
+    private void dialShared(CompletableFuture<Link> result) {
+        redialAt = Deadline.after(REDIAL);
+        var unused = dial().whenCompleteAsync(
+                        (link, failure) -> {
+                            if (failure != null) {
+                                result.completeExceptionally(Background.unwrap(failure));
+                            } else if (isClosed() || !result.complete(link)) {
+                                link.close();
+                                result.completeExceptionally(new IllegalStateException("this Lockfence is closed"));
+                            } else {
+                                hasConnected = true;
+                            }
+                        },
+                        Background.THREADS);
+    }
+
+    private synchronized boolean isClosed() {
+        return isClosed;
+    }
+
+    private CompletableFuture<Link> dial() {
+        long born = generation;
+        return CompletableFuture.supplyAsync(
+                () -> {
+                    AbstractRedisClient client = clients.get();
+                    return client instanceof RedisClusterClient cluster
+                            ? new Link(client, cluster.connect(ByteArrayCodec.INSTANCE), born)
+                            : new Link(client, ((RedisClient) client).connect(ByteArrayCodec.INSTANCE), born);
+                },
+                Background.THREADS);
+    }
+}

@@ -1,0 +1,10 @@
+package lockfence;
+
+/** Another client holds the lock. Try again later, or wait longer. */
+public final class LockHeldException extends LockfenceException {
+    private static final long serialVersionUID = 1;
+
+    LockHeldException(String message) {
+        super(message);
+    }
+}

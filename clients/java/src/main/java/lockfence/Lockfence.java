@@ -1,0 +1,110 @@
+package lockfence;
+
+import static java.util.stream.Collectors.joining;
+
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import java.util.Optional;
+
+/**
+ * Takes locks through your Redis client. Make one with {@link LettuceLockfence}, {@link JedisLockfence} or
+ * {@link SpringLockfence}, and share it between threads.
+ *
+ * <pre>{@code
+ * try (HeldLock lock = locks.acquire("lock:{invoice:42}")) {
+ *     lock.write("{invoice:42}:state", "charged");
+ * }
+ * }</pre>
+ */
+public final class Lockfence implements AutoCloseable {
+    private final Session session;
+    private final LocalLocks localLocks = new LocalLocks();
+
+    Lockfence(Driver driver) {
+        this.session = new Session(driver);
+    }
+
+    /** Waits for the lock without limit, also through outages. */
+    public HeldLock acquire(String name) throws InterruptedException {
+        return acquire(name, LockOptions.defaults());
+    }
+
+    /**
+     * Waits for the lock. It is not reentrant: see {@link #getLock}.
+     *
+     * @throws LockHeldException if another client still holds it at the end of the wait
+     * @throws UnavailableException if the server is unavailable at the end of the wait
+     */
+    public HeldLock acquire(String name, LockOptions options) throws InterruptedException {
+        return acquireSorted(List.of(Names.checked(name)), options);
+    }
+
+    /** Waits without limit for several locks. */
+    public HeldLock acquireAll(Collection<String> names) throws InterruptedException {
+        return acquireAll(names, LockOptions.defaults());
+    }
+
+    /** Takes all of the locks or none, in an order that cannot deadlock. */
+    public HeldLock acquireAll(Collection<String> names, LockOptions options) throws InterruptedException {
+        return acquireSorted(Names.sorted(names), options);
+    }
+
+    /** Tries once. Empty if another client holds the lock. */
+    public Optional<HeldLock> tryAcquire(String name) {
+        return tryAcquire(name, LockOptions.defaults());
+    }
+
+    /** Tries once, whatever the options' {@code maxWait}. Empty if another client holds the lock. */
+    public Optional<HeldLock> tryAcquire(String name, LockOptions options) {
+        boolean interrupted = Thread.interrupted();
+        try {
+            return await(name, options.maxWait(Duration.ZERO));
+        } catch (InterruptedException interrupt) {
+            interrupted = true;
+            throw UnavailableException.unsent(interrupt);
+        } finally {
+            if (interrupted) {
+                Thread.currentThread().interrupt();
+            }
+        }
+    }
+
+    /** The lock as a reentrant {@link java.util.concurrent.locks.Lock}. This takes nothing yet. */
+    public FencedLock getLock(String name) {
+        return getLock(name, LockOptions.defaults());
+    }
+
+    /** As {@link #getLock(String)}. The lock's own methods say how long to wait, so {@code maxWait} has no effect. */
+    public FencedLock getLock(String name, LockOptions options) {
+        return new FencedLock(this, localLocks, Names.checked(name), options);
+    }
+
+    /** Who holds the lock. Empty if nobody does. */
+    public Optional<LockInfo> info(String name) {
+        session.checkOpen();
+        return LockInfo.parse(session.driver.call(Request.of("LOCK.INFO", Names.checked(name))));
+    }
+
+    /**
+     * Ends all waits, finishes pending releases for up to three seconds, and closes the library's own connections.
+     * Locks that are still held are reported as lost. They end with their TTL, because their work may still be running.
+     */
+    @Override
+    public void close() {
+        session.close();
+    }
+
+    Optional<HeldLock> await(String name, LockOptions options) throws InterruptedException {
+        return Group.acquire(session, List.of(Names.checked(name)), options);
+    }
+
+    private HeldLock acquireSorted(List<String> names, LockOptions options) throws InterruptedException {
+        if (Thread.interrupted()) {
+            throw new InterruptedException();
+        }
+        return Group.acquire(session, names, options)
+                .orElseThrow(() -> new LockHeldException("another client holds the lock "
+                        + names.stream().map(Names::quoted).collect(joining(" or "))));
+    }
+}

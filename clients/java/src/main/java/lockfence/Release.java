@@ -1,0 +1,86 @@
+package lockfence;
+
+import java.lang.System.Logger.Level;
+import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/** Gives back an owner's lease or place, or leaves the lease for the rest of its minimum time. */
+final class Release {
+    private static final Duration RETRY_PAUSE = Duration.ofMillis(250);
+    private static final Pattern MIN_TTL = Pattern.compile("ERR ttl-ms must be at least (\\d+)");
+
+    private final Session session;
+    private final String name;
+    private final String owner;
+    private final Deadline expired;
+    private final Deadline keepUntil;
+    private volatile long minTtlMs;
+
+    /** After {@code ttl} the server has forgotten the owner anyway, and failures are no longer retried. */
+    Release(Session session, String name, String owner, Duration ttl, Deadline keepUntil) {
+        this.session = session;
+        this.name = name;
+        this.owner = owner;
+        this.expired = Deadline.after(ttl);
+        this.keepUntil = keepUntil;
+    }
+
+    /** False if the server says that the owner was not the holder. After a failure, this goes on in the background. */
+    boolean now() {
+        try {
+            Object reply = session.driver.call(request());
+            session.queues.wakeFirst(name);
+            return !reply.equals(0L);
+        } catch (LockfenceException failure) {
+            CompletableFuture<Void> retried = inBackground();
+            if (!(failure instanceof UnavailableException)) {
+                Deadline.after(Duration.ofSeconds(1)).awaitUninterruptibly(retried);
+            }
+            return true;
+        }
+    }
+
+    CompletableFuture<Void> inBackground() {
+        CompletableFuture<Void> done = new CompletableFuture<>();
+        session.finishBeforeClose(done);
+        attempt(done);
+        return done;
+    }
+
+    private void attempt(CompletableFuture<Void> done) {
+        var unused = session.driver.send(request()).whenComplete((reply, wrapped) -> {
+            Throwable failure = Background.unwrap(wrapped);
+            if (failure == null) {
+                session.queues.wakeFirst(name);
+                done.complete(null);
+            } else if (learnsMinTtl(failure)) {
+                attempt(done);
+            } else if (failure instanceof UnavailableException && !expired.hasPassed()) {
+                var unusedRetry = session.schedule(Deadline.after(RETRY_PAUSE), () -> attempt(done));
+            } else {
+                Background.LOG.log(
+                        Level.WARNING,
+                        "lock " + Names.quoted(name) + " was not released, and ends with its TTL: " + failure.getMessage());
+                done.complete(null);
+            }
+        });
+    }
+
+    private Request request() {
+        long restMs = keepUntil.millisLeft();
+        return restMs == 0
+                ? Request.of("LOCK.RELEASE", name, owner)
+                : Request.of("LOCK.EXTEND", name, owner, Math.max(restMs, minTtlMs));
+    }
+
+    private boolean learnsMinTtl(Throwable failure) {
+        Matcher refusal = MIN_TTL.matcher(String.valueOf(failure.getMessage()));
+        if (minTtlMs > 0 || !refusal.lookingAt()) {
+            return false;
+        }
+        minTtlMs = Long.parseLong(refusal.group(1));
+        return true;
+    }
+}

@@ -1,0 +1,43 @@
+package lockfence;
+
+import java.util.Set;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/** Turns the server's error replies into exceptions. */
+final class ServerErrors {
+    private static final Set<String> TEMPORARY = Set.of(
+            "ASK", "BUSY", "CLUSTERDOWN", "INCOMPLETE", "LOADING", "LOCKLOST", "MASTERDOWN", "MISCONF", "MOVED",
+            "NOREPLICAS", "OOM", "QUARANTINE", "QUEUEFULL", "READONLY", "TRYAGAIN", "UNBLOCKED");
+    private static final Pattern PARTIAL = Pattern.compile("PARTIAL (\\d{1,9}) (.*)", Pattern.DOTALL);
+    private static final Pattern NO_MODULE =
+            Pattern.compile("ERR unknown command .(LOCK|FENCE)\\.", Pattern.CASE_INSENSITIVE);
+
+    private ServerErrors() {}
+
+    static LockfenceException toException(String error) {
+        String code = error.split(" ", 2)[0];
+        if (code.equals("FENCED")) {
+            return new FencedException(error);
+        }
+        if (TEMPORARY.contains(code) || error.startsWith("ERR max number of clients")) {
+            return UnavailableException.refused(error);
+        }
+        Matcher partial = PARTIAL.matcher(error);
+        if (partial.matches()) {
+            return new PartlyAppliedException(Integer.parseInt(partial.group(1)), partial.group(2));
+        }
+        if (NO_MODULE.matcher(error).lookingAt()) {
+            return new LockfenceException(
+                    "the server has not loaded the lockfence module: add loadmodule /path/to/liblockfence.so to its configuration");
+        }
+        if (error.startsWith("ERR unexpected argument \"KEEP\"")) {
+            return new LockfenceException("the server's lockfence module is too old: this library needs one with KEEP");
+        }
+        return new LockfenceException(error);
+    }
+
+    static boolean hasCode(Throwable error, String code) {
+        return error instanceof LockfenceException && error.getMessage().startsWith(code + " ");
+    }
+}

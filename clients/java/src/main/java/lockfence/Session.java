@@ -1,0 +1,72 @@
+package lockfence;
+
+import java.time.Duration;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Future;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
+
+/** What the locks of one {@link Lockfence} share. */
+final class Session {
+    private static final Duration CLOSE_PATIENCE = Duration.ofSeconds(3);
+    private static final long HEARTBEAT_MS = 500;
+
+    final Driver driver;
+    final LocalQueues queues = new LocalQueues();
+
+    private final ScheduledThreadPoolExecutor timer = new ScheduledThreadPoolExecutor(
+            1, Background.daemons("lockfence-timer"), new ThreadPoolExecutor.DiscardPolicy());
+    private final Set<CompletableFuture<?>> unfinished = ConcurrentHashMap.newKeySet();
+    private final Set<Runnable> closeListeners = ConcurrentHashMap.newKeySet();
+    private volatile boolean closed;
+
+    Session(Driver driver) {
+        this.driver = driver;
+        timer.setRemoveOnCancelPolicy(true);
+        // A task that is due before all others wakes the timer's thread. With this one ahead, a new lock does not.
+        var unused = timer.scheduleWithFixedDelay(() -> {}, HEARTBEAT_MS, HEARTBEAT_MS, TimeUnit.MILLISECONDS);
+    }
+
+    /** The task must not block: all locks share one thread. */
+    Future<?> schedule(Deadline time, Runnable task) {
+        return timer.schedule(task, time.nanosLeft(), TimeUnit.NANOSECONDS);
+    }
+
+    /** Makes {@link #close} wait for this work. */
+    void finishBeforeClose(CompletableFuture<?> work) {
+        unfinished.add(work);
+        var unused = work.whenComplete((result, error) -> unfinished.remove(work));
+    }
+
+    void addCloseListener(Runnable listener) {
+        closeListeners.add(listener);
+        if (closed) {
+            listener.run();
+        }
+    }
+
+    void removeCloseListener(Runnable listener) {
+        closeListeners.remove(listener);
+    }
+
+    void checkOpen() {
+        if (closed) {
+            throw new IllegalStateException("this Lockfence is closed");
+        }
+    }
+
+    void close() {
+        closed = true;
+        closeListeners.forEach(Runnable::run);
+        // A waiter that ends adds its release.
+        Deadline deadline = Deadline.after(CLOSE_PATIENCE);
+        while (!unfinished.isEmpty() && !deadline.hasPassed()) {
+            deadline.awaitUninterruptibly(CompletableFuture.allOf(unfinished.toArray(CompletableFuture<?>[]::new)));
+        }
+        timer.shutdownNow();
+        driver.close();
+    }
+}

@@ -1,0 +1,54 @@
+package lockfence;
+
+import java.sql.Connection;
+import java.sql.PreparedStatement;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+import java.sql.Statement;
+
+/** Fences in PostgreSQL: one row for each lock, with the highest token that has been there. */
+public final class SqlFence {
+    // IF NOT EXISTS alone fails if two callers create the table at once, and overlooks a table in another schema.
+    private static final String CREATE = """
+            DO $$ BEGIN
+              IF to_regclass('lockfence_fences') IS NULL THEN
+                CREATE TABLE IF NOT EXISTS lockfence_fences (name TEXT PRIMARY KEY, token BIGINT NOT NULL);
+              END IF;
+            EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL;
+            END $$""";
+    private static final String ADVANCE = """
+            INSERT INTO lockfence_fences (name, token) VALUES (?, ?)
+            ON CONFLICT (name) DO UPDATE SET token = excluded.token WHERE lockfence_fences.token <= excluded.token
+            RETURNING token""";
+    private static final String UNDEFINED_TABLE = "42P01";
+
+    private SqlFence() {}
+
+    /** Creates the table {@code lockfence_fences}, unless the connection sees one. */
+    public static void createTable(Connection connection) throws SQLException {
+        try (Statement statement = connection.createStatement()) {
+            statement.execute(CREATE);
+        }
+    }
+
+    /** False if a later holder has been here. The row stays locked until the transaction ends. */
+    static boolean advance(Connection connection, String name, long token) throws SQLException {
+        if (connection.getAutoCommit()) {
+            throw new IllegalStateException(
+                    "fenceSql protects nothing outside of a transaction: call setAutoCommit(false) first");
+        }
+        try (PreparedStatement statement = connection.prepareStatement(ADVANCE)) {
+            statement.setString(1, name);
+            statement.setLong(2, token);
+            try (ResultSet rows = statement.executeQuery()) {
+                return rows.next();
+            }
+        } catch (SQLException failure) {
+            if (UNDEFINED_TABLE.equals(failure.getSQLState())) {
+                throw new SQLException(
+                        "the table lockfence_fences is missing: call SqlFence.createTable once", UNDEFINED_TABLE, failure);
+            }
+            throw failure;
+        }
+    }
+}

@@ -1,0 +1,30 @@
+package lockfence;
+
+/** The server did not answer, or cannot serve the request now. */
+public final class UnavailableException extends LockfenceException {
+    private static final long serialVersionUID = 1;
+
+    private final boolean mayHaveRun;
+
+    private UnavailableException(String message, Throwable cause, boolean mayHaveRun) {
+        super(message, cause);
+        this.mayHaveRun = mayHaveRun;
+    }
+
+    static UnavailableException refused(String error) {
+        return new UnavailableException(error, null, false);
+    }
+
+    static UnavailableException unsent(Throwable cause) {
+        return new UnavailableException("cannot reach the server: " + cause, cause, false);
+    }
+
+    static UnavailableException unanswered(Throwable cause) {
+        return new UnavailableException("the server did not answer, and the request may have run: " + cause, cause, true);
+    }
+
+    /** Whether the request may have had its effect. If so, read the data before you repeat a write. */
+    public boolean mayHaveRun() {
+        return mayHaveRun;
+    }
+}

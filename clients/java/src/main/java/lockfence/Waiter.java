@@ -1,0 +1,166 @@
+package lockfence;
+
+import java.lang.System.Logger.Level;
+import java.time.Duration;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.BooleanSupplier;
+
+/** One attempt to take one lock. All its requests have the same owner, so each of them is safe to repeat. */
+final class Waiter {
+    private static final long KEEP_MS = 4000;
+    /** The longest time between two requests, and between two looks at whether the lock is still wanted. */
+    private static final Duration SLICE = Duration.ofSeconds(1);
+
+    private static final Duration RETRY_PAUSE = Duration.ofMillis(200);
+    private static final Duration WITHDRAW_PATIENCE = Duration.ofMillis(500);
+
+    private final Session session;
+    private final String name;
+    private final LockOptions options;
+    private final String owner;
+    private final Request request;
+
+    /** Whether the server may have a place or a lease for this owner. */
+    private boolean mayBeKnown;
+
+    private boolean isUnavailable;
+    private CompletableFuture<Object> blocked = CompletableFuture.completedFuture(null);
+
+    Waiter(Session session, String name, LockOptions options) {
+        this.session = session;
+        this.name = name;
+        this.options = options;
+        this.owner = Names.newOwner(options.holder);
+        this.request =
+                Request.of("LOCK.ACQUIRE", name, owner, options.ttl.toMillis()).with(options.mode.toArray());
+    }
+
+    /** Empty if the lock is still held at the deadline, or is no longer wanted. */
+    Optional<Renewal> acquire(Deadline deadline, BooleanSupplier isWanted) throws InterruptedException {
+        CompletableFuture<Void> finished = new CompletableFuture<>();
+        session.finishBeforeClose(finished);
+        Optional<Renewal> granted = Optional.empty();
+        try {
+            session.checkOpen();
+            granted = deadline.hasPassed() ? ask(request) : queue(deadline, isWanted);
+            return granted;
+        } finally {
+            if (granted.isEmpty() && mayBeKnown) {
+                withdraw();
+            }
+            finished.complete(null);
+        }
+    }
+
+    private Optional<Renewal> queue(Deadline deadline, BooleanSupplier isWanted) throws InterruptedException {
+        try (LocalQueues.Ticket ticket = session.queues.join(name)) {
+            while (isWanted.getAsBoolean()) {
+                session.checkOpen();
+                if (Thread.interrupted()) {
+                    throw new InterruptedException();
+                }
+                if (deadline.hasPassed()) {
+                    return ask(request); // tells a lock that is held from a server that is down
+                }
+                if (!ticket.isFirst()) {
+                    ticket.sleep(deadline.orEarlier(Deadline.after(SLICE)));
+                    continue;
+                }
+                try {
+                    Optional<Renewal> granted = waitOneSlice(ticket, deadline);
+                    if (granted.isPresent() || deadline.hasPassed()) {
+                        return granted;
+                    }
+                } catch (UnavailableException outage) {
+                    pauseAfter(outage, ticket, deadline);
+                }
+            }
+            return Optional.empty();
+        }
+    }
+
+    /** The first request makes or renews the place in the queue, and shows that the server answers. */
+    private Optional<Renewal> waitOneSlice(LocalQueues.Ticket ticket, Deadline deadline) throws InterruptedException {
+        Request keeping = request.with("KEEP", KEEP_MS);
+        Optional<Renewal> granted = ask(keeping);
+        if (granted.isPresent()) {
+            return granted;
+        }
+        mayBeKnown = true;
+        Deadline sent = Deadline.now();
+        long waitMs = Math.min(deadline.millisLeft(), SLICE.toMillis());
+        if (waitMs == 0) {
+            return Optional.empty(); // WAIT 0 would wait without limit
+        }
+        Optional<CompletableFuture<Object>> reply = session.driver.block(keeping.with("WAIT", waitMs));
+        if (reply.isEmpty()) {
+            ticket.sleep(deadline.orEarlier(Deadline.after(session.queues.pollInterval())));
+            return deadline.hasPassed() ? ask(keeping) : Optional.empty();
+        }
+        blocked = reply.get();
+        Deadline.after(Deadline.FOREVER).await(blocked);
+        return accept(Background.join(blocked), sent, keeping);
+    }
+
+    private void pauseAfter(UnavailableException outage, LocalQueues.Ticket ticket, Deadline deadline)
+            throws InterruptedException {
+        if (!isUnavailable) {
+            Background.LOG.log(Level.WARNING, "still waiting for lock " + Names.quoted(name) + ": " + outage.getMessage());
+        }
+        isUnavailable = true;
+        ticket.sleep(deadline.orEarlier(Deadline.after(RETRY_PAUSE.plus(session.queues.pollInterval()))));
+        if (deadline.hasPassed()) {
+            throw outage;
+        }
+    }
+
+    private Optional<Renewal> ask(Request question) throws InterruptedException {
+        Deadline sent = Deadline.now();
+        return accept(send(question), sent, question);
+    }
+
+    private Optional<Renewal> accept(Object reply, Deadline sent, Request question) throws InterruptedException {
+        // The lease counts from before its request. If that was long ago, ask again: that renews it.
+        if (reply != null && sent.plus(options.ttl.dividedBy(3)).hasPassed()) {
+            Deadline sentAgain = Deadline.now();
+            return start(send(question), sentAgain);
+        }
+        return start(reply, sent);
+    }
+
+    private Optional<Renewal> start(Object reply, Deadline sent) {
+        session.checkOpen();
+        return reply instanceof Long token
+                ? Optional.of(Renewal.start(session, name, owner, token, options, sent))
+                : Optional.empty();
+    }
+
+    private Object send(Request question) throws InterruptedException {
+        try {
+            Object reply = session.driver.ask(question);
+            mayBeKnown |= reply != null;
+            isUnavailable = false;
+            return reply;
+        } catch (UnavailableException outage) {
+            mayBeKnown |= outage.mayHaveRun();
+            throw outage;
+        }
+    }
+
+    private void withdraw() {
+        Release release = new Release(session, name, owner, options.ttl.plusMillis(KEEP_MS), Deadline.now());
+        CompletableFuture<?> done;
+        if (blocked.isDone()) {
+            done = release.inBackground();
+        } else {
+            // The first release ends the wait, unless it overtakes the request. So another one follows the reply.
+            var unused = session.driver.send(Request.of("LOCK.RELEASE", name, owner));
+            done = blocked.handle((reply, error) -> release).thenCompose(Release::inBackground);
+            session.finishBeforeClose(done);
+        }
+        if (!isUnavailable) {
+            Deadline.after(WITHDRAW_PATIENCE).awaitUninterruptibly(done);
+        }
+    }
+}

@@ -1,0 +1,181 @@
+-- lockfence: checks every token and then runs the commands, or changes nothing.
+-- KEYS: the data keys, if they are declared; then the locks or fences.
+-- ARGV: the mode; in mode "advance" the fences' expiry in ms, else the number of data keys, or an empty string;
+-- a token for each lock or fence; for each command, the number of its words and the words.
+local mode = ARGV[1]
+local expiry = mode == 'advance' and ARGV[2] or ''
+local data_keys = mode ~= 'advance' and tonumber(ARGV[2]) or 0
+local fences = #KEYS - data_keys
+
+-- A fence on a server without the module is a string: this prefix and the highest token.
+local PLAIN = 'lockfence:'
+-- Lua passes at most 8,000 values to a function.
+local MAX_WORDS = 7900
+
+local function error_of(reply)
+  return type(reply) == 'table' and reply.err or nil
+end
+
+-- Redis 6 cannot tell in advance. An unknown command raises an error, and counts as forbidden.
+local function is_allowed(...)
+  if not redis.acl_check_cmd then return true end
+  local known, allowed = pcall(redis.acl_check_cmd, ...)
+  return known and allowed
+end
+
+local function quoted(text)
+  local printable = string.gsub(string.sub(text, 1, 128), '[^ -~]', '?')
+  return '"' .. printable .. '"'
+end
+
+-- A proxy that shards by key sends a script to the shard of its first key.
+local function elsewhere(fence)
+  return 'key ' .. quoted(KEYS[1]) .. ' is not on the shard of ' .. quoted(fence) ..
+    ': give them the same part in braces'
+end
+
+local function missing(fence)
+  if mode == 'find' then return 'CROSSSLOT ' .. elsewhere(fence) .. '; nothing was changed' end
+  local or_else = data_keys > 0 and ' (or, behind a proxy, ' .. elsewhere(fence) .. ')' or ''
+  return 'FENCED there is no lock or fence ' .. quoted(fence) .. or_else
+end
+
+-- Each check returns an error, or nil and the command that raises the fence, if it needs one.
+local function check_in_module(key, token)
+  local highest = redis.pcall('FENCE.CHECK', key, token)
+  local failure = error_of(highest)
+  if failure and string.find(failure, '^WRONGTYPE') then
+    return 'FENCED lock ' .. quoted(key) .. ' was overwritten'
+  end
+  if failure or mode == 'lock' then return failure end
+  if expiry ~= '' then return nil, {'FENCE.ADVANCE', key, token, 'PX', expiry} end
+  if tonumber(token) > highest then return nil, {'FENCE.ADVANCE', key, token} end
+end
+
+local function check_fence(key, token)
+  local kind = redis.call('TYPE', key).ok
+  if kind == 'fencemark' then return check_in_module(key, token) end
+  local highest = kind == 'string' and string.match(redis.call('GET', key), '^' .. PLAIN .. '(%d+)$')
+  if highest and tonumber(token) < tonumber(highest) then
+    return 'FENCED token ' .. token .. ' is stale: fence ' .. quoted(key) .. ' is at ' .. highest
+  elseif not highest and mode ~= 'advance' then
+    return missing(key)
+  elseif not highest and kind ~= 'none' then
+    return 'WRONGTYPE key ' .. quoted(key) .. ' holds other data than a fence'
+  end
+  if expiry ~= '' then return nil, {'SET', key, PLAIN .. token, 'PX', expiry} end
+  if token ~= highest then return nil, {'SET', key, PLAIN .. token, 'KEEPTTL'} end
+end
+
+-- The reply to a question about the server; nil if the user may not ask, or the server cannot answer.
+local function ask(...)
+  local reply = is_allowed(...) and redis.pcall(...)
+  if reply and not error_of(reply) then return reply end
+end
+
+local function is_cluster()
+  local info = ask('INFO', 'cluster')
+  if info then return string.find(info, 'cluster_enabled:1') end
+  return ask('CLUSTER', 'KEYSLOT', KEYS[1])
+end
+
+local function hash_tag(key)
+  local tag = string.match(key, '^[^{]*{([^}]*)}')
+  return tag ~= '' and tag or key
+end
+
+local function keys_of(words)
+  if not is_allowed('COMMAND', 'GETKEYS', unpack(words)) then return {words[2]} end
+  return ask('COMMAND', 'GETKEYS', unpack(words)) or {}
+end
+
+local function distinct_keys(commands)
+  local keys, seen = {}, {}
+  for _, words in ipairs(commands) do
+    for _, key in ipairs(keys_of(words)) do
+      if not seen[key] then keys[#keys + 1] = key end
+      seen[key] = true
+    end
+  end
+  return keys
+end
+
+-- Compares tags itself: after one command with keys in two slots, Valkey 9.1.0 fails the commands of all later scripts.
+local function check_slot(words)
+  local keys = keys_of(words)
+  for _, key in ipairs(keys) do
+    if hash_tag(key) ~= hash_tag(KEYS[1]) then
+      return 'CROSSSLOT key ' .. quoted(key) .. ' is not in the slot of ' .. quoted(KEYS[1]) ..
+        ': give them the same part in braces'
+    end
+  end
+  if is_allowed('EXISTS', KEYS[1], unpack(keys)) and not ask('EXISTS', KEYS[1], unpack(keys)) then
+    return 'TRYAGAIN the slot of ' .. quoted(KEYS[1]) .. ' is being moved'
+  end
+end
+
+-- Finds what MULTI finds while it queues: an unknown command, a wrong number of arguments, a missing permission.
+local descriptions = {}
+local function check_command(words)
+  local name = words[1]
+  descriptions[name] = descriptions[name] or ask('COMMAND', 'INFO', name)
+  if descriptions[name] then
+    local description = descriptions[name][1]
+    if not description then return 'ERR unknown command ' .. quoted(name) end
+    local arity, flags = description[2], description[3]
+    if #words < math.abs(arity) or (arity > 0 and #words > arity) then
+      return 'ERR wrong number of arguments for ' .. quoted(name)
+    end
+    for _, flag in ipairs(flags) do
+      if flag.ok == 'noscript' then return 'ERR a transaction cannot run ' .. quoted(name) end
+    end
+  end
+  if not is_allowed(unpack(words)) then
+    return 'NOPERM this user may not run ' .. quoted(name) .. ' with these arguments'
+  end
+end
+
+local raises = {}
+local check = mode == 'lock' and check_in_module or check_fence
+for index = 1, fences do
+  local key = KEYS[data_keys + index]
+  local failure, raise = check(key, ARGV[2 + index])
+  -- Mode "keys" has raised the fence, so a lower one is a stray copy on another shard.
+  if raise and mode == 'find' then failure = missing(key) end
+  if failure then return redis.error_reply(failure) end
+  raises[#raises + 1] = raise
+end
+
+local commands = {}
+local at = 3 + fences
+local has_slots = at <= #ARGV and is_cluster()
+while at <= #ARGV do
+  local count = tonumber(ARGV[at])
+  if count < 1 or count > MAX_WORDS then
+    return redis.error_reply('ERR a command must have 1 to ' .. MAX_WORDS .. ' words; nothing was changed')
+  end
+  local words = {unpack(ARGV, at + 1, at + count)}
+  local failure = check_command(words) or (has_slots and check_slot(words))
+  if failure then return redis.error_reply(failure .. '; nothing was changed') end
+  commands[#commands + 1] = words
+  at = at + 1 + count
+end
+
+for _, raise in ipairs(raises) do
+  local reply = redis.pcall(unpack(raise))
+  if error_of(reply) then return reply end
+end
+
+if mode == 'keys' then return distinct_keys(commands) end
+
+local replies = {}
+for index, words in ipairs(commands) do
+  replies[index] = redis.pcall(unpack(words))
+  local failure = error_of(replies[index])
+  if failure and index == 1 then return redis.error_reply(failure) end
+  if failure then
+    local place = ' (command ' .. index .. ' of the transaction; those before it have run)'
+    return redis.error_reply('PARTIAL ' .. index .. ' ' .. failure .. place)
+  end
+end
+return replies

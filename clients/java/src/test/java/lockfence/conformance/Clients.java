@@ -1,0 +1,69 @@
+package lockfence.conformance;
+
+import static java.util.stream.Collectors.toSet;
+
+import io.lettuce.core.RedisURI;
+import java.time.Duration;
+import java.util.List;
+import java.util.Set;
+import lockfence.JedisLockfence;
+import lockfence.LettuceLockfence;
+import lockfence.Lockfence;
+import redis.clients.jedis.HostAndPort;
+import redis.clients.jedis.RedisClient;
+import redis.clients.jedis.RedisClusterClient;
+import redis.clients.jedis.RedisSentinelClient;
+
+/** A Lockfence on a driver's default settings. Closing it also closes the driver's client. */
+public record Clients(Lockfence locks, Runnable closeClient) implements AutoCloseable {
+    private static final String PRIMARY = "main";
+
+    /** A server is {@code port} or {@code host:port}. */
+    public static Clients connect(String driver, String topology, List<String> servers) {
+        List<HostAndPort> addresses = servers.stream()
+                .map(server -> HostAndPort.from(server.contains(":") ? server : "127.0.0.1:" + server))
+                .toList();
+        return driver.equals("lettuce") ? lettuce(topology, addresses) : jedis(topology, addresses);
+    }
+
+    private static Clients lettuce(String topology, List<HostAndPort> addresses) {
+        if (topology.equals("cluster")) {
+            // The one setting that the README asks for: Lettuce waits this long for a node that hangs.
+            var client = io.lettuce.core.cluster.RedisClusterClient.create(addresses.stream()
+                    .map(node -> uri(node).withTimeout(Duration.ofSeconds(3)).build())
+                    .toList());
+            return new Clients(LettuceLockfence.create(client), client::shutdown);
+        }
+        RedisURI.Builder uri = uri(addresses.get(0));
+        if (topology.equals("sentinel")) {
+            uri = RedisURI.builder().withSentinelMasterId(PRIMARY);
+            for (HostAndPort sentinel : addresses) {
+                uri.withSentinel(sentinel.getHost(), sentinel.getPort());
+            }
+        }
+        var client = io.lettuce.core.RedisClient.create(uri.build());
+        return new Clients(LettuceLockfence.create(client), client::shutdown);
+    }
+
+    private static RedisURI.Builder uri(HostAndPort address) {
+        return RedisURI.Builder.redis(address.getHost(), address.getPort());
+    }
+
+    private static Clients jedis(String topology, List<HostAndPort> addresses) {
+        Set<HostAndPort> all = addresses.stream().collect(toSet());
+        var client =
+                switch (topology) {
+                    case "cluster" -> RedisClusterClient.create(all);
+                    case "sentinel" -> RedisSentinelClient.builder().masterName(PRIMARY).sentinels(all).build();
+                    case "single" -> RedisClient.create(addresses.get(0));
+                    default -> throw new IllegalArgumentException("unknown topology " + topology);
+                };
+        return new Clients(JedisLockfence.create(client), client::close);
+    }
+
+    @Override
+    public void close() {
+        locks.close();
+        closeClient.run();
+    }
+}

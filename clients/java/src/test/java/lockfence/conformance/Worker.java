@@ -1,0 +1,190 @@
+package lockfence.conformance;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.google.gson.Gson;
+import com.google.gson.GsonBuilder;
+import com.google.gson.JsonArray;
+import com.google.gson.JsonElement;
+import com.google.gson.JsonObject;
+import com.google.gson.JsonParser;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.io.PrintStream;
+import java.net.URI;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.sql.PreparedStatement;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.Collections;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import lockfence.HeldLock;
+import lockfence.LockInfo;
+import lockfence.LockOptions;
+import lockfence.Lockfence;
+import lockfence.SqlFence;
+import lockfence.UnavailableException;
+
+/** Uses the library as a test in clients/conformance tells it. Arguments: lettuce|jedis topology server… */
+public final class Worker {
+    private static final Gson JSON = new GsonBuilder().serializeNulls().create();
+
+    private final Lockfence locks;
+    private final LockOptions defaults;
+    private HeldLock lock;
+    private Connection sql;
+
+    private Worker(Lockfence locks, LockOptions defaults) {
+        this.locks = locks;
+        this.defaults = defaults;
+    }
+
+    public static void main(String[] arguments) throws IOException {
+        String driver = arguments[0];
+        List<String> servers = List.of(arguments).subList(2, arguments.length);
+        LockOptions options = LockOptions.defaults();
+        Worker worker = new Worker(
+                Clients.connect(driver, arguments[1], servers).locks(),
+                System.getenv("DEFAULT_HOLDER") == null ? options.holder(driver) : options);
+
+        BufferedReader requests = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+        PrintStream replies = new PrintStream(System.out, true, UTF_8);
+        for (String line = requests.readLine(); line != null; line = requests.readLine()) {
+            JsonArray request = JsonParser.parseString(line).getAsJsonArray();
+            replies.println(JSON.toJson(worker.serve(request.get(0).getAsString(), request.get(1).getAsJsonObject())));
+        }
+        System.exit(0);
+    }
+
+    private Map<String, Object> serve(String request, JsonObject arguments) {
+        try {
+            return Collections.singletonMap("result", run(request, arguments));
+        } catch (RuntimeException | InterruptedException | SQLException error) {
+            String name = error instanceof UnavailableException
+                    ? "NoQuorum"
+                    : error.getClass().getSimpleName().replaceFirst("Exception$", "");
+            return Map.of("error", (closeSql() ? "SessionEnded" : name) + ": " + error.getMessage());
+        }
+    }
+
+    private Object run(String request, JsonObject arguments) throws InterruptedException, SQLException {
+        switch (request) {
+            case "acquire" -> {
+                lock = locks.acquire(text(arguments, "name"), optionsOf(arguments));
+                return lock.token();
+            }
+            case "acquire_all" -> lock = locks.acquireAll(texts(arguments.get("names")), optionsOf(arguments));
+            case "release" -> lock.close();
+            case "retake" -> {
+                return retake(text(arguments, "name"), arguments.get("times").getAsInt());
+            }
+            case "lost" -> {
+                return !lock.isHeld();
+            }
+            case "write" -> lock.write(text(arguments, "key"), text(arguments, "value"));
+            case "transaction" -> {
+                return transaction(arguments.getAsJsonArray("commands"));
+            }
+            case "holder" -> {
+                return locks.info(text(arguments, "name")).map(LockInfo::holder).orElse(null);
+            }
+            case "create_table" -> {
+                try (Connection connection = connectSql(text(arguments, "url"))) {
+                    SqlFence.createTable(connection);
+                }
+            }
+            case "begin" -> begin(text(arguments, "url"), arguments.get("fenced").getAsBoolean());
+            case "commit" -> commit(arguments.getAsJsonArray("balances"));
+            default -> throw new UnsupportedOperationException(request);
+        }
+        return null;
+    }
+
+    private LockOptions optionsOf(JsonObject arguments) {
+        LockOptions options = defaults;
+        options = millis(arguments, "ttl").map(options::ttl).orElse(options);
+        options = millis(arguments, "wait").map(options::maxWait).orElse(options);
+        options = millis(arguments, "hold_at_least").map(options::holdAtLeast).orElse(options);
+        if (given(arguments, "shared").filter(JsonElement::getAsBoolean).isPresent()) {
+            options = options.shared();
+        }
+        return given(arguments, "limit").map(JsonElement::getAsInt).map(options::limit).orElse(options);
+    }
+
+    private int retake(String name, int times) {
+        int refused = 0;
+        for (int turn = 0; turn < times; turn++) {
+            Optional<HeldLock> taken = locks.tryAcquire(name, defaults);
+            taken.ifPresent(HeldLock::close);
+            refused += taken.isEmpty() ? 1 : 0;
+        }
+        return refused;
+    }
+
+    private List<Object> transaction(JsonArray commands) {
+        return lock.transaction(tx -> {
+            for (JsonElement command : commands) {
+                List<String> words = texts(command);
+                tx.call(words.get(0), words.subList(1, words.size()).toArray());
+            }
+        });
+    }
+
+    private void begin(String url, boolean fenced) throws SQLException {
+        if (sql == null) {
+            sql = connectSql(url);
+            sql.setAutoCommit(false);
+        }
+        if (fenced) {
+            lock.fenceSql(sql);
+        }
+    }
+
+    private void commit(JsonArray balances) throws SQLException {
+        try (PreparedStatement update = sql.prepareStatement("UPDATE accounts SET balance = ? WHERE name = ?")) {
+            for (JsonElement account : balances) {
+                update.setLong(1, account.getAsJsonArray().get(1).getAsLong());
+                update.setString(2, account.getAsJsonArray().get(0).getAsString());
+                update.executeUpdate();
+            }
+        }
+        sql.commit();
+    }
+
+    /** Says whether the database had ended the session. */
+    private boolean closeSql() {
+        try (Connection connection = sql) {
+            sql = null;
+            return connection != null && connection.isClosed();
+        } catch (SQLException broken) {
+            return true;
+        }
+    }
+
+    private static Connection connectSql(String url) throws SQLException {
+        URI uri = URI.create(url);
+        String query = uri.getRawQuery() == null ? "" : "?" + uri.getRawQuery();
+        return DriverManager.getConnection(
+                "jdbc:postgresql://" + uri.getHost() + ":" + uri.getPort() + uri.getPath() + query, uri.getUserInfo(), "");
+    }
+
+    private static Optional<JsonElement> given(JsonObject arguments, String name) {
+        return Optional.ofNullable(arguments.get(name)).filter(value -> !value.isJsonNull());
+    }
+
+    private static Optional<Duration> millis(JsonObject arguments, String name) {
+        return given(arguments, name).map(value -> Duration.ofMillis(value.getAsLong()));
+    }
+
+    private static String text(JsonObject arguments, String name) {
+        return arguments.get(name).getAsString();
+    }
+
+    private static List<String> texts(JsonElement array) {
+        return array.getAsJsonArray().asList().stream().map(JsonElement::getAsString).toList();
+    }
+}
