@@ -18,9 +18,12 @@ HERE = Path(__file__).resolve().parent
         "2c75dc3/asking.py",
         "2c75dc3/with_threads.py",
         "2c75dc3/with_asyncio.py",
+        "47dda2c/names.py",
+        "47dda2c/with_threads.py",
+        "47dda2c/with_asyncio.py",
     ],
 )
 def test_a_released_program(start, program):
     command = [sys.executable, HERE / "released" / program, *(str(start().port) for _ in range(3))]
     result = subprocess.run(command, env={**os.environ, "PYTHONPATH": str(HERE.parent)}, capture_output=True, text=True)
-    assert (result.returncode, result.stdout, result.stderr) == (0, "done\n", "")
+    assert (result.returncode, result.stdout, result.stderr) == (0, "done\n", ""), result.stderr
