@@ -1,14 +1,23 @@
 """Locks with fencing tokens, on Redis or Valkey servers with the lockfence module.
 
-These are for threads; `lockfence.asyncio` has the same for asyncio. The package has three floors, and imports run down:
+These are for threads; `lockfence.asyncio` has the same for asyncio, and `lockfence.testing` a stand-in for tests.
+The package has three floors, and imports run down:
 
-    this folder   what programs call: locks, groups, fences, transactions, renewal
+    this folder   what programs call
     transport     connections, Sentinel and cluster, waiting; a driver for threads and one for asyncio
     protocol      what to send, and when a lock is held or lost
+
+In this folder:
+
+    threads, asyncio, factory, lock   the public classes, which pass their calls on
+    holder, group                     acquiring and releasing one or several locks
+    state, use, renewal               one lock object, one use of it, and one lease
+    fence, transaction, store, sql    fenced writes
+    deprecated, locks, servers        released names that nothing here imports
 """
 
 from . import sql
-from .errors import Fenced, LockHeld, LockLost, NoQuorum
+from .errors import Fenced, LockHeld, LockLost, NoQuorum, PartlyApplied
 from .fence import Fence, Fences
 from .protocol.info import LockInfo
 from .threads import Lock, Lockfence, LockGroup
@@ -25,6 +34,7 @@ __all__ = [
     "LockLost",
     "Lockfence",
     "NoQuorum",
+    "PartlyApplied",
     "Transaction",
     "sql",
 ]

@@ -10,16 +10,16 @@ from typing import Any, Literal, Self, TypeVar, Unpack
 from redis.asyncio import Redis, RedisCluster
 from redis.exceptions import LockError
 
-from .blocks import Use
 from .errors import LockHeld, LockLost
+from .factory import BaseLockfence
 from .fence import Fence, Fences, Writer
-from .group import BaseLockGroup
-from .lock import BaseLock
-from .lockable import Lockable
-from .locks import BaseLockfence
-from .options import Duration, LockOptions, OnLost
+from .holder import Holder
+from .lock import BaseLock, BaseLockGroup
+from .names import about
+from .options import Duration, LockOptions, OnLost, deadline_of
 from .protocol.info import LockInfo
 from .transport.clients import AsyncClient, Name, Value
+from .use import Use
 
 __all__ = ["AsyncFence", "AsyncFences", "Client", "Fence", "Lock", "LockGroup", "LockHeld", "LockLost", "Lockfence"]
 
@@ -51,35 +51,47 @@ class AsyncFences(AsyncWriter, Fences):
     pass
 
 
-class AsyncLockable(AsyncWriter, Lockable):
+class _Lockable(AsyncWriter):
+    """The methods that a lock and a group share."""
+
+    name: str
+    blocking: bool
+    blocking_timeout: Duration | None
+    _holder: Holder
+    _on_lost: OnLost | None
     _block: asyncio.Timeout | None = None
 
     async def acquire(self, blocking: bool | None = None, blocking_timeout: Duration | None = None) -> bool:
         """Takes the lock, or returns False if another client keeps it. Call `release` in a `finally`."""
-        use = self._next_use()
-        return await self._or_abort(use, self._acquire(use, blocking, blocking_timeout))
+        caller = _caller()
+        use = self._holder.entering(caller) or Use(caller, self._tell)
+        timeout = self.blocking_timeout if blocking_timeout is None else blocking_timeout
+        deadline = deadline_of(self.blocking if blocking is None else blocking, timeout)
+        return await self._or_abort(use, self._holder.acquire(use, deadline))
 
     async def release(self) -> None:
         """Gives the lock back. Raises `LockLost` if it was lost before."""
-        self._require_held()
-        await self._or_abort(self._use, self._end(work_was_done=True), work_was_done=True)
+        use = self._holder.use
+        if not self._holder.is_held_by(use):
+            raise LockError(f"{about(self.name)} is not held", self.name)
+        await self._or_abort(use, self._holder.end(use, work_was_done=True), work_was_done=True)
 
     async def extend(self, additional_time: Duration | None = None, replace_ttl: bool = False) -> Literal[True]:
         """Renews the lease now, or adds time to it as in redis-py. Raises `LockLost` if it is too late."""
-        await self._refresh(additional_time, replace_ttl)
+        await self._holder.extend(additional_time, replace_ttl)
         return True
 
     async def owned(self) -> bool:
         """Asks the servers whether this object holds the lock."""
-        return await self._owned()
+        return await self._holder.owned()
 
     async def fence_sql(self, connection: object) -> None:
         """First in an SQL transaction: raises `Fenced` if a later holder has been there. See `lockfence.sql`."""
-        await self._fence_sql(connection, may_await=True)
+        await self._holder.fence_sql(connection, may_await=True)
 
     async def __aenter__(self) -> Self:
-        use = Use(is_block=True)
-        await self._or_abort(use, self._enter(use))
+        use = Use(_caller(), self._tell, is_block=True)
+        await self._or_abort(use, self._holder.enter(use, self.acquire))
         self._block = await asyncio.timeout(None).__aenter__()
         return self
 
@@ -104,47 +116,45 @@ class AsyncLockable(AsyncWriter, Lockable):
         except GeneratorExit:  # the event loop is gone
             raise
         except BaseException:
-            await self._abort(use, work_was_done)
+            await self._holder.abort(use, work_was_done)
             raise
-
-    def _caller(self) -> int:
-        return id(asyncio.current_task())
 
     def _tell(self, reason: LockLost) -> None:
         if self._block:
             self._block.reschedule(0)
-        super()._tell(reason)
+        if self._on_lost:
+            self._on_lost(reason)
 
 
-class Lock(AsyncLockable, BaseLock):
+class Lock(_Lockable, BaseLock):
     """A lock for one block, or one `acquire` and `release`, at a time."""
 
     async def fence(self, redis: AsyncClient, name: str | None = None, *, expiry: Duration | None = None) -> AsyncFence:
         """Protects data on another server, which rejects the writes of all earlier holders from now on."""
-        return await self._fence(AsyncFence, redis, name, expiry)
+        return await self._state.fence(AsyncFence, redis, name, expiry, is_async=True)
 
     async def locked(self) -> bool:
         """Asks the servers whether any client holds the lock."""
-        return await self._info() is not None
+        return await self._state.info() is not None
 
     async def detach(self) -> str:
         """Stops renewing, and returns a string for `resume`. Keep it secret: it is enough to release the lock."""
-        return await self._detach()
+        return await self._state.detach()
 
 
-class LockGroup(AsyncLockable, BaseLockGroup[Lock]):
+class LockGroup(_Lockable, BaseLockGroup[Lock]):
     """Several locks, all or none."""
 
     async def fence(self, redis: AsyncClient, *, expiry: Duration | None = None) -> AsyncFences:
         """`Lock.fence` for all of them."""
-        return await self._fence(AsyncFences, redis, expiry)
+        return await self._holder.fences(AsyncFences, redis, expiry, is_async=True)
 
 
 class Lockfence(BaseLockfence[Lock, AsyncClient]):
     """Locks on the server of `redis`, or on a majority of several independent servers."""
 
     _Lock = Lock
-    _Client = Redis
+    _is_async = True
 
     def lock_all(
         self,
@@ -159,12 +169,24 @@ class Lockfence(BaseLockfence[Lock, AsyncClient]):
         locks = self._members(names, lambda name: self.lock(name, timeout, blocking, blocking_timeout, **options))
         return LockGroup(locks, on_lost)
 
-    async def resume(self, detached: str | bytes, on_lost: OnLost | None = None, *, renew: bool = True) -> Lock:
+    async def resume(
+        self,
+        detached: str | bytes,
+        on_lost: OnLost | None = None,
+        *,
+        renew: bool = True,
+        max_hold: Duration | None = None,
+    ) -> Lock:
         """Continues a lock from `detach`, or raises `LockLost`. Use the result in `async with`, or release it."""
-        (lock, parsed), use = self._to_resume(detached, on_lost, renew), Use()
-        await lock._or_abort(use, lock._resume(use, parsed))
+        lock, parsed = self._to_resume(detached, on_lost, renew, max_hold)
+        use = Use(_caller(), lock._tell)
+        await lock._or_abort(use, lock._state.resume(use, parsed))
         return lock
 
     async def info(self, name: str) -> LockInfo | None:
         """Who holds the lock; None if it is free."""
-        return await self.lock(name)._info()
+        return await self.lock(name)._state.info()
+
+
+def _caller() -> int:
+    return id(asyncio.current_task())

@@ -11,7 +11,8 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import wraps
 from inspect import signature
 from time import monotonic
-from typing import Any, ParamSpec, TypeVar
+from types import UnionType
+from typing import Any, ParamSpec, TypeVar, get_args
 from weakref import WeakKeyDictionary
 
 import redis
@@ -19,7 +20,8 @@ import redis.asyncio as aio
 from redis import exceptions as errors
 from redis.asyncio.cluster import ClusterNode
 
-from .transport.clients import keepalive_settings
+from .backend import Backend
+from .transport.clients import is_for_asyncio, keepalive_settings
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -70,6 +72,22 @@ class AskedServers:
         if self._own:  # locks for threads close without an event loop
             for client in self._own.pop(asyncio.get_running_loop(), []):
                 await client.aclose()
+
+
+class Servers(Backend, AskedServers):
+    """One client, or several of independent servers. `kind` is a class of clients, for threads or for asyncio."""
+
+    def __init__(self, clients: Any, kind: type | UnionType) -> None:
+        clients = list(clients) if isinstance(clients, Sequence) else [clients]
+        Backend.__init__(self, clients, is_async=any(map(is_for_asyncio, get_args(kind) or [kind])))
+        AskedServers.__init__(self, clients)
+
+    def __len__(self) -> int:
+        return len(self._clients)
+
+    async def close(self) -> None:
+        await self.drivers.current().close()
+        await super().close()
 
 
 def in_background(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:

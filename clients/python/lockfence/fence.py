@@ -10,20 +10,19 @@ from typing import Any, Self
 from redis.crc import key_slot
 from redis.exceptions import LockError
 
-from .errors import Fenced, LockHeld, LockLost, NoQuorum, as_text
+from .errors import Fenced, LockHeld, LockLost, NoQuorum
+from .names import as_text
 from .options import Duration, lease_ms
 from .protocol.script import Check
-from .transaction import Commands, Transaction, run_script
-from .transport.aio import AsyncDrivers
-from .transport.blocking import BlockingDrivers
+from .store import Commands, Store, store_of
+from .transaction import Transaction
 from .transport.clients import Name, Value, is_cluster, is_error, is_for_asyncio
-from .transport.driver import Drivers, complete, resolved
+from .transport.driver import complete
 
 __all__ = ["Fence", "Fenced", "Fences", "LockHeld", "LockLost", "NoQuorum", "Writer"]
 
-# A cluster client knows the server's commands, and refuses others by itself.
-UNKNOWN_COMMAND = re.compile(r"unknown command .FENCE\.|FENCE\.\w+ command doesn't exist", re.IGNORECASE)
-DRIVERS_ATTRIBUTE = "_lockfence_drivers"
+# The last is from the pipeline of a cluster client, which knows the server's commands.
+UNKNOWN_COMMAND = re.compile(r"(unknown|unsupported) command .FENCE\.|FENCE\.\w+ command doesn't exist", re.IGNORECASE)
 
 
 class Writer:
@@ -31,14 +30,14 @@ class Writer:
 
     redis: Any
     _check = Check.FENCE
+    _known_store: tuple[object, Store | None] = (None, None)  # and the client that it belongs to
 
     def write(self, key: Name, value: Value, **options: Any) -> Any:
         """`redis.set(key, value, …)` with its options, such as `ex=60` or `nx=True`."""
         return self._result(self._write(key, value, *_set_options(options)))
 
     def call(self, command: str, *arguments: Value) -> Any:
-        """Any other command that changes data: `call("HSET", key, field, value)`. redis-py sends a command again if its
-        connection breaks: an `INCRBY` may then count twice. A transaction is never sent again."""
+        """Any other command that changes data: `call("HSET", key, field, value)`."""
         return self._result(self._call(*command.split(), *arguments))
 
     def check(self) -> Any:
@@ -47,7 +46,7 @@ class Writer:
 
     def transaction(self) -> Transaction:
         """For `with … as tx: tx.call(…)`: checks every token and runs the commands in one step, or changes nothing."""
-        self._require_data()
+        self._store()  # fails now if there is none
         return Transaction(self._commit, self._is_async)
 
     def _tokens(self) -> Mapping[str, int]:
@@ -60,25 +59,18 @@ class Writer:
     def _result(self, work: Coroutine[Any, Any, Any]) -> Any:
         return work if self._is_async else complete(work)
 
-    def _require_data(self) -> None:
-        if self.redis is None:
-            raise LockError("the servers of a quorum hold no data: use lock.fence(redis)", next(iter(self._tokens())))
-
-    def _known_drivers(self) -> Drivers | None:
-        """They are kept in the client's pool, so that its fences share them and they end with it."""
-        found = getattr(getattr(self.redis, "connection_pool", self.redis), DRIVERS_ATTRIBUTE, None)
-        return found if isinstance(found, Drivers) else None
-
-    def _data_drivers(self) -> Drivers:
-        self._require_data()
-        drivers = self._known_drivers()
-        if drivers is None:
-            drivers = AsyncDrivers([self.redis]) if self._is_async else BlockingDrivers([self.redis])
-            setattr(getattr(self.redis, "connection_pool", self.redis), DRIVERS_ATTRIBUTE, drivers)
-        return drivers
+    def _store(self) -> Store:
+        redis, store = self._known_store
+        if store is None or redis is not self.redis:
+            if self.redis is None:
+                why = "the servers of a quorum hold no data: use lock.fence(redis)"
+                raise LockError(why, next(iter(self._tokens())))
+            store = store_of(self.redis)
+            self._known_store = (self.redis, store)
+        return store
 
     async def _commit(self, commands: Commands) -> list[Any]:
-        return await run_script(self._data_drivers().current(), self._check, self._tokens(), commands)
+        return await self._store().run_script(self._check, self._tokens(), commands)
 
     async def _write(self, *arguments: Value) -> Any:
         return (await self._commit([("SET", *arguments)]))[0]
@@ -120,13 +112,15 @@ class Fence(Writer):
     async def _advance(self, expiry: Duration | None) -> Any:
         if self._former_name:
             for name in self._tokens():  # one by one: the script would create strings, which `FENCE.*` rejects
-                await Fence(self.redis, name, self.token)._advance(expiry)
+                one = Fence(self.redis, name, self.token)
+                one._known_store = self._known_store
+                await one._advance(expiry)
             return self.token
         expiry_ms = None if expiry is None else lease_ms("expiry", expiry)
         reply = await self._send("FENCE.ADVANCE", *(("PX", expiry_ms) if expiry_ms else ()))
         if reply is not NotImplemented:
             return reply
-        await run_script(self._data_drivers().current(), Check.ADVANCE, self._tokens(), [], expiry_ms)
+        await self._store().run_script(Check.ADVANCE, self._tokens(), [], expiry_ms)
         return self.token
 
     async def _write(self, *arguments: Value) -> Any:
@@ -142,27 +136,25 @@ class Fence(Writer):
         return await super()._check_tokens() if reply is NotImplemented else reply
 
     async def _send(self, command: str, *arguments: Value) -> Any:
-        """Sends one of the module's commands through the user's client. NotImplemented: this takes the script."""
-        self._require_data()
-        drivers = self._known_drivers()
-        if self._is_plain or self._former_name or (drivers and drivers.servers.lacks_module):
+        """Sends one of the module's commands. NotImplemented: this takes the script."""
+        store = self._store()
+        if self._is_plain or self._former_name or (store.lacks_module and self._check is not Check.LOCK):
             return NotImplemented
-        if drivers:
-            await resolved(drivers.servers.leave_old_primary())
         try:
-            return await resolved(self.redis.execute_command(command, self.name, self.token, *arguments))
+            return await store.send(command, self.name, self.token, *arguments)
         except Exception as error:
             # WRONGTYPE: the lock's key was overwritten. Writes can also get it because of their data.
             codes = ("FENCED", "WRONGTYPE") if command == "FENCE.CHECK" else "FENCED"
             if is_error(error, "ResponseError") and str(error).startswith(codes):
                 raise Fenced(f"{error}. Stop working.", self.name) from None
-            if self._check is Check.LOCK or not self._turns_plain(command, error):
+            if self._check is Check.LOCK or not await self._turns_plain(command, error):
                 raise
         return NotImplemented
 
-    def _turns_plain(self, command: str, error: Exception) -> bool:
+    async def _turns_plain(self, command: str, error: Exception) -> bool:
         if UNKNOWN_COMMAND.match(str(error)):
-            self._is_plain = self._data_drivers().servers.lacks_module = True
+            await self._store().note_missing_module()
+            self._is_plain = True
         elif command == "FENCE.ADVANCE":
             # WRONGTYPE: the fence is from before the server got the module.
             self._is_plain = is_error(error, "NoPermissionError") or str(error).startswith("WRONGTYPE")

@@ -14,13 +14,16 @@ from typing import SupportsFloat, TypedDict
 from redis.exceptions import LockError
 
 from .errors import LockLost
+from .protocol.deadline import Deadline
 from .protocol.terms import EXCLUSIVE, MAX_TTL_MS, OWNER_RANDOM_BYTES, Mode, owner_of
+from .transport import clock
 
 Duration = float | timedelta
 """A number is in seconds."""
 OnLost = Callable[[LockLost], object]
 
 DEFAULT_TIMEOUT = 30
+SHORTEST_TIME = 0.001
 MAX_HOLDER_BYTES = 512 - len("/") - 2 * OWNER_RANDOM_BYTES
 
 
@@ -31,6 +34,7 @@ class LockOptions(TypedDict, total=False):
     limit: int | None
     renew: bool
     hold_at_least: Duration | None
+    max_hold: Duration | None
     holder: str | None
     min_replicas: int | None
 
@@ -40,6 +44,7 @@ class Options:
     mode: Mode = EXCLUSIVE
     renew: bool = True
     hold_at_least: float = 0
+    max_hold: float = inf
     holder: str | None = None
     min_replicas: int = 0
 
@@ -60,6 +65,7 @@ class Options:
             mode=_mode(bool(given.get("shared")), given.get("limit"), servers),
             renew=given.get("renew", True),
             hold_at_least=lease_ms("hold_at_least", minimum) / 1000 if minimum else 0,
+            max_hold=_max_hold(given.get("max_hold")),
             holder=holder,
             min_replicas=self.min_replicas if replicas is None else _count("min_replicas", replicas, least=0),
         )
@@ -85,13 +91,13 @@ def lease_ms(what: str, time: Duration) -> int:
     return round(ms)
 
 
-def deadline_of(now: float, blocking: bool, timeout: Duration | None) -> float | None:
-    """None: the wait has no limit."""
+def deadline_of(blocking: bool, timeout: Duration | None) -> Deadline:
+    now = clock.now()
     if not blocking:
-        return now
+        return Deadline(now, now)
     if timeout is None or timeout == inf:
-        return None
-    return now + max(seconds("blocking_timeout", timeout), 0)
+        return Deadline(now, None)
+    return Deadline(now, now + max(seconds("blocking_timeout", timeout), 0))
 
 
 def new_owner() -> str:
@@ -107,6 +113,13 @@ def _mode(shared: bool, limit: int | None, servers: int) -> Mode:
     if servers > 1:
         raise LockError("limit works on one server only: the majorities of a quorum could admit more holders")
     return Mode(limit=_count("limit", limit, least=1))
+
+
+def _max_hold(time: Duration | None) -> float:
+    limit = inf if time is None else seconds("max_hold", time)
+    if limit < SHORTEST_TIME:
+        raise LockError(f"max_hold must be at least {SHORTEST_TIME} seconds, not {time}")
+    return limit
 
 
 def _count(what: str, number: object, least: int) -> int:

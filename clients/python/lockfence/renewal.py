@@ -7,12 +7,14 @@ from collections.abc import Callable
 from enum import Enum, auto
 from functools import partial
 
-from .errors import LockLost, about, no_quorum
-from .options import OnLost
+from .errors import LockLost, no_quorum
+from .names import about
+from .options import OnLost, Options
 from .protocol.detached import Detached
-from .protocol.hold import Hold
+from .protocol.hold import HELD_TOO_LONG, Hold
 from .protocol.messages import Port, Steps
 from .protocol.release import release_later
+from .protocol.terms import Grant, Terms
 from .transport import clock
 from .transport.driver import Driver
 
@@ -24,11 +26,11 @@ class Stage(Enum):
     DETACHED = auto()
 
 
-class Tenure:
-    def __init__(self, driver: Driver, name: str, hold: Hold, at_least: float) -> None:
-        self.hold, self.stage = hold, Stage.HELD
+class Renewal:
+    def __init__(self, driver: Driver, name: str, terms: Terms, grant: Grant) -> None:
+        self.hold, self.stage = Hold(terms, grant, renews=True), Stage.HELD
         self._driver, self._name, self._pid = driver, name, os.getpid()
-        self._not_before = clock.now() + at_least
+        self._not_before = grant.sent
         self._lost: dict[str, LockLost] = {}  # a dict, so that two threads agree on one object
         self._keeping: Callable[[Port], Steps[None]] | None = None
 
@@ -44,13 +46,20 @@ class Tenure:
         """In a forked child. The lock stays its parent's."""
         return os.getpid() != self._pid
 
-    def start(self, is_wanted: Callable[[], bool], tell: OnLost) -> None:
-        self._keeping = partial(self._keep, is_wanted, tell, self._driver.notifier())
-        self._driver.schedule(self._keeping, self.hold.due)
+    def time_left(self) -> float:
+        return self.hold.time_left(clock.now())
 
-    def _keep(
-        self, is_wanted: Callable[[], bool], tell: OnLost, notify: Callable[[Callable[[], object]], object], port: Port
-    ) -> Steps[None]:
+    def apply(self, options: Options) -> None:
+        """At the grant. For the members of a group that is the group's; until then they are renewed."""
+        now = clock.now()
+        self._not_before = now + options.hold_at_least
+        self.hold.renews, self.hold.limit = options.renew, now + options.max_hold
+
+    def start(self, is_wanted: Callable[[], bool], report: OnLost) -> None:
+        self._keeping = partial(self._keep, is_wanted, report)
+        self._driver.schedule(self._keeping, min(self.hold.due, self.hold.limit))
+
+    def _keep(self, is_wanted: Callable[[], bool], report: OnLost, port: Port) -> Steps[None]:
         hold, all_kept = self.hold, self._driver.kept
         all_kept.add(hold)
         try:
@@ -61,10 +70,12 @@ class Tenure:
         stray = hold.stop_retaking()
         if self.stage is Stage.HELD:
             hold.lose("its block has ended")
-            if is_wanted() and (lost := self.lost):
-                notify(partial(tell, lost))
+            if lost := self.lost:
+                report(lost)
             if port.now() >= self._not_before:
                 yield from release_later(port, hold.terms, hold.owner, [*stray | hold.may_have_lease])
+            elif hold.loss(port.now()) == HELD_TOO_LONG:
+                yield from hold.linger(port, self._not_before)
         elif self.stage is Stage.RELEASED:
             yield from release_later(port, hold.terms, hold.owner, [*stray])
 

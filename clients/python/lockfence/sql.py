@@ -10,7 +10,8 @@ from typing import Any, Protocol, overload
 
 from redis.exceptions import LockError
 
-from .errors import Fenced, about
+from .errors import Fenced
+from .names import about
 from .transport.databases import Dialect, database_of
 from .transport.driver import complete
 

@@ -4,65 +4,76 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, Literal, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack
 
-from redis import Redis
 from redis.exceptions import LockError
 
-from .blocks import Use, entering, watched
-from .deprecated import in_background
 from .errors import LockHeld, LockLost
+from .factory import BaseLockfence
 from .fence import Fence, Fences
-from .group import BaseLockGroup
-from .lock import BaseLock
-from .lockable import Lockable
-from .locks import BaseLockfence
-from .options import Duration, LockOptions, OnLost
+from .holder import Holder
+from .lock import BaseLock, BaseLockGroup
+from .names import about
+from .options import Duration, LockOptions, OnLost, deadline_of
 from .protocol.info import LockInfo
 from .transport.clients import BlockingClient
 from .transport.driver import complete
+from .use import Use, entering, watched
+
+if TYPE_CHECKING:
+    from .deprecated import in_background
 
 __all__ = ["Fence", "Lock", "LockGroup", "LockHeld", "LockLost", "Lockfence", "in_background"]
 
 T = TypeVar("T")
 
 
-class BlockingLockable(Lockable):
+class _Lockable:
+    """The methods that a lock and a group share."""
+
+    name: str
+    blocking: bool
+    blocking_timeout: Duration | None
+    _holder: Holder
+    _on_lost: OnLost | None
     _is_async = False
 
     def acquire(self, blocking: bool | None = None, blocking_timeout: Duration | None = None) -> bool:
         """Takes the lock, or returns False if another client keeps it. Call `release` in a `finally`."""
-        use = self._next_use()
-        return self._or_abort(use, lambda: self._acquire(use, blocking, blocking_timeout))
+        caller = threading.get_ident()
+        use = self._holder.entering(caller) or Use(caller, self._tell)
+        timeout = self.blocking_timeout if blocking_timeout is None else blocking_timeout
+        deadline = deadline_of(self.blocking if blocking is None else blocking, timeout)
+        return self._or_abort(use, lambda: self._holder.acquire(use, deadline))
 
     def release(self) -> None:
         """Gives the lock back. Raises `LockLost` if it was lost before."""
-        use = self._use
+        use = self._holder.use
         try:
-            if is_held := self._is_held:
-                complete(self._end(work_was_done=True))
+            if is_held := self._holder.is_held_by(use):
+                complete(self._holder.end(use, work_was_done=True))
         except BaseException:
-            complete(self._abort(use, work_was_done=True))
+            complete(self._holder.abort(use, work_was_done=True))
             raise
         if not is_held:
-            self._require_held()
+            raise LockError(f"{about(self.name)} is not held", self.name)
 
     def extend(self, additional_time: Duration | None = None, replace_ttl: bool = False) -> Literal[True]:
         """Renews the lease now, or adds time to it as in redis-py. Raises `LockLost` if it is too late."""
-        complete(self._refresh(additional_time, replace_ttl))
+        complete(self._holder.extend(additional_time, replace_ttl))
         return True
 
     def owned(self) -> bool:
         """Asks the servers whether this object holds the lock."""
-        return complete(self._owned())
+        return complete(self._holder.owned())
 
     def fence_sql(self, connection: object) -> None:
         """First in an SQL transaction: raises `Fenced` if a later holder has been there. See `lockfence.sql`."""
-        complete(self._fence_sql(connection, may_await=False))
+        complete(self._holder.fence_sql(connection, may_await=False))
 
     def __enter__(self) -> Self:
-        use = entering(self)
-        self._or_abort(use, lambda: self._enter(use))
+        use = entering(self, self._tell)
+        self._or_abort(use, lambda: self._holder.enter(use, self.acquire))
         return self
 
     @watched
@@ -73,47 +84,48 @@ class BlockingLockable(Lockable):
             if kind is None:  # else the error of the block says more
                 raise
 
-    def _caller(self) -> int:
-        return threading.get_ident()
-
     def _or_abort(self, use: Use, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """A signal handler can raise at any point, also when the coroutine has already returned."""
         try:
             return complete(work())
         except BaseException:
-            complete(self._abort(use))
+            complete(self._holder.abort(use))
             raise
 
+    def _tell(self, reason: LockLost) -> None:
+        if self._on_lost:
+            self._on_lost(reason)
 
-class Lock(BlockingLockable, BaseLock):
+
+class Lock(_Lockable, BaseLock):
     """A lock for one block, or one `acquire` and `release`, at a time."""
 
     def fence(self, redis: BlockingClient, name: str | None = None, *, expiry: Duration | None = None) -> Fence:
         """Protects data on another server, which rejects the writes of all earlier holders from now on."""
-        return complete(self._fence(Fence, redis, name, expiry))
+        return complete(self._state.fence(Fence, redis, name, expiry, is_async=False))
 
     def locked(self) -> bool:
         """Asks the servers whether any client holds the lock."""
-        return complete(self._info()) is not None
+        return complete(self._state.info()) is not None
 
     def detach(self) -> str:
         """Stops renewing, and returns a string for `resume`. Keep it secret: it is enough to release the lock."""
-        return complete(self._detach())
+        return complete(self._state.detach())
 
 
-class LockGroup(BlockingLockable, BaseLockGroup[Lock]):
+class LockGroup(_Lockable, BaseLockGroup[Lock]):
     """Several locks, all or none."""
 
     def fence(self, redis: BlockingClient, *, expiry: Duration | None = None) -> Fences:
         """`Lock.fence` for all of them."""
-        return complete(self._fence(Fences, redis, expiry))
+        return complete(self._holder.fences(Fences, redis, expiry, is_async=False))
 
 
 class Lockfence(BaseLockfence[Lock, BlockingClient]):
     """Locks on the server of `redis`, or on a majority of several independent servers."""
 
     _Lock = Lock
-    _Client = Redis
+    _is_async = False
 
     def lock_all(
         self,
@@ -128,16 +140,35 @@ class Lockfence(BaseLockfence[Lock, BlockingClient]):
         locks = self._members(names, lambda name: self.lock(name, timeout, blocking, blocking_timeout, **options))
         return LockGroup(locks, on_lost)
 
-    def resume(self, detached: str | bytes, on_lost: OnLost | None = None, *, renew: bool = True) -> Lock:
+    def resume(
+        self,
+        detached: str | bytes,
+        on_lost: OnLost | None = None,
+        *,
+        renew: bool = True,
+        max_hold: Duration | None = None,
+    ) -> Lock:
         """Continues a lock from `detach`, or raises `LockLost`. Use the result in `with`, or call its `release`."""
-        (lock, parsed), use = self._to_resume(detached, on_lost, renew), Use()
-        lock._or_abort(use, lambda: lock._resume(use, parsed))
+        lock, parsed = self._to_resume(detached, on_lost, renew, max_hold)
+        use = Use(threading.get_ident(), lock._tell)
+        lock._or_abort(use, lambda: lock._state.resume(use, parsed))
         return lock
 
     def info(self, name: str) -> LockInfo | None:
         """Who holds the lock; None if it is free."""
-        return complete(self.lock(name)._info())
+        return complete(self.lock(name)._state.info())
 
     def close(self) -> None:
         """Closes the connections that locks have used."""
         complete(self.aclose())
+
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        """A released helper, which is loaded only for programs that ask for it."""
+        if name != "in_background":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from .deprecated import in_background
+
+        return in_background

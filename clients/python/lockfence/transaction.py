@@ -2,22 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Self
 
 from redis.exceptions import LockError
 
-from .errors import Fenced
-from .protocol.messages import Failure
-from .protocol.script import Check, ScriptCall
-from .transport.clients import Adapter, Value
-from .transport.driver import Driver, complete
-
-Commands = Sequence[Sequence[Value]]
-
-LEAST_TIMEOUT = 5.0
-TIMEOUT_IF_UNLIMITED = 60.0
+from .store import Commands
+from .transport.clients import Value
+from .transport.driver import complete
 
 
 class Transaction:
@@ -62,30 +54,3 @@ class Transaction:
             raise LockError("this transaction has begun already")
         self._commands, self._results = [], None
         return self
-
-
-async def run_script(
-    driver: Driver, check: Check, tokens: Mapping[str, int], commands: Commands, expiry_ms: int | None = None
-) -> list[Any]:
-    """Uses our own connections: redis-py would send a transfer again if the connection broke."""
-    servers, client = driver.servers, driver.servers.clients[0]
-    keys = {client.encode(name): token for name, token in tokens.items()}
-    call = ScriptCall(check, keys, [tuple(map(client.encode, command)) for command in commands], expiry_ms)
-    timeout = max(client.timeout or TIMEOUT_IF_UNLIMITED, LEAST_TIMEOUT)
-    request = await driver.run(partial(call.run, is_loaded=servers.has_script, timeout=timeout))
-    reply = request.reply
-    if not isinstance(reply, Failure):
-        servers.has_script = True
-        return [_decoded(client, each) for each in reply]
-    if reply.code == "FENCED":
-        raise Fenced(f"{reply.text}. Stop working.", next(iter(tokens)))
-    if request.is_in_doubt:
-        raise client.errors.ConnectionError(f"{reply.text}: the transaction may or may not have run")
-    if reply.code == "CROSSSLOT":
-        advice = "" if "braces" in reply.text else ": give all locks and their data the same part in braces"
-        raise client.errors.ClusterCrossSlotError(reply.text + advice)
-    raise client.error_for(reply)
-
-
-def _decoded(client: Adapter, reply: object) -> object:
-    return [_decoded(client, each) for each in reply] if isinstance(reply, list) else client.decode(reply)

@@ -5,7 +5,9 @@ import random
 import pytest
 
 from lockfence.protocol.attempt import Attempt
+from lockfence.protocol.deadline import Deadline
 from lockfence.protocol.hold import Hold
+from lockfence.protocol.memory import Memory
 from lockfence.protocol.messages import NO_ANSWER, Failure, Request
 from lockfence.protocol.order import rank
 from lockfence.protocol.terms import Grant, Terms
@@ -61,8 +63,8 @@ class Port:
 
 def try_once(answer, terms=THREE):
     port = Port(lambda server, words: 1 if words[0] == b"LOCK.RELEASE" else answer(server, words))
-    attempt = Attempt(terms, b"me", port.time, port.time, 0)
-    return port.run(attempt.run(port, may_queue=False)), attempt, port
+    attempt = Attempt(terms, b"me", Deadline(port.time, port.time), Memory())
+    return port.run(attempt.run(port, may_block=False)), attempt, port
 
 
 @pytest.mark.parametrize(
@@ -118,7 +120,7 @@ def test_a_try_that_a_rival_has_just_beaten_waits_a_moment_for_the_queue_server(
     """The rival gives way if that server has granted. If both gave up, a cron job would run on no host."""
     first = min(THREE.servers, key=lambda server: rank(b"lock", NAMES[server]))
     grant, attempt, port = try_once(lambda server, words: HANGS if server == first else [b"waiters", 0])
-    assert grant is None and attempt.has_quorum and 0.05 <= port.abandoned[0] - attempt.started < 0.1
+    assert grant is None and attempt.has_quorum and 0.05 <= port.abandoned[0] - attempt.deadline.started < 0.1
 
 
 @pytest.mark.parametrize(("waited", "requests"), [(1, 1), (20, 2)])
@@ -128,7 +130,7 @@ def test_only_a_long_wait_needs_a_second_request(waited, requests):
         return 7 if b"WAIT" in words else [b"token", 7]
 
     port = Port(answer)
-    grant = port.run(Attempt(ONE, b"me", port.time, None, 0).run(port, may_queue=True))
+    grant = port.run(Attempt(ONE, b"me", Deadline(port.time, None), Memory()).run(port, may_block=True))
     assert len(port.sent) == requests and grant.sent == pytest.approx(1000 if requests == 1 else 1000 + waited)
 
 
@@ -142,8 +144,8 @@ def test_a_wait_that_times_out_tells_a_quarantine_from_a_holder(reply, failures,
         return None
 
     port = Port(answer)
-    attempt = Attempt(ONE, b"me", port.time, port.time + 0.5, 0)
-    assert port.run(attempt.run(port, may_queue=True)) is None
+    attempt = Attempt(ONE, b"me", Deadline(port.time, port.time + 0.5), Memory())
+    assert port.run(attempt.run(port, may_block=True)) is None
     assert (attempt.failures, attempt.is_over) == (failures, not early)
 
 

@@ -33,7 +33,7 @@ def locks(servers: list[Server]) -> Lockfence:
 
 def counting(lock: lockfence.Lock) -> int:
     """A server that was slow at the grant, or has lost the lease, counts only a little later."""
-    return sum(lease.counts for lease in lock._tenure.hold._leases.copy().values())
+    return sum(lease.counts for lease in lock._state.renewal.hold._leases.copy().values())
 
 
 def test_one_token(servers: list[Server], locks: Lockfence, name: str) -> None:
@@ -150,10 +150,22 @@ def test_waiters_are_served_in_order(servers: list[Server], locks: Lockfence, na
 
 
 def test_a_server_has_one_vote(servers: list[Server], name: str) -> None:
-    clients = [servers[0].client(host="127.0.0.1"), servers[0].client(host="localhost", db=1)]
+    clients = [servers[0].client(host="127.0.0.1"), servers[0].client(host="localhost")]
     with pytest.raises(NoQuorum, match="one vote"):
         Lockfence(clients).lock(name).acquire()
     eventually(lambda: is_free(servers[0], name))
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("hosts", [["localhost"] * 3, ["localhost", "127.0.0.1", "localhost"]])
+def test_databases_of_one_server_get_one_warning(
+    server: Server, name: str, hosts: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    locks = Lockfence([server.client(host=host, db=db) for db, host in enumerate(hosts)])
+    for _ in range(2):
+        with locks.lock(name) as lock:
+            assert lock.owned()
+    assert ["same server" in message for message in caplog.messages] == [True]
 
 
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])

@@ -113,7 +113,7 @@ def test_a_credential_provider_fails_once(start):
         vault.failing_call = vault.calls + 1
         admin.execute_command("CLIENT", "KILL", "USER", "u")
         eventually(lambda: vault.calls > vault.failing_call)
-        eventually(lambda: any(each["cmd"] == "lock.extend" for each in admin.client_list()))
+        eventually(lambda: any(each["cmd"] in ("lock.extend", "fence.check") for each in admin.client_list()))
 
     async def main():
         async with lockfence.asyncio.Lockfence(redis.asyncio.Redis(port=server.port, credential_provider=vault)).lock(

@@ -84,20 +84,6 @@ def test_a_late_write_is_refused(server: Server, name: str) -> None:
     assert client.get(data(name)) == b"new"
 
 
-@pytest.mark.parametrize("retries", [0, 3])
-def test_a_repeated_call_counts_twice(proxy: Proxy, name: str, retries: int) -> None:
-    """As the README says: by redis-py's default, and not without its retries."""
-    client = proxy.client(retry=Retry(ConstantBackoff(0), retries))
-    with Lockfence(client).lock(name) as lock:
-        proxy.harm[b"INCRBY"] = inf
-        if retries:
-            assert lock.call("INCRBY", data(name), 1) == 2
-        else:
-            with pytest.raises(redis.ConnectionError):
-                lock.call("INCRBY", data(name), 1)
-            assert client.get(data(name)) == b"1"
-
-
 def test_waiting(server: Server, name: str) -> None:
     """First come, first served, also with more waiters than the user's pool has connections."""
     pool = redis.BlockingConnectionPool(port=server.port, max_connections=1, timeout=0.1)

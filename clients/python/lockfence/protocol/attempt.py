@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-from itertools import count
-
-from .messages import Cause, Failure, Failures, Port, Request, Steps, ask, failures, fields, gather, jittered, pause
+from .deadline import Deadline
+from .head import Head
+from .memory import Memory
+from .messages import Cause, Failure, Failures, Port, Steps, ask, failures, jittered
+from .place import PROBE_INTERVAL, Place
 from .release import release
 from .round import Round
 from .terms import OWNER_RANDOM_BYTES, SHORT_TIMEOUT, Grant, Terms, granted_token, owner_of
 
-HEAD_REPEATS = 8
-"""How often the head of the queue repeats its round before it gives up its place."""
-TRY_REPEATS = 3
-TRY_SECONDS = 0.25
-"""A client that does not wait repeats at least this often and this long: of several that try at once, one must win."""
 SHORT_WAIT = 0.1
 """After a wait of up to this part of the TTL, the lease counts from the request. After a longer one it is renewed."""
 
 # In seconds.
-PROBE_INTERVAL = 1.0
-PROBE_TIMEOUT = 2.0
-SHORTEST_PAUSE = 0.0001
 FIRST_PAUSE = 0.001
 LONGEST_PAUSE = 1.0
 
@@ -30,15 +24,15 @@ LEASE_RAN_OUT = Failure(Cause.REFUSED, "granted, but the lease ended before this
 class Attempt:
     """The driver calls `run`, with `pause` in between, until there is a grant or the attempt `is_over`."""
 
-    def __init__(self, terms: Terms, holder: bytes, started: float, deadline: float | None, highest_token: int) -> None:
-        self.terms, self.started, self.deadline = terms, started, deadline
+    def __init__(self, terms: Terms, holder: bytes, deadline: Deadline, memory: Memory) -> None:
+        self.terms, self.deadline = terms, deadline
         self.failures: Failures = {}  # of the last run
         self.is_over = False
         self.pause = 0.0
-        self.may_have_lease: set[int] = set()
-        self._holder, self._highest_token = holder, highest_token
-        self._is_try = deadline == started
+        self.may_have_lease: set[int] = set()  # or a place
+        self._holder, self._memory = holder, memory
         self._owner = b""
+        self._place: Place | None = None  # lasts from one run to the next
         self._backoff = FIRST_PAUSE
 
     @property
@@ -46,123 +40,140 @@ class Attempt:
         """Whether a majority has answered. Without a grant, that means that another client has the lock."""
         return not self.terms.no_majority_without(len(self.failures)) and not self._count(Cause.SECOND_VOTE)
 
-    def run(self, port: Port, may_queue: bool) -> Steps[Grant | None]:
-        may_queue = may_queue and self._has_time(port)
+    def run(self, port: Port, may_block: bool) -> Steps[Grant | None]:
+        """`may_block`: there is a connection to wait on. Without one, each run renews the place in the queue."""
         if self.terms.is_quorum:
-            grant = yield from self._on_quorum(port, may_queue)
+            grant = yield from self._on_quorum(port, may_block)
         else:
-            grant = yield from self._on_one_server(port, may_queue)
+            grant = yield from self._on_one_server(port, may_block)
         if grant is None:
             is_hopeless = self.terms.no_majority_without(self._count(Cause.FINAL)) or self._count(Cause.SECOND_VOTE) > 0
             self.is_over = self.is_over or is_hopeless or not self._has_time(port)
-            self.pause = max(self._within_deadline(port, jittered(port, self._backoff)), 0)
+            self.pause = max(self.deadline.within(port.now(), jittered(port, self._backoff)), 0)
             self._backoff = min(2 * self._backoff, LONGEST_PAUSE)
         return grant
 
     def give_up(self, port: Port) -> Steps[None]:
-        """Releases the leases that it may have, also if `run` was interrupted at any point."""
+        """Releases the leases and the place that it may have, also if `run` was interrupted at any point."""
+        self._place = None
         if self.may_have_lease:
             yield from release(port, self.terms, self._owner, self.may_have_lease, SHORT_TIMEOUT)
             self.may_have_lease = set()
 
-    def _on_one_server(self, port: Port, may_queue: bool) -> Steps[Grant | None]:
+    def _on_one_server(self, port: Port, may_block: bool) -> Steps[Grant | None]:
         # The owner stays: if a grant was lost on its way, the next request gets the same one.
         self._owner = self._owner or self._new_owner(port)
-        grant = None
-        if may_queue:
-            sent = port.now()
-            token = yield from self._wait(port, 0)
-            if token is None and self.failures:
+        grant, sent = None, port.now()
+        if self.deadline.has_time(sent):
+            token = yield from self._queue(port, Place(self.terms, self._owner, 0, self.deadline), may_block)
+            if token is None and (
+                self.failures or self.deadline.is_called_off or (not may_block and self._has_time(port))
+            ):
                 return None
             # A wait that times out does not tell a held lock from a quarantine. The round below does.
             if token is not None and port.now() - sent <= SHORT_WAIT * self.terms.ttl:
                 grant = Grant(self._owner, token, sent, {0: token}, {0})
         if grant is None:
-            grant, _ = yield from self._rounds(port)
+            grant, _ = yield from self._rounds(port, may_block)
         if grant and self.terms.min_replicas and not (yield from self._is_replicated(port)):
             return None
         return grant
 
-    def _on_quorum(self, port: Port, may_queue: bool) -> Steps[Grant | None]:
-        self._owner = self._new_owner(port)
-        grant, queue_server = yield from self._rounds(port)
-        if queue_server is not None and may_queue:
-            # A new owner, so that a late release of the try cannot free the next lease.
-            yield from self.give_up(port)
+    def _on_quorum(self, port: Port, may_block: bool) -> Steps[Grant | None]:
+        if self._place is None and (server := self._known_queue_server(port)) is not None:
+            self._take_place(port, server)
+        if self._place is None:
             self._owner = self._new_owner(port)
-            if (yield from self._wait(port, queue_server)) is not None:
-                grant, _ = yield from self._rounds(port, head_of=queue_server)
-        if grant is None:
-            yield from self.give_up(port)
-        return grant
+            if grant := (yield from self._win_or_take_place(port, may_block)):
+                return grant
+        if place := self._place:
+            if (yield from self._queue(port, place, may_block)) is not None:
+                return (yield from self._win_or_take_place(port, may_block, head_of=place.server))
+            if self._place is None or not self._has_time(port):
+                self._memory.forget_queue(self.terms.name)
+                yield from self.give_up(port)
+        return None
 
-    def _rounds(self, port: Port, head_of: int | None = None) -> Steps[tuple[Grant | None, int | None]]:
+    def _known_queue_server(self, port: Port) -> int | None:
+        """Only if the wait leaves time to notice that this server is silent, and to ask the others."""
+        now = port.now()
+        has_time = self.deadline.has_time(now + PROBE_INTERVAL + 2 * self.terms.timeout)
+        return self._memory.queue_server(self.terms.name, now) if has_time else None
+
+    def _win_or_take_place(self, port: Port, may_block: bool, head_of: int | None = None) -> Steps[Grant | None]:
+        grant, server = yield from self._rounds(port, may_block, head_of)
+        if grant:
+            return grant
+        yield from self.give_up(port)
+        if server is not None and self._has_time(port):
+            self._memory.note_queue(self.terms.name, server, port.now())
+            self._take_place(port, server)
+        else:
+            self._memory.forget_queue(self.terms.name)
+        return None
+
+    def _take_place(self, port: Port, server: int) -> None:
+        self._owner = self._new_owner(port)  # so that a late release of the last one cannot free the next lease
+        self._place = Place(self.terms, self._owner, server, self.deadline)
+
+    def _queue(self, port: Port, place: Place, may_block: bool) -> Steps[int | None]:
+        """Returns the token of the place's server. Drops the place if it is of no more use."""
+        server = place.server
+        earlier, self.may_have_lease = self.may_have_lease, self.may_have_lease | {server}
+        last = yield from (place.wait(port) if may_block else place.probe(port))
+        if (token := granted_token(last)) is not None:
+            return token
+        if place.was_renewed:
+            self._backoff = FIRST_PAUSE
+        if not place.may_exist:
+            self.may_have_lease = earlier
+        self.failures.pop(server, None)
+        if last.code not in ("QUEUEFULL", "LOCKLOST"):
+            self.failures |= failures([last])
+        self.failures |= port.second_votes()
+        if place.stray_owner:
+            self._memory.note_stray(self.terms.name, server, place.stray_owner)
+        was_disowned = may_block and last.reply is not None and not last.cause  # by a probe, while the wait was open
+        if place.stray_owner or was_disowned or (last.cause and last.code != "LOCKLOST"):
+            self._place = None
+        return None
+
+    def _rounds(
+        self, port: Port, may_block: bool, head_of: int | None = None
+    ) -> Steps[tuple[Grant | None, int | None]]:
         """Returns the grant, or else the server to queue at, if there is one."""
-        until = port.now() + TRY_SECONDS
-        for repeat in count():
-            round = yield from self._ask_all(port, repeat)
-            if not self.has_quorum:
-                break
-            if round.waiters:
-                head_of = round.queue_server() if head_of is None else head_of
+        head = Head(self.terms, self._owner, self.deadline, port.now(), may_block)
+        try:
+            while True:
+                round = yield from self._ask_all(port, head.doublings)
+                if not self.has_quorum:
+                    return None, None
+                if round.waiters and head_of is None:
+                    head_of = round.queue_server()
+                    if head_of not in round.tokens:
+                        return None, head_of  # even with a majority: the head of the queue must not be overtaken
                 if head_of in round.waiters:
-                    return None, head_of  # even with a majority: the head of the queue must not be overtaken
-            if grant := (yield from round.agree()):
-                if port.now() < self.terms.lease_end(grant.sent):
-                    return grant, None
-                self.failures = dict.fromkeys(grant.tokens, LEASE_RAN_OUT)
-            elif not self.has_quorum:
-                break
-            if repeat >= (HEAD_REPEATS if self._has_time(port) else TRY_REPEATS) and port.now() >= until:
-                break
-            # This is the head. A newcomer has the other servers for about one round trip.
-            took = max(port.now() - round.started, SHORTEST_PAUSE)
-            yield from pause(port, jittered(port, min(took * 2**repeat, LONGEST_PAUSE)))
-        return None, None
+                    return None, None
+                if grant := (yield from round.agree()):
+                    if port.now() < self.terms.lease_end(grant.sent):
+                        return grant, None
+                    self.failures = dict.fromkeys(grant.tokens, LEASE_RAN_OUT)
+                elif not self.has_quorum:
+                    return None, None
+                self.may_have_lease = set(self.terms.servers)
+                if head.gives_up(port.now(), round):
+                    return None, next(iter(round.refusing()), None)
+                yield from head.pause(port, round)
+        finally:
+            head.stop_waiting(port)
 
-    def _ask_all(self, port: Port, lost_before: int) -> Steps[Round]:
+    def _ask_all(self, port: Port, doublings: int) -> Steps[Round]:
         earlier, self.may_have_lease = self.may_have_lease, set(self.terms.servers)
-        round = Round(port, self.terms, self._owner)
-        yield from round.collect(self._highest_token, self._timeout(port), lost_before, self._is_try)
+        round = Round(port, self.terms, self._owner, self._memory)
+        yield from round.collect(self.deadline.timeout(round.started, self.terms), doublings, self.deadline.is_try)
         round.may_have_lease |= earlier
         self.may_have_lease, self.failures = round.may_have_lease, round.failures
         return round
-
-    def _wait(self, port: Port, server: int) -> Steps[int | None]:
-        """Waits in the queue of `server`, and returns its token."""
-        earlier, self.may_have_lease = self.may_have_lease, self.may_have_lease | {server}
-        seconds = None if self.deadline is None else self.deadline - port.now()
-        wait = port.send(server, self.terms.wait(self._owner, seconds))
-        try:
-            last = yield from self._watch(port, wait)
-        finally:
-            port.abandon(wait)
-        token = granted_token(last)
-        if token is None:
-            if last is wait and not wait.is_in_doubt:
-                self.may_have_lease = earlier
-            self.failures.pop(server, None)
-            if last.code not in ("QUEUEFULL", "LOCKLOST"):
-                self.failures |= failures([last])
-            self.failures |= port.second_votes()
-        return token
-
-    def _watch(self, port: Port, wait: Request) -> Steps[Request]:
-        """Checks now and then that the server still has this waiter. Returns the request whose reply ends the wait."""
-        while wait.is_open and not port.second_votes():
-            until = port.now() + self._within_deadline(port, PROBE_INTERVAL)
-            while wait.is_open and port.now() < until:
-                yield until
-            if wait.is_open and not self._has_time(port):
-                yield from gather(port, [wait], self._timeout(port))  # the server ends the wait now
-            elif wait.is_open:
-                was_queued = wait.is_sent
-                command = self.terms.acquire(self._owner, min(self._timeout(port), PROBE_TIMEOUT))
-                (probe,) = yield from ask(port, [wait.server], command)
-                if granted_token(probe) or (wait.is_open and not _may_still_wait(probe, wait, was_queued)):
-                    return probe
-                self._backoff = FIRST_PAUSE
-        return wait
 
     def _is_replicated(self, port: Port) -> Steps[bool]:
         (request,) = yield from ask(port, [0], self.terms.extend(self._owner))
@@ -179,20 +190,4 @@ class Attempt:
         return sum(failure.cause is cause for failure in self.failures.values())
 
     def _has_time(self, port: Port) -> bool:
-        return self.deadline is None or port.now() < self.deadline
-
-    def _within_deadline(self, port: Port, seconds: float) -> float:
-        return seconds if self.deadline is None else min(seconds, self.deadline - port.now())
-
-    def _timeout(self, port: Port) -> float:
-        """Shorter near the deadline. A caller that does not wait at all gives the server its full time."""
-        if self._is_try:
-            return self.terms.timeout
-        return max(self._within_deadline(port, self.terms.timeout), SHORT_TIMEOUT)
-
-
-def _may_still_wait(probe: Request, wait: Request, was_queued: bool) -> bool:
-    """A server that lacks replicas or memory refuses requests for a while, but keeps its queue."""
-    if probe.address != wait.address:
-        return False
-    return not was_queued or probe.cause is Cause.REFUSED or fields(probe.reply).get(b"waiters", 0) > 0
+        return self.deadline.has_time(port.now()) and not self.deadline.is_called_off

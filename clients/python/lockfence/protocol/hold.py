@@ -10,20 +10,24 @@ import re
 from collections.abc import Callable, Sized
 from dataclasses import dataclass
 from enum import Enum, auto
+from math import inf
 
 from .messages import NO_ANSWER, STALL, Cause, Failures, Port, Request, Steps, ask, failures, gather
 from .release import release
 from .terms import DRIFT_FACTOR, DRIFT_SECONDS, Grant, Terms, granted_token, milliseconds
 
-RENEWAL_INTERVAL = 0.8
+CHECK_INTERVAL = 0.8
 """In seconds: a holder learns within a second that its lock was broken."""
-MOST_RENEWALS_PER_SECOND = 2500
+EARLIEST_RENEWAL, LATEST_RENEWAL = 1 / 6, 1 / 3
+"""Parts of the TTL. A renewal is replicated and written to disk, which the checks in between are not."""
+MOST_REQUESTS_PER_SECOND = 2500
 """With thousands of locks the interval grows, up to a third of the TTL, and leaves the processor to the program."""
 TICKS_PER_INTERVAL = 8
-"""Renewals happen on a tick, so that those of many locks share one write. A failed one is repeated sooner."""
+"""Requests leave on a tick, so that those of many locks share one write. A failed one is repeated sooner."""
 TICKS_AFTER_FAILURE = 3
 
 BROKEN = "it was broken or deleted, or another client has it"
+HELD_TOO_LONG = "it was held for as long as max_hold allows"
 
 
 class Question(Enum):
@@ -57,13 +61,14 @@ class Hold:
         self.terms, self.owner, self.token, self.renews = terms, grant.owner, grant.token, renews
         self.may_have_lease = grant.may_have_lease
         self.valid_until = end = terms.lease_end(grant.sent)
+        self.limit = inf  # it counts as lost from then on
         self.is_kept = True
         self._loss: str | None = None
         self._leases = {server: Lease(token, grant.sent, end) for server, token in grant.tokens.items()}
         self._open: list[Asked] = []
         self._failures: Failures = {}
         self._wanted_until = grant.sent  # renewals do not cut short what `refresh` has asked for
-        self._tick = min(RENEWAL_INTERVAL, terms.ttl / 3) / TICKS_PER_INTERVAL
+        self._tick = min(CHECK_INTERVAL, terms.ttl * LATEST_RENEWAL) / TICKS_PER_INTERVAL
         is_everywhere = len(grant.tokens) == len(terms.servers)
         self.due = self._ticks_after(grant.sent, TICKS_PER_INTERVAL if is_everywhere else 1)
 
@@ -71,6 +76,8 @@ class Hold:
         """Why the lock is lost. That is final: a renewal that is confirmed after the lease's end proves nothing."""
         if self._loss is None and now >= self.valid_until:
             self.lose(self._why_expired())
+        elif self._loss is None and now >= self.limit and self.is_kept:
+            self.lose(HELD_TOO_LONG)
         return self._loss
 
     def time_left(self, now: float) -> float:
@@ -88,13 +95,13 @@ class Hold:
             if self.loss(now):
                 return
             if now < self.due:
-                yield min(self.due, self.valid_until)
+                yield min(self.due, self.valid_until, self.limit)
                 continue
             if now < self.due + STALL:
                 self._note_silence(now)
-            spread = min(len(all_kept) / MOST_RENEWALS_PER_SECOND, self.terms.ttl / 3)
+            spread = min(len(all_kept) / MOST_REQUESTS_PER_SECOND, self.terms.ttl * LATEST_RENEWAL)
             self.due = self._ticks_after(now, max(TICKS_PER_INTERVAL, int(spread / self._tick)))
-            self._ask_all(port, self._next_ttl_ms(now) if self.renews else None)
+            self._ask_all(port, self._next_ttl_ms(now) if self._must_renew(now) else None)
 
     def stop_retaking(self) -> set[int]:
         """Returns the servers that may still grant the lease, after `keep` has ended."""
@@ -143,6 +150,17 @@ class Hold:
     def _note_gone(self, servers: set[int]) -> None:
         if servers and len(self.may_have_lease - servers) < self.terms.majority:
             self.lose(BROKEN)
+
+    def _must_renew(self, now: float) -> bool:
+        if not self.renews:
+            return False
+        leases, ttl = self._leases.values(), self.terms.ttl
+        if not all(
+            lease.counts and lease.token for lease in leases
+        ):  # a check would not make it count, or cannot be made
+            return True
+        renewed = sorted([lease.confirmed for lease in leases])[-min(self.terms.majority, len(leases))]
+        return now >= renewed + ttl * EARLIEST_RENEWAL or self.due > renewed + ttl * LATEST_RENEWAL
 
     def _next_ttl_ms(self, now: float) -> int:
         return max(self.terms.ttl_ms, int(1000 * (self._wanted_until - now)))

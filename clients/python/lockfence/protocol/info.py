@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from .messages import Command, Failures, Port, Request, Steps, ask, failures, fields
+from .messages import Failures, Port, Request, Steps, ask, failures, fields
 from .terms import Terms
 
 SHOWN_BYTES = 8
@@ -27,8 +27,7 @@ class LockInfo:
 
 def read_info(port: Port, terms: Terms) -> Steps[LockInfo | Failures | None]:
     """Returns None if the lock is free, and the failures if no majority has answered."""
-    command = Command(terms.name, (b"LOCK.INFO", terms.name), terms.timeout)
-    requests = yield from ask(port, terms.servers, command, terms.majority)
+    requests = yield from ask(port, terms.servers, terms.info(), terms.majority)
     failed = failures(requests)
     if terms.no_majority_without(len(failed)):
         return failed

@@ -71,6 +71,7 @@ class Command:
     channel: Channel = Channel.MAIN
     is_repeatable: bool = True  # whether it may be sent again if its connection breaks
     then: Words | None = None  # follows on the same connection; the reply is then a list of both
+    keep: Words = ()  # further words, which are left out for a module that does not know KEEP
 
 
 class Request:
@@ -117,7 +118,10 @@ class Port(Protocol):
     def send(self, server: int, command: Command) -> Request: ...
 
     def abandon(self, request: Request) -> None:
-        """Closes the connection of a waiting request, so that it leaves the server's queue."""
+        """Gives up on it. A wait leaves the server's queue, and what has not arrived there does not arrive later."""
+
+    def follow(self, request: Request) -> None:
+        """Ends a request soon if a failover has replaced its server."""
 
     def second_votes(self) -> Failures:
         """The servers that are the same as another. A slow connection shows that only after its round."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from .memory import Memory
 from .messages import GRACE, Cause, Failures, Port, Request, Steps, ask, fields, gather
 from .order import rank
 from .terms import MAX_TOKEN, Grant, Terms, granted_token
@@ -13,22 +14,23 @@ SIMULTANEOUS = 0.05
 
 
 class Round:
-    def __init__(self, port: Port, terms: Terms, owner: bytes) -> None:
-        self._port, self._terms, self._owner = port, terms, owner
+    def __init__(self, port: Port, terms: Terms, owner: bytes, memory: Memory) -> None:
+        self._port, self._terms, self._owner, self._memory = port, terms, owner, memory
         self.started = port.now()
         # Each server that was asked is in one of these three.
         self.tokens: dict[int, int] = {}
         self.waiters: dict[int, int] = {}  # where another client has the lock
         self.failures: Failures = {}
         self.may_have_lease: set[int] = set()
+        self._strays: set[int] = set()  # those in `waiters` whose lease has no holder
 
-    def collect(self, highest_token: int, timeout: float, lost_before: int, is_try: bool) -> Steps[None]:
+    def collect(self, timeout: float, doublings: int, is_try: bool) -> Steps[None]:
         """Asks all servers for the lock. Slow ones get twice as long for each round that was lost before."""
-        port, terms = self._port, self._terms
+        port, terms, highest_token = self._port, self._terms, self._memory.highest_token
         proposal = min(max(port.wall_us() + LEAD_US, highest_token + 1), MAX_TOKEN) if terms.is_quorum else None
         command = terms.acquire(self._owner, timeout, proposal)
         requests = [port.send(server, command) for server in terms.servers]
-        grace = GRACE * 2**lost_before + (SIMULTANEOUS if is_try else 0)
+        grace = GRACE * 2**doublings + (SIMULTANEOUS if is_try else 0)
         yield from gather(port, requests, timeout, terms.majority, grace)
         self._count(requests)
         # A wrong clock, here or at another server, must not shut a server out.
@@ -44,17 +46,28 @@ class Round:
             elif request.cause:
                 self.failures[server] = request.reply
             else:
-                self.waiters[server] = fields(request.reply).get(b"waiters", 0)
+                state = fields(request.reply)
+                self.waiters[server] = state.get(b"waiters", 0)
+                if self._memory.is_stray(self._terms.name, server, state.get(b"owner")):
+                    self._strays.add(server)
             if token is not None or request.is_in_doubt:
                 self.may_have_lease.add(server)
 
-    def queue_server(self) -> int:
+    def refusing(self) -> list[int]:
+        """Where it is worth waiting, in the lock's order."""
+        return sorted(self.waiters.keys() - self._strays, key=self._rank)
+
+    def queue_server(self) -> int | None:
         """Of those that answered, the one with the most waiters, or the first in the lock's order."""
+        servers = sorted([*self.tokens, *self.refusing()], key=self._rank)
+        if len(servers) <= self._terms.majority:  # it needs them all, and would block a queue at a later one
+            return next(iter(servers), None)
+        return max(servers, key=lambda server: self.waiters.get(server, 0))
 
-        def place(server: int) -> tuple[int, int]:
-            return -self.waiters.get(server, 0), rank(self._terms.name, self._terms.server_names[server])
-
-        return min([*self.tokens, *self.waiters], key=place)
+    def next_server(self) -> int | None:
+        """The first that refused after all that granted. Heads that wait only there never wait in a circle."""
+        last = max(map(self._rank, self.tokens), default=-1)
+        return next((server for server in self.refusing() if self._rank(server) > last), None)
 
     def agree(self) -> Steps[Grant | None]:
         """Brings a majority to exactly one token. A server with a higher one may just have given it to a rival."""
@@ -99,6 +112,9 @@ class Round:
                 del self.tokens[server]
                 self.failures[server] = request.reply
         return refused
+
+    def _rank(self, server: int) -> int:
+        return rank(self._terms.name, self._terms.server_names[server])
 
     def _grant(self, token: int) -> Grant:
         return Grant(self._owner, token, self.started, dict(self.tokens), self.may_have_lease)

@@ -8,7 +8,8 @@ from enum import Enum
 from hashlib import sha1
 from importlib.resources import files
 
-from .messages import Channel, Command, Port, Request, Steps, Words, ask
+from .messages import Channel, Command, Port, Request, Steps, Words
+from .write import deliver
 
 SOURCE = files("lockfence.protocol").joinpath("transaction.lua").read_bytes()
 DIGEST = sha1(SOURCE, usedforsecurity=False).hexdigest().encode()
@@ -25,20 +26,71 @@ class ScriptCall:
     check: Check
     tokens: dict[bytes, int]
     commands: Sequence[Words]
-    expiry_ms: int | None
+    expiry_ms: int | None = None
 
-    def run(self, port: Port, is_loaded: bool, timeout: float) -> Steps[Request]:
-        if is_loaded:
-            (request,) = yield from ask(port, [0], self._command((b"EVALSHA", DIGEST), timeout))
-            if request.code != "NOSCRIPT":
-                return request
-        (request,) = yield from ask(port, [0], self._command((b"EVAL", SOURCE), timeout))
+
+@dataclass
+class Script:
+    """The script on one server, and what is known about that server."""
+
+    timeout: float
+    retries: int
+    is_cluster: bool
+    is_loaded: bool = False
+    is_behind_proxy: bool = False
+
+    def run(self, port: Port, call: ScriptCall) -> Steps[Request]:
+        if call.check is Check.FENCE and call.commands and not self.is_cluster:
+            return (yield from self._run_at_shard(port, call))
+        expiry = b"" if call.expiry_ms is None else b"%d" % call.expiry_ms
+        return (yield from self._call(port, call.check.value, call.tokens, call.commands, expiry))
+
+    def look_for_proxy(self, port: Port) -> Steps[Request]:
+        """A proxy that shards by key cannot route a script without keys."""
+        request = yield from deliver(port, Command(b"", (b"EVAL", b"return 1", b"0"), self.timeout), self.retries)
+        self.is_behind_proxy = request.code not in (None, "NOPERM")
         return request
 
-    def _command(self, script: Words, timeout: float) -> Command:
-        expiry = b"" if self.expiry_ms is None else b"%d" % self.expiry_ms
-        words = [*script, b"%d" % len(self.tokens), *self.tokens, self.check.value, expiry]
-        words += [b"%d" % token for token in self.tokens.values()]
-        for command in self.commands:
+    def _run_at_shard(self, port: Port, call: ScriptCall) -> Steps[Request]:
+        """Such a proxy sends a script to the shard of its first key, whichever keys the script then uses."""
+        tokens, commands = call.tokens, call.commands
+        if not self.is_behind_proxy:
+            keys = tuple(dict.fromkeys(command[1] for command in commands if len(command) > 1))
+            request = yield from self._call(port, b"fence", tokens, commands, b"%d" % len(keys), keys)
+            if request.code not in ("NOPERM", "CROSSSLOT"):  # else nothing has run, and a second word may be no key
+                return request
+        listed = yield from self._call(port, b"keys", tokens, commands)
+        if listed.cause:
+            return listed
+        for key in listed.reply:
+            found = yield from self._call(port, b"find", tokens, (), b"1", (key,))
+            if found.cause and found.code != "NOPERM":
+                return found
+        return (yield from self._call(port, b"fence", tokens, commands))
+
+    def _call(
+        self,
+        port: Port,
+        mode: bytes,
+        tokens: dict[bytes, int],
+        commands: Sequence[Words],
+        option: bytes = b"",
+        data_keys: Words = (),
+    ) -> Steps[Request]:
+        keys = (*data_keys, *tokens)
+        words = [b"%d" % len(keys), *keys, mode, option, *(b"%d" % token for token in tokens.values())]
+        for command in commands:
             words += [b"%d" % len(command), *command]
-        return Command(next(iter(self.tokens)), tuple(words), timeout, Channel.DATA, is_repeatable=not self.commands)
+        is_repeatable = not commands or mode == b"keys"
+
+        def send(*script: bytes) -> Steps[Request]:
+            command = Command(keys[0], (*script, *words), self.timeout, Channel.DATA, is_repeatable)
+            return deliver(port, command, self.retries)
+
+        if self.is_loaded:
+            request = yield from send(b"EVALSHA", DIGEST)
+            if request.code != "NOSCRIPT":
+                return request
+        request = yield from send(b"EVAL", SOURCE)
+        self.is_loaded = self.is_loaded or not request.cause
+        return request

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import ceil
@@ -12,6 +13,9 @@ MAX_TTL_MS = 365 * 24 * 3600 * 1000
 MAX_TOKEN = 2**53 - 1
 OWNER_RANDOM_BYTES = 16
 WAIT_WITHOUT_LIMIT = 0
+KEEP = (b"KEEP", b"4000")
+"""A place in the queue ends this many ms after its last request."""
+NO_MODULE = re.compile(r"ERR (unknown|unsupported) command .LOCK\.", re.IGNORECASE)
 
 # Clocks run at different rates: a lease counts for less than its TTL.
 DRIFT_FACTOR = 0.01
@@ -62,14 +66,18 @@ class Terms:
         return len(self.servers) - servers < self.majority
 
     def explain(self, failures: Failures) -> str:
-        return "; ".join(f"{self.server_names[server]}: {failure.text}" for server, failure in failures.items())
+        return "; ".join(f"{self.server_names[server]}: {_why(failure)}" for server, failure in failures.items())
 
     def acquire(self, owner: bytes, timeout: float, min_token: int | None = None) -> Command:
         return Command(self.name, (*self._acquire(owner), *_at_least(min_token), b"WITHINFO"), timeout)
 
-    def wait(self, owner: bytes, seconds: float | None) -> Command:
+    def wait(self, owner: bytes, seconds: float | None, keeps_place: bool) -> Command:
         ms = WAIT_WITHOUT_LIMIT if seconds is None else milliseconds(seconds)
-        return Command(self.name, (*self._acquire(owner), b"WAIT", b"%d" % ms), self.timeout, Channel.WAITING)
+        words = (*self._acquire(owner), b"WAIT", b"%d" % ms)
+        return Command(self.name, words, self.timeout, Channel.WAITING, keep=KEEP if keeps_place else ())
+
+    def probe(self, owner: bytes, timeout: float) -> Command:
+        return Command(self.name, (*self._acquire(owner), b"WITHINFO"), timeout, keep=KEEP)
 
     def _acquire(self, owner: bytes) -> Words:
         return (b"LOCK.ACQUIRE", self.name, owner, b"%d" % self.ttl_ms, *self.mode.words)
@@ -93,6 +101,9 @@ class Terms:
             request.reply = replicas
         elif extended == 1 and replicas < self.min_replicas:
             request.reply = Failure(Cause.REFUSED, f"{replicas} of {self.min_replicas} replicas acknowledged the lease")
+
+    def info(self) -> Command:
+        return Command(self.name, (b"LOCK.INFO", self.name), self.timeout)
 
     def check(self, token: int) -> Command:
         return Command(self.name, (b"FENCE.CHECK", self.name, b"%d" % token), self.timeout)
@@ -124,6 +135,12 @@ def granted_token(request: Request) -> int | None:
 def milliseconds(seconds: float) -> int:
     """Rounded up, within the range that servers accept."""
     return max(ceil(min(round(seconds * 1000, 3), MAX_TTL_MS)), 1)
+
+
+def _why(failure: Failure) -> str:
+    if NO_MODULE.match(failure.text):  # the rest of the reply repeats the owner
+        return f"the lockfence module is not loaded on this server ({failure.text.partition(',')[0]})"
+    return failure.text
 
 
 def _at_least(token: int | None) -> Words:

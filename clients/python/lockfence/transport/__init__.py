@@ -3,10 +3,12 @@
 Locks have connections of their own: a wait blocks its connection, and the timeouts, retries and pools of the user's
 client were chosen for other commands.
 
-    driver, gates           what the API calls; waiting within the process
-    blocking, loop, host    the driver for threads and greenlets
-    aio                     the driver for asyncio
-    router, routes          which connection a request takes; Sentinel and cluster
-    link, resp              one pipelined connection
-    servers, clients        the user's clients of redis-py or valkey-py
+    driver, local_queue         what the API calls; waiting within the process
+    blocking, loop, host        the driver for threads and greenlets
+    aio                         the driver for asyncio
+    router                      which connection a request takes
+    server, sentinel, cluster   one voter, and its address
+    link, resp, tcp             one pipelined connection
+    servers, clients            the user's clients of redis-py or valkey-py
+    databases                   the user's SQL connections
 """

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Hashable, Sequence
+from collections.abc import AsyncGenerator, Callable, Hashable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -11,12 +11,12 @@ from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from ..protocol.messages import Procedure
-from . import clock, host
+from . import clock, host, tcp
 from .driver import Driver, Drivers
-from .gates import Gates
 from .link import DISCONNECTED, Link, State, Timer
+from .local_queue import LocalQueues
 from .router import Job, Router, reporting
-from .routes import Endpoint
+from .server import Endpoint
 from .servers import Servers
 
 T = TypeVar("T")
@@ -135,22 +135,27 @@ class StreamLink(Link, asyncio.Protocol):
             return False
         return bool(host.ready([self._writer.get_extra_info("socket").fileno()], [], 0))
 
+    def _tcp_socket(self) -> tcp.Socket | None:
+        return self._writer.get_extra_info("socket") if self._writer and not self._writer.is_closing() else None
+
     def _disconnect(self) -> None:
         self._reactor.links.discard(self)
         if self._reactor.loop.is_closed():
             return
         if self._writer:
+            if self.pending:
+                self._set_retransmits(False)  # a forked child may keep the socket open
             self._writer.transport.abort()
         elif self._task:
             self._task.cancel()
 
 
 class AsyncDriver(Driver):
-    def __init__(self, servers: Servers, reactor: AsyncReactor) -> None:
-        super().__init__(Router(servers, reactor), WAITING_CONNECTIONS)
-        self._loop = reactor.loop
+    def __init__(self, router: Router, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(router, WAITING_CONNECTIONS)
+        self._loop = loop
 
-    async def run(self, procedure: Procedure[T], may_queue: bool = False) -> T:
+    async def run(self, procedure: Procedure[T], may_block: bool = False) -> T:
         result: asyncio.Future[T] = self._loop.create_future()
         job: Job[None] = Job(self.background)
         try:
@@ -180,9 +185,9 @@ class AsyncDriver(Driver):
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def wait_at(self, gates: Gates, visitor: object, key: Hashable, deadline: float | None) -> None:
+    async def wait_at(self, queues: LocalQueues, waiter: object, key: Hashable, deadline: float | None) -> None:
         inside: asyncio.Future[None] = self._loop.create_future()
-        if not gates.enter(visitor, key, partial(_settle, inside, None)):
+        if not queues.enter(waiter, key, partial(_settle, inside, None)):
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if deadline is None else deadline - clock.now()):
                     await inside
@@ -196,12 +201,11 @@ class AsyncDriver(Driver):
 
 
 class AsyncDrivers(Drivers):
-    def __init__(self, clients: Sequence[object]) -> None:
-        self.servers = Servers(clients, is_async=True)
-
     def current(self) -> Driver:
         reactor = AsyncReactor.current()
-        return reactor.drivers.get(self) or reactor.drivers.setdefault(self, AsyncDriver(self.servers, reactor))
+        if (driver := reactor.drivers.get(self)) is None:
+            driver = reactor.drivers[self] = AsyncDriver(self.new_router(self.servers, reactor, None), reactor.loop)
+        return driver
 
 
 def _settle(future: asyncio.Future[T], outcome: T | Exception) -> None:

@@ -1,39 +1,39 @@
-"""The driver for threads. A caller borrows a lane, which is a set of connections, and sends on its own thread."""
+"""The driver for threads. A caller borrows a pool, which is a set of connections, and sends on its own thread."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable
 from functools import partial
 from typing import TypeVar
 
 from ..protocol.messages import Procedure
 from . import clock, host
-from .driver import Driver, Drivers
-from .gates import Gates
+from .driver import Driver, Drivers, NewRouter
+from .local_queue import LocalQueues
 from .loop import Loop, RenewalLoop
 from .router import Job, Router, reporting
 from .servers import Servers
 
 T = TypeVar("T")
 
-LANES = 30
+POOLS = 30
 """Each has up to two connections to a server, and the renewal thread has three: 63 in all."""
-WAITING_LANES = 24
+WAITING_POOLS = 24
 """The others stay free for releases and transactions."""
-LANE_PATIENCE = 0.5
-"""A server that hangs takes up all lanes. After this many seconds, the renewal thread pipelines a request instead."""
+POOL_PATIENCE = 0.5
+"""A server that hangs takes up all pools. After this many seconds, the renewal thread pipelines a request instead."""
 JUST_USED = 0.001
-"""A lane that has read within this many seconds saves a system call."""
+"""A pool that has read within this many seconds saves a system call."""
 
 _renewal_loops: dict[int, RenewalLoop] = {}  # by process
 
 
-class Lane:
-    def __init__(self, background: Router) -> None:
+class Pool:
+    def __init__(self, background: Router, new_router: NewRouter) -> None:
         self._loop = Loop()
         self._used = clock.now()
-        self.router = Router(background.servers, self._loop, background)
+        self.router = new_router(background.servers, self._loop, background)
 
     def run(self, procedure: Procedure[T]) -> T:
         job: Job[T] = Job(self.router)
@@ -43,9 +43,9 @@ class Lane:
             job.start(procedure)
             while not job.is_done:
                 self._loop.turn()
-            self._loop.flush()  # a request must not leave much later, with the lane's next use
+            self._loop.flush()  # a request must not leave much later, with the pool's next use
         except BaseException:
-            # A signal handler may have raised between any two steps, so the lane is not used again.
+            # A signal handler may have raised between any two steps, so the pool is not used again.
             job.cancel()
             self.router.close_idle()
             raise
@@ -54,32 +54,32 @@ class Lane:
 
 
 class BlockingDriver(Driver):
-    def __init__(self, servers: Servers, renewals: RenewalLoop) -> None:
-        super().__init__(Router(servers, renewals), WAITING_LANES)
-        self._renewals = renewals
-        self._lanes = Gates(LANES)
-        self._idle: list[Lane] = []
+    def __init__(self, servers: Servers, renewals: RenewalLoop, new_router: NewRouter) -> None:
+        super().__init__(new_router(servers, renewals, None), WAITING_POOLS)
+        self._renewals, self._new_router = renewals, new_router
+        self._pools = LocalQueues(POOLS)
+        self._idle: list[Pool] = []
 
-    async def run(self, procedure: Procedure[T], may_queue: bool = False) -> T:
-        visitor = object()
+    async def run(self, procedure: Procedure[T], may_block: bool = False) -> T:
+        waiter = object()
         try:
-            if not self._lanes.enter(visitor):
-                await self.wait_at(self._lanes, visitor, None, None if may_queue else clock.now() + LANE_PATIENCE)
-                if not self._lanes.enter(visitor):
-                    self._lanes.leave(visitor)
+            if not self._pools.enter(waiter):
+                await self.wait_at(self._pools, waiter, None, None if may_block else clock.now() + POOL_PATIENCE)
+                if not self._pools.enter(waiter):
+                    self._pools.leave(waiter)
                     return await self.run_with_renewals(procedure)
-            lane = self._idle_lane() or Lane(self.background)
-            result = lane.run(procedure)
-            self._idle.append(lane)
-            self._lanes.leave(visitor)
+            pool = self._idle_pool() or Pool(self.background, self._new_router)
+            result = pool.run(procedure)
+            self._idle.append(pool)
+            self._pools.leave(waiter)
         except BaseException:  # not `finally`, which a signal handler could interrupt
-            self._lanes.leave(visitor)
+            self._pools.leave(waiter)
             raise
         return result
 
     finish = run
 
-    def _idle_lane(self) -> Lane | None:
+    def _idle_pool(self) -> Pool | None:
         try:
             return self._idle.pop()
         except IndexError:
@@ -113,23 +113,23 @@ class BlockingDriver(Driver):
     async def sleep(self, seconds: float) -> None:
         host.Flag().wait(seconds)
 
-    async def wait_at(self, gates: Gates, visitor: object, key: Hashable, deadline: float | None) -> None:
+    async def wait_at(self, queues: LocalQueues, waiter: object, key: Hashable, deadline: float | None) -> None:
         inside = host.Flag()
-        if not gates.enter(visitor, key, inside.set):
+        if not queues.enter(waiter, key, inside.set):
             inside.wait(None if deadline is None else deadline - clock.now())
 
     def notifier(self) -> Callable[[Callable[[], object]], object]:
         return host.notifier()
 
     async def close(self) -> None:
-        while lane := self._idle_lane():
-            lane.router.close_idle()
+        while pool := self._idle_pool():
+            pool.router.close_idle()
         self._renewals.post(self.background.close_idle)
 
 
 class BlockingDrivers(Drivers):
-    def __init__(self, clients: Sequence[object]) -> None:
-        self.servers = Servers(clients, is_async=False)
+    def __init__(self, servers: Servers, new_router: NewRouter = Router) -> None:
+        super().__init__(servers, new_router)
         self._by_process: dict[int, BlockingDriver] = {}
 
     def current(self) -> Driver:
@@ -140,4 +140,4 @@ class BlockingDrivers(Drivers):
             self._by_process.pop(parent, None)
         renewals = _renewal_loops.get(pid) or _renewal_loops.setdefault(pid, RenewalLoop())
         renewals.start()
-        return self._by_process.setdefault(pid, BlockingDriver(self.servers, renewals))
+        return self._by_process.setdefault(pid, BlockingDriver(self.servers, renewals, self.new_router))

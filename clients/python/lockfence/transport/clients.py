@@ -18,6 +18,8 @@ from inspect import iscoroutinefunction
 from typing import Any, Protocol
 
 from ..protocol.messages import Cause, Failure
+from . import tcp
+from .resp import Map
 
 Address = tuple[str, int]
 Value = bytes | bytearray | memoryview | str | int | float
@@ -25,6 +27,8 @@ Name = str | bytes
 
 CLASS_NAMES = {"redis": ("Redis", "RedisCluster"), "valkey": ("Valkey", "ValkeyCluster")}
 CONNECT_TIMEOUT = 5.0
+FAILOVER_RETRIES = 3
+MOST_RETRIES = 100
 KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPALIVE": 5, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}  # each system knows some
 NOT_INHERITED = re.compile(
     "retry.*|health_check_interval"
@@ -61,22 +65,23 @@ class Sentinels:
 class Cluster:
     seeds: list[Address]
     remap: Callable[[Address], Address]
+    known_nodes: Callable[[], list[Address]]  # as the user's client knows them now
 
 
 class Adapter:
     """What locks need of one of the user's clients."""
 
     def __init__(self, client: Any, is_async: bool) -> None:
-        self._package = _package_of(client, is_async)
+        self._client, self._package = client, _package_of(client, is_async)
         self.errors = import_module(f"{self._package}.exceptions")
         encoder = client.get_encoder()
         self._encode: Callable[[object], bytes] = encoder.encode
-        self.decode: Callable[[object], object] = encoder.decode
+        self._decode: Callable[[object], object] = encoder.decode
         self.encoding: str = encoder.encoding
         self.topology: Sentinels | Cluster | None = None
         if nodes := getattr(client, "nodes_manager", None):
-            seeds = [(node.host, int(node.port)) for node in list(nodes.startup_nodes.values())]
-            self.topology = Cluster(seeds, nodes.address_remap or (lambda address: address))
+            seeds, remap = _addresses(nodes.startup_nodes), nodes.address_remap or (lambda address: address)
+            self.topology = Cluster(seeds, remap, lambda: _addresses(nodes.nodes_cache, nodes.startup_nodes))
             self._pool = client
             if not is_async:  # only the pool of a node knows the connection class
                 self._pool = getattr(client, f"get_{self._package}_connection")(client.get_nodes()[0]).connection_pool
@@ -89,6 +94,8 @@ class Adapter:
         settings = self._pool.connection_kwargs
         self.database = int(settings.get("db") or 0)
         self.timeout: float | None = settings.get("socket_timeout")
+        retries = getattr(getattr(client, "retry", None) or settings.get("retry"), "_retries", 0)
+        self.retries: int = max(MOST_RETRIES if retries < 0 else retries, FAILOVER_RETRIES if self.topology else 0)
 
     @property
     def place(self) -> str:
@@ -102,6 +109,14 @@ class Adapter:
 
     def encode(self, value: object) -> bytes:
         return bytes(self._encode(value))
+
+    def decode(self, reply: object) -> object:
+        """As the user's client would return it."""
+        if isinstance(reply, Map):
+            return {self.decode(key): self.decode(value) for key, value in zip(reply[::2], reply[1::2], strict=True)}
+        if isinstance(reply, list):
+            return [self.decode(each) for each in reply]
+        return self.error_for(reply) if isinstance(reply, Failure) else self._decode(reply)
 
     def error_for(self, failure: Failure) -> Exception:
         """The exception that the user's client would raise."""
@@ -118,11 +133,13 @@ class Adapter:
         is_final = is_final or (type(error) is errors.ResponseError and not re.match("[A-Z]{4,}", str(error)))
         return Failure(Cause.FINAL if is_final else Cause.SILENT, f"{type(error).__name__}: {error}", error=error)
 
-    def leave_old_primary(self, primary: Address) -> object:
-        """After a failover the old primary accepts writes for some seconds, and loses them. May be awaitable."""
-        if self._pool.is_master and self._pool.master_address not in (None, primary):
-            return self._pool.disconnect(inuse_connections=False)
-        return None
+    def leave_old_primary(self, primary: Address, sentinel: Adapter) -> object:
+        """The client would go on reading at the old primary: it believes the first sentinel. May be awaitable."""
+        if not self._pool.is_master or self._pool.master_address in (None, primary):
+            return None
+        manager = self._pool.sentinel_manager
+        manager.sentinels[:] = sorted(manager.sentinels, key=lambda each: each is not sentinel._client)
+        return self._pool.disconnect(inuse_connections=False)
 
     def connect(self, address: Address | None, identify: bool) -> tuple[socket.socket, str | None]:
         """Returns the socket, and with `identify` the server's run_id."""
@@ -135,6 +152,7 @@ class Adapter:
                     connection.send_command("INFO", "server")
                     info = connection.read_response()
             opened, connection._sock = connection._sock, None
+            tcp.prepare(opened)
             return opened, _run_id(info)
         finally:
             connection.disconnect()
@@ -149,6 +167,8 @@ class Adapter:
                     await connection.send_command("INFO", "server")
                     info = await connection.read_response()
             opened, connection._writer = connection._writer, None
+            if connected := opened.get_extra_info("socket"):
+                tcp.prepare(connected)
             return opened, _run_id(info)
         finally:
             await connection.disconnect(nowait=True)
@@ -187,16 +207,48 @@ def is_error(error: BaseException, name: str) -> bool:
     return any(isinstance(error, getattr(module, name, ())) for module in modules)
 
 
+def can_connect_like(client: object) -> bool:
+    """Whether it is a real client. A pipeline is none: it collects commands for its own `execute`."""
+    return (
+        not hasattr(client, "execute") and not _mock_name(client) and bool(_driver_of(client, is_for_asyncio(client)))
+    )
+
+
 def _package_of(client: object, is_async: bool) -> str:
     suffix = ".asyncio" if is_async else ""
-    for package, names in CLASS_NAMES.items():
-        module = sys.modules.get(package + suffix)
-        if module and isinstance(client, tuple(getattr(module, name) for name in names)):
-            return package
+    if mock := _mock_name(client):
+        stand_in = f"lockfence.testing.{'Async' if is_async else ''}FakeLockfence"
+        raise TypeError(f"lockfence{suffix} needs a client of a real server, not {mock}: in tests, use {stand_in}")
+    if package := _driver_of(client, is_async):
+        return package
     raise TypeError(
         f"lockfence{suffix} needs a client such as redis{suffix}.Redis, redis{suffix}.RedisCluster or "
-        f"valkey{suffix}.Valkey, not {type(client).__module__}.{type(client).__name__}"
+        f"valkey{suffix}.Valkey, not {_name_of(type(client))}"
     )
+
+
+def _driver_of(client: object, is_async: bool) -> str | None:
+    for package, names in CLASS_NAMES.items():
+        module = sys.modules.get(f"{package}.asyncio" if is_async else package)
+        if module and isinstance(client, tuple(getattr(module, name) for name in names)):
+            return package
+    return None
+
+
+def _mock_name(client: object) -> str | None:
+    connection = getattr(getattr(client, "connection_pool", None), "connection_class", None)
+    for kind in (*type(client).__mro__, *getattr(connection, "__mro__", ())):
+        if kind.__module__.startswith(("fakeredis", "unittest.mock", "mock.")):
+            return _name_of(kind)
+    return None
+
+
+def _name_of(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__name__}"
+
+
+def _addresses(*nodes_by_name: dict[str, Any]) -> list[Address]:
+    return [(node.host, int(node.port)) for nodes in nodes_by_name for node in list(nodes.values())]
 
 
 def _run_id(info: object) -> str | None:

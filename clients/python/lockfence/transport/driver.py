@@ -15,13 +15,17 @@ from typing import Any, TypeVar
 from ..protocol.attempt import Attempt
 from ..protocol.hold import Hold
 from ..protocol.messages import Procedure
+from ..protocol.place import PROBE_INTERVAL
 from ..protocol.terms import Grant
 from . import clock
-from .gates import Gates
+from .link import Reactor
+from .local_queue import LocalQueues
 from .router import Router
 from .servers import Servers
 
 T = TypeVar("T")
+
+NewRouter = Callable[[Servers, Reactor, Router | None], Router]
 
 LEAST_POLL_PAUSE = 0.2
 
@@ -33,16 +37,16 @@ class Driver(ABC):
         self.servers = background.servers
         self.background = background
         self.kept: set[Hold] = set()  # the locks that the background is renewing
-        self._turns = Gates(1)  # by lock: only the first waiter asks the servers
-        self._waiting_connections = Gates(waiting_connections)
+        self._turns = LocalQueues(1)  # by lock: only the first waiter asks the servers
+        self._waiting_connections = LocalQueues(waiting_connections)
         self._scheduled: dict[Procedure[None], None] = {}
         self._starts_at = clock.now()
 
     @abstractmethod
-    async def run(self, procedure: Procedure[T], may_queue: bool = False) -> T:
+    async def run(self, procedure: Procedure[T], may_block: bool = False) -> T:
         """Runs it for the caller. It stops if the caller is cancelled or interrupted.
 
-        `may_queue`: it has been given one of the waiting connections.
+        `may_block`: it has been given one of the waiting connections.
         """
 
     @abstractmethod
@@ -57,8 +61,8 @@ class Driver(ABC):
     async def sleep(self, seconds: float) -> None: ...
 
     @abstractmethod
-    async def wait_at(self, gates: Gates, visitor: object, key: Hashable, deadline: float | None) -> None:
-        """Returns when the visitor is inside, or at the deadline."""
+    async def wait_at(self, queues: LocalQueues, waiter: object, key: Hashable, deadline: float | None) -> None:
+        """Returns when the waiter is inside, or at the deadline."""
 
     @abstractmethod
     def notifier(self) -> Callable[[Callable[[], object]], object]:
@@ -70,23 +74,27 @@ class Driver(ABC):
 
     async def take(self, attempt: Attempt) -> Grant | None:
         """Runs an attempt to its end. After an exception, call `leave`."""
-        name, waits = attempt.terms.name, attempt.deadline != attempt.started
-        if waits and not self._turns.enter(attempt, name):
-            # At its deadline a waiter tries once, which tells a held lock from an outage.
-            await self.wait_at(self._turns, attempt, name, attempt.deadline)
+        name, deadline, waits = attempt.terms.name, attempt.deadline, not attempt.deadline.is_try
+        # At its deadline a waiter tries once, which tells a held lock from an outage.
+        while waits and not self._turns.enter(attempt, name) and deadline.has_time(now := clock.now()):
+            if deadline.is_called_off:
+                self.leave(attempt)
+                return None
+            until = now + deadline.within(now, PROBE_INTERVAL) if deadline.is_wanted else deadline.end
+            await self.wait_at(self._turns, attempt, name, until)
         while True:
-            may_queue = waits and self._waiting_connections.enter(attempt)
-            grant = await self.run(partial(attempt.run, may_queue=may_queue), may_queue)
+            may_block = waits and self._waiting_connections.enter(attempt)
+            grant = await self.run(partial(attempt.run, may_block=may_block), may_block)
             if grant or attempt.is_over or self._seems_misconfigured(attempt):
                 self.leave(attempt)
                 return grant
-            if may_queue:
+            if may_block:
                 self._waiting_connections.leave(attempt)
                 await self.sleep(attempt.pause)
             else:
-                # In line for a connection. Those may all wait for locks that stay taken, so it also asks again.
+                # In line for a connection. Those may all wait for locks that stay taken, so it polls for its place.
                 until = clock.now() + max(attempt.pause, LEAST_POLL_PAUSE)
-                await self.wait_at(self._waiting_connections, attempt, None, min(until, attempt.deadline or until))
+                await self.wait_at(self._waiting_connections, attempt, None, min(until, deadline.end or until))
 
     def leave(self, attempt: Attempt) -> None:
         self._waiting_connections.leave(attempt)
@@ -94,8 +102,8 @@ class Driver(ABC):
 
     def _seems_misconfigured(self, attempt: Attempt) -> bool:
         """A wait without limit outlasts any outage, but a wrong address must not hang the program."""
-        is_endless = attempt.deadline is None and not self.servers.were_reached
-        return is_endless and clock.now() > attempt.started + attempt.terms.ttl
+        is_endless = attempt.deadline.end is None and not self.servers.were_reached
+        return is_endless and clock.now() > attempt.deadline.started + attempt.terms.ttl
 
     def schedule(self, procedure: Procedure[None], due: float) -> None:
         """Starts it in the background by `due`. Most locks are released before, and cost the background nothing."""
@@ -120,7 +128,8 @@ class Driver(ABC):
 class Drivers(ABC):
     """Processes and event loops cannot share connections: each gets a driver of its own."""
 
-    servers: Servers
+    def __init__(self, servers: Servers, new_router: NewRouter = Router) -> None:
+        self.servers, self.new_router = servers, new_router
 
     @abstractmethod
     def current(self) -> Driver: ...

@@ -8,14 +8,16 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Any, Protocol
 
-from ..protocol.messages import Cause, Failure
-from . import clock
+from ..protocol.messages import NO_ANSWER, STALL, Cause, Failure
+from . import clock, tcp
 from .resp import Parser, ProtocolError
-from .routes import Endpoint
+from .server import Endpoint
 from .servers import Servers
 
 OPEN_WITHIN = 30.0
 """Seconds. The driver's own timeouts do not cover a name server or a credential provider."""
+RESET_AFTER = 1.0
+"""Seconds of silence after which a connection is closed, if all its requests were given up."""
 DISCONNECTED = Failure(Cause.SILENT, "the connection was closed")
 
 
@@ -48,6 +50,8 @@ class Link(ABC):
         self.state = State.OPENING
         self.failure: Failure | None = None  # why it could not be opened
         self.has_answered = False
+        self.knows_keep = True
+        self._retransmits = True
         self.silent_since = clock.now()
         self.pending: deque[Exchange] = deque()
         self._parser = Parser()
@@ -61,6 +65,9 @@ class Link(ABC):
 
     @abstractmethod
     def _has_input(self) -> bool: ...
+
+    @abstractmethod
+    def _tcp_socket(self) -> tcp.Socket | None: ...
 
     @property
     def is_needed(self) -> bool:
@@ -77,7 +84,28 @@ class Link(ABC):
             self.silent_since = now
         self.pending.append(exchange)
         exchange.is_sent, exchange.silent_since = True, self.silent_since
+        if not self._retransmits:
+            self._set_retransmits(True)
         self._write(exchange.payload)
+
+    def withdraw(self, is_write: bool) -> None:
+        """One of its requests was given up, and must not reach the server later.
+
+        While others need the connection, it stays: what follows that request goes the same way, and cannot overtake it.
+        """
+        silence = clock.now() - self.silent_since
+        if self.is_needed:
+            if is_write and silence > STALL:
+                self.close(NO_ANSWER)
+        elif is_write or silence >= RESET_AFTER:
+            self.close(NO_ANSWER)
+        else:
+            self._set_retransmits(False)  # a quorum often leaves out a slow server
+
+    def _set_retransmits(self, retransmits: bool) -> None:
+        if connection := self._tcp_socket():
+            self._retransmits = retransmits
+            tcp.set_retransmits(connection, retransmits)
 
     def hangs(self, now: float) -> bool:
         if self.state is State.OPENING:

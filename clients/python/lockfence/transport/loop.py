@@ -13,9 +13,9 @@ from contextlib import suppress
 from itertools import count
 
 from ..protocol.messages import Cause, Failure
-from . import clock, host
+from . import clock, host, tcp
 from .link import Link, State
-from .routes import Endpoint
+from .server import Endpoint
 from .servers import Servers
 
 CHUNK = 65536
@@ -95,10 +95,10 @@ class RenewalLoop(Loop):
         self._posted: deque[host.Callback] = deque()
         self._threads = count()
         self.is_running = False
-        self._bell, self._button = socket.socketpair()
-        self._bell.setblocking(False)
-        self._button.setblocking(False)
-        self.readers[self._bell.fileno()] = self._take_posted
+        self._wake_reader, self._wake_writer = socket.socketpair()
+        self._wake_reader.setblocking(False)
+        self._wake_writer.setblocking(False)
+        self.readers[self._wake_reader.fileno()] = self._take_posted
 
     def start(self) -> None:
         if not self.is_running and not host.is_exiting():
@@ -109,11 +109,11 @@ class RenewalLoop(Loop):
         if os.getpid() == self.pid:
             self._posted.append(callback)
             with suppress(BlockingIOError):
-                self._button.send(b".")
+                self._wake_writer.send(b".")
 
     def _take_posted(self) -> None:
         with suppress(BlockingIOError):
-            self._bell.recv(CHUNK)
+            self._wake_reader.recv(CHUNK)
         while self._posted:
             self.call_at(clock.now(), self._posted.popleft())
 
@@ -128,7 +128,7 @@ class RenewalLoop(Loop):
 
 
 class SocketLink(Link):
-    """The driver blocks while it connects, so a helper does that. Until then the link's socket is the helper's bell."""
+    """The driver blocks while it connects, so a helper does that. Until then the link's socket wakes the loop."""
 
     def __init__(self, loop: Loop, servers: Servers, endpoint: Endpoint) -> None:
         super().__init__(servers, endpoint)
@@ -137,16 +137,16 @@ class SocketLink(Link):
         self._output = bytearray()
         self._outcome: deque[tuple[socket.socket, str | None] | Failure] = deque()
         try:
-            bell, button = socket.socketpair()
+            wake_reader, wake_writer = socket.socketpair()
         except OSError as error:
             self.refused(_failure_of_socket(error))
             return
-        self._watch(bell, self._take_over)
-        host.start_helper(lambda: self._connect(button))
+        self._watch(wake_reader, self._take_over)
+        host.start_helper(lambda: self._connect(wake_writer))
 
-    def _connect(self, button: socket.socket) -> None:
+    def _connect(self, wake_writer: socket.socket) -> None:
         client, address = self.endpoint
-        with button, suppress(OSError):
+        with wake_writer, suppress(OSError):
             try:
                 self._outcome.append(client.connect(address, self.servers.has_vote(self.endpoint)))
             except Exception as error:  # a credential provider can raise anything
@@ -154,7 +154,7 @@ class SocketLink(Link):
             if self.state is State.CLOSED:
                 self._discard_outcome()
             else:
-                button.send(b".")
+                wake_writer.send(b".")
 
     def _take_over(self) -> None:
         if self.state is State.CLOSED or not self._outcome:
@@ -210,10 +210,14 @@ class SocketLink(Link):
     def _has_input(self) -> bool:
         return self._socket is not None and bool(host.ready([self._socket.fileno()], [], 0))
 
+    def _tcp_socket(self) -> tcp.Socket | None:
+        return self._socket
+
     def _disconnect(self) -> None:
         if self._socket:
             # A forked child has a copy of the socket. It must neither end the connection nor keep it open.
             if self.state is State.CLOSED and self.pending and os.getpid() == self._loop.pid:
+                self._set_retransmits(False)
                 with suppress(OSError):
                     self._socket.shutdown(socket.SHUT_RDWR)
             self._loop.readers.pop(self._socket.fileno(), None)

@@ -10,7 +10,8 @@ from typing import Any
 
 from ..protocol.messages import Failure, Words
 
-INTEGER, SIMPLE, ERROR, NULL, BOOLEAN, DOUBLE, BULK, VERBATIM, ARRAY, SET, MAP, PUSH = b":+-_#,$=*~%>"
+INTEGER, SIMPLE, ERROR, NULL, BOOLEAN, DOUBLE, BULK, VERBATIM, ARRAY, SET, MAP, PUSH, BIG = b":+-_#,$=*~%>("
+FORMAT_BYTES = len("txt:")
 CRLF = b"\r\n"
 
 
@@ -18,12 +19,16 @@ class ProtocolError(Exception):
     pass
 
 
+class Map(list[Any]):
+    """Keys and values in turn, as RESP2 sends them."""
+
+
 def pack(words: Words) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words])
 
 
 class Parser:
-    """Gives maps as flat lists and errors as `Failure`, and drops push messages."""
+    """Gives errors as `Failure`, and drops push messages."""
 
     def __init__(self) -> None:
         self._rest = bytearray()
@@ -45,10 +50,10 @@ class Parser:
                 if after + size + len(CRLF) > len(data):
                     self._needed = after + size + len(CRLF) - start
                     break
-                self._add(data[after : after + size], replies)
+                self._add(data[after + FORMAT_BYTES if kind == VERBATIM else after : after + size], replies)
                 after += size + len(CRLF)
             elif kind in (ARRAY, MAP, SET, PUSH) and (size := int(line)) > 0:
-                self._lists.append((kind, 2 * size if kind == MAP else size, []))
+                self._lists.append((kind, 2 * size, Map()) if kind == MAP else (kind, size, []))
             else:
                 self._add(_value_of_line(kind, line), replies)
             start = after
@@ -69,10 +74,12 @@ class Parser:
 
 
 def _value_of_line(kind: int, line: bytes) -> object:
-    if kind == INTEGER:
+    if kind in (INTEGER, BIG):
         return int(line)
-    if kind in (SIMPLE, DOUBLE):
+    if kind == SIMPLE:
         return line
+    if kind == DOUBLE:
+        return float(line)
     if kind == ERROR:
         return Failure.from_reply(line.decode(errors="replace"))
     if kind == BOOLEAN:
@@ -80,5 +87,5 @@ def _value_of_line(kind: int, line: bytes) -> object:
     if kind == NULL or line == b"-1":
         return None
     if kind in (ARRAY, MAP, SET):
-        return []
+        return Map() if kind == MAP else []
     raise ProtocolError("the answer is not from a Redis server")

@@ -11,9 +11,10 @@ from typing import Any, Generic, TypeVar
 
 from ..protocol.messages import NO_ANSWER, Cause, Channel, Command, Failure, Failures, Port, Procedure, Request, Steps
 from . import clock
+from .cluster import ClusterServer
 from .link import Link, Reactor, State, Timer
 from .resp import pack
-from .routes import FRESH_FOR, ChangingRoute, ClusterRoute, Endpoint
+from .server import FRESH_FOR, Endpoint, MovingServer
 from .servers import Servers
 
 T = TypeVar("T")
@@ -24,6 +25,7 @@ RECONNECT_PAUSE = 0.05
 """Seconds. A quorum works without a server that is down, and must not try to connect for each lock."""
 ASKING = pack((b"ASKING",))
 OUTDATED_ROUTE_CODES = ("MOVED", "READONLY", "UNBLOCKED", "CLUSTERDOWN")
+UNKNOWN_KEEP = 'ERR unexpected argument "KEEP"'
 
 
 class Job(Generic[T]):
@@ -80,10 +82,18 @@ class Job(Generic[T]):
         return call
 
     def abandon(self, request: Request) -> None:
-        if request.is_open:
-            request.close(NO_ANSWER)
-            if isinstance(request, Call) and request.link and request.command.channel is Channel.WAITING:
-                request.link.close()
+        if not request.is_open:
+            return
+        request.close(NO_ANSWER)
+        if isinstance(request, Call) and (link := request.link):
+            if request.command.channel is Channel.WAITING:
+                link.close()
+            elif request.is_sent and link.state is State.OPEN:
+                link.withdraw(is_write=request.command.channel is Channel.DATA)
+
+    def follow(self, request: Request) -> None:
+        if isinstance(request, Call) and request.moving:
+            self.router.when_located(request.server, request.moving, request.leave_if_replaced)
 
     def second_votes(self) -> Failures:
         return self.router.servers.second_votes()
@@ -95,8 +105,10 @@ class Job(Generic[T]):
 class Call(Request):
     """A request, as the transport sees it."""
 
+    payload: bytes
+    replies_due: int
     link: Link | None = None
-    route: ChangingRoute | None = None  # if one has chosen the link
+    moving: MovingServer | None = None  # if one has chosen the link
     _was_repeated = False
     _redirects = 0
     _is_asking = False
@@ -104,10 +116,9 @@ class Call(Request):
     def __init__(self, job: Job[Any], server: int, command: Command) -> None:
         self._job, self.server, self.command = job, server, command
         self.timeout, self.silent_since = command.timeout, clock.now()
-        self._pack()
 
-    def _pack(self) -> None:
-        self.payload, self.replies_due = pack(self.command.words), 1
+    def pack_for(self, link: Link) -> None:
+        self.payload, self.replies_due = pack(self.command.words + (self.command.keep if link.knows_keep else ())), 1
         if self.command.then:
             self.payload += pack(self.command.then)
             self.replies_due += 1
@@ -132,9 +143,9 @@ class Call(Request):
         is_harmless = self.command.is_repeatable or not self.is_sent
         may_repeat = is_harmless and self.is_wanted and failure is not NO_ANSWER and not self._was_repeated
         self._was_repeated = True
-        if self.route and self.is_wanted:
-            self.route.fresh_until = None
-        if may_repeat and self.route:
+        if self.moving and self.is_wanted:
+            self.moving.fresh_until = None
+        if may_repeat and self.moving:
             router.route(self)
         elif may_repeat and link and link.has_answered:
             router.submit(self, link.endpoint)
@@ -146,19 +157,33 @@ class Call(Request):
             self.close(reply)
             self._job.step()
 
+    def leave_if_replaced(self) -> None:
+        """A primary that has vanished closes no connection."""
+        if self.is_wanted and self.moving and self.link and not self._is_asking:
+            endpoint = self.moving.endpoint(self.command.key)
+            if isinstance(endpoint, Endpoint) and endpoint != self.link.endpoint:
+                self.link.close()
+
+    def _send_again(self, endpoint: Endpoint) -> None:
+        """After a reply that shows that it has not run."""
+        self.is_sent = self._was_repeated
+        self._job.router.submit(self, endpoint)
+
     def _refused(self, failure: Failure) -> None:
-        router, route = self._job.router, self.route
-        if route and failure.code in OUTDATED_ROUTE_CODES:
-            route.fresh_until = None
-        if failure.code == "READONLY" and self.link:
-            self.link.close(NO_ANSWER)  # the same host name may lead to the new primary
-        if failure.code not in ("MOVED", "ASK") or not self.is_wanted or self._redirects == MAX_REDIRECTS:
+        moving, link = self.moving, self.link
+        if moving and failure.code in OUTDATED_ROUTE_CODES:
+            moving.fresh_until = None
+        if failure.code == "READONLY" and link:
+            link.close(NO_ANSWER)  # the same host name may lead to the new primary
+        if link and self.command.keep and failure.text.startswith(UNKNOWN_KEEP) and self.is_wanted:
+            link.knows_keep = False
+            self._send_again(link.endpoint)
+        elif failure.code not in ("MOVED", "ASK") or not self.is_wanted or self._redirects == MAX_REDIRECTS:
             self.finish(failure)
-        elif isinstance(route, ClusterRoute) and isinstance(self.address, tuple):
+        elif isinstance(moving, ClusterServer) and isinstance(self.address, tuple):
             self._redirects += 1
             self._is_asking = failure.code == "ASK"
-            self._pack()
-            router.submit(self, route.redirected(failure, self.address))
+            self._send_again(moving.redirected(failure, self.address))
         else:
             self.finish(Failure(Cause.FINAL, f"{failure.text}: this is a cluster, so use a cluster client"))
 
@@ -169,7 +194,7 @@ class Router:
     def __init__(self, servers: Servers, reactor: Reactor, background: Router | None = None) -> None:
         self.servers, self.reactor, self.background = servers, reactor, background
         self._links: Links = {}
-        self._parked: dict[int, list[Call]] = {}  # by server, while its route is being discovered
+        self._parked: dict[int, list[Callable[[], None]]] = {}  # by server, while it is being looked up
 
     def __del__(self) -> None:
         with suppress(Exception):  # half built, or the interpreter is ending
@@ -187,31 +212,40 @@ class Router:
         _close_idle(self._links)
 
     def route(self, call: Call) -> None:
-        route = self.servers.routes[call.server]
-        call.route = changing = route if isinstance(route, ChangingRoute) else None
-        if call.server in self._parked:
-            self._parked[call.server].append(call)
-        elif changing and ((until := changing.fresh_until) is None or clock.now() > until):
-            self._parked[call.server] = [call]
-            job: Job[None] = Job(self)
-            job.start(lambda port: self._discover(job, call.server, changing))
+        server = self.servers.voters[call.server]
+        if isinstance(server, MovingServer):
+            call.moving, call.link = server, None
+            self.when_located(call.server, server, partial(self._submit_to, server, call))
         else:
-            self.submit(call, route.endpoint(call.command.key))
+            self.submit(call, server.endpoint(call.command.key))
 
-    def _discover(self, job: Job[None], server: int, route: ChangingRoute) -> Steps[None]:
+    def when_located(self, index: int, server: MovingServer, then: Callable[[], None]) -> None:
+        if index in self._parked:
+            self._parked[index].append(then)
+        elif (until := server.fresh_until) is None or clock.now() > until:
+            self._parked[index] = [then]
+            job: Job[None] = Job(self)
+            job.start(lambda port: self._discover(job, index, server))
+        else:
+            then()
+
+    def _discover(self, job: Job[None], index: int, server: MovingServer) -> Steps[None]:
         def send(endpoint: Endpoint, command: Command) -> Request:
-            call = Call(job, server, command)
+            call = Call(job, index, command)
             self.submit(call, endpoint)
             return call
 
         try:
-            yield from route.discover(job, send)
+            yield from server.discover(job, send)
         finally:
-            parked = self._parked.pop(server)
-        route.fresh_until = clock.now() + FRESH_FOR
-        for call in parked:
-            if call.is_wanted:
-                self.submit(call, route.endpoint(call.command.key))
+            parked = self._parked.pop(index)
+        server.fresh_until = clock.now() + FRESH_FOR
+        for then in parked:
+            then()
+
+    def _submit_to(self, server: MovingServer, call: Call) -> None:
+        if call.is_wanted:
+            self.submit(call, server.endpoint(call.command.key))
 
     def submit(self, call: Call, endpoint: Endpoint | Failure) -> None:
         if isinstance(endpoint, Failure):
@@ -226,6 +260,7 @@ class Router:
         if link.failure:
             call.finish(link.failure)
         else:
+            call.pack_for(link)
             link.submit(call, now)
 
     def _unused_link(self, endpoint: Endpoint) -> Link:
@@ -239,7 +274,7 @@ class Router:
 
     def _shared_link(self, endpoint: Endpoint, channel: Channel, now: float) -> Link:
         links = self._links.setdefault((endpoint, channel), [])
-        # A transaction cannot be repeated, so it is worth a look at the socket.
+        # A write cannot be repeated, so it is worth a look at the socket.
         if links and (links[0].hangs(now) or (channel is Channel.DATA and links[0].seems_closed())):
             links[0].close(NO_ANSWER)
         if not links or (links[0].state is State.CLOSED and not self._has_just_failed(links[0], now)):

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 
+from ..protocol.memory import Memory
 from ..protocol.messages import Cause, Failure, Failures
-from .clients import Adapter
-from .routes import Endpoint, SentinelRoute, route_of
+from .clients import Adapter, Cluster, Sentinels
+from .cluster import ClusterServer
+from .sentinel import SentinelServer
+from .server import Endpoint, Server
+
+log = logging.getLogger("lockfence")
 
 
 class Servers:
@@ -16,47 +22,62 @@ class Servers:
         if not clients:
             raise TypeError("Lockfence needs a client, or several")
         self.clients = [Adapter(client, is_async) for client in clients]
-        self.routes = [route_of(client) for client in self.clients]
+        self.voters = [_server_of(client) for client in self.clients]
         self.names = tuple(f"{client.place}/{client.database}" for client in self.clients)
-        self.highest_token = 0
+        self.memory = Memory()
         self.were_reached = False
-        self.has_script = False
-        self.lacks_module = False
-        self._run_ids: dict[Endpoint, str] = {}
-        # Several databases at one address, as in a test setup, are as safe as that one server.
-        is_one_place = len({client.place for client in self.clients}) == 1
-        self._votes = not (is_one_place and len(set(self.names)) == len(clients))
+        self._identities: dict[Endpoint, str] = {}
+        self._warnings = iter([True])  # only one thread gets the item
 
     def __len__(self) -> int:
         return len(self.clients)
 
     def has_vote(self, endpoint: Endpoint) -> bool:
-        return self._votes and endpoint.client in self.clients
+        return len(self.clients) > 1 and endpoint.client in self.clients
 
     def admit(self, endpoint: Endpoint, run_id: str | None) -> Failure | None:
-        """Notes a new connection. Refuses it if another of the clients leads to the same server."""
+        """Notes a new connection. Refuses it if another of the clients leads to the same database."""
         self.were_reached = self.were_reached or endpoint.client in self.clients
-        if run_id is None:
+        if not self.has_vote(endpoint):
             return None
-        self._run_ids[endpoint] = run_id
-        return self._second_vote(endpoint, run_id)
+        identity = self._identities[endpoint] = run_id or endpoint.client.place  # the user may not run INFO
+        if failure := self._second_vote(endpoint, identity):
+            return failure
+        twins = self._twins(endpoint, identity)
+        if len(twins) > 0 and next(self._warnings, False):
+            names = [self.names[self.clients.index(client)] for client in (twins[0], endpoint.client)]
+            log.warning("lockfence: %s and %s are databases of the same server: if it fails, both votes do", *names)
+        return None
 
     def second_votes(self) -> Failures:
         return {
             self.clients.index(endpoint.client): failure
-            for endpoint, run_id in self._run_ids.copy().items()
-            if (failure := self._second_vote(endpoint, run_id))
+            for endpoint, identity in self._identities.copy().items()
+            if (failure := self._second_vote(endpoint, identity))
         }
 
-    def _second_vote(self, endpoint: Endpoint, run_id: str) -> Failure | None:
-        for other, known in self._run_ids.copy().items():
-            if known == run_id and other.client is not endpoint.client:
-                return Failure(Cause.SECOND_VOTE, f"the same server as {other.client.place}: one server has one vote")
+    def _second_vote(self, endpoint: Endpoint, identity: str) -> Failure | None:
+        for twin in self._twins(endpoint, identity):
+            if twin.database == endpoint.client.database:
+                return Failure(Cause.SECOND_VOTE, f"the same server as {twin.place}: one server has one vote")
         return None
+
+    def _twins(self, endpoint: Endpoint, identity: str) -> list[Adapter]:
+        """The other clients of the same server."""
+        known = self._identities.copy().items()
+        return [other.client for other, its in known if its == identity and other.client is not endpoint.client]
 
     def leave_old_primary(self) -> object:
         """Lets the user's client follow a failover that the locks have followed. May be awaitable."""
-        route = self.routes[0]
-        if isinstance(route, SentinelRoute) and route.primary:
-            return route.client.leave_old_primary(route.primary.address)
+        server = self.voters[0]
+        if isinstance(server, SentinelServer) and (primary := server.primary):
+            return server.client.leave_old_primary(primary.address, primary.sentinel)
         return None
+
+
+def _server_of(client: Adapter) -> Server:
+    if isinstance(client.topology, Sentinels):
+        return SentinelServer(client, client.topology)
+    if isinstance(client.topology, Cluster):
+        return ClusterServer(client, client.topology)
+    return Server(client)

@@ -22,7 +22,7 @@ with locks.lock("a", minute, True, minute, None, renew=False, hold_at_least=None
     assert lock.extend() is True and lock.extend(10) and lock.extend(additional_time=minute, replace_ttl=True)
     info = locks.info(name="a")
     assert isinstance(info, LockInfo) and (info.holder, info.token, info.mode) == ("job", lock.token, "exclusive")
-    assert (info.limit, info.holders, info.waiters) == (None, 1, 0) and 0 < info.ttl <= 61 and info.held_for >= 0
+    assert (info.limit, info.holders, info.waiters) == (1, 1, 0) and 0 < info.ttl <= 61 and info.held_for >= 0
     with lock.transaction() as tx:
         tx.call("SET", "k", 1)
         tx.call("INCRBY", "k", 2)

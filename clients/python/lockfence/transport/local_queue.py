@@ -7,8 +7,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 
 
-class Gates:
-    """For each key, lets `capacity` visitors in at a time.
+class LocalQueues:
+    """For each key, lets `capacity` waiters in at a time.
 
     A signal handler may raise at any point. So `leave` is right in every state, and can be repeated.
     """
@@ -19,24 +19,24 @@ class Gates:
         self._inside: dict[Hashable, set[object]] = {}
         self._waiting: dict[Hashable, OrderedDict[object, Callable[[], object]]] = {}
 
-    def enter(self, visitor: object, key: Hashable = None, wake: Callable[[], object] | None = None) -> bool:
-        """Returns whether the visitor is inside. Otherwise it joins the line if it has a `wake` to be called."""
+    def enter(self, waiter: object, key: Hashable = None, wake: Callable[[], object] | None = None) -> bool:
+        """Returns whether the waiter is inside. Otherwise it joins the line if it has a `wake` to be called."""
         with self._mutex:
             inside = self._inside.setdefault(key, set())
             if len(inside) < self._capacity:
-                inside.add(visitor)
+                inside.add(waiter)
             elif wake:
-                self._waiting.setdefault(key, OrderedDict())[visitor] = wake
-            return visitor in inside
+                self._waiting.setdefault(key, OrderedDict())[waiter] = wake
+            return waiter in inside
 
-    def leave(self, visitor: object, key: Hashable = None) -> None:
+    def leave(self, waiter: object, key: Hashable = None) -> None:
         with self._mutex:
             inside = self._inside.get(key)
             if inside is None:
                 return
-            inside.discard(visitor)
+            inside.discard(waiter)
             if waiting := self._waiting.get(key):
-                waiting.pop(visitor, None)
+                waiting.pop(waiter, None)
             while waiting and len(inside) < self._capacity:
                 first = next(iter(waiting))
                 waiting[first]()

@@ -1,4 +1,4 @@
-"""Knows which `with` blocks are running, even if a signal handler has cut one short.
+"""One use of a lock object, and whether it is still running, even if a signal handler has cut its block short.
 
 A handler can raise between the end of a block and the first line of `__exit__`. No `try` covers that point, and the
 lock would be renewed for ever. But a `with` statement keeps its `__exit__` object for exactly as long as it runs.
@@ -13,16 +13,21 @@ from threading import get_ident
 from typing import Any, Generic, TypeVar, cast
 from weakref import ref
 
+from .options import OnLost
+
 F = TypeVar("F", bound=Callable[..., object])
 T = TypeVar("T")
 
 
 class Use:
-    """One use of a lock object: from `acquire` to `release`, or one block."""
+    """From `acquire` to `release`, or one block. `caller` identifies the thread or task, and `tell` gets a loss."""
 
-    def __init__(self, is_block: bool = False, exit: ref[Any] | None = None) -> None:
-        self.is_block, self._exit = is_block, exit
-        self.was_aborted = False
+    is_gathering = False  # a group has not got all its members yet
+    was_told = False
+    was_aborted = False
+
+    def __init__(self, caller: int, tell: OnLost, is_block: bool = False, exit: ref[Any] | None = None) -> None:
+        self.caller, self.tell, self.is_block, self._exit = caller, tell, is_block, exit
 
     def is_running(self) -> bool:
         return not self.was_aborted and (self._exit is None or self._exit() is not None)
@@ -44,10 +49,11 @@ def watched(exit_method: F) -> F:
     return cast(F, _WatchedExit(exit_method))
 
 
-def entering(instance: object) -> Use:
+def entering(instance: object, tell: OnLost) -> Use:
     """For `__enter__`. Without a `with` statement, as from `ExitStack`, there is nothing to watch."""
     thread, exit = instance.__dict__.pop("_next_exit", (None, None))
-    return Use(is_block=True, exit=exit if thread == get_ident() and exit() else None)
+    caller = get_ident()
+    return Use(caller, tell, is_block=True, exit=exit if thread == caller and exit() else None)
 
 
 class Enclosing(Generic[T]):

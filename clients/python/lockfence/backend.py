@@ -1,0 +1,25 @@
+"""What the locks of one `Lockfence` share."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from .store import ServerStore, Store, store_of
+from .transport.aio import AsyncDrivers
+from .transport.blocking import BlockingDrivers
+from .transport.servers import Servers
+
+
+class Backend:
+    """One client, or several of independent servers."""
+
+    def __init__(self, clients: Any, is_async: bool) -> None:
+        clients = list(clients) if isinstance(clients, Sequence) else [clients]
+        self.drivers = (AsyncDrivers if is_async else BlockingDrivers)(Servers(clients, is_async))
+        self.client = clients[0] if len(clients) == 1 else None
+        self.store: Store | None = ServerStore(self.drivers) if len(clients) == 1 else None
+
+    def store_of(self, redis: object) -> Store:
+        """For a fence."""
+        return self.store if self.store and redis is self.client else store_of(redis)

@@ -1,0 +1,35 @@
+"""The name of a lock, which redis-py also takes as bytes or as a number."""
+
+from __future__ import annotations
+
+import logging
+import re
+
+ODD = re.compile(r"^\s|\s$|[\x00-\x1f\x7f-\x9f]")
+MOST_WARNINGS = 100
+
+log = logging.getLogger("lockfence")
+_warned: set[str] = set()
+
+
+def as_text(name: object) -> str:
+    if isinstance(name, bytes | bytearray | memoryview):
+        return bytes(name).decode(errors="backslashreplace")
+    return str.__str__(name) if isinstance(name, str) else str(name)  # of an enum, redis-py sends the value
+
+
+def about(name: object) -> str:
+    """A lock for messages, with control characters escaped."""
+    text = as_text(name)
+    return f'lock "{text if text.isprintable() else repr(text)[1:-1]}"'
+
+
+def warn_if_odd(name: object) -> None:
+    """A name that was read from a file or a variable may have a line's end, and is then another lock."""
+    text = name if type(name) is str else as_text(name)
+    if text.isprintable() and text == text.strip():
+        return
+    if ODD.search(text) and text not in _warned and len(_warned) < MOST_WARNINGS:
+        _warned.add(text)
+        why = "has white space at an end or a control character in its name, and is another lock than without"
+        log.warning("lockfence: %s %s", about(text), why)

@@ -1,0 +1,98 @@
+"""An owner's place in the queue of one server. It ends a few seconds after its last request."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from .deadline import Deadline
+from .messages import Cause, Port, Request, Steps, ask, fields, gather
+from .terms import Terms, granted_token
+
+# In seconds.
+PROBE_INTERVAL = 1.0
+PROBE_TIMEOUT = 2.0
+DENIAL_TIMEOUT = 0.3
+STRAY_AFTER = 0.5
+
+
+class Place:
+    def __init__(self, terms: Terms, owner: bytes, server: int, deadline: Deadline) -> None:
+        self.server = server
+        self.stray_owner: bytes | None = None  # has the lease at this server alone
+        self.may_exist = False  # or have become a lease
+        self.was_renewed = False  # by a probe during the last `wait`
+        self._terms, self._owner, self._deadline = terms, owner, deadline
+        self._witnesses = list(terms.servers) if terms.is_quorum else []
+        self._suspect: tuple[bytes, float] | None = None  # an owner that the others deny, and since when
+
+    def wait(self, port: Port) -> Steps[Request]:
+        """Waits on a connection of its own. Returns the request whose reply ends the wait."""
+        self.was_renewed = False
+        wait = port.send(self.server, self._terms.wait(self._owner, self._deadline.left(port.now()), keeps_place=True))
+        try:
+            return (yield from self._watch(port, wait))
+        finally:
+            port.abandon(wait)
+            self._note(wait)
+
+    def probe(self, port: Port, wait: Request | None = None) -> Steps[Request]:
+        """Renews the place, and takes the lock if its turn has come. A waiter without a connection sends only this."""
+        terms, sent = self._terms, port.now()
+        states = [port.send(server, terms.info()) for server in self._witnesses]
+        timeout = min(self._deadline.timeout(sent, terms), PROBE_TIMEOUT)
+        (probe,) = yield from ask(port, [self.server], terms.probe(self._owner, timeout))
+        self._note(probe)
+        holder = None if granted_token(probe) else fields(probe.reply).get(b"owner")
+        until = port.now() + DENIAL_TIMEOUT
+        while holder and any(state.is_open for state in states) and (not wait or wait.is_open) and port.now() < until:
+            yield until
+        for state in states:
+            port.abandon(state)
+        self._judge(holder, states, sent)
+        return probe
+
+    def _watch(self, port: Port, wait: Request) -> Steps[Request]:
+        deadline, probed = self._deadline, port.now()
+        while wait.is_open and not (port.second_votes() or deadline.is_called_off):
+            until = probed + deadline.within(probed, PROBE_INTERVAL)
+            while wait.is_open and port.now() < until:
+                yield until
+            if not wait.is_open:
+                break
+            probed, was_queued = port.now(), wait.is_sent
+            if not deadline.has_time(probed):
+                yield from gather(port, [wait], deadline.timeout(probed, self._terms))  # the server ends the wait now
+                break
+            probe = yield from self.probe(port, wait)
+            if granted_token(probe):
+                return probe
+            if wait.is_open and (self.stray_owner or not _may_still_wait(probe, wait, was_queued)):
+                return probe
+            self.was_renewed = True
+        return wait
+
+    def _note(self, request: Request) -> None:
+        self.may_exist = self.may_exist or not request.cause or request.is_in_doubt
+
+    def _judge(self, holder: bytes | None, states: list[Request], sent: float) -> None:
+        self._witnesses = [state.server for state in states if state.cause is not Cause.FINAL]
+        answers = {state.server: fields(state.reply) for state in states if not state.cause}
+        is_alone = answers.pop(self.server, {}).get(b"holders") == 1
+        if not holder or sum(_denies(answer, holder, is_alone) for answer in answers.values()) < self._terms.majority:
+            self._suspect = None
+        elif not self._suspect or self._suspect[0] != holder:
+            self._suspect = (holder, sent)
+        elif sent >= self._suspect[1] + STRAY_AFTER:
+            self.stray_owner = holder
+
+
+def _may_still_wait(probe: Request, wait: Request, was_queued: bool) -> bool:
+    """A server that lacks replicas or memory refuses requests for a while, but keeps its queue."""
+    if probe.address != wait.address:
+        return False
+    return not was_queued or probe.cause is Cause.REFUSED or fields(probe.reply).get(b"waiters", 0) > 0
+
+
+def _denies(state: dict[bytes, Any], owner: bytes, is_alone: bool) -> bool:
+    """Of several holders, each server may name another. `is_alone`: the queue server has just that one."""
+    return state.get(b"state") != b"held" or (state[b"owner"] != owner and (is_alone or state[b"holders"] == 1))

@@ -1,0 +1,76 @@
+"""One voter, and its address: a fixed one, the primary that sentinels name, or a node of a cluster.
+
+An old primary may hang, or answer as if nothing had happened. So a server that can move is looked up twice a second
+while it is in use. All threads share it; each of its updates is one assignment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ..protocol.messages import Cause, Command, Failure, Port, Request, Steps, Words, gather
+from .clients import CONNECT_TIMEOUT, Adapter, Address
+
+FRESH_FOR = 0.5
+REFRESH_TIMEOUT = 0.4
+EPOCH_MEMORY = 10.0
+"""For how many seconds older news is ignored. Not for ever: servers that are set up anew count from 0."""
+
+
+class Endpoint(NamedTuple):
+    client: Adapter
+    address: Address | None = None  # None: the client's own
+
+
+Send = Callable[[Endpoint, Command], Request]
+
+
+class Server:
+    """At the address of the user's client."""
+
+    def __init__(self, client: Adapter) -> None:
+        self.client = client
+        self._own = Endpoint(client)
+
+    def endpoint(self, key: bytes) -> Endpoint | Failure:
+        return self._own
+
+
+class MovingServer(Server):
+    def __init__(self, client: Adapter) -> None:
+        super().__init__(client)
+        self.fresh_until: float | None = None
+
+    def discover(self, port: Port, send: Send) -> Steps[None]:
+        """If nothing answers, the last known addresses stay."""
+        raise NotImplementedError
+
+
+def question(words: Words, then: Words | None = None) -> Command:
+    return Command(b"", words, CONNECT_TIMEOUT, then=then)
+
+
+def gather_views(port: Port, requests: list[Request], is_known: bool) -> Steps[None]:
+    """Waits for a majority: the nearest may be cut off from the others, and know nothing of a failover.
+
+    Requests for locks wait meanwhile. With a known address, they do not wait again for servers that hang.
+    """
+    started = port.now()
+    while late := [request for request in requests if request.is_open]:
+        answers = sum(not request.is_open and not request.cause for request in requests)
+        if answers > len(requests) // 2:
+            break
+        until = started + CONNECT_TIMEOUT
+        if is_known or answers:
+            until = min(until, max(request.silent_since for request in late) + REFRESH_TIMEOUT)
+        if port.now() >= until:
+            break
+        yield until
+    yield from gather(port, requests, timeout=0)
+
+
+def explained(failure: Failure, requests: list[Request]) -> Failure:
+    reasons = dict.fromkeys(request.reply.text for request in requests if request.cause)
+    is_final = all(request.cause is Cause.FINAL for request in requests)
+    return Failure(Cause.FINAL if is_final else failure.cause, "; ".join([failure.text, *reasons]))
