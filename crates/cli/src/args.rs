@@ -10,7 +10,6 @@ use lockfence_client::Wait;
 
 use crate::durations;
 use crate::failure::{CONFLICT, EXIT_CODES};
-use crate::locks::LISTED;
 
 /// Run commands under a distributed lock, and look at locks
 #[derive(Debug, Parser)]
@@ -136,9 +135,9 @@ pub(crate) struct Info {
     /// The lock's name
     pub(crate) lock: OsString,
 
-    /// How many holders and waiters to list; 0 lists all
-    #[arg(long, value_name = "N", default_value_t = LISTED)]
-    pub(crate) count: u64,
+    /// How many holders and waiters to list; 0 lists all. By default 100, or as many as fit into the terminal
+    #[arg(long, value_name = "N")]
+    pub(crate) count: Option<u64>,
 
     /// Print JSON
     #[arg(long)]
@@ -175,16 +174,19 @@ pub(crate) struct Watch {
 
 #[derive(Args, Debug)]
 pub(crate) struct Log {
-    /// How many entries to show, the newest first; 0 shows all
-    #[arg(long, short, short_alias = 'n', value_name = "N", default_value_t = 20)]
-    pub(crate) count: u16,
+    /// Only locks whose name matches: * is any text, ? any character
+    pub(crate) pattern: Option<OsString>,
+
+    /// How many entries to show, the newest first; 0 shows all. By default 20, or as many as fit into the terminal
+    #[arg(long, short, short_alias = 'n', value_name = "N")]
+    pub(crate) count: Option<u16>,
 
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
 
     /// Empty the log instead
-    #[arg(long, conflicts_with_all = ["count", "json"])]
+    #[arg(long, conflicts_with_all = ["pattern", "count", "json"])]
     pub(crate) reset: bool,
 }
 

@@ -1,33 +1,48 @@
 //! `lockfence log`
 
 use std::cmp::Reverse;
+use std::os::unix::ffi::OsStrExt as _;
 
 use lockfence_client::admin::{Admin, LogEntry};
 use serde_json::{Value, json};
 
 use crate::args::Log;
 use crate::failure::{Failure, need_majority};
+use crate::table::Narrow::{Goes, IsCut, Stays};
+use crate::table::Table;
+use crate::terminal::{Terminal, Tone};
 use crate::text::{self, or_dash};
-use crate::{durations, json};
+use crate::{durations, json, pattern};
+
+const DEFAULT_COUNT: u16 = 20;
+const ALL: u16 = u16::MAX;
 
 pub(crate) async fn run(admin: &Admin, args: &Log) -> Result<u8, Failure> {
     if args.reset {
         need_majority(&admin.reset_log().await)?;
         return Ok(0);
     }
-    let count = usize::from(if args.count == 0 { u16::MAX } else { args.count });
-    let answers = admin.log(count).await;
+    let count = match args.count.unwrap_or(DEFAULT_COUNT) {
+        0 => ALL,
+        count => count,
+    };
+    let answers = admin.log(if args.pattern.is_some() { ALL } else { count }.into()).await;
     let mut entries: Vec<(&str, &LogEntry)> = Vec::new();
     for at in &answers {
         entries.extend(at.answer.iter().flatten().map(|entry| (at.node.as_str(), entry)));
     }
+    if let Some(pattern) = &args.pattern {
+        entries.retain(|(_, entry)| pattern::matches(pattern.as_bytes(), &entry.lock));
+    }
     entries.sort_by_key(|(_, entry)| Reverse(entry.last));
-    entries.truncate(count);
+    entries.truncate(count.into());
     if args.json {
         let entries = json::each(&entries, |(node, entry)| as_json(node, entry));
         json::print(&json!({ "entries": entries, "nodes": json::each(&answers, json::node) }))?;
     } else if answers.iter().any(|at| at.answer.is_ok()) {
-        text::print(&as_table(&entries, answers.len() > 1))?;
+        let terminal =
+            Terminal::of_output().map(|room| if args.count.is_some() { room.scrolling() } else { room });
+        text::print(&as_table(&entries, answers.len() > 1, terminal))?;
     }
     need_majority(&answers)?;
     Ok(0)
@@ -49,10 +64,26 @@ fn as_json(node: &str, entry: &LogEntry) -> Value {
     })
 }
 
-fn as_table(entries: &[(&str, &LogEntry)], is_quorum: bool) -> String {
-    let rows = entries.iter().map(|(node, entry)| {
-        let mut row = vec![
-            humantime::format_rfc3339_seconds(entry.last).to_string(),
+fn as_table(entries: &[(&str, &LogEntry)], is_quorum: bool, terminal: Option<Terminal>) -> String {
+    let columns = [
+        (if terminal.is_some() { "AGO" } else { "TIME" }, Stays),
+        ("EVENT", Stays),
+        ("COUNT", Goes(6)),
+        ("DB", Goes(1)),
+        ("LOCK", IsCut),
+        ("TOKEN", Goes(3)),
+        ("HOLDER", IsCut),
+        ("CLIENT", Goes(4)),
+        ("USER", Goes(2)),
+    ];
+    let mut table = Table::new(columns.into_iter().chain(is_quorum.then_some(("SERVER", Goes(5)))));
+    for (node, entry) in entries {
+        let time = match terminal {
+            Some(_) => durations::shown(entry.last.elapsed().unwrap_or_default()),
+            None => humantime::format_rfc3339_seconds(entry.last).to_string(),
+        };
+        let cells = [
+            time,
             entry.event.clone(),
             entry.count.to_string(),
             entry.db.to_string(),
@@ -61,10 +92,9 @@ fn as_table(entries: &[(&str, &LogEntry)], is_quorum: bool) -> String {
             or_dash(entry.holder.clone()),
             or_dash(entry.client.clone()),
             or_dash(entry.user.clone()),
+            (*node).to_owned(),
         ];
-        row.extend(is_quorum.then(|| (*node).to_owned()));
-        row
-    });
-    let headings = ["TIME", "EVENT", "COUNT", "DB", "LOCK", "TOKEN", "HOLDER", "CLIENT", "USER"];
-    text::table(headings.into_iter().chain(is_quorum.then_some("SERVER")), rows)
+        table.add_row(if entry.event == "fenced" { Tone::Alarm } else { Tone::Plain }, cells);
+    }
+    table.render(terminal)
 }

@@ -14,10 +14,13 @@ mod json;
 mod locks;
 mod log;
 mod manual;
+mod pattern;
 mod run;
 mod servers;
 mod show;
 mod signals;
+mod table;
+mod terminal;
 mod text;
 mod usage;
 

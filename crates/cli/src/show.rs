@@ -1,7 +1,6 @@
 //! `lockfence ls`, `watch` and `info`
 
 use std::cmp::Reverse;
-use std::io::{self, IsTerminal as _};
 use std::os::unix::ffi::OsStrExt as _;
 
 use lockfence_client::admin::{Admin, AtNode, LockState};
@@ -11,10 +10,15 @@ use crate::durations::shown;
 use crate::failure::{Failure, NOT_HELD, need_majority};
 use crate::json;
 use crate::locks::{self, LISTED, Lock, State};
-use crate::text::{self, or_dash, print, table};
+use crate::table::Narrow::{Goes, IsCut, Stays};
+use crate::table::Table;
+use crate::terminal::{Terminal, Tone};
+use crate::text::{self, or_dash, print};
 
 /// Moves to the top left corner and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
+/// Room for the message about a server that does not answer.
+const LINES_OF_ERROR: usize = 3;
 
 pub(crate) async fn ls(admin: &Admin, args: &List) -> Result<u8, Failure> {
     let answers = admin.list(args.pattern.as_bytes(), LISTED).await;
@@ -22,7 +26,7 @@ pub(crate) async fn ls(admin: &Admin, args: &List) -> Result<u8, Failure> {
     if args.json {
         json::print(&json::list(json::each(&locks, json::details), &answers))?;
     } else {
-        print(&as_table(&locks, &answers))?;
+        print(&as_table(&locks, &answers, room(&answers)))?;
     }
     need_majority(&answers)?;
     Ok(0)
@@ -36,10 +40,10 @@ pub(crate) async fn watch(admin: &Admin, args: &Watch) -> Result<u8, Failure> {
         locks.sort_by_cached_key(|lock| Reverse(lock.contention()));
         if args.list.json {
             print(&format!("{}\n", json::list(json::each(&locks, json::summary), &answers)))?;
-        } else if io::stdout().is_terminal() {
-            print(&screen(&locks, &answers))?;
         } else {
-            print(&as_table(&locks, &answers))?;
+            let terminal = room(&answers);
+            let clear = if terminal.is_some() { CLEAR } else { "" };
+            print(&format!("{clear}{}", as_table(&locks, &answers, terminal)))?;
         }
         // Servers may come back.
         let code = need_majority(&answers).map_or_else(Failure::report, |()| 0);
@@ -52,12 +56,15 @@ pub(crate) async fn watch(admin: &Admin, args: &Watch) -> Result<u8, Failure> {
 }
 
 pub(crate) async fn info(admin: &Admin, args: &Info) -> Result<u8, Failure> {
-    let answers = admin.look(args.lock.as_bytes(), args.count).await;
+    let answers = admin.look(args.lock.as_bytes(), args.count.unwrap_or(LISTED)).await;
     let lock = locks::one(args.lock.as_bytes(), &answers);
     if args.json {
         json::print(&json::info(&lock, &answers))?;
     } else {
-        print(&(as_table([&lock], &answers) + &holders_and_waiters(&lock)))?;
+        let terminal = room(&answers).map(|room| if args.count.is_some() { room.scrolling() } else { room });
+        let summary = as_table([&lock], &answers, terminal);
+        let terminal = terminal.map(|room| room.without_lines(summary.lines().count()));
+        print(&(summary + &holders_and_waiters(&lock, terminal)))?;
     }
     need_majority(&answers)?;
     Ok(if lock.state == State::Free { NOT_HELD } else { 0 })
@@ -67,47 +74,63 @@ fn chosen<'a>(answers: &'a [AtNode<Vec<LockState>>], args: &List) -> Vec<Lock<'a
     locks::all(answers).into_iter().filter(|lock| args.all || lock.is_in_use()).collect()
 }
 
-/// As many locks as fit into the terminal. More would push the most contended ones out at the top.
-fn screen<T>(locks: &[Lock], answers: &[AtNode<T>]) -> String {
-    /// The heading, the number of other locks, and the cursor.
-    const OTHER_LINES: usize = 3;
-    let height = terminal_size::terminal_size().map_or(usize::MAX, |(_, height)| height.0.into());
+/// The terminal, less the lines for messages about servers.
+fn room<T>(answers: &[AtNode<T>]) -> Option<Terminal> {
     let errors = answers.iter().filter(|server| server.answer.is_err()).count();
-    let room = height.saturating_sub(OTHER_LINES + errors);
-    let table = as_table(locks.iter().take(room), answers);
-    match locks.len().saturating_sub(room) {
-        0 => format!("{CLEAR}{table}"),
-        others => format!("{CLEAR}{table}and {others} more\n"),
-    }
+    Some(Terminal::of_output()?.without_lines(errors * LINES_OF_ERROR))
 }
 
-fn holders_and_waiters(lock: &Lock) -> String {
+fn holders_and_waiters(lock: &Lock, terminal: Option<Terminal>) -> String {
     let mut tables = String::new();
     if !lock.leases.is_empty() {
-        let rows = lock.leases.iter().map(|lease| {
-            vec![text::holder(lease.owner), lease.token.to_string(), shown(lease.held), shown(lease.left)]
-        });
-        tables += &format!("\n{}", table(["HOLDER", "TOKEN", "HELD", "LEFT"], rows));
+        let mut table = Table::new([("HOLDER", IsCut), ("TOKEN", Stays), ("HELD", Goes(1)), ("LEFT", Stays)]);
+        for lease in &lock.leases {
+            let cells =
+                [text::holder(lease.owner), lease.token.to_string(), shown(lease.held), shown(lease.left)];
+            table.add_row(Tone::Plain, cells);
+        }
+        let for_waiters = |room: Terminal| if lock.waiters > 0 { room.height / 2 } else { 0 };
+        tables +=
+            &format!("\n{}", table.render(terminal.map(|room| room.without_lines(1 + for_waiters(room)))));
     }
     if lock.waiters > 0 {
-        let waiters = lock.waiter_list.iter();
-        let rows = waiters.map(|one| vec![text::holder(&one.owner), one.mode.clone(), shown(one.waited)]);
-        tables += &format!("\n{}", table(["WAITER", "MODE", "WAITED"], rows));
+        let mut table = Table::new([("WAITER", IsCut), ("MODE", Goes(1)), ("WAITED", Stays)]);
+        for waiter in &lock.waiter_list {
+            table.add_row(
+                Tone::Plain,
+                [text::holder(&waiter.owner), waiter.mode.clone(), shown(waiter.waited)],
+            );
+        }
+        let used = tables.lines().count() + 1;
+        tables += &format!("\n{}", table.render(terminal.map(|room| room.without_lines(used))));
     }
     tables
 }
 
 /// Empty if no server has answered: a heading alone would say that there are no locks.
-fn as_table<'a, T>(locks: impl IntoIterator<Item = &'a Lock<'a>>, answers: &[AtNode<T>]) -> String {
+fn as_table<'a, T>(
+    locks: impl IntoIterator<Item = &'a Lock<'a>>,
+    answers: &[AtNode<T>],
+    terminal: Option<Terminal>,
+) -> String {
     if locks::answered(answers).next().is_none() {
         return String::new();
     }
-    // Only on a quorum it matters how many servers have the lock.
     let servers = answers.len();
-    let columns = if servers > 1 { 8 } else { 7 };
-    let rows = locks.into_iter().map(|lock| {
+    let columns = [
+        ("LOCK", IsCut),
+        ("STATE", Goes(3)),
+        ("MODE", Goes(1)),
+        ("HOLDER", IsCut),
+        ("HELD", Stays),
+        ("LEFT", Stays),
+        ("WAITERS", Stays),
+    ];
+    // Only on a quorum it matters how many servers have the lock.
+    let mut table = Table::new(columns.into_iter().chain((servers > 1).then_some(("SERVERS", Goes(2)))));
+    for lock in locks {
         let lease = lock.leases.first();
-        let row = [
+        let cells = [
             text::lossy(lock.name),
             lock.state.name().to_owned(),
             or_dash(lock.mode.map(text::mode)),
@@ -117,8 +140,15 @@ fn as_table<'a, T>(locks: impl IntoIterator<Item = &'a Lock<'a>>, answers: &[AtN
             lock.waiters.to_string(),
             or_dash(lease.map(|lease| format!("{}/{servers}", lease.servers))),
         ];
-        row.into_iter().take(columns).collect()
-    });
-    let headings = ["LOCK", "STATE", "MODE", "HOLDER", "HELD", "LEFT", "WAITERS", "SERVERS"];
-    table(headings.into_iter().take(columns), rows)
+        table.add_row(tone(lock), cells);
+    }
+    table.render(terminal)
+}
+
+const fn tone(lock: &Lock) -> Tone {
+    match lock.state {
+        State::Partly | State::Unknown => Tone::Alarm,
+        State::Held | State::Free if lock.waiters > 0 => Tone::Warning,
+        State::Held | State::Free => Tone::Plain,
+    }
 }

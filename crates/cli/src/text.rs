@@ -2,7 +2,6 @@
 
 use std::io::{self, Write as _};
 
-use comfy_table::{Table, presets};
 use lockfence_client::Owner;
 use lockfence_client::admin::Mode;
 
@@ -48,20 +47,4 @@ pub(crate) fn mode(mode: Mode) -> String {
 
 pub(crate) fn or_dash(cell: Option<String>) -> String {
     cell.unwrap_or_else(|| "-".to_owned())
-}
-
-/// Columns that people can read and awk can cut.
-pub(crate) fn table<'a>(
-    headings: impl IntoIterator<Item = &'a str>,
-    rows: impl IntoIterator<Item = Vec<String>>,
-) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(headings);
-    for row in rows {
-        table.add_row(row.iter().map(one_line));
-    }
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
-    }
-    table.lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }

@@ -8,6 +8,8 @@ use lockfence_client::admin::{AtNode, Inspected, NoAnswer, Report};
 
 use crate::{durations, failure};
 
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 /// How far clocks may be apart: those of a quorum and its clients, and those of a primary and its replicas.
 const QUORUM_CLOCKS_MS: i64 = 10_000;
 const REPLICA_CLOCKS_MS: i64 = 20_000;
@@ -111,18 +113,13 @@ fn module(server: &Server, _: &Setup) -> Result<(), Problem> {
 }
 
 fn version(server: &Server, _: &Setup) -> Result<(), Problem> {
-    const OWN: &str = env!("CARGO_PKG_VERSION");
     const REMEDY: &str = "install the same version everywhere, on replicas first";
     if !server.report.has_module {
         return Ok(());
     }
     match server.info("lockfence_version")? {
-        // Earlier releases carry the same number.
-        OWN if server.info("lockfence_unapplied_changes").is_err() => {
-            finding("the module is of an earlier release than this program", REMEDY)
-        }
-        OWN => Ok(()),
-        other => finding(format!("the module has version {other}, and this program {OWN}"), REMEDY),
+        VERSION => Ok(()),
+        other => finding(format!("the module has version {other}, and this program {VERSION}"), REMEDY),
     }
 }
 

@@ -35,7 +35,8 @@ fn finds(mut lockfence: Command, expected: &[(&str, u16)]) -> Value {
 
 #[test]
 fn a_single_server_needs_no_fsync() {
-    assert_eq!(end(lockfence([&server()]).arg("doctor")).code(0).out, "1 server, no findings\n");
+    let expected = format!("program {0}, module {0}\n1 server, no findings\n", env!("CARGO_PKG_VERSION"));
+    assert_eq!(end(lockfence([&server()]).arg("doctor")).code(0).out, expected);
 }
 
 #[test]

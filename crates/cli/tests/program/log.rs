@@ -1,5 +1,7 @@
 //! `lockfence log`
 
+use std::collections::BTreeSet;
+
 use lockfence_testkit::{Server, cmd};
 
 use crate::common::*;
@@ -34,6 +36,46 @@ fn the_log_names_the_worker_that_was_fenced() {
     assert_eq!(log("log --count 0").out.lines().count(), 1);
     cmd!(server.connect(), "ACL", "SETUSER", "default", "-lock.log").ok();
     end(lockfence([&server]).arg("log")).code(125).says("ACL SETUSER");
+}
+
+#[test]
+fn a_pattern_chooses_the_same_locks_as_for_ls() {
+    let server = server();
+    for lock in ["lock:{a}", "lock:{b}", "lock:{ab}/x", "a*b", "a]", "ab", "aab", "é"] {
+        fence(&server, lock, "ann");
+    }
+    let names = |command: &[&str], list: &str, field: &str, pattern: &str| -> BTreeSet<String> {
+        let found = end(lockfence([&server]).args(command).arg(pattern)).code(0).json();
+        found[list].as_array().unwrap().iter().map(|item| item[field].to_string()).collect()
+    };
+    let mut chosen = 0;
+    for pattern in [
+        "*",
+        "lock:{a}",
+        "lock:{?}",
+        "*{a*",
+        "*/x",
+        "a*b",
+        r"a\*b",
+        "*[^}]",
+        "lock:{[b-a]}",
+        r"a[\]x]",
+        "a[b",
+        "**a*b",
+        "??",
+        "x",
+    ] {
+        let listed = names(&["ls", "--all", "--json"], "locks", "name", pattern);
+        assert_eq!(names(&["log", "--json", "-n0"], "entries", "lock", pattern), listed, "{pattern}");
+        chosen += listed.len();
+    }
+    assert!(chosen > 25, "{chosen}");
+    assert_eq!(
+        names(&["log", "--json", "-n1"], "entries", "lock", "lock:{a}").len(),
+        1,
+        "the oldest entries"
+    );
+    end(lockfence([&server]).args(["log", "--reset", "lock:*"])).code(125);
 }
 
 #[test]

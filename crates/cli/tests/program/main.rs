@@ -18,6 +18,7 @@ mod lost;
 mod released;
 mod run;
 mod show;
+mod tables;
 mod terminal;
 mod tls;
 mod topology;

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::process::Child;
 use std::sync::{Arc, Mutex};
 
-use lockfence_testkit::{Server, cmd, send, wait_until};
+use lockfence_testkit::{Server, send, wait_until};
 use nix::pty::openpty;
 
 use crate::common::*;
@@ -153,13 +153,4 @@ fn break_asks_first() {
     shell.keys(&command, "build7 holds \"lock\". Break the lock? [y/N] ");
     shell.keys("y\n", "was taken from build7");
     assert!(is_free(&server));
-}
-
-#[test]
-fn watch_fits_into_the_terminal() {
-    let server = server();
-    for lock in 0..20 {
-        cmd!(server.connect(), "LOCK.ACQUIRE", lock, "build7/secret", 600_000).no_err();
-    }
-    Shell::open(&server).keys(&format!("stty rows 10 cols 80; {PROGRAM} watch -c 1\n"), "and 13 more");
 }

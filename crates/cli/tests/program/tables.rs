@@ -1,0 +1,84 @@
+//! Tables on a terminal.
+
+use std::fs::File;
+use std::io::Read as _;
+
+use lockfence_testkit::{Server, cmd};
+use nix::pty::{Winsize, openpty};
+use unicode_width::UnicodeWidthStr as _;
+
+use crate::common::*;
+
+const POD: &str = "billing-7d9f8b6c5-x2k4q:17";
+const CLEAR: &str = "\x1b[H\x1b[2J";
+
+/// 30 locks with a pod as their holder. The last one has 30 waiters, and has rejected a write.
+fn busy_server() -> Server {
+    let server = server();
+    let mut conn = server.connect();
+    for number in 1000..1030 {
+        cmd!(conn, "LOCK.ACQUIRE", format!("lock:{{invoice:{number}}}"), format!("{POD}/1"), 600_000).token();
+    }
+    for number in 0..30 {
+        cmd!(conn, "LOCK.ACQUIRE", "lock:{invoice:1029}", format!("{POD}/w{number}"), 1000, "KEEP", 60_000)
+            .nil();
+        cmd!(conn, "FENCE.CHECK", "lock:{invoice:1029}", number + 1).assert_err_prefix("FENCED");
+    }
+    server
+}
+
+/// What the program prints on a terminal of this size.
+fn shown(server: &Server, args: &str, (columns, rows): (u16, u16), no_color: &str) -> String {
+    let pty = openpty(&Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }, None).unwrap();
+    let mut program = lockfence([server]);
+    program
+        .args(args.split(' '))
+        .env("TERM", "xterm")
+        .env("NO_COLOR", no_color)
+        .stdout(File::from(pty.slave));
+    let mut child = program.spawn().unwrap();
+    drop(program);
+    let mut printed = Vec::new();
+    // The end of a terminal's output is an error.
+    let _ = File::from(pty.master).read_to_end(&mut printed);
+    child.wait().unwrap();
+    String::from_utf8(printed).unwrap().replace(CLEAR, "")
+}
+
+#[test]
+fn tables_fit_the_terminal() {
+    let server = busy_server();
+    cmd!(server.connect(), "LOCK.ACQUIRE", "a:请求".repeat(40), format!("{}/1", "宽".repeat(50)), 600_000)
+        .token();
+    for args in ["ls", "log", "watch -c 1", "info lock:{invoice:1029}"] {
+        for (columns, rows) in [(80, 24), (40, 16), (12, 16), (200, 20)] {
+            let text = shown(&server, args, (columns, rows), "1");
+            assert!((3..rows.into()).contains(&text.lines().count()), "{args}\n{text}");
+            assert!(text.lines().all(|line| line.width() <= columns.into()), "{args}\n{text}");
+        }
+    }
+}
+
+#[test]
+fn a_small_terminal_shows_what_matters_and_says_what_is_missing() {
+    let server = busy_server();
+    let text = shown(&server, "watch -c 1", (80, 10), "1");
+    let lines: Vec<&str> = text.lines().collect();
+    assert!(lines[1].starts_with("lock:{invoice:1029}") && lines[1].contains(POD), "{text}");
+    assert_eq!(lines[8], "(and 23 more; without MODE; a pipe gets all)");
+    let narrow = shown(&server, "ls", (50, 10), "1");
+    assert!(narrow.contains('…') && narrow.contains("1000}"), "{narrow}");
+    assert_eq!(shown(&server, "log -n 30", (200, 10), "1").lines().count(), 31);
+    assert_eq!(end(lockfence([&server]).arg("ls")).code(0).out.lines().count(), 31);
+}
+
+#[test]
+fn colour_marks_what_needs_attention() {
+    let server = busy_server();
+    let text = shown(&server, "ls", (120, 40), "");
+    let yellow: Vec<&str> = text.lines().filter(|line| line.starts_with("\x1b[33m")).collect();
+    assert!(yellow.len() == 1 && yellow[0].contains("1029"), "{text}");
+    assert!(shown(&server, "log", (120, 40), "").contains("\x1b[31m"));
+    assert!(!shown(&server, "ls", (120, 40), "1").contains('\x1b'));
+    assert!(!end(lockfence([&server]).arg("log")).out.contains('\x1b'));
+}
