@@ -1,6 +1,6 @@
 //! What released versions stored still opens, and what they offered still works.
 //!
-//! Each release has a folder here, named after its commit. Never change one to make a test pass.
+//! Each release has a folder here, named after its commit or its tag. Never change one to make a test pass.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod offered;
@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const RELEASES: [&str; 2] = ["7f1f49c", "2c75dc3"];
+const RELEASES: [&str; 3] = ["7f1f49c", "2c75dc3", "47dda2c"];
 /// A lease that does not end while a test runs.
 const LONG_MS: u64 = 600_000;
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -1,4 +1,4 @@
-//! The rolling upgrade of docs/operations.md from the latest release, while clients hold locks, wait and write.
+//! The rolling upgrade of docs/upgrading.md from the latest release, while clients hold locks, wait and write.
 
 use std::fs;
 use std::path::Path;
