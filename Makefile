@@ -20,6 +20,11 @@ run: ## Build, start a server with the module, show what it does, leave it runni
 	cargo build --release
 	scripts/run
 
+.PHONY: run-arm64
+run-arm64: ## The same on an emulated arm64, built with the oldest supported Rust
+	scripts/setup arm64
+	scripts/arm64
+
 .PHONY: build
 build: ## Build the module, target/release/liblockfence.so, and the program, target/release/lockfence
 	scripts/setup build
@@ -44,6 +49,12 @@ test: ## Test the core, the module on the system's server, the clients and the d
 test-long: ## Test on all servers, with faults, upgrades, real hosts and the packages
 	scripts/setup test
 	scripts/test --long
+
+.PHONY: test-network
+test-network: ## Test with partitions between hosts in network namespaces (needs root; part of test-long)
+	scripts/setup network
+	cargo build --workspace
+	tests/network/run-tests
 
 .PHONY: test-all
 test-all: test test-long ## Both
