@@ -23,6 +23,13 @@ fn setting(conn: &mut Conn, name: &str) -> u64 {
 }
 
 server_tests! {
+    fn the_log_says_if_a_setting_overrides_an_argument(kind: ServerKind) {
+        let builder = Server::builder(kind).module_args(["max-ttl-ms", "5000", "min-ttl-ms", "10"]);
+        let log = builder.arg("lockfence.max-ttl-ms", 7000).arg("lockfence.idle-ttl-ms", 9).start().log();
+        assert!(log.contains("lockfence.max-ttl-ms 7000 overrides the argument max-ttl-ms 5000"), "{log}");
+        assert_eq!(log.matches("overrides").count(), 1, "{log}");
+    }
+
     fn settings_have_a_default_and_a_range(kind: ServerKind) {
         let server = Server::builder(kind).without_module().start();
         let mut conn = server.connect();
@@ -136,9 +143,9 @@ server_tests! {
         let server = builder.start();
         let mut worker = server.connect_as("worker", "change-me");
         let token = hold(&mut worker, "lock:a", "me");
-        cmd!(worker, "FENCE.WRITE", "lock:a", token, "data:a", "x").ok();
-        cmd!(worker, "SET", "data:a", "past the fence").assert_err_prefix("NOPERM ");
-        cmd!(server.connect(), "GET", "data:a").assert_err_prefix("NOAUTH ");
+        cmd!(worker, "FENCE.WRITE", "lock:a", token, "{acct:42}:balance", "x").ok();
+        cmd!(worker, "SET", "{acct:42}:balance", "past the fence").assert_err_prefix("NOPERM ");
+        cmd!(server.connect(), "GET", "{acct:42}:balance").assert_err_prefix("NOAUTH ");
     }
 }
 

@@ -10,7 +10,7 @@ use lockfence_core::request::number;
 use lockfence_core::text::quoted;
 use redis_module::raw;
 
-use crate::ffi::{Ctx, api, guard};
+use crate::ffi::{Ctx, Level, api, guard, log};
 use crate::state::{self, Config};
 
 struct Setting {
@@ -99,7 +99,22 @@ pub(crate) fn register(ctx: Ctx, arguments: &Config) -> Result<(), String> {
     if !registered || unsafe { api!(RedisModule_LoadConfigs(ctx.raw())) } as isize != raw::REDISMODULE_OK {
         return Err("the server refused the settings lockfence.*; see the lines above".to_owned());
     }
+    warn_of_overridden(arguments.clone());
     check_ttl_range()
+}
+
+/// A line `lockfence.…` in the configuration wins over an argument of `loadmodule`.
+fn warn_of_overridden(mut arguments: Config) {
+    for Setting { name, field, .. } in &SETTINGS {
+        let (asked, actual) = (*field(&mut arguments), state::with(|state| *field(&mut state.config)));
+        if asked != actual && asked != *field(&mut Config::default()) {
+            let name = name.to_string_lossy();
+            log(
+                Level::Warning,
+                &format!("lockfence.{name} {actual} overrides the argument {name} {asked} of loadmodule"),
+            );
+        }
+    }
 }
 
 /// With an empty range, every request would be refused.
