@@ -6,7 +6,7 @@
 ARG SERVER=redis:8
 
 FROM rust:1.95-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev
+RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev libssl-dev
 WORKDIR /src
 COPY . .
 RUN packaging/build tarball && mkdir /staged && tar -xf target/dist/*.tar.gz -C /staged --strip-components=1

@@ -1,17 +1,17 @@
-//! Runs the checklists of docs/operations.md as an operator would, on servers in the state that each one is for.
+//! Runs the checklists of docs/operations.md and docs/server-faults.md as an operator would, on servers in the state that each one is for.
 
 use std::fs;
 use std::path::Path;
 
 use lockfence_testkit::{
-    Conn, Sentinel, Server, ServerKind, cmd, module, server_tests, wait_for, wait_until,
+    Conn, Sentinel, Server, ServerKind, WallClock, cmd, module, server_tests, wait_for, wait_until,
 };
 
 use crate::common::{LONG_MS, SOON, aof_tail, pair, pair_of, put_tokens_ahead, stat, waiter, with_aof};
 use crate::incomplete::with_unknown_change;
 use crate::readme::{blocks, run_shell};
 
-const PAGE: &str = include_str!("../docs/operations.md");
+const PAGE: &str = concat!(include_str!("../docs/operations.md"), include_str!("../docs/server-faults.md"));
 const LOCK: &str = "lock:{report}";
 
 server_tests! {
@@ -199,6 +199,27 @@ server_tests! {
         let mut conn = replica.connect();
         wait_until("the new primary", SOON, || cmd!(conn, "LOCK.BREAK", LOCK), |reply| !reply.is_err());
         assert!(cmd!(conn, "LOCK.ACQUIRE", LOCK, "next/2", LONG_MS).token() > old);
+    }
+
+    fn tokens_keep_rising_after_a_backup_is_restored(kind: ServerKind) {
+        let clock = WallClock::shifted_by(0);
+        let server = Server::builder(kind).wall_clock(&clock).start();
+        let mut conn = server.connect();
+        let yesterday = cmd!(conn, "LOCK.ACQUIRE", LOCK, "yesterday/1", LONG_MS).token();
+        cmd!(conn, "FENCE.ADVANCE", "fence", yesterday).token();
+        let [save] = scripts("Backups");
+        run(&format!("cd {}\n{save}", server.dir().display()), &server, &server);
+        clock.set_shift(24 * 3600);
+        cmd!(conn, "LOCK.BREAK", LOCK).int();
+        let today = cmd!(conn, "LOCK.ACQUIRE", LOCK, "today/2", LONG_MS).token();
+        cmd!(conn, "FENCE.ADVANCE", "fence", today).token();
+        server.kill9();
+        fs::rename(server.dir().join("backup.rdb"), server.dir().join("dump.rdb")).unwrap();
+        server.restart();
+        let mut conn = server.connect();
+        assert_eq!(cmd!(conn, "LOCK.EXTEND", LOCK, "today/2", LONG_MS).int(), 0);
+        assert_eq!(cmd!(conn, "FENCE.CHECK", "fence", yesterday).token(), yesterday);
+        assert!(cmd!(conn, "LOCK.ACQUIRE", LOCK, "next/3", LONG_MS).token() > today);
     }
 
     fn the_module_is_removed(kind: ServerKind) {

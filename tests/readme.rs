@@ -17,13 +17,17 @@ use lockfence_testkit::{
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const README: &str = include_str!("../README.md");
-const PAGES: [&str; 5] = [
+const PAGES: [&str; 7] = [
     README,
     include_str!("../docs/commands.md"),
     include_str!("../docs/guarantees.md"),
     include_str!("../docs/operations.md"),
     include_str!("../docs/performance.md"),
+    include_str!("../docs/permissions.md"),
+    include_str!("../docs/your-tests.md"),
 ];
+/// Begins the digits in which the tokens of the tour differ.
+const MARK: &str = r##"<tspan fill="#ffd33d" font-weight="bold">"##;
 const SOON: Duration = Duration::from_secs(20);
 
 server_tests! {
@@ -73,7 +77,11 @@ server_tests! {
         picture.arg(&fresh).current_dir(ROOT).env_remove("PORT").env("LOCKFENCE_MODULE", module());
         picture.env("REDIS_SERVER", kind.path().unwrap()).env("REDIS_CLI", redis_cli().unwrap());
         output_of(&mut picture);
-        let read = |path: &Path| fs::read_to_string(path).unwrap();
+        let read = |path: &Path| {
+            let picture = fs::read_to_string(path).unwrap();
+            assert_eq!(picture.matches(MARK).count(), 6, "each token is marked");
+            picture.replace(MARK, "").replace("</tspan>", "")
+        };
         compare(&read(&Path::new(ROOT).join("docs/tour.svg")), &read(&fresh), &mut Tokens::new());
     }
 }
@@ -88,7 +96,7 @@ fn the_readme_has_at_most_1000_words() {
 fn make_targets_exist() {
     let makefile = fs::read_to_string(Path::new(ROOT).join("Makefile")).unwrap();
     let commands = PAGES.iter().flat_map(|page| page.split(['`', '\n']));
-    for target in commands.filter_map(|command| command.strip_prefix("make ")) {
+    for target in commands.filter_map(|command| command.strip_prefix("make ")?.split(' ').next()) {
         assert!(makefile.contains(&format!("\n{target}: ")), "make {target}");
     }
 }
@@ -96,8 +104,17 @@ fn make_targets_exist() {
 /// The files and headings that the texts link to exist.
 #[test]
 fn links_lead_somewhere() {
-    let folders = ["", "docs", "docs/clients", "clients/node", "clients/python", "crates/client"]
-        .map(|folder| Path::new(ROOT).join(folder));
+    let folders = [
+        "",
+        "docs",
+        "docs/clients",
+        "clients/go",
+        "clients/java",
+        "clients/node",
+        "clients/python",
+        "crates/client",
+    ]
+    .map(|folder| Path::new(ROOT).join(folder));
     let files =
         folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap()).map(|file| file.unwrap().path());
     for file in files.filter(|file| file.extension().is_some_and(|end| end == "md")) {
@@ -152,7 +169,7 @@ pub(crate) fn run_shell(script: &str) -> String {
 }
 
 #[track_caller]
-fn output_of(command: &mut Command) -> String {
+pub(crate) fn output_of(command: &mut Command) -> String {
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     assert!(output.status.success(), "{command:?}\n{}\n{}", text(&output.stdout), text(&output.stderr));

@@ -53,7 +53,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} may lose locks and writes at its next start"
-          description: 'The user default lacks rights. See "The server skips parts of its AOF".'
+          description: 'The user default lacks rights. See "The server skips parts of its AOF" in server-faults.md.'
 
       - alert: LockfenceTokensAhead
         # Up to 40 s is normal after a start.

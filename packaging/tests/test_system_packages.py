@@ -1,11 +1,13 @@
 """The Debian package and the tarball."""
 
 import os
+import platform
+import re
 import shutil
 
 import pytest
 
-from support import MODULE, assert_program_writes, documented, redis_server, sh, untar
+from support import MODULE, VERSION, assert_program_writes, documented, redis_server, sh, untar
 
 
 def dpkg(action, dist, root):
@@ -13,7 +15,8 @@ def dpkg(action, dist, root):
     database = root / "var/lib/dpkg"
     if not database.exists():
         database.mkdir(parents=True)
-        (database / "status").write_text(sh("dpkg-query --status libc6 libgcc-s1"))
+        needed = [package.split()[0] for package in sh("dpkg-deb --field *.deb Depends", dist).split(",")]
+        (database / "status").write_text(sh(f"dpkg-query --status {' '.join(needed)}"))
         (database / "info").mkdir()
         shutil.copy("/var/lib/dpkg/info/format", database / "info")
     options = '--root="$ROOT" --log=/dev/null --force-not-root --force-script-chrootless'
@@ -38,6 +41,19 @@ def install(request, dist, tmp_path):
 def test_checksums_cover_every_package(dist):
     checked = sh(documented("sha256sum"), dist, LC_ALL="C").splitlines()
     assert sorted(checked) == sorted(f"{file.name}: OK" for file in dist.glob("lockfence*"))
+
+
+def test_package_names_have_the_version_and_the_architecture(dist):
+    assert all(VERSION in file.name for file in dist.glob("lockfence*"))
+    assert (dist / f"lockfence-{VERSION}-linux-{platform.machine()}.tar.gz").is_file()
+    assert (dist / f"lockfence_{VERSION}_{sh('dpkg --print-architecture').strip()}.deb").is_file()
+
+
+def test_links_in_the_packaged_manual_lead_somewhere(install):
+    pages = list((install() / "share/doc/lockfence").rglob("*.md"))
+    links = [(page, link) for page in pages for link in re.findall(r"\]\((?!\w+://)([^)#\s]+)", page.read_text())]
+    assert len(links) > 100
+    assert [(page.name, link) for page, link in links if not (page.parent / link).exists()] == []
 
 
 def test_all_users_can_read_the_packages(dist):

@@ -53,7 +53,7 @@ pub(crate) fn end_load(ctx: Ctx) {
     if skipped > 0 {
         let cause = format!(
             "the server skipped {skipped} commands of its AOF, because the user default may not run them. A rewrite or \
-             a failover makes the loss permanent: follow \"The server skips parts of its AOF\" in operations.md now"
+             a failover makes the loss permanent: follow \"The server skips parts of its AOF\" in server-faults.md now"
         );
         incomplete::enter(ctx, &cause);
     }

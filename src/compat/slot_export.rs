@@ -21,7 +21,7 @@ const STOPPED: &str = "WARNING: stopped a slot migration, because this version o
                        while its I/O threads are active. Send CONFIG SET io-threads 1 to this node and migrate again, \
                        or upgrade to Valkey 9.0.6 or 9.1.2";
 const CANNOT_STOP: &str = "WARNING: with I/O threads, this slot migration can lose locks and writes. The module cannot \
-                           stop it, because CLIENT is renamed. See \"A slot migration fails\" in operations.md";
+                           stop it, because CLIENT is renamed. See \"A slot migration fails\" in server-faults.md";
 
 /// Whether this server has the fault.
 pub(crate) fn needs_watching(ctx: Ctx) -> bool {

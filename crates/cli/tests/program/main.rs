@@ -15,6 +15,7 @@ mod errors;
 mod interrupted;
 mod log;
 mod lost;
+mod manual;
 mod released;
 mod run;
 mod show;
