@@ -3,6 +3,11 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
+# In seconds.
+FOLLOW_WITHIN = 2  # from a promotion until a library uses only the new primary
+BACK_WITHIN = 3  # from the end of a partition until a library works again
+FORGOTTEN_AFTER = 5  # from the vanishing of a waiter until it delays nobody
+
 
 class Bounds:
     """A test goes on after a miss, so that one run shows all of them. `verify` ends it."""
@@ -15,7 +20,7 @@ class Bounds:
         self._compare(f"{what} (at most {limit:g})", measured, lambda value: value <= limit)
 
     def at_least(self, limit: float, what: str, measured: Mapping[Any, float]) -> None:
-        self._compare(f"{what} (at least {limit:.2g})", measured, lambda value: value >= limit)
+        self._compare(f"{what} (at least {limit:.3g})", measured, lambda value: value >= limit)
 
     def verify(self) -> None:
         assert not self._misses, "\n".join(self._misses)

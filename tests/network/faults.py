@@ -6,10 +6,11 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 
+from bounds import FOLLOW_WITHIN
 from clients import Client, sleep_until
 from history import Failover
 from nodes import Server
-from setups import FOLLOW_WITHIN, Quorum, Replicated
+from setups import Quorum, Replicated
 from workload import TTL, Workload
 
 Harm = AbstractContextManager[None]

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from bounds import FOLLOW_WITHIN
 from clients import WITH_TRANSPORT
-from setups import FOLLOW_WITHIN
 from worker import TARGET
 
 RESULTS = TARGET / "network"
@@ -58,6 +58,16 @@ class History:
     def lost_appends(self) -> list[Operation]:
         kept = set(self.log)
         return [op for op in self.operations if op.kind == "append" and not op.error and op.id not in kept]
+
+    def last_loss(self, library: str) -> float:
+        """The most seconds from a promotion to a transaction that the old primary still acknowledged."""
+        calls = [op.call for op in self.lost_appends() if op.library == library]
+        delays = [call - each.promoted for call in calls for each in self.failovers if call < each.demoted]
+        return max([0, *delays])
+
+    def rejected_writes(self) -> int:
+        errors = (op.error for op in self.operations if op.kind == "write" and op.error)
+        return sum(error.startswith(("Fenced", "LockLost")) for error in errors)
 
     def check(self, name: str) -> tuple[str, Path]:
         """Returns Porcupine's verdict, and where its picture is if the verdict is not Ok."""

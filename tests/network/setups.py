@@ -15,7 +15,6 @@ from topologies import PATIENCE, as_map
 
 T = TypeVar("T")
 DETECTION_MS = 2000  # until Sentinel or a cluster suspects a silent primary
-FOLLOW_WITHIN = 2  # seconds from a promotion, after which libraries use the new primary only
 
 
 def observe(check: Callable[[], T | None]) -> T:
@@ -55,12 +54,18 @@ class Setup:
         for server in self.primaries():
             server.ask(*command)
 
-    def count(self, name: str, field: str) -> int:
-        """The sum of a field of LOCK.INFO."""
-        return sum(server.lock_info(name).get(field) or 0 for server in self.primaries())
+    def occupy(self, name: str) -> None:
+        self.ask("LOCK.ACQUIRE", name, "test/1", 3_600_000)
+
+    def vacate(self, name: str) -> None:
+        self.ask("LOCK.RELEASE", name, "test/1")
+
+    def leases(self, name: str) -> list[float]:
+        """The seconds that are left at each server. The lock is taken for their median."""
+        return [(server.lock_info(name).get("ttl-ms") or 0) / 1000 for server in self.primaries()]
 
     def await_waiters(self, name: str, count: int) -> None:
-        observe(lambda: self.count(name, "waiters") >= count)
+        observe(lambda: sum(server.lock_info(name).get("waiters", 0) for server in self.primaries()) >= count)
 
 
 class Single(Setup):

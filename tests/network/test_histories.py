@@ -5,11 +5,11 @@ import time
 
 import pytest
 
-from bounds import Bounds
+from bounds import FOLLOW_WITHIN, Bounds
 from clients import WITH_TRANSPORT, WRITERS, Client
 from faults import Faults
 from hosts import Network
-from setups import FOLLOW_WITHIN, Cluster, Quorum, Sentinel, SentinelWithMinReplicas, Setup, Single, on
+from setups import Cluster, Quorum, Sentinel, SentinelWithMinReplicas, Setup, Single, on
 from workload import REGISTER, TTL, Workload
 
 # The lease of the holder, a grant to a waiter that cannot hear of it, and the places of other waiters.
@@ -46,12 +46,9 @@ def test_a_history_is_that_of_a_fenced_mutex(
 
     history = workload.history()
     bounds.at_most(RECOVERY, f"seconds until locks work again, with a TTL of {TTL} s", recoveries)
+    bounds.at_least(1, "stale writes", {"rejected": history.rejected_writes()})
     if history.failovers:
-        last_losses = dict.fromkeys(WITH_TRANSPORT.intersection(libraries), 0.0)
-        for op in history.lost_appends():
-            for failover in history.failovers:
-                if op.library in last_losses and failover.promoted < op.call < failover.demoted:
-                    last_losses[op.library] = max(last_losses[op.library], op.call - failover.promoted)
+        last_losses = {library: history.last_loss(library) for library in libraries if library in WITH_TRANSPORT}
         bounds.at_most(FOLLOW_WITHIN, "seconds from a promotion to the last write that is lost", last_losses)
     verdict, picture = history.check(type(setup).__name__)
     assert verdict == "Ok", f"see {picture}"

@@ -7,16 +7,17 @@ request from the start of a partition of 8 s arrives some seconds after its end,
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from statistics import median
 
 import pytest
 
-from bounds import Bounds
+from bounds import BACK_WITHIN, Bounds
 from clients import WITH_TRANSPORT, WRITERS, Client, for_each, meanwhile, one_of_each, sleep_until
 from hosts import Network
 from setups import Cluster, Quorum, Sentinel, Setup, Single, observe, on
 from worker import Failed
 
-HOUR_MS = 3_600_000
+LONG_TTL_MS = 120_000  # a late grant outlasts the test
 PARTITION = 8  # longer than the libraries wait for a reply
 RELEASE_TIME = 3  # for a release that is repeated in the background
 
@@ -31,14 +32,10 @@ def succeeds(request: Callable[[], object]) -> bool:
     return True
 
 
-def seconds_left(setup: Setup, client: Client) -> list[float]:
-    return [(server.lock_info(client.lock).get("ttl-ms") or 0) / 1000 for server in setup.primaries()]
-
-
 def expect_free_locks(setup: Setup, clients: list[Client], bounds: Bounds) -> None:
     clients[0].host.await_delivery()
     time.sleep(RELEASE_TIME)
-    leases = {client: max(seconds_left(setup, client)) for client in clients}
+    leases = {client: max(setup.leases(client.lock)) for client in clients}
     bounds.at_most(0, "seconds left of a lease that nobody holds", leases)
 
 
@@ -46,7 +43,7 @@ def hold_for_writes(network: Network, setup: Setup, clients: list[Client]) -> Se
     """Returns where the data is."""
     data = Single(network) if isinstance(setup, Quorum) else setup
     for client in clients:
-        client.acquire(client.lock, ttl=60_000)
+        client.acquire(client.lock, ttl=LONG_TTL_MS)
         if data is not setup:
             client.fence(data)
         client.write(client.key, 0)
@@ -68,20 +65,24 @@ def test_no_late_acquire_after_a_wait(network: Network, setup: Setup, libraries:
     host = network.add_host()
     clients = one_of_each(libraries, host, setup)
     for client in clients:
-        setup.ask("LOCK.ACQUIRE", client.lock, "test", HOUR_MS)
+        setup.occupy(client.lock)
 
-    def take_a_turn(client: Client) -> None:
-        client.acquire(client.lock)
+    def take_a_turn(client: Client) -> float:
+        client.acquire(client.lock, ttl=LONG_TTL_MS)
         client.release()
+        return time.monotonic()
 
-    with meanwhile(take_a_turn, clients):
+    with meanwhile(take_a_turn, clients) as finished:
         for client in clients:
             setup.await_waiters(client.lock, 1)
         with network.isolation(host):
             time.sleep(PARTITION)
         for client in clients:
-            setup.ask("LOCK.RELEASE", client.lock, "test")
+            setup.vacate(client.lock)
+        freed = time.monotonic()
 
+    delays = {client: max(moment - freed, 0) for client, moment in finished.items()}
+    bounds.at_most(BACK_WITHIN, "seconds from the healing to the end of the turn", delays)
     expect_free_locks(setup, clients, bounds)
 
 
@@ -92,7 +93,7 @@ def test_no_late_acquire_after_a_timeout(network: Network, setup: Setup, librari
 
     def give_up(client: Client) -> None:
         with pytest.raises(Failed):
-            client.acquire(client.lock, wait=1000)
+            client.acquire(client.lock, ttl=LONG_TTL_MS, wait=1000)
 
     with network.isolation(host):
         began = time.monotonic()
@@ -116,16 +117,13 @@ def test_no_late_renewal_shortens_hold_at_least(
     with network.stalled_renewals():
         time.sleep(stall)
         for client in clients:
-            assert max(seconds_left(setup, client)) < ttl - stall + 1, f"a renewal of {client} got through"
+            assert max(setup.leases(client.lock)) < ttl - stall + 1, f"a renewal of {client} got through"
     for_each(Client.release, clients)
     host.await_delivery()
     time.sleep(RELEASE_TIME)
 
-    def taken_for(client: Client) -> float:
-        leases = sorted(seconds_left(setup, client))
-        return leases[len(leases) // 2] + time.monotonic() - began
-
-    bounds.at_least(minimum - 1, "seconds for which the lock stays taken", {c: taken_for(c) for c in clients})
+    taken = {client: median(setup.leases(client.lock)) + time.monotonic() - began for client in clients}
+    bounds.at_least(minimum - 1, "seconds for which the lock stays taken", taken)
 
 
 @on(Single, Quorum, Sentinel, Cluster)

@@ -1,16 +1,15 @@
 """After a partition of 30 s, the kernel retries an old connection only 20 s later. Clients must not wait for that."""
 
 import time
+from statistics import median
 
 import pytest
 
-from bounds import Bounds
+from bounds import BACK_WITHIN, Bounds
 from clients import WITH_TRANSPORT, Client, for_each, meanwhile, one_of_each, sleep_until
 from hosts import Network
 from setups import Cluster, Quorum, Sentinel, Setup, Single, on
 
-HOUR_MS = 3_600_000
-BACK_WITHIN = 3
 TTL = 34
 CLOCK_ALLOWANCE = TTL / 100  # a library ends its lease this much before the server does
 
@@ -24,17 +23,14 @@ def test_waiters_and_holders_are_back_at_once(
     waiters, holders = one_of_each(libraries, host, setup), one_of_each(libraries, host, setup)
     wanted = {client: client.lock + ":wanted" for client in waiters}
     for name in wanted.values():
-        setup.ask("LOCK.ACQUIRE", name, "test", HOUR_MS)
+        setup.occupy(name)
 
     def acquire(client: Client) -> float:
         client.acquire(wanted[client], ttl=20_000)
         return time.monotonic()
 
     def end_of_lease(client: Client) -> float:
-        """When no majority has it any more."""
-        now = time.monotonic()
-        left = sorted(server.lock_info(client.lock).get("ttl-ms") or 0 for server in setup.primaries())
-        return now + left[len(left) // 2] / 1000
+        return time.monotonic() + median(setup.leases(client.lock))
 
     with meanwhile(acquire, waiters) as granted:
         for name in wanted.values():
@@ -43,7 +39,7 @@ def test_waiters_and_holders_are_back_at_once(
         with network.isolation(host):
             ends = [end_of_lease(client) for client in holders]
             for name in wanted.values():
-                setup.ask("LOCK.RELEASE", name, "test")  # the grant that follows is lost, and expires
+                setup.vacate(name)  # the grant that follows is lost, and expires
             sleep_until(min(ends) - CLOCK_ALLOWANCE - BACK_WITHIN)
         healed = time.monotonic()
 

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 
 import pytest
 
-from bounds import Bounds
+from bounds import FOLLOW_WITHIN, Bounds
 from clients import PROGRAM, WITH_TRANSPORT, WRITERS, Client, for_each, meanwhile, one_of_each, sleep_until
 from hosts import Network
 from nodes import Server
-from setups import FOLLOW_WITHIN, Cluster, Replicated, Sentinel, Setup, Single, observe, on
+from setups import Cluster, Replicated, Sentinel, Setup, Single, observe, on
 from worker import Failed
 
 WATCHED = FOLLOW_WITHIN + 4

@@ -2,13 +2,10 @@
 
 import time
 
-from bounds import Bounds
+from bounds import FORGOTTEN_AFTER, Bounds
 from clients import Client, meanwhile, one_of_each
 from hosts import Network
 from setups import Quorum, Setup, Single, on
-
-HOUR_MS = 3_600_000
-FORGOTTEN_AFTER = 5
 
 
 @on(Single, Quorum)
@@ -18,7 +15,7 @@ def test_waiters_that_vanished_a_while_ago_cost_nothing(
     doomed = one_of_each(libraries, network.add_host(), setup)
     survivors = one_of_each(libraries, network.add_host(), setup)
     for client in doomed:
-        setup.ask("LOCK.ACQUIRE", client.lock, "test", HOUR_MS)
+        setup.occupy(client.lock)
         client.begin_to_acquire(client.lock, ttl=10_000)
         setup.await_waiters(client.lock, 1)
 
@@ -32,7 +29,7 @@ def test_waiters_that_vanished_a_while_ago_cost_nothing(
         doomed[0].host.vanish()
         time.sleep(FORGOTTEN_AFTER)
         for client in survivors:
-            setup.ask("LOCK.RELEASE", client.lock, "test")
+            setup.vacate(client.lock)
         released = time.monotonic()
 
     delays = {client: max(moment - released, 0) for client, moment in granted.items()}
@@ -46,7 +43,7 @@ def test_waiters_that_vanish_together_cost_one_ttl(
     lock, ttl = "{a}lock", 8  # two TTLs exceed the bound
     doomed = one_of_each(libraries + libraries[:1], network.add_host(), setup)
     survivor = Client(libraries[-1], network.add_host(), setup)
-    setup.ask("LOCK.ACQUIRE", lock, "test", HOUR_MS)
+    setup.occupy(lock)
     for place, client in enumerate(doomed, 1):
         client.begin_to_acquire(lock, ttl=1000 * ttl)
         setup.await_waiters(lock, place)
@@ -54,7 +51,7 @@ def test_waiters_that_vanish_together_cost_one_ttl(
     with meanwhile(lambda client: client.acquire(lock), [survivor]):
         setup.await_waiters(lock, len(doomed) + 1)
         doomed[0].host.vanish()
-        setup.ask("LOCK.RELEASE", lock, "test")
+        setup.vacate(lock)
         released = time.monotonic()
 
     delay = {f"behind {len(doomed)} waiters": time.monotonic() - released}
