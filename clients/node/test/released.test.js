@@ -11,12 +11,13 @@ function run(program, ...args) {
   return stdout;
 }
 
-test('programs for 2c75dc3 compile, run and end by themselves', async (t) => {
+test('programs for earlier releases compile, run and end by themselves', async (t) => {
   const servers = await Promise.all([startServer(), startServer(), startServer()]);
   t.after(() => Promise.all(servers.map((server) => server.stop())));
   run('../node_modules/.bin/tsc', '-p', 'released');
   const ports = servers.map(({ port }) => port);
-  for (const program of ['locks', 'redlock']) {
-    assert.equal(run(process.execPath, `../build/released/2c75dc3/${program}.mjs`, ...ports), 'done\n');
+  for (const program of ['2c75dc3/locks', '2c75dc3/redlock', '47dda2c/locks', '47dda2c/redlock']) {
+    for (const server of servers) await server.run('FLUSHALL');
+    assert.equal(run(process.execPath, `../build/released/${program}.mjs`, ...ports), 'done\n');
   }
 });
