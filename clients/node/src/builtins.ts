@@ -7,6 +7,7 @@ export const { createHash, randomBytes }: typeof import('node:crypto') = builtin
 export const { lookup }: typeof import('node:dns/promises') = builtin('dns/promises') ?? require('node:dns/promises');
 export const EventEmitter: typeof import('node:events') = builtin('events') ?? require('node:events');
 export const { setMaxListeners } = EventEmitter;
+export const { createConnection }: typeof import('node:net') = builtin('net') ?? require('node:net');
 export const { hostname }: typeof import('node:os') = builtin('os') ?? require('node:os');
 export const { performance }: typeof import('node:perf_hooks') = builtin('perf_hooks') ?? require('node:perf_hooks');
 export const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout }: typeof import('node:timers') =

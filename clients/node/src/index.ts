@@ -2,14 +2,19 @@
 //
 // The library has three floors, and imports run downwards only:
 //
-//   api/        what users call. waiter.ts gets a lock, lease.ts keeps it, guard.ts writes under its token, and
+//   api/        what users call. local-queue.ts gets a lock, renewal.ts keeps it, guard.ts writes under its token, and
 //               session.ts drives the protocol over the transport.
-//   transport/  the user's clients behind one interface (driver.ts), connections for waiting, and failovers.
+//   transport/  the user's clients behind one interface (driver.ts), the way to a server through partitions (link.ts),
+//               connections for waiting, and failovers.
 //   protocol/   the rule of docs/quorum.md, as state machines without clock or socket.
 //
+// Beside them, fake/ is a server in memory for testing.ts.
+//
 // They take Node.js's own modules from builtins.ts.
-export { Fenced, LockHeld, LockLost, NoQuorum } from './api/errors.js';
-export { Fence, type FenceOptions, type Transaction, type Writer } from './api/fence.js';
+
+export type { FenceOptions } from './api/advance.js';
+export { Fenced, LockHeld, LockLost, NoQuorum, PartlyApplied } from './api/errors.js';
+export { Fence, type Transaction, type Writer } from './api/fence.js';
 export { LockGroup } from './api/group.js';
 export type { LockInfo } from './api/info.js';
 export { Lock } from './api/lock.js';

@@ -1,19 +1,19 @@
 // The API of `redlock` 5 on lockfence. Clients that wait are served in turn, and `lock.write` refuses the writes of a
 // client that has lost its lock.
 
-import { acquire, makeWhole, resume } from './api/acquire.js';
-import { Fenced, LockHeld } from './api/errors.js';
+import { acquireAll, makeWhole, resume } from './api/acquire.js';
+import { Fenced, LockHeld, NoQuorum } from './api/errors.js';
 import { holdingOf } from './api/info.js';
-import type { Lease } from './api/lease.js';
 import { Lock as Held } from './api/lock.js';
-import { termsOf, warnOfUnknown } from './api/options.js';
-import { RedlockKeys } from './api/redlock-keys.js';
+import { checkName, merged, termsOf, warnOfUnknown } from './api/options.js';
+import { lockNameOf, RedlockKeys } from './api/redlock-keys.js';
+import type { Renewal } from './api/renewal.js';
 import { EventEmitter, randomBytes, sleep } from './builtins.js';
-import { majorityOf, USUAL_MIN_TTL } from './protocol/settings.js';
+import { majorityOf, TTL_MIN } from './protocol/settings.js';
 import type { Value } from './transport/driver.js';
 import { Quorum } from './transport/quorum.js';
 import type { Redis } from './transport/server.js';
-import { errorOf } from './transport/wire.js';
+import { errorOf, minTtlOf } from './transport/wire.js';
 
 export { Fenced };
 
@@ -40,6 +40,7 @@ const DEFAULTS: Settings = {
 
 const VALUE_BYTES = 16;
 const EXPIRED = 'the lock was already released, or has expired';
+const KEYS_TAKEN = 'a process that uses redlock has locked one of the resources';
 const KEYS_LOST = 'a process that uses redlock may have one of the resources';
 
 export interface ExecutionStats {
@@ -124,14 +125,14 @@ export class Redlock extends EventEmitter {
 
   /** Locks all resources, or none. It waits as long as redlock would keep trying. */
   async acquire(resources: string[], duration: number, settings?: Partial<Settings>): Promise<Lock> {
-    const { lock, leases } = await this.#acquire(resources, duration, settings);
+    const { lock, renewals } = await this.#acquire(resources, duration, settings);
     try {
-      await Promise.all(leases.map(makeWhole));
+      await Promise.all(renewals.map(makeWhole));
     } catch (error) {
       await lock.release().catch(() => {});
       throw this.#failure('lock', resources, error);
     }
-    for (const lease of leases) lease.stopRenewing();
+    for (const renewal of renewals) renewal.stopRenewing();
     return this.#lockOf(resources, lock.value, duration, lock.held);
   }
 
@@ -141,8 +142,7 @@ export class Redlock extends EventEmitter {
     try {
       if (existing.expiration < Date.now()) throw new Error(EXPIRED);
       if (!isHeld(existing)) await takeOver(this.#quorum, existing);
-      const renewals = await Promise.all([...held.values()].map((lock) => lock.extend(duration)));
-      const isRenewed = renewals.every(Boolean);
+      const isRenewed = (await Promise.all([...held.values()].map((lock) => lock.extend(duration)))).every(Boolean);
       if (isRenewed && (await this.#keys?.renew(existing, duration)) === false) throw new Error(KEYS_LOST);
       if (!isHeld(existing)) throw new Error(EXPIRED);
       if (!isRenewed) throw new Error('the servers do not answer');
@@ -193,7 +193,7 @@ export class Redlock extends EventEmitter {
       if (lost.aborted) abort(lost.reason);
       lost.addEventListener('abort', () => abort(lost.reason));
     }
-    const renewal = this.#keys?.keep(lock, duration, () => abort(new ResourceLockedError(KEYS_LOST)));
+    const keeping = this.#keys?.keep(lock, duration, (outage) => abort(outage ?? new ResourceLockedError(KEYS_LOST)));
     let result: T;
     try {
       result = await routine(signal, lock);
@@ -201,7 +201,7 @@ export class Redlock extends EventEmitter {
       await lock.release().catch(() => {}); // The error of `routine` says more.
       throw error;
     } finally {
-      renewal?.stop();
+      keeping?.stop();
     }
     await lock.release();
     return result;
@@ -217,32 +217,39 @@ export class Redlock extends EventEmitter {
     resources: string[],
     duration: number,
     settings?: Partial<Settings>,
-  ): Promise<{ lock: Lock; leases: Lease[] }> {
-    const { retryCount, retryDelay, retryJitter } = merged(this.settings, settings);
+  ): Promise<{ lock: Lock; renewals: Renewal[] }> {
+    const given = merged(this.settings, settings);
+    const { retryCount, retryDelay } = given;
     const value = randomBytes(VALUE_BYTES).toString('hex');
     const held: Lock['held'] = new Map();
-    const leases: Lease[] = [];
+    let renewals: Renewal[] = [];
     try {
       const wait = retryCount < 0 ? undefined : retryCount * retryDelay;
       const terms = termsOf('', { wait, ttl: duration }, this.clients.size);
       // Owners contain the value, so that another process can find the leases by it.
       const ownerPrefix = `${terms.ownerPrefix}${value}.`;
       // All clients go by the same order. Otherwise two could wait for each other.
-      for (const resource of [...new Set(resources)].sort()) {
-        const lease = await acquire(this.#quorum, { ...terms, name: nameOf(resource), ownerPrefix });
-        leases.push(lease);
-        held.set(resource, new Held(lease));
-      }
-      for (const lease of leases) lease.checkHeld();
-      for (let retries = 0; (await this.#keys?.take({ resources, value }, duration)) === false; retries++) {
-        if (retries === retryCount) throw new LockHeld('a process that uses redlock has locked one of the resources');
-        await sleep(retryDelay + (2 * Math.random() - 1) * retryJitter);
-      }
+      const sorted = [...new Set(resources)].sort();
+      for (const resource of sorted) checkName(String(resource));
+      renewals = await acquireAll(this.#quorum, sorted.map(lockNameOf), { ...terms, ownerPrefix });
+      for (const [index, renewal] of renewals.entries()) held.set(sorted[index] as string, new Held(renewal));
+      await this.#takeKeys({ resources, value }, duration, given);
     } catch (error) {
-      await Promise.all(leases.map((lease) => lease.discard()));
+      await Promise.all(renewals.map((renewal) => renewal.discard()));
       throw this.#failure('lock', resources, error);
     }
-    return { lock: this.#lockOf(resources, value, duration, held), leases };
+    return { lock: this.#lockOf(resources, value, duration, held), renewals };
+  }
+
+  /** Tries as often as redlock does. The last try tells whether the resources are locked or the servers fail. */
+  async #takeKeys(keys: Pick<Lock, 'resources' | 'value'>, duration: number, settings: Settings): Promise<void> {
+    const { retryCount, retryDelay, retryJitter } = settings;
+    for (let retries = 0; this.#keys; retries++) {
+      const result = await this.#keys.take(keys, duration).catch(errorOf);
+      if (result === true) return;
+      if (retries === retryCount) throw result || new LockHeld(KEYS_TAKEN);
+      await sleep(retryDelay + (2 * Math.random() - 1) * retryJitter);
+    }
   }
 
   #lockOf(resources: string[], value: string, duration: number, held: Lock['held']): Lock {
@@ -272,15 +279,6 @@ export class Redlock extends EventEmitter {
 
 export default Redlock;
 
-/** A name that redlock does not use, in the same slot of a cluster. */
-const nameOf = (resource: string) => (/\{.+\}/.test(resource) ? `lockfence:${resource}` : `lockfence:{${resource}}`);
-
-/** As in redlock, a setting that is undefined keeps its default. */
-function merged(defaults: Settings, settings?: Partial<Settings>): Settings {
-  const given = Object.entries(settings ?? {}).filter(([, value]) => value !== undefined);
-  return { ...defaults, ...Object.fromEntries(given) };
-}
-
 function isHeld({ resources, held }: Lock): boolean {
   return resources.every((resource) => (held.get(resource)?.remaining ?? 0) > 0);
 }
@@ -289,11 +287,16 @@ function isHeld({ resources, held }: Lock): boolean {
 async function takeOver(quorum: Quorum, lock: Lock, Gone: new (message: string) => Error = Error): Promise<void> {
   for (const resource of lock.resources) {
     if (lock.held.get(resource)?.remaining) continue;
-    const name = nameOf(resource);
+    const name = lockNameOf(resource);
     const holding = await holdingOf(quorum, name);
     if (!holding?.owner.includes(`/${lock.value}.`)) throw new Gone(EXPIRED);
-    const options = { ttl: Math.max(holding.info.ttl, USUAL_MIN_TTL), renew: false };
-    const terms = termsOf(name, options, quorum.servers.length);
-    lock.held.set(resource, new Held(await resume(quorum, terms, holding.owner, holding.info.token)));
+    const resumeFor = (ttl: number) =>
+      resume(quorum, termsOf(name, { ttl, renew: false }, quorum.servers.length), holding.owner, holding.info.token);
+    const renewal = await resumeFor(Math.max(holding.info.ttl, TTL_MIN)).catch((error) => {
+      const minTtl = error instanceof NoQuorum ? Math.max(0, ...error.errors.map((each) => minTtlOf(each) ?? 0)) : 0;
+      if (minTtl === 0) throw error;
+      return resumeFor(minTtl);
+    });
+    lock.held.set(resource, new Held(renewal));
   }
 }

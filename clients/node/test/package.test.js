@@ -39,7 +39,7 @@ test('the types fit those of node-redis and ioredis', () => {
 });
 
 test('require gives the same classes as import', async () => {
-  for (const path of ['lockfence', 'lockfence/redlock', 'lockfence/sql']) {
+  for (const path of ['lockfence', 'lockfence/redlock', 'lockfence/sql', 'lockfence/testing']) {
     const [required, imported] = [createRequire(import.meta.url)(path), await import(path)];
     assert(!isModuleNamespaceObject(required), 'Jest and older versions of Node.js cannot require an ES module');
     for (const name of Object.keys(required)) assert.equal(imported[name], required[name], name);

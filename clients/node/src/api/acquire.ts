@@ -1,41 +1,43 @@
-// The ways to get leases: one, several, or one that another process had.
-import { isTimeUp } from '../protocol/attempt.js';
+// The ways to get locks: one, several, or one that another process had.
+import { isTimeUp } from '../protocol/limit.js';
 import { Owner } from '../protocol/message.js';
 import { Resume } from '../protocol/resume.js';
 import type { Quorum } from '../transport/quorum.js';
 import { now } from './clock.js';
 import { LockLost, lockLost, noQuorum } from './errors.js';
-import { Lease } from './lease.js';
+import { onAbort, waitFor } from './local-queue.js';
 import type { Terms } from './options.js';
+import { Renewal } from './renewal.js';
 import { Session } from './session.js';
-import { onAbort, waitFor } from './waiter.js';
 
 /** A lease counts as whole while this part of it is left. */
 const WHOLE_FACTOR = 0.97;
 
-export function acquire(quorum: Quorum, terms: Terms): Promise<Lease> {
+export function acquire(quorum: Quorum, terms: Terms): Promise<Renewal> {
   const granted = waitFor(quorum, terms);
   if (terms.renew && terms.minReplicas === 0) return granted;
-  return granted.then(async (lease) => {
+  return granted.then(async (renewal) => {
     try {
       // Replicas acknowledge a renewal, and with it the grant.
-      await (terms.minReplicas > 0 ? lease.confirm('acquired') : makeWhole(lease));
-      return lease;
+      await (terms.minReplicas > 0 ? renewal.confirm('acquired') : makeWhole(renewal));
+      return renewal;
     } catch (error) {
-      await lease.discard();
+      await renewal.discard();
       throw error;
     }
   });
 }
 
 /** Renews a lease if waiting has used up a part of it. */
-export async function makeWhole(lease: Lease): Promise<void> {
-  if (lease.remaining < lease.terms.ttl * WHOLE_FACTOR) await lease.confirm('acquired');
+export async function makeWhole(renewal: Renewal): Promise<void> {
+  if (renewal.remaining < renewal.terms.ttl * WHOLE_FACTOR) await renewal.confirm('acquired');
 }
 
 /** Takes all locks in this order, or none. Begins again if one is lost while it waits for another. */
-export async function acquireAll(quorum: Quorum, names: readonly string[], terms: Terms): Promise<Lease[]> {
+export async function acquireAll(quorum: Quorum, names: readonly string[], terms: Terms): Promise<Renewal[]> {
   const { limit } = terms;
+  const [name] = names;
+  if (name !== undefined && names.length === 1) return [await acquire(quorum, { ...terms, name })];
   for (;;) {
     terms.signal?.throwIfAborted();
     try {
@@ -46,39 +48,42 @@ export async function acquireAll(quorum: Quorum, names: readonly string[], terms
   }
 }
 
-async function tryAll(quorum: Quorum, names: readonly string[], terms: Terms): Promise<Lease[]> {
-  const leases: Lease[] = [];
+async function tryAll(quorum: Quorum, names: readonly string[], terms: Terms): Promise<Renewal[]> {
+  const renewals: Renewal[] = [];
   const waiting = new AbortController();
   const cancel = () => waiting.abort(terms.signal?.reason);
   if (terms.signal) onAbort(terms.signal, cancel);
   try {
+    const whileWaiting = { ...terms, renew: true, maxHold: Number.POSITIVE_INFINITY, signal: waiting.signal };
     for (const name of names) {
-      const lease = await acquire(quorum, { ...terms, name, renew: true, signal: waiting.signal });
-      leases.push(lease);
-      lease.signal.addEventListener('abort', () => waiting.abort(lease.lost));
+      const renewal = await acquire(quorum, { ...whileWaiting, name });
+      renewals.push(renewal);
+      renewal.signal.addEventListener('abort', () => waiting.abort(renewal.lost));
     }
-    if (!terms.renew) await Promise.all(leases.map(makeWhole));
-    for (const lease of leases) {
-      lease.checkHeld();
-      lease.keepFromNow();
-      if (!terms.renew) lease.stopRenewing();
+    // An earlier lock may have been broken since its last check.
+    const earlier = renewals.slice(0, -1).map((renewal) => renewal.confirm('acquired'));
+    await Promise.all([...earlier, ...(terms.renew ? [] : renewals.slice(-1).map(makeWhole))]);
+    for (const renewal of renewals) {
+      renewal.checkHeld();
+      renewal.beginNow(terms);
+      if (!terms.renew) renewal.stopRenewing();
     }
-    return leases;
+    return renewals;
   } catch (error) {
-    await Promise.all(leases.map((lease) => lease.discard()));
+    await Promise.all(renewals.map((renewal) => renewal.discard()));
     throw error;
   } finally {
     terms.signal?.removeEventListener('abort', cancel);
   }
 }
 
-export function resume(quorum: Quorum, terms: Terms, owner: string, token: number): Promise<Lease> {
+export function resume(quorum: Quorum, terms: Terms, owner: string, token: number): Promise<Renewal> {
   const session = new Session(quorum, terms);
   const machine = new Resume(terms, session, new Owner(owner, terms.servers), token, now());
   return new Promise((resolve, reject) => {
     session.run(machine, true, () => {
       const { outcome } = machine;
-      if (outcome?.kind === 'won') resolve(new Lease(session, outcome.grant));
+      if (outcome?.kind === 'won') resolve(new Renewal(session, outcome.grant));
       else if (outcome?.kind === 'noQuorum') reject(noQuorum(quorum, terms.name, 'resumed', outcome.failures));
       else if (outcome) reject(lockLost(terms.name, 'it has expired, or was released or broken'));
     });

@@ -1,16 +1,8 @@
 // Fenced writes, as locks, groups and fences offer them.
 import type { Value, Words } from '../transport/driver.js';
-import { type Redis, Server } from '../transport/server.js';
-import { type Claim, Guard } from './guard.js';
-import type { Lease } from './lease.js';
-import { checkedTime } from './options.js';
-
-export interface FenceOptions {
-  /** The fence's key: `fence:` and the lock's name by default. */
-  name?: string;
-  /** Deletes the fence after this many ms. From then on it rejects all writes, so choose more than your work takes. */
-  expiry?: number;
-}
+import type { Server } from '../transport/server.js';
+import { Guard } from './guard.js';
+import type { Renewal } from './renewal.js';
 
 /** Collects the commands of a transaction. */
 export interface Transaction {
@@ -37,8 +29,7 @@ export class Writer {
   /**
    * Any other command that changes data: `call('HSET', 'invoice', 'state', 'paid')`.
    *
-   * If the connection breaks, a client may send the command again, and `INCRBY` may count twice. A transaction is never
-   * sent twice.
+   * If the connection breaks, it rejects, and may or may not have run. No write is sent twice.
    */
   async call(command: string, ...args: Value[]): Promise<unknown> {
     const guard = this.#guard();
@@ -53,7 +44,7 @@ export class Writer {
 
   /**
    * Checks every token and runs the commands that `build` adds, all in one step, or changes nothing. Resolves with their
-   * replies. As in `MULTI`, a command's own error does not undo the commands before it.
+   * replies. As in `MULTI`, a command's own error does not undo the commands before it: it is a PartlyApplied.
    */
   async transaction(build: (tx: Transaction) => unknown): Promise<unknown[]> {
     if (typeof build !== 'function') throw new TypeError('transaction() takes a function that adds the commands');
@@ -104,26 +95,11 @@ export class Fence extends Writer {
 }
 
 /** The guard for data on the locks' own server. */
-export function guardOfLocks(leases: readonly Lease[]): Guard {
-  const server = leases[0]?.quorum.only;
+export function guardOfLocks(renewals: readonly Renewal[]): Guard {
+  const server = renewals[0]?.quorum.only;
   if (!server) throw new Error('the servers of a quorum hold no data: use lock.fence(redis)');
-  const claims = leases.map(({ terms, token }) => ({ name: terms.name, token }));
+  const claims = renewals.map(({ terms, token }) => ({ key: server.keyOf(terms.name), token }));
   return new Guard(server, 'lock', claims);
-}
-
-/** A lost lock advances no fence: the fence may have expired, and a later holder's token with it. */
-export function claimOf(lease: Lease, name = `fence:${lease.terms.name}`): Claim {
-  lease.checkExclusive();
-  lease.checkHeld();
-  return { name, token: lease.token };
-}
-
-/** Advances fences, and returns their guard. */
-export async function advance(redis: Redis, claims: readonly Claim[], expiry?: number): Promise<Guard> {
-  const ms = expiry === undefined ? undefined : checkedTime('expiry', expiry, 1);
-  const guard = new Guard(Server.of(redis), 'fence', claims, ms);
-  await guard.advance();
-  return guard;
 }
 
 /** Only the server knows which words of a command are keys. */

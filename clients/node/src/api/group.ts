@@ -1,25 +1,26 @@
 import type { Redis } from '../transport/server.js';
+import { advance, type FenceOptions } from './advance.js';
 import type { LockLost } from './errors.js';
-import { advance, claimOf, type FenceOptions, guardOfLocks, Writer } from './fence.js';
+import { guardOfLocks, Writer } from './fence.js';
 import type { Guard } from './guard.js';
-import type { Lease } from './lease.js';
 import { Lock } from './lock.js';
 import { warnOfUnknown } from './options.js';
+import type { Renewal } from './renewal.js';
 import { fenceSql, type SqlClient } from './sql.js';
 
 /** Several locks that you hold. Its writes check all of their tokens. If one lock is lost, all are. */
 export class LockGroup extends Writer {
   /** Sorted by name. */
   readonly locks: readonly Lock[];
-  readonly #leases: readonly Lease[];
+  readonly #renewals: readonly Renewal[];
   readonly #lost = new AbortController();
 
   /** @internal */
-  constructor(leases: readonly Lease[]) {
-    super(() => this.#unlessLost(guardOfLocks(leases)));
-    this.locks = leases.map((lease) => new Lock(lease));
-    this.#leases = leases;
-    for (const { signal } of leases) signal.addEventListener('abort', () => this.#lose(signal.reason));
+  constructor(renewals: readonly Renewal[]) {
+    super(() => this.#unlessLost(guardOfLocks(renewals)));
+    this.locks = renewals.map((renewal) => new Lock(renewal));
+    this.#renewals = renewals;
+    for (const { signal } of renewals) signal.addEventListener('abort', () => this.#lose(signal.reason));
     this.#notice();
   }
 
@@ -32,14 +33,13 @@ export class LockGroup extends Writer {
   /** As `Lock.fence`, with a fence for each lock. */
   async fence(redis: Redis, options: Omit<FenceOptions, 'name'> = {}): Promise<Writer> {
     warnOfUnknown(options, ['expiry']);
-    const claims = this.#leases.map((lease) => claimOf(lease));
-    const guard = await advance(redis, claims, options.expiry);
+    const guard = await advance(redis, this.#renewals, { expiry: options.expiry });
     return new Writer(() => guard);
   }
 
   /** As `Lock.fenceSql`, for each lock. */
   fenceSql(client: SqlClient): Promise<void> {
-    return fenceSql(client, this.#leases);
+    return fenceSql(client, this.#renewals);
   }
 
   /** As `Lock.extend`, for each lock. */
@@ -49,7 +49,7 @@ export class LockGroup extends Writer {
 
   /** Gives all locks back. Rejects with LockLost if one was lost before. */
   async release(): Promise<void> {
-    await Promise.allSettled(this.#leases.map((lease) => lease.release()));
+    await Promise.allSettled(this.#renewals.map((renewal) => renewal.release()));
     this.signal.throwIfAborted();
   }
 
@@ -63,12 +63,12 @@ export class LockGroup extends Writer {
   }
 
   #notice(): void {
-    for (const { lost } of this.#leases) if (lost) this.#lose(lost);
+    for (const { lost } of this.#renewals) if (lost) this.#lose(lost);
   }
 
   #lose(reason: LockLost): void {
     if (this.#lost.signal.aborted) return;
     this.#lost.abort(reason);
-    for (const lease of this.#leases) lease.forfeit(reason);
+    for (const renewal of this.#renewals) renewal.forfeit(reason);
   }
 }

@@ -1,23 +1,9 @@
 // Sends commands that a server runs only if tokens are valid: by the module's commands, or by the script.
-import { createHash } from '../builtins.js';
-import { slotOf } from '../transport/cluster.js';
 import type { Value, Words } from '../transport/driver.js';
 import type { Server } from '../transport/server.js';
-import { codeOf, errorOf } from '../transport/wire.js';
-import { Fenced, quoted } from './errors.js';
-import { SCRIPT } from './script.js';
-
-const SCRIPT_SHA = createHash('sha1').update(SCRIPT).digest('hex');
-const NO_EXPIRY = '';
-
-const withScript = new WeakSet<Server>();
-const withoutModule = new WeakSet<Server>();
-
-/** A lock or a fence, and the holder's token. */
-export interface Claim {
-  readonly name: string;
-  readonly token: number;
-}
+import { codeOf, errorOf, explained, isUnknownCommand } from '../transport/wire.js';
+import { Fenced, partlyApplied } from './errors.js';
+import { type Claim, ScriptRunner } from './script-runner.js';
 
 export class Guard {
   readonly #kind: 'lock' | 'fence';
@@ -40,17 +26,20 @@ export class Guard {
   /** Makes the server reject all earlier holders. */
   async advance(): Promise<void> {
     const { expiry } = this;
-    if (this.#direct && !withoutModule.has(this.server)) {
+    const script = ScriptRunner.of(this.server);
+    const [first] = this.#claims;
+    // For several fences, the first one shows whether the server has the module, or is a proxy.
+    if (first && script.hasModule) {
       try {
-        await this.#send('FENCE.ADVANCE', this.#direct, expiry === undefined ? [] : ['PX', expiry]);
-        return;
+        await this.#send('FENCE.ADVANCE', first, expiry === undefined ? [] : ['PX', expiry]);
+        if (this.#direct) return;
       } catch (error) {
-        if (/^ERR unknown command/i.test(errorOf(error).message)) withoutModule.add(this.server);
+        if (isUnknownCommand(error)) await script.onMissingModule(first.key);
         else if (codeOf(error) !== 'NOPERM' && codeOf(error) !== 'WRONGTYPE') throw error;
       }
     }
     this.#direct = undefined;
-    await this.#runScript('advance', expiry ?? NO_EXPIRY, []);
+    await script.advance(this.#claims, expiry).catch(rethrow);
   }
 
   async write(args: Value[]): Promise<unknown> {
@@ -65,59 +54,33 @@ export class Guard {
     await (this.#direct ? this.#send('FENCE.CHECK', this.#direct, []) : this.run([]));
   }
 
+  /** Rejects with CROSSSLOT or NOPERM unless one script can check all fences. */
+  async checkTogether(): Promise<void> {
+    await ScriptRunner.of(this.server).find(this.#claims, this.#claims[0]?.key).catch(rethrow);
+  }
+
   /** Runs the commands in one step. */
   run(commands: readonly Words[]): Promise<unknown[]> {
-    return this.#runScript(this.#kind, NO_EXPIRY, commands);
+    return ScriptRunner.of(this.server).run(this.#kind, this.#claims, commands).catch(rethrow);
   }
 
-  async #send(command: string, { name, token }: Claim, args: readonly Value[]): Promise<unknown> {
-    const key = this.server.keyOf(name);
+  async #send(command: string, { key, token }: Claim, args: readonly Value[]): Promise<unknown> {
+    const kind = command === 'FENCE.WRITE' || command === 'FENCE.CALL' ? 'write' : 'fence';
     try {
-      return await this.server.driver.send(key, [command, key, token, ...args]);
+      return await this.server.send(kind, key, [command, key, token, ...args]);
     } catch (error) {
       // WRONGTYPE: the lock's key was overwritten. Writes can also get it because of their data.
-      const code = codeOf(error);
-      throw code === 'FENCED' || (command === 'FENCE.CHECK' && code === 'WRONGTYPE') ? fenced(error) : error;
+      if (command === 'FENCE.CHECK' && codeOf(error) === 'WRONGTYPE') throw fenced(error);
+      if (isUnknownCommand(error)) errorOf(error).message = explained(errorOf(error));
+      return rethrow(error);
     }
-  }
-
-  async #runScript(mode: string, expiry: Value, commands: readonly Words[]): Promise<unknown[]> {
-    const keys = this.#claims.map(({ name }) => this.server.keyOf(name));
-    const [first = ''] = keys;
-    const apart = this.server.driver.isCluster ? keys.find((key) => slotOf(key) !== slotOf(first)) : undefined;
-    if (apart !== undefined) {
-      const remedy = 'give them the same part in braces; nothing was changed';
-      throw new Error(`CROSSSLOT ${quoted(apart)} is not in the slot of ${quoted(first)}: ${remedy}`);
-    }
-    const tokens = this.#claims.map(({ token }) => token);
-    const args = [keys.length, ...keys, mode, expiry, ...tokens, ...commands.flatMap(counted)];
-    try {
-      return (await this.#eval(first, args)) as unknown[];
-    } catch (error) {
-      throw codeOf(error) === 'FENCED' ? fenced(error) : error;
-    }
-  }
-
-  /** Sends the script's text the first time, so that even that takes one round trip. */
-  async #eval(key: string, args: readonly Value[]): Promise<unknown> {
-    const { server } = this;
-    try {
-      if (withScript.has(server)) return await server.driver.sendOnce(key, ['EVALSHA', SCRIPT_SHA, ...args]);
-    } catch (error) {
-      if (codeOf(error) !== 'NOSCRIPT') throw error;
-    }
-    withScript.add(server);
-    return server.driver.sendOnce(key, ['EVAL', SCRIPT, ...args]);
   }
 }
 
-/** A command as the script takes it. ioredis would flatten a list, whose items would then be read as commands. */
-function counted(words: Words): Value[] {
-  for (const word of words) {
-    if (typeof word === 'string' || typeof word === 'number' || Buffer.isBuffer(word)) continue;
-    throw new TypeError(`the words of ${quoted(words[0])} must be strings, numbers or Buffers; nothing was changed`);
-  }
-  return [words.length, ...words];
+function rethrow(error: unknown): never {
+  const code = codeOf(error);
+  if (code === 'PARTIAL') throw partlyApplied(errorOf(error));
+  throw code === 'FENCED' ? fenced(error) : error;
 }
 
 function fenced(cause: unknown): Fenced {

@@ -56,7 +56,7 @@ function agree(one: Holding, other: Holding): boolean {
 
 async function ask(server: Server, name: string): Promise<Holding | undefined> {
   const key = server.keyOf(name);
-  const fields = fieldsOf(await server.driver.send(key, ['LOCK.INFO', key]));
+  const fields = fieldsOf(await server.send('ask', key, ['LOCK.INFO', key]));
   if (String(fields.state) !== 'held') return undefined;
   const owner = String(fields.owner);
   const info = {

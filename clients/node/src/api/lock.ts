@@ -1,28 +1,29 @@
 import { TTL_MIN } from '../protocol/settings.js';
 import type { Redis } from '../transport/server.js';
-import { advance, claimOf, Fence, type FenceOptions, guardOfLocks } from './fence.js';
-import type { Lease } from './lease.js';
+import { advance, type FenceOptions, fenceNameOf } from './advance.js';
+import { Fence, guardOfLocks } from './fence.js';
 import { checkedTime, warnOfUnknown } from './options.js';
+import type { Renewal } from './renewal.js';
 import { fenceSql, type SqlClient } from './sql.js';
 
 /** A lock that you hold. It is renewed until you release it. */
 export class Lock extends Fence {
-  readonly #lease: Lease;
+  readonly #renewal: Renewal;
 
   /** @internal */
-  constructor(lease: Lease) {
-    super(() => guardOfLocks([lease]), lease.terms.name, lease.token);
-    this.#lease = lease;
+  constructor(renewal: Renewal) {
+    super(() => guardOfLocks([renewal]), renewal.terms.name, renewal.token);
+    this.#renewal = renewal;
   }
 
   /** Aborted when the lock is lost. The reason is a LockLost. */
   get signal(): AbortSignal {
-    return this.#lease.signal;
+    return this.#renewal.signal;
   }
 
   /** For how many ms you hold the lock if no further renewal succeeds; 0 once you no longer do. */
   get remaining(): number {
-    return this.#lease.remaining;
+    return this.#renewal.remaining;
   }
 
   /**
@@ -32,20 +33,19 @@ export class Lock extends Fence {
   async fence(redis: Redis, options: string | FenceOptions = {}): Promise<Fence> {
     const named: FenceOptions = typeof options === 'string' ? { name: options } : options;
     warnOfUnknown(named, ['name', 'expiry']);
-    const claim = claimOf(this.#lease, named.name);
-    const guard = await advance(redis, [claim], named.expiry);
-    const advanceAgain = () => (this.#lease.isHeld ? guard.advance() : guard.check());
-    return new Fence(() => guard, claim.name, claim.token, advanceAgain);
+    const guard = await advance(redis, [this.#renewal], named);
+    const advanceAgain = () => (this.#renewal.isHeld ? guard.advance() : guard.check());
+    return new Fence(() => guard, fenceNameOf(this.#renewal, named.name), this.token, advanceAgain);
   }
 
   /** Call it after BEGIN and before any read. Rejects with Fenced if a later holder has been in this database. */
   fenceSql(client: SqlClient): Promise<void> {
-    return fenceSql(client, [this.#lease]);
+    return fenceSql(client, [this.#renewal]);
   }
 
   /** Renews the lock now; with `ttl`, for that many ms from now on. False if it is lost or no majority confirms it. */
   async extend(ttl?: number): Promise<boolean> {
-    return this.#lease.extend(ttl === undefined ? undefined : checkedTime('ttl', ttl, TTL_MIN));
+    return this.#renewal.extend(ttl === undefined ? undefined : checkedTime('ttl', ttl, TTL_MIN));
   }
 
   /**
@@ -53,12 +53,12 @@ export class Lock extends Fence {
    * releases the lock. Keep the string secret: anyone who has it can release the lock.
    */
   detach(): Promise<string> {
-    return this.#lease.detach();
+    return this.#renewal.detach();
   }
 
   /** Gives the lock back. Rejects with LockLost if it was lost before. */
   release(): Promise<void> {
-    return this.#lease.release();
+    return this.#renewal.release();
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -9,6 +9,7 @@ import { Lock } from './lock.js';
 import {
   checkName,
   type Defaults,
+  merged,
   OPTIONS,
   type Options,
   RESUME_OPTIONS,
@@ -29,7 +30,7 @@ export class Lockfence {
   constructor(redis: Redis | Redis[], defaults: Defaults = {}) {
     warnOfUnknown(defaults, [...OPTIONS, 'name']);
     this.#quorum = Quorum.of([redis].flat());
-    this.#defaults = { holder: defaults?.name, ...defaults };
+    this.#defaults = merged<Options>({ holder: defaults?.name }, defaults);
   }
 
   /** Does `work` under a lock. Rejects with LockLost if the lock was lost before the work was done. */
@@ -69,8 +70,8 @@ export class Lockfence {
     if (servers !== length) throw new TypeError(`lock ${quoted(key)} was taken on ${servers} server(s), not ${length}`);
     if (!key.startsWith(prefix)) throw new TypeError(`lock ${quoted(key)} lacks this client's keyPrefix`);
 
-    const { renew, minReplicas } = { ...this.#defaults, ...options };
-    const terms = termsOf(key.slice(prefix.length), { ttl, holdAtLeast, renew, minReplicas }, servers);
+    const { renew, minReplicas, maxHold } = merged(this.#defaults, options);
+    const terms = termsOf(key.slice(prefix.length), { ttl, holdAtLeast, renew, minReplicas, maxHold }, servers);
     return new Lock(await resume(this.#quorum, { ...terms, mode }, owner, token));
   }
 
@@ -82,7 +83,7 @@ export class Lockfence {
 
   #termsOf(name: string, options: Options): Terms {
     warnOfUnknown(options, OPTIONS);
-    return termsOf(name, { ...this.#defaults, ...options }, this.#quorum.servers.length);
+    return termsOf(name, merged(this.#defaults, options), this.#quorum.servers.length);
   }
 }
 

@@ -1,8 +1,9 @@
 // What users may set, and its checks.
 import { hostname } from '../builtins.js';
-import type { WaitLimit } from '../protocol/attempt.js';
+import type { WaitLimit } from '../protocol/limit.js';
 import { type Mode, TIME_MAX, TTL_MIN } from '../protocol/settings.js';
 import type { Subject } from '../transport/server.js';
+import { warnOnce } from '../warnings.js';
 import { now } from './clock.js';
 import { quoted } from './errors.js';
 
@@ -21,6 +22,8 @@ export interface Options {
   renew?: boolean;
   /** The lock stays taken for this many ms from its grant, even if you release it earlier. */
   holdAtLeast?: number;
+  /** Gives the lock up after this many ms, with LockLost: for work that may hang. By default there is no limit. */
+  maxHold?: number;
   /** How many replicas must acknowledge the grant and each renewal. Not on a quorum. */
   minReplicas?: number;
   /** The name that others see: `host:pid` by default. */
@@ -33,7 +36,7 @@ export interface Defaults extends Options {
   name?: string;
 }
 
-export type ResumeOptions = Pick<Options, 'renew' | 'minReplicas'>;
+export type ResumeOptions = Pick<Options, 'renew' | 'minReplicas' | 'maxHold'>;
 
 /** A lock's name and options, checked and complete. */
 export interface Terms extends Subject {
@@ -41,11 +44,12 @@ export interface Terms extends Subject {
   readonly signal: AbortSignal | undefined;
   readonly renew: boolean;
   readonly holdAtLeast: number;
+  readonly maxHold: number;
   /** What comes before the random digits of its owners. */
   readonly ownerPrefix: string;
 }
 
-export const RESUME_OPTIONS = ['renew', 'minReplicas'];
+export const RESUME_OPTIONS = ['renew', 'minReplicas', 'maxHold'];
 export const OPTIONS = ['wait', 'ttl', 'signal', 'shared', 'limit', 'holdAtLeast', 'holder', ...RESUME_OPTIONS];
 
 const DEFAULT_TTL = 30_000;
@@ -53,17 +57,25 @@ const DEFAULT_OWNER_PREFIX = `${hostname()}:${process.pid}/`;
 /** An owner has at most 512 bytes, of which a slash and the random digits take 33. */
 const HOLDER_BYTES_MAX = 479;
 
-const warnings = new Set<string>();
+/** White space at an end, or a control character. */
+const ODD_NAME = /^\s|\s$|\p{Cc}/u;
 
-/** Warns once for each name. */
 export function warnOfUnknown(options: object, known: readonly string[]): void {
-  const unknown = typeof options === 'object' ? Object.keys(options ?? {}) : [String(options)];
-  for (const option of unknown) {
-    if (known.includes(option) || warnings.has(option)) continue;
-    warnings.add(option);
-    const text = `lockfence ignores the unknown option ${quoted(option)}. It knows ${known.join(', ')}`;
-    process.emitWarning(text, 'LockfenceWarning');
+  const given = typeof options === 'object' ? Object.keys(options ?? {}) : [String(options)];
+  for (const option of given) {
+    if (!known.includes(option))
+      warnOnce(`lockfence ignores the unknown option ${quoted(option)}. It knows ${known.join(', ')}`);
   }
+}
+
+/** An option that is undefined counts as not given. */
+export function merged<T extends object>(defaults: T, options: Partial<T> | undefined): T {
+  const all = { ...defaults };
+  for (const option in options) {
+    const value = options[option];
+    if (value !== undefined) all[option] = value as T[typeof option];
+  }
+  return all;
 }
 
 export function termsOf(name: string, options: Options, servers: number): Terms {
@@ -82,12 +94,15 @@ export function termsOf(name: string, options: Options, servers: number): Terms 
     signal,
     renew,
     holdAtLeast: checkedTime('holdAtLeast', holdAtLeast, 0),
+    maxHold: maxHoldOf(options),
     ownerPrefix: ownerPrefixOf(options),
   };
 }
 
 export function checkName(name: string): void {
   if (typeof name !== 'string') throw new TypeError('the name of a lock is a string');
+  if (ODD_NAME.test(name))
+    warnOnce(`the lock name ${quoted(name)} has white space at an end, or a control character. It is used as it is`);
 }
 
 /** Rounds up to whole ms. */
@@ -110,6 +125,10 @@ function limitOf({ wait }: Options): WaitLimit {
   if (wait === undefined || wait === Number.POSITIVE_INFINITY) return 'forever';
   if (typeof wait !== 'number' || Number.isNaN(wait)) throw new TypeError('wait is a number, in ms');
   return wait > 0 ? { until: now() + wait } : 'none';
+}
+
+function maxHoldOf({ maxHold = Number.POSITIVE_INFINITY }: Options): number {
+  return maxHold === Number.POSITIVE_INFINITY ? maxHold : checkedTime('maxHold', maxHold, 1);
 }
 
 function modeOf({ shared = false, limit }: Options, servers: number): Mode {

@@ -1,8 +1,11 @@
 // The keys that `redlock` itself takes. They keep out the processes that still use it.
 import { count, majorityOf } from '../protocol/settings.js';
+import { ignore } from '../transport/driver.js';
 import type { Quorum } from '../transport/quorum.js';
 import type { Server } from '../transport/server.js';
+import { errorOf } from '../transport/wire.js';
 import { Alarm, now } from './clock.js';
+import { noQuorum } from './errors.js';
 import { gather } from './patience.js';
 
 /** The value of a key that does not exist. */
@@ -23,7 +26,12 @@ interface Keys {
   readonly value: string;
 }
 
-/** A change resolves with whether a majority of the servers has made it. */
+/** The lock of a resource: a name that redlock does not use, in the same slot of a cluster. */
+export function lockNameOf(resource: string): string {
+  return /\{.+\}/.test(resource) ? `lockfence:${resource}` : `lockfence:{${resource}}`;
+}
+
+/** A change resolves with whether a majority of the servers has made it. It rejects if no majority has answered. */
 export class RedlockKeys {
   readonly #quorum: Quorum;
   readonly #onError: (error: unknown) => void;
@@ -34,40 +42,47 @@ export class RedlockKeys {
   }
 
   async take(keys: Keys, duration: number): Promise<boolean> {
-    if (await this.#change(keys, NO_KEY, keys.value, duration)) return true;
-    await this.delete(keys); // Some servers may have set them.
-    return false;
+    let isTaken = false;
+    try {
+      isTaken = await this.#change(keys, NO_KEY, keys.value, duration);
+      return isTaken;
+    } finally {
+      if (!isTaken) await this.delete(keys); // Some servers may have set them.
+    }
   }
 
   renew(keys: Keys, duration: number): Promise<boolean> {
     return this.#change(keys, keys.value, keys.value, duration);
   }
 
-  /** Renews the keys until it is stopped. Calls `onLoss` if they may have expired. */
-  keep(keys: Keys, duration: number, onLoss: () => void): { stop(): void } {
+  /** Renews the keys until it is stopped. Calls `onLoss` if they may have expired, with the outage if there is one. */
+  keep(keys: Keys, duration: number, onLoss: (outage?: Error) => void): { stop(): void } {
     let renewedAt = now();
     const renew = async () => {
       const sentAt = now();
       alarm.set(sentAt + duration * RENEWAL_FACTOR);
-      if (await this.renew(keys, duration)) renewedAt = sentAt;
-      else if (sentAt > renewedAt + duration) onLoss();
+      const result = await this.renew(keys, duration).catch(errorOf);
+      if (result === true) renewedAt = sentAt;
+      else if (sentAt > renewedAt + duration) onLoss(result || undefined);
     };
     const alarm = new Alarm(() => void renew());
     alarm.set(renewedAt + duration * RENEWAL_FACTOR);
     return { stop: () => alarm.clear() };
   }
 
-  delete(keys: Keys): Promise<boolean> {
-    return this.#change(keys, keys.value, NO_KEY, 0);
+  /** Keys that it cannot delete expire. */
+  async delete(keys: Keys): Promise<void> {
+    await this.#change(keys, keys.value, NO_KEY, 0).catch(ignore);
   }
 
-  async #change({ resources }: Keys, from: string, to: string, duration: number): Promise<boolean> {
+  async #change({ resources, value }: Keys, from: string, to: string, duration: number): Promise<boolean> {
     const { servers } = this.#quorum;
+    const kind = from === NO_KEY ? 'ask' : to === NO_KEY ? 'release' : 'extend';
     const change = async (server: Server) => {
       const keys = resources.map((resource) => server.keyOf(resource));
       const words = ['EVAL', CHANGE, keys.length, ...keys, from, to, Math.ceil(duration)] as const;
       try {
-        return Number(await server.driver.send(keys[0] ?? '', words)) === 1;
+        return Number(await server.send(kind, keys[0] ?? '', words, value)) === 1;
       } catch (error) {
         if (to !== NO_KEY) this.#onError(error);
         throw error;
@@ -75,7 +90,10 @@ export class RedlockKeys {
     };
     const isAgreed = (votes: boolean[], on: boolean) =>
       count(votes, (vote) => vote === on) >= majorityOf(servers.length);
-    const { answers } = await gather(servers.map(change), (votes) => isAgreed(votes, true) || isAgreed(votes, false));
+    const isDecided = (votes: boolean[]) => isAgreed(votes, true) || isAgreed(votes, false);
+    const { answers, failures } = await gather(servers.map(change), isDecided);
+    if (answers.length < majorityOf(servers.length))
+      throw noQuorum(this.#quorum, resources.join(), kind === 'ask' ? 'acquired' : 'extended', failures);
     return isAgreed(answers, true);
   }
 }

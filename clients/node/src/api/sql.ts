@@ -1,6 +1,6 @@
 // Fences in PostgreSQL: one row for each lock, with the highest token that has been there.
 import { Fenced, quoted } from './errors.js';
-import type { Lease } from './lease.js';
+import type { Renewal } from './renewal.js';
 
 /** A client of `pg`. */
 export interface SqlClient {
@@ -26,9 +26,12 @@ const ADVANCE = `
 const REQUIRE_TRANSACTION = 'LOCK TABLE lockfence_fences IN ROW EXCLUSIVE MODE';
 const IN_TRANSACTION = 'T';
 
+const OUTSIDE =
+  'fenceSql() protects nothing outside of a transaction: call it after BEGIN, on one client and not a pool';
+
 /** By SQLSTATE. */
 const REMEDIES = new Map([
-  ['25P01', 'fenceSql() protects nothing outside of a transaction: call it after BEGIN, on one client and not a pool'],
+  ['25P01', OUTSIDE],
   ['42P01', "the table lockfence_fences is missing: call createTable() from 'lockfence/sql' once"],
 ]);
 
@@ -38,13 +41,16 @@ export async function createTable(client: SqlClient): Promise<void> {
   await client.query(CREATE);
 }
 
-export async function fenceSql(client: SqlClient, leases: readonly Lease[]): Promise<void> {
+export async function fenceSql(client: SqlClient, renewals: readonly Renewal[]): Promise<void> {
   checkClient(client);
-  for (const lease of leases) lease.checkExclusive();
+  // A pool may give BEGIN and the fence the same connection by chance, and the write another.
+  if ('idleCount' in client) throw new TypeError(OUTSIDE);
+  for (const renewal of renewals) renewal.checkExclusive();
   try {
     if (client.getTransactionStatus?.() !== IN_TRANSACTION) await client.query(REQUIRE_TRANSACTION);
-    for (const { quorum, terms, token } of leases) {
+    for (const { quorum, terms, token } of renewals) {
       const { rows } = await client.query(ADVANCE, [quorum.first.keyOf(terms.name), String(token)]);
+      if (!Array.isArray(rows)) throw new TypeError('expected a client of pg: the result of query() has no rows');
       if (rows.length > 0) continue;
       throw new Fenced(`token ${token} is stale: lock ${quoted(terms.name)} has had a later holder. Stop working.`);
     }
@@ -53,7 +59,7 @@ export async function fenceSql(client: SqlClient, leases: readonly Lease[]): Pro
     throw remedy ? new Error(remedy, { cause: error }) : error;
   }
   // The statements may have waited long for an earlier holder's transaction.
-  for (const lease of leases) lease.checkHeld();
+  for (const renewal of renewals) renewal.checkHeld();
 }
 
 function checkClient(client: SqlClient): void {

@@ -1,47 +1,29 @@
 // Getting a lock.
 //
 // 1. Try: a round at all servers. If it is lost, its grants are released.
-// 2. Queue at one server: where others wait, or else at the first in the lock's order that answers. About once a
-//    second, a probe checks that the server still has this waiter.
-// 3. Head of the queue: when that server grants the lock, a round under the same owner. A newcomer may have the other
-//    servers for one round trip, so the head asks again after about as long.
+// 2. Queue (place.ts) at one server: where others wait, or else at the first in the lock's order that answers.
+// 3. Head of the queue (head.ts): when that server grants the lock, rounds under the same owner.
 //
 // After any other failure, the attempt pauses and begins again with a try.
-import {
-  type Effects,
-  type Failure,
-  failure,
-  type Machine,
-  NO_ANSWER,
-  type Owner,
-  type Reply,
-  type Request,
-} from './message.js';
+import { Head } from './head.js';
+import type { Hints } from './hints.js';
+import { isTimeUp, type WaitLimit, within } from './limit.js';
+import { type Effects, type Failure, failure, type Machine, type Owner, type Reply, type Request } from './message.js';
+import { Place, PROBE_EVERY_MS } from './place.js';
 import { failureOf, type Grant, Round } from './round.js';
-import { count, longestPause, majorityOf, type Settings, TIME_MAX } from './settings.js';
-import { Timeout } from './timeout.js';
+import { count, FIRST_PAUSE_MS, longestPause, majorityOf, type Settings } from './settings.js';
+import { ANSWER_MS } from './timeout.js';
 
-/** How often the head of the queue asks again before it gives up its place; the same if it does not wait. */
-const HEAD_REPEATS = 8;
-const TRY_REPEATS = 3;
-/** It also goes on for this part of the longest pause, so that one of many simultaneous tries wins. */
-const HEAD_TIME_FACTOR = 1 / 4;
-const FIRST_PAUSE_MS = 1;
 /** Pauses start over after a wait that lasted this long. */
 const LASTING_MS = 100;
-const PROBE_EVERY_MS = 1000;
 /** How long a wait may overrun its limit. The server ends it first, which leaves its connection fit for reuse. */
 const OVERRUN_MS = 250;
 /** On one server, a grant within this part of the ttl needs no round: its lease counts from the request. */
 const SHORT_WAIT_FACTOR = 1 / 3;
+/** On a quorum, only a wait that has time to notice a silent queue server may begin in the queue. */
+const SKIP_ROUND_MS = PROBE_EVERY_MS + 2 * ANSWER_MS;
 
 const TOO_LATE = failure('unknown', 'the lease ended before the answer was read: choose a longer ttl');
-
-export type WaitLimit = 'none' | { readonly until: number } | 'forever';
-
-export function isTimeUp(limit: WaitLimit, now: number): boolean {
-  return limit === 'none' || (limit !== 'forever' && limit.until <= now);
-}
 
 export type Outcome =
   | { readonly kind: 'won'; readonly grant: Grant }
@@ -55,27 +37,14 @@ export interface Plan {
   readonly order: readonly number[];
   /** The lock is probably held. On one server, the attempt then begins in the queue. */
   readonly isContended: boolean;
-}
-
-/** The head of a queue keeps its owner between rounds, and so its leases. */
-interface Head {
-  readonly server: number;
-  readonly owner: Owner;
-  readonly since: number;
-  readonly repeats: number;
-}
-
-interface Queued {
-  readonly kind: 'queued';
-  readonly wait: Request;
-  nextProbe: number;
-  probe?: { readonly request: Request; readonly timeout: Timeout };
+  /** Only on a quorum. */
+  readonly hints?: Hints | undefined;
 }
 
 type Phase =
-  | { readonly kind: 'asking'; readonly round: Round; readonly head?: Head }
-  | { readonly kind: 'pausing'; readonly until: number; readonly head?: Head }
-  | Queued
+  | { readonly kind: 'asking'; readonly round: Round }
+  | { readonly kind: 'pausing'; readonly until: number }
+  | { readonly kind: 'queued'; readonly place: Place }
   | { readonly kind: 'ended'; readonly outcome: Outcome };
 
 export class Attempt implements Machine {
@@ -83,17 +52,20 @@ export class Attempt implements Machine {
   readonly #effects: Effects;
   readonly #plan: Plan;
   #phase: Phase;
+  #head: Head | undefined;
   /** Each pause is twice as long as the one before. */
   #pauses = 0;
   /** Why each server failed when the lock was last refused. Until that has happened once, time does not run out. */
   #failures?: (Failure | undefined)[];
+  /** Whether the queue server has failed since then. */
+  #isOutage = false;
 
   constructor(settings: Settings, effects: Effects, plan: Plan, now: number) {
     this.#settings = settings;
     this.#effects = effects;
     this.#plan = plan;
-    const skipsTry = plan.isContended && settings.servers === 1 && !isTimeUp(this.#plan.limit, now);
-    this.#phase = skipsTry ? this.#queue(0, now) : this.#askAll(now);
+    const server = this.#knownQueue(now);
+    this.#phase = server === undefined ? this.#askAll(now) : this.#queue(server, now);
   }
 
   get outcome(): Outcome | undefined {
@@ -108,13 +80,14 @@ export class Attempt implements Machine {
 
   onReply(request: Request, reply: Reply, now: number): void {
     const phase = this.#phase;
-    if (phase.kind === 'asking') {
+    if (this.#head?.isGrant(request, reply)) {
+      this.#phase = this.#askAll(now);
+    } else if (phase.kind === 'asking') {
       phase.round.onReply(request, reply, now);
-      this.#judge(phase.round, phase.head, now);
-    } else if (phase.kind === 'queued' && request === phase.wait) {
-      this.#phase = this.#afterWait(request, reply, now);
-    } else if (phase.kind === 'queued' && request === phase.probe?.request) {
-      this.#phase = this.#afterProbe(phase, reply, now);
+      this.#judge(phase.round, now);
+    } else if (phase.kind === 'queued') {
+      phase.place.onReply(request, reply, now);
+      this.#review(phase.place, now);
     }
   }
 
@@ -122,14 +95,18 @@ export class Attempt implements Machine {
     const phase = this.#phase;
     const cutoff = this.#cutoff;
     if (cutoff !== undefined && cutoff <= now) {
+      // The earlier "held" is out of date, and the servers have not answered since.
+      const isUnanswered = this.#isOutage && phase.kind === 'asking' && !phase.round.hasQuorum;
+      if (isUnanswered) this.#failures = phase.round.ballots.map(failureOf);
       this.#end(this.#refusal());
     } else if (phase.kind === 'asking') {
       phase.round.onTime(now);
-      this.#judge(phase.round, phase.head, now);
+      this.#judge(phase.round, now);
     } else if (phase.kind === 'pausing' && phase.until <= now) {
-      this.#phase = this.#askAll(now, phase.head);
+      this.#phase = this.#askAll(now);
     } else if (phase.kind === 'queued') {
-      this.#probe(phase, now);
+      phase.place.onTime(now);
+      this.#review(phase.place, now);
     }
   }
 
@@ -143,13 +120,26 @@ export class Attempt implements Machine {
     return typeof limit === 'object' && this.#failures ? limit.until + OVERRUN_MS : undefined;
   }
 
-  #askAll(now: number, head?: Head): Phase {
-    const owner = head?.owner ?? this.#effects.newOwner();
-    const options = { lostBefore: this.#pauses, isTry: !head && this.#plan.limit === 'none' };
-    return { kind: 'asking', round: new Round(this.#settings, this.#effects, owner, options, now), head };
+  /** The server at which it can queue without a round. */
+  #knownQueue(now: number): number | undefined {
+    const { limit, isContended, hints } = this.#plan;
+    if (this.#settings.servers === 1) return isContended && !isTimeUp(limit, now) ? 0 : undefined;
+    return isTimeUp(limit, now + SKIP_ROUND_MS) ? undefined : hints?.queueServer(now);
   }
 
-  #judge(round: Round, head: Head | undefined, now: number): void {
+  #askAll(now: number): Phase {
+    const owner = this.#head?.owner ?? this.#effects.newOwner();
+    const options = { lostBefore: this.#pauses, isTry: !this.#head && this.#plan.limit === 'none' };
+    return { kind: 'asking', round: new Round(this.#settings, this.#effects, owner, options, now) };
+  }
+
+  #becomeHead(server: number, owner: Owner, now: number): Head {
+    this.#head ??= new Head(this.#settings, this.#effects, this.#plan.limit, server, owner, now);
+    return this.#head;
+  }
+
+  #judge(round: Round, now: number): void {
+    const head = this.#head;
     let verdict = round.verdict(now);
     const server = head?.server ?? this.#queueServer(round);
     // A try needs the queue server's consent. Otherwise a client that asks again at once would always win.
@@ -158,13 +148,16 @@ export class Attempt implements Machine {
 
     if (verdict === 'pending') return;
     if (typeof verdict === 'object') {
+      head?.stopWaiting();
       this.#phase = won(verdict);
     } else if (verdict === 'late' && server !== undefined && !head) {
       // This process has probably stalled, which says nothing about the lock or the servers.
-      this.#phase = this.#askAll(now, { server, owner: round.owner, since: now, repeats: 0 });
+      this.#becomeHead(server, round.owner, now);
+      this.#phase = this.#askAll(now);
     } else {
       this.#failures = verdict === 'late' ? round.ballots.map(() => TOO_LATE) : round.ballots.map(failureOf);
-      this.#phase = this.#afterLoss(round, round.hasQuorum ? server : undefined, head, now);
+      this.#isOutage = false;
+      this.#phase = this.#afterLoss(round, round.hasQuorum ? server : undefined, now);
     }
   }
 
@@ -174,6 +167,7 @@ export class Attempt implements Machine {
     for (const server of this.#plan.order) {
       const ballot = round.ballots[server];
       if (ballot?.kind === 'failed' || (ballot?.kind === 'asked' && round.isSettled)) continue;
+      if (this.#plan.hints?.isStray(server, ballot)) continue;
       const waiters = ballot?.kind === 'taken' ? ballot.waiters : 0;
       if (!best || waiters > best.waiters) best = { server, waiters };
     }
@@ -181,70 +175,79 @@ export class Attempt implements Machine {
   }
 
   /** `server` has the queue, if a majority has answered. */
-  #afterLoss(round: Round, server: number | undefined, head: Head | undefined, now: number): Phase {
-    // With the queue server's lease it is the head of the queue, even if it has not waited there.
-    const isHead = server !== undefined && round.ballots[server]?.kind !== 'taken';
-    const { since = now, repeats = 0 } = head ?? {};
-    const hasRepeats = repeats < (isTimeUp(this.#plan.limit, now) ? TRY_REPEATS : HEAD_REPEATS);
-    if (isHead && (hasRepeats || now - since < longestPause(this.#settings.ttl) * HEAD_TIME_FACTOR)) {
-      return this.#pause(now, now - round.startedAt, { server, owner: round.owner, since, repeats: repeats + 1 });
-    }
-    if (this.#settings.servers === 1 && this.#failures?.[0]?.cause === 'unknown' && !isTimeUp(this.#plan.limit, now)) {
+  #afterLoss(round: Round, server: number | undefined, now: number): Phase {
+    const { limit, order, hints } = this.#plan;
+    const { ballots, owner } = round;
+    const atQueue = server === undefined ? 'failed' : ballots[server]?.kind;
+    let queue = this.#head ? undefined : server;
+    if (server !== undefined && atQueue !== 'taken' && atQueue !== 'failed') {
+      // With the queue server's lease it is the head of the queue, even if it has not waited there.
+      const head = this.#becomeHead(server, owner, now);
+      const refusing = order.filter((at) => ballots[at]?.kind === 'taken' && !hints?.isStray(at, ballots[at]));
+      if (head.goesOn(ballots, order, refusing, now)) return this.#repeat(head, now - round.startedAt, now);
+      [queue] = refusing;
+    } else if (this.#settings.servers === 1 && this.#failures?.[0]?.cause === 'unknown' && !isTimeUp(limit, now)) {
       // The server may have granted the lock. If so, the same owner gets that lease.
-      return this.#pause(now, FIRST_PAUSE_MS, { server: 0, owner: round.owner, since, repeats: repeats + 1 });
+      return this.#repeat(this.#becomeHead(0, owner, now), FIRST_PAUSE_MS, now);
     }
-    this.#effects.release(round.owner);
+
+    this.#release(owner);
     const isHopeless = this.#leaveNoMajority((failed) => failed?.cause === 'final');
-    if (isHopeless || isTimeUp(this.#plan.limit, now)) return { kind: 'ended', outcome: this.#refusal() };
-    return server === undefined || isHead ? this.#pause(now) : this.#queue(server, now);
+    if (isHopeless || isTimeUp(limit, now)) return { kind: 'ended', outcome: this.#refusal() };
+    if (queue === undefined) return this.#beginAgain(now);
+    hints?.onQueued(queue, now);
+    return this.#queue(queue, now);
   }
 
   #queue(server: number, now: number): Phase {
-    const { limit } = this.#plan;
-    const timeout = typeof limit === 'object' ? Math.min(Math.ceil(limit.until - now), TIME_MAX) : undefined;
-    const command = { kind: 'wait', ttl: this.#settings.ttl, timeout } as const;
-    const wait = this.#effects.send(server, this.#effects.newOwner(), command, now);
-    return { kind: 'queued', wait, nextProbe: now + PROBE_EVERY_MS };
+    return { kind: 'queued', place: new Place(this.#settings, this.#effects, this.#plan.limit, server, now) };
   }
 
-  #probe(queued: Queued, now: number): void {
-    if (queued.probe?.timeout.hasPassed(now)) {
-      this.#phase = this.#afterProbe(queued, NO_ANSWER, now);
-    } else if (!queued.probe && queued.nextProbe <= now) {
-      // This owner's lease comes back if it was granted; otherwise nothing happens.
-      const command = { kind: 'probe', ttl: this.#settings.ttl } as const;
-      const request = this.#effects.send(queued.wait.server, queued.wait.owner, command, now);
-      queued.probe = { request, timeout: new Timeout(now, PROBE_EVERY_MS) };
-    }
-  }
-
-  #afterProbe(queued: Queued, reply: Reply, now: number): Phase {
-    if (this.#settings.servers === 1) this.#failures = [reply.kind === 'failed' ? reply : undefined];
-    if (mayStillWait(reply)) return { kind: 'queued', wait: queued.wait, nextProbe: now + PROBE_EVERY_MS };
-    this.#effects.abandonWait();
-    return this.#afterWait(queued.wait, reply, now);
-  }
-
-  #afterWait({ server, owner, sentAt }: Request, reply: Reply, now: number): Phase {
+  /** Acts on what has happened to its place. */
+  #review(place: Place, now: number): void {
+    const { end, probed, server, owner, since } = place;
     const { servers, ttl } = this.#settings;
-    if (now - sentAt >= LASTING_MS) this.#pauses = 0;
-    if (reply.kind === 'granted') {
-      return servers === 1 && now - sentAt < ttl * SHORT_WAIT_FACTOR
-        ? won({ owner, token: reply.token, startedAt: sentAt, ballots: [reply] })
-        : this.#askAll(now, { server, owner, since: now, repeats: 0 });
+    if (servers === 1 && probed) {
+      this.#failures = [probed.kind === 'failed' && probed.cause !== 'queueFull' ? probed : undefined];
     }
-    this.#effects.release(owner);
-    if (reply.kind !== 'taken' || !isTimeUp(this.#plan.limit, now)) return this.#pause(now);
-    // A timeout does not tell a held lock from a quarantine. If no other answer has, a try does.
-    return this.#failures ? { kind: 'ended', outcome: this.#refusal() } : this.#askAll(now);
+    if (!end) return;
+    place.stopWaiting();
+    if (now - since >= LASTING_MS) this.#pauses = 0;
+    if (end.kind === 'granted' && servers === 1 && now - since < ttl * SHORT_WAIT_FACTOR) {
+      this.#phase = won({ owner, token: end.token, startedAt: since, ballots: [end] });
+    } else if (end.kind === 'granted') {
+      this.#becomeHead(server, owner, now);
+      this.#phase = this.#askAll(now);
+    } else if (end.kind === 'timeUp') {
+      this.#release(owner);
+      // A timeout does not tell a held lock from a quarantine. If no other answer has, a try does.
+      this.#phase = this.#failures ? { kind: 'ended', outcome: this.#refusal() } : this.#askAll(now);
+    } else {
+      if (end.kind === 'stray') this.#plan.hints?.onStray(server, end.owner);
+      else this.#isOutage = end.failure?.cause === 'unknown';
+      this.#release(owner);
+      this.#phase = this.#beginAgain(now);
+    }
   }
 
-  #pause(now: number, first = FIRST_PAUSE_MS, head?: Head): Phase {
-    const { limit } = this.#plan;
-    const doublings = head ? head.repeats - 1 : this.#pauses;
-    const until = now + this.#effects.jittered(Math.min(first * 2 ** doublings, longestPause(this.#settings.ttl)));
+  #repeat(head: Head, firstPause: number, now: number): Phase {
+    return { kind: 'pausing', until: now + this.#pause(Math.max(firstPause, FIRST_PAUSE_MS) * 2 ** head.repeats++) };
+  }
+
+  #beginAgain(now: number): Phase {
+    this.#plan.hints?.onFailure();
+    return { kind: 'pausing', until: within(this.#plan.limit, now + this.#pause(FIRST_PAUSE_MS * 2 ** this.#pauses)) };
+  }
+
+  #pause(ms: number): number {
     this.#pauses++;
-    return { kind: 'pausing', until: !head && typeof limit === 'object' ? Math.min(until, limit.until) : until, head };
+    return this.#effects.jittered(Math.min(ms, longestPause(this.#settings.ttl)));
+  }
+
+  #release(owner: Owner): void {
+    this.#head?.stopWaiting();
+    this.#head = undefined;
+    this.#effects.release(owner);
   }
 
   #leaveNoMajority(matches: (failed: Failure | undefined) => boolean): boolean {
@@ -262,12 +265,12 @@ export class Attempt implements Machine {
     const phase = this.#phase;
     if (phase.kind === 'ended') return;
     if (phase.kind === 'queued') {
-      this.#effects.abandonWait();
-      this.#effects.release(phase.wait.owner);
+      phase.place.stopWaiting();
+      this.#release(phase.place.owner);
     } else if (phase.kind === 'asking') {
-      this.#effects.release(phase.round.owner);
-    } else if (phase.head) {
-      this.#effects.release(phase.head.owner);
+      this.#release(phase.round.owner);
+    } else if (this.#head) {
+      this.#release(this.#head.owner);
     }
     this.#phase = { kind: 'ended', outcome };
   }
@@ -284,13 +287,8 @@ function deadlineOf(phase: Phase): number | undefined {
     case 'pausing':
       return phase.until;
     case 'queued':
-      return phase.probe?.timeout.deadline ?? phase.nextProbe;
+      return phase.place.deadline;
     case 'ended':
       return undefined;
   }
-}
-
-/** A server refuses for a while if it lacks replicas or memory: those who wait keep their places. */
-function mayStillWait(reply: Reply): boolean {
-  return (reply.kind === 'taken' && reply.waiters > 0) || (reply.kind === 'failed' && reply.cause === 'temporary');
 }

@@ -13,7 +13,7 @@ import {
   type Request,
 } from './message.js';
 import type { Ballot, Grant } from './round.js';
-import { count, leaseEnd, majorityOf, type Settings } from './settings.js';
+import { count, leaseEnd, longestPause, majorityOf, type Settings } from './settings.js';
 
 /** Often enough to notice within a second that the lock was broken. */
 const CHECK_EVERY_MS = 800;
@@ -28,7 +28,7 @@ const STALL_FACTOR = 1 / 4;
 
 export type Loss =
   /** `expired`: it was not to be renewed. `broken`: too few servers still have the lease. */
-  | { readonly kind: 'expired' | 'stalled' | 'broken' }
+  | { readonly kind: 'expired' | 'stalled' | 'broken' | 'heldTooLong' }
   | { readonly kind: 'noQuorum'; readonly failures: readonly (Failure | undefined)[] };
 
 /** The lease at one server. */
@@ -55,6 +55,8 @@ export class Hold implements Machine {
   /** When the last renewal that a majority granted was sent, and when that lease ends. */
   grantedAt: number;
   endsAt: number;
+  /** When the lock is given up, however long its lease is. */
+  givesUpAt = Number.POSITIVE_INFINITY;
   loss?: Loss;
   readonly #settings: Settings;
   readonly #effects: Effects;
@@ -120,7 +122,9 @@ export class Hold implements Machine {
 
   /** Ends the hold if its time has passed. */
   isHeld(now: number): boolean {
-    if (!this.loss && now >= this.endsAt) this.#lose(this.#expiry(now));
+    if (this.loss) return false;
+    if (now >= this.givesUpAt && this.givesUpAt < this.endsAt) this.#lose({ kind: 'heldTooLong' });
+    else if (now >= this.endsAt) this.#lose(this.#expiry(now));
     return !this.loss;
   }
 
@@ -150,7 +154,7 @@ export class Hold implements Machine {
   }
 
   get #nextStep(): number {
-    const next = Math.min(this.endsAt, this.#nextCheck);
+    const next = Math.min(this.endsAt, this.givesUpAt, this.#nextCheck);
     return this.renews ? Math.min(next, this.#nextRenewal) : next;
   }
 
@@ -181,7 +185,8 @@ export class Hold implements Machine {
     if (reply.kind === 'confirmed') credit(at, request);
     else if (reply.kind === 'denied') at.state = 'missing';
     else if (request.sentAt > this.grantedAt) {
-      this.#nextRenewal = Math.min(this.#nextRenewal, request.sentAt + this.ttl * RETRY_FACTOR);
+      const pause = Math.min(this.ttl * RETRY_FACTOR, longestPause(this.ttl));
+      this.#nextRenewal = Math.min(this.#nextRenewal, request.sentAt + pause);
     }
   }
 

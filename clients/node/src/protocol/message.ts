@@ -3,13 +3,20 @@ import { perServer } from './settings.js';
 
 export type Command =
   | { readonly kind: 'acquire'; readonly ttl: number; readonly minToken?: number }
-  /** Acquires through the server's queue. Without `timeout` there is no limit. */
-  | { readonly kind: 'wait'; readonly ttl: number; readonly timeout?: number }
-  /** Acquires as an owner that waits, to learn how many do. */
+  /** Acquires through the server's queue. Without `timeout` there is no limit. `keeps`: its place outlasts it. */
+  | { readonly kind: 'wait'; readonly ttl: number; readonly timeout?: number; readonly keeps: boolean }
+  /** Acquires as an owner that waits, and renews its place. */
   | { readonly kind: 'probe'; readonly ttl: number }
+  /** Asks who holds the lock. */
+  | { readonly kind: 'holders' }
   | { readonly kind: 'extend'; readonly ttl: number; readonly minToken?: number }
   | { readonly kind: 'check'; readonly token: number }
   | { readonly kind: 'release' };
+
+/** Whether a refusal leaves the owner a place in the queue. */
+export function keepsPlace(command: Command): boolean {
+  return command.kind === 'probe' || (command.kind === 'wait' && command.keeps);
+}
 
 export interface Request {
   /** Later requests have higher ones. */
@@ -23,12 +30,21 @@ export interface Request {
 
 export type Reply =
   | { readonly kind: 'granted'; readonly token: number }
-  /** Another client has the lock. */
-  | { readonly kind: 'taken'; readonly waiters: number; readonly ttl?: number }
+  | Taken
+  /** `owner` is that of the first one. */
+  | { readonly kind: 'holders'; readonly count: number; readonly owner?: string }
   /** To extend, check and release: the owner had the lease, or it did not. */
   | { readonly kind: 'confirmed' }
   | { readonly kind: 'denied' }
   | Failure;
+
+/** Another client has the lock, or it is reserved for one. */
+export interface Taken {
+  readonly kind: 'taken';
+  readonly waiters: number;
+  readonly ttl?: number;
+  readonly owner?: string;
+}
 
 export interface Failure {
   readonly kind: 'failed';
@@ -36,11 +52,14 @@ export interface Failure {
    * - `unsent`: the request never left this process.
    * - `unknown`: no answer came.
    * - `temporary`: the server refuses for now.
+   * - `queueFull`: the lock is held, and its queue has no room.
    * - `tooFarAhead`: the server refuses `minToken`.
    * - `final`: asking again does not help.
    */
-  readonly cause: 'unsent' | 'unknown' | 'temporary' | 'tooFarAhead' | 'final';
+  readonly cause: 'unsent' | 'unknown' | 'temporary' | 'queueFull' | 'tooFarAhead' | 'final';
   readonly error: Error;
+  /** The server's shortest lease, if it has refused a shorter one. */
+  readonly minTtl?: number;
 }
 
 export function failure(cause: Failure['cause'], message: string): Failure {
@@ -51,7 +70,8 @@ export const NO_ANSWER = failure('unknown', 'no answer');
 
 /** The owner of a lease. It is never used again after its release. */
 export class Owner {
-  /** For each server, the requests that it has granted or may yet grant. */
+  isReleased = false;
+  /** For each server, the requests that it has granted or may yet grant, or for which it keeps a place. */
   readonly #claims: number[];
 
   constructor(
@@ -66,13 +86,14 @@ export class Owner {
   }
 
   onSent(request: Request): void {
-    this.#add(request, 1);
+    if (request.command.kind !== 'holders') this.#add(request, 1);
   }
 
   onReply(request: Request, reply: Reply): void {
     // A driver may have sent a request twice, so even a refusal can follow a grant.
     const isUnsent = reply.kind === 'failed' && reply.cause === 'unsent';
-    if (reply.kind === 'taken' || isUnsent) this.#add(request, -1);
+    const isRefused = reply.kind === 'taken' && !keepsPlace(request.command);
+    if ((isRefused || isUnsent) && request.command.kind !== 'holders') this.#add(request, -1);
   }
 
   #add({ server }: Request, claims: number): void {

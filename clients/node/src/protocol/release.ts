@@ -1,7 +1,7 @@
 // Releasing a lock at every server that may have its lease. The caller gets the result as soon as a majority decides
 // it. Requests that fail are repeated after that, as long as the lease may be live.
 import type { Command, Effects, Machine, Owner, Reply, Request } from './message.js';
-import { count, longestPause, majorityOf, perServer, type Settings, USUAL_MIN_TTL } from './settings.js';
+import { count, longestPause, majorityOf, perServer, type Settings } from './settings.js';
 import { Timeout } from './timeout.js';
 
 /** The first pause, as a part of the longest. */
@@ -13,7 +13,7 @@ export type Released = 'released' | 'notHeld' | 'unconfirmed';
 interface AtServer {
   /** What the first answer says about the lease. */
   vote: Released | undefined;
-  /** The open request. It needs no timeout: the driver delivers it late, or fails it. */
+  /** The open request. It needs no timeout: the transport fails it if the server stays silent. */
   request: Request | undefined;
   mustRepeat: boolean;
 }
@@ -40,6 +40,7 @@ export class Release implements Machine {
   ) {
     this.#effects = effects;
     this.#owner = owner;
+    owner.isReleased = true;
     this.#keepUntil = keepUntil;
     this.#timeout = new Timeout(now);
     this.#givesUpAt = now + ttl;
@@ -77,6 +78,10 @@ export class Release implements Machine {
   onReply(request: Request, reply: Reply, now: number): void {
     const at = this.#servers[request.server];
     if (at?.request !== request) return;
+    if (reply.kind === 'failed' && reply.minTtl !== undefined && reply.minTtl > ttlOf(request)) {
+      at.request = this.#send(request.server, now, reply.minTtl);
+      return;
+    }
     if (reply.kind === 'failed') {
       at.mustRepeat = reply.cause !== 'final' && now < this.#givesUpAt;
       at.vote ??= 'unconfirmed';
@@ -89,9 +94,10 @@ export class Release implements Machine {
     this.#tally();
   }
 
-  #send(server: number, now: number): Request {
+  /** A rest of `keepUntil` is rounded up to `minTtl`. */
+  #send(server: number, now: number, minTtl = 1): Request {
     const rest = Math.ceil((this.#keepUntil ?? now) - now);
-    const command: Command = rest > 0 ? { kind: 'extend', ttl: Math.max(rest, USUAL_MIN_TTL) } : RELEASE;
+    const command: Command = rest > 0 ? { kind: 'extend', ttl: Math.max(rest, minTtl) } : RELEASE;
     return this.#effects.send(server, this.#owner, command, now);
   }
 
@@ -101,4 +107,8 @@ export class Release implements Machine {
     else if (count(this.#servers, ({ vote }) => vote !== 'notHeld') < majority) this.result ??= 'notHeld';
     else if (this.isAnswered) this.result ??= 'unconfirmed';
   }
+}
+
+function ttlOf({ command }: Request): number {
+  return 'ttl' in command ? command.ttl : Number.POSITIVE_INFINITY;
 }

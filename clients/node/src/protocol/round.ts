@@ -8,6 +8,7 @@ import {
   type Owner,
   type Reply,
   type Request,
+  type Taken,
 } from './message.js';
 import { count, leaseEnd, longestPause, majorityOf, perServer, type Settings } from './settings.js';
 import { Timeout } from './timeout.js';
@@ -25,7 +26,7 @@ export type Ballot =
   | { readonly kind: 'granted'; readonly token: number }
   /** Granted, but `refused` is too far ahead of this server's clock. The lease still keeps others out. */
   | { readonly kind: 'below'; readonly token: number; readonly refused: number; readonly refusal: Failure }
-  | { readonly kind: 'taken'; readonly waiters: number; readonly ttl?: number }
+  | Taken
   | Failure;
 
 interface Asked {
@@ -127,8 +128,9 @@ export class Round {
 
   #ballotOf({ request: { server, command }, raise }: Asked, reply: Reply, now: number): Ballot {
     if (reply.kind === 'confirmed' && raise) return { kind: 'granted', token: raise.to };
-    if (reply.kind === 'confirmed' || reply.kind === 'denied') return { kind: 'taken', waiters: 0 };
-    if (reply.kind !== 'failed' || reply.cause !== 'tooFarAhead') return reply;
+    if (reply.kind === 'granted' || reply.kind === 'taken') return reply;
+    if (reply.kind !== 'failed') return { kind: 'taken', waiters: 0 };
+    if (reply.cause !== 'tooFarAhead') return reply;
     if (raise) return { kind: 'below', token: raise.from, refused: raise.to, refusal: reply };
     // A clock far ahead of this server's, this client's or another server's, must not shut the server out.
     const hadProposal = command.kind === 'acquire' && command.minToken !== undefined;

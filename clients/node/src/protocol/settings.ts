@@ -13,8 +13,7 @@ const PAUSE_CEILING_MS = 1000;
 export const TTL_MIN = DRIFT_MS + 1;
 /** The longest lease or wait that a server accepts: 365 days. */
 export const TIME_MAX = 31_536_000_000;
-/** Servers usually refuse a shorter lease. */
-export const USUAL_MIN_TTL = 100;
+export const FIRST_PAUSE_MS = 1;
 
 export type Mode = 'exclusive' | 'shared' | { readonly limit: number };
 

@@ -16,30 +16,65 @@ export interface Driver {
   /** The client's `keyPrefix`. */
   readonly prefix: string;
   readonly isCluster: boolean;
+  /** After how many ms the user wants a command to fail. The client may then still deliver it. */
+  readonly timeout: number | undefined;
+  /** False for a pool, and for a client that closes a silent connection: a later command may then run first. */
+  readonly keepsOrder: boolean;
   /** Whether the client was closed, and will not connect by itself. */
   isClosed(): boolean;
   /** Sends a command through the user's client, to the primary that has `key`. */
-  send(key: string, words: Words): Promise<unknown>;
-  /** The same, but the command is not sent again if the connection breaks. */
-  sendOnce(key: string, words: Words): Promise<unknown>;
+  send(key: string, words: Words, ticket: Ticket): Promise<unknown>;
   /** A value that changes when `send` may reach another server for `key`, as after a failover. */
   route(key: string): unknown;
   /** Opens another connection to the primary that has `key`. */
   connect(key: string): Connection;
   /** Calls `listener` when the client is closed. Returns a function that ends this. */
   onClose(listener: () => void): () => void;
+  /** With Sentinel: false while the client may be at a former primary. `onceItIs` is called when that has ended. */
+  isAtPrimary?(onceItIs: () => void): boolean;
+  /** In a cluster: makes the client read the map of slots again, because the primary of `key` fails. */
+  refresh?(key: string): void;
+  /** Without a server: what takes the place of a client for which a fence is made. */
+  standInFor?(client: object): object;
+}
+
+/** Limits how often a client sends a command. Clients queue commands while they are offline, and resend them. */
+export interface Ticket {
+  /** `write` is never sent twice. `fence` and `write` have no time limit of the library's, so they must not be dropped. */
+  readonly kind: Kind;
+  /** Set once nobody awaits the answer: the command must not be sent any more. */
+  readonly aborted: boolean;
+  /** Set by the driver: takes the command out of the client's queue. */
+  onAbort?: (() => void) | undefined;
+  /** Set by the driver: when this socket is destroyed, no answer will come. */
+  socket?: { readonly destroyed: boolean } | undefined;
+}
+
+/** `ask` is any request about a lock other than `extend` and `release`. `fence` checks or advances a fence. */
+export type Kind = 'ask' | 'extend' | 'release' | 'fence' | 'write';
+
+/** Sends a request to the primary of `key`. `owner`: whose lease it may change. */
+export type Send = (kind: Kind, key: string, words: Words, owner?: string) => Promise<unknown>;
+
+export function isForData({ kind }: Ticket): boolean {
+  return kind === 'write' || kind === 'fence';
 }
 
 /** It has the client's settings, but no timeouts. It does not reconnect, and does not keep the process alive. */
 export interface Connection {
   send(words: Words): Promise<unknown>;
-  /** Fails the open requests. */
+  isClosed(): boolean;
+  /** Fails the open requests, and discards those that have not left this host. */
   close(): void;
 }
 
+export function connectionBroke(cause?: unknown): Error {
+  return new Error('the connection broke: the commands may or may not have run', cause ? { cause } : {});
+}
+
 export interface Emitter {
-  on(event: string, listener: () => void): unknown;
-  off(event: string, listener: () => void): unknown;
+  on(event: string, listener: (value?: unknown) => void): unknown;
+  off(event: string, listener: (value?: unknown) => void): unknown;
 }
 
 export function listen(emitter: Emitter, event: string, listener: () => void): () => void {

@@ -1,5 +1,5 @@
 // Which server a client leads to. Two clients of one server would give it two votes in a quorum.
-import type { Driver } from './driver.js';
+import type { Driver, Send } from './driver.js';
 import { codeOf } from './wire.js';
 
 /** INFO has no key. */
@@ -7,11 +7,13 @@ const ANY_KEY = '';
 
 export class Identity {
   readonly #driver: Driver;
+  readonly #send: Send;
   #known?: { readonly route: unknown; readonly runId: string | undefined };
   #asking?: Promise<void>;
 
-  constructor(driver: Driver) {
+  constructor(driver: Driver, send: Send) {
     this.#driver = driver;
+    this.#send = send;
   }
 
   /** The server's `run_id`; undefined while it is not known, or if the user may not run INFO. */
@@ -35,7 +37,7 @@ export class Identity {
   async #ask(): Promise<void> {
     let runId: string | undefined;
     try {
-      runId = /^run_id:(\w+)/m.exec(String(await this.#driver.send(ANY_KEY, ['INFO', 'server'])))?.[1];
+      runId = /^run_id:(\w+)/m.exec(String(await this.#send('ask', ANY_KEY, ['INFO', 'server'])))?.[1];
     } catch (error) {
       const isForbidden = codeOf(error) === 'NOPERM' || codeOf(error) === 'ERR';
       if (!isForbidden) return;

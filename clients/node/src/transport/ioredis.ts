@@ -1,19 +1,22 @@
 // The adapter for ioredis 5 and later.
 import type { Socket } from 'node:net';
-import { ClusterWatch, slotOf } from './cluster.js';
+import { slotOf } from './cluster.js';
 import {
   type Address,
   type Connection,
+  connectionBroke,
   type Driver,
   type Emitter,
-  ignore,
+  isForData,
   KEEP_ALIVE_MS,
   listen,
   nameOf,
+  type Ticket,
   type Value,
   type Words,
 } from './driver.js';
-import { type HostAndPort, SentinelWatch } from './sentinels.js';
+import { type HostAndPort, SentinelWatch, textOf } from './sentinels.js';
+import { openTcp, reset } from './socket.js';
 import { codeOf } from './wire.js';
 
 const SENTINEL_PORT = 26_379;
@@ -22,7 +25,14 @@ const PING = '*1\r\n$4\r\nPING\r\n';
 interface Options extends Address {
   readonly db?: number;
   readonly keyPrefix?: string;
-  readonly tls?: object;
+  readonly tls?: object | boolean;
+  readonly family?: number;
+  readonly Connector?: unknown;
+  readonly commandTimeout?: number;
+  readonly socketTimeout?: number;
+  readonly autoResendUnfulfilledCommands?: boolean;
+  /** Of a cluster: the options for its servers. */
+  readonly redisOptions?: Options;
   readonly role?: string;
   readonly name?: string;
   readonly sentinels?: readonly Address[] | null;
@@ -35,7 +45,7 @@ interface Options extends Address {
 
 interface Command {
   getSlot(): number;
-  toWritable(socket: object): string | Buffer;
+  toWritable(socket: Socket): string | Buffer;
   reject(error: Error): void;
 }
 
@@ -71,13 +81,17 @@ export function ioredisDriver(redis: Ioredis): Driver {
   return name && sentinels ? sentinelDriver(redis, name, sentinels) : serverDriver(redis);
 }
 
-function basicsOf(redis: Ioredis): Omit<Driver, 'send' | 'sendOnce' | 'route' | 'connect'> {
+function basicsOf(redis: Ioredis): Omit<Driver, 'send' | 'route' | 'connect'> {
   const database = redis.options.db ?? 0;
+  const { commandTimeout, socketTimeout } = redis.options.redisOptions ?? redis.options;
+  const timeouts = [commandTimeout, socketTimeout].filter((ms) => typeof ms === 'number');
   return {
     name: redis.isCluster ? 'cluster' : nameOf(redis.options, database),
     database,
     prefix: String(redis.options.keyPrefix ?? ''),
     isCluster: redis.isCluster === true,
+    timeout: timeouts.length > 0 ? Math.min(...timeouts) : undefined,
+    keepsOrder: typeof socketTimeout !== 'number',
     isClosed: () => redis.status === 'end' || (redis.status === 'reconnecting' && redis.manuallyClosing === true),
     onClose: (listener) => listen(redis, 'end', listener),
   };
@@ -85,13 +99,22 @@ function basicsOf(redis: Ioredis): Omit<Driver, 'send' | 'sendOnce' | 'route' | 
 
 function serverDriver(redis: Client): Driver {
   const commandOf = commandMaker(redis);
+  const hasOnlyCall = typeof redis.sendCommand !== 'function';
+  let route: { readonly stream: unknown; readonly database: unknown } | undefined;
   return {
     ...basicsOf(redis),
-    send: redis.options.keyPrefix
-      ? (_, words) => redis.sendCommand(commandOf(words))
-      : (_, words) => redis.call(...words),
-    sendOnce: (_, words) => sendOnce(redis, commandOf(words)),
-    route: () => redis.stream,
+    // `call` takes part in auto-pipelining, and so keeps its order with the user's commands.
+    send: (_, words, ticket) =>
+      hasOnlyCall || (redis.status === 'ready' && !redis.options.keyPrefix && !isForData(ticket))
+        ? redis.call(...words)
+        : sendWithTicket(redis, commandOf(words), ticket),
+    // Attempts to reconnect do not count.
+    route() {
+      const { stream, condition, status } = redis;
+      const hasChanged = stream !== route?.stream || condition?.select !== route?.database;
+      if (status === 'ready' && hasChanged) route = { stream, database: condition?.select };
+      return route;
+    },
     connect: () => connect(redis),
   };
 }
@@ -99,48 +122,47 @@ function serverDriver(redis: Client): Driver {
 function sentinelDriver(redis: Client, name: string, sentinels: readonly Address[]): Driver {
   const { options } = redis;
   const driver = serverDriver(redis);
+  const seeds = sentinels.map((seed) => ({
+    ...seed,
+    host: seed.host ?? 'localhost',
+    port: seed.port ?? SENTINEL_PORT,
+  }));
+  const translate = (address: HostAndPort) =>
+    (typeof options.natMap === 'function' ? options.natMap(textOf(address)) : options.natMap?.[textOf(address)]) ??
+    address;
   const watch = new SentinelWatch({
     name,
-    sentinels,
+    seeds: () => seeds,
     isClosed: driver.isClosed,
     onClose: driver.onClose,
     connectTo: (sentinel) =>
       connect(redis, {
-        host: undefined,
-        ...sentinel,
-        port: sentinel.port ?? SENTINEL_PORT,
+        ...(seeds.includes(sentinel) ? sentinel : translate(sentinel)),
         sentinels: null,
         db: 0,
         username: options.sentinelUsername,
         password: options.sentinelPassword,
         tls: options.sentinelTLS,
       }),
-    translate(address) {
-      const text = `${address.host}:${address.port}`;
-      return (typeof options.natMap === 'function' ? options.natMap(text) : options.natMap?.[text]) ?? address;
-    },
+    translate,
     peer() {
       if (!redis.stream || redis.stream.destroyed) return undefined;
       const { remoteAddress: host, remotePort: port } = redis.stream;
       return host && port ? { host, port } : undefined;
     },
     // `disconnect(true)` would wait for the old primary to close its side.
-    reconnect: () => redis.stream?.destroy(),
+    move: () => reset(redis.stream),
   });
-  const watched = <T>(result: T): T => {
-    if (options.role === 'master') watch.use();
-    return result;
-  };
   const hosts = sentinels.map(({ host, port = SENTINEL_PORT }) => `${host}:${port}`.toLowerCase());
   return {
     ...driver,
     name: `${name}@${hosts.sort().join()}/${driver.database}`,
-    send: (key, words) => watched(driver.send(key, words)),
-    sendOnce: (key, words) => watched(driver.sendOnce(key, words)),
+    isAtPrimary: (onceItIs) => options.role !== 'master' || watch.isAtPrimary(onceItIs),
+    route: () => `${watch.route}/${redis.condition?.select}`,
     // Goes straight to the client's server: a copy would ask the sentinels in turn, and one of them may hang.
     connect() {
       const { address } = watch;
-      if (!address) throw new Error('the client is not connected');
+      if (!address) throw new Error('the client is not connected to the primary');
       const tls = options.enableTLSForSentinelMode ? options.tls : undefined;
       return connect(redis, { sentinels: null, host: address.host, port: address.port, tls });
     },
@@ -148,16 +170,15 @@ function sentinelDriver(redis: Client, name: string, sentinels: readonly Address
 }
 
 function clusterDriver(redis: Cluster): Driver {
-  const watch = new ClusterWatch(() => redis.status === 'ready' && redis.refreshSlotsCache());
   const commandOf = commandMaker(redis);
   // ioredis does not know the keys of a module's commands, and would ask any server.
   const routed = (key: string, words: Words) => Object.assign(commandOf(words), { getSlot: () => slotOf(key) });
   const route = (key: string) => redis.slots[slotOf(key)]?.[0];
   return {
     ...basicsOf(redis),
-    send: (key, words) => watch.watch(key, redis.sendCommand(routed(key, words))),
-    sendOnce: (key, words) => watch.watch(key, sendOnce(redis, routed(key, words))),
+    send: (key, words, ticket) => sendWithTicket(redis, routed(key, words), ticket),
     route,
+    refresh: () => redis.status === 'ready' && redis.refreshSlotsCache(),
     connect(key) {
       const address = route(key);
       const node = redis.nodes().find(({ options }) => `${options.host}:${options.port}` === address);
@@ -179,34 +200,38 @@ function commandMaker(redis: Ioredis): (words: Words) => Command {
     },
   });
   return ([name, ...args]) => {
-    void standIn.call(name, args);
+    void Object.getPrototypeOf(redis).call.call(standIn, name, args);
     return made;
   };
 }
 
-/** After a reconnect, ioredis writes open commands again. This one then fails, and a PING takes its place. */
-function sendOnce(redis: Ioredis, command: Command): Promise<unknown> {
+/** After a reconnect, ioredis writes all queued and open commands. A PING takes the place of one that must not run. */
+function sendWithTicket(redis: Ioredis, command: Command, ticket: Ticket): Promise<unknown> {
   const { toWritable, reject: fail } = command;
-  let mayHaveRun = false;
+  // Without resending, ioredis 5 drops open commands and never settles them.
+  const isSentOnce = ticket.kind === 'write' || redis.options.autoResendUnfulfilledCommands === false;
   command.toWritable = (socket) => {
-    if (mayHaveRun) {
-      fail.call(command, new Error('the connection broke: the commands may or may not have run'));
+    if (ticket.aborted || ticket.socket) {
+      fail.call(command, connectionBroke());
       return PING;
     }
-    mayHaveRun = true;
+    if (isSentOnce) ticket.socket = socket;
     return toWritable.call(command, socket);
   };
   const answer = redis.sendCommand(command);
   // A cluster has replaced `reject` by now, to follow redirections. A command that was redirected has not run.
   const { reject } = command;
   command.reject = (error) => {
-    if (codeOf(error) !== undefined) mayHaveRun = false;
+    const code = codeOf(error);
+    if (code !== undefined && code !== 'PARTIAL') ticket.socket = undefined;
     reject.call(command, error);
   };
   return answer;
 }
 
-function connect(redis: Client, overrides: object = {}): Connection {
+function connect(redis: Client, overrides: Options & Record<string, unknown> = {}): Connection {
+  const { host, port, path, family, tls, Connector } = { ...redis.options, ...overrides };
+  const tcp = tls && !Connector ? openTcp({ host, port, path, family, ...Object(tls) }) : undefined;
   const copy = redis.duplicate({
     db: redis.condition?.select ?? redis.options.db,
     keyPrefix: '',
@@ -220,15 +245,33 @@ function connect(redis: Client, overrides: object = {}): Connection {
     reconnectOnError: null,
     keepAlive: KEEP_ALIVE_MS,
     ...overrides,
+    ...(tcp && { tls: { ...Object(tls), socket: tcp } }),
   });
-  copy.on('error', ignore); // The command fails, too.
+  let open = 0;
+  /** It says more than the commands' "Connection is closed". */
+  let failure: unknown;
+  copy.on('error', (error) => {
+    failure = error;
+  });
   copy.on('connect', () => copy.stream?.unref());
   return {
-    send: (words) => copy.call(...words),
+    async send(words) {
+      open++;
+      try {
+        return await copy.call(...words);
+      } catch (error) {
+        throw codeOf(error) === undefined ? (failure ?? error) : error;
+      } finally {
+        open--;
+      }
+    },
+    isClosed: () => copy.status === 'end' || copy.stream?.destroyed === true,
     close() {
+      if (open > 0) reset(tcp ?? copy.stream);
       copy.disconnect();
       // `disconnect` alone waits for the server, or for the connection to be made.
       copy.stream?.destroy();
+      tcp?.destroy();
     },
   };
 }

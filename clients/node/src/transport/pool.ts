@@ -38,7 +38,9 @@ export class Pool {
   /** A connection to the primary of `key`; undefined if all are in use. */
   take(key: string): Pooled | undefined {
     const route = this.#driver.route(key);
-    const pooled = this.#idle.findLast((idle) => idle.pooled.route === route)?.pooled;
+    const pooled = this.#idle.findLast(
+      (idle) => idle.pooled.route === route && !idle.pooled.connection.isClosed(),
+    )?.pooled;
     if (pooled) {
       this.#unlist(pooled);
       pooled.key = key;

@@ -1,13 +1,18 @@
 // The servers of a lock. One server is a quorum of one.
+import { Hints } from '../protocol/hints.js';
 import { type Failure, failure, type Reply, type Request } from '../protocol/message.js';
 import { orderOf } from '../protocol/order.js';
+import { warnOnce } from '../warnings.js';
 import { type Redis, Server, type Subject } from './server.js';
 import type { Wait } from './waiting.js';
+import { explained } from './wire.js';
 
 /** How far ahead of the wall clock a token is proposed. If the servers' clocks are closer, all of them issue it. */
 const TOKEN_LEAD_MS = 200;
 const TOKENS_PER_MS = 1000;
 const ONLY_SERVER = [0];
+/** For this many locks, the latest ones. */
+const HINTS_MAX = 1024;
 
 /** The quorum of a list of servers, and those of the lists that begin with it. */
 interface Known {
@@ -20,6 +25,7 @@ const KNOWN: Known = { longer: new WeakMap() };
 export class Quorum {
   readonly servers: readonly Server[];
   readonly first: Server;
+  readonly #hints = new Map<string, Hints>();
   #highestToken = 0;
   #hasWarned = false;
 
@@ -53,6 +59,17 @@ export class Quorum {
     return orderOf(this.first.keyOf(name), names);
   }
 
+  /** Undefined for one server. */
+  hintsOf(name: string): Hints | undefined {
+    if (this.only) return undefined;
+    const hints = this.#hints.get(name) ?? new Hints();
+    this.#hints.delete(name);
+    this.#hints.set(name, hints);
+    const [oldest] = this.#hints.size > HINTS_MAX ? this.#hints.keys() : [];
+    if (oldest !== undefined) this.#hints.delete(oldest);
+    return hints;
+  }
+
   proposeToken(): number {
     return Math.max((Date.now() + TOKEN_LEAD_MS) * TOKENS_PER_MS, this.#highestToken + 1);
   }
@@ -84,10 +101,7 @@ export class Quorum {
   describe(failures: readonly (Pick<Failure, 'error'> | undefined)[]): string {
     const lines = this.servers.flatMap(({ driver }, server) => {
       const error = failures[server]?.error;
-      if (!error) return [];
-      const text = error.message || error.constructor.name;
-      const hint = /^ERR unknown command .LOCK\./i.test(text) ? ' (the server lacks the lockfence module)' : '';
-      return `${driver.name}: ${text}${hint}`;
+      return error ? `${driver.name}: ${explained(error)}` : [];
     });
     return lines.join('; ');
   }
@@ -100,7 +114,7 @@ export class Quorum {
         const text = `${other.driver.name} and ${server.driver.name} are the same server`;
         if (other.driver.database === server.driver.database) return failure('final', `${text}, which has one vote`);
         // Its databases vote independently, so they keep a second holder out.
-        if (!this.#hasWarned) process.emitWarning(`${text}: they fail together`, 'LockfenceWarning');
+        if (!this.#hasWarned) warnOnce(`${text}: its databases vote apart, but fail together`);
         this.#hasWarned = true;
       }
     }

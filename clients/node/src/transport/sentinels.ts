@@ -1,19 +1,22 @@
 // Keeps a client on the primary that its sentinels name.
 //
-// A primary that was replaced may hang, or accept writes for another ten seconds, and ioredis stays with it. So while
-// locks are in use, this asks all sentinels, and makes the client reconnect. A connection of the library's own would
-// not do: the holder would go on reading stale data through the client.
+// A primary that was replaced may hang, or go on accepting writes. Both drivers then stay with it, because they depend
+// on one sentinel at a time. So while locks are in use, this asks all sentinels, and makes the client move. A connection
+// of the library's own would not do: the holder would go on reading stale data through the client.
 import { clearInterval, lookup, setInterval } from '../builtins.js';
-import { type Address, type Connection, ignore } from './driver.js';
-import { fieldsOf } from './wire.js';
+import { warnOnce } from '../warnings.js';
+import { type Connection, ignore } from './driver.js';
+import { codeOf, errorOf, fieldsOf } from './wire.js';
 
 const TICK_MS = 250;
 /** The watch ends after this many ticks without a request. Holders and waiters send one every second. */
 const IDLE_TICKS = 20;
 /** A sentinel gets a new connection after this many ticks without an answer. */
-const SILENT_TICKS = 12;
-/** For one primary. The client may follow a sentinel that lags, or reach the primary under an address of its own. */
-const RECONNECTS_MAX = 8;
+const SILENT_TICKS = 8;
+/** For one primary. The client may reach it under an address of its own, and so never seem to arrive. */
+const MOVES_MAX = 8;
+/** A client that is known to be at a former primary goes on trying, once in this many ticks. */
+const LATER_MOVE_TICKS = 4;
 
 export interface HostAndPort {
   readonly host: string;
@@ -21,15 +24,19 @@ export interface HostAndPort {
 }
 
 export interface Watched {
-  /** The name by which the sentinels know the primary. */
-  readonly name: string;
-  readonly sentinels: readonly Address[];
-  connectTo(sentinel: Address): Connection;
+  /** The name by which the sentinels know the primary, if the client shows it. */
+  readonly name: string | undefined;
+  /** The sentinels that the client shows. They name the others. */
+  seeds(): readonly HostAndPort[];
+  connectTo(sentinel: HostAndPort): Connection;
   /** The address under which the client reaches a server that the sentinels name. */
   translate(address: HostAndPort): HostAndPort;
-  /** The IP address and port to which the client is connected. */
+  /** The server to which the client is connected. */
   peer(): HostAndPort | undefined;
-  reconnect(): void;
+  /** Makes the client ask a sentinel for the primary. */
+  move(): void;
+  /** Keeps the client from asking these sentinels, which may not know the latest primary. */
+  avoid?(sentinels: readonly HostAndPort[]): void;
   isClosed(): boolean;
   onClose(listener: () => void): () => void;
 }
@@ -41,45 +48,71 @@ interface Primary extends HostAndPort {
 }
 
 interface Sentinel {
-  readonly connection: Connection;
+  readonly address: HostAndPort;
+  connection?: Connection | undefined;
   /** The tick of the open question. After a failure it stays set, which pauses the questions. */
-  askedAt?: number;
-  primary?: Primary;
+  askedAt?: number | undefined;
+  hasReplied?: boolean;
+  primary?: Primary | undefined;
 }
 
 export class SentinelWatch {
   readonly #client: Watched;
-  readonly #sentinels = new Map<Address, Sentinel>();
+  #name: string | undefined;
+  /** By `host:port`. */
+  readonly #sentinels = new Map<string, Sentinel>();
   #tick = 0;
   #usedAt = 0;
-  #stop?: () => void;
-  /** The highest epoch of a primary to which the client was connected. */
-  #epoch = 0;
-  #reconnects = { epoch: 0, count: 0 };
+  #stop?: (() => void) | undefined;
+  /** `unknown` until the sentinels have replied, but for one tick at most. */
+  #clientIs: 'unknown' | 'atPrimary' | 'atFormerPrimary' = 'unknown';
+  #onceAtPrimary?: (() => void) | undefined;
+  /** The latest primary to which the client was connected. */
+  #reached?: Primary | undefined;
+  #moves = { epoch: 0, count: 0 };
 
   constructor(client: Watched) {
     this.#client = client;
+    this.#name = client.name;
   }
 
-  /** The client's server, by the name that the sentinels give it if they do: TLS checks that name. */
+  /** Where other connections go. By the name that the sentinels give the server, if they do: TLS checks that name. */
   get address(): HostAndPort | undefined {
+    if (this.#clientIs === 'atFormerPrimary') return undefined;
     const peer = this.#client.peer();
-    return (peer && this.#named().find((primary) => isAt(primary, peer))) ?? peer;
+    return peer ? (this.#named().find((primary) => isAt(primary, peer)) ?? peer) : this.#latest()[0];
   }
 
-  /** Starts the watch, or keeps it running. */
-  use(): void {
+  /** Changes with `address`, but not when the sentinels give the same server a name. */
+  get route(): string | undefined {
+    const address = this.#clientIs === 'atFormerPrimary' ? undefined : (this.#client.peer() ?? this.#latest()[0]);
+    return address && textOf(address);
+  }
+
+  /** As `Driver.isAtPrimary`. Starts the watch, or keeps it running. */
+  isAtPrimary(onceItIs: () => void): boolean {
     this.#usedAt = this.#tick;
-    if (this.#stop || this.#client.isClosed()) return;
+    if (!this.#stop) this.#start();
+    if (this.#clientIs === 'atPrimary') return true;
+    this.#onceAtPrimary = onceItIs;
+    return false;
+  }
+
+  #start(): void {
     const timer = setInterval(() => this.#onTick(), TICK_MS).unref();
     const unlisten = this.#client.onClose(() => this.#stop?.());
     this.#stop = () => {
       this.#stop = undefined;
       clearInterval(timer);
       unlisten();
-      for (const { connection } of this.#sentinels.values()) connection.close();
-      this.#sentinels.clear();
-      this.#epoch = 0;
+      this.#client.avoid?.([]);
+      for (const [text, { address, connection, primary }] of this.#sentinels) {
+        connection?.close();
+        if (primary) this.#sentinels.set(text, { address });
+        else this.#sentinels.delete(text);
+      }
+      this.#clientIs = 'unknown';
+      this.#reached = undefined;
     };
     this.#askAll();
   }
@@ -98,51 +131,125 @@ export class SentinelWatch {
   }
 
   /** Sentinels disagree for a moment, or while one is cut off. The highest epoch is right. */
+  #latest(): Primary[] {
+    const named = this.#named();
+    const epoch = Math.max(this.#reached?.epoch ?? 0, ...named.map((primary) => primary.epoch));
+    return named.filter((primary) => primary.epoch === epoch);
+  }
+
   #follow(): void {
     const peer = this.#client.peer();
-    const named = this.#named();
-    const epoch = Math.max(this.#epoch, ...named.map((primary) => primary.epoch));
-    const latest = named.filter((primary) => primary.epoch === epoch);
-    if (!peer || latest.length === 0) return;
-    if (latest.some((primary) => isAt(primary, peer))) {
-      this.#epoch = epoch;
-      this.#reconnects.count = 0;
-      return;
+    const latest = this.#latest();
+    const [newest] = latest;
+    if (peer && newest) {
+      const reached = latest.find((primary) => isAt(primary, peer));
+      const wasPrimary = [this.#reached, ...this.#named()].some((primary) => primary && isAt(primary, peer));
+      this.#reached = reached ?? this.#reached;
+      this.#clientIs = !reached && wasPrimary ? 'atFormerPrimary' : 'atPrimary';
+      this.#avoidOutdated(newest.epoch);
+      if (reached) this.#moves.count = 0;
+      else this.#move(newest.epoch);
+    } else if (this.#clientIs === 'unknown') {
+      this.#clientIs = 'atPrimary';
     }
-    if (this.#reconnects.epoch !== epoch) this.#reconnects = { epoch, count: 0 };
-    if (this.#reconnects.count++ < RECONNECTS_MAX) this.#client.reconnect();
+    const onceAtPrimary = this.#onceAtPrimary;
+    if (this.#clientIs !== 'atPrimary') return;
+    this.#onceAtPrimary = undefined;
+    onceAtPrimary?.();
+  }
+
+  #avoidOutdated(epoch: number): void {
+    const isOutdated = ({ primary }: Sentinel) => (primary ? primary.epoch < epoch : this.#clientIs !== 'atPrimary');
+    this.#client.avoid?.([...this.#sentinels.values()].filter(isOutdated).map(({ address }) => address));
+  }
+
+  #move(epoch: number): void {
+    if (this.#moves.epoch !== epoch) this.#moves = { epoch, count: 0 };
+    const isDue = this.#clientIs === 'atFormerPrimary' && this.#tick % LATER_MOVE_TICKS === 0;
+    if (this.#moves.count++ < MOVES_MAX || isDue) this.#client.move();
   }
 
   #askAll(): void {
-    for (const address of this.#client.sentinels) {
-      let sentinel = this.#sentinels.get(address);
-      if (!sentinel || this.#tick - (sentinel.askedAt ?? this.#tick) > SILENT_TICKS) {
-        sentinel?.connection.close();
-        sentinel = { connection: this.#client.connectTo(address) };
-        this.#sentinels.set(address, sentinel);
-      }
-      if (sentinel.askedAt === undefined) this.#ask(sentinel).catch(ignore);
+    for (const address of this.#client.seeds()) this.#add(address);
+    for (const sentinel of this.#sentinels.values()) this.#askIfDue(sentinel);
+  }
+
+  #add(address: HostAndPort): Sentinel {
+    const sentinel = this.#sentinels.get(textOf(address)) ?? { address };
+    this.#sentinels.set(textOf(address), sentinel);
+    return sentinel;
+  }
+
+  #askIfDue(sentinel: Sentinel): void {
+    if (sentinel.askedAt !== undefined) {
+      if (this.#tick - sentinel.askedAt <= SILENT_TICKS) return;
+      sentinel.connection?.close();
+      sentinel.connection = undefined;
     }
+    sentinel.askedAt = this.#tick;
+    void this.#ask(sentinel)
+      .catch((error) => warnIfRefused(sentinel, error))
+      .then(() => this.#onReply(sentinel));
   }
 
   async #ask(sentinel: Sentinel): Promise<void> {
+    const isNew = !sentinel.connection;
+    sentinel.connection ??= this.#client.connectTo(sentinel.address);
     const { connection, primary: known } = sentinel;
-    sentinel.askedAt = this.#tick;
+    const name = this.#name ?? (await this.#learnName(connection));
+    if (name === undefined) return;
     // MASTER shows the new epoch at once, but the old address until the failover has ended. It may be forbidden.
     const [state, address] = await Promise.all([
-      connection.send(['SENTINEL', 'MASTER', this.#client.name]).catch(ignore),
-      connection.send(['SENTINEL', 'GET-MASTER-ADDR-BY-NAME', this.#client.name]),
+      connection.send(['SENTINEL', 'MASTER', name]).then(fieldsOf, ignore),
+      connection.send(['SENTINEL', 'GET-MASTER-ADDR-BY-NAME', name]),
     ]);
     if (!Array.isArray(address)) return;
+    if (isNew && Number(state?.['num-other-sentinels']) >= this.#sentinels.size)
+      await this.#learnOthers(connection, name).catch(ignore);
     const { host, port } = this.#client.translate({ host: String(address[0]), port: Number(address[1]) });
     const peer = this.#client.peer();
     const isResolved = known?.host === host && peer && isAt(known, peer);
     const ips = isResolved ? known.ips : (await lookup(host, { all: true })).map((found) => found.address);
-    sentinel.primary = { host, port: Number(port), ips, epoch: Number(fieldsOf(state)['config-epoch'] ?? 0) };
+    sentinel.primary = { host, port: Number(port), ips, epoch: Number(state?.['config-epoch'] ?? 0) };
     sentinel.askedAt = undefined;
+  }
+
+  async #learnName(connection: Connection): Promise<string | undefined> {
+    const groups = ((await connection.send(['SENTINEL', 'MASTERS'])) as unknown[]).map(fieldsOf);
+    const peer = this.#client.peer();
+    const own = groups.find((group) => groups.length === 1 || (peer && textOf(addressOf(group)) === textOf(peer)));
+    this.#name ??= own && String(own.name);
+    return this.#name;
+  }
+
+  async #learnOthers(connection: Connection, name: string): Promise<void> {
+    const others = (await connection.send(['SENTINEL', 'SENTINELS', name])) as unknown[];
+    for (const other of others) if (this.#stop) this.#askIfDue(this.#add(addressOf(fieldsOf(other))));
+  }
+
+  /** Requests that are held back go on as soon as the answer is known, without waiting for the next tick. */
+  #onReply(sentinel: Sentinel): void {
+    sentinel.hasReplied = true;
+    if (!this.#stop || this.#clientIs !== 'unknown') return;
+    const all = [...this.#sentinels.values()];
+    if (2 * this.#named().length > all.length || all.every(({ hasReplied }) => hasReplied)) this.#follow();
   }
 }
 
+function warnIfRefused({ address }: Sentinel, error: unknown): void {
+  if (!['NOAUTH', 'WRONGPASS', 'NOPERM'].includes(codeOf(error) ?? '')) return;
+  const why = errorOf(error).message;
+  warnOnce(`lockfence cannot ask the sentinel ${textOf(address)}, and may miss a failover: ${why}`);
+}
+
+function addressOf({ ip, port }: Readonly<Record<string, unknown>>): HostAndPort {
+  return { host: String(ip), port: Number(port) };
+}
+
+export function textOf({ host, port }: HostAndPort): string {
+  return `${host}:${port}`;
+}
+
 function isAt(primary: Primary, peer: HostAndPort): boolean {
-  return primary.port === peer.port && primary.ips.includes(peer.host);
+  return primary.port === peer.port && (primary.host === peer.host || primary.ips.includes(peer.host));
 }

@@ -1,18 +1,15 @@
 // The server, Sentinel group or cluster behind one of the user's clients, and all that its locks share.
-import { type Command, failure, type Reply, type Request } from '../protocol/message.js';
+import { type Command, failure, keepsPlace, type Reply, type Request } from '../protocol/message.js';
 import type { Settings } from '../protocol/settings.js';
-import type { Driver, Words } from './driver.js';
+import { driverOf, type Redis } from './clients.js';
+import type { Connection, Driver, Send, Words } from './driver.js';
 import { Identity } from './identity.js';
-import { type Ioredis, ioredisDriver } from './ioredis.js';
-import { type NodeRedis, nodeRedisDriver } from './node-redis.js';
+import { Call, Link } from './link.js';
 import { Replicas } from './replicas.js';
 import { type Wait, Waiting } from './waiting.js';
-import { decode, decodeError, encode } from './wire.js';
+import { decode, decodeError, encode, isKeepUnknown } from './wire.js';
 
-/** A client of node-redis 5 or later, or of ioredis 5 or later. */
-export type Redis =
-  // biome-ignore lint/suspicious/noExplicitAny: the arguments differ between the drivers' classes and versions
-  { call(command: string, ...args: any[]): Promise<unknown> } | { sendCommand(...args: any[]): Promise<unknown> };
+export type { Redis };
 
 /** The lock that a request is about. */
 export interface Subject extends Settings {
@@ -20,12 +17,9 @@ export interface Subject extends Settings {
   readonly minReplicas: number;
 }
 
-/** Drivers queue commands without limit. A silent server with this many open requests gets no new ones for locks. */
-const BACKLOG_MAX = 1000;
-const SILENT_MS = 10_000;
-const RETRY_MS = 1000;
+/** A module can be upgraded without a new connection, as behind a proxy. */
+const RETRY_KEEP_MS = 60_000;
 
-const SILENT = failure('unsent', 'no answer');
 const NO_CONNECTION = failure('unsent', 'all connections for waiting are in use');
 
 const servers = new WeakMap<Redis, Server>();
@@ -34,13 +28,14 @@ export class Server {
   readonly identity: Identity;
   readonly #waiting: Waiting;
   readonly #replicas: Replicas;
-  #backlog = 0;
-  /** When the first request since the last answer was sent. */
-  #silentSince?: number;
+  /** In a cluster one for each primary, by its route. */
+  readonly #links = new Map<unknown, Link>();
+  /** When a module last refused KEEP, and where. */
+  #withoutKeep?: { readonly route: unknown; readonly at: number };
 
   private constructor(readonly driver: Driver) {
-    this.identity = new Identity(driver);
-    this.#waiting = new Waiting(driver);
+    this.identity = new Identity(driver, this.send);
+    this.#waiting = new Waiting(driver, this.send);
     this.#replicas = new Replicas(driver);
   }
 
@@ -51,6 +46,16 @@ export class Server {
     return server;
   }
 
+  /** Makes `standIn` a client with this driver. */
+  static register(standIn: Redis, driver: Driver): void {
+    servers.set(standIn, new Server(driver));
+  }
+
+  /** The server with the fences of this server's locks, for data behind `redis`. */
+  serverForData(redis: Redis): Server {
+    return Server.of((this.driver.standInFor?.(redis) as Redis | undefined) ?? redis);
+  }
+
   keyOf(name: string): string {
     return this.driver.prefix + name;
   }
@@ -59,67 +64,76 @@ export class Server {
     return this.#waiting.isRecent(this.keyOf(name));
   }
 
+  readonly send: Send = (kind, key, words, owner) =>
+    new Promise((resolve, reject) => this.#linkOf(key).send(new Call(kind, key, words, owner, resolve, reject)));
+
   /** Calls `onReply` later, also if the driver throws. Returns a handle if the request waits in the queue. */
   ask(subject: Subject, request: Request, onReply: (reply: Reply) => void): Wait | undefined {
-    const { command, owner, sentAt } = request;
+    const { command } = request;
     const key = this.keyOf(subject.name);
-    const words = encode(command, key, owner.text, subject);
     const onError = (error: unknown) => onReply(decodeError(command, error, this.driver.isClosed()));
     const onAnswer = (answer: unknown) => onReply(decode(command, answer));
     try {
-      if (command.kind === 'wait') {
-        const wait = this.#wait(subject, key, owner.text, words);
-        if (wait) wait.answer.then(onAnswer, onError);
-        else void Promise.resolve(NO_CONNECTION).then(onReply);
-        return wait;
+      if (command.kind !== 'wait') {
+        this.#ask(subject, request, key).then(onAnswer, onError);
+        return undefined;
       }
-      if (command.kind === 'extend' && subject.minReplicas > 0) {
-        this.#replicas.renew(key, words, subject.minReplicas).then(onAnswer, onError);
-      } else if (command.kind === 'acquire' && this.#isSwamped(sentAt)) {
-        void Promise.resolve(SILENT).then(onReply);
-      } else {
-        const answer = this.driver.send(key, words);
-        answer.then(onAnswer, onError);
-        // Only a quorum goes on taking locks while a server is silent.
-        if (subject.servers > 1) this.#addToBacklog(answer, sentAt);
-      }
+      const wait = this.#wait(subject, request, key);
+      if (wait) wait.answer.then(onAnswer, onError);
+      else void Promise.resolve(NO_CONNECTION).then(onReply);
+      return wait;
     } catch (error) {
       Promise.reject(error).catch(onError);
+      return undefined;
     }
-    return undefined;
   }
 
-  #wait({ ttl, mode }: Subject, key: string, owner: string, wait: Words): Wait | undefined {
+  #ask(subject: Subject, request: Request, key: string): Promise<unknown> {
+    const { command } = request;
+    const { kind } = command;
+    const owner = request.owner.text;
+    if (kind === 'probe')
+      return this.#sendKeeping(subject, request, key, (words) => this.send('ask', key, words, owner));
+    const words = encode(command, key, owner, subject);
+    if (kind === 'extend' && subject.minReplicas > 0) return this.#replicas.renew(key, words, subject.minReplicas);
+    if (kind === 'extend' || kind === 'release') return this.send(kind, key, words, owner);
+    return this.send('ask', key, words, kind === 'acquire' ? owner : undefined);
+  }
+
+  #wait(subject: Subject, request: Request, key: string): Wait | undefined {
+    const { ttl, mode } = subject;
+    const owner = request.owner.text;
     const alone = (command: Command) => encode(command, key, owner, { servers: 1, ttl, mode });
     const [acquire, release] = [alone({ kind: 'acquire', ttl }), alone({ kind: 'release' })];
-    return this.#waiting.start({ key, wait, acquire, release });
+    const wait = (connection: Connection) =>
+      this.#sendKeeping(subject, request, key, (words) => connection.send(words));
+    return this.#waiting.start({ key, owner, wait, acquire, release });
   }
 
-  #addToBacklog(answer: Promise<unknown>, now: number): void {
-    this.#backlog++;
-    this.#silentSince ??= now;
-    answer.then(this.#onSettled, this.#onSettled);
+  /** Sends a request that may have KEEP. Sends it again without, if the module is too old. */
+  #sendKeeping(
+    subject: Subject,
+    { command, owner, sentAt }: Request,
+    key: string,
+    send: (words: Words) => Promise<unknown>,
+  ): Promise<unknown> {
+    const refusal = this.#withoutKeep;
+    const isRefused = refusal && sentAt < refusal.at + RETRY_KEEP_MS && refusal.route === this.driver.route(key);
+    if (isRefused || !keepsPlace(command)) return send(encode(command, key, owner.text, subject, false));
+    return send(encode(command, key, owner.text, subject)).catch((error) => {
+      if (!isKeepUnknown(error) || owner.isReleased) throw error;
+      this.#withoutKeep = { route: this.driver.route(key), at: sentAt };
+      return send(encode(command, key, owner.text, subject, false));
+    });
   }
 
-  readonly #onSettled = (): void => {
-    this.#backlog--;
-    this.#silentSince = undefined;
+  readonly #linkOf = (key: string): Link => {
+    const node = this.driver.isCluster ? this.driver.route(key) : undefined;
+    let link = this.#links.get(node);
+    if (!link) {
+      link = new Link(this.driver, node, this.#linkOf);
+      this.#links.set(node, link);
+    }
+    return link;
   };
-
-  /** Lets one request through now and then: a driver may have dropped the others without a word. */
-  #isSwamped(now: number): boolean {
-    if (this.#backlog < BACKLOG_MAX || this.#silentSince === undefined) return false;
-    const silence = now - this.#silentSince;
-    if (silence < SILENT_MS + RETRY_MS) return silence >= SILENT_MS;
-    this.#silentSince = now - SILENT_MS;
-    return false;
-  }
-}
-
-function driverOf(redis: Redis): Driver {
-  if (typeof redis === 'object' && redis !== null) {
-    if ('call' in redis) return ioredisDriver(redis as Ioredis);
-    if ('sendCommand' in redis) return nodeRedisDriver(redis as NodeRedis);
-  }
-  throw new TypeError('expected a client of node-redis or ioredis, not its address or a promise of it');
 }

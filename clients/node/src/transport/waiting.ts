@@ -1,6 +1,6 @@
 // Requests that wait in a server's queue. Each blocks a connection, so they never go through the user's client.
 import { nextTurn } from '../builtins.js';
-import { type Driver, ignore, type Words } from './driver.js';
+import { type Connection, type Driver, ignore, type Send, type Words } from './driver.js';
 import { Pool, type Pooled } from './pool.js';
 import { codeOf } from './wire.js';
 
@@ -14,7 +14,9 @@ export interface Wait {
 
 export interface WaitRequest {
   readonly key: string;
-  readonly wait: Words;
+  readonly owner: string;
+  /** Sends the request that waits. */
+  wait(connection: Connection): Promise<unknown>;
   /** The same owner's requests without waiting. */
   readonly acquire: Words;
   readonly release: Words;
@@ -24,13 +26,13 @@ export interface WaitRequest {
 class StrayGrant extends Error {}
 
 export class Waiting {
-  readonly #driver: Driver;
+  readonly #send: Send;
   readonly #pool: Pool;
   /** Whether these connections are known to reach the client's database. A copy does not repeat a `SELECT`. */
   #isSameDatabase = false;
 
-  constructor(driver: Driver) {
-    this.#driver = driver;
+  constructor(driver: Driver, send: Send) {
+    this.#send = send;
     this.#pool = new Pool(driver, CONNECTIONS_MAX);
   }
 
@@ -63,11 +65,11 @@ export class Waiting {
     return { answer, abandon: () => end(false) };
   }
 
-  async #ask(pooled: Pooled, { key, wait, acquire }: WaitRequest, isOpen: () => boolean): Promise<unknown> {
-    const token = await pooled.connection.send(wait);
+  async #ask(pooled: Pooled, { key, owner, wait, acquire }: WaitRequest, isOpen: () => boolean): Promise<unknown> {
+    const token = await wait(pooled.connection);
     if (token === null || !isOpen()) return token;
     if (!this.#pool.isCurrent(pooled)) throw new StrayGrant();
-    if (!this.#isSameDatabase && Number(await this.#driver.send(key, acquire)) !== Number(token))
+    if (!this.#isSameDatabase && Number(await this.#send('ask', key, acquire, owner)) !== Number(token))
       throw new StrayGrant();
     this.#isSameDatabase = true;
     return token;

@@ -1,9 +1,11 @@
 // Encodes the protocol's commands, and reads the answers in every form that drivers give them.
-import { type Command, type Failure, failure, type Reply } from '../protocol/message.js';
+import { type Command, type Failure, failure, keepsPlace, type Reply } from '../protocol/message.js';
 import type { Settings } from '../protocol/settings.js';
 import type { Value, Words } from './driver.js';
 
 const WAIT_FOREVER = 0;
+/** How long the server keeps a waiter's place after its last request. */
+const KEEP_MS = 4000;
 const FINAL_CODES = new Set(['ERR', 'WRONGTYPE', 'NOAUTH', 'NOPERM', 'WRONGPASS', 'EXHAUSTED']);
 /** How the drivers refuse a command while they are disconnected. */
 const OFFLINE = /enableOfflineQueue|^The client is offline/;
@@ -11,7 +13,10 @@ const OFFLINE = /enableOfflineQueue|^The client is offline/;
 const CONFIRMED: Reply = { kind: 'confirmed' };
 const DENIED: Reply = { kind: 'denied' };
 
-export function encode(command: Command, key: string, owner: string, { mode, servers }: Settings): Words {
+/** `canKeep`: whether the module knows KEEP. */
+export function encode(command: Command, key: string, owner: string, settings: Settings, canKeep = true): Words {
+  const { mode, servers } = settings;
+  if (command.kind === 'holders') return ['LOCK.INFO', key];
   if (command.kind === 'release') return ['LOCK.RELEASE', key, owner];
   if (command.kind === 'check') return ['FENCE.CHECK', key, command.token];
 
@@ -23,12 +28,14 @@ export function encode(command: Command, key: string, owner: string, { mode, ser
   if (mode === 'shared') words.push('SHARED');
   else if (mode !== 'exclusive') words.push('LIMIT', mode.limit);
   if (command.kind === 'wait') words.push('WAIT', command.timeout ?? WAIT_FOREVER);
+  if (canKeep && keepsPlace(command)) words.push('KEEP', KEEP_MS);
   // A map takes longer to read than a number, and one server needs no choice of queue.
-  else if (command.kind === 'probe' || servers > 1) words.push('WITHINFO');
+  if (command.kind === 'probe' || (servers > 1 && command.kind === 'acquire')) words.push('WITHINFO');
   return words;
 }
 
 export function decode(command: Command, answer: unknown): Reply {
+  if (command.kind === 'holders') return holdersOf(fieldsOf(answer));
   if (!acquires(command)) {
     const number = Number(answer);
     if (number === 0) return DENIED;
@@ -38,15 +45,43 @@ export function decode(command: Command, answer: unknown): Reply {
   if (typeof answer !== 'object') return granted(answer);
   const fields = fieldsOf(answer);
   if (Number(fields.granted) !== 0) return granted(fields.token);
-  return { kind: 'taken', waiters: Number(fields.waiters), ttl: Number(fields['ttl-ms']) };
+  return { kind: 'taken', waiters: Number(fields.waiters), ttl: Number(fields['ttl-ms']), owner: ownerOf(fields) };
 }
 
 export function decodeError(command: Command, thrown: unknown, isClosed: boolean): Reply {
   const code = codeOf(thrown);
   // WRONGTYPE: the lock's key was overwritten.
-  if (!acquires(command) && (code === 'FENCED' || code === 'WRONGTYPE')) return DENIED;
+  const isAboutLease = !acquires(command) && command.kind !== 'holders';
+  if (isAboutLease && (code === 'FENCED' || code === 'WRONGTYPE')) return DENIED;
   const error = errorOf(thrown);
-  return { kind: 'failed', cause: isClosed ? 'final' : causeOf(code, error.message), error };
+  return { kind: 'failed', cause: isClosed ? 'final' : causeOf(error), error, minTtl: minTtlOf(error) };
+}
+
+/** The shortest lease that a server grants, if this is its refusal of a shorter one. */
+export function minTtlOf({ message }: Error): number | undefined {
+  const digits = /^ERR ttl-ms must be at least (\d+)/.exec(message)?.[1];
+  return digits === undefined ? undefined : Number(digits);
+}
+
+/** Whether a module refuses KEEP because it is too old. */
+export function isKeepUnknown(thrown: unknown): boolean {
+  return errorOf(thrown).message.startsWith('ERR unexpected argument "KEEP"');
+}
+
+/** Whether a client has refused a command because it is disconnected. */
+export function isOffline(thrown: unknown): boolean {
+  return OFFLINE.test(errorOf(thrown).message);
+}
+
+export function isUnknownCommand(thrown: unknown): boolean {
+  return /^(ERR )?(unknown|unsupported) command/i.test(errorOf(thrown).message);
+}
+
+/** An error's text, with the cause if the server's words do not name it. */
+export function explained(error: Error): string {
+  const text = error.message || error.constructor.name;
+  const lacksModule = isUnknownCommand(error) && /\b(LOCK|FENCE)\./i.test(text);
+  return lacksModule ? `${text} (the server lacks the lockfence module)` : text;
 }
 
 /** The first word of a server's error; undefined for other errors. */
@@ -73,6 +108,15 @@ function acquires({ kind }: Command): boolean {
   return kind === 'acquire' || kind === 'wait' || kind === 'probe';
 }
 
+function holdersOf(fields: Readonly<Record<string, unknown>>): Reply {
+  const count = String(fields.state) === 'held' ? Number(fields.holders) : 0;
+  return { kind: 'holders', count, owner: ownerOf(fields) };
+}
+
+function ownerOf({ owner }: Readonly<Record<string, unknown>>): string | undefined {
+  return owner === null || owner === undefined ? undefined : String(owner);
+}
+
 function granted(answer: unknown): Reply {
   const token = Number(answer);
   return Number.isSafeInteger(token) && token > 0 ? { kind: 'granted', token } : notUnderstood();
@@ -83,8 +127,11 @@ function notUnderstood(): Failure {
   return failure('final', 'not an answer of lockfence');
 }
 
-function causeOf(code: string | undefined, message: string): Failure['cause'] {
-  if (code === undefined) return OFFLINE.test(message) ? 'unsent' : 'unknown';
+function causeOf(error: Error): Failure['cause'] {
+  const { message } = error;
+  const code = codeOf(error);
+  if (code === undefined) return isOffline(error) ? 'unsent' : 'unknown';
+  if (code === 'QUEUEFULL') return 'queueFull';
   if (/^ERR MINTOKEN .*too far ahead/.test(message)) return 'tooFarAhead';
   return FINAL_CODES.has(code) && !message.startsWith('ERR max number of clients') ? 'final' : 'temporary';
 }

@@ -13,12 +13,16 @@ import { patiently } from './patience.js';
 import type { Session } from './session.js';
 
 const WHY_LOST = {
+  heldTooLong: 'it was held for as long as maxHold allows',
   broken: 'it was broken or deleted, or another client has it',
   expired: 'its lease has expired',
   stalled: 'it was not renewed in time, because this process stalled',
 };
 
-export class Lease {
+/** They are told of each grant on a quorum. The stand-in for tests needs that. */
+export const observers = new WeakMap<Quorum, (renewal: Renewal) => void>();
+
+export class Renewal {
   readonly quorum: Quorum;
   readonly terms: Terms;
   readonly token: number;
@@ -41,8 +45,10 @@ export class Lease {
     this.#session = session;
     this.#keepUntil = time + this.terms.holdAtLeast;
     this.#hold = new Hold(this.terms, session, grant, this.terms.renew, time);
+    this.#hold.givesUpAt = time + this.terms.maxHold;
     this.quorum.noteToken(grant.token);
     session.run(this.#hold, false, () => this.#onStep());
+    observers.get(this.quorum)?.(this);
   }
 
   /** Looks at the clock: after a stall, the program may run before the timer. */
@@ -56,7 +62,7 @@ export class Lease {
   }
 
   get remaining(): number {
-    return this.isHeld ? Math.max(this.#hold.endsAt - now(), 0) : 0;
+    return this.isHeld ? Math.max(Math.min(this.#hold.endsAt, this.#hold.givesUpAt) - now(), 0) : 0;
   }
 
   get signal(): AbortSignal {
@@ -114,9 +120,11 @@ export class Lease {
     this.#hold.renews = false;
   }
 
-  /** Counts the minimum time from now. */
-  keepFromNow(): void {
-    this.#keepUntil = now() + this.terms.holdAtLeast;
+  /** Counts the minimum and the maximum time from now. */
+  beginNow({ holdAtLeast, maxHold }: Terms): void {
+    this.#keepUntil = now() + holdAtLeast;
+    this.#hold.givesUpAt = now() + maxHold;
+    this.#session.step();
   }
 
   /** Rejects with LockLost if the lock was lost before. */
@@ -133,7 +141,7 @@ export class Lease {
     await this.release().catch(() => {});
   }
 
-  /** Gives the lock up because another one of its group is lost. */
+  /** Gives the lock up as lost, as when another one of its group is. */
   forfeit(reason: LockLost): void {
     if (!this.isHeld) return;
     this.#session.stop();

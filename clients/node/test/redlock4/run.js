@@ -10,7 +10,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Redis } from 'ioredis';
 import { createClient, RESP_TYPES } from 'redis';
-import { startServer } from '../test/servers.js';
+import { startServer } from '../servers.js';
 
 /** The tests that fail, and why. */
 const DIFFERENCES = {

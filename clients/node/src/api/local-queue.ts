@@ -1,18 +1,19 @@
-// The waiters of this process. Those for one lock stand in a line, and only the first of them asks the servers.
+// The waiters of this process. Those for one lock form a local queue, and only the first of them asks the servers.
 import { setMaxListeners } from '../builtins.js';
-import { Attempt, type Outcome, type WaitLimit } from '../protocol/attempt.js';
+import { Attempt, type Outcome } from '../protocol/attempt.js';
+import type { WaitLimit } from '../protocol/limit.js';
 import type { Quorum } from '../transport/quorum.js';
 import { Alarm, now } from './clock.js';
 import { LockHeld, noQuorum, quoted } from './errors.js';
-import { Lease } from './lease.js';
 import type { Terms } from './options.js';
 import { patiently } from './patience.js';
+import { Renewal } from './renewal.js';
 import { Session } from './session.js';
 
 /** How long a failed attempt waits for its release: the program may exit next. */
 const RELEASE_MS = 100;
 
-interface Line {
+interface LocalQueue {
   /** The one that asks the servers; undefined for a moment after it has left. */
   first: Waiter | undefined;
   /** The others, in order. */
@@ -21,20 +22,20 @@ interface Line {
   writers: number;
 }
 
-const allLines = new WeakMap<Quorum, Map<string, Line>>();
+const allQueues = new WeakMap<Quorum, Map<string, LocalQueue>>();
 
 /** By the name of their lock. */
-function linesOf(quorum: Quorum): Map<string, Line> {
-  let lines = allLines.get(quorum);
-  if (!lines) {
-    lines = new Map();
-    allLines.set(quorum, lines);
+function queuesOf(quorum: Quorum): Map<string, LocalQueue> {
+  let queues = allQueues.get(quorum);
+  if (!queues) {
+    queues = new Map();
+    allQueues.set(quorum, queues);
   }
-  return lines;
+  return queues;
 }
 
 /** Resolves when the lock is granted. */
-export function waitFor(quorum: Quorum, terms: Terms): Promise<Lease> {
+export function waitFor(quorum: Quorum, terms: Terms): Promise<Renewal> {
   return new Promise((resolve, reject) => new Waiter(new Session(quorum, terms), resolve, reject).start());
 }
 
@@ -51,18 +52,18 @@ export function onAbort(signal: AbortSignal, listener: () => void): void {
 class Waiter {
   readonly #session: Session;
   readonly #terms: Terms;
-  readonly #resolve: (lease: Lease) => void;
+  readonly #resolve: (renewal: Renewal) => void;
   readonly #reject: (reason: unknown) => void;
-  readonly #lines: Map<string, Line>;
-  #line?: Line;
+  readonly #queues: Map<string, LocalQueue>;
+  #queue?: LocalQueue;
   #attempt?: Attempt;
   /** Rings if its time runs out behind others. */
   #alarm?: Alarm;
 
-  constructor(session: Session, resolve: (lease: Lease) => void, reject: (reason: unknown) => void) {
+  constructor(session: Session, resolve: (renewal: Renewal) => void, reject: (reason: unknown) => void) {
     this.#session = session;
     this.#terms = session.terms;
-    this.#lines = linesOf(session.quorum);
+    this.#queues = queuesOf(session.quorum);
     this.#resolve = resolve;
     this.#reject = reject;
   }
@@ -75,8 +76,8 @@ class Waiter {
     }
     if (limit === 'none') {
       this.#ask('none');
-    } else if (mode !== 'exclusive' && !this.#lines.get(name)?.writers) {
-      // Several can hold this lock, so they try side by side and line up only if that fails.
+    } else if (mode !== 'exclusive' && !this.#queues.get(name)?.writers) {
+      // Several can hold this lock, so they try side by side and queue only if that fails.
       this.#ask('none', false, () => this.#join());
     } else {
       this.#join();
@@ -85,16 +86,16 @@ class Waiter {
 
   #join(): void {
     const { name, mode, limit } = this.#terms;
-    const line = this.#lines.get(name) ?? { first: this, behind: undefined, writers: 0 };
-    this.#line = line;
-    if (mode !== 'shared') line.writers++;
-    if (line.first === this) {
-      this.#lines.set(name, line);
+    const queue = this.#queues.get(name) ?? { first: this, behind: undefined, writers: 0 };
+    this.#queue = queue;
+    if (mode !== 'shared') queue.writers++;
+    if (queue.first === this) {
+      this.#queues.set(name, queue);
       this.#ask(limit, this.#session.quorum.first.hasWaitedFor(name));
       return;
     }
-    line.behind ??= new Set();
-    line.behind.add(this);
+    queue.behind ??= new Set();
+    queue.behind.add(this);
     if (typeof limit !== 'object') return;
     // One try tells whether the lock is held or the servers fail.
     this.#alarm = new Alarm(() => {
@@ -105,34 +106,35 @@ class Waiter {
   }
 
   #leave(hasWon = false): void {
-    const line = this.#line;
-    if (!line) return;
-    this.#line = undefined;
+    const queue = this.#queue;
+    if (!queue) return;
+    this.#queue = undefined;
     this.#alarm?.clear();
-    line.behind?.delete(this);
-    if (this.#terms.mode !== 'shared') line.writers--;
-    if (line.first !== this) return;
-    line.first = undefined;
+    queue.behind?.delete(this);
+    if (this.#terms.mode !== 'shared') queue.writers--;
+    if (queue.first !== this) return;
+    queue.first = undefined;
     // Not at once: the signal that has cancelled this waiter may cancel the next ones, too.
-    if (line.behind?.size) void Promise.resolve().then(() => this.#advance(line, hasWon));
-    else this.#lines.delete(this.#terms.name);
+    if (queue.behind?.size) void Promise.resolve().then(() => this.#advance(queue, hasWon));
+    else this.#queues.delete(this.#terms.name);
   }
 
-  #advance(line: Line, isHeld: boolean): void {
-    const [next] = line.behind ?? [];
+  #advance(queue: LocalQueue, isHeld: boolean): void {
+    const [next] = queue.behind ?? [];
     if (!next) {
-      this.#lines.delete(this.#terms.name);
+      this.#queues.delete(this.#terms.name);
       return;
     }
-    line.first = next;
-    line.behind?.delete(next);
+    queue.first = next;
+    queue.behind?.delete(next);
     next.#alarm?.clear();
     next.#ask(next.#terms.limit, isHeld);
   }
 
   #ask(limit: WaitLimit, isContended = false, onRefusal?: () => void): void {
     const session = this.#session;
-    const plan = { limit, isContended, order: session.quorum.orderOf(this.#terms.name) };
+    const { name } = this.#terms;
+    const plan = { limit, isContended, order: session.quorum.orderOf(name), hints: session.quorum.hintsOf(name) };
     const attempt = new Attempt(this.#terms, session, plan, now());
     this.#attempt = attempt;
     session.run(attempt, true, () => {
@@ -154,7 +156,7 @@ class Waiter {
   #end(outcome: Outcome): void {
     const { released } = this.#session;
     this.#terms.signal?.removeEventListener('abort', this.#cancel);
-    if (outcome.kind === 'won') this.#resolve(new Lease(this.#session, outcome.grant));
+    if (outcome.kind === 'won') this.#resolve(new Renewal(this.#session, outcome.grant));
     else if (released) void patiently(released, RELEASE_MS).then(() => this.#reject(this.#reasonOf(outcome)));
     else this.#reject(this.#reasonOf(outcome));
     this.#leave(outcome.kind === 'won');

@@ -1,0 +1,54 @@
+// Makes the fences of locks on another server.
+//
+// A lock's fence is `fence:` and the lock's key, in all libraries. Earlier releases of this library put the data client's
+// key prefix before `fence:` and the lock's name. Where that is another key, both are advanced and checked, so that
+// holders of either release reject each other's late writes.
+import type { Redis } from '../transport/server.js';
+import { codeOf } from '../transport/wire.js';
+import { warnOnce } from '../warnings.js';
+import { Guard } from './guard.js';
+import { checkedTime } from './options.js';
+import type { Renewal } from './renewal.js';
+
+export interface FenceOptions {
+  /** The fence's key: `fence:` and the lock's name by default. */
+  name?: string;
+  /** Deletes the fence after this many ms. From then on it rejects all writes, so choose more than your work takes. */
+  expiry?: number;
+}
+
+export function fenceNameOf({ terms }: Renewal, name?: string): string {
+  return name ?? `fence:${terms.name}`;
+}
+
+/** Advances the fences, and returns their guard. */
+export async function advance(redis: Redis, renewals: readonly Renewal[], options: FenceOptions): Promise<Guard> {
+  for (const renewal of renewals) {
+    renewal.checkExclusive();
+    // The fence may have expired, and a later holder's token with it.
+    renewal.checkHeld();
+  }
+  const expiry = options.expiry === undefined ? undefined : checkedTime('expiry', options.expiry, 1);
+  const [{ quorum }] = renewals as [Renewal];
+  const server = quorum.first.serverForData(redis);
+  const claimsAt = (keyOf: (renewal: Renewal) => string) =>
+    renewals.map((renewal) => ({ key: keyOf(renewal), token: renewal.token }));
+  const prefixed = claimsAt((renewal) => server.keyOf(fenceNameOf(renewal, options.name)));
+  const guard = new Guard(server, 'fence', prefixed, expiry);
+  await guard.advance();
+
+  const common = claimsAt(({ terms }) => `fence:${quorum.first.keyOf(terms.name)}`);
+  if (options.name !== undefined || common[0]?.key === prefixed[0]?.key) return guard;
+  try {
+    await new Guard(server, 'fence', common, expiry).advance();
+    const both = new Guard(server, 'fence', [...prefixed, ...common], expiry);
+    await both.checkTogether();
+    return both;
+  } catch (error) {
+    if (codeOf(error) !== 'NOPERM' && codeOf(error) !== 'CROSSSLOT') throw error;
+    const keys = `the fences "fence:${quorum.first.driver.prefix}…" with "${server.driver.prefix}fence:…"`;
+    const risk = 'A later holder in another language may not stop late writes';
+    warnOnce(`lockfence cannot check ${keys} (${codeOf(error)}). ${risk}: give all fences the same name`);
+    return guard;
+  }
+}

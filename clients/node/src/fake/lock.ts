@@ -1,0 +1,109 @@
+// One lock as the module keeps it: its holders, its queue and its tokens.
+import { clearTimeout, performance, setTimeout } from '../builtins.js';
+import type { Mode } from '../protocol/settings.js';
+
+/** Node.js fires a longer timer at once. */
+export const TIMER_MAX_MS = 2 ** 31 - 1;
+
+export interface Wanted {
+  readonly owner: string;
+  readonly ttl: number;
+  readonly mode: Mode;
+}
+
+export interface Waiter extends Wanted {
+  onGrant(token: number): void;
+}
+
+interface Holder {
+  readonly owner: string;
+  readonly mode: Mode;
+  readonly token: number;
+  endsAt: number;
+}
+
+/** Tokens rise across all locks, as those of a server follow its clock. */
+let lastToken = Date.now() * 1000;
+
+export class MemoryLock {
+  readonly waiters = new Set<Waiter>();
+  #holders: Holder[] = [];
+  /** The token of the latest grant, unless the lock was broken since. */
+  #latest?: number | undefined;
+  #timer?: NodeJS.Timeout;
+
+  get holders(): readonly Holder[] {
+    this.#update();
+    return this.#holders;
+  }
+
+  /** The token; undefined if the lock is refused. */
+  acquire(wanted: Wanted): number | undefined {
+    const own = this.extend(wanted.owner, wanted.ttl);
+    return own ?? (this.waiters.size === 0 && this.#admits(wanted.mode) ? this.#grant(wanted) : undefined);
+  }
+
+  /** Returns a function that takes the waiter out of the queue. */
+  enqueue(waiter: Waiter): () => void {
+    this.waiters.add(waiter);
+    this.#update();
+    return () => {
+      this.waiters.delete(waiter);
+      this.#update();
+    };
+  }
+
+  /** The owner's token; undefined if it has no lease. */
+  extend(owner: string, ttl: number): number | undefined {
+    const holder = this.holders.find((each) => each.owner === owner);
+    if (!holder) return undefined;
+    holder.endsAt = performance.now() + ttl;
+    this.#update();
+    return holder.token;
+  }
+
+  release(owner: string): boolean {
+    return this.extend(owner, 0) !== undefined;
+  }
+
+  /** Whether it was held. */
+  break(): boolean {
+    const wasHeld = this.holders.length > 0;
+    this.#holders = [];
+    this.#latest = undefined;
+    this.#update();
+    return wasHeld;
+  }
+
+  isValid(token: number): boolean {
+    return this.holders.some((holder) => holder.token === token) || token === this.#latest;
+  }
+
+  /** Ends the leases that have expired, and serves the queue. */
+  #update(): void {
+    this.#holders = this.#holders.filter(({ endsAt }) => performance.now() < endsAt);
+    for (const waiter of this.waiters) {
+      if (!this.#admits(waiter.mode)) break;
+      this.waiters.delete(waiter);
+      waiter.onGrant(this.#grant(waiter));
+    }
+    clearTimeout(this.#timer);
+    if (this.waiters.size > 0) {
+      const ms = Math.min(...this.#holders.map(({ endsAt }) => endsAt)) - performance.now();
+      this.#timer = setTimeout(() => this.#update(), Math.min(Math.ceil(ms), TIMER_MAX_MS)).unref();
+    }
+  }
+
+  #admits(mode: Mode): boolean {
+    const [first] = this.#holders;
+    if (!first) return true;
+    if (typeof mode === 'object') return typeof first.mode === 'object' && this.#holders.length < mode.limit;
+    return mode === 'shared' && first.mode === 'shared';
+  }
+
+  #grant({ owner, ttl, mode }: Wanted): number {
+    this.#latest = ++lastToken;
+    this.#holders.push({ owner, mode, token: this.#latest, endsAt: performance.now() + ttl });
+    return this.#latest;
+  }
+}

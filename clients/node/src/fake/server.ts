@@ -1,0 +1,213 @@
+// A server with the module, in memory. It answers the library's own requests, so the library above it is the real one.
+import { clearTimeout, performance, setTimeout } from '../builtins.js';
+import type { Mode } from '../protocol/settings.js';
+import { type Connection, type Driver, ignore, type Value, type Words } from '../transport/driver.js';
+import { type Redis, Server } from '../transport/server.js';
+import { errorOf } from '../transport/wire.js';
+import { type Data, dataOf } from './data.js';
+import { MemoryLock, TIMER_MAX_MS, type Wanted } from './lock.js';
+
+const servers = new WeakMap<object, MemoryServer>();
+
+export class MemoryServer {
+  readonly #data: Data;
+  readonly #client: object | undefined;
+  readonly #locks = new Map<string, MemoryLock>();
+  readonly #fences = new Map<string, { readonly token: number; readonly endsAt: number }>();
+  /** Requests run one at a time, as on a server, although writes to the client take a while. */
+  #latest: Promise<unknown> = Promise.resolve();
+
+  private constructor(client: object | undefined) {
+    this.#client = client;
+    this.#data = dataOf(client);
+    Server.register(this.asClient, this.#driver());
+  }
+
+  /** The same for each use of a client. Without a client, a new one. */
+  static of(client?: object): MemoryServer {
+    if (client === undefined) return new MemoryServer(undefined);
+    if (typeof client !== 'object' || client === null) throw new TypeError('expected a client or a mock of one');
+    const server = servers.get(client) ?? new MemoryServer(client);
+    servers.set(client, server);
+    return server;
+  }
+
+  get asClient(): Redis {
+    return this as unknown as Redis;
+  }
+
+  /** Whether it was held. */
+  breakLock(name: string): boolean {
+    return this.#lockAt(this.#data.prefix + name).break();
+  }
+
+  /** For `Redlock.quit`. */
+  async quit(): Promise<void> {
+    await (this.#client as { quit?(): unknown } | undefined)?.quit?.();
+  }
+
+  #driver(): Driver {
+    return {
+      name: 'memory',
+      database: 0,
+      prefix: this.#data.prefix,
+      isCluster: false,
+      timeout: undefined,
+      keepsOrder: true,
+      isClosed: () => false,
+      onClose: () => ignore,
+      route: () => this,
+      send: (_, words) => this.#inTurn(() => this.#run(words)),
+      connect: () => this.#connect(),
+      standInFor: (client) => MemoryServer.of(client),
+    };
+  }
+
+  #inTurn<T>(task: () => T): Promise<T> {
+    const result = this.#latest.then(task);
+    this.#latest = result.catch(ignore);
+    return result;
+  }
+
+  #lockAt(key: Value | undefined): MemoryLock {
+    const lock = this.#locks.get(String(key)) ?? new MemoryLock();
+    this.#locks.set(String(key), lock);
+    return lock;
+  }
+
+  #run([command, key, ...args]: Words): unknown {
+    const [first, second] = args;
+    switch (command) {
+      case 'LOCK.ACQUIRE': {
+        const token = this.#lockAt(key).acquire(wantedOf(args));
+        return token ?? { granted: 0, waiters: this.#lockAt(key).waiters.size };
+      }
+      case 'LOCK.EXTEND':
+        return Number(this.#lockAt(key).extend(String(first), Number(second)) !== undefined);
+      case 'LOCK.RELEASE':
+        return Number(this.#lockAt(key).release(String(first)));
+      case 'LOCK.INFO':
+        return infoOf(this.#lockAt(key));
+      case 'FENCE.ADVANCE':
+        return this.#advance(String(key), Number(first), Number(args[2] ?? Number.NaN));
+      case 'FENCE.CHECK':
+        return this.#check(String(key), Number(first));
+      case 'FENCE.WRITE':
+      case 'FENCE.CALL': {
+        this.#check(String(key), Number(first));
+        const words = args.slice(1);
+        return this.#data.run((command === 'FENCE.WRITE' ? ['SET', ...words] : words) as unknown as Words);
+      }
+      case 'EVAL':
+      case 'EVALSHA':
+        return this.#transact(args);
+      default:
+        // WAIT: there are as many replicas as a test asks for.
+        return command === 'WAIT' ? key : 1;
+    }
+  }
+
+  #connect(): Connection {
+    let isClosed = false;
+    let stopWaiting = ignore;
+    const wait = ([, key, ...args]: Words, resolve: (token: number | null) => void) => {
+      const wanted = wantedOf(args);
+      const token = isClosed ? null : this.#lockAt(key).acquire(wanted);
+      if (token !== undefined) return resolve(token);
+      const end = (result: number | null) => {
+        stopWaiting = ignore;
+        clearTimeout(timer);
+        resolve(result);
+      };
+      const leave = this.#lockAt(key).enqueue({ ...wanted, onGrant: end });
+      const giveUp = () => {
+        leave();
+        end(null);
+      };
+      const timer = setTimeout(giveUp, Math.min(optionOf(args, 'WAIT') || TIMER_MAX_MS, TIMER_MAX_MS)).unref();
+      stopWaiting = giveUp;
+    };
+    return {
+      send: (words) =>
+        words[0] === 'LOCK.ACQUIRE' && words.includes('WAIT', 4)
+          ? new Promise((resolve) => void this.#inTurn(() => wait(words, resolve)))
+          : this.#inTurn(() => this.#run(words)),
+      isClosed: () => isClosed,
+      close() {
+        isClosed = true;
+        stopWaiting();
+      },
+    };
+  }
+
+  #fenceAt(key: string) {
+    const fence = this.#fences.get(key);
+    return fence && performance.now() < fence.endsAt ? fence : undefined;
+  }
+
+  /** Without `expiry`, which is then NaN, a fence keeps its end. */
+  #advance(key: string, token: number, expiry: number): number {
+    const fence = this.#fenceAt(key);
+    if (fence) this.#check(key, token);
+    const endsAt = Number.isNaN(expiry) ? (fence?.endsAt ?? Number.POSITIVE_INFINITY) : performance.now() + expiry;
+    this.#fences.set(key, { token, endsAt });
+    return token;
+  }
+
+  #check(key: string, token: number): number {
+    const [lock, fence] = [this.#locks.get(key), this.#fenceAt(key)];
+    if (!lock && !fence) throw new Error(`FENCED there is no lock or fence "${key}"`);
+    if (fence ? token >= fence.token : lock?.isValid(token)) return token;
+    throw new Error(`FENCED token ${token} is stale: ${fence ? 'fence' : 'lock'} "${key}" has had a later holder`);
+  }
+
+  /** As the transaction script. docs/libraries.md has its arguments. */
+  async #transact([count, ...args]: Value[]): Promise<unknown[]> {
+    const allKeys = args.splice(0, Number(count)).map(String);
+    const [mode, option] = args.splice(0, 2);
+    for (const key of mode === 'advance' ? allKeys : allKeys.slice(Number(option))) {
+      const token = Number(args.shift());
+      if (mode === 'advance') this.#advance(key, token, option === '' ? Number.NaN : Number(option));
+      else this.#check(key, token);
+    }
+    const replies: unknown[] = [];
+    while (args.length > 0 && mode !== 'keys') {
+      const words = args.splice(0, Number(args.shift())) as unknown as Words;
+      replies.push(await this.#data.run(words).catch((error) => rethrowAt(replies.length + 1, error)));
+    }
+    return replies;
+  }
+}
+
+function rethrowAt(number: number, error: unknown): never {
+  if (number === 1) throw error;
+  const place = `(command ${number} of the transaction; those before it have run)`;
+  throw new Error(`PARTIAL ${number} ${errorOf(error).message} ${place}`, { cause: error });
+}
+
+function wantedOf(args: readonly Value[]): Wanted {
+  const [owner, ttl] = args;
+  const limit = optionOf(args, 'LIMIT');
+  const mode: Mode = limit ? { limit } : args.includes('SHARED') ? 'shared' : 'exclusive';
+  return { owner: String(owner), ttl: Number(ttl), mode };
+}
+
+/** 0 if it is missing. */
+function optionOf(args: readonly Value[], option: string): number {
+  return args.includes(option) ? Number(args[args.indexOf(option) + 1]) : 0;
+}
+
+function infoOf({ holders, waiters }: MemoryLock): object | null {
+  const [first] = holders;
+  if (!first) return null;
+  const { owner, token, mode, endsAt } = first;
+  return {
+    state: 'held',
+    mode: typeof mode === 'object' ? 'limit' : mode,
+    owner,
+    token,
+    'ttl-ms': Math.ceil(endsAt - performance.now()),
+    holders: holders.length,
+    waiters: waiters.size,
+  };
+}

@@ -1,0 +1,72 @@
+// The head of a queue. It keeps its owner between rounds, and so its leases. Meanwhile it waits at the next server that
+// refuses. That server comes after all of its leases in the lock's order, so heads never wait for each other in a circle.
+import { isTimeUp, timeoutOf, type WaitLimit } from './limit.js';
+import type { Effects, Owner, Reply, Request } from './message.js';
+import type { Ballot } from './round.js';
+import { longestPause, type Settings } from './settings.js';
+
+/** How often it repeats its round with no server to wait at; the same if it does not wait. */
+const HEAD_REPEATS = 8;
+const TRY_REPEATS = 3;
+/** A try also goes on for this part of the longest pause, so that one of many simultaneous tries wins. */
+const TRY_TIME_FACTOR = 1 / 4;
+
+export class Head {
+  repeats = 0;
+  readonly #settings: Settings;
+  readonly #effects: Effects;
+  readonly #limit: WaitLimit;
+  #wait?: Request | undefined;
+  /** The server whose grant has started the current round. */
+  #grantedBy?: number | undefined;
+
+  constructor(
+    settings: Settings,
+    effects: Effects,
+    limit: WaitLimit,
+    readonly server: number,
+    readonly owner: Owner,
+    readonly since: number,
+  ) {
+    this.#settings = settings;
+    this.#effects = effects;
+    this.#limit = limit;
+  }
+
+  /** After a lost round: whether to repeat it. `refusing` are the servers that refused, in the lock's `order`. */
+  goesOn(ballots: readonly Ballot[], order: readonly number[], refusing: readonly number[], now: number): boolean {
+    const { ttl } = this.#settings;
+    if (isTimeUp(this.#limit, now))
+      return this.repeats < TRY_REPEATS || now - this.since < longestPause(ttl) * TRY_TIME_FACTOR;
+
+    const last = order.findLastIndex((server) => server === this.server || hasLease(ballots[server]));
+    const next = refusing.find((server) => order.indexOf(server) > last);
+    const isStuck = next === undefined || !hasLease(ballots[this.server]);
+    if ((isStuck && this.repeats >= HEAD_REPEATS) || now - this.since >= ttl) return false;
+
+    if (next !== this.#wait?.server) this.stopWaiting();
+    if (next !== undefined && next !== this.#grantedBy && !this.#wait) {
+      const command = { kind: 'wait', ttl, timeout: timeoutOf(this.#limit, now), keeps: false } as const;
+      this.#wait = this.#effects.send(next, this.owner, command, now);
+    }
+    this.#grantedBy = undefined;
+    return true;
+  }
+
+  /** Whether this reply grants its WAIT. */
+  isGrant(request: Request, reply: Reply): boolean {
+    if (request !== this.#wait) return false;
+    this.#wait = undefined;
+    if (reply.kind === 'granted') this.#grantedBy = request.server;
+    return reply.kind === 'granted';
+  }
+
+  stopWaiting(): void {
+    if (this.#wait) this.#effects.abandonWait();
+    this.#wait = undefined;
+  }
+}
+
+function hasLease(ballot: Ballot | undefined): boolean {
+  return ballot !== undefined && ('token' in ballot || (ballot.kind === 'asked' && ballot.raise !== undefined));
+}

@@ -1,0 +1,86 @@
+// What the adapters for node-redis share. Members with an underscore are not public: node-redis has no others for them.
+import { type Address, type Driver, type Emitter, listen, type Ticket, type Words } from '../driver.js';
+
+export type Args = (string | Buffer)[];
+
+/** The value of `isReadonly` that selects the primary. */
+export const ON_PRIMARY = false;
+
+export interface ClientOptions {
+  readonly socket?: Address & { readonly tls?: boolean; readonly socketTimeout?: number };
+  readonly database?: number;
+  readonly commandOptions?: CommandOptions;
+}
+
+export interface CommandOptions {
+  readonly timeout?: number;
+  /** Without it, `timeout` ends once the command is sent. */
+  readonly rejectInFlight?: boolean;
+  readonly typeMapping?: object;
+  readonly abortSignal?: object;
+}
+
+export interface Base extends Emitter {
+  readonly isOpen: boolean;
+  readonly _keyPrefix?: string | Buffer;
+  readonly _commandOptions?: CommandOptions;
+}
+
+export interface Client extends Base {
+  readonly options?: ClientOptions;
+  readonly isReady: boolean;
+  readonly socketEpoch: number;
+  sendCommand(args: Args, options?: object): Promise<unknown>;
+  duplicate(options: object): Client;
+  connect(): Promise<unknown>;
+  unref(): void;
+  destroy(): void;
+}
+
+/** The options are those of the client's connections and commands. */
+export function basicsOf(
+  redis: Base,
+  socket: ClientOptions['socket'],
+  { timeout, rejectInFlight }: CommandOptions = redis._commandOptions ?? {},
+): Omit<Driver, 'name' | 'send' | 'route' | 'connect'> {
+  const timeouts = [socket?.socketTimeout, rejectInFlight && timeout].filter((ms): ms is number => Boolean(ms));
+  return {
+    database: 0,
+    prefix: String(redis._keyPrefix ?? ''),
+    isCluster: false,
+    timeout: timeouts.length > 0 ? Math.min(...timeouts) : undefined,
+    keepsOrder: !socket?.socketTimeout,
+    isClosed: () => redis.isOpen === false,
+    onClose: (listener) => listen(redis, 'end', listener),
+  };
+}
+
+export function argsOf(words: Words): Args {
+  return words.map((word) => (typeof word === 'number' ? String(word) : word));
+}
+
+/** A command's options that keep the client from sending it once its ticket is aborted. */
+export function optionsOf(ticket: Ticket, usual?: CommandOptions): CommandOptions {
+  return { ...usual, abortSignal: usual?.abortSignal ?? new TicketSignal(ticket) };
+}
+
+/** As much of an AbortSignal as node-redis uses. A real one takes longer to make than a command does. */
+class TicketSignal {
+  readonly #ticket: Ticket;
+
+  constructor(ticket: Ticket) {
+    this.#ticket = ticket;
+  }
+
+  get aborted(): boolean {
+    return this.#ticket.aborted;
+  }
+
+  addEventListener(_: string, listener: () => void): void {
+    this.#ticket.onAbort = listener;
+  }
+
+  removeEventListener(): void {
+    this.#ticket.onAbort = undefined;
+  }
+}

@@ -1,0 +1,127 @@
+// The adapter for node-redis 5 and later.
+import { sleep } from '../../builtins.js';
+import { slotOf } from '../cluster.js';
+import { type Driver, ignore, nameOf } from '../driver.js';
+import {
+  type Args,
+  argsOf,
+  type Base,
+  basicsOf,
+  type Client,
+  type ClientOptions,
+  ON_PRIMARY,
+  optionsOf,
+} from './client.js';
+import { Copy } from './copy.js';
+import { type Sentinel, sentinelDriver } from './sentinel.js';
+
+/** How long the answer to a question that only helps is waited for. */
+const HELP_MS = 500;
+
+interface Pool extends Base {
+  sendCommand(args: Args, options?: object): Promise<unknown>;
+  execute<T>(task: (client: Client) => T): Promise<T>;
+}
+
+interface ClusterNode {
+  readonly address: string;
+  readonly client?: Client;
+}
+
+interface Cluster extends Base {
+  readonly _options?: { readonly defaults?: ClientOptions };
+  readonly slots: readonly { readonly master: ClusterNode }[];
+  readonly masters: readonly ClusterNode[];
+  readonly replicas: readonly ClusterNode[];
+  readonly _slots: { rediscover(startWith: Client): Promise<void> };
+  sendCommand(key: string, isReadonly: boolean, args: Args, options?: object): Promise<unknown>;
+  nodeClient(node: ClusterNode): Client | Promise<Client>;
+}
+
+export type NodeRedis = Client | Pool | Sentinel | Cluster;
+
+export function nodeRedisDriver(redis: NodeRedis): Driver {
+  if ('nodeClient' in redis) return clusterDriver(redis);
+  if ('getMasterNode' in redis) return sentinelDriver(redis);
+  return 'execute' in redis ? poolDriver(redis) : serverDriver(redis);
+}
+
+function serverDriver(redis: Client): Driver {
+  const { socket = {}, database: configured = 0 } = redis.options ?? {};
+  let database = configured;
+  let asking: Promise<unknown> | undefined;
+  // The client does not show which database it has selected.
+  const learnDatabase = () => {
+    asking ??= Promise.race([
+      redis.sendCommand(['CLIENT', 'INFO']).then((info) => {
+        database = Number(/ db=(\d+)/.exec(String(info))?.[1] ?? database);
+      }, ignore),
+      sleep(HELP_MS, undefined, { ref: false }),
+    ]);
+    return asking;
+  };
+  const commandOptions = redis._commandOptions;
+  return {
+    ...basicsOf(redis, redis.options?.socket),
+    name: nameOf(socket, configured),
+    database: configured,
+    send(_, words, ticket) {
+      if (!asking) void learnDatabase();
+      // A client that is ready sends it at once.
+      return redis.sendCommand(argsOf(words), redis.isReady ? undefined : optionsOf(ticket, commandOptions));
+    },
+    route: () => `${redis.socketEpoch}/${database}`,
+    connect: () => new Copy(learnDatabase().then(() => ({ client: redis, overrides: { database, commandOptions } }))),
+  };
+}
+
+function poolDriver(redis: Pool): Driver {
+  let member: Client | undefined;
+  const original = async () => {
+    member ??= await redis.execute((client) => client);
+    return { client: member };
+  };
+  return {
+    ...basicsOf(redis, undefined),
+    name: 'pool',
+    keepsOrder: false,
+    send: (_, words, ticket) => redis.sendCommand(argsOf(words), optionsOf(ticket, redis._commandOptions)),
+    route: () => member?.socketEpoch ?? 1,
+    connect: () => new Copy(original()),
+  };
+}
+
+function clusterDriver(redis: Cluster): Driver {
+  const primaryOf = (key: string) => redis.slots[slotOf(key)]?.master;
+  const commandOptions = redis._commandOptions;
+  return {
+    ...basicsOf(redis, redis._options?.defaults?.socket),
+    name: 'cluster',
+    isCluster: true,
+    send: (key, words, ticket) =>
+      redis.sendCommand(key, ON_PRIMARY, argsOf(words), optionsOf(ticket, redis._commandOptions)),
+    route: (key) => primaryOf(key)?.address,
+    refresh: (key) => void refresh(redis, primaryOf(key)).catch(ignore),
+    connect(key) {
+      const primary = primaryOf(key);
+      if (!primary) throw new Error('the client knows no server for this key');
+      const client = Promise.resolve(primary.client ?? redis.nodeClient(primary));
+      return new Copy(client.then((found) => ({ client: found, overrides: { commandOptions } })));
+    },
+  };
+}
+
+/** Only one discovery runs at a time, so it must not begin at a server that hangs. */
+async function refresh(redis: Cluster, suspect: ClusterNode | undefined): Promise<void> {
+  if (!redis.isOpen) return;
+  const others = [...redis.masters, ...redis.replicas].filter(({ address }) => address !== suspect?.address);
+  const other = others[Math.floor(Math.random() * others.length)];
+  if (other && other.client?.isReady !== false) {
+    const client = await redis.nodeClient(other);
+    await client.sendCommand(['PING']).catch(ignore);
+    if (redis.isOpen) await redis._slots.rediscover(client);
+  } else if (suspect?.client?.isReady === false && others.every(({ client }) => !client?.isReady)) {
+    // All servers that the client knows are gone. It then goes back to its root nodes.
+    await redis._slots.rediscover(suspect.client);
+  }
+}
