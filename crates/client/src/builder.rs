@@ -63,8 +63,8 @@ impl Builder {
     }
 
     /// Also accepts certificates that `redis-cli --cacert` accepts and the rules of the web do not: of version 1, marked as an
-    /// authority, or with the host only in the common name. Signature, dates and purpose are still verified. This applies only
-    /// to [`Self::tls_authorities`], never to the system's.
+    /// authority, or with the host only in the common name. OpenSSL verifies the chain, as it does for `redis-cli`. This
+    /// applies only to [`Self::tls_authorities`], never to the system's.
     ///
     /// **A certificate that names no host, such as `CN=redis`, is then accepted for any host.** So is a client's certificate
     /// of that kind that states no purpose. [`Self::tls_name`] prevents both.

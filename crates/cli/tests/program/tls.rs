@@ -72,6 +72,7 @@ fn usual_certificates_are_accepted() {
         ("sign server ca '*.example'", "--sni db.example"),
         ("key=rsa:2048; root server localhost; cp server.crt trusted.crt", ""),
         ("root server x '-addext subjectAltName=DNS:localhost'; cat server.crt >>trusted.crt", ""),
+        ("sign mid ca Mid basicConstraints=CA:TRUE; cp mid.crt trusted.crt; sign server mid x", ""),
         (
             "sign mid ca Mid basicConstraints=CA:TRUE; sign server mid x nsCertType=server; cat mid.crt >>server.crt",
             "",
@@ -109,6 +110,14 @@ fn verification_stays_on() {
             "",
             "meant for servers",
         ),
+        ("sign server ca Mid 'basicConstraints=CA:TRUE keyUsage=keyCertSign'", "", "meant for servers"),
+        ("sign server ca Team 'basicConstraints=CA:TRUE nameConstraints=permitted;DNS:example'", "", "--tls-name"),
+        (
+            "sign leaf ca x basicConstraints=CA:FALSE; cp leaf.crt trusted.crt; sign server leaf localhost",
+            "",
+            "invalid peer certificate",
+        ),
+        ("days=-1; sign old ca Old basicConstraints=CA:TRUE; days=2; cp old.crt trusted.crt; sign server old x", "", "renew"),
         (&format!("{limited}; sign server some localhost"), "", "invalid peer certificate"),
         (&format!("{limited}; sign server some localhost nsCertType=server"), "", "not valid for name"),
     ] {

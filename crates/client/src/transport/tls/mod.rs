@@ -4,6 +4,7 @@
 mod verifier;
 
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::future::select_ok;
@@ -52,12 +53,12 @@ impl Tls {
         let builder = match &self.authorities {
             Some(pem) => {
                 let authorities = certificates(pem).ok_or("the authorities contain no certificate (PEM)")?;
-                let roots = roots(&authorities)?;
                 if self.lenient {
-                    let verifier = LenientVerifier::new(roots, &authorities, &provider, self.name.is_some());
+                    let verifier = LenientVerifier::new(&authorities, &provider, self.name.is_some());
+                    let verifier = verifier.map_err(unreadable)?;
                     builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
                 } else {
-                    builder.with_root_certificates(roots)
+                    builder.with_root_certificates(roots(&authorities)?)
                 }
             }
             None => builder.with_root_certificates(system_authorities()),
@@ -87,6 +88,7 @@ impl Connector {
         }
         let socket = select_ok(attempts).await?.0;
         socket.set_nodelay(tcp.nodelay())?;
+        SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
         if let Some(keepalive) = tcp.keepalive() {
             SockRef::from(&socket).set_tcp_keepalive(keepalive)?;
         }
@@ -104,9 +106,13 @@ impl fmt::Debug for Connector {
 fn roots(authorities: &[CertificateDer<'_>]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
-        roots.add(authority.clone()).map_err(|error| format!("an authority cannot be read: {error}"))?;
+        roots.add(authority.clone()).map_err(unreadable)?;
     }
     Ok(roots)
+}
+
+fn unreadable(error: impl fmt::Display) -> String {
+    format!("an authority cannot be read: {error}")
 }
 
 fn system_authorities() -> RootCertStore {

@@ -1,37 +1,30 @@
 //! Verifies a server against authorities that the user has named, for `Builder::tls_lenient`.
 //!
-//! rustls follows the rules of the public web. Certificates for Redis usually come from a few `openssl` commands, and break
-//! three of those rules. This verifier also accepts a certificate that
-//! - has version 1 (`openssl x509 -req`), or is marked as an authority (`openssl req -x509`), if a named authority has signed
-//!   it directly;
-//! - has no host among its alternative names, unless its common name is another host.
+//! rustls follows the rules of the public web, which certificates from a few `openssl` commands break. So OpenSSL verifies
+//! the chain here, as it does for `redis-cli`. Only the host's name is checked in addition: `redis-cli` ignores it.
 
+use std::fmt;
+use std::sync::Arc;
+
+use openssl::error::ErrorStack;
+use openssl::nid::Nid;
+use openssl::stack::Stack;
+use openssl::x509::store::{X509Store, X509StoreBuilder};
+use openssl::x509::verify::{X509VerifyFlags, X509VerifyParam};
+use openssl::x509::{X509, X509PurposeId, X509Ref, X509StoreContext, X509VerifyResult};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{
-    CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
-};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme};
 use webpki::RawPublicKeyEntity;
-use x509_cert::der::asn1::{BitStringRef, ObjectIdentifier};
-use x509_cert::der::oid::AssociatedOid as _;
-use x509_cert::der::oid::db::rfc5280::ID_KP_SERVER_AUTH;
-use x509_cert::der::{self, Decode as _, Encode as _};
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, NameConstraints, SubjectAltName};
-use x509_cert::{Certificate, Version};
 
-/// `nsCertType`, by which the script that comes with Redis tells clients from servers, and its bit for servers.
-const NETSCAPE_TYPE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1.113730.1.1");
-const NETSCAPE_SERVER_BIT: usize = 1;
+/// OpenSSL's level for 112 bits of security: no SHA-1, and no RSA below 2048 bits.
+const SECURITY_LEVEL: i32 = 2;
 
-#[derive(Debug)]
 pub(super) struct LenientVerifier {
-    roots: RootCertStore,
-    /// The authorities that may sign any name.
-    unconstrained: Vec<Certificate>,
+    authorities: X509Store,
     algorithms: WebPkiSupportedAlgorithms,
     /// The user has said which name the certificate must have.
     name_required: bool,
@@ -39,43 +32,48 @@ pub(super) struct LenientVerifier {
 
 impl LenientVerifier {
     pub(super) fn new(
-        roots: RootCertStore,
         authorities: &[CertificateDer<'_>],
         provider: &CryptoProvider,
         name_required: bool,
-    ) -> Self {
-        let parsed = authorities.iter().filter_map(|authority| parse(authority).ok());
-        let unconstrained = parsed.filter(is_unconstrained).collect();
-        Self { roots, unconstrained, algorithms: provider.signature_verification_algorithms, name_required }
+    ) -> Result<Self, ErrorStack> {
+        let mut rules = X509VerifyParam::new()?;
+        rules.set_purpose(X509PurposeId::SSL_SERVER)?;
+        rules.set_auth_level(SECURITY_LEVEL);
+        // An intermediate authority that the user has named is trusted without its root.
+        rules.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
+        let mut store = X509StoreBuilder::new()?;
+        store.set_param(&rules)?;
+        for authority in authorities {
+            store.add_cert(X509::from_der(authority)?)?;
+        }
+        let algorithms = provider.signature_verification_algorithms;
+        Ok(Self { authorities: store.build(), algorithms, name_required })
     }
 
-    fn check_signed_directly(&self, certificate: &Certificate) -> Result<(), Error> {
-        let content = certificate.tbs_certificate();
-        let (signed, signature) =
-            (content.to_der().map_err(bad_encoding)?, certificate.signature().raw_bytes());
-        let has_signed = |authority: &Certificate| {
-            authority.tbs_certificate().subject() == content.issuer()
-                && check_signature(authority, self.algorithms.all, &signed, signature).is_ok()
-        };
-        require(self.unconstrained.iter().any(has_signed), CertificateError::UnknownIssuer)
+    /// The verified chain, from `certificate` to one of the authorities.
+    fn chain(&self, certificate: &X509Ref, intermediates: &[CertificateDer<'_>]) -> Result<Vec<X509>, Error> {
+        let mut untrusted = Stack::new().map_err(other)?;
+        for intermediate in intermediates {
+            untrusted.push(parse(intermediate)?).map_err(other)?;
+        }
+        let mut context = X509StoreContext::new().map_err(other)?;
+        let verdict = context.init(&self.authorities, certificate, &untrusted, |context| {
+            Ok(match (context.verify_cert()?, context.chain()) {
+                (true, Some(chain)) => Ok(chain.iter().map(X509Ref::to_owned).collect()),
+                _ => Err(refusal(context.error())),
+            })
+        });
+        verdict.map_err(other)?
     }
 
-    /// Whether an authority may sign only some names. rustls checks that for alternative names, not for a common name.
-    fn limits_names(&self, intermediates: &[CertificateDer<'_>]) -> bool {
-        self.roots.roots.iter().any(|root| root.name_constraints.is_some())
-            || !intermediates.iter().all(|one| parse(one).is_ok_and(|one| is_unconstrained(&one)))
-    }
-
-    fn check_common_name(&self, certificate: &Certificate, server: &ServerName<'_>) -> Result<(), Error> {
-        let name = certificate.tbs_certificate().subject().common_name().map_err(bad_encoding)?;
-        let name = name.map(|name| name.value().to_ascii_lowercase()).unwrap_or_default();
-        let host = server.to_str().to_ascii_lowercase();
-        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
-        let is_this_host = name == host || wildcard.as_ref() == Some(&name);
-        let fits_any_host = is_label(&name) && !self.name_required;
-        let mismatch =
-            CertificateError::NotValidForNameContext { expected: server.to_owned(), presented: vec![name] };
-        require(is_this_host || fits_any_host, mismatch)
+    fn check_common_name(&self, certificate: &X509Ref, server: &ServerName<'_>) -> Result<(), Error> {
+        let entry = certificate.subject_name().entries_by_nid(Nid::COMMONNAME).next();
+        let name = entry.map(|entry| entry.data().to_string()).transpose().map_err(other)?;
+        let name = name.unwrap_or_default().to_ascii_lowercase();
+        if is_name_of(&name, server) || (is_label(&name) && !self.name_required) {
+            return Ok(());
+        }
+        Err(CertificateError::NotValidForNameContext { expected: server.to_owned(), presented: vec![name] }.into())
     }
 }
 
@@ -86,29 +84,12 @@ impl ServerCertVerifier for LenientVerifier {
         intermediates: &[CertificateDer<'_>],
         server: &ServerName<'_>,
         _ocsp_response: &[u8],
-        now: UnixTime,
+        _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let certificate = parse(der)?;
-        check_dates(&certificate, now)?;
-        check_purpose(&certificate)?;
-        if certificate.tbs_certificate().version() == Version::V1 {
-            self.check_signed_directly(&certificate)?;
-        } else {
-            // This also refuses critical extensions that are unknown.
-            let parsed = ParsedCertificate::try_from(der)?;
-            if is_authority(&certificate) {
-                self.check_signed_directly(&certificate)?;
-            } else {
-                verify_server_cert_signed_by_trust_anchor(
-                    &parsed,
-                    &self.roots,
-                    intermediates,
-                    now,
-                    self.algorithms.all,
-                )?;
-            }
-        }
-        if has_alternative_host(&certificate)? || self.limits_names(intermediates) {
+        let chain = self.chain(&certificate, intermediates)?;
+        // Name constraints do not bind a label, or an IP address in the common name.
+        if has_alternative_host(&certificate) || !chain.iter().all(|link| is_unconstrained(link)) {
             verify_server_name(&ParsedCertificate::try_from(der)?, server)?;
         } else {
             self.check_common_name(&certificate, server)?;
@@ -116,16 +97,22 @@ impl ServerCertVerifier for LenientVerifier {
         Ok(ServerCertVerified::assertion())
     }
 
+    // rustls cannot read a certificate of version 1, so both signatures are verified with the bare key.
     fn verify_tls12_signature(
         &self,
         message: &[u8],
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        let key = public_key(der)?;
+        let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
         let scheme = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
         let (_, algorithms) = scheme.ok_or(CertificateError::BadSignature)?;
-        check_signature(&parse(der)?, algorithms, message, signed.signature())?;
-        Ok(HandshakeSignatureValid::assertion())
+        if algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok()) {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
+        }
     }
 
     fn verify_tls13_signature(
@@ -134,7 +121,7 @@ impl ServerCertVerifier for LenientVerifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature_with_raw_key(message, &public_key(&parse(der)?)?, signed, &self.algorithms)
+        verify_tls13_signature_with_raw_key(message, &public_key(der)?, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -142,37 +129,36 @@ impl ServerCertVerifier for LenientVerifier {
     }
 }
 
-fn check_dates(certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
-    let validity = certificate.tbs_certificate().validity();
-    require(
-        validity.not_before.to_unix_duration().as_secs() <= now.as_secs(),
-        CertificateError::NotValidYet,
-    )?;
-    require(now.as_secs() <= validity.not_after.to_unix_duration().as_secs(), CertificateError::Expired)
+impl fmt::Debug for LenientVerifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LenientVerifier").field("name_required", &self.name_required).finish_non_exhaustive()
+    }
 }
 
-/// A client must not pass for a server with its own certificate.
-fn check_purpose(certificate: &Certificate) -> Result<(), Error> {
-    let by_usage = extension(certificate, ExtendedKeyUsage::OID).is_none_or(|value| {
-        ExtendedKeyUsage::from_der(value).is_ok_and(|usage| usage.0.contains(&ID_KP_SERVER_AUTH))
-    });
-    let by_type = extension(certificate, NETSCAPE_TYPE).is_none_or(|value| {
-        BitStringRef::from_der(value).is_ok_and(|types| types.bits().nth(NETSCAPE_SERVER_BIT) == Some(true))
-    });
-    require(by_usage && by_type, CertificateError::InvalidPurpose)
+/// OpenSSL's verdict in the terms of rustls, so that both verifiers give the same messages.
+fn refusal(verdict: X509VerifyResult) -> Error {
+    match verdict.as_raw() {
+        openssl_sys::X509_V_ERR_CERT_HAS_EXPIRED => CertificateError::Expired.into(),
+        openssl_sys::X509_V_ERR_CERT_NOT_YET_VALID => CertificateError::NotValidYet.into(),
+        openssl_sys::X509_V_ERR_INVALID_PURPOSE => CertificateError::InvalidPurpose.into(),
+        openssl_sys::X509_V_ERR_CERT_SIGNATURE_FAILURE => CertificateError::BadSignature.into(),
+        openssl_sys::X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY
+        | openssl_sys::X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT
+        | openssl_sys::X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN => CertificateError::UnknownIssuer.into(),
+        _ => other(verdict),
+    }
 }
 
-fn check_signature(
-    signer: &Certificate,
-    algorithms: &[&dyn SignatureVerificationAlgorithm],
-    message: &[u8],
-    signature: &[u8],
-) -> Result<(), Error> {
-    let key = public_key(signer)?;
-    let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-    let valid =
-        algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signature).is_ok());
-    require(valid, CertificateError::BadSignature)
+fn other(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    CertificateError::Other(OtherError(Arc::new(error))).into()
+}
+
+fn is_name_of(name: &str, server: &ServerName<'_>) -> bool {
+    let host = server.to_str().to_ascii_lowercase();
+    match (name.strip_prefix("*."), server) {
+        (Some(domain), ServerName::DnsName(_)) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
+        _ => name == host,
+    }
 }
 
 /// A common name that is neither a domain nor an IP address, such as `redis` or `Example Inc.`
@@ -180,38 +166,20 @@ fn is_label(name: &str) -> bool {
     name.trim().contains(' ') || !name.contains(['.', ':'])
 }
 
-fn has_alternative_host(certificate: &Certificate) -> Result<bool, Error> {
-    let Some(value) = extension(certificate, SubjectAltName::OID) else { return Ok(false) };
-    let names = SubjectAltName::from_der(value).map_err(bad_encoding)?.0;
-    Ok(names.iter().any(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_))))
+fn has_alternative_host(certificate: &X509Ref) -> bool {
+    let Some(names) = certificate.subject_alt_names() else { return false };
+    names.iter().any(|name| name.dnsname().is_some() || name.ipaddress().is_some())
 }
 
-fn is_unconstrained(authority: &Certificate) -> bool {
-    extension(authority, NameConstraints::OID).is_none()
+fn is_unconstrained(certificate: &X509Ref) -> bool {
+    let Ok(der) = certificate.to_der().map(CertificateDer::from) else { return false };
+    webpki::anchor_from_trusted_cert(&der).is_ok_and(|anchor| anchor.name_constraints.is_none())
 }
 
-fn is_authority(certificate: &Certificate) -> bool {
-    extension(certificate, BasicConstraints::OID)
-        .is_some_and(|value| BasicConstraints::from_der(value).is_ok_and(|constraints| constraints.ca))
+fn public_key(der: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
+    Ok(parse(der)?.public_key().and_then(|key| key.public_key_to_der()).map_err(other)?.into())
 }
 
-fn extension(certificate: &Certificate, id: ObjectIdentifier) -> Option<&[u8]> {
-    let found = certificate.tbs_certificate().extensions()?.iter().find(|one| one.extn_id == id)?;
-    Some(found.extn_value.as_bytes())
-}
-
-fn public_key(certificate: &Certificate) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
-    Ok(certificate.tbs_certificate().subject_public_key_info().to_der().map_err(bad_encoding)?.into())
-}
-
-fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
-    Certificate::from_der(der).map_err(bad_encoding)
-}
-
-fn bad_encoding(_: der::Error) -> Error {
-    CertificateError::BadEncoding.into()
-}
-
-fn require(condition: bool, otherwise: CertificateError) -> Result<(), Error> {
-    if condition { Ok(()) } else { Err(otherwise.into()) }
+fn parse(der: &CertificateDer<'_>) -> Result<X509, Error> {
+    X509::from_der(der).map_err(|_| CertificateError::BadEncoding.into())
 }
