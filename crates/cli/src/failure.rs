@@ -118,7 +118,9 @@ fn of_server(error: &NodeError) -> String {
 
 /// Adds what to do about the errors that new users meet.
 fn with_hint(error: &str) -> String {
-    hint(error).map_or_else(|| error.to_owned(), |hint| format!("{error} ({hint})"))
+    hint(error)
+        .filter(|hint| !error.contains(hint))
+        .map_or_else(|| error.to_owned(), |hint| format!("{error} ({hint})"))
 }
 
 pub(crate) fn hint(error: &str) -> Option<&'static str> {

@@ -23,6 +23,7 @@ mod table;
 mod terminal;
 mod text;
 mod usage;
+mod warnings;
 
 use std::process;
 
@@ -48,6 +49,7 @@ async fn start() -> Result<u8, Failure> {
         Ok(cli) => cli,
         Err(error) => return usage::explain(&error),
     };
+    warnings::print_from_now_on();
     match command {
         Command::Run(args) => run::run(&servers, &args).await,
         Command::Ls(args) => show::ls(&servers.admin()?, &args).await,

@@ -18,11 +18,11 @@
 //! ```
 
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use redis::{Cmd, ToRedisArgs, Value};
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::Runtime;
 
 use crate::builder::Builder;
 use crate::error::{Error, Lost};
@@ -35,7 +35,8 @@ use crate::stats::Stats;
 /// How long dropping the last handle waits for locks that are still being released.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// A client that blocks. A thread of its own renews locks. Cheap to clone. Not for use inside a tokio runtime.
+/// A client that blocks. A thread of its own renews locks. Cheap to clone. Inside a tokio runtime, call it from
+/// `spawn_blocking`; you can drop it anywhere.
 ///
 /// Dropping the last handle, locks included, waits up to a second for locks that are still being released.
 #[derive(Clone, Debug)]
@@ -89,10 +90,10 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         let Some(runtime) = self.runtime.take() else { return };
-        // Inside another runtime this thread must not block.
-        if Handle::try_current().is_err() {
-            runtime.block_on(self.client.settled(LINGER));
-        }
+        // `block_on` would panic on a thread of another runtime.
+        let (client, (tell, settled)) = (self.client.clone(), mpsc::channel());
+        runtime.spawn(async move { tell.send(client.settled(LINGER).await) });
+        let _ = settled.recv_timeout(LINGER);
         runtime.shutdown_background();
     }
 }
@@ -164,10 +165,7 @@ impl Lockfence {
     ) -> Result<T, Error> {
         let held = self.acquire(name, options)?;
         let value = body(&held);
-        let loss = held.held.why_not_held();
-        // `loss` says whether it was still held.
-        let _ = held.release();
-        loss.map_or(Ok(value), |loss| Err(Error::Lost(loss)))
+        self.0.run(held.held.release_after_work()).map(|()| value)
     }
 
     /// As [`crate::Lockfence::settled`].

@@ -37,6 +37,9 @@ impl Builder {
     /// `valkey` works in place of `redis`; `rediss+sentinel` and `rediss+cluster` use TLS. In users and passwords write `@`,
     /// `/`, `:`, `?`, `#` and `%` as `%40` and so on.
     ///
+    /// As in other drivers, `?db=`, `?username=` and `?password=` work too. Options that would make another lock of a name,
+    /// such as `?keyPrefix=`, are refused; all others are ignored.
+    ///
     /// **Sentinels** are asked for the primary up to five times a second while the client is in use. So it follows a
     /// failover, even if the old primary hangs or still answers. Until the sentinels agree on a new primary, requests fail or
     /// wait as if the node were down; give them time with [`Options::wait_up_to`]. A lock that the new primary does not know is
@@ -46,7 +49,7 @@ impl Builder {
     /// **A cluster** is one node: each lock is at the server that has its slot. Its servers are not independent, so they form
     /// no quorum.
     ///
-    /// **The nodes of a quorum** must be different servers. Each new connection compares what `INFO server` says: give the
+    /// **The nodes of a quorum** must be different servers; two databases of one get a warning. Each new connection compares what `INFO server` says: give the
     /// user the right `+info`.
     #[must_use]
     pub fn node(mut self, url: impl Into<String>) -> Self {
@@ -155,7 +158,7 @@ impl Builder {
         self
     }
 
-    /// The client's name: others see it when it holds a lock.
+    /// The client's name: others see it when it holds a lock. By default it is `host:pid`.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.config.name = name.into();
@@ -174,9 +177,7 @@ impl Builder {
         let mut targets: Vec<Target> = Vec::new();
         for address in &nodes {
             let target = address.target(&access)?;
-            // The databases of a server are one server.
-            let server = |target: &Target| target.name.rsplit_once('/').map(|(server, _)| server.to_owned());
-            if targets.iter().any(|other| other.name == target.name || server(other) == server(&target)) {
+            if targets.iter().any(|other| other.name == target.name) {
                 return Err(ConfigError::SameNodeTwice(target.name));
             }
             targets.push(target);

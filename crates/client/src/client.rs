@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::{ConfigError, Error};
+use crate::lock::acquire;
 use crate::lock::client_state::{ClientState, Config};
 use crate::lock::data::DataServer;
 use crate::lock::detached::Detached;
@@ -14,7 +15,6 @@ use crate::lock::held::Held;
 use crate::lock::link::Link;
 use crate::lock::session::{self, Start};
 use crate::options::Options;
-use crate::quorum::WaitLimit;
 use crate::stats::Stats;
 use crate::transport::node::Target;
 use crate::transport::wire::Owners;
@@ -52,13 +52,14 @@ impl Lockfence {
     /// [`Error::NotDurable`], [`Error::Refused`] and [`Error::Lost`]. None of them leaves a lock behind for longer than one
     /// lease, and usually for no time at all.
     pub async fn acquire(&self, name: impl AsRef<[u8]>, options: Options) -> Result<Held, Error> {
-        self.take(name.as_ref(), options, options.wait.limit()).await.map(Held::hand_over)
+        acquire::one(&self.0, name.as_ref(), options, options.wait.limit()).await.map(Held::hand_over)
     }
 
     /// Acquires all these locks or none, under one deadline. It takes them in sorted order, so two such calls cannot deadlock.
+    /// If one is lost during the wait for another, it releases all and starts again.
     ///
     /// # Errors
-    /// As [`Self::acquire`], and [`Error::Lost`] if one lock is lost during the wait for another.
+    /// As [`Self::acquire`]; [`Error::Lost`] if one is lost, and the options allow no wait.
     pub async fn acquire_all(
         &self,
         names: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -68,22 +69,7 @@ impl Lockfence {
         if names.is_empty() {
             return Err(ConfigError::NoLockName.into());
         }
-        let (limit, mut group) = (options.wait.limit(), Group(Vec::new()));
-        for name in names {
-            let taken = tokio::select! {
-                biased;
-                lost = group.lost(), if !group.0.is_empty() => Err(Error::Lost(lost)),
-                taken = self.take(&name, options, limit) => taken,
-            };
-            match taken {
-                Ok(held) => group.0.push(held),
-                Err(error) => {
-                    group.release().await;
-                    return Err(error);
-                }
-            }
-        }
-        Ok(Group(group.0.into_iter().map(Held::hand_over).collect()))
+        acquire::all(&self.0, &names, options).await
     }
 
     /// Continues a lock from the string of [`Held::detach`], with the same token, and renews it. Give a string to one process
@@ -111,6 +97,7 @@ impl Lockfence {
     }
 
     /// Runs `body` while the lock is held. If the lock is lost the body is dropped, and this returns [`Error::Lost`].
+    /// So it does if the release finds that the lock was lost before the body ended.
     ///
     /// # Errors
     /// As [`Self::acquire`], and [`Error::Lost`].
@@ -124,11 +111,9 @@ impl Lockfence {
         let done = tokio::select! {
             biased;
             lost = held.lost() => Err(Error::Lost(lost)),
-            // A body that never awaits cannot be dropped, so it may have run for too long.
-            value = body(&held) => held.why_not_held().map_or(Ok(value), |lost| Err(Error::Lost(lost))),
+            value = body(&held) => Ok(value),
         };
-        held.release().await;
-        done
+        held.release_after_work().await.and(done)
     }
 
     /// Waits until all locks of this client are released, for at most `within`. Returns whether they are. Locks that are still
@@ -143,10 +128,5 @@ impl Lockfence {
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.0.counters.read()
-    }
-
-    async fn take(&self, name: &[u8], options: Options, limit: WaitLimit) -> Result<Held, Error> {
-        let link = Link::new(&self.0, name, Owners::Named(self.0.config.name.clone()), options)?;
-        session::start(link, Start::Acquire(limit)).await
     }
 }

@@ -68,6 +68,8 @@ pub enum Error {
     #[error("the request was not carried out: {0}")]
     Refused(String),
     /// A command of a [`Transaction`](crate::Transaction) failed. Those before it have run, and those after it have not.
+    /// The other libraries call this `PartlyApplied`.
+    #[doc(alias = "PartlyApplied")]
     #[error("the transaction is incomplete: {0}")]
     Incomplete(String),
     /// The configuration cannot work.
@@ -124,6 +126,8 @@ impl fmt::Display for Lost {
     }
 }
 
+impl std::error::Error for Lost {}
+
 /// What one node says, or why it gave no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeError {
@@ -135,8 +139,7 @@ pub struct NodeError {
 
 impl fmt::Display for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let colon = if self.cause.starts_with("is ") { "" } else { ":" };
-        write!(f, "{}{colon} {}", self.node, self.cause)
+        write!(f, "{}: {}", self.node, self.cause)
     }
 }
 
@@ -155,7 +158,7 @@ pub enum ConfigError {
         /// What is wrong with it.
         cause: String,
     },
-    /// Two nodes have the same address, perhaps with two databases: one server would have two votes.
+    /// Two nodes have the same address and database: one server would have two votes.
     #[error("node {0} is given twice: one server would have two votes")]
     SameNodeTwice(String),
     /// Two nodes have different addresses that lead to one server (by its `run_id`): it would have two votes. Found by

@@ -45,6 +45,7 @@ mod options;
 mod owner;
 mod stats;
 mod transport;
+mod warnings;
 
 pub mod admin;
 pub mod blocking;

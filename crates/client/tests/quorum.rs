@@ -516,3 +516,23 @@ fn a_release_is_repeated_while_it_can_still_end_a_lease() {
         assert!(requests.contains(&count) && release.deadline().is_none(), "{reply:?}: {count}");
     }
 }
+
+#[test]
+fn a_holder_whose_renewals_fail_tries_again_in_the_last_seconds_of_its_lease() {
+    let mut story = Story::new();
+    let mut hold = story.held(Settings::new(1, 600_000));
+    let ends_at = hold.valid_until(story.at).unwrap();
+    let mut left_us = Vec::new();
+    while let Some(deadline) = hold.deadline() {
+        story.at = deadline;
+        story.step(|cx| hold.on_time(cx));
+        for (id, _, command) in sent(|| hold.effect()) {
+            if matches!(command, Command::Extend { .. }) {
+                left_us.push(ends_at.since_us(story.at));
+            }
+            let failure = Failure::new(FailureKind::NotSent, "no connection");
+            story.step(|cx| hold.on_reply(cx, id, Reply::Failed(failure)));
+        }
+    }
+    assert!(left_us.iter().any(|left| (1_000_000..=2_000_000).contains(left)), "{left_us:?}");
+}

@@ -2,7 +2,6 @@
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::pin::pin;
-use std::process;
 
 use lockfence_client::{Error, Held, Lockfence, Options, Owner, Wait};
 use tokio::time::{Instant, timeout};
@@ -13,7 +12,10 @@ use crate::failure::Failure;
 use crate::text;
 
 pub(super) fn client(servers: &Servers, args: &Run) -> Result<Lockfence, Failure> {
-    let mut builder = servers.builder()?.ttl(args.ttl).name(own_name(args));
+    let mut builder = servers.builder()?.ttl(args.ttl);
+    if let Some(name) = &args.name {
+        builder = builder.name(name);
+    }
     if let Some(timeout) = servers.node_timeout {
         builder = builder.node_timeout(timeout);
     }
@@ -24,11 +26,6 @@ pub(super) fn client(servers: &Servers, args: &Run) -> Result<Lockfence, Failure
         builder = builder.fsync();
     }
     Ok(builder.build()?)
-}
-
-fn own_name(args: &Run) -> String {
-    let host = || nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    args.name.clone().unwrap_or_else(|| format!("{}:{}", host(), process::id()))
 }
 
 fn options(args: &Run, wait: Wait) -> Options {

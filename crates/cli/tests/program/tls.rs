@@ -95,7 +95,7 @@ fn verification_stays_on() {
     for (script, options, cause) in [
         ("root server localhost", "", "UnknownIssuer"),
         ("root twin Authority; sign server twin localhost", "", "invalid peer certificate"),
-        ("sign server twin localhost nsCertType=server", "", "BadSignature"),
+        ("sign server twin localhost nsCertType=server", "", "invalid peer certificate"),
         ("sign server client localhost; cat client.crt >>server.crt", "", "invalid peer certificate"),
         ("days=-1; sign server ca localhost", "", "renew"),
         ("sign server ca localhost subjectAltName=DNS:db.example", "", "--tls-name"),
@@ -111,13 +111,21 @@ fn verification_stays_on() {
             "meant for servers",
         ),
         ("sign server ca Mid 'basicConstraints=CA:TRUE keyUsage=keyCertSign'", "", "meant for servers"),
-        ("sign server ca Team 'basicConstraints=CA:TRUE nameConstraints=permitted;DNS:example'", "", "--tls-name"),
+        (
+            "sign server ca Team 'basicConstraints=CA:TRUE nameConstraints=permitted;DNS:example'",
+            "",
+            "--tls-name",
+        ),
         (
             "sign leaf ca x basicConstraints=CA:FALSE; cp leaf.crt trusted.crt; sign server leaf localhost",
             "",
             "invalid peer certificate",
         ),
-        ("days=-1; sign old ca Old basicConstraints=CA:TRUE; days=2; cp old.crt trusted.crt; sign server old x", "", "renew"),
+        (
+            "days=-1; sign old ca Old basicConstraints=CA:TRUE; days=2; cp old.crt trusted.crt; sign server old x",
+            "",
+            "renew",
+        ),
         (&format!("{limited}; sign server some localhost"), "", "invalid peer certificate"),
         (&format!("{limited}; sign server some localhost nsCertType=server"), "", "not valid for name"),
     ] {

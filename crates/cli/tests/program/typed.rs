@@ -73,7 +73,11 @@ fn a_name_cannot_add_a_line_to_a_log() {
     for args in ["run -n -l a\nb true", "break -y a\nb", "break -y a\nb", "run -l lock a\nb"] {
         let ended = end(lockfence([&server]).args(args.split(' ')));
         let all = ended.out + &ended.err;
-        assert!(all.lines().count() == 1 && all.contains(r"a\nb"), "{all}");
+        let (warnings, others): (Vec<_>, Vec<_>) = all.lines().partition(|line| line.contains("warning:"));
+        assert!(
+            warnings.len() <= 1 && others.len() == 1 && all.lines().all(|line| line.contains(r"a\nb")),
+            "{all}"
+        );
     }
 }
 
@@ -125,4 +129,38 @@ fn a_script_with_windows_line_ends_is_not_called_missing() {
         |program| end(lockfence([&server]).args(["run", "-l", "lock", program]).current_dir(server.dir()));
     run("./job").code(127).says("interpreter");
     run("job").code(127).says("write ./");
+}
+
+#[test]
+fn a_database_among_the_options_of_a_url_counts() {
+    let server = server();
+    let mut conn = server.connect();
+    cmd!(conn, "SELECT", 2).ok();
+    cmd!(conn, "LOCK.ACQUIRE", "lock", "other", 600_000).no_err();
+    for (tail, code) in [("?db=2", 117), ("/?db=2&socket_timeout=1", 117), ("/1?db=2", 125), ("?db=1", 0)] {
+        end(at(&format!("{}{tail}", server.url())).args(["run", "-n", "-l", "lock", "true"])).code(code);
+    }
+}
+
+#[test]
+fn an_odd_name_gets_one_warning_and_is_used_as_it_is() {
+    let server = server();
+    take(&server, "other");
+    for name in ["lock\r", "lock ", " lock"] {
+        let ended = end(lockfence([&server]).args(["run", "-n", "-l", name, "true"]));
+        assert_eq!(ended.code(0).says("warning: the lock name").err.lines().count(), 1, "{ended:?}");
+    }
+    end(lockfence([&server]).args(["info", "lock "])).code(1).says("white space");
+}
+
+#[test]
+fn two_databases_of_one_server_vote_with_one_warning() {
+    let server = server();
+    let port = server.port();
+    let run = |urls: String| end(at(&urls).args(["run", "-l", "lock", "true"]));
+    for other in ["127.0.0.1", "localhost"] {
+        let ended = run(format!("127.0.0.1:{port}/1 {other}:{port}/2"));
+        assert_eq!(ended.code(0).says("databases of the same server").err.lines().count(), 1, "{ended:?}");
+    }
+    run(format!("127.0.0.1:{port}/1 127.0.0.1:{port}?db=1")).code(125).says("twice");
 }

@@ -112,6 +112,7 @@ impl Admin {
     /// One lock at each node, with at most `count` holders and waiters (0: all). `None` if the node does not know it: it is
     /// free there.
     pub async fn look(&self, lock: impl AsRef<[u8]>, count: u64) -> Vec<AtNode<Option<LockState>>> {
+        self.client.0.odd_names.check(lock.as_ref());
         let (lock, within) = (&[lock.as_ref().to_vec()], self.within);
         let look = |node: Arc<Node>| async move {
             states(&node, lock, count, within).await.pop().unwrap_or(Ok(None))
@@ -158,6 +159,7 @@ impl Admin {
         lock: &[u8],
         request: impl Fn(&str) -> Result<Option<Break>, NoAnswer>,
     ) -> Vec<AtNode<u64>> {
+        self.client.0.odd_names.check(lock);
         let within = self.within;
         let carry_out = |node: Arc<Node>| {
             let request = request(node.name());

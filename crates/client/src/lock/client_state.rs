@@ -1,6 +1,6 @@
 //! The data that a client and its locks share.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -8,11 +8,13 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 use super::data::DataNode;
 use super::durable::Durability;
+use super::ending::Endings;
 use super::local_queue::LocalQueues;
 use crate::error::ConfigError;
 use crate::stats::Counters;
 use crate::transport::identity::Identities;
 use crate::transport::node::{Node, Target};
+use crate::warnings::OddNames;
 
 /// How many releases are retried at once. The leases of further ones expire.
 const RETRIES_MAX: usize = 16_384;
@@ -38,9 +40,18 @@ impl Default for Config {
             wait_slice: None,
             fence_timeout: Duration::from_secs(5),
             durability: Durability::default(),
-            name: String::new(),
+            name: host_and_process(),
         }
     }
+}
+
+/// The default name of a holder, in all libraries.
+fn host_and_process() -> String {
+    #[cfg(unix)]
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    let host = std::env::var("COMPUTERNAME").unwrap_or_default();
+    format!("{host}:{}", std::process::id())
 }
 
 #[derive(Debug)]
@@ -59,6 +70,10 @@ pub(crate) struct ClientState {
     pub(super) held: AtomicU64,
     pub(crate) counters: Counters,
     pub(super) queues: LocalQueues,
+    pub(super) endings: Endings,
+    /// Set when a release outside the lock's runtime got no answer: further ones would delay the program's end, too.
+    pub(super) gave_up_late_releases: AtomicBool,
+    pub(crate) odd_names: OddNames,
     retries: Semaphore,
     minority_retries: Semaphore,
 }
@@ -81,6 +96,9 @@ impl ClientState {
             held: AtomicU64::new(0),
             counters: Counters::default(),
             queues: LocalQueues::default(),
+            endings: Endings::default(),
+            gave_up_late_releases: AtomicBool::new(false),
+            odd_names: OddNames::default(),
             retries: Semaphore::new(RETRIES_MAX),
             minority_retries: Semaphore::new(MINORITY_RETRIES_MAX),
         }

@@ -1,12 +1,13 @@
 //! The server with the data.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use redis::Value;
 
 use crate::error::{ConfigError, Error};
+use crate::quorum::Failure;
 use crate::transport::node::{Node, Place, Target};
 use crate::transport::wire::{Answer, line};
 
@@ -49,11 +50,18 @@ pub(crate) struct DataNode {
     pub(super) node: Node,
     pub(super) lacks_module: AtomicBool,
     pub(super) has_script: AtomicBool,
+    /// Whether it is a proxy, which may shard by key.
+    pub(super) is_proxy: OnceLock<bool>,
 }
 
 impl DataNode {
     pub(super) fn new(target: Target) -> Arc<Self> {
-        Arc::new(Self { node: Node::new(target, None), lacks_module: false.into(), has_script: false.into() })
+        Arc::new(Self {
+            node: Node::new(target, None),
+            lacks_module: false.into(),
+            has_script: false.into(),
+            is_proxy: OnceLock::new(),
+        })
     }
 
     /// What the answer to a fenced command means for the program.
@@ -65,7 +73,11 @@ impl DataNode {
             Ok(Value::ServerError(error)) => Err(Error::Refused(line(&error))),
             Ok(value) => Ok(value),
             Err(failure) if failure.kind.may_have_happened() => Err(Error::Indeterminate(failure.text)),
-            Err(failure) => Err(Error::Refused(format!("{}: {}", self.node.name(), failure.text))),
+            Err(failure) => Err(self.not_carried_out(&failure)),
         }
+    }
+
+    pub(super) fn not_carried_out(&self, failure: &Failure) -> Error {
+        Error::Refused(format!("{}: {}", self.node.name(), failure.text))
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use redis::{Cmd, ToRedisArgs, Value};
 
-use super::transaction::{Check, Guard, Transaction, append};
+use super::guard::{Check, Guard, append};
+use super::transaction::Transaction;
 use crate::error::Error;
 use crate::quorum::FailureKind;
 use crate::transport::wire::line;
@@ -39,13 +40,14 @@ impl Fenced {
             cmd.arg(expiry.map(|expiry| ("PX", expiry.as_millis().to_string())));
             match guard.send(cmd).await {
                 Ok(Value::ServerError(error)) if line(&error).starts_with("ERR unknown command") => {
+                    guard.detect_proxy().await?;
                     guard.data.lacks_module.store(true, Ordering::Relaxed);
                 }
                 Ok(Value::ServerError(error)) if error.code() == "NOPERM" => forbidden = Some(line(&error)),
                 // The fence may be older than the server's module.
                 Ok(Value::ServerError(error)) if error.code() == "WRONGTYPE" => {}
                 // The error for an unknown command quotes the key, and redis-rs reads only errors in UTF-8.
-                Err(failure) if failure.kind == FailureKind::NotUnderstood => {}
+                Err(failure) if failure.kind == FailureKind::NotUnderstood => guard.detect_proxy().await?,
                 answer => return guard.data.result(answer).map(|_| Self::by_module(guard)),
             }
         }

@@ -8,8 +8,9 @@ use futures_util::stream::FuturesUnordered;
 
 use super::data::DataServer;
 use super::fenced::Fenced;
+use super::guard::Guard;
 use super::held::Held;
-use super::transaction::{Guard, Transaction};
+use super::transaction::Transaction;
 use crate::error::{ConfigError, Error, Lost};
 use crate::quorum::Released;
 

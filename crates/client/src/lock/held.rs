@@ -10,9 +10,11 @@ use tokio::sync::{mpsc, oneshot};
 use super::data::{DataNode, DataServer};
 use super::detached::Detached;
 use super::fenced::Fenced;
+use super::guard::{Check, Guard};
 use super::lease::{Lease, Order};
 use super::link::Link;
-use super::transaction::{Check, Guard, Transaction};
+use super::release;
+use super::transaction::Transaction;
 use crate::clock;
 use crate::error::{ConfigError, Error, Lost};
 use crate::options::{MAX_TIME, check_time};
@@ -29,6 +31,25 @@ pub struct Held {
     pub(super) lease: Arc<Lease>,
     /// Dropping this releases the lock.
     pub(super) orders: mpsc::UnboundedSender<Order>,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        // The borrow keeps the task from ending the lease, and so from releasing it, in between.
+        let lost = self.lease.lost.borrow();
+        if lost.is_some() {
+            return;
+        }
+        let Link { client, request, options, .. } = &*self.link;
+        let (client, request, options) = (client.clone(), request.clone(), *options);
+        let (owner, lease) = (self.owner, self.lease.clone());
+        let ending = client.endings.begin(&request.lock).with_fallback(move || {
+            if let Ok(link) = Link::new(&client, &request.lock, request.owners, options) {
+                release::without_runtime(&link, owner, lease.stays_until.get().copied());
+            }
+        });
+        *self.link.ending() = Some(ending);
+    }
 }
 
 impl fmt::Debug for Held {
@@ -88,7 +109,7 @@ impl Held {
     }
 
     /// Why the lock is not held right now; `None` if it is.
-    pub(crate) fn why_not_held(&self) -> Option<Lost> {
+    fn why_not_held(&self) -> Option<Lost> {
         self.lease.why_not_held()
     }
 
@@ -116,6 +137,7 @@ impl Held {
     pub async fn detach(self) -> Result<String, Error> {
         self.extend().await?;
         self.orders.send(Order::Detach).map_err(|_| self.ended())?;
+        self.lease.end(Lost::Released);
         let Link { request, settings, .. } = &*self.link;
         let detached = Detached {
             name: request.lock.clone(),
@@ -138,6 +160,17 @@ impl Held {
     /// runtime that renewed the lock has ended.
     pub async fn release(self) -> Released {
         self.release_by(Order::Release).await
+    }
+
+    /// Releases the lock after work that has ended. An error unless it was held all the time.
+    pub(crate) async fn release_after_work(self) -> Result<(), Error> {
+        let loss = self.why_not_held();
+        match (loss, self.release().await) {
+            (Some(loss), _) => Err(Error::Lost(loss)),
+            // It was broken since the last check.
+            (None, Released::NotHeld) => Err(Error::Lost(Lost::Broken(Vec::new()))),
+            (None, Released::Ended | Released::Unconfirmed) => Ok(()),
+        }
     }
 
     /// As [`Self::release`], but ignores [`hold_at_least`](crate::Options::hold_at_least): for work that could not begin.

@@ -1,12 +1,13 @@
 //! Links one lock's protocol to the client's nodes: commands become requests, and outcomes become errors.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lockfence_core::clock::Instant;
 
 use super::client_state::ClientState;
 use super::durable::Acks;
+use super::ending::Ending;
 use crate::clock::{self, micros};
 use crate::error::{ConfigError, Error, Lost, NodeError};
 use crate::options::Options;
@@ -27,6 +28,8 @@ pub(crate) struct Link {
     pub(super) order: Vec<NodeId>,
     /// How replicas and the disk are asked to acknowledge each lease, if they must.
     pub(super) acks: Option<Acks>,
+    /// Set from when the program drops the lock, or its future, until the release has an outcome.
+    ending: Mutex<Option<Ending>>,
 }
 
 impl Link {
@@ -40,6 +43,7 @@ impl Link {
         if name.is_empty() {
             return Err(ConfigError::NoLockName);
         }
+        client.odd_names.check(name);
         options.check(nodes.len())?;
         let ttl = options.ttl.unwrap_or(config.ttl);
         let mut settings = Settings { mode: options.mode, ..Settings::new(nodes.len(), micros(ttl) / 1000) };
@@ -54,7 +58,12 @@ impl Link {
             settings,
             order: order(name, &names),
             acks: Acks::new(config.durability, ttl, settings.node_timeout_us),
+            ending: Mutex::default(),
         }))
+    }
+
+    pub(super) fn ending(&self) -> MutexGuard<'_, Option<Ending>> {
+        self.ending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends `command` to `node`.
@@ -83,7 +92,8 @@ impl Link {
         if let Reply::Failed(failure) = &reply
             && failure.kind.is_final()
         {
-            tracing::warn!(why = failure.text, "the lock does not stay for its minimum time");
+            let lock = self.request.lock.escape_ascii();
+            tracing::warn!(%lock, why = failure.text, "the lock does not stay for its minimum time");
         }
         reply
     }

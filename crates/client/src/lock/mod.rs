@@ -3,6 +3,7 @@
 //! Each lock has one task: [`session`] gets the lock, [`renewal`] keeps it, [`release`] ends it. The program sees the lease
 //! through [`held`] or [`group`], and writes through [`fenced`] and [`transaction`].
 
+pub(crate) mod acquire;
 pub(crate) mod client_state;
 pub(crate) mod data;
 pub(crate) mod detached;
@@ -14,6 +15,8 @@ pub(crate) mod session;
 pub(crate) mod transaction;
 
 mod durable;
+mod ending;
+mod guard;
 mod in_flight;
 mod lease;
 mod local_queue;

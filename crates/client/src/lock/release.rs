@@ -1,16 +1,24 @@
 //! Runs a [`Release`] in the background.
 
-use std::sync::Arc;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock, mpsc};
+use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use lockfence_core::clock::Instant;
+use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
 
 use super::client_state::Busy;
+use super::ending::Ending;
 use super::link::Link;
 use crate::clock;
 use crate::quorum::{Effect, NodeId, OwnerId, Release, Released};
+
+/// How long a release outside the lock's runtime may block.
+const LATE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Ends the owner's leases at `nodes`: now, or at `stays_until` if that is later.
 pub(super) fn start(
@@ -24,16 +32,18 @@ pub(super) fn start(
     let (link, mut busy) = (link.clone(), Some(Busy::new(&link.client)));
     let mut task = Box::pin(async move {
         let link = &link;
-        let (mut replies, mut permit) = (FuturesUnordered::new(), None);
+        let (mut replies, mut permit, mut has_outcome) = (FuturesUnordered::new(), None, false);
         loop {
             while let Some(Effect::Send { id, node, .. }) = release.effect() {
                 replies.push(async move { (id, link.end_lease(node, owner, stays_until).await) });
             }
-            if let Some(released) = release.outcome()
-                && let Some(tell) = tell.take()
-            {
-                // The program may have dropped the future that waits for this.
-                let _ = tell.send(released);
+            if !has_outcome && let Some(released) = release.outcome() {
+                has_outcome = true;
+                link.ending().take().into_iter().for_each(Ending::finish);
+                if let Some(tell) = tell.take() {
+                    // The program may have dropped the future that waits for this.
+                    let _ = tell.send(released);
+                }
             }
             if release.is_settled() {
                 drop(busy.take());
@@ -54,4 +64,23 @@ pub(super) fn start(
     if (&mut task).now_or_never().is_none() {
         tokio::spawn(task);
     }
+}
+
+/// As [`start`], for a lock whose runtime has ended, as it does when `main` returns. This blocks until the outcome is known.
+pub(super) fn without_runtime(link: &Arc<Link>, owner: OwnerId, stays_until: Option<Instant>) {
+    /// It starts when it is first needed, and ends with the process.
+    static LATE: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+        runtime::Builder::new_multi_thread().worker_threads(1).thread_name("lockfence").enable_all().build()
+    });
+    let gave_up = &link.client.gave_up_late_releases;
+    let (false, Ok(runtime)) = (gave_up.load(Ordering::Relaxed), &*LATE) else { return };
+    let (link, (tell, outcome)) = (link.clone(), mpsc::channel());
+    runtime.spawn(async move {
+        let (tell_task, released) = oneshot::channel();
+        start(&link, owner, &link.order, stays_until, Some(tell_task));
+        tell.send(released.await)
+    });
+    let is_answered =
+        matches!(outcome.recv_timeout(LATE_WITHIN), Ok(Ok(Released::Ended | Released::NotHeld)));
+    gave_up.store(!is_answered, Ordering::Relaxed);
 }

@@ -99,7 +99,7 @@ impl Renewal {
     }
 
     fn lose(&self, why: Lost) {
-        tracing::warn!(%why, "lost");
+        tracing::warn!(lock = %self.link.request.lock.escape_ascii(), %why, "the lock was lost");
         self.link.client.counters.lost.fetch_add(1, Ordering::Relaxed);
         self.lease.end(why);
     }

@@ -287,8 +287,9 @@ impl Hold {
             let is_missing = at.lease == LeaseState::Missing;
             self.ask(node, if is_missing { Question::Acquire } else { Question::Extend(now) }, now);
         }
-        // If this renewal fails, the next one is soon.
-        let pause_us = self.settings.node_timeout_us.max(self.settings.ttl_us() / 12);
+        // If this renewal fails, the next one is soon, and ever sooner as the lease runs out.
+        let pause_us = (self.settings.ttl_us() / 12).min(self.ends_at().since_us(now) / 4);
+        let pause_us = pause_us.max(self.settings.node_timeout_us);
         self.next_renewal = self.next_renewal.map(|_| now.plus_us(cx.jittered(pause_us)));
         self.checked_at = now;
     }

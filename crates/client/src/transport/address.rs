@@ -8,6 +8,7 @@ use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, RedisConnec
 
 use super::connect::{Access, Server};
 use super::node::{Place, Target};
+use super::query;
 use super::sentinel::Sentinels;
 use crate::error::ConfigError;
 
@@ -68,9 +69,14 @@ fn target_of(url: &str, access: &Access) -> Result<Target, ConfigError> {
         return Ok(Target { name: name(&server.info), place: Place::Server(server) });
     };
     let db = group.path.get(1).copied().unwrap_or_default();
-    let servers = group.servers(group.login, db, None, access)?;
+    let path = match group.kind {
+        Kind::Cluster => format!("{db}?{}", group.query),
+        Kind::Sentinel => db.to_owned(),
+    };
+    let servers = group.servers(group.login, &path, None, access)?;
+    let is_in_database_0 = |server: &Server| server.info.redis_settings().db() == 0;
     match (group.kind, group.path.as_slice()) {
-        (Kind::Cluster, [] | ["" | "0"]) => cluster(servers),
+        (Kind::Cluster, [] | ["" | "0"]) if servers.iter().all(is_in_database_0) => cluster(servers),
         (Kind::Cluster, _) => Err(bad("a cluster has no database but 0")),
         (Kind::Sentinel, [primary] | [primary, _]) if !primary.is_empty() => {
             let login = group
@@ -142,14 +148,14 @@ impl<'u> Group<'u> {
     fn servers(
         &self,
         login: &str,
-        db: &str,
+        path: &str,
         port: Option<u16>,
         access: &Access,
     ) -> Result<Vec<Server>, ConfigError> {
         let each = self.hosts.iter().map(|host| {
             let has_port = host.rsplit_once(':').is_some_and(|(_, after)| !after.contains(']'));
             let port = port.filter(|_| !has_port).map(|port| format!(":{port}")).unwrap_or_default();
-            server(&format!("{}://{login}{host}{port}/{db}", self.scheme), &shown(self.url), access)
+            server(&format!("{}://{login}{host}{port}/{path}", self.scheme), &shown(self.url), access)
         });
         each.collect()
     }
@@ -193,7 +199,8 @@ fn server(url: &str, shown: &str, access: &Access) -> Result<Server, ConfigError
         return Err(bad("TLS needs the feature `tls` of lockfence-client".to_owned()));
     }
     let info = url.into_connection_info().map_err(|error| bad(error.to_string()))?;
-    Server::new(with_settings(info), access).map_err(bad)
+    let settings = query::apply(url, info.redis_settings().clone()).map_err(bad)?;
+    Server::new(with_settings(info.set_redis_settings(settings)), access).map_err(bad)
 }
 
 /// `CLIENT LIST` shows this client's name and version. Keep-alive finds connections that were cut silently, and keeps those
@@ -263,6 +270,34 @@ mod tests {
         assert_eq!(target("redis+unix:///run/server.sock?db=2&pass=secret").name, "/run/server.sock/2");
         let (one, other) = (target("redis+cluster://a,b"), target("redis+cluster://b,a,b"));
         assert_eq!(one.name, other.name, "however it is written");
+    }
+
+    #[test]
+    fn options_mean_what_they_mean_to_other_drivers_or_are_refused() {
+        for (url, expected) in [
+            ("redis://a?db=2", "a:6379 false - - 2"),
+            ("redis://a/?socket_timeout=5&database=2", "a:6379 false - - 2"),
+            ("redis://a/2?db=2", "a:6379 false - - 2"),
+            ("redis://a/2?db=", "a:6379 false - - 2"),
+            ("redis://a?username=u&password=p%26", "a:6379 false u p& 0"),
+            ("redis://u:p@a?password=other", "a:6379 false u p 0"),
+            ("unix:///server.sock?db=3&password=p", "/server.sock false - p 3"),
+        ] {
+            let Place::Server(server) = target(url).place else { unreachable!() };
+            assert_eq!(shown(&server), expected, "{url}");
+        }
+        for (url, cause) in [
+            ("redis://a/0?db=2", "two different databases"),
+            ("redis://a?db=1&db=2", "two different databases"),
+            ("redis://a?db=two", "number"),
+            ("redis://a?port=6380", "port="),
+            ("redis://a?keyPrefix=app:", "keyPrefix="),
+            ("redis+cluster://a,b?db=2", "no database but 0"),
+            ("redis+sentinel://a/main?db=2", "unknown option"),
+        ] {
+            let refused = Address::Url(url.to_owned()).target(&Access::default()).unwrap_err();
+            assert!(refused.to_string().contains(cause), "{url}: {refused}");
+        }
     }
 
     #[test]

@@ -3,27 +3,38 @@
 //! If the owner of a slot is unknown, the request goes to a server that has not failed, which redirects it. An owner that does
 //! not answer is forgotten. A redirected request was not carried out, so it can be sent again.
 //!
+//! `CLUSTER SLOTS` only adds to that: it names the servers to turn to, and the successor of one that hangs.
+//!
 //! The cluster client of redis-rs sends commands again whose outcome is unknown, and would need a connection to every server
 //! for each request that waits.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crc::{CRC_16_XMODEM, Crc};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use redis::{ConnectionAddr, ServerError, Value};
+use tokio::time::Instant;
 
 use super::connect::Server;
 use super::pool::{Checks, ConnectionPool};
-use super::wire::{bytes, command_of};
+use super::slots::{self, Shard};
+use super::wire::command_of;
 
-const SLOTS: u16 = 16_384;
-const EXPLORE_WITHIN: Duration = Duration::from_secs(5);
+/// How often a cluster that is in use is asked for its servers.
+const EXPLORE_EVERY: Duration = Duration::from_secs(30);
+/// The same while a server fails, and how many others are asked at once.
+const LOOK_BEYOND_EVERY: Duration = Duration::from_millis(200);
+const ASKED_AT_ONCE: usize = 8;
+const EXPLORE_WITHIN: Duration = Duration::from_secs(2);
 
-/// The nodes of a cluster, as far as they are known.
+/// The servers of a cluster, as far as they are known.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     map: Mutex<Map>,
+    /// How many of the first pools are from the address. They stay: their host names may lead to new servers.
+    seeds: usize,
 }
 
 #[derive(Debug, Default)]
@@ -32,7 +43,20 @@ struct Map {
     pools: Vec<(String, Arc<ConnectionPool>)>,
     /// The index of the server to ask about an unknown slot.
     turn: usize,
-    is_explored: bool,
+    explored_at: Option<Instant>,
+    /// How many servers were asked to look beyond another, so that each gets its turn.
+    asked: usize,
+}
+
+impl Map {
+    /// Whether it is time to explore again. If so, that counts as done.
+    fn is_due(&mut self, every: Duration) -> bool {
+        let is_due = self.explored_at.is_none_or(|at| at.elapsed() >= every);
+        if is_due {
+            self.explored_at = Some(Instant::now());
+        }
+        is_due
+    }
 }
 
 /// A redirect in a server's answer.
@@ -76,7 +100,11 @@ impl Cluster {
             (info.addr().to_string(), Arc::new(pool))
         };
         let pools = seeds.iter().map(pool).collect();
-        Self { map: Mutex::new(Map { pools, ..Map::default() }) }
+        Self { map: Mutex::new(Map { pools, ..Map::default() }), seeds: seeds.len() }
+    }
+
+    pub(crate) fn has_several_servers(&self) -> bool {
+        self.map().pools.len() > 1
     }
 
     /// The owner of that slot, or a server that will redirect to it.
@@ -124,40 +152,81 @@ impl Cluster {
         }
     }
 
-    /// Asks `from` for the other primaries, once and in the background: they can redirect when the configured servers fail.
+    /// Asks `from` for the other servers, now and then and in the background: they can redirect when the known ones fail.
     pub(crate) fn explore(self: &Arc<Self>, from: &Arc<ConnectionPool>) {
-        if std::mem::replace(&mut self.map().is_explored, true) {
+        if !self.map().is_due(EXPLORE_EVERY) {
             return;
         }
         let (cluster, from) = (self.clone(), from.clone());
         tokio::spawn(async move {
-            match from.send(&command_of(["CLUSTER", "SLOTS"]).into(), EXPLORE_WITHIN).await {
-                Ok(slots) => drop(cluster.primaries(&slots, &from)),
-                Err(_) => cluster.map().is_explored = false,
+            if let Some((from, shards)) = ask_for_shards(from).await {
+                cluster.learn_servers(&shards, &from);
+            }
+        });
+    }
+
+    /// Asks other servers, in the background, who has `slot` and the other slots of `suspect`, which fails or hangs.
+    pub(crate) fn look_beyond(self: &Arc<Self>, suspect: &Arc<ConnectionPool>, slot: u16) {
+        let mut map = self.map();
+        if map.pools.len() < 2 || !map.is_due(LOOK_BEYOND_EVERY) {
+            return;
+        }
+        let count = map.pools.len().min(ASKED_AT_ONCE);
+        let pools = map.pools.iter().cycle().skip(map.asked % map.pools.len()).take(count);
+        let others = pools.map(|(_, pool)| pool.clone()).filter(|pool| !Arc::ptr_eq(pool, suspect));
+        let mut answers: FuturesUnordered<_> = others.map(ask_for_shards).collect();
+        map.asked = map.asked.wrapping_add(count);
+        drop(map);
+        let (cluster, suspect) = (self.clone(), suspect.clone());
+        tokio::spawn(async move {
+            while let Some(answer) = answers.next().await {
+                let Some((from, shards)) = answer else { continue };
+                cluster.learn_servers(&shards, &from);
+                return cluster.learn_successors(&shards, &from, &suspect, slot);
             }
         });
     }
 
     /// The primaries in `from`'s answer to `CLUSTER SLOTS`. `None` if a slot has none.
     pub(crate) fn primaries(&self, slots: &Value, from: &ConnectionPool) -> Option<Vec<Arc<ConnectionPool>>> {
-        let Value::Array(ranges) = slots else { return None };
         let mut found: Vec<Arc<ConnectionPool>> = Vec::new();
-        let mut served = 0_u16;
-        for range in ranges {
-            let Value::Array(range) = range else { return None };
-            let [Value::Int(first), Value::Int(last), Value::Array(primary), ..] = range.as_slice() else {
-                return None;
-            };
-            let length = u16::try_from(last.checked_sub(*first)?.checked_add(1)?).ok()?;
-            served = served.checked_add(length)?;
-            let [host, Value::Int(port), ..] = primary.as_slice() else { return None };
-            let host = std::str::from_utf8(bytes(host).unwrap_or_default()).ok()?;
-            let pool = self.pool_to(&format!("{host}:{port}"), from)?;
+        for shard in slots::shards(slots).filter(|shards| slots::is_complete(shards))? {
+            let pool = self.pool_to(&shard.primary, from)?;
             if !found.iter().any(|other| Arc::ptr_eq(other, &pool)) {
                 found.push(pool);
             }
         }
-        (served == SLOTS).then_some(found)
+        Some(found)
+    }
+
+    /// Adds the servers that `from` names, forgets those that have left, and turns to `from`.
+    fn learn_servers(&self, shards: &[Shard], from: &Arc<ConnectionPool>) {
+        let addresses = shards.iter().flat_map(|shard| shard.replicas.iter().chain([&shard.primary]));
+        let named = addresses.filter_map(|address| self.pool_to(address, from));
+        let mut kept: HashSet<_> = named.map(|pool| Arc::as_ptr(&pool)).collect();
+        let mut map = self.map();
+        kept.extend(map.owners.values().chain([from]).map(Arc::as_ptr));
+        kept.extend(map.pools.iter().take(self.seeds).map(|(_, pool)| Arc::as_ptr(pool)));
+        map.pools.retain(|(_, pool)| kept.contains(&Arc::as_ptr(pool)));
+        map.turn = map.pools.iter().position(|(_, pool)| Arc::ptr_eq(pool, from)).unwrap_or(0);
+    }
+
+    fn learn_successors(
+        &self,
+        shards: &[Shard],
+        from: &ConnectionPool,
+        suspect: &Arc<ConnectionPool>,
+        slot: u16,
+    ) {
+        self.map().owners.entry(slot).or_insert_with(|| suspect.clone());
+        for shard in shards {
+            let Some(primary) = self.pool_to(&shard.primary, from) else { continue };
+            for (slot, owner) in &mut self.map().owners {
+                if shard.slots.contains(slot) && Arc::ptr_eq(owner, suspect) {
+                    *owner = primary.clone();
+                }
+            }
+        }
     }
 
     fn pool_to(&self, to: &str, from: &ConnectionPool) -> Option<Arc<ConnectionPool>> {
@@ -186,33 +255,34 @@ impl Cluster {
     }
 }
 
-/// The slot of a key, which depends only on the part in braces if there is one.
-pub(crate) fn slot(key: &[u8]) -> u16 {
-    const CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
-    let tag = || {
-        let (_, after) = split_at(key, b'{')?;
-        split_at(after, b'}').map(|(tag, _)| tag).filter(|tag| !tag.is_empty())
-    };
-    CRC.checksum(tag().unwrap_or(key)) % SLOTS
-}
-
-/// The parts before and after the first such byte.
-fn split_at(bytes: &[u8], byte: u8) -> Option<(&[u8], &[u8])> {
-    let at = bytes.iter().position(|other| *other == byte)?;
-    Some((bytes.get(..at)?, bytes.get(at.checked_add(1)?..)?))
+async fn ask_for_shards(from: Arc<ConnectionPool>) -> Option<(Arc<ConnectionPool>, Vec<Shard>)> {
+    let answer = from.send(&command_of(["CLUSTER", "SLOTS"]).into(), EXPLORE_WITHIN).await.ok()?;
+    Some((from, slots::shards(&answer).filter(|shards| !shards.is_empty())?))
 }
 
 #[cfg(test)]
 mod tests {
     use redis::IntoConnectionInfo as _;
 
-    use super::{Checks, Cluster, Redirect, Server, slot};
+    use super::{Checks, Cluster, Redirect, Server, Shard};
 
     fn seed() -> Server {
         "redis://user:secret@first:7000"
             .into_connection_info()
             .unwrap_or_else(|error| unreachable!("{error}"))
             .into()
+    }
+
+    #[test]
+    fn replicas_are_learned_and_servers_that_have_left_are_forgotten() {
+        let cluster = Cluster::new(&[seed()], &Checks::default());
+        let first = cluster.pool(0).unwrap();
+        for (primary, replica) in [("a:1", "b:1"), ("c:1", "d:1")] {
+            let shard = Shard { slots: 0..=16_383, primary: primary.into(), replicas: vec![replica.into()] };
+            cluster.learn_servers(&[shard], &first);
+            let known: Vec<String> = cluster.map().pools.iter().map(|(name, _)| name.clone()).collect();
+            assert_eq!(known, ["first:7000", replica, primary]);
+        }
     }
 
     #[test]
@@ -244,22 +314,6 @@ mod tests {
                 );
                 assert!(format!("{pool:?}").contains("user"), "with the same login: {pool:?}");
             }
-        }
-    }
-
-    /// Numbers of `CLUSTER KEYSLOT`.
-    #[test]
-    fn slots_are_those_of_the_server() {
-        for (key, number) in [
-            ("", 0),
-            ("foo", 12182),
-            ("123456789", 12739),
-            ("lock:{acct:42}", slot(b"acct:42")),
-            ("{}foo", 9500),
-            ("foo{", 7673),
-            ("a{b}{c}", slot(b"b")),
-        ] {
-            assert_eq!(slot(key.as_bytes()), number, "{key}");
         }
     }
 }

@@ -34,7 +34,7 @@ impl fmt::Debug for Password {
     }
 }
 
-/// An open connection. It closes when its last clone is dropped, even if a request still waits.
+/// An open connection. It is reset when its last clone is dropped, even if a request still waits.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     requests: MultiplexedConnection,
@@ -132,13 +132,15 @@ impl Server {
     async fn connect(&self, login: &RedisConnectionInfo) -> RedisResult<Connection> {
         // redis-rs has one response timeout for a connection, but each request has its own deadline, and a WAIT has none.
         let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+        // A normal close would leave the kernel to deliver requests that were given up, when a partition ends.
+        let tcp = self.info.tcp_settings().clone().set_linger_time(Duration::ZERO);
         #[cfg(feature = "tls")]
         if let (Some(tls), ConnectionAddr::TcpTls { host, port, .. }) = (&self.tls, self.addr()) {
-            let stream = tls.connect(host, *port, self.info.tcp_settings()).await?;
+            let stream = tls.connect(host, *port, &tcp).await?;
             let (requests, drive) = MultiplexedConnection::new_with_config(login, stream, config).await?;
             return Ok(Connection { requests, _driver: Some(Arc::new(JoinSet::from_iter([drive]))) });
         }
-        let client = Client::open(self.info.clone().set_redis_settings(login.clone()))?;
+        let client = Client::open(self.info.clone().set_redis_settings(login.clone()).set_tcp_settings(tcp))?;
         let requests = client.get_multiplexed_async_connection_with_config(&config).await?;
         Ok(Connection { requests, _driver: None })
     }

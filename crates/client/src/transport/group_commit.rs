@@ -5,6 +5,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use futures_util::future::join_all;
 use redis::{Cmd, Value};
 use tokio::sync::{Semaphore, oneshot};
 
@@ -45,10 +46,16 @@ impl GroupCommit {
     /// Sends the next group, and answers each write as if it had been sent alone.
     pub(super) async fn flush<Sent: Future<Output = Answer>>(&self, send: impl FnOnce(Request) -> Sent) {
         let _connection = self.connections.acquire().await;
-        let group = self.next_group();
+        let mut group = self.next_group();
         let Some(first) = group.first() else { return };
         let cmds = group.iter().map(|write| &write.cmd).chain(&first.waits).cloned().collect();
-        let answer = send(Request { cmds, asking: first.asking }).await;
+        let request = Request { asking: first.asking, ..Request::batch(cmds) };
+        let answer = tokio::select! {
+            biased;
+            // This closes the connection, so that a renewal that was given up does not arrive later.
+            _ = join_all(group.iter_mut().map(|write| write.tell.closed())) => return,
+            answer = send(request) => answer,
+        };
         let writes = group.len();
         for (index, write) in group.into_iter().enumerate() {
             let own = match &answer {

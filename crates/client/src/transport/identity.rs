@@ -1,19 +1,24 @@
-//! Detects two nodes of a quorum that lead to one server, by two names or a proxy: it would have two votes.
+//! Detects two nodes of a quorum that lead to one server, by two names or a proxy: it would have two votes. Two
+//! databases of one server may both vote, with a warning: that is how people try a quorum out.
 //!
 //! A server is identified by its `run_id` (`INFO server`), which changes with each start. Each new shared connection asks for
 //! it before the first request. If the user may not run INFO, nothing is detected.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
 use redis::Value;
 
 use super::connect::Connection;
 use crate::error::ConfigError;
 use crate::quorum::{Failure, FailureKind};
+use crate::warnings;
 
 /// The servers of a quorum.
 #[derive(Debug)]
-pub(crate) struct Identities(Mutex<Vec<Seen>>);
+pub(crate) struct Identities {
+    seen: Mutex<Vec<Seen>>,
+    warning: Once,
+}
 
 /// The server to which the last connection of one node led.
 #[derive(Debug, Default)]
@@ -35,7 +40,14 @@ pub(crate) struct Identity {
 impl Identities {
     pub(crate) fn new(names: &[String]) -> Arc<Self> {
         let seen = |name: &String| Seen { name: name.clone(), ..Seen::default() };
-        Arc::new(Self(Mutex::new(names.iter().map(seen).collect())))
+        let all = Self { seen: Mutex::new(names.iter().map(seen).collect()), warning: Once::new() };
+        for name in names {
+            if let Some(other) = names.iter().find(|other| *other != name && address(other) == address(name))
+            {
+                all.warn_of_one_server(name, other);
+            }
+        }
+        Arc::new(all)
     }
 
     pub(crate) fn node(self: &Arc<Self>, node: usize) -> Identity {
@@ -50,8 +62,17 @@ impl Identities {
         })
     }
 
+    fn warn_of_one_server(&self, name: &str, other: &str) {
+        self.warning.call_once(|| {
+            tracing::warn!(
+                target: warnings::TARGET,
+                "{name} and {other} are databases of the same server: both votes fail with it"
+            );
+        });
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<Seen>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -86,14 +107,31 @@ impl Identity {
     /// Records the node's server. Returns the other node that leads to the same one.
     fn enter(&self, run_id: Option<String>) -> Option<String> {
         let mut nodes = self.all.lock();
-        let others = nodes.iter().enumerate().filter(|(node, _)| *node != self.node);
-        let same = others.map(|(_, seen)| seen).find(|seen| run_id.is_some() && seen.run_id == run_id);
-        let same_as = same.map(|seen| seen.name.clone());
+        let name = &nodes.get(self.node)?.name;
+        let mut same_as = None;
+        for other in
+            nodes.iter().filter(|other| other.name != *name && run_id.is_some() && other.run_id == run_id)
+        {
+            if database(&other.name) == database(name) {
+                same_as = Some(other.name.clone());
+            } else {
+                self.all.warn_of_one_server(name, &other.name);
+            }
+        }
         let seen = nodes.get_mut(self.node)?;
         seen.run_id = run_id.filter(|_| same_as.is_none());
         seen.same_as.clone_from(&same_as);
         same_as
     }
+}
+
+/// A name is an address, a slash and the database.
+fn address(name: &str) -> &str {
+    name.rsplit_once('/').map_or(name, |(address, _)| address)
+}
+
+fn database(name: &str) -> Option<&str> {
+    name.rsplit_once('/').map(|(_, database)| database)
 }
 
 fn run_id(answer: &Value) -> Option<String> {

@@ -11,4 +11,7 @@ pub(crate) mod wire;
 
 mod cluster;
 mod group_commit;
+mod query;
 mod sentinel;
+mod shared;
+mod slots;

@@ -6,12 +6,13 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 use tokio::time::Instant;
 
-use super::cluster::{Cluster, Redirect, slot};
+use super::cluster::{Cluster, Redirect};
 use super::connect::Server;
 use super::identity::Identity;
 use super::pool::{Checks, ConnectionPool, deadline};
 use super::request::Request;
 use super::sentinel::{Primary, Sentinels};
+use super::slots::slot;
 use super::wire::{Answer, line, refusal};
 use crate::quorum::{Failure, FailureKind};
 
@@ -19,7 +20,7 @@ use crate::quorum::{Failure, FailureKind};
 const HOPS_MAX: u32 = 8;
 /// Pause before a request is sent again after a temporary refusal.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How often a waiting request checks that its server still has the lock.
+/// How often a waiting request or a write checks that its server still has the key.
 const WATCH_EVERY: Duration = Duration::from_millis(250);
 
 /// A node, as configured.
@@ -81,6 +82,8 @@ enum Next {
         to: Arc<ConnectionPool>,
         asking: bool,
     },
+    /// The server is cut off from its cluster. Another one may know a successor.
+    AskAnother(Arc<ConnectionPool>),
     /// Send it again after a pause.
     Retry,
 }
@@ -110,6 +113,15 @@ impl Node {
 
     pub(crate) const fn target(&self) -> &Target {
         &self.target
+    }
+
+    /// Whether it is known to be a cluster.
+    pub(crate) fn is_cluster(&self) -> bool {
+        match (&self.router, &self.target.place) {
+            (_, Place::Cluster(_)) => true,
+            (Router::Cluster(cluster), _) => cluster.has_several_servers(),
+            _ => false,
+        }
     }
 
     /// Sends `request`, which is about `key`, on a shared connection.
@@ -164,8 +176,9 @@ impl Node {
     async fn carry_out(&self, mut request: Request, route: Route) -> Answer {
         let mut pool = self.pool(route.slot, route.connect_within).await?;
         let mut answer = self.send_to(&pool, &request, route).await;
-        for _ in 0..HOPS_MAX {
+        for hop in 0..HOPS_MAX {
             (pool, request.asking) = match self.next(&answer, &pool, &request, route.slot) {
+                Next::AskAnother(to) if hop == 0 && !left(route.until).is_zero() => (to, false),
                 Next::Redirect { to, asking } if !left(route.until).is_zero() => (to, asking),
                 Next::Retry if left(route.until) > PAUSE => {
                     tokio::time::sleep(PAUSE).await;
@@ -175,8 +188,8 @@ impl Node {
             };
             answer = self.send_to(&pool, &request, route).await;
         }
-        if let (Router::Cluster(cluster), Place::Cluster(_), Ok(_)) =
-            (&self.router, &self.target.place, &answer)
+        if let (Router::Cluster(cluster), Ok(_)) = (&self.router, &answer)
+            && self.is_cluster()
         {
             cluster.explore(&pool);
         }
@@ -195,23 +208,45 @@ impl Node {
 
     async fn send_to(&self, pool: &Arc<ConnectionPool>, request: &Request, route: Route) -> Answer {
         match route.lane {
+            // In a box, so that the futures of all other requests stay small.
+            Lane::Shared if request.is_write && self.can_fail_over() => {
+                Box::pin(self.watch(pool.send(request, left(route.until)), pool, request, route)).await
+            }
             Lane::Shared => pool.send(request, left(route.until)).await,
             Lane::Durable => pool.send_durable(request, route.connect_within, left(route.until)).await,
-            // In a box, so that the futures of all other requests stay small.
-            Lane::Waiting => Box::pin(self.wait_at(pool, request, route)).await,
+            Lane::Waiting => {
+                Box::pin(self.watch(pool.send_waiting(request, route.connect_within), pool, request, route))
+                    .await
+            }
         }
     }
 
+    fn can_fail_over(&self) -> bool {
+        matches!(self.router, Router::Sentinel(_)) || self.is_cluster()
+    }
+
     /// Waits until the server answers or is replaced: an old primary may hang, or not know of the failover.
-    async fn wait_at(&self, pool: &Arc<ConnectionPool>, request: &Request, route: Route) -> Answer {
-        let mut waiting = std::pin::pin!(pool.send_waiting(request, route.connect_within));
+    async fn watch(
+        &self,
+        answer: impl Future<Output = Answer>,
+        pool: &Arc<ConnectionPool>,
+        request: &Request,
+        route: Route,
+    ) -> Answer {
+        let mut waiting = std::pin::pin!(answer);
         loop {
             if let Ok(answer) = tokio::time::timeout(WATCH_EVERY, &mut waiting).await {
                 return answer;
             }
             let current = match &self.router {
                 Router::Sentinel(primary) => primary.pool(route.connect_within).await.ok(),
-                Router::Cluster(cluster) if !request.asking => cluster.owner(route.slot),
+                Router::Cluster(cluster) if !request.asking => {
+                    // A waiter has its probes to find a server that hangs.
+                    if request.is_write {
+                        cluster.look_beyond(pool, route.slot);
+                    }
+                    cluster.owner(route.slot)
+                }
                 Router::Fixed(_) | Router::Cluster(_) => None,
             };
             if current.is_some_and(|current| !Arc::ptr_eq(&current, pool)) {
@@ -232,7 +267,7 @@ impl Node {
 }
 
 fn next_in(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     answer: &Answer,
     pool: &Arc<ConnectionPool>,
     request: &Request,
@@ -244,21 +279,29 @@ fn next_in(
             Some(redirect) if let Some(to) = cluster.follow(redirect, pool) => {
                 return Next::Redirect { to, asking: matches!(redirect, Redirect::Ask { .. }) };
             }
-            None if matches!(error.code(), "CLUSTERDOWN" | "READONLY" | "MASTERDOWN") => cluster.forget(pool),
+            None if matches!(error.code(), "CLUSTERDOWN" | "READONLY" | "MASTERDOWN") => {
+                return turn_from(cluster, pool, slot).map_or(Next::Take, Next::AskAnother);
+            }
             _ => {}
         },
         (Ok(_), None) if !request.asking => cluster.confirm(slot, pool),
         // `Refused` comes from the pool itself, and says nothing about the server.
         (Err(failure), None) if failure.kind != FailureKind::Refused => {
-            cluster.forget(pool);
-            let other = cluster.pool(slot).filter(|other| !Arc::ptr_eq(other, pool));
-            if let (FailureKind::NotSent, Some(to)) = (failure.kind, other) {
+            if let (FailureKind::NotSent, Some(to)) = (failure.kind, turn_from(cluster, pool, slot)) {
                 return Next::Redirect { to, asking: false };
             }
         }
         _ => {}
     }
     Next::Take
+}
+
+/// Forgets a server that has failed. Returns another one to ask about `slot`.
+fn turn_from(cluster: &Arc<Cluster>, pool: &Arc<ConnectionPool>, slot: u16) -> Option<Arc<ConnectionPool>> {
+    cluster.forget(pool);
+    let other = cluster.pool(slot).filter(|other| !Arc::ptr_eq(other, pool));
+    cluster.look_beyond(pool, slot);
+    other
 }
 
 fn no_server() -> Failure {

@@ -1,7 +1,7 @@
 //! The connections to one server: a shared one for most requests, and a bounded number for requests that block.
 //!
-//! The shared connection sends requests in order, so a RELEASE always follows its ACQUIRE. After a request without an answer,
-//! all connections are replaced.
+//! The shared connection sends requests in order, so a RELEASE always follows its ACQUIRE. When it falls silent, it is
+//! reset, and all connections are replaced.
 //!
 //! A blocking request leaves its connection to the next one. If the request is dropped, the connection is closed, and the
 //! server removes the request from its queue.
@@ -28,6 +28,7 @@ use super::connect::{Connection, Server, no_connection};
 use super::group_commit::GroupCommit;
 use super::identity::Identity;
 use super::request::{Request, no_answer};
+use super::shared::{Exchange, SharedConnection};
 use super::wire::{Answer, bytes, line, refusal};
 use crate::quorum::{Failure, FailureKind};
 
@@ -49,7 +50,7 @@ pub(crate) struct Checks {
     pub(crate) is_primary: bool,
 }
 
-type Connecting = Shared<BoxFuture<'static, Result<Connection, Failure>>>;
+type Connecting = Shared<BoxFuture<'static, Result<Arc<SharedConnection>, Failure>>>;
 
 /// A connection of an earlier epoch is not used again.
 struct Epoch<T> {
@@ -107,14 +108,27 @@ impl ConnectionPool {
     /// Sends `request` on the shared connection.
     pub(crate) async fn send(&self, request: &Request, within: Duration) -> Answer {
         let expires = deadline(within);
-        let (epoch, connecting) = self.shared(within);
-        let answer = match tokio::time::timeout_at(expires, connecting).await {
-            Ok(Ok(mut connection)) => {
-                let answer = tokio::time::timeout_at(expires, request.exchange(&mut connection)).await;
-                answer.unwrap_or_else(|_| Err(no_answer(within)))
+        let (epoch, answer) = loop {
+            let (epoch, connecting) = self.shared(within);
+            let shared = match tokio::time::timeout_at(expires, connecting).await {
+                Ok(Ok(shared)) => shared,
+                Ok(Err(failure)) => break (epoch, Err(failure)),
+                Err(_) => break (epoch, Err(no_connection(within))),
+            };
+            match shared.exchange(request, expires).await {
+                Exchange::Ended(answer) => break (epoch, answer),
+                Exchange::NotSent => {}
+                // While the connection stays in use, no later request can overtake this one.
+                Exchange::TimedOut
+                    if !request.is_write && epoch == self.epoch() && shared.is_worth_keeping(within) =>
+                {
+                    return Err(no_answer(within));
+                }
+                Exchange::TimedOut => {
+                    shared.reset();
+                    break (epoch, Err(no_answer(within)));
+                }
             }
-            Ok(Err(failure)) => Err(failure),
-            Err(_) => Err(no_connection(within)),
         };
         self.give_up_if_broken(&answer, epoch);
         answer
@@ -208,7 +222,7 @@ impl ConnectionPool {
                 if let Some(identity) = &identity {
                     identity.check(&mut connection).await?;
                 }
-                Ok(connection)
+                Ok(SharedConnection::new(connection))
             });
             let connected = connected.await.unwrap_or_else(|_| Err(no_connection(within)));
             if let (Err(Failure { kind: FailureKind::NotSent, .. }), Some(identity)) = (&connected, &identity)
@@ -274,8 +288,9 @@ async fn check_primary(connection: &mut Connection) -> Result<(), Failure> {
 fn is_usable(shared: &Epoch<Connecting>) -> bool {
     match shared.connection.peek() {
         None => true,
-        Some(Ok(_)) if shared.used_at.elapsed() < SURELY_OPEN => true,
-        Some(Ok(connection)) => is_open(&mut connection.clone()),
+        Some(Ok(open)) => open
+            .connection()
+            .is_some_and(|mut connection| shared.used_at.elapsed() < SURELY_OPEN || is_open(&mut connection)),
         Some(Err(_)) => false,
     }
 }

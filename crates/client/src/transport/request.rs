@@ -15,6 +15,8 @@ pub(crate) struct Request {
     pub(super) cmds: Vec<Cmd>,
     /// Whether to send ASKING first: the key is being moved to this server.
     pub(super) asking: bool,
+    /// It may change data, so it must not run after it was given up.
+    pub(super) is_write: bool,
 }
 
 impl From<Cmd> for Request {
@@ -25,7 +27,11 @@ impl From<Cmd> for Request {
 
 impl Request {
     pub(crate) const fn batch(cmds: Vec<Cmd>) -> Self {
-        Self { cmds, asking: false }
+        Self { cmds, asking: false, is_write: false }
+    }
+
+    pub(crate) fn write(cmd: Cmd) -> Self {
+        Self { is_write: true, ..cmd.into() }
     }
 
     pub(super) async fn exchange(&self, connection: &mut MultiplexedConnection) -> Answer {

@@ -52,6 +52,7 @@ struct Sentinel {
     /// Set while a question is open. One that is still open then is replaced: its runtime does not run.
     overdue_at: Option<Instant>,
     report: Result<Report, Failure>,
+    reported_at: Instant,
 }
 
 #[derive(Debug)]
@@ -61,7 +62,7 @@ struct View {
     /// Until then, requests wait for the reports.
     awaited_until: Option<Instant>,
     /// Stays as it is while no sentinel answers.
-    primary: Option<((String, u16), Arc<ConnectionPool>)>,
+    primary: Option<(Report, Arc<ConnectionPool>)>,
 }
 
 /// The primary, as the sentinels last named it.
@@ -79,6 +80,7 @@ impl Primary {
             pool: Arc::new(ConnectionPool::new(server.clone(), Checks::default())),
             overdue_at: None,
             report: Err(not_sent("no answer")),
+            reported_at: Instant::now(),
         };
         let sentinels = group.sentinels.iter().map(sentinel).collect();
         Self {
@@ -99,6 +101,9 @@ impl Primary {
         let awaited_until = view.borrow().awaited_until;
         if let Some(left) = awaited_until.and_then(|until| until.checked_duration_since(Instant::now())) {
             let _ = tokio::time::timeout(left.min(within / 4), view.wait_for(View::is_complete)).await;
+        }
+        if view.borrow().is_outdated() {
+            let _ = tokio::time::timeout(within / 4, view.wait_for(|view| !view.is_outdated())).await;
         }
         let view = view.borrow();
         view.primary.as_ref().map(|(_, pool)| pool.clone()).ok_or_else(|| self.unknown(&view, within))
@@ -141,15 +146,20 @@ impl Primary {
                 && sentinel.overdue_at == Some(question.overdue_at)
             {
                 (sentinel.overdue_at, sentinel.report) = (None, question.report.clone());
+                sentinel.reported_at = Instant::now();
             }
-            let Some(address) = view.latest().map(|report| report.address.clone()) else { return };
-            match &view.primary {
-                Some((known, _)) if *known == address => return,
-                Some(_) => tracing::info!(?address, "the sentinels name a new primary"),
+            let Some(latest) = view.latest().cloned() else { return };
+            let has_majority = view.reports().count() * 2 > view.sentinels.len();
+            match &mut view.primary {
+                // A sentinel that is cut off with the old primary must not lead back to it while the others are slow.
+                Some((known, _)) if latest.epoch < known.epoch && !has_majority => return,
+                Some((known, _)) if known.address == latest.address => return *known = latest,
+                Some(_) => tracing::info!(address = ?latest.address, "the sentinels name a new primary"),
                 None => view.awaited_until = Some(Instant::now() + PATIENCE),
             }
-            let pool = ConnectionPool::new(self.like.at(&address.0, address.1), self.checks.clone());
-            view.primary = Some((address, Arc::new(pool)));
+            let (host, port) = &latest.address;
+            let pool = ConnectionPool::new(self.like.at(host, *port), self.checks.clone());
+            view.primary = Some((latest, Arc::new(pool)));
         });
     }
 
@@ -174,10 +184,24 @@ impl View {
         self.sentinels.iter().all(|sentinel| sentinel.overdue_at.is_none())
     }
 
+    /// Whether half of the sentinels, which may have made a failover meanwhile, have yet to renew an old report.
+    fn is_outdated(&self) -> bool {
+        let is_awaited = |sentinel: &&Sentinel| {
+            sentinel.report.is_ok()
+                && sentinel.overdue_at.is_some()
+                && sentinel.reported_at.elapsed() >= STALE_AFTER
+        };
+        self.sentinels.iter().filter(is_awaited).count() * 2 >= self.sentinels.len()
+    }
+
+    fn reports(&self) -> impl Iterator<Item = &Report> {
+        self.sentinels.iter().filter_map(|sentinel| sentinel.report.as_ref().ok())
+    }
+
     /// The report with the highest epoch; among equals, the most frequent one.
     fn latest(&self) -> Option<&Report> {
-        let reports = || self.sentinels.iter().filter_map(|sentinel| sentinel.report.as_ref().ok());
-        reports().max_by_key(|report| (report.epoch, reports().filter(|other| other == report).count()))
+        self.reports()
+            .max_by_key(|report| (report.epoch, self.reports().filter(|other| other == report).count()))
     }
 }
 

@@ -97,7 +97,10 @@ pub(crate) fn reply(command: Command, answer: Answer) -> Reply {
         Ok(Value::ServerError(error)) if !matches!(command, Command::Acquire { .. }) && is_lost(&error) => {
             return Reply::Done(false);
         }
-        Ok(Value::ServerError(error)) => return Reply::Failed(failure(&error)),
+        Ok(Value::ServerError(error)) => {
+            let Failure { kind, text } = failure(&error);
+            return Reply::Failed(Failure::new(kind, with_module_hint(text)));
+        }
         Ok(value) => value,
         Err(failure) => return Reply::Failed(failure),
     };
@@ -196,9 +199,19 @@ pub(crate) fn field<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
 /// The failure that a server's error stands for.
 pub(crate) fn failure(error: &ServerError) -> Failure {
     match error.code() {
-        "READONLY" => Failure::new(FailureKind::Refused, "is a replica now (READONLY)"),
+        "READONLY" => Failure::new(FailureKind::Refused, "it is a replica now (READONLY)"),
         _ => Failure::new(kind(error), line(error)),
     }
+}
+
+/// Says what to do if a server does not know one of the module's commands.
+pub(crate) fn with_module_hint(cause: String) -> String {
+    if cause.starts_with("ERR unknown command") {
+        // The rest quotes the arguments, and so the owner.
+        let (cause, _) = cause.split_once(", with args").unwrap_or((&cause, ""));
+        return format!("{cause} (load the lockfence module into this server)");
+    }
+    cause
 }
 
 /// The server's minimum ttl in ms, if it has refused a shorter one.

@@ -409,7 +409,7 @@ server_tests! {
         first.shutdown_timeout(Duration::from_secs(10));
         assert!(held.is_held());
         assert_eq!(run(held.release()), Released::Unconfirmed);
-        nodes.only_the_holder_left("lock");
+        nodes.nothing_left("lock", SOON);
     }
 
     fn a_lease_ends_after_its_ttl_when_the_runtime_ended(kind: ServerKind) {

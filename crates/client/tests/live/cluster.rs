@@ -170,3 +170,27 @@ fn holders_and_waiters_leave_a_primary_that_hangs() {
         primary.resume();
     });
 }
+
+#[test]
+#[ignore = "long: make test-all"]
+fn writes_leave_a_primary_that_hangs_without_waiting_for_their_timeout() {
+    let (server, cluster) =
+        (Server::start(ServerKind::System), Cluster::builder(ServerKind::System).replicas(1).start());
+    let locks = client_of([server.url().as_str()]).ttl(10 * LONG).fence_timeout(10 * LONG).build().unwrap();
+    let data = client(&cluster);
+    run(async {
+        let owner = cluster.owner_index("lock");
+        let (primary, replica) = (cluster.node(owner), cluster.replicas_of(owner)[0]);
+        let held = get(&locks, Options::try_once()).await;
+        let fenced = held.fence_at(&data, "fence:{lock}").await.unwrap();
+        replica.wait_in_sync(primary);
+        cluster.nodes().iter().for_each(|node| node.config_set("cluster-node-timeout", "2000"));
+        primary.pause();
+        assert!(matches!(fenced.write("{lock}:data", "unknown").await, Err(Error::Indeterminate(_))));
+        let is_up = || cmd!(replica.connect(), "CLUSTER", "INFO").text().contains("cluster_state:ok");
+        wait_until("the new primary", LONG, is_up, |up| *up);
+        fenced.write("{lock}:data", "new").await.unwrap();
+        assert_eq!(cmd!(replica.connect(), "GET", "{lock}:data").text(), "new");
+        primary.resume();
+    });
+}

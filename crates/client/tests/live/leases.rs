@@ -80,3 +80,15 @@ server_tests! {
         });
     }
 }
+
+#[test]
+fn a_holder_is_named_after_its_host_and_process() {
+    let servers = [Server::start(ServerKind::System)];
+    let locks = client(&servers);
+    let holder = run(async {
+        let _held = get(&locks, Options::try_once()).await;
+        locks.info("lock").await.unwrap().unwrap().holder
+    });
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    assert_eq!(holder.to_string(), format!("{}:{}", host.trim(), std::process::id()));
+}

@@ -15,8 +15,10 @@ mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
 mod durable;
+mod endings;
 mod examples;
 mod faults;
+mod given_up;
 mod leases;
 mod modes;
 mod outages;

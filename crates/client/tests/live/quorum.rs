@@ -119,7 +119,7 @@ server_tests! {
             let held = get(&locks, Options::wait_up_to(LONG).ttl(ms(2_000))).await;
             servers[0].replicate_from(&servers[1]);
             let lost = held.lost().await.to_string();
-            assert!(lost.contains(&format!(":{}/0 is a replica now (READONLY)", servers[0].port())), "{lost}");
+            assert!(lost.contains(&format!(":{}/0: it is a replica now (READONLY)", servers[0].port())), "{lost}");
         });
     }
 

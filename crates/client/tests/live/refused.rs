@@ -187,7 +187,7 @@ fn configurations_that_cannot_work_are_refused() {
     let most = Duration::from_secs(365 * 24 * 3600);
     for (builder, cause) in [
         (Lockfence::builder(), "no node is configured"),
-        (one().node("redis://127.0.0.1:1/1"), "given twice"),
+        (one().node("redis://127.0.0.1:1/0"), "given twice"),
         (Lockfence::builder().node("redis+cluster://a,b").node("redis+cluster://B,a"), "given twice"),
         (one().ttl(ms(9)), "the ttl must be from 10ms to 31536000s, not 9ms"),
         (one().ttl(most + ms(1)), "the ttl must be"),
@@ -220,4 +220,14 @@ fn configurations_that_cannot_work_are_refused() {
         let no_quorum = one.try_acquire("lock").await;
         assert!(matches!(&no_quorum, Err(Error::NoQuorum(nodes)) if nodes.len() == 1), "{no_quorum:?}");
     });
+}
+
+#[test]
+fn a_server_without_the_module_is_named_as_such() {
+    let server = Server::builder(ServerKind::System).without_module().start();
+    let locks = client_of([server.url().as_str()]).build().unwrap();
+    let errors = run(async { [locks.try_acquire("lock").await.err(), locks.info("lock").await.err()] });
+    for error in errors {
+        assert!(error.as_ref().unwrap().to_string().contains("load the lockfence module"), "{error:?}");
+    }
 }

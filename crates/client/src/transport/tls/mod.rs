@@ -88,6 +88,7 @@ impl Connector {
         }
         let socket = select_ok(attempts).await?.0;
         socket.set_nodelay(tcp.nodelay())?;
+        // As for the sockets of redis-rs, whose settings do not show it.
         SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
         if let Some(keepalive) = tcp.keepalive() {
             SockRef::from(&socket).set_tcp_keepalive(keepalive)?;

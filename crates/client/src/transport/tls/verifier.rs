@@ -73,7 +73,8 @@ impl LenientVerifier {
         if is_name_of(&name, server) || (is_label(&name) && !self.name_required) {
             return Ok(());
         }
-        Err(CertificateError::NotValidForNameContext { expected: server.to_owned(), presented: vec![name] }.into())
+        Err(CertificateError::NotValidForNameContext { expected: server.to_owned(), presented: vec![name] }
+            .into())
     }
 }
 
@@ -108,7 +109,10 @@ impl ServerCertVerifier for LenientVerifier {
         let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
         let scheme = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
         let (_, algorithms) = scheme.ok_or(CertificateError::BadSignature)?;
-        if algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok()) {
+        if algorithms
+            .iter()
+            .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok())
+        {
             Ok(HandshakeSignatureValid::assertion())
         } else {
             Err(CertificateError::BadSignature.into())
@@ -156,7 +160,9 @@ fn other(error: impl std::error::Error + Send + Sync + 'static) -> Error {
 fn is_name_of(name: &str, server: &ServerName<'_>) -> bool {
     let host = server.to_str().to_ascii_lowercase();
     match (name.strip_prefix("*."), server) {
-        (Some(domain), ServerName::DnsName(_)) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
+        (Some(domain), ServerName::DnsName(_)) => {
+            host.split_once('.').is_some_and(|(_, rest)| rest == domain)
+        }
         _ => name == host,
     }
 }

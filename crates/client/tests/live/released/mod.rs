@@ -2,6 +2,7 @@
 #![allow(deprecated, reason = "they use the names of their time")]
 
 mod at_2c75dc3;
+mod at_47dda2c;
 mod at_7f1f49c;
 
 use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, server_tests};
@@ -22,5 +23,13 @@ server_tests! {
         let server = Server::start(kind);
         run(at_2c75dc3::worker(&server.url())).unwrap();
         at_2c75dc3::without_async(&server.url()).unwrap();
+    }
+
+    fn programs_of_the_third_release_work(kind: ServerKind) {
+        let (server, data) = (Server::start(kind), Server::builder(kind).without_module().start());
+        run(at_47dda2c::bank(&server.url(), &data.url())).unwrap();
+        run(at_47dda2c::jobs(&server.url())).unwrap();
+        at_47dda2c::without_async(&server.url()).unwrap();
+        at_47dda2c::settings();
     }
 }

@@ -1,0 +1,41 @@
+//! Prints the library's warnings about the setup.
+
+use std::fmt;
+
+use tracing::field::Field;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Metadata, Subscriber};
+
+use crate::text;
+
+const TARGET: &str = "lockfence_client::warnings";
+
+pub(crate) fn print_from_now_on() {
+    // This fails only if there is a subscriber already.
+    let _ = tracing::subscriber::set_global_default(Printer);
+}
+
+struct Printer;
+
+impl Subscriber for Printer {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.target() == TARGET
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        event.record(&mut |_: &Field, message: &dyn fmt::Debug| text::say(&format!("warning: {message:?}")));
+    }
+
+    // The target has no spans.
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+
+    fn enter(&self, _: &Id) {}
+
+    fn exit(&self, _: &Id) {}
+}

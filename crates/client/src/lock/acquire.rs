@@ -1,0 +1,95 @@
+//! The program's side of getting one lock, or several.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+
+use super::client_state::ClientState;
+use super::group::Group;
+use super::held::Held;
+use super::link::Link;
+use super::session::{self, Start};
+use crate::clock;
+use crate::error::Error;
+use crate::options::Options;
+use crate::quorum::WaitLimit;
+use crate::transport::wire::Owners;
+
+/// The pause before a group starts again after an outage.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(100);
+
+/// Counts an attempt as ending if its future is dropped: its task may have a grant to release.
+struct Abandoned<'l>(Option<&'l Link>);
+
+impl Drop for Abandoned<'_> {
+    fn drop(&mut self) {
+        if let Some(link) = self.0 {
+            link.ending().get_or_insert_with(|| link.client.endings.begin(&link.request.lock));
+        }
+    }
+}
+
+pub(crate) async fn one(
+    client: &Arc<ClientState>,
+    name: &[u8],
+    options: Options,
+    limit: WaitLimit,
+) -> Result<Held, Error> {
+    let link = Link::new(client, name, Owners::Named(client.config.name.clone()), options)?;
+    if limit == WaitLimit::None {
+        client.endings.wait(name, Duration::from_micros(link.settings.node_timeout_us)).await;
+    }
+    let mut abandoned = Abandoned(Some(&link));
+    let result = session::start(link.clone(), Start::Acquire(limit)).await;
+    abandoned.0 = None;
+    result
+}
+
+/// Takes all `names` in their order, and starts again if one is lost meanwhile.
+pub(crate) async fn all(
+    client: &Arc<ClientState>,
+    names: &BTreeSet<Vec<u8>>,
+    options: Options,
+) -> Result<Group, Error> {
+    let limit = options.wait.limit();
+    loop {
+        let mut group = Group(Vec::new());
+        let Err(error) = fill(&mut group, client, names, options, limit).await else {
+            return Ok(Group(group.0.into_iter().map(Held::hand_over).collect()));
+        };
+        let is_full = group.0.len() == names.len();
+        group.release().await;
+        let has_time = limit.left_us(clock::mono()) > 0;
+        match error {
+            Error::Lost(_) if has_time => {}
+            Error::Lost(_) if limit != WaitLimit::None => return Err(Error::TimedOut { by: None }),
+            // The nodes failed to confirm the earlier locks.
+            Error::NoQuorum(_) if is_full && has_time => tokio::time::sleep(OUTAGE_PAUSE).await,
+            error => return Err(error),
+        }
+    }
+}
+
+async fn fill(
+    group: &mut Group,
+    client: &Arc<ClientState>,
+    names: &BTreeSet<Vec<u8>>,
+    options: Options,
+    limit: WaitLimit,
+) -> Result<(), Error> {
+    for name in names {
+        let held = tokio::select! {
+            biased;
+            lost = group.lost(), if !group.0.is_empty() => return Err(Error::Lost(lost)),
+            held = one(client, name, options, limit) => held?,
+        };
+        group.0.push(held);
+    }
+    // During a wait, an earlier lock may have been broken unnoticed, or have used up most of its lease.
+    if let Some((_last, earlier)) = group.0.split_last().filter(|_| limit != WaitLimit::None) {
+        try_join_all(earlier.iter().map(Held::extend)).await?;
+    }
+    group.0.iter().try_for_each(|held| held.lease.ensure_held())
+}

@@ -1,0 +1,75 @@
+//! Locks that the program has dropped, and whose release has no answer yet.
+//!
+//! Dropping a handle or a future only tells the lock's task. A try that follows at once must not lose to that lease.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+/// For each lock, channels that close when its releases have ended.
+type ByLock = HashMap<Vec<u8>, Vec<watch::Receiver<()>>>;
+
+/// The endings of one client.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Endings(Arc<Mutex<ByLock>>);
+
+/// One release that is under way until this is dropped.
+pub(super) struct Ending {
+    all: Endings,
+    lock: Vec<u8>,
+    channel: watch::Sender<()>,
+    /// Runs if this is dropped before [`Self::finish`].
+    fallback: Option<Box<dyn FnOnce() + Send>>,
+}
+
+impl Endings {
+    pub(super) fn begin(&self, lock: &[u8]) -> Ending {
+        let (channel, closed) = watch::channel(());
+        self.by_lock().entry(lock.to_vec()).or_default().push(closed);
+        Ending { all: self.clone(), lock: lock.to_vec(), channel, fallback: None }
+    }
+
+    /// Waits for the releases of `lock` that have begun by now. Their runtime may be at rest, so only for `within`.
+    pub(super) async fn wait(&self, lock: &[u8], within: Duration) {
+        let Some(endings) = self.by_lock().get(lock).cloned() else { return };
+        let ended = async {
+            for mut ending in endings {
+                // Nothing is ever sent: this returns when the channel closes.
+                let _ = ending.changed().await;
+            }
+        };
+        let _ = tokio::time::timeout(within, ended).await;
+    }
+
+    fn by_lock(&self) -> MutexGuard<'_, ByLock> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Ending {
+    pub(super) fn with_fallback(mut self, fallback: impl FnOnce() + Send + 'static) -> Self {
+        self.fallback = Some(Box::new(fallback));
+        self
+    }
+
+    /// The release has its outcome.
+    pub(super) fn finish(mut self) {
+        self.fallback = None;
+    }
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        if let Some(fallback) = self.fallback.take() {
+            fallback();
+        }
+        let (own, mut by_lock) = (self.channel.subscribe(), self.all.by_lock());
+        let Some(endings) = by_lock.get_mut(&self.lock) else { return };
+        endings.retain(|ending| !ending.same_channel(&own));
+        if endings.is_empty() {
+            by_lock.remove(&self.lock);
+        }
+    }
+}

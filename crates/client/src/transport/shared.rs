@@ -1,0 +1,143 @@
+//! A connection that many requests share, and that any of them can reset.
+//!
+//! The kernel goes on sending a request that got no answer, and delivers it when a partition ends. Only a reset discards it,
+//! together with all other open requests.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::connect::Connection;
+use super::request::Request;
+use super::wire::Answer;
+use crate::quorum::{Failure, FailureKind};
+
+#[derive(Debug)]
+pub(super) struct SharedConnection {
+    state: Mutex<State>,
+    was_reset: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    /// `None` after a reset.
+    connection: Option<Connection>,
+    open_requests: usize,
+    /// The latest deadline of any request.
+    awaited_until: Instant,
+    answered_at: Option<Instant>,
+}
+
+/// How a request ended.
+pub(super) enum Exchange {
+    Ended(Answer),
+    TimedOut,
+    /// The connection was reset before.
+    NotSent,
+}
+
+impl SharedConnection {
+    pub(super) fn new(connection: Connection) -> Arc<Self> {
+        let state = State {
+            connection: Some(connection),
+            open_requests: 0,
+            awaited_until: Instant::now(),
+            answered_at: None,
+        };
+        Arc::new(Self { state: Mutex::new(state), was_reset: Notify::new() })
+    }
+
+    /// `None` after a reset.
+    pub(super) fn connection(&self) -> Option<Connection> {
+        self.state().connection.clone()
+    }
+
+    pub(super) async fn exchange(self: &Arc<Self>, request: &Request, expires: Instant) -> Exchange {
+        let was_reset = self.was_reset.notified();
+        let Some(mut connection) = self.enter(expires) else { return Exchange::NotSent };
+        let mut open = OpenRequest {
+            shared: self,
+            is_answered: false,
+            write_expires: request.is_write.then_some(expires),
+        };
+        tokio::select! {
+            biased;
+            answer = request.exchange(&mut connection) => {
+                open.is_answered = true;
+                Exchange::Ended(answer)
+            }
+            () = was_reset => {
+                Exchange::Ended(Err(Failure::new(FailureKind::Unknown, "an earlier request got no answer")))
+            }
+            () = tokio::time::sleep_until(expires) => Exchange::TimedOut,
+        }
+    }
+
+    /// Whether the open requests may still succeed, although one got no answer `within` its time: they are more patient, or
+    /// the server is only slow.
+    pub(super) fn is_worth_keeping(&self, within: Duration) -> bool {
+        let state = self.state();
+        let is_awaited = state.awaited_until.saturating_duration_since(Instant::now()) > within;
+        let is_answering = state.answered_at.is_some_and(|at| at.elapsed() < within / 4);
+        state.open_requests > 0 && (is_awaited || is_answering)
+    }
+
+    /// Fails all open requests, which closes the socket.
+    pub(super) fn reset(&self) {
+        self.state().connection = None;
+        self.was_reset.notify_waiters();
+    }
+
+    fn enter(&self, expires: Instant) -> Option<Connection> {
+        let mut state = self.state();
+        let connection = state.connection.clone()?;
+        state.open_requests += 1;
+        state.awaited_until = state.awaited_until.max(expires);
+        Some(connection)
+    }
+
+    /// Answers come in order, so that of a PING shows that all earlier requests have run.
+    async fn reset_unless_answered(self: Arc<Self>, by: Instant) {
+        if matches!(self.exchange(&redis::cmd("PING").into(), by).await, Exchange::TimedOut) {
+            self.reset();
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Counts a request, and sees to it that a write does not run after its deadline, even if its future is dropped.
+struct OpenRequest<'s> {
+    shared: &'s Arc<SharedConnection>,
+    is_answered: bool,
+    write_expires: Option<Instant>,
+}
+
+impl Drop for OpenRequest<'_> {
+    fn drop(&mut self) {
+        let mut state = self.shared.state();
+        state.open_requests -= 1;
+        if self.is_answered {
+            state.answered_at = Some(Instant::now());
+            return;
+        }
+        let Some(expires) = self.write_expires else { return };
+        let spares_others = state.open_requests > 0 && Instant::now() < expires;
+        match Handle::try_current() {
+            Ok(runtime) if spares_others => {
+                drop(state);
+                runtime.spawn(self.shared.clone().reset_unless_answered(expires));
+            }
+            _ => {
+                state.connection = None;
+                drop(state);
+                self.shared.was_reset.notify_waiters();
+            }
+        }
+    }
+}

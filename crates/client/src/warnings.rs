@@ -1,0 +1,53 @@
+//! Warnings about a setup that works, but is probably a mistake.
+
+use std::collections::HashSet;
+use std::sync::{Mutex, PoisonError};
+
+/// Their `tracing` target. The program prints them by it.
+pub(crate) const TARGET: &str = "lockfence_client::warnings";
+
+/// Further names get no warning: neither memory nor the log may grow without end.
+const NAMES_MAX: usize = 100;
+
+/// The lock names that a client has warned of.
+#[derive(Debug, Default)]
+pub(crate) struct OddNames(Mutex<HashSet<Vec<u8>>>);
+
+impl OddNames {
+    /// Warns once of a name that looks like another, such as one that was read with its line end.
+    pub(crate) fn check(&self, name: &[u8]) {
+        if !is_odd(name) {
+            return;
+        }
+        let mut warned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_new = warned.len() < NAMES_MAX && warned.insert(name.to_vec());
+        drop(warned);
+        if is_new {
+            tracing::warn!(
+                target: TARGET,
+                "the lock name {:?} has white space at an end, or a control character: it is used as it is",
+                String::from_utf8_lossy(name)
+            );
+        }
+    }
+}
+
+fn is_odd(name: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(name);
+    name.trim().len() < name.len() || name.chars().any(char::is_control)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_odd;
+
+    #[test]
+    fn only_ends_and_control_characters_make_a_name_odd() {
+        for odd in ["a ", " a", "a\r", "a\tb", "a\u{a0}", "a\0b", "a\u{7f}"] {
+            assert!(is_odd(odd.as_bytes()), "{odd:?}");
+        }
+        for usual in [&b"nightly report"[..], "zürich".as_bytes(), b"\xff"] {
+            assert!(!is_odd(usual), "{usual:?}");
+        }
+    }
+}

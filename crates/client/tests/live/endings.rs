@@ -1,0 +1,104 @@
+//! How a lock ends: dropped anywhere, or lost before the work is done.
+
+use lockfence_client::{Error, Held, Lost, Options, blocking};
+use lockfence_testkit::{Server, ServerKind, cmd, wait_until};
+
+use crate::common::runtime;
+use crate::{LONG, client, client_of, get, is_free, ms, run, three};
+
+fn server() -> [Server; 1] {
+    [Server::start(ServerKind::System)]
+}
+
+fn blocking_client(server: &Server) -> blocking::Lockfence {
+    blocking::Lockfence::new(client_of([server.url().as_str()]).ttl(10 * LONG)).unwrap()
+}
+
+#[test]
+fn with_lock_reports_a_break_that_only_the_release_finds() {
+    let servers = server();
+    let break_it = |name: &str| assert_eq!(cmd!(servers[0].connect(), "LOCK.BREAK", name).int(), 1);
+    for options in [Options::try_once(), Options::try_once().hold_at_least(LONG)] {
+        let in_async = run(client(&servers).with_lock("a", options, async |_: &Held| break_it("a")));
+        let in_thread = blocking_client(&servers[0]).with_lock("b", options, |_| break_it("b"));
+        for result in [in_async, in_thread] {
+            assert!(matches!(result, Err(Error::Lost(Lost::Broken(_)))), "{result:?}");
+        }
+    }
+}
+
+#[test]
+fn a_try_never_loses_to_the_clients_own_release() {
+    let servers = three(ServerKind::System);
+    for locks in [client(&servers[..1]), client(&servers)] {
+        run(async {
+            let task = tokio::spawn(async move {
+                for _ in 0..100 {
+                    drop(locks.try_acquire("lock").await.unwrap());
+                    drop(locks.acquire_all(["lock", "other"], Options::try_once()).await.unwrap());
+                    tokio::select! {
+                        _ = locks.try_acquire("lock") => {}
+                        () = tokio::task::yield_now() => {}
+                    }
+                }
+                assert!(locks.settled(LONG).await);
+            });
+            task.await.unwrap();
+        });
+    }
+    let locks = blocking_client(&servers[0]);
+    (0..100).for_each(|_| drop(locks.try_acquire("lock").unwrap()));
+}
+
+#[test]
+fn a_lock_that_is_dropped_as_its_runtime_ends_or_later_is_released() {
+    let servers = server();
+    let locks = client_of([servers[0].url().as_str()]).ttl(10 * LONG).build().unwrap();
+    let current_thread = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    for runtime in [runtime, current_thread] {
+        runtime().block_on(async { drop(get(&locks, Options::try_once()).await) });
+        assert!(is_free(&servers[0]));
+        let held = runtime().block_on(get(&locks, Options::try_once()));
+        assert!(!is_free(&servers[0]));
+        drop(held);
+        assert!(is_free(&servers[0]));
+    }
+}
+
+#[test]
+fn a_blocking_client_that_is_dropped_on_a_thread_of_tokio_releases() {
+    let servers = server();
+    let held = blocking_client(&servers[0]).try_acquire("lock").unwrap();
+    run(async { drop(held) });
+    wait_until("the release", LONG, || is_free(&servers[0]), |free| *free);
+}
+
+#[test]
+fn a_group_is_whole_at_its_grant_although_a_member_was_lost_during_the_wait() {
+    let servers = server();
+    let (locks, mut conn) = (client(&servers), servers[0].connect());
+    for options in [Options::wait_up_to(LONG), Options::wait_up_to(LONG).without_renewal()] {
+        run(async {
+            cmd!(conn, "LOCK.ACQUIRE", "b", "other", 600_000).token();
+            let waiting = tokio::spawn({
+                let locks = locks.clone();
+                async move { locks.acquire_all(["a", "b"], options).await }
+            });
+            servers[0].wait_blocked_clients(1);
+            assert_eq!(cmd!(conn, "LOCK.BREAK", "a").int(), 1);
+            assert_eq!(cmd!(conn, "LOCK.RELEASE", "b", "other").int(), 1);
+            let group = waiting.await.unwrap().unwrap();
+            for held in group.locks() {
+                assert_eq!(locks.info(held.name()).await.unwrap().unwrap().token, held.token());
+            }
+            group.release().await;
+        });
+    }
+}
+
+#[test]
+fn a_loss_is_an_error() {
+    let servers = server();
+    let lost = run(async { get(&client(&servers), Options::try_once().max_hold(ms(1))).await.lost().await });
+    assert_eq!(Box::<dyn std::error::Error>::from(lost).to_string(), "held for as long as allowed");
+}
