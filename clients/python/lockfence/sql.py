@@ -12,18 +12,20 @@ from redis.exceptions import LockError
 
 from .errors import Fenced
 from .names import about
-from .transport.databases import Dialect, database_of
+from .transport.databases import Database, Dialect, database_of
 from .transport.driver import complete
 
 __all__ = ["advance", "create_table"]
 
 TABLE = "CREATE TABLE IF NOT EXISTS lockfence_fences (name TEXT PRIMARY KEY, token BIGINT NOT NULL)"
+# IF NOT EXISTS looks only where it would create the table. A second one there would hide the one that others use.
 CREATE = {
     Dialect.SQLITE: TABLE,
     # IF NOT EXISTS fails if another transaction creates the table at the same time.
-    Dialect.POSTGRESQL: f"DO $$ BEGIN {TABLE}; "
+    Dialect.POSTGRESQL: f"DO $$ BEGIN IF to_regclass('lockfence_fences') IS NULL THEN {TABLE}; END IF; "
     "EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$",
 }
+FIND_IN_SQLITE = "SELECT 1 FROM pragma_table_info('lockfence_fences')"  # also in attached databases
 ADVANCE = (
     "INSERT INTO lockfence_fences (name, token) VALUES (:name, :token) "
     "ON CONFLICT (name) DO UPDATE SET token = excluded.token WHERE lockfence_fences.token <= excluded.token "
@@ -40,13 +42,22 @@ def create_table(connection: AsyncConnection) -> Coroutine[Any, Any, None]: ...
 @overload
 def create_table(connection: object) -> object: ...
 def create_table(connection: object) -> object:
-    """Creates the table of fences if it is missing, and commits that unless the connection is in a transaction.
+    """Creates the table of fences unless the connection sees one. It commits that if no transaction is open.
 
     With a connection for asyncio, await it.
     """
     database = database_of(connection)
-    work = database.define(CREATE)
+    work = _create_table(database)
     return work if database.is_async else complete(work)
+
+
+async def _create_table(database: Database) -> None:
+    was_open = await database.has_begun()
+    dialect = await database.dialect()
+    if dialect is not Dialect.SQLITE or not await database.rows(FIND_IN_SQLITE, {}):
+        await database.execute(CREATE[dialect])
+    if not was_open:
+        await database.commit()
 
 
 def advance(connection: object, name: str, token: int) -> None:

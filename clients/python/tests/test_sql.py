@@ -47,6 +47,15 @@ def test_sqlite3(locks, name):
             sql.create_table(connection.cursor())
 
 
+def test_sqlite3_with_a_row_factory_and_an_attached_table(locks, name, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "shared")) as other, closing(sqlite3.connect(":memory:")) as connection:
+        sql.create_table(other)
+        connection.execute("ATTACH ? AS shared", [str(tmp_path / "shared")])
+        connection.row_factory = lambda cursor, row: {"id": row[0], "balance": row[1]}
+        exercise(locks, name, connection, lambda: connection)
+        assert other.execute("SELECT count(*) FROM lockfence_fences").fetchall() == [(2,)]
+
+
 @pytest.fixture(scope="session")
 def postgres():
     with closing(Postgres()) as server:
@@ -59,6 +68,30 @@ def test_psycopg(locks, name, postgres):
         exercise(locks, name, connection, connection.transaction)
         connection.autocommit = True
         assert_autocommit_is_refused(locks, name, connection)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cursor", ["Cursor", "ClientCursor", "RawCursor"])
+def test_psycopg_with_factories_and_in_a_pipeline(locks, name, postgres, cursor):
+    import psycopg
+
+    factories = {"cursor_factory": getattr(psycopg, cursor), "row_factory": psycopg.rows.kwargs_row(lambda id: id)}
+    with postgres.connect(autocommit=True, **factories) as connection:
+        exercise(locks, name, connection, connection.transaction)
+        with connection.pipeline():
+            with locks.lock(name + "2") as lock, connection.transaction():
+                lock.fence_sql(connection)
+            assert_autocommit_is_refused(locks, name + "2", connection)
+
+
+@pytest.mark.long
+def test_create_table_uses_the_table_that_it_sees(postgres):
+    with postgres.connect(autocommit=True) as connection:
+        connection.execute("CREATE SCHEMA own; CREATE SCHEMA common; SET search_path = common")
+        sql.create_table(connection)
+        connection.execute("SET search_path = own, common")
+        sql.create_table(connection)
+        assert connection.execute("SELECT to_regclass('own.lockfence_fences')").fetchone() == (None,)
 
 
 @pytest.mark.long

@@ -6,6 +6,7 @@ import re
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from contextlib import closing
 from enum import Enum
 from inspect import iscoroutinefunction
 from typing import Any
@@ -28,34 +29,58 @@ class Database(ABC):
         self.is_async = iscoroutinefunction(connection.commit)
 
     @abstractmethod
+    async def dialect(self) -> Dialect: ...
+
+    @abstractmethod
     async def rows(self, statement: str, parameters: Mapping[str, object]) -> Any:
         """The statement has its parameters in the form `:name`."""
 
     @abstractmethod
-    async def define(self, statements: Mapping[Dialect, str]) -> None:
-        """Runs one of them, and commits unless a transaction was open."""
+    async def execute(self, statement: str) -> None: ...
 
     @abstractmethod
-    async def is_in_transaction(self) -> bool: ...
+    async def is_in_transaction(self) -> bool:
+        """As the database sees it."""
+
+    async def has_begun(self) -> bool:
+        """Whether the user has a transaction open, as the user's object sees it."""
+        return await self.is_in_transaction()
+
+    async def commit(self) -> None:
+        await resolved(self._connection.commit())
 
 
-class Plain(Database):
-    """sqlite3 or psycopg."""
-
-    def __init__(self, connection: Any, dialect: Dialect) -> None:
-        super().__init__(connection)
-        self._dialect = dialect
+class Sqlite(Database):
+    async def dialect(self) -> Dialect:
+        return Dialect.SQLITE
 
     async def rows(self, statement: str, parameters: Mapping[str, object]) -> Any:
-        statement = statement if self._dialect is Dialect.SQLITE else _with_percent(statement)
-        cursor = await resolved(self._connection.execute(statement, parameters))
+        with closing(self._connection.cursor()) as cursor:
+            cursor.row_factory = None  # the user's is for the user's tables
+            return cursor.execute(statement, parameters).fetchall()
+
+    async def execute(self, statement: str) -> None:
+        await self.rows(statement, {})
+
+    async def is_in_transaction(self) -> bool:
+        return _is_in_transaction(self._connection)
+
+
+class Psycopg(Database):
+    async def dialect(self) -> Dialect:
+        return Dialect.POSTGRESQL
+
+    async def rows(self, statement: str, parameters: Mapping[str, object]) -> Any:
+        psycopg = sys.modules["psycopg"]
+        cursor = self._connection.cursor(row_factory=psycopg.rows.tuple_row)  # the user's is for the user's tables
+        if isinstance(cursor, (getattr(psycopg, "RawCursor", ()), getattr(psycopg, "AsyncRawCursor", ()))):
+            await resolved(cursor.execute(_with_numbers(statement, parameters), list(parameters.values())))
+        else:
+            await resolved(cursor.execute(_with_percent(statement), parameters))
         return await resolved(cursor.fetchall())
 
-    async def define(self, statements: Mapping[Dialect, str]) -> None:
-        was_open = await self.is_in_transaction()
-        await resolved(self._connection.execute(statements[self._dialect]))
-        if not was_open:
-            await resolved(self._connection.commit())
+    async def execute(self, statement: str) -> None:
+        await resolved(self._connection.execute(statement))
 
     async def is_in_transaction(self) -> bool:
         return _is_in_transaction(self._connection)
@@ -66,17 +91,23 @@ class Django(Database):
         super().__init__(connection)
         self._dialect = _dialect(connection.vendor)
 
+    async def dialect(self) -> Dialect:
+        return self._dialect
+
     async def rows(self, statement: str, parameters: Mapping[str, object]) -> Any:
         with self._connection.cursor() as cursor:
             cursor.execute(_with_percent(statement), parameters)
             return cursor.fetchall()
 
-    async def define(self, statements: Mapping[Dialect, str]) -> None:
+    async def execute(self, statement: str) -> None:
         with self._connection.cursor() as cursor:
-            cursor.execute(statements[self._dialect])
+            cursor.execute(statement)
 
     async def is_in_transaction(self) -> bool:
         return _is_in_transaction(self._connection.connection)
+
+    async def has_begun(self) -> bool:
+        return not self._connection.get_autocommit()
 
 
 class SqlAlchemy(Database):
@@ -86,17 +117,19 @@ class SqlAlchemy(Database):
         is_session = hasattr(self._connection, "get_bind")
         return await resolved(self._connection.connection()) if is_session else self._connection
 
+    async def dialect(self) -> Dialect:
+        return _dialect((await self._bound()).dialect.name)
+
     async def rows(self, statement: str, parameters: Mapping[str, object]) -> Any:
         bound = await self._bound()
         _dialect(bound.dialect.name)
         return (await resolved(bound.execute(sys.modules["sqlalchemy"].text(statement), parameters))).all()
 
-    async def define(self, statements: Mapping[Dialect, str]) -> None:
-        was_open = self._connection.in_transaction()
-        bound = await self._bound()
-        await resolved(bound.exec_driver_sql(statements[_dialect(bound.dialect.name)]))
-        if not was_open:
-            await resolved(self._connection.commit())
+    async def execute(self, statement: str) -> None:
+        await resolved((await self._bound()).exec_driver_sql(statement))
+
+    async def has_begun(self) -> bool:
+        return bool(self._connection.in_transaction())
 
     async def is_in_transaction(self) -> bool:
         bound = await self._bound()
@@ -106,9 +139,9 @@ class SqlAlchemy(Database):
 
 def database_of(connection: Any) -> Database:
     if _is(connection, "sqlite3.Connection"):
-        return Plain(connection, Dialect.SQLITE)
+        return Sqlite(connection)
     if _is(connection, "psycopg.Connection", "psycopg.AsyncConnection"):
-        return Plain(connection, Dialect.POSTGRESQL)
+        return Psycopg(connection)
     if _is(connection, "django.db.backends.base.base.BaseDatabaseWrapper", "django.utils.connection.ConnectionProxy"):
         return Django(connection)
     if _is(connection, "sqlalchemy.orm.scoped_session", "sqlalchemy.ext.asyncio.async_scoped_session"):
@@ -136,6 +169,10 @@ def _dialect(name: str) -> Dialect:
 
 def _with_percent(statement: str) -> str:
     return re.sub(r":(\w+)", r"%(\1)s", statement)
+
+
+def _with_numbers(statement: str, parameters: Mapping[str, object]) -> str:
+    return re.sub(r":(\w+)", lambda found: f"${list(parameters).index(found[1]) + 1}", statement)
 
 
 def _is_in_transaction(connection: Any) -> bool:
