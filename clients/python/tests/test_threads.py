@@ -33,7 +33,7 @@ def is_free(server: Server, name: str) -> bool:
 
 def in_line(locks: Lockfence, name: str) -> int:
     """How many wait in this process, behind the one that is in the server's queue."""
-    return len(locks._drivers.current()._turns._waiting.get(name.encode(), ()))
+    return locks._drivers.current().locally_waiting(name.encode())
 
 
 def data(name: str) -> str:

@@ -12,3 +12,10 @@ client were chosen for other commands.
     servers, clients            the user's clients of redis-py or valkey-py
     databases                   the user's SQL connections
 """
+
+import redis
+
+OLDEST_REDIS_PY = 6
+
+if int(redis.__version__.partition(".")[0]) < OLDEST_REDIS_PY:
+    raise ImportError(f"lockfence needs redis-py {OLDEST_REDIS_PY} or later, not {redis.__version__}")

@@ -73,7 +73,7 @@ class Psycopg(Database):
     async def rows(self, statement: str, parameters: Mapping[str, object]) -> Any:
         psycopg = sys.modules["psycopg"]
         cursor = self._connection.cursor(row_factory=psycopg.rows.tuple_row)  # the user's is for the user's tables
-        if isinstance(cursor, (getattr(psycopg, "RawCursor", ()), getattr(psycopg, "AsyncRawCursor", ()))):
+        if _is(cursor, "psycopg.RawCursor", "psycopg.AsyncRawCursor"):
             await resolved(cursor.execute(_with_numbers(statement, parameters), list(parameters.values())))
         else:
             await resolved(cursor.execute(_with_percent(statement), parameters))

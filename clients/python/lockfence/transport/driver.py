@@ -96,6 +96,10 @@ class Driver(ABC):
                 until = clock.now() + max(attempt.pause, LEAST_POLL_PAUSE)
                 await self.wait_at(self._waiting_connections, attempt, None, min(until, deadline.end or until))
 
+    def locally_waiting(self, name: bytes) -> int:
+        """Behind the waiter that is in the server's queue."""
+        return self._turns.length(name)
+
     def leave(self, attempt: Attempt) -> None:
         self._waiting_connections.leave(attempt)
         self._turns.leave(attempt, attempt.terms.name)

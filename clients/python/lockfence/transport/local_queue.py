@@ -29,6 +29,10 @@ class LocalQueues:
                 self._waiting.setdefault(key, OrderedDict())[waiter] = wake
             return waiter in inside
 
+    def length(self, key: Hashable) -> int:
+        """Of the line. Those inside do not count."""
+        return len(self._waiting.get(key, ()))
+
     def leave(self, waiter: object, key: Hashable = None) -> None:
         with self._mutex:
             inside = self._inside.get(key)

@@ -1,0 +1,153 @@
+"""The stand-in for users' tests, and what is said about mocks in its place. No test here has a server."""
+
+from __future__ import annotations
+
+import asyncio
+import queue
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
+
+import fakeredis
+import pytest
+import redis
+from redis.exceptions import LockError
+from servers import eventually
+
+import lockfence.asyncio
+from lockfence import Fenced, Lockfence, LockHeld, LockLost, PartlyApplied
+from lockfence.testing import AsyncFakeLockfence, FakeLockfence
+
+
+@pytest.fixture
+def data() -> redis.Redis:
+    return fakeredis.FakeRedis(server=fakeredis.FakeServer())
+
+
+def test_waiters_are_served_in_order_with_rising_tokens() -> None:
+    locks, served = FakeLockfence(holder="web"), []
+
+    def wait(number: int) -> None:
+        with locks.lock("a") as lock:
+            served.append((lock.token, number))
+
+    with ThreadPoolExecutor(5) as threads, locks.lock("a", min_replicas=1) as first:
+        assert isinstance(locks, Lockfence) and locks.info("a").holder == "web" and first.check() == first.token
+        for wait_for in (0, 0.01):
+            with pytest.raises(LockHeld), locks.lock("a", blocking_timeout=wait_for):
+                pass
+        for number in range(5):
+            threads.submit(wait, number)
+            eventually(lambda number=number: locks.info("a").waiters == number + 1)
+    assert [number for _, number in sorted(served)] == list(range(5)) and locks.info("a") is None
+
+
+def test_modes_and_times() -> None:
+    locks = FakeLockfence()
+    for mode in ({"shared": True}, {"limit": 2}):
+        with locks.lock("a", **mode) as first, locks.lock("a", **mode):
+            assert first.owned() and not locks.lock("a").acquire(blocking=False)
+            third = locks.lock("a", **mode)
+            assert third.acquire(blocking=False) == ("shared" in mode)
+        if third.owned():
+            third.release()
+    with locks.lock("a", hold_at_least=600) as lock:
+        text = lock.detach()
+    locks.resume(text).release()
+    assert locks.info("a").ttl > 500
+    with pytest.raises(LockLost, match="expired"), locks.lock("b", renew=False) as lock:
+        lock.extend(0.5, replace_ttl=True)
+        assert locks.lock("b").acquire(blocking_timeout=60)
+
+
+def test_a_broken_lock(data: redis.Redis) -> None:
+    locks, told = FakeLockfence(data), queue.Queue()
+    with pytest.raises(LockLost), locks.lock("a", on_lost=told.put) as lock:
+        assert lock.write("k", 1, ex=60) == b"OK" and lock.call("INCR", "k") == 2
+        locks.break_lock("a")
+        assert lock.lost
+        with pytest.raises(Fenced):
+            lock.write("k", "late")
+        assert told.get(timeout=60) is lock.lost
+    assert data.get("k") == b"2"
+
+
+def test_transactions(data: redis.Redis) -> None:
+    with FakeLockfence(data).lock_all(["a", "b"]) as both:
+        with both.transaction() as tx:
+            tx.call("HSET", "h", "f", 1)
+            tx.call("HGETALL", "h")
+            tx.call("ZINCRBY", "z", 1.5, "m")
+        assert tx.results == [1, [b"f", b"1"], b"1.5"]
+        for kind, second in [(redis.ResponseError, ("INCR",)), (PartlyApplied, ("INCR", "h"))]:
+            with pytest.raises(kind), both.transaction() as tx:
+                tx.call("INCR", "k")
+                tx.call(*second)
+    assert data.get("k") == b"1"
+
+
+def test_fences_and_no_client(data: redis.Redis) -> None:
+    locks = FakeLockfence()
+    with locks.lock("a") as lock:
+        old = lock.fence(data, expiry=600)
+        with pytest.raises(LockError, match="give it a client"):
+            lock.write("k", 1)
+    assert old.write("k", 1) == b"OK"
+    with locks.lock_all(["a", "b"]) as both:
+        assert both.fence(data).call("INCR", "k") == 2
+    with pytest.raises(Fenced):
+        old.write("k", "late")
+
+
+def test_with_asyncio() -> None:
+    async def main() -> None:
+        data = fakeredis.FakeAsyncRedis(server=fakeredis.FakeServer(), decode_responses=True)
+        locks = FakeLockfence(data)
+        assert isinstance(locks, AsyncFakeLockfence) and isinstance(locks, lockfence.asyncio.Lockfence)
+
+        async def add() -> None:
+            async with locks.lock("a") as lock:
+                assert await lock.write("k", int(await data.get("k") or 0) + 1) == "OK"
+
+        await asyncio.gather(*(add() for _ in range(20)))
+        with pytest.raises(LockLost):
+            async with locks.lock("a") as lock:
+                async with lock.transaction() as tx:
+                    tx.call("INCR", "k")
+                    tx.call("INCR", "k")
+                locks.break_lock("a")
+                await asyncio.sleep(600)
+        assert tx.results == [21, 22]
+        await data.aclose()
+
+    asyncio.run(main())
+
+
+def test_it_needs_nothing_that_only_linux_has() -> None:
+    program = """
+import os, select, socket, time
+for module, names in [(os, "fork"), (select, "poll epoll"), (time, "CLOCK_BOOTTIME"), (socket, "TCP_USER_TIMEOUT")]:
+    for name in names.split():
+        delattr(module, name)
+from lockfence.testing import FakeLockfence
+with FakeLockfence().lock("a") as lock:
+    print(lock.owned())
+"""
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert (result.stdout, result.stderr) == ("True\n", "")
+
+
+def test_a_mock_is_refused_by_name(data: redis.Redis) -> None:
+    mocks = [(data, "fakeredis"), (redis.Redis(connection_pool=data.connection_pool), "fakeredis")]
+    for client, name in [*mocks, (Mock(spec=redis.Redis), "Mock")]:
+        with pytest.raises(TypeError, match=f"{name}.*lockfence.testing.FakeLockfence"):
+            Lockfence(client)
+    with pytest.raises(TypeError, match=r"fakeredis.*AsyncFakeLockfence"):
+        lockfence.asyncio.Lockfence(fakeredis.FakeAsyncRedis())
+
+
+def test_too_old_a_driver_is_refused_by_name() -> None:
+    program = "import redis; redis.__version__ = '5.2.1'; import lockfence"
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert "needs redis-py 6 or later, not 5.2.1" in result.stderr
