@@ -26,7 +26,10 @@ def about(name: object) -> str:
 
 def warn_if_odd(name: object) -> None:
     """A name that was read from a file or a variable may have a line's end, and is then another lock."""
-    text = name if type(name) is str else as_text(name)
+    try:
+        text = name.decode() if isinstance(name, bytes) else name if type(name) is str else as_text(name)
+    except UnicodeDecodeError:
+        return  # no text, such as a digest
     if text.isprintable() and text == text.strip():
         return
     if ODD.search(text) and text not in _warned and len(_warned) < MOST_WARNINGS:

@@ -60,6 +60,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """For tests that need every server of a quorum in a round. Otherwise a slow one is left out."""
     for constant in ("round.GRACE", "messages.CONNECT_GRACE", "terms.SHORT_TIMEOUT"):
         monkeypatch.setattr(f"lockfence.protocol.{constant}", 20)
+    monkeypatch.setattr("lockfence.transport.server.REFRESH_TIMEOUT", 20)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

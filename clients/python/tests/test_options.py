@@ -50,6 +50,7 @@ def test_who_holds_it(anywhere, name):
         *({"limit": wrong} for wrong in (0, True, 1.5)),
         {"blocking_timeout": nan},
         {"hold_at_least": -5},
+        {"max_hold": 0},
         {"holder": "x" * 500},
         {"min_replicas": -1},
         {"shared": True, "limit": 2},
@@ -152,3 +153,24 @@ def test_with_asyncio(server, locks, name):
     lock.acquire()
     locks.resume(asyncio.run(main(lock.detach()))).release()
     assert locks.info(name).ttl > 500
+
+
+def test_max_hold(anywhere, name):
+    told = []
+    with pytest.raises(LockLost, match="max_hold"), anywhere.lock(name, 600, on_lost=told.append, max_hold=0.2) as lock:
+        eventually(lambda: told and not lock.locked())
+    with pytest.raises(LockLost, match="max_hold"), anywhere.lock_all([name], max_hold=0.2, hold_at_least=600):
+        eventually(lambda: anywhere.info(name).ttl > 500)
+
+
+def test_an_odd_name_gets_one_warning(locks, name, caplog):
+    for given in [name + "\r", name + "\r", f" {name}".encode(), name + " ü\u00a0x", b"\xff\x00" + name.encode()]:
+        with locks.lock(given) as lock:
+            assert lock.name == given
+    assert [message.isprintable() and name in message for message in caplog.messages] == [True, True]
+
+
+def test_errors_name_their_cause(start):
+    with pytest.raises(NoQuorum, match="module is not loaded") as error:
+        Lockfence(start(plain=True).client()).lock("a").acquire()
+    assert repr(error.value) == f"NoQuorum({str(error.value)!r})"

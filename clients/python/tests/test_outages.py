@@ -85,7 +85,7 @@ def assert_locks_follow(client, old, new, fail_over):
         waiting = threads.submit(locks.lock("{a}wanted", renew=False).acquire, blocking_timeout=100)
         eventually(lambda: info(old, "{a}wanted")["waiters"])
         fail_over()
-        eventually(lambda: "cmdstat_lock.extend" in new.client().info("commandstats"))
+        eventually(lambda: "cmdstat_fence.check" in new.client().info("commandstats"))
         eventually(lambda: info(new, "{a}wanted")["waiters"])
         new.client().execute_command("LOCK.RELEASE", "{a}wanted", "rival")
         assert waiting.result()

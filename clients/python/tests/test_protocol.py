@@ -1,6 +1,7 @@
 """The protocol against scripted servers, on a clock of its own; and the wire format."""
 
 import random
+from itertools import pairwise
 
 import pytest
 
@@ -153,6 +154,27 @@ def kept(port):
     hold = Hold(THREE, Grant(b"me/1", 7, 1000.0, dict.fromkeys(range(3), 7), {0, 1, 2}), renews=True)
     port.run(hold.keep(port, lambda: port.time < 1100, [hold]))
     return hold.loss(port.time)
+
+
+@pytest.mark.parametrize("ttl", [0.3, 2.4, 4.7, 30, 600])
+@pytest.mark.parametrize("may_check", [True, False])
+def test_renewals_and_the_checks_between_them(ttl, may_check):
+    asked, renewed = [1000.0], [1000.0]
+
+    def answer(server, words):
+        asked.append(port.time)
+        if words[0] == b"LOCK.EXTEND":
+            renewed.append(port.time)
+        elif not may_check:
+            return Failure.from_reply("NOPERM no")
+        return 1
+
+    port = Port(answer)
+    hold = Hold(Terms(b"lock", round(1000 * ttl), NAMES[:1]), Grant(b"me/1", 7, 1000.0, {0: 7}, {0}), renews=True)
+    port.run(hold.keep(port, lambda: len(renewed) < 4, [hold]))
+    assert len(renewed) == 4 and all(later - earlier < 1 for earlier, later in pairwise(asked))
+    gaps = [later - earlier for earlier, later in pairwise(renewed)]
+    assert all(0.14 * ttl < gap < 0.34 * ttl if may_check else gap < 2 for gap in gaps)
 
 
 @pytest.mark.parametrize(("second_loss", "survives"), [(2, False), (3, False), (4, True)])

@@ -7,6 +7,7 @@ import sqlite3
 import textwrap
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 from servers import Server
 
@@ -16,7 +17,9 @@ README = Path(__file__).resolve().parents[1] / "README.md"
 
 
 def test_the_examples(server: Server) -> None:
-    threads, aio, transfer, in_sql, several = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
+    threads, aio, transfer, in_sql, several, own_test = re.findall(
+        r"```python\n(.*?)```", README.read_text(), re.DOTALL
+    )
     client = server.client()
     address = f"Redis(port={server.port})"
     exec(threads.replace("Redis()", address), {})
@@ -35,3 +38,6 @@ def test_the_examples(server: Server) -> None:
     names = {name: server.client(db=db) for db, name in enumerate(("data", "redis1", "redis2", "redis3"))}
     exec(f"from lockfence import Lockfence\n{several}", {**names})
     assert client.get("acct:42:balance") == b"250"
+    defined: dict[str, Any] = {}
+    exec(own_test, defined)
+    defined["test_a_late_write"]()

@@ -91,6 +91,7 @@ def test_a_write_that_is_cancelled_is_withdrawn(silent: socket.socket) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("patient")
 def test_writes_follow_the_sentinel_with_the_newest_epoch(start: Start) -> None:
     """The first sentinel is cut off from the others, and still names the old primary."""
     old, new = start(), start()
@@ -110,15 +111,29 @@ def test_writes_follow_the_sentinel_with_the_newest_epoch(start: Start) -> None:
     assert (old.client().get("k"), new.client().get("k"), client.get("k")) == (None, b"3", b"3")
 
 
-def test_a_cluster_whose_nodes_were_all_replaced(start: Start) -> None:
-    def cluster() -> Server:
-        server = start("cluster-enabled yes", f"cluster-port {free_port()}", "cluster-announce-ip 127.0.0.1")
-        server.client().execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-        return server
+@pytest.fixture
+def nodes(start: Start) -> list[Server]:
+    """Each takes itself for the primary of all slots. The second has the newer epoch."""
+    nodes = []
+    for epoch in (1, 2):
+        nodes.append(start("cluster-enabled yes", f"cluster-port {free_port()}", "cluster-announce-ip 127.0.0.1"))
+        nodes[-1].client().execute_command("CLUSTER", "SET-CONFIG-EPOCH", epoch)
+        nodes[-1].client().execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    for node in nodes:
+        eventually(lambda node=node: b"cluster_state:ok" in node.client().execute_command("CLUSTER", "INFO"))
+    return nodes
 
-    old, new = cluster(), cluster()
-    for server in (old, new):
-        eventually(lambda server=server: b"cluster_state:ok" in server.client().execute_command("CLUSTER", "INFO"))
+
+@pytest.mark.usefixtures("patient")
+def test_writes_follow_the_node_with_the_newest_epoch(nodes: list[Server]) -> None:
+    seeds = [redis.cluster.ClusterNode("127.0.0.1", node.port) for node in nodes]
+    with Lockfence(redis.RedisCluster(startup_nodes=seeds, dynamic_startup_nodes=False)).lock("a") as lock:
+        lock.write("{a}k", 1)
+    assert [node.client().get("{a}k") for node in nodes] == [None, b"1"]
+
+
+def test_a_cluster_whose_nodes_were_all_replaced(nodes: list[Server]) -> None:
+    old, new = nodes
     client = redis.RedisCluster("127.0.0.1", old.port)
     locks = Lockfence(client)
     with locks.lock("a"):

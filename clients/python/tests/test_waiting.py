@@ -1,0 +1,121 @@
+"""Places in the queue, and waiting on a quorum whose servers disagree."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import redis
+import redis.asyncio
+from servers import ROOT, Server, eventually
+from test_threads import info, is_free
+
+import lockfence.asyncio
+from lockfence import Lockfence
+from lockfence.protocol.order import rank
+
+Start = Callable[..., Server]
+FOR_LONG = 600_000
+
+
+def take(locks: Lockfence, name: str) -> int:
+    with locks.lock(name, blocking_timeout=60) as lock:
+        return lock.token
+
+
+def in_order(servers: list[Server], name: str) -> list[Server]:
+    return sorted(servers, key=lambda server: rank(name.encode(), f"localhost:{server.port}/0"))
+
+
+@pytest.fixture(params=[1, 3])
+def servers(request: pytest.FixtureRequest, start: Start, name: str) -> list[Server]:
+    """The lock is held at all of them."""
+    servers = [start() for _ in range(request.param)]
+    everywhere(servers, "LOCK.ACQUIRE", name, "other", FOR_LONG)
+    return servers
+
+
+def everywhere(servers: list[Server], *words: object) -> None:
+    for server in servers:
+        server.client().execute_command(*words)
+
+
+def waiters(servers: list[Server], name: str) -> int:
+    return sum(info(server, name)["waiters"] for server in servers)
+
+
+def test_a_stalled_waiter_loses_its_place_and_queues_again(
+    servers: list[Server], name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("lockfence.protocol.terms.KEEP", (b"KEEP", b"1500"))
+
+    async def main() -> None:
+        locks = lockfence.asyncio.Lockfence([redis.asyncio.Redis(port=server.port) for server in servers])
+        waiting = asyncio.create_task(locks.lock(name).acquire())
+        await asyncio.to_thread(eventually, lambda: waiters(servers, name))
+        eventually(lambda: not waiters(servers, name))  # this stalls the event loop
+        await asyncio.to_thread(eventually, lambda: waiters(servers, name))
+        everywhere(servers, "LOCK.RELEASE", name, "other")
+        assert await waiting
+
+    asyncio.run(main())
+
+
+def test_a_waiter_without_a_connection_has_a_place(
+    servers: list[Server], name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("lockfence.transport.blocking.WAITING_POOLS", 0)
+    monkeypatch.setattr("lockfence.protocol.terms.KEEP", (b"KEEP", b"60000"))
+    locks = Lockfence([server.client() for server in servers])
+    assert not locks.lock(name).acquire(blocking_timeout=0.3)
+    eventually(lambda: not waiters(servers, name), 30)
+    with ThreadPoolExecutor(1) as threads:
+        waiting = threads.submit(take, locks, name)
+        (queue,) = eventually(lambda: [server for server in servers if info(server, name)["waiters"]])
+        assert queue.client().info("clients")["blocked_clients"] == 0
+        everywhere([queue], "LOCK.ACQUIRE", name, "later", FOR_LONG, "KEEP", 60_000)
+        everywhere(servers, "LOCK.RELEASE", name, "other")
+        assert waiting.result()
+
+
+@pytest.mark.long
+def test_a_module_without_keep(start: Start, name: str) -> None:
+    built = subprocess.run([ROOT / "scripts/released", "47dda2c"], stdout=subprocess.PIPE, text=True, check=True)
+    server = start(f"loadmodule {built.stdout.strip()}", plain=True)
+    locks = Lockfence(server.client())
+    for _ in range(5):
+        take(locks, name)
+    assert server.client().info("commandstats")["cmdstat_lock.acquire"]["failed_calls"] == 1
+    with ThreadPoolExecutor(1) as threads:
+        with locks.lock(name):
+            waiting = threads.submit(take, locks, name)
+            eventually(lambda: info(server, name)["waiters"])
+            asked = server.client().info("commandstats")["cmdstat_lock.acquire"]["calls"]
+            eventually(
+                lambda: server.client().info("commandstats")["cmdstat_lock.acquire"]["calls"] > asked + 2
+            )  # probes
+        assert waiting.result()
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_stray_lease_on_the_queue_server_blocks_no_majority(start: Start, name: str) -> None:
+    servers = in_order([start() for _ in range(3)], name)
+    everywhere(servers[:1], "LOCK.ACQUIRE", name, "crashed", FOR_LONG)
+    locks = Lockfence([server.client() for server in servers])
+    assert take(locks, name) and locks.lock(name).acquire(blocking=False)
+    assert info(servers[0], name)["owner"] == "crashed"
+
+
+def test_the_head_waits_at_the_next_server(start: Start, name: str) -> None:
+    """The holder cannot reach the first server."""
+    first, *others = servers = in_order([start() for _ in range(3)], name)
+    everywhere(others, "LOCK.ACQUIRE", name, "other", FOR_LONG)
+    with ThreadPoolExecutor(1) as threads:
+        waiting = threads.submit(take, Lockfence([server.client() for server in servers]), name)
+        eventually(lambda: info(first, name)["state"] == "held" and info(others[0], name)["waiters"] == 1)
+        everywhere(others, "LOCK.RELEASE", name, "other")
+        assert waiting.result()
+    eventually(lambda: all(is_free(server, name) for server in servers))
