@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use lockfence_client::quorum::{
-    Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Hold, Loss, NodeId, Outcome,
+    Action, Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Hold, Loss, NodeId, Outcome,
     OwnerId, Release, Released, Reply, SendId, Settings, WaitLimit,
 };
 use lockfence_core::clock::{Instant, Now, Wall};
@@ -218,24 +218,98 @@ fn a_node_that_hangs_is_not_waited_for() {
     }
 }
 
-/// A client that has just released tries again, and so holds the other nodes for one round trip.
-#[test]
-fn the_head_of_the_queue_asks_again_after_a_round_trip() {
-    let mut story = Story::new();
-    let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::Forever);
+/// The head of the queue at node 0, whose first round the nodes answer so. Returns what it sends next.
+fn head(story: &mut Story, replies: Vec<Reply>) -> (Attempt, Vec<Sent>) {
+    let mut attempt = story.attempt(Settings::new(replies.len(), TTL_MS), WaitLimit::Forever);
     let asked = sent(|| attempt.effect());
     story.answer(&mut attempt, &asked, std::iter::repeat(taken(0)));
     let wait = sent(|| attempt.effect());
     assert!(matches!(wait[..], [(_, NodeId(0), command)] if waits(command)), "{wait:?}");
     story.answer(&mut attempt, &wait, [granted()]);
     let asked = sent(|| attempt.effect());
-    story.at = story.at.plus_us(300);
-    story.answer(&mut attempt, &asked, [granted(), taken(0), taken(0)]);
-    let before = story.at;
-    let asked = story.wait(&mut attempt);
-    assert!(story.at.since_us(before) <= 300);
+    story.answer(&mut attempt, &asked, replies);
+    let next = sent(|| attempt.effect());
+    (attempt, next)
+}
+
+/// The last holder's release has not arrived at the other nodes yet.
+#[test]
+fn the_head_of_the_queue_asks_again_as_soon_as_the_next_node_grants() {
+    let mut story = Story::new();
+    let (mut attempt, wait) = head(&mut story, vec![granted(), taken(0), taken(0)]);
+    assert!(matches!(wait[..], [(_, NodeId(1), command)] if waits(command)), "{wait:?}");
+    story.answer(&mut attempt, &wait, [granted()]);
+    let asked = sent(|| attempt.effect());
     story.answer(&mut attempt, &asked, std::iter::repeat(granted()));
     assert!(matches!(attempt.outcome(), Some(Outcome::Won(_))), "{attempt:?}");
+}
+
+/// The next node has a stray lease.
+#[test]
+fn a_head_that_waits_at_one_node_wins_with_another() {
+    let mut story = Story::new();
+    let began = story.at;
+    let (mut attempt, wait) = head(&mut story, vec![granted(), taken(0), taken(0)]);
+    let asked = story.wait(&mut attempt);
+    assert!(story.at.since_us(began) <= 2_000);
+    story.answer(&mut attempt, &asked, [granted(), taken(1), granted()]);
+    let mut hold = story.hold(Settings::new(3, TTL_MS), attempt);
+    assert_eq!(hold.effect(), Some(Effect::Abandon(wait[0].0)));
+}
+
+/// Otherwise two heads could wait for each other.
+#[test]
+fn a_head_waits_only_at_a_node_that_comes_after_its_leases() {
+    let down = || failed(FailureKind::NotSent);
+    for (replies, next) in [
+        (vec![granted(), taken(0), granted(), taken(0), taken(0)], Some(NodeId(3))),
+        (vec![granted(), down(), taken(0)], Some(NodeId(2))),
+        (vec![granted(), taken(0), taken(0), granted(), down()], None),
+    ] {
+        let (_, wait) = head(&mut Story::new(), replies);
+        assert_eq!(wait.first().map(|(_, node, _)| *node), next);
+    }
+}
+
+/// The holder has the other two nodes, and should get the third one too.
+#[test]
+fn after_one_ttl_a_head_gives_up_its_lease_and_queues_behind_the_holder() {
+    let mut story = Story::new();
+    let began = story.at;
+    let (mut attempt, first) = head(&mut story, vec![granted(), taken(0), taken(0)]);
+    let mut effects = Vec::new();
+    while effects.is_empty() && story.at.since_ms(began) < 2 * TTL_MS {
+        let asked = story.wait(&mut attempt);
+        story.answer(&mut attempt, &asked, [granted(), taken(1), taken(0)]);
+        effects.extend(std::iter::from_fn(|| attempt.effect()));
+    }
+    assert!((TTL_MS..=TTL_MS + 1_000).contains(&story.at.since_ms(began)));
+    let [Effect::Abandon(id), Effect::Release { nodes, .. }, Effect::Send { node, command, .. }] =
+        &effects[..]
+    else {
+        panic!("{effects:?}")
+    };
+    assert_eq!((*id, nodes.len(), *node, waits(*command)), (first[0].0, 3, NodeId(1), true));
+}
+
+/// As with a slice of the wait, a full queue, or no free connection.
+#[test]
+fn a_wait_that_ends_early_keeps_its_owner_and_its_place() {
+    for to_wait in [taken(1), failed(FailureKind::Refused)] {
+        let mut story = Story::new();
+        let mut attempt = story.attempt(Settings::new(1, TTL_MS), WaitLimit::Forever);
+        let asked = sent(|| attempt.effect());
+        story.answer(&mut attempt, &asked, [taken(0)]);
+        let Some(Action::Keep { id, command: wait, .. }) = attempt.action() else { panic!("{attempt:?}") };
+        let Command::Acquire { owner, .. } = wait else { panic!("{wait:?}") };
+        story.step(|cx| attempt.on_reply(cx, id, to_wait));
+        story.at = attempt.deadline().unwrap();
+        story.step(|cx| attempt.on_time(cx));
+        let Some(Action::Keep { id, command, .. }) = attempt.action() else { panic!("{attempt:?}") };
+        assert_eq!(command, Command::Acquire { owner, min_token: None, wait_ms: None });
+        story.step(|cx| attempt.on_reply(cx, id, taken(1)));
+        assert!(matches!(attempt.action(), Some(Action::Keep { command, .. }) if command == wait));
+    }
 }
 
 /// Each of three clients has got one of the three nodes, and none of them waits.

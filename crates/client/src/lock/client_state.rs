@@ -10,6 +10,7 @@ use super::data::DataNode;
 use super::durable::Durability;
 use super::ending::Endings;
 use super::local_queue::LocalQueues;
+use super::waiting::Learned;
 use crate::error::ConfigError;
 use crate::stats::Counters;
 use crate::transport::identity::Identities;
@@ -74,6 +75,7 @@ pub(crate) struct ClientState {
     /// Set when a release outside the lock's runtime got no answer: further ones would delay the program's end, too.
     pub(super) gave_up_late_releases: AtomicBool,
     pub(crate) odd_names: OddNames,
+    pub(super) learned: Learned,
     retries: Semaphore,
     minority_retries: Semaphore,
 }
@@ -99,6 +101,7 @@ impl ClientState {
             endings: Endings::default(),
             gave_up_late_releases: AtomicBool::new(false),
             odd_names: OddNames::default(),
+            learned: Learned::default(),
             retries: Semaphore::new(RETRIES_MAX),
             minority_retries: Semaphore::new(MINORITY_RETRIES_MAX),
         }

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use futures_util::StreamExt as _;
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use lockfence_core::clock::Instant;
 
 use super::link::Link;
 use super::release;
 use crate::clock;
-use crate::quorum::{Command, Context, Effect, Failure, FailureKind, Reply, SendId};
+use crate::quorum::{Action, Command, Context, Effect, Failure, FailureKind, Reply, SendId};
 
 /// One lock's requests that have no answer yet.
 pub(super) struct InFlight {
@@ -29,20 +29,36 @@ impl InFlight {
         match effect {
             Effect::Send { id, node, command, answer_by } => {
                 let link = self.link.clone();
-                let reply = async move { (id, link.ask(node, command, answer_by).await) };
-                if matches!(command, Command::Acquire { wait_ms: Some(_), .. }) {
-                    let (reply, wait) = abortable(Box::pin(reply));
-                    self.wait = Some(wait);
-                    let abandoned =
-                        move |_| (id, Reply::Failed(Failure::new(FailureKind::Unknown, "abandoned")));
-                    self.replies.push(Box::pin(async move { reply.await.unwrap_or_else(abandoned) }));
-                } else {
-                    self.replies.push(Box::pin(reply));
-                }
+                self.expect(id, command, async move { link.ask(node, command, answer_by).await });
             }
             // This closes its connection.
             Effect::Abandon(_) => self.wait.take().iter().for_each(AbortHandle::abort),
             Effect::Release { owner, nodes } => release::start(&self.link, owner, &nodes, None, None),
+        }
+    }
+
+    pub(super) fn act(&mut self, action: Action) {
+        match action {
+            Action::Effect(effect) => self.carry_out(effect),
+            Action::Keep { id, node, command, answer_by } => {
+                let link = self.link.clone();
+                self.expect(id, command, async move { link.ask_keeping(node, command, answer_by).await });
+            }
+            Action::Look { id, node, answer_by } => {
+                let link = self.link.clone();
+                self.replies.push(Box::pin(async move { (id, link.look(node, answer_by).await) }));
+            }
+        }
+    }
+
+    fn expect(&mut self, id: SendId, command: Command, reply: impl Future<Output = Reply> + Send + 'static) {
+        if matches!(command, Command::Acquire { wait_ms: Some(_), .. }) {
+            let (reply, wait) = abortable(Box::pin(reply));
+            self.wait = Some(wait);
+            let abandoned = |_| Reply::Failed(Failure::new(FailureKind::Unknown, "abandoned"));
+            self.replies.push(Box::pin(reply.map(move |reply| (id, reply.unwrap_or_else(abandoned)))));
+        } else {
+            self.replies.push(Box::pin(reply.map(move |reply| (id, reply))));
         }
     }
 

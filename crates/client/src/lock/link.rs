@@ -68,7 +68,8 @@ impl Link {
 
     /// Sends `command` to `node`.
     pub(super) async fn ask(&self, node: NodeId, command: Command, answer_by: Option<Instant>) -> Reply {
-        self.ask_with(&self.request, node, self.sliced(command), answer_by).await
+        let command = self.sliced(command);
+        self.send(node, command, self.request.command(command), answer_by).await
     }
 
     /// Releases the lease at `node`, or lets it end at `stays_until` if that is later.
@@ -84,10 +85,10 @@ impl Link {
         }
         let mut request = LockRequest { ttl_ms: rest_ms, ..self.request.clone() };
         let extend = Command::Extend { owner, min_token: None };
-        let mut reply = self.ask_with(&request, node, extend, None).await;
+        let mut reply = self.send(node, extend, request.command(extend), None).await;
         if let Some(minimum_ms) = wire::minimum_ttl_ms(&reply) {
             request.ttl_ms = minimum_ms;
-            reply = self.ask_with(&request, node, extend, None).await;
+            reply = self.send(node, extend, request.command(extend), None).await;
         }
         if let Reply::Failed(failure) = &reply
             && failure.kind.is_final()
@@ -98,29 +99,30 @@ impl Link {
         reply
     }
 
-    async fn ask_with(
+    /// Sends `cmd`, which is `command` in words.
+    pub(super) async fn send(
         &self,
-        request: &LockRequest,
         node: NodeId,
         command: Command,
+        cmd: Option<redis::Cmd>,
         answer_by: Option<Instant>,
     ) -> Reply {
-        let (Some(node), Some(cmd)) = (self.node(node), request.command(command)) else {
+        let (Some(node), Some(cmd)) = (self.node(node), cmd) else {
             return Reply::Failed(Failure::new(FailureKind::Fatal, "not a command that can be sent"));
         };
         let timeout = Duration::from_micros(self.settings.node_timeout_us);
         let answer = match (command, self.acks) {
             (Command::Acquire { wait_ms: Some(_), .. }, _) => {
-                node.send_waiting(cmd, &request.lock, timeout).await
+                node.send_waiting(cmd, &self.request.lock, timeout).await
             }
-            (Command::Extend { .. }, Some(acks)) => return acks.renew(node, &request.lock, cmd).await,
-            _ => node.send(cmd, &request.lock, answer_by.map_or(timeout, clock::until)).await,
+            (Command::Extend { .. }, Some(acks)) => return acks.renew(node, &self.request.lock, cmd).await,
+            _ => node.send(cmd, &self.request.lock, answer_by.map_or(timeout, clock::until)).await,
         };
         wire::reply(command, answer)
     }
 
     /// Shortens a wait to the client's slice. The attempt then queues again.
-    fn sliced(&self, mut command: Command) -> Command {
+    pub(super) fn sliced(&self, mut command: Command) -> Command {
         if let (Command::Acquire { wait_ms: Some(ms), .. }, Some(slice)) =
             (&mut command, self.client.config.wait_slice)
         {

@@ -13,6 +13,7 @@ pub(crate) mod held;
 pub(crate) mod link;
 pub(crate) mod session;
 pub(crate) mod transaction;
+mod waiting;
 
 mod durable;
 mod ending;

@@ -123,16 +123,20 @@ impl Session {
     async fn attempt(&mut self, limit: WaitLimit) -> Result<Grant, Error> {
         // Each attempt numbers its requests from the start, so it must not get the replies of an earlier one.
         self.in_flight = InFlight::new(self.link.clone());
-        let Link { client, settings, order, options, acks, .. } = &*self.link;
+        let Link { client, request, settings, order, options, acks, .. } = &*self.link;
         // A lease that counts from before the wait is shorter, so a renewal must be able to follow at once.
         let queues_at_once = options.renew && acks.is_none() && client.queues.count() <= QUEUED_AT_ONCE_MAX;
-        let start = if queues_at_once { Attempt::start_in_queue } else { Attempt::start };
         let seen = client.seen.load(Ordering::Relaxed);
-        let mut attempt = step(|cx| start(*settings, order.clone(), limit, seen, cx));
+        let hints = (settings.nodes > 1).then(|| client.learned.hints(&request.lock));
+        let mut attempt = step(|cx| match hints.clone() {
+            Some(hints) => Attempt::start_with(*settings, order.clone(), limit, seen, hints, cx),
+            None if queues_at_once => Attempt::start_in_queue(*settings, order.clone(), limit, seen, cx),
+            None => Attempt::start(*settings, order.clone(), limit, seen, cx),
+        });
         let mut refused = None;
         let outcome = loop {
-            while let Some(effect) = attempt.effect() {
-                self.in_flight.carry_out(effect);
+            while let Some(action) = attempt.action() {
+                self.in_flight.act(action);
             }
             if let Some(outcome) = attempt.outcome() {
                 break outcome;
@@ -150,6 +154,9 @@ impl Session {
                 step(|cx| attempt.cancel(cx));
             }
         };
+        if hints.is_some_and(|before| before != *attempt.hints()) {
+            client.learned.set_hints(&request.lock, attempt.hints());
+        }
         match (outcome, refused) {
             (Outcome::Won(grant), None) => {
                 client.seen.fetch_max(grant.token, Ordering::Relaxed);

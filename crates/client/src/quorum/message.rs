@@ -11,6 +11,9 @@ use crate::owner::Owner;
 /// The server's way to write a wait without limit.
 pub(crate) const WAIT_FOREVER_MS: u64 = 0;
 
+/// The argument of `KEEP`: a waiter loses its place after three probes in a row have not arrived.
+pub const KEEP_MS: u64 = 4_000;
+
 /// The owner of a lease: 128 random bits, drawn for one try and never used for another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OwnerId(pub u128);
@@ -88,6 +91,34 @@ pub enum Effect {
         owner: OwnerId,
         /// Where it may have a lease.
         nodes: Vec<NodeId>,
+    },
+}
+
+/// What an [`Attempt`](super::Attempt) asks for. Programs match on [`Effect`] and [`Command`], so those cannot grow.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Action {
+    /// What all state machines ask for.
+    Effect(Effect),
+    /// As [`Effect::Send`], with `KEEP` [`KEEP_MS`] if the node's module knows that option.
+    Keep {
+        /// Pass this to `on_reply` with the reply.
+        id: SendId,
+        /// The queue node.
+        node: NodeId,
+        /// A [`Command::Acquire`].
+        command: Command,
+        /// After this the reply no longer matters; `None`: it always does.
+        answer_by: Option<Instant>,
+    },
+    /// Send `LOCK.INFO lock`. The reply is [`Reply::Taken`] if the lock has one holder or none, else `Reply::Done(false)`.
+    Look {
+        /// Pass this to `on_reply` with the reply.
+        id: SendId,
+        /// The node.
+        node: NodeId,
+        /// After this the reply no longer matters.
+        answer_by: Instant,
     },
 }
 
@@ -174,32 +205,57 @@ impl FailureKind {
     }
 }
 
-/// Effects that the caller has not fetched yet.
+/// Actions that the caller has not fetched yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Outbox {
     sent: u64,
-    effects: VecDeque<Effect>,
+    actions: VecDeque<Action>,
 }
 
 impl Outbox {
     pub(super) fn send(&mut self, node: NodeId, command: Command, answer_by: Option<Instant>) -> SendId {
+        self.request(|id| Action::Effect(Effect::Send { id, node, command, answer_by }))
+    }
+
+    pub(super) fn keep(&mut self, node: NodeId, command: Command, answer_by: Option<Instant>) -> SendId {
+        self.request(|id| Action::Keep { id, node, command, answer_by })
+    }
+
+    pub(super) fn look(&mut self, node: NodeId, answer_by: Instant) -> SendId {
+        self.request(|id| Action::Look { id, node, answer_by })
+    }
+
+    fn request(&mut self, action: impl FnOnce(SendId) -> Action) -> SendId {
         self.sent = self.sent.saturating_add(1);
         let id = SendId(self.sent);
-        self.effects.push_back(Effect::Send { id, node, command, answer_by });
+        self.actions.push_back(action(id));
         id
     }
 
     pub(super) fn abandon(&mut self, id: SendId) {
-        self.effects.push_back(Effect::Abandon(id));
+        self.actions.push_back(Action::Effect(Effect::Abandon(id)));
     }
 
     pub(super) fn release(&mut self, owner: OwnerId, nodes: Vec<NodeId>) {
         if !nodes.is_empty() {
-            self.effects.push_back(Effect::Release { owner, nodes });
+            self.actions.push_back(Action::Effect(Effect::Release { owner, nodes }));
         }
     }
 
+    pub(super) fn pop_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// The next action that an [`Effect`] can express.
     pub(super) fn pop(&mut self) -> Option<Effect> {
-        self.effects.pop_front()
+        loop {
+            match self.pop_action()? {
+                Action::Effect(effect) => return Some(effect),
+                Action::Keep { id, node, command, answer_by } => {
+                    return Some(Effect::Send { id, node, command, answer_by });
+                }
+                Action::Look { .. } => {}
+            }
+        }
     }
 }

@@ -16,16 +16,20 @@ mod attempt;
 mod hold;
 mod message;
 mod nodes;
+mod outcome;
 mod release;
 mod resume;
 mod round;
 mod settings;
 
-pub use attempt::{Attempt, Outcome, WaitLimit};
+pub use attempt::{Attempt, Hints};
 pub use hold::{Hold, Loss};
 pub(crate) use message::WAIT_FOREVER_MS;
-pub use message::{Command, Contention, Effect, Failure, FailureKind, OwnerId, Reply, SendId};
+pub use message::{
+    Action, Command, Contention, Effect, Failure, FailureKind, KEEP_MS, OwnerId, Reply, SendId,
+};
 pub use nodes::{NodeId, PerNode, order};
+pub use outcome::{Outcome, WaitLimit};
 pub use release::{Release, Released};
 pub(crate) use resume::Resume;
 pub use round::{Grant, Round};

@@ -3,9 +3,9 @@
 
 use lockfence_core::clock::Instant;
 
-use super::attempt::{Outcome, is_hopeless};
 use super::message::{Effect, Failure, Outbox, OwnerId, Reply, SendId};
 use super::nodes::PerNode;
+use super::outcome::{Outcome, is_hopeless};
 use super::round::{Ballot, Grant, Round, Verdict};
 use super::settings::Settings;
 
@@ -46,7 +46,7 @@ impl Resume {
                 let grant = self.round.grant(token, self.out.clone());
                 Some(Outcome::Won(Grant { tokens_may_be_higher: self.settings.nodes > 1, ..grant }))
             }
-            Verdict::Lost if self.round.answered() >= self.settings.majority() => Some(Outcome::Held(None)),
+            Verdict::Lost if self.round.has_quorum() => Some(Outcome::Held(None)),
             Verdict::Lost => {
                 let failures = PerNode::new(self.settings.nodes, |node| match &self.round.ballots()[node] {
                     Ballot::Failed(failure) => Some(failure.clone()),

@@ -15,6 +15,7 @@ use lockfence_core::ids::Mode;
 use super::message::{Command, Contention, Failure, FailureKind, Outbox, OwnerId, Reply, SendId};
 use super::nodes::{NodeId, PerNode};
 use super::settings::Settings;
+use crate::owner::Owner;
 
 /// The state of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -85,6 +86,28 @@ pub struct Grant {
     /// Requests of that round that slower nodes have not answered yet. Hand in the answers to the [`Hold`](super::Hold).
     pub(super) asked: PerNode<Option<SendId>>,
     pub(super) out: Outbox,
+}
+
+impl Grant {
+    /// The lock that the only node has granted to a request that was `sent` then.
+    pub(super) fn of_one_node(
+        settings: &Settings,
+        owner: OwnerId,
+        token: u64,
+        sent: Instant,
+        out: Outbox,
+    ) -> Self {
+        Self {
+            owner,
+            token,
+            started: sent,
+            valid_until: settings.lease_end(sent),
+            tokens: PerNode::new(1, |_| Some(token)),
+            tokens_may_be_higher: false,
+            asked: PerNode::new(1, |_| None),
+            out,
+        }
+    }
 }
 
 /// A round.
@@ -300,9 +323,29 @@ impl Round {
         }
     }
 
-    /// How many nodes have granted or refused the lock.
-    pub(super) fn answered(&self) -> usize {
-        self.ballots.count(|ballot| !matches!(ballot, Ballot::Asked { .. } | Ballot::Failed(_)))
+    /// Whether a majority has granted or refused the lock.
+    pub(super) fn has_quorum(&self) -> bool {
+        let answered =
+            self.ballots.count(|ballot| !matches!(ballot, Ballot::Asked { .. } | Ballot::Failed(_)));
+        answered >= self.settings.majority()
+    }
+
+    pub(super) fn has_granted(&self, node: NodeId) -> bool {
+        self.ballots[node].token().is_some()
+    }
+
+    /// The holder that most nodes name, and the longest lease and queue that any of them reports.
+    pub(super) fn contention(&self) -> Option<Contention> {
+        let taken = || {
+            self.ballots.iter().filter_map(|(_, ballot)| match ballot {
+                Ballot::Taken(contention) => Some(contention),
+                _ => None,
+            })
+        };
+        let named = |owner: &Option<Owner>| taken().filter(|other| other.owner == *owner).count();
+        let most = taken().max_by_key(|contention| (named(&contention.owner), contention.ttl_ms))?;
+        let waiters = taken().map(|contention| contention.waiters).max().unwrap_or(0);
+        Some(Contention { waiters, ..most.clone() })
     }
 
     /// The nodes at which the owner may have a lease: all but those that refused it or were not reached.
@@ -316,7 +359,7 @@ impl Round {
     }
 
     fn proceed(&mut self, now: Instant, out: &mut Outbox) {
-        if self.settles_at.is_none() && self.answered() >= self.settings.majority() {
+        if self.settles_at.is_none() && self.has_quorum() {
             let grace_us = now.since_us(self.started).max(self.settings.grace_us);
             let factor = 1_u64.checked_shl(self.lost_before).unwrap_or(u64::MAX);
             self.settles_at = Some(now.plus_us(grace_us.saturating_mul(factor)));

@@ -96,9 +96,9 @@ impl Settings {
         now.plus_us(self.node_timeout_us)
     }
 
-    /// How often a waiter asks its queue node whether it still waits there: once a second, by default.
+    /// How often a waiter asks its queue node whether it still waits there: at least once a second.
     pub(super) fn probe_every_us(&self) -> u64 {
-        (self.ttl_us() / 30).min(PROBE_EVERY_US).max(self.node_timeout_us)
+        (self.ttl_us() / 30).max(self.node_timeout_us).min(PROBE_EVERY_US)
     }
 
     pub(super) const fn ttl_us(&self) -> u64 {

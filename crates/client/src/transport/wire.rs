@@ -118,6 +118,25 @@ pub(crate) fn reply(command: Command, answer: Answer) -> Reply {
     understood.unwrap_or_else(|| Reply::Failed(not_understood(&value)))
 }
 
+/// Parses the answer to `LOCK.INFO` as [`Action::Look`](crate::quorum::Action::Look) asks.
+pub(crate) fn sole_holder(answer: Answer) -> Reply {
+    match answer {
+        Ok(Value::Nil) => Reply::Taken(Contention::default()),
+        Ok(Value::ServerError(error)) => Reply::Failed(failure(&error)),
+        Ok(value) => match field(&value, "holders").and_then(number) {
+            Some(0 | 1) => Reply::Taken(contention(&value)),
+            Some(_) => Reply::Done(false),
+            None => Reply::Failed(not_understood(&value)),
+        },
+        Err(failure) => Reply::Failed(failure),
+    }
+}
+
+/// Whether the server's module is older than the option `KEEP`.
+pub(crate) fn lacks_keep(reply: &Reply) -> bool {
+    matches!(reply, Reply::Failed(failure) if failure.text.starts_with("ERR unexpected argument \"KEEP\""))
+}
+
 /// Whether a holder gets this error because its lease is gone. WRONGTYPE: the key was overwritten with other data.
 pub(crate) fn is_lost(error: &ServerError) -> bool {
     matches!(error.code(), "FENCED" | "WRONGTYPE")

@@ -22,6 +22,7 @@ mod given_up;
 mod leases;
 mod modes;
 mod outages;
+mod places;
 mod quorum;
 mod readme;
 mod refused;

@@ -1,7 +1,7 @@
 //! A client: the protocol's own state machines, for one acquisition.
 
 use lockfence_client::quorum::{
-    Attempt, Context, Effect, Failure, FailureKind, Hold, NodeId, Outcome, Reply, SendId,
+    Action, Attempt, Context, Failure, FailureKind, Hold, NodeId, Outcome, Reply, SendId,
 };
 use lockfence_core::clock::{Instant, Now};
 
@@ -40,7 +40,7 @@ pub(crate) struct Client {
     pub(crate) broken: Option<Instant>,
 }
 
-pub(crate) type Effects = Vec<(u8, Effect)>;
+pub(crate) type Effects = Vec<(u8, Action)>;
 
 /// The client that makes the step, and the time.
 #[derive(Clone, Copy)]
@@ -133,11 +133,11 @@ impl Client {
     /// Collects the machines' effects and outcomes.
     fn collect(&mut self, step: Step<'_>) -> Effects {
         let mut effects = Effects::new();
-        let attempt = self.attempt.as_mut().into_iter().flat_map(|it| std::iter::from_fn(|| it.effect()));
+        let attempt = self.attempt.as_mut().into_iter().flat_map(|it| std::iter::from_fn(|| it.action()));
         effects.extend(attempt.map(|effect| (LOCK, effect)));
         self.outcome(step);
         let hold = self.hold.as_mut().into_iter().flat_map(|it| std::iter::from_fn(|| it.effect()));
-        effects.extend(hold.map(|effect| (LOCK, effect)));
+        effects.extend(hold.map(|effect| (LOCK, Action::Effect(effect))));
         if self.hold.as_ref().is_some_and(|hold| hold.deadline().is_none()) {
             self.hold = None;
         }

@@ -14,7 +14,8 @@
 //! - after a LOCK.BREAK at all nodes no later request prolongs the hold. (Not checked if an ACQUIRE was still on its
 //!   way: it takes the lock again, and its owner cannot know about the break.)
 //!
-//! Seen in at least one state: both clients get the lock one after the other, a confirm raises a token, a client waits.
+//! Seen in at least one state: both clients get the lock one after the other, a confirm raises a token, a client waits,
+//! a head waits at the next node, a node reserves the lock for a place.
 //!
 //! To keep the number of states small, releases are not repeated, messages that can no longer change anything are
 //! dropped, and a world ends when no rule can be broken any more. All clocks run at the same rate; in the simulation
@@ -44,7 +45,9 @@ use std::time::{Duration, Instant};
 
 use stateright::{Checker, CheckerBuilder, HasDiscoveries, Model};
 
-use rules::{BOTH, CONFIRMS, ONE_HOLDER, PROLONGS, QUEUES, RISE, STAYS_BROKEN, UNIQUE, World};
+use rules::{
+    BOTH, CONFIRMS, HEAD_WAITS, ONE_HOLDER, PROLONGS, QUEUES, RESERVES, RISE, STAYS_BROKEN, UNIQUE, World,
+};
 use setup::{Chances, ClientBug, Counters, NodeBug, READS, RENEWS, Setup, TRIES, WAITS};
 
 fn deeper() -> u64 {
@@ -218,8 +221,14 @@ fn the_rules_hold_for_a_reader_and_a_writer() {
 #[test]
 #[ignore = "long: make test-all"]
 fn the_rules_hold_with_a_waiter() {
-    holds("waits", WAITS_FIRST, &[BOTH, QUEUES]);
-    holds("waits, not in turn", Setup { in_turn: false, ..WAITS_FIRST }, &[BOTH, QUEUES]);
+    holds("waits", WAITS_FIRST, &[BOTH, QUEUES, HEAD_WAITS]);
+    holds("waits, not in turn", Setup { in_turn: false, ..WAITS_FIRST }, &[BOTH, QUEUES, HEAD_WAITS]);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn the_rules_hold_with_places() {
+    holds("probes", Setup { ttl: 2, ticks: 1, ..WAITS_FIRST }, &[BOTH, RESERVES]);
 }
 
 #[test]

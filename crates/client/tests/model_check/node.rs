@@ -14,25 +14,29 @@ use lockfence_core::request::Break;
 use lockfence_core::token::Issuer;
 use lockfence_core::transaction::Transaction;
 
-use crate::setup::{NodeBug, Setup, TICK_US, at};
+use crate::setup::{KEEP_US, NodeBug, Setup, TICK_US, at};
 use crate::state::Key;
 
 /// The holder at the beginning, which is neither of the clients.
 const STRANGER: OwnerId = OwnerId(1);
 
-/// A request in the queue.
+/// A position in the queue: one blocked request, a place, or both.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Waiting {
-    pub(crate) key: Key,
     owner: OwnerId,
     mode: Mode,
+    /// The blocked request.
+    pub(crate) key: Option<Key>,
+    /// When that request times out.
     until: Option<Instant>,
+    place_ends: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asked {
     pub(crate) key: Key,
     pub(crate) command: Command,
+    pub(crate) keeps: bool,
     pub(crate) mode: Mode,
 }
 
@@ -133,7 +137,7 @@ impl Node {
                     let name = owner.to_string();
                     while let Some(at) = self.waiting.iter().position(|waiting| waiting.owner == owner) {
                         let withdrawn = self.waiting.remove(at);
-                        answers.push((withdrawn.key, Reply::Taken(self.contention(now))));
+                        self.dismiss(withdrawn.key, now, answers);
                     }
                     Some(Reply::Done(self.transact(now, |transaction| {
                         transaction.release(Owner::new(name.as_bytes()).unwrap())
@@ -176,7 +180,7 @@ impl Node {
 
     /// The client has closed the connection of that request.
     pub(crate) fn close(&mut self, key: Key, now: Now, answers: &mut Answers) {
-        self.waiting.retain(|waiting| waiting.key != key);
+        self.waiting.retain(|waiting| waiting.key != Some(key));
         self.serve(now, answers);
     }
 
@@ -189,12 +193,18 @@ impl Node {
 
     /// Whether the timer has something to do for the waiters.
     pub(crate) fn is_due(&self, now: Now) -> bool {
-        let over = |waiting: &Waiting| waiting.until.is_some_and(|until| until <= now.mono);
-        self.waiting.iter().any(over)
-            || self
-                .waiting
-                .first()
-                .is_some_and(|first| now.mono >= self.quarantine_ends && self.fits(now, first))
+        let is_over = |at: Option<Instant>| at.is_some_and(|at| at <= now.mono);
+        self.waiting.iter().any(|waiting| is_over(waiting.until) || is_over(waiting.place_ends))
+            || self.next_in_turn(now).is_some_and(|first| first.key.is_some())
+    }
+
+    /// The owner for which the lock is reserved.
+    pub(crate) fn reserved_for(&self, now: Now) -> Option<OwnerId> {
+        self.next_in_turn(now).filter(|first| first.key.is_none()).map(|first| first.owner)
+    }
+
+    fn next_in_turn(&self, now: Now) -> Option<&Waiting> {
+        self.waiting.first().filter(|first| now.mono >= self.quarantine_ends && self.fits(now, first))
     }
 
     fn fits(&self, now: Now, first: &Waiting) -> bool {
@@ -203,21 +213,38 @@ impl Node {
         holds || self.lock.fits(first.mode, now.mono)
     }
 
-    /// Grants the lock to the first waiters if it is free, and answers those whose deadline has passed.
+    /// Ends the places and requests whose time has passed, and grants the lock to the first waiters if it is free.
     pub(crate) fn serve(&mut self, now: Now, answers: &mut Answers) {
-        while let Some(first) = self.waiting.first().cloned()
-            && now.mono >= self.quarantine_ends
-            && self.fits(now, &first)
-        {
-            self.waiting.remove(0);
-            let reply = self.ask(now, first.owner, first.mode, None);
-            answers.push((first.key, reply.unwrap_or_else(|| Reply::Taken(self.contention(now)))));
+        let is_over = |at: Option<Instant>| at.is_some_and(|at| at <= now.mono);
+        while let Some(at) = self.waiting.iter().position(|waiting| is_over(waiting.place_ends)) {
+            let ended = self.waiting.remove(at);
+            self.dismiss(ended.key, now, answers);
         }
-        while let Some(at) =
-            self.waiting.iter().position(|waiting| waiting.until.is_some_and(|until| until <= now.mono))
-        {
-            let over = self.waiting.remove(at);
-            answers.push((over.key, Reply::Taken(self.contention(now))));
+        while let Some(&Waiting { owner, mode, key: Some(key), .. }) = self.next_in_turn(now) {
+            self.waiting.remove(0);
+            let reply = self.ask(now, owner, mode, None);
+            answers.push((key, reply.unwrap_or_else(|| Reply::Taken(self.contention(now)))));
+        }
+        while let Some(waiting) = self.waiting.iter_mut().find(|waiting| is_over(waiting.until)) {
+            waiting.until = None;
+            let key = waiting.key.take();
+            self.waiting.retain(|waiting| waiting.key.is_some() || waiting.place_ends.is_some());
+            self.dismiss(key, now, answers);
+        }
+    }
+
+    fn dismiss(&self, key: Option<Key>, now: Now, answers: &mut Answers) {
+        answers.extend(key.map(|key| (key, Reply::Taken(self.contention(now)))));
+    }
+
+    /// Puts a request into its owner's place, or at the end of the queue.
+    fn enqueue(&mut self, new: Waiting) {
+        let shares =
+            |old: &&mut Waiting| old.owner == new.owner && old.place_ends.or(new.place_ends).is_some();
+        let Some(old) = self.waiting.iter_mut().find(shares) else { return self.waiting.push(new) };
+        old.place_ends = new.place_ends.or(old.place_ends);
+        if new.key.is_some() {
+            (old.key, old.until) = (new.key, new.until);
         }
     }
 
@@ -236,20 +263,23 @@ impl Node {
             self.lock.apply(&Event::Broken { counter: self.lock.counter(), at: now.mono });
         }
         let holds = self.lock.live_holder(OwnerName::new(owner.to_string().as_bytes()), now.mono).is_some();
-        let quarantined = now.mono < self.quarantine_ends && until.is_some();
-        let reply = if (self.waiting.is_empty() && !quarantined) || holds {
-            self.ask(now, owner, asked.mode, min_token)
-        } else {
-            None
-        };
-        match until {
-            _ if reply.is_some() => reply,
-            None => Some(Reply::Taken(self.contention(now))),
-            Some(until) => {
-                self.waiting.push(Waiting { key: asked.key, owner, mode: asked.mode, until });
-                None
-            }
+        let queues = until.is_some() || asked.keeps;
+        let quarantined = now.mono < self.quarantine_ends && queues;
+        let is_reserved = self.reserved_for(now) == Some(owner);
+        if is_reserved {
+            self.waiting.remove(0);
         }
+        if ((self.waiting.is_empty() && !quarantined) || holds || is_reserved)
+            && let Some(reply) = self.ask(now, owner, asked.mode, min_token)
+        {
+            return Some(reply);
+        }
+        if queues {
+            let (key, place_ends) =
+                (until.map(|_| asked.key), asked.keeps.then(|| now.mono.plus_us(KEEP_US)));
+            self.enqueue(Waiting { owner, mode: asked.mode, key, until: until.flatten(), place_ends });
+        }
+        until.is_none().then(|| Reply::Taken(self.contention(now)))
     }
 
     /// ACQUIRE without WAIT. `None` if the lock is held.

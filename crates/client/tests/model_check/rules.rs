@@ -14,6 +14,8 @@ pub(crate) const BOTH: &str = "one got it after the other";
 pub(crate) const CONFIRMS: &str = "a token is raised";
 pub(crate) const PROLONGS: &str = "a renewal makes it last longer";
 pub(crate) const QUEUES: &str = "a client waits at a node";
+pub(crate) const HEAD_WAITS: &str = "a head waits at the next node";
+pub(crate) const RESERVES: &str = "a node reserves the lock for a place";
 
 /// The model of a setup.
 pub(crate) struct World(pub(crate) Setup);
@@ -40,6 +42,8 @@ impl Model for World {
             Property::always(RISE, |_, state| tokens_rise(state)),
             Property::sometimes(BOTH, |_, state: &State| state.clients.iter().any(|it| it.came_after())),
             Property::sometimes(CONFIRMS, |_, state: &State| state.confirms()),
+            Property::sometimes(HEAD_WAITS, |_, state: &State| state.head_waits()),
+            Property::sometimes(RESERVES, |_, state: &State| state.is_reserved()),
             Property::sometimes(PROLONGS, prolongs),
             Property::sometimes(QUEUES, |_, state: &State| {
                 state.nodes.iter().any(|node| !node.waiting.is_empty())

@@ -10,6 +10,9 @@ pub(crate) const TICK_US: u64 = 1_000_000;
 /// How far a wall clock is stepped back.
 pub(crate) const STEP_US: u64 = 2 * TICK_US;
 
+/// How long a place lasts. Shorter than clients ask for, so that it can end within a world.
+pub(crate) const KEEP_US: u64 = TICK_US;
+
 /// The wall clock at the beginning.
 const EPOCH_US: u64 = 1_000_000_000;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use lockfence_client::quorum::{Command, Effect, Failure, FailureKind, NodeId, Reply, SendId};
+use lockfence_client::quorum::{self, Command, Effect, Failure, FailureKind, NodeId, Reply, SendId};
 use lockfence_core::clock::Now;
 
 use crate::client::{Client, Effects, LOCK, RELEASES, Step};
@@ -18,10 +18,13 @@ pub(crate) struct Key {
     id: SendId,
 }
 
+/// Whether a request has `KEEP`.
+type Keeps = bool;
+
 /// A message on its way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Message {
-    Request(NodeId, Command),
+    Request(NodeId, Command, Keeps),
     Reply(Reply),
 }
 
@@ -184,8 +187,8 @@ impl State {
             Action::Arrives(key) => state.arrives(setup, key),
             Action::Doubles(key) => {
                 state.left.doubles -= 1;
-                if let Some(Message::Request(node, command)) = state.messages.get(&key).cloned() {
-                    let _ = state.at_node(setup, key, node, command);
+                if let Some(Message::Request(node, command, keeps)) = state.messages.get(&key).cloned() {
+                    let _ = state.at_node(setup, key, node, command, keeps);
                 }
             }
             Action::Breaks(key) => {
@@ -225,8 +228,20 @@ impl State {
     /// Whether a confirm is on its way.
     pub(crate) fn confirms(&self) -> bool {
         let raises =
-            |it: &Message| matches!(it, Message::Request(_, Command::Extend { min_token: Some(_), .. }));
+            |it: &Message| matches!(it, Message::Request(_, Command::Extend { min_token: Some(_), .. }, _));
         self.messages.values().any(raises)
+    }
+
+    /// Whether the wait of a head is on its way: only that one lacks `KEEP`.
+    pub(crate) fn head_waits(&self) -> bool {
+        let waits = |it: &Message| {
+            matches!(it, Message::Request(_, Command::Acquire { wait_ms: Some(_), .. }, false))
+        };
+        self.messages.values().any(waits)
+    }
+
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.nodes.iter().any(|node| node.reserved_for(self.node_now()).is_some())
     }
 
     fn tick(&mut self) {
@@ -241,7 +256,7 @@ impl State {
         for client in 0..self.clients.len() {
             let now = self.client_now(setup, client);
             let comes = self.messages.iter().any(|(key, it)| {
-                key.client == client && matches!(it, Message::Request(_, Command::Acquire { .. }))
+                key.client == client && matches!(it, Message::Request(_, Command::Acquire { .. }, _))
             });
             if self.clients[client].holds_until(now).is_some() && !comes {
                 Arc::make_mut(&mut self.clients[client]).broken = Some(now.mono.plus_ms(setup.ttl_ms()));
@@ -259,8 +274,16 @@ impl State {
     fn client(&mut self, setup: &Setup, client: usize, work: impl FnOnce(&mut Client, Step<'_>) -> Effects) {
         let step = self.step(setup, client);
         let effects = work(Arc::make_mut(&mut self.clients[client]), step);
-        for (machine, effect) in effects {
-            self.effect(setup, client, machine, effect);
+        for (machine, action) in effects {
+            match action {
+                quorum::Action::Effect(effect) => self.effect(setup, client, machine, effect),
+                quorum::Action::Keep { id, node, command, .. } => {
+                    self.messages.insert(Key { client, machine, id }, Message::Request(node, command, true));
+                }
+                // It changes no node. Its reply can only make a waiter begin again, as a silent queue node does.
+                quorum::Action::Look { .. } => {}
+                other => panic!("{other:?}"),
+            }
         }
     }
 
@@ -277,24 +300,24 @@ impl State {
                 let message = if confirms && setup.client_bug == Some(ClientBug::ConfirmsItself) {
                     Message::Reply(Reply::Done(true))
                 } else {
-                    Message::Request(node, command)
+                    Message::Request(node, command, false)
                 };
                 self.messages.insert(Key { client, machine, id }, message);
             }
             Effect::Abandon(id) => {
                 let key = Key { client, machine, id };
                 let on_its_way = self.messages.get(&key).and_then(|message| match message {
-                    Message::Request(node, _) => Some(*node),
+                    Message::Request(node, ..) => Some(*node),
                     Message::Reply(_) => None,
                 });
-                let waits = |node: &&Arc<Node>| node.waiting.iter().any(|waiting| waiting.key == key);
+                let waits = |node: &&Arc<Node>| node.waiting.iter().any(|waiting| waiting.key == Some(key));
                 let node = on_its_way.or_else(|| self.nodes.iter().position(|node| waits(&node)).map(NodeId));
                 self.closing.extend(node.map(|node| (key, node)));
             }
             Effect::Release { owner, nodes } => {
                 for node in nodes {
                     let key = Key { client, machine: RELEASES + node.0 as u8, id: SendId(owner.0 as u64) };
-                    self.messages.insert(key, Message::Request(node, Command::Release { owner }));
+                    self.messages.insert(key, Message::Request(node, Command::Release { owner }, false));
                 }
             }
         }
@@ -329,14 +352,16 @@ impl State {
         let again = setup.behaviours[key.client].waits || setup.behaviours[key.client].renews;
         let (node, owner) = match message {
             Message::Reply(_) => return stepped == Some(key.client) && !self.awaits(setup, key),
-            Message::Request(_, Command::Check { .. }) => return !self.awaits(setup, key),
-            Message::Request(node, Command::Release { owner } | Command::Extend { owner, .. }) if !again => {
+            Message::Request(_, Command::Check { .. }, _) => return !self.awaits(setup, key),
+            Message::Request(node, Command::Release { owner } | Command::Extend { owner, .. }, _)
+                if !again =>
+            {
                 (*node, *owner)
             }
             Message::Request(..) => return false,
         };
         let comes = self.messages.values().any(|it| {
-            matches!(it, Message::Request(to, Command::Acquire { owner: of, .. }) if *to == node && *of == owner)
+            matches!(it, Message::Request(to, Command::Acquire { owner: of, .. }, _) if *to == node && *of == owner)
         });
         !comes && !self.nodes[node.0].knows(owner) && !self.awaits(setup, key)
     }
@@ -347,8 +372,8 @@ impl State {
 
     fn arrives(&mut self, setup: &Setup, key: Key) {
         match self.messages.remove(&key) {
-            Some(Message::Request(node, command)) => {
-                if let Some(reply) = self.at_node(setup, key, node, command) {
+            Some(Message::Request(node, command, keeps)) => {
+                if let Some(reply) = self.at_node(setup, key, node, command, keeps) {
                     self.answer(setup, key, reply);
                 }
             }
@@ -361,8 +386,15 @@ impl State {
         self.client(setup, key.client, |client, step| client.on_reply(step, key.machine, key.id, reply));
     }
 
-    fn at_node(&mut self, setup: &Setup, key: Key, node: NodeId, command: Command) -> Option<Reply> {
-        let asked = Asked { key, command, mode: setup.behaviours[key.client].mode };
+    fn at_node(
+        &mut self,
+        setup: &Setup,
+        key: Key,
+        node: NodeId,
+        command: Command,
+        keeps: Keeps,
+    ) -> Option<Reply> {
+        let asked = Asked { key, command, keeps, mode: setup.behaviours[key.client].mode };
         self.node(setup, node.0, |node, now, answers| node.handle(setup, now, asked, answers))
     }
 

@@ -1,15 +1,15 @@
 //! A client: the protocol's state machines, its own clock, and a program that uses the lock.
 
 use lockfence_client::quorum::{
-    Attempt, Command, Contention, Context, Effect, Grant, Hold, Loss, NodeId, Outcome, OwnerId, Release,
-    Reply, Settings, WaitLimit,
+    Action, Attempt, Command, Contention, Context, Effect, Grant, Hints, Hold, Loss, NodeId, Outcome,
+    OwnerId, Release, Reply, Settings, WaitLimit,
 };
 use lockfence_core::clock::{Instant, Now, Wall};
 use lockfence_core::ids::Mode;
 
 use crate::node::EPOCH_US;
 use crate::rng::Rng;
-use crate::{Msg, TTL_US};
+use crate::{Ask, Msg, TTL_US};
 
 /// Where this client's monotonic clock begins.
 const BOOT_US: i64 = 1_000_000_000;
@@ -31,9 +31,8 @@ pub(crate) enum ClientBug {
 
 impl ClientBug {
     /// The reply that a buggy client makes up instead of asking a node.
-    pub(crate) fn answers(self, effect: &Effect) -> Option<Reply> {
-        let Effect::Send { command, .. } = effect else { return None };
-        match (self, command) {
+    pub(crate) fn answers(self, ask: Ask) -> Option<Reply> {
+        match (self, ask.command()?) {
             (Self::ConfirmsItself, Command::Extend { min_token: Some(_), .. }) => Some(Reply::Done(true)),
             (Self::ProbesItself, Command::Acquire { min_token: None, wait_ms: None, .. }) => {
                 Some(Reply::Taken(Contention { waiters: 1, ..Contention::default() }))
@@ -82,6 +81,7 @@ pub(crate) struct Client {
     pub(crate) wall_offset: i64,
     bug: Option<ClientBug>,
     seen: u64,
+    hints: Hints,
     next_key: u32,
     pub(crate) doing: Doing,
     /// The releases that run in the background, with their keys.
@@ -108,7 +108,8 @@ pub(crate) struct Client {
 
 /// The effects of a client's step, for the world to carry out and the checker to see.
 pub(crate) enum Did {
-    Effect(Msg, Effect),
+    Ask(NodeId, Msg, Ask),
+    Abandon(Msg),
     Won { began: u64, token: u64 },
     Prolonged { proof_sent: u64 },
     Ended(Outcome),
@@ -134,6 +135,7 @@ impl Client {
             wall_offset: clocks.1,
             bug,
             seen: 0,
+            hints: Hints::default(),
             next_key: 0,
             doing: Doing::Nothing,
             releases: Vec::new(),
@@ -208,7 +210,14 @@ impl Client {
         };
         let until = if let WaitLimit::Until(at) = limit { Some(at) } else { None };
         let attempt = self.step(now, |client, cx| {
-            Attempt::start_in_queue(client.settings, client.order.clone(), limit, client.seen, cx)
+            Attempt::start_with(
+                client.settings,
+                client.order.clone(),
+                limit,
+                client.seen,
+                client.hints.clone(),
+                cx,
+            )
         });
         let key = self.key();
         self.doing = Doing::Trying(Box::new(Trying { key, attempt, since: now, until }));
@@ -295,26 +304,35 @@ impl Client {
     /// Collects the machine's effects and its outcome.
     fn collect(&mut self, now: u64, did: &mut Vec<Did>) {
         let (client, mode) = (self.id, self.settings.mode);
-        let (key, effects): (u32, Vec<Effect>) = match &mut self.doing {
-            Doing::Trying(trying) => (trying.key, std::iter::from_fn(|| trying.attempt.effect()).collect()),
-            Doing::Holding(holding) => (holding.key, std::iter::from_fn(|| holding.hold.effect()).collect()),
+        let (key, actions): (u32, Vec<Action>) = match &mut self.doing {
+            Doing::Trying(trying) => (trying.key, std::iter::from_fn(|| trying.attempt.action()).collect()),
+            Doing::Holding(holding) => {
+                (holding.key, std::iter::from_fn(|| holding.hold.effect().map(Action::Effect)).collect())
+            }
             Doing::Nothing => (0, Vec::new()),
         };
-        for effect in effects {
-            match effect {
-                Effect::Send { id, .. } | Effect::Abandon(id) => {
-                    did.push(Did::Effect(Msg { client, key, id, mode }, effect))
+        let msg = |id| Msg { client, key, id, mode };
+        for action in actions {
+            match action {
+                Action::Effect(Effect::Send { id, node, command, .. }) => {
+                    did.push(Did::Ask(node, msg(id), Ask::Plain(command)));
                 }
-                Effect::Release { owner, nodes } => {
+                Action::Keep { id, node, command, .. } => {
+                    did.push(Did::Ask(node, msg(id), Ask::Keep(command)))
+                }
+                Action::Look { id, node, .. } => did.push(Did::Ask(node, msg(id), Ask::Look)),
+                Action::Effect(Effect::Abandon(id)) => did.push(Did::Abandon(msg(id))),
+                Action::Effect(Effect::Release { owner, nodes }) => {
                     let key = self.key();
                     self.releases
                         .push((key, Release::start(self.settings, owner, &nodes, self.now(now).mono)));
                 }
+                other => panic!("{other:?}"),
             }
         }
         self.releases.retain_mut(|(key, release)| {
-            while let Some(effect @ Effect::Send { id, .. }) = release.effect() {
-                did.push(Did::Effect(Msg { client, key: *key, id, mode }, effect));
+            while let Some(Effect::Send { id, node, command, .. }) = release.effect() {
+                did.push(Did::Ask(node, Msg { client, key: *key, id, mode }, Ask::Plain(command)));
             }
             release.deadline().is_some()
         });
@@ -327,6 +345,7 @@ impl Client {
         match &mut self.doing {
             Doing::Trying(trying) => {
                 let late = trying.until.is_some_and(|until| until.plus_us(50_000) < mono);
+                self.hints.clone_from(trying.attempt.hints());
                 let (overdue, since, key) = (late && !resumed, trying.since, trying.key);
                 match trying.attempt.outcome() {
                     Some(Outcome::Won(grant)) => {

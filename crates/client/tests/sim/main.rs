@@ -1,13 +1,15 @@
 //! Simulation of the quorum protocol. Each seed gives one world with its own faults: lost, late, repeated and reordered
 //! messages, partitions, crashes with and without data, paused nodes, LOCK.BREAK and DEL, clocks that drift and jump,
 //! and programs that pause, die or cancel. The nodes run the module's own core. Some worlds mix shared and exclusive
-//! locks.
+//! locks, and some nodes lack `KEEP`.
 //!
 //! Checked in every world:
 //! - the tokens of confirmed grants that exclude each other are unique and rise in real time;
 //! - at any time the lock has one writer or several readers, and no renewal keeps it after a LOCK.BREAK;
 //! - a waiter gets the lock while a majority is up, and every wait ends by its deadline;
 //! - one ttl after the end of a world no lease and no waiter is left.
+//!
+//! [`waiting`] checks shares, delays and costs in worlds that are made for that.
 //!
 //! `LOCKFENCE_TEST_ALL=1` runs forty times as many worlds, `LOCKFENCE_SIM_SEEDS=n` runs n worlds, and
 //! `LOCKFENCE_SIM_SEED=n` runs world n and prints its events on stderr.
@@ -28,13 +30,14 @@ mod network;
 mod node;
 mod rng;
 mod stats;
+mod waiting;
 mod world;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use lockfence_client::quorum::SendId;
+use lockfence_client::quorum::{Command, SendId};
 use lockfence_core::ids::Mode;
 
 use checks::Report;
@@ -61,6 +64,29 @@ pub(crate) struct Msg {
     pub(crate) key: u32,
     pub(crate) id: SendId,
     pub(crate) mode: Mode,
+}
+
+/// A request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Ask {
+    Plain(Command),
+    Keep(Command),
+    /// LOCK.INFO.
+    Look,
+}
+
+impl Ask {
+    pub(crate) fn command(self) -> Option<Command> {
+        if let Self::Plain(command) | Self::Keep(command) = self { Some(command) } else { None }
+    }
+
+    pub(crate) fn waits(self) -> bool {
+        matches!(self.command(), Some(Command::Acquire { wait_ms: Some(_), .. }))
+    }
+
+    pub(crate) fn raises(self) -> bool {
+        matches!(self.command(), Some(Command::Extend { min_token: Some(_), .. }))
+    }
 }
 
 /// All `worlds` take minutes, so without `LOCKFENCE_TEST_ALL` a fortieth of them runs.
@@ -156,57 +182,5 @@ fn deliberate_bugs_are_found() {
         let report = report.unwrap_or_else(|| panic!("{broken:?} was not found"));
         let Report { seed, at, what } = report;
         println!("{broken:?} found in {:.1} s, world {seed} at {at}: {what}", began.elapsed().as_secs_f64());
-    }
-}
-
-/// Asserts that each contender gets at least 0.8 of its fair share in each world without faults, although all of them
-/// ask again as soon as they have released.
-fn expect_fair_shares(contenders: usize) {
-    let mut longest = 0;
-    for seed in 0..worlds(200) {
-        let mut world = World::crowded(seed, contenders, 0);
-        world.run();
-        assert!(world.report.is_none(), "{:?}", world.report);
-        let won = world.won_by_each();
-        longest = world.clients.iter().map(|client| client.longest_wait_us).fold(longest, u64::max);
-        let fair = won.iter().sum::<u64>() as f64 / won.len() as f64;
-        let enough = |won: &u64| (*won + 1) as f64 >= 0.8 * fair; // the end may have cut off one turn
-        assert!(won.iter().all(enough), "world {seed}: {won:?}");
-    }
-    println!("{contenders} contenders, longest wait {} ms", longest / 1000);
-}
-
-#[test]
-fn contenders_get_equal_shares() {
-    for contenders in [2, 3, 8] {
-        expect_fair_shares(contenders);
-    }
-}
-
-/// When the queue node comes back, clients that were just served queue there, where the queue is short, while the
-/// others still wait in the long one of its substitute.
-#[test]
-fn a_returning_queue_node_does_not_favour_the_clients_served_last() {
-    let overtaken = (0..worlds(200)).map(|seed| {
-        let mut world = World::crowded_with_a_queue_node_that_comes_back(seed, 12);
-        world.run();
-        assert!(world.report.is_none(), "{:?}", world.report);
-        world.overtaken
-    });
-    let all: Vec<u64> = overtaken.collect();
-    let often = all.iter().filter(|times| **times > 12).count();
-    assert!(often <= all.len() / 20, "{all:?}");
-}
-
-#[test]
-fn neither_readers_nor_writers_starve() {
-    for readers in [7, 4, 1] {
-        for seed in 0..worlds(100) {
-            let mut world = World::crowded(seed, 8, readers);
-            world.run();
-            assert!(world.report.is_none(), "{:?}", world.report);
-            let waited: Vec<u64> = world.clients.iter().map(|client| client.longest_wait_us / 1000).collect();
-            assert!(waited.iter().all(|ms| *ms < 12_000), "world {seed}, {readers} readers: {waited:?} ms");
-        }
     }
 }

@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 
-use lockfence_client::quorum::{Command, Failure, FailureKind, NodeId, Reply};
+use lockfence_client::quorum::{Failure, FailureKind, NodeId, Reply};
 
 use crate::faults::{CALM_AT, Fault};
 use crate::rng::Rng;
 use crate::world::{Event, World};
-use crate::{Msg, NODE_TIMEOUT_US, TTL_US};
+use crate::{Ask, Msg, NODE_TIMEOUT_US, TTL_US};
 
 pub(crate) struct Network {
     loss: u64,
@@ -44,6 +44,11 @@ impl Network {
         (self.loss, self.double, self.slow, self.in_order) = (0, 0, 0, true);
     }
 
+    /// Messages take 1 to 2 ms.
+    pub(crate) fn fast(&mut self) {
+        self.base_us = 500;
+    }
+
     /// Whether it is so bad that no client need get the lock.
     pub(crate) fn is_bad(&self) -> bool {
         self.loss + self.slow > 100
@@ -70,33 +75,30 @@ impl World {
         1 + u32::from(self.now < CALM_AT && self.rng.chance(self.network.double))
     }
 
-    pub(crate) fn send(&mut self, node: NodeId, msg: Msg, command: Command) {
+    pub(crate) fn send(&mut self, node: NodeId, msg: Msg, ask: Ask) {
         self.stats.count("messages", 1);
         if self.is_cut(node, msg.client) || self.is_lost() {
-            self.say(|| format!("lost: {msg:?} to {node:?}: {command:?}"));
+            self.say(|| format!("lost: {msg:?} to {node:?}: {ask:?}"));
             return;
         }
-        if self.ambushes > 0
-            && self.now < CALM_AT
-            && matches!(command, Command::Extend { min_token: Some(_), .. })
-        {
+        if self.ambushes > 0 && self.now < CALM_AT && ask.raises() {
             self.ambushes -= 1;
             self.fault(Fault::NodeJump { node, by: TTL_US as i64 });
             let at = self.now + self.rng.range(50_000, NODE_TIMEOUT_US);
-            return self.at(at, Event::ToNode(node, msg, command));
+            return self.at(at, Event::ToNode(node, msg, ask));
         }
         for _ in 0..self.copies() {
             let mut at = self.now + self.delay();
-            if self.network.in_order && !matches!(command, Command::Acquire { wait_ms: Some(_), .. }) {
+            if self.network.in_order && !ask.waits() {
                 let before = self.network.arrivals.entry((node, msg.client)).or_default();
                 at = at.max(*before);
                 *before = at;
             }
-            self.at(at, Event::ToNode(node, msg, command));
+            self.at(at, Event::ToNode(node, msg, ask));
         }
     }
 
-    pub(crate) fn arrive_at_node(&mut self, node: NodeId, msg: Msg, command: Command) {
+    pub(crate) fn arrive_at_node(&mut self, node: NodeId, msg: Msg, ask: Ask) {
         if self.is_cut(node, msg.client) {
             return;
         }
@@ -105,13 +107,13 @@ impl World {
             return self.answer(node, msg, Reply::Failed(failure));
         }
         if self.network.stalled_until[node.0] > self.now {
-            return self.at(self.network.stalled_until[node.0], Event::ToNode(node, msg, command));
+            return self.at(self.network.stalled_until[node.0], Event::ToNode(node, msg, ask));
         }
         let mut answers = std::mem::take(&mut self.answers);
-        if let Some(reply) = self.nodes[node.0].handle(self.now, msg, command, &mut answers) {
+        if let Some(reply) = self.nodes[node.0].handle(self.now, msg, ask, &mut answers) {
             answers.push((msg, reply));
         }
-        self.say(|| format!("{node:?} {msg:?} {command:?}: {answers:?}"));
+        self.say(|| format!("{node:?} {msg:?} {ask:?}: {answers:?}"));
         self.answers = answers;
         self.after_node(node);
     }

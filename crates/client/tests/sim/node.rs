@@ -1,20 +1,19 @@
 //! A node: the module's own core (transactions, queue, token issuer, stored records), a clock, and crashes.
 
-use lockfence_client::quorum::{Command, Contention, Failure, FailureKind, OwnerId, Reply};
+use lockfence_client::quorum::{Command, Contention, Failure, FailureKind, KEEP_MS, OwnerId, Reply};
 use lockfence_core::clock::{Instant, Now, Ttl, Wall};
 use lockfence_core::codec::{Changes, read_highest, read_lock, write_highest, write_lock};
 use lockfence_core::error::Refusal;
 use lockfence_core::event::Event;
 use lockfence_core::ids::{Mode, Owner, Token};
 use lockfence_core::lock::{Holder, Lock};
-use lockfence_core::owner::OwnerName;
-use lockfence_core::queue::{Answer, Outcome, Queue, Waiter};
+use lockfence_core::queue::{Outcome, Place, Request, Waiter};
 use lockfence_core::request::{Acquire, Break, Wait};
 use lockfence_core::token::Issuer;
 use lockfence_core::transaction::{self, Transaction};
-use lockfence_core::wait_queues::WaitQueues;
+use lockfence_core::wait_queues::{Departure, WaitQueues};
 
-use crate::{Msg, TTL_US};
+use crate::{Ask, Msg, TTL_US};
 
 /// The wall clock when the world begins.
 pub(crate) const EPOCH_US: u64 = 1_764_428_400_000_000;
@@ -38,6 +37,8 @@ pub(crate) struct Make {
     pub(crate) ppm: i64,
     pub(crate) wall_offset: i64,
     pub(crate) quarantine_ms: u64,
+    /// Without it, the node is as one with an older module, for which clients leave `KEEP` out.
+    pub(crate) has_keep: bool,
     pub(crate) bug: Option<NodeBug>,
 }
 
@@ -142,7 +143,7 @@ impl Node {
         }
         let waiters = self.memory.queues.take_key(0, KEY);
         self.memory = Memory::default();
-        waiters.into_iter().map(|waiter| waiter.handle.0).collect()
+        waiters.iter().flat_map(blocked).collect()
     }
 
     pub(crate) fn restart(&mut self, true_now: u64) {
@@ -167,11 +168,11 @@ impl Node {
 
     pub(crate) fn close(&mut self, msg: Msg, true_now: u64) {
         self.closed.push(msg);
-        let waiters = self.memory.queues.queue(0, KEY).into_iter().flat_map(Queue::iter);
-        let closed: Vec<_> = waiters.map(|waiter| waiter.handle).filter(|handle| handle.0 == msg).collect();
+        let waiters = self.memory.queues.queue(0, KEY).into_iter().flat_map(|queue| queue.iter());
+        let handles = waiters.flat_map(|waiter| &waiter.requests).map(|request| request.handle);
+        let closed: Vec<_> = handles.filter(|handle| handle.0 == msg).collect();
         for handle in closed {
-            self.memory.queues.remove(handle);
-            self.memory.queues.schedule_check(0, KEY, Some(self.now(true_now).mono));
+            self.memory.queues.disconnect(handle, self.now(true_now).mono);
         }
     }
 
@@ -197,9 +198,9 @@ impl Node {
         queues.settle(0, KEY, &answered, |first: &Waiter<(Msg, u64)>| {
             next_check(lock, first, quarantine_ends, now)
         });
-        answers.extend(
-            answered.into_iter().map(|Answer { waiter, outcome, .. }| (waiter.handle.0, reply(outcome))),
-        );
+        for answer in answered {
+            answers.extend(blocked(&answer.waiter).map(|msg| (msg, reply(answer.outcome.clone()))));
+        }
         if !changes.is_empty() {
             self.write(now);
         }
@@ -225,7 +226,7 @@ impl Node {
         self.memory.lock = Lock::default();
         self.disk.lock = None;
         for waiter in self.memory.queues.take_key(0, KEY) {
-            answers.push((waiter.handle.0, reply(Outcome::LockLost)));
+            answers.extend(blocked(&waiter).map(|msg| (msg, reply(Outcome::LockLost))));
         }
     }
 
@@ -234,15 +235,18 @@ impl Node {
         &mut self,
         true_now: u64,
         msg: Msg,
-        command: Command,
+        ask: Ask,
         answers: &mut Vec<(Msg, Reply)>,
     ) -> Option<Reply> {
         let now = self.now(true_now);
+        let Some(command) = ask.command() else { return Some(self.info(now)) };
         match command {
             Command::Acquire { owner, min_token, wait_ms } => {
                 let name = owner.to_string();
                 let mut request = Acquire::new(Owner::new(name.as_bytes())?, ttl());
                 request.mode = msg.mode;
+                request.keep_ms =
+                    (matches!(ask, Ask::Keep(_)) && self.make.has_keep).then_some(KEEP_MS as u32);
                 request.min_token = min_token.and_then(Token::new);
                 request.wait = wait_ms.map(|ms| if ms == 0 { Wait::Forever } else { Wait::Ms(ms) });
                 self.acquire(now, msg, &request, answers)
@@ -273,32 +277,37 @@ impl Node {
         match self.transact(now, answers, |transaction| transaction.acquire(request)) {
             Ok(Some(grant)) => Some(Reply::Granted { token: grant.token.get() }),
             Err(refusal) => Some(Reply::Failed(failure(&refusal))),
-            Ok(None) => {
-                let until = match request.wait {
-                    Some(Wait::Forever) => None,
-                    Some(Wait::Ms(ms)) => Some(now.mono.plus_ms(ms)),
-                    None => return Some(Reply::Taken(self.contention(now))),
-                };
+            Ok(None) if request.wait.is_some() => {
                 if !self.closed.contains(&msg) {
-                    self.enqueue(now, msg, request, until);
+                    self.enqueue(now, msg, request);
                 }
                 None
+            }
+            Ok(None) => {
+                if request.queues() {
+                    self.enqueue(now, msg, request);
+                }
+                Some(Reply::Taken(self.contention(now)))
             }
         }
     }
 
-    fn enqueue(&mut self, now: Now, msg: Msg, request: &Acquire<'_>, until: Option<Instant>) {
+    fn enqueue(&mut self, now: Now, msg: Msg, request: &Acquire<'_>) {
         self.memory.last_arrival += 1;
-        let waiter = Waiter {
-            owner: request.owner.bytes().into(),
+        let blocked = request.wait.map(|wait| Request {
             ttl: request.ttl,
-            mode: request.mode,
             min_token: request.min_token,
             with_info: true,
-            since: now.mono,
-            until,
+            until: if let Wait::Ms(ms) = wait { Some(now.mono.plus_ms(ms)) } else { None },
             client_id: 0,
             handle: (msg, self.memory.last_arrival),
+        });
+        let waiter = Waiter {
+            owner: request.owner.bytes().into(),
+            mode: request.mode,
+            since: now.mono,
+            place: request.keep_ms.map(|ms| Place { ends: now.mono.plus_ms(ms.into()), client_id: 0 }),
+            requests: blocked.into_iter().collect(),
         };
         let Memory { lock, queues, quarantine_ends, .. } = &mut self.memory;
         queues.enqueue(0, KEY, waiter, |first: &Waiter<(Msg, u64)>| {
@@ -335,6 +344,14 @@ impl Node {
         Token::new(token).is_some_and(|token| self.memory.lock.check(token, now.mono).is_ok())
     }
 
+    /// LOCK.INFO.
+    fn info(&self, now: Now) -> Reply {
+        if self.memory.lock.live(now.mono).count() > 1 {
+            return Reply::Done(false);
+        }
+        Reply::Taken(contention(transaction::contention::<()>(Some(&self.memory.lock), None, now.mono)))
+    }
+
     fn contention(&self, now: Now) -> Contention {
         let queue = self.memory.queues.queue(0, KEY);
         contention(transaction::contention(Some(&self.memory.lock), queue, now.mono))
@@ -346,10 +363,14 @@ impl Node {
         if !self.memory.queues.due_checks(now.mono, 1).is_empty() {
             self.transact(now, answers, |transaction| transaction.serve_queue());
         }
-        while let Some(handle) = self.memory.queues.next_timed_out(now.mono) {
-            self.memory.queues.remove(handle);
-            self.memory.queues.schedule_check(0, KEY, Some(now.mono));
-            answers.push((handle.0, Reply::Taken(self.contention(now))));
+        while let Some((_, departure)) = self.memory.queues.take_timed_out(now.mono) {
+            let requests = match departure {
+                Departure::Waiter(waiter) => waiter.requests,
+                Departure::Request(request) => vec![request],
+            };
+            answers.extend(
+                requests.iter().map(|request| (request.handle.0, Reply::Taken(self.contention(now)))),
+            );
         }
     }
 
@@ -359,14 +380,17 @@ impl Node {
     }
 }
 
+fn blocked(waiter: &Waiter<(Msg, u64)>) -> impl Iterator<Item = Msg> {
+    waiter.requests.iter().map(|request| request.handle.0)
+}
+
 fn ttl() -> Ttl {
     Ttl::from_ms(TTL_US / 1000).expect("a lease in range")
 }
 
 /// When the queue with the first waiter `first` must be checked again.
 fn next_check(lock: &Lock, first: &Waiter<(Msg, u64)>, quarantine_ends: Instant, now: Now) -> Instant {
-    let holds = lock.live_holder(OwnerName::new(&first.owner), now.mono).is_some();
-    let at = if holds { now.mono } else { lock.fits_from(first.mode, now.mono) }.max(quarantine_ends);
+    let at = transaction::next_check(Some(lock), first, now.mono).max(quarantine_ends);
     if at > now.mono { at } else { now.mono.plus_ms(1_000) }
 }
 

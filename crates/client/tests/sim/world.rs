@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use lockfence_client::quorum::{Command, Effect, NodeId, Reply, Settings, order};
+use lockfence_client::quorum::{NodeId, Reply, Settings, order};
 use lockfence_core::ids::Mode;
 
 use crate::checks::{Granted, Report};
@@ -13,7 +13,7 @@ use crate::network::Network;
 use crate::node::{Make, Node, NodeBug};
 use crate::rng::Rng;
 use crate::stats::Stats;
-use crate::{Msg, TTL_US};
+use crate::{Ask, Msg, TTL_US};
 
 /// No new attempts after this time, if there were enough grants.
 const NO_MORE_AT: u64 = 45_000_000;
@@ -33,7 +33,7 @@ pub(crate) struct Broken {
 
 #[derive(Debug)]
 pub(crate) enum Event {
-    ToNode(NodeId, Msg, Command),
+    ToNode(NodeId, Msg, Ask),
     ToClient(Msg, Reply),
     Close(NodeId, Msg),
     NodeTimer(NodeId),
@@ -77,6 +77,7 @@ pub(crate) struct Plan {
     pub(crate) tell: bool,
     pub(crate) nodes: usize,
     pub(crate) clients: usize,
+    pub(crate) all_have_keep: bool,
 }
 
 pub(crate) struct World {
@@ -120,7 +121,7 @@ impl World {
         let mut rng = Rng::new(seed);
         let nodes = [1, 3, 3, 3, 3, 3, 5, 4][rng.range(0, 8) as usize];
         let clients = rng.range(3, 6) as usize;
-        let mut world = Self::of_size(rng, Plan { seed, broken, tell, nodes, clients });
+        let mut world = Self::of_size(rng, Plan { seed, broken, tell, nodes, clients, all_have_keep: false });
         world.shared = [0, 0, 3_000, 6_000, 9_000][world.rng.range(0, 5) as usize];
         for client in 0..world.clients.len() {
             let at = world.rng.range(0, 600_000);
@@ -134,7 +135,8 @@ impl World {
     /// Three nodes without faults, and contenders that ask again at once. The first `readers` of them want a shared
     /// lock.
     pub(crate) fn crowded(seed: u64, clients: usize, readers: usize) -> Self {
-        let plan = Plan { seed, broken: Broken::default(), tell: false, nodes: 3, clients };
+        let plan =
+            Plan { seed, broken: Broken::default(), tell: false, nodes: 3, clients, all_have_keep: false };
         let mut world = Self::of_size(Rng::new(seed), plan);
         world.network.calm();
         world.crowded = true;
@@ -162,9 +164,10 @@ impl World {
         // The longest lease, slow clocks included.
         let without = durable && rng.chance(5_000);
         let quarantine_ms = if without { 0 } else { (TTL_US + TTL_US / 50) / 1000 };
-        let make = |_| {
+        let make = |node: usize| {
             let (ppm, wall_offset) = (rng.around(3_000), rng.around(skew));
-            Node::new(Make { ppm, wall_offset, quarantine_ms, bug: broken.node })
+            let has_keep = plan.all_have_keep || !(seed + node as u64).is_multiple_of(5);
+            Node::new(Make { ppm, wall_offset, quarantine_ms, has_keep, bug: broken.node })
         };
         let nodes = (0..node_count).map(make).collect();
         let mut settings = Settings::new(node_count, TTL_US / 1000);
@@ -228,6 +231,17 @@ impl World {
         }
     }
 
+    /// Runs until `is_done`, at the longest until `end`, and asserts that no rule is broken. Returns whether it is done.
+    pub(crate) fn run_until(&mut self, end: u64, is_done: impl Fn(&Self) -> bool) -> bool {
+        while !is_done(self) && self.events.peek().is_some_and(|Reverse(next)| next.at <= end) {
+            let (at, event) = self.next_event().unwrap();
+            self.now = at;
+            self.happen(event);
+            assert!(self.report.is_none(), "{:?}", self.report);
+        }
+        is_done(self)
+    }
+
     pub(crate) fn next_event(&mut self) -> Option<(u64, Event)> {
         self.events.pop().map(|Reverse(Timed { at, event, .. })| (at, event))
     }
@@ -264,7 +278,7 @@ impl World {
 
     pub(crate) fn happen(&mut self, event: Event) {
         match event {
-            Event::ToNode(node, msg, command) => self.arrive_at_node(node, msg, command),
+            Event::ToNode(node, msg, ask) => self.arrive_at_node(node, msg, ask),
             Event::ToClient(msg, reply) => self.arrive_at_client(msg, reply),
             Event::Close(node, msg) => self.close(node, msg),
             Event::NodeTimer(node) => {
@@ -397,7 +411,8 @@ impl World {
     fn after_client(&mut self, client: usize, mut did: Vec<Did>) {
         for done in did.drain(..) {
             match done {
-                Did::Effect(msg, effect) => self.effect(msg, effect),
+                Did::Ask(node, msg, ask) => self.request(node, msg, ask),
+                Did::Abandon(msg) => self.abandon(msg),
                 Did::Won { began, token } => self.won(client, began, token),
                 Did::Prolonged { proof_sent } => self.renewed(client, proof_sent),
                 Did::Ended(outcome) => self.ended(client, &outcome),
@@ -414,30 +429,19 @@ impl World {
         self.set_timer(client);
     }
 
-    fn effect(&mut self, msg: Msg, effect: Effect) {
-        let answer = self.plan.broken.client.and_then(|bug| bug.answers(&effect));
-        if let Some(reply) = answer {
+    fn request(&mut self, node: NodeId, msg: Msg, ask: Ask) {
+        if let Some(reply) = self.plan.broken.client.and_then(|bug| bug.answers(ask)) {
             return self.at(self.now, Event::ToClient(msg, reply));
         }
-        match effect {
-            Effect::Send { node, command, .. } => {
-                self.stats.count(
-                    "confirmed_by_extend",
-                    u64::from(matches!(command, Command::Extend { min_token: Some(_), .. })),
-                );
-                self.stats.count(
-                    "through_the_queue",
-                    u64::from(matches!(command, Command::Acquire { wait_ms: Some(_), .. })),
-                );
-                self.send(node, msg, command);
-            }
-            Effect::Abandon(_) => {
-                for node in 0..self.nodes.len() {
-                    let at = self.now + self.delay();
-                    self.at(at, Event::Close(NodeId(node), msg));
-                }
-            }
-            Effect::Release { .. } => unreachable!("the client runs its releases"),
+        self.stats.count("confirmed_by_extend", u64::from(ask.raises()));
+        self.stats.count("through_the_queue", u64::from(ask.waits()));
+        self.send(node, msg, ask);
+    }
+
+    fn abandon(&mut self, msg: Msg) {
+        for node in 0..self.nodes.len() {
+            let at = self.now + self.delay();
+            self.at(at, Event::Close(NodeId(node), msg));
         }
     }
 

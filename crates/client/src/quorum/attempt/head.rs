@@ -1,0 +1,145 @@
+//! The head of the queue has the queue node's lease. If it loses a round, it keeps its leases and repeats the round.
+//!
+//! Meanwhile it waits at the next node that refused. That ends the pause as soon as the last holder's release arrives there,
+//! and keeps a holder that cannot reach the queue node from taking the lock again and again. The next node comes after all
+//! leases in the lock's order, so heads never wait for each other in a circle.
+
+use lockfence_core::clock::Instant;
+
+use super::hints::Hints;
+use super::plan::{Backoff, Plan};
+use crate::quorum::message::{Command, Outbox, OwnerId, Reply, SendId};
+use crate::quorum::nodes::NodeId;
+use crate::quorum::outcome::WaitLimit;
+use crate::quorum::round::{Ballot, Round};
+use crate::quorum::settings::Context;
+
+/// How often it repeats the round if it has no next node.
+const REPEATS: u32 = 8;
+
+/// The least for a client that does not wait.
+const TRY_REPEATS: u32 = 3;
+
+/// The shortest first pause.
+const PAUSE_MIN_US: u64 = 100;
+
+/// The same while it waits at a node. A repeat that beats that node's grant costs a connection.
+const PAUSE_MIN_WAITING_US: u64 = 2_000;
+
+pub(super) enum AfterLoss {
+    RepeatsAt(Instant),
+    GivesUp { queues_at: Option<NodeId> },
+}
+
+/// The wait at the next node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Wait {
+    None,
+    Open(NodeId, SendId),
+    /// Since the last pause. That node is not asked again without one.
+    Ended(NodeId),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Head {
+    /// The queue node.
+    pub(super) node: NodeId,
+    pub(super) owner: OwnerId,
+    since: Instant,
+    /// How long the first lost round took.
+    round_us: Option<u64>,
+    backoff: Backoff,
+    wait: Wait,
+}
+
+impl Head {
+    pub(super) fn new(node: NodeId, owner: OwnerId, since: Instant) -> Self {
+        Self { node, owner, since, round_us: None, backoff: Backoff::default(), wait: Wait::None }
+    }
+
+    pub(super) const fn has_lost_before(&self) -> bool {
+        self.backoff.pauses() > 0
+    }
+
+    /// How often the next round doubles the time for slow nodes. After a grant they are probably not needed.
+    pub(super) const fn lost_before(&self) -> u32 {
+        if matches!(self.wait, Wait::Ended(_)) { 0 } else { self.backoff.pauses() }
+    }
+
+    /// Decides what follows a lost round that a majority has answered.
+    pub(super) fn after_loss(
+        &mut self,
+        plan: &Plan,
+        hints: &Hints,
+        round: &Round,
+        cx: &mut Context<'_>,
+        out: &mut Outbox,
+    ) -> AfterLoss {
+        if !round.may_have_lease().contains(&self.node) {
+            return AfterLoss::GivesUp { queues_at: None };
+        }
+        let now = cx.mono();
+        let refuses = |node: &NodeId| match &round.ballots()[*node] {
+            Ballot::Taken(refusal) => !hints.is_stray(*node, refusal),
+            _ => false,
+        };
+        let after_leases = plan.order.rsplit(|node| *node == self.node || round.has_granted(*node)).next();
+        let next = after_leases.and_then(|nodes| nodes.iter().copied().find(refuses));
+        let next = next.filter(|_| plan.limit != WaitLimit::None);
+        if !self.goes_on(plan, next, now) {
+            return AfterLoss::GivesUp { queues_at: plan.order.iter().copied().find(refuses) };
+        }
+        self.wait_at(next, plan, now, out);
+        let round_us = *self.round_us.get_or_insert(now.since_us(round.started()));
+        let min_us = if matches!(self.wait, Wait::Open(..)) { PAUSE_MIN_WAITING_US } else { PAUSE_MIN_US };
+        AfterLoss::RepeatsAt(self.backoff.pause_from(round_us.max(min_us), &plan.settings, cx))
+    }
+
+    fn goes_on(&self, plan: &Plan, next: Option<NodeId>, now: Instant) -> bool {
+        let (repeats, head_for_us) = (self.backoff.pauses(), now.since_us(self.since));
+        match (plan.limit, next) {
+            // Long enough that of several clients that try at the same moment one wins.
+            (WaitLimit::None, _) => repeats < TRY_REPEATS || head_for_us < plan.settings.node_timeout_us / 4,
+            // Not longer: a holder that lacks the queue node's lease survives fewer failures.
+            (_, Some(_)) => head_for_us < plan.settings.ttl_us(),
+            (_, None) => repeats < REPEATS,
+        }
+    }
+
+    fn wait_at(&mut self, next: Option<NodeId>, plan: &Plan, now: Instant, out: &mut Outbox) {
+        if matches!(self.wait, Wait::Open(node, _) | Wait::Ended(node) if Some(node) == next) {
+            return;
+        }
+        self.stop_waiting(out);
+        if let Some(node) = next {
+            let command =
+                Command::Acquire { owner: self.owner, min_token: None, wait_ms: Some(plan.wait_ms(now)) };
+            self.wait = Wait::Open(node, out.send(node, command, None));
+        }
+    }
+
+    pub(super) fn waits_with(&self, id: SendId) -> bool {
+        matches!(self.wait, Wait::Open(_, open) if open == id)
+    }
+
+    /// Takes the reply to the wait. Returns whether a new round should begin at once.
+    pub(super) const fn wait_ended(&mut self, reply: &Reply) -> bool {
+        if let Wait::Open(node, _) = self.wait {
+            self.wait = Wait::Ended(node);
+        }
+        matches!(reply, Reply::Granted { .. })
+    }
+
+    pub(super) const fn after_pause(mut self) -> Self {
+        if let Wait::Ended(_) = self.wait {
+            self.wait = Wait::None;
+        }
+        self
+    }
+
+    pub(super) fn stop_waiting(&mut self, out: &mut Outbox) {
+        if let Wait::Open(_, id) = core::mem::replace(&mut self.wait, Wait::None) {
+            out.abandon(id);
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! What one attempt tells the next.
+
+use lockfence_core::clock::Instant;
+
+use crate::owner::Owner;
+use crate::quorum::message::Contention;
+use crate::quorum::nodes::NodeId;
+
+/// For this long after a round, waiters queue at the same node without another.
+const QUEUE_KNOWN_MS: u64 = 1_000;
+
+/// What a client has learned about one lock on a quorum. Safety does not depend on it, so it may be dropped at any time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Hints {
+    /// The queue node, and until when to rely on that.
+    queue: Option<(NodeId, Instant)>,
+    /// At most one for each node.
+    strays: Vec<(NodeId, Owner)>,
+}
+
+impl Hints {
+    pub(super) fn queue_node(&self, now: Instant) -> Option<NodeId> {
+        self.queue.filter(|(_, until)| now < *until).map(|(node, _)| node)
+    }
+
+    pub(super) const fn queued_at(&mut self, node: NodeId, now: Instant) {
+        self.queue = Some((node, now.plus_ms(QUEUE_KNOWN_MS)));
+    }
+
+    pub(super) const fn forget_queue(&mut self) {
+        self.queue = None;
+    }
+
+    /// Whether the node has refused the lock because of a lease that is known to be stray.
+    pub(super) fn is_stray(&self, node: NodeId, refusal: &Contention) -> bool {
+        self.strays.iter().any(|(at, owner)| *at == node && refusal.owner.as_ref() == Some(owner))
+    }
+
+    pub(super) fn found_stray(&mut self, node: NodeId, owner: Owner) {
+        self.strays.retain(|(at, _)| *at != node);
+        self.strays.push((node, owner));
+    }
+}

@@ -1,0 +1,74 @@
+//! Joining the queue: which node has it, and whether a newcomer may keep a lock that a majority has granted.
+
+use lockfence_core::clock::Instant;
+
+use super::hints::Hints;
+use super::plan::Plan;
+use crate::quorum::nodes::NodeId;
+use crate::quorum::outcome::WaitLimit;
+use crate::quorum::round::{Ballot, Round, Verdict};
+
+/// Tries that are at most this far apart count as simultaneous.
+const SIMULTANEOUS_MS: u64 = 50;
+
+/// The node at which a waiter can queue without a round.
+pub(super) fn known_queue_node(plan: &Plan, hints: &Hints, now: Instant) -> Option<NodeId> {
+    let (timeout_us, left_us) = (plan.settings.node_timeout_us, plan.limit.left_us(now));
+    if let [only] = plan.order[..] {
+        // A wait that times out must have had time for a probe, which tells a held lock from a silent node.
+        return (left_us > timeout_us / 2).then_some(only);
+    }
+    // If the node is silent, there must be time for a probe and for a round at the others.
+    let needed_us = plan.settings.probe_every_us().saturating_add(timeout_us.saturating_mul(2));
+    hints.queue_node(now).filter(|node| left_us > needed_us && plan.order.contains(node))
+}
+
+/// The node with the queue: the one with the most waiters, or the first in the lock's order.
+pub(super) fn queue_node(plan: &Plan, hints: &Hints, round: &Round) -> Option<NodeId> {
+    let may_have_queue = |node: &NodeId| match &round.ballots()[*node] {
+        Ballot::Failed(_) => false,
+        Ballot::Asked { .. } => !round.is_settled(),
+        Ballot::Taken(contention) => !hints.is_stray(*node, contention),
+        Ballot::Granted(_) | Ballot::Below { .. } => true,
+    };
+    let waiters = |node: &NodeId| match &round.ballots()[*node] {
+        Ballot::Taken(contention) => contention.waiters,
+        _ => 0,
+    };
+    let mut nodes = plan.order.iter().copied().filter(may_have_queue);
+    if nodes.clone().count() <= plan.settings.majority() {
+        // The head will need them all, and can wait only at later ones.
+        return nodes.next();
+    }
+    // `max_by_key` returns the last of several equal ones, hence `rev`.
+    nodes.rev().max_by_key(waiters)
+}
+
+/// The state of a newcomer's round. It needs the consent of the queue node, which the head has. Otherwise a client that
+/// releases and asks again at once would always win.
+pub(super) fn verdict(plan: &Plan, hints: &Hints, round: &Round, now: Instant) -> Verdict {
+    if awaits_first_node_until(plan, round).is_some_and(|until| now < until) {
+        return Verdict::Pending;
+    }
+    match queue_node(plan, hints, round).map(|node| &round.ballots()[node]) {
+        Some(Ballot::Taken(_)) if round.is_settled() => Verdict::Lost,
+        Some(Ballot::Taken(_) | Ballot::Asked { .. }) if now < round.valid_until() => Verdict::Pending,
+        _ => round.verdict(now),
+    }
+}
+
+/// When [`verdict`] may change without a reply.
+pub(super) fn deadline(plan: &Plan, round: &Round) -> Instant {
+    awaits_first_node_until(plan, round).map_or(round.deadline(), |until| until.min(round.deadline()))
+}
+
+/// A client that does not wait, and has lost to a simultaneous try, gives the first node more time. If that node has granted,
+/// the rival gives way, and neither would have the lock.
+fn awaits_first_node_until(plan: &Plan, round: &Round) -> Option<Instant> {
+    let settles_at = round.settles_at()?;
+    let awaits = plan.limit == WaitLimit::None
+        && matches!(round.ballots()[*plan.order.first()?], Ballot::Asked { .. })
+        && round.verdict(round.started()) == Verdict::Lost
+        && round.contention()?.ttl_ms.abs_diff(plan.settings.ttl_ms) <= SIMULTANEOUS_MS;
+    awaits.then(|| settles_at.plus_ms(SIMULTANEOUS_MS))
+}

@@ -1,0 +1,67 @@
+//! What all phases of an attempt share: its terms, and the way it pauses.
+
+use lockfence_core::clock::Instant;
+use lockfence_core::limits;
+
+use crate::quorum::message::WAIT_FOREVER_MS;
+use crate::quorum::nodes::NodeId;
+use crate::quorum::outcome::WaitLimit;
+use crate::quorum::settings::{Context, Settings};
+
+/// The first pause after a failure.
+const FIRST_PAUSE_US: u64 = 1_000;
+
+/// The longest pause, unless the node timeout is shorter.
+const LONGEST_PAUSE_US: u64 = 1_000_000;
+
+/// Pauses start over after a wait that lasted this long.
+const LASTING_US: u64 = 100_000;
+
+/// The terms of an attempt. They do not change.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Plan {
+    pub(super) settings: Settings,
+    /// All nodes, in the lock's order.
+    pub(super) order: Vec<NodeId>,
+    pub(super) limit: WaitLimit,
+    /// The highest token of any grant that this client has had.
+    pub(super) seen: u64,
+}
+
+impl Plan {
+    /// The argument of `WAIT`. A node refuses more than the longest ttl.
+    pub(super) fn wait_ms(&self, now: Instant) -> u64 {
+        self.limit.ends_at().map_or(WAIT_FOREVER_MS, |at| at.left_ms(now).clamp(1, limits::TTL_MS_MAX))
+    }
+}
+
+/// Pauses that are each twice as long as the one before.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Backoff {
+    pauses: u32,
+}
+
+impl Backoff {
+    pub(super) const fn pauses(self) -> u32 {
+        self.pauses
+    }
+
+    /// The end of the next pause after a failure.
+    pub(super) fn pause(&mut self, settings: &Settings, cx: &mut Context<'_>) -> Instant {
+        self.pause_from(FIRST_PAUSE_US, settings, cx)
+    }
+
+    /// The end of the next pause of a series that begins with `first_us`.
+    pub(super) fn pause_from(&mut self, first_us: u64, settings: &Settings, cx: &mut Context<'_>) -> Instant {
+        let doubled_us = first_us.saturating_mul(2_u64.saturating_pow(self.pauses));
+        self.pauses = self.pauses.saturating_add(1);
+        cx.mono().plus_us(cx.jittered(doubled_us.min(settings.node_timeout_us).min(LONGEST_PAUSE_US)))
+    }
+
+    /// A wait that lasted shows that the node works.
+    pub(super) fn start_over_if_lasted(&mut self, since: Instant, now: Instant) {
+        if now.since_us(since) >= LASTING_US {
+            self.pauses = 0;
+        }
+    }
+}

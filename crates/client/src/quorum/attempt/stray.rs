@@ -1,0 +1,86 @@
+//! Notices a stray lease: one at the queue node whose owner does not hold the lock. A head that crashes leaves one, and so
+//! does a release that misses that node. It would block the queue until it expires, although a majority is free.
+
+use lockfence_core::clock::Instant;
+
+use crate::owner::Owner;
+use crate::quorum::message::{Contention, Outbox, Reply, SendId};
+use crate::quorum::nodes::{NodeId, PerNode};
+use crate::quorum::settings::Settings;
+
+/// How long a majority must deny an owner. During each hand-over it does so for a moment.
+const DENIED_FOR_US: u64 = 500_000;
+
+/// What the latest `LOCK.INFO` shows of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum View {
+    Nothing,
+    Asked(SendId),
+    /// Its only holder, or none.
+    Holder(Option<Owner>),
+    SeveralHolders,
+    /// It refuses for good. Each further request would fill its ACL LOG.
+    NotToBeAsked,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct StrayWatch {
+    queue_node: NodeId,
+    views: PerNode<View>,
+    /// The owner that the latest probe named.
+    named: Option<Owner>,
+    /// The owner that was denied with each probe since that time.
+    suspect: Option<(Owner, Instant)>,
+}
+
+impl StrayWatch {
+    pub(super) fn new(nodes: usize, queue_node: NodeId) -> Self {
+        let view = if nodes == 1 { View::NotToBeAsked } else { View::Nothing };
+        Self { queue_node, views: PerNode::new(nodes, |_| view.clone()), named: None, suspect: None }
+    }
+
+    /// Asks all nodes, as a probe is sent.
+    pub(super) fn look(&mut self, settings: &Settings, by: Instant, out: &mut Outbox) {
+        if self.denied(settings).is_none() {
+            self.suspect = None;
+        }
+        self.named = None;
+        for (node, view) in self.views.iter_mut().filter(|(_, view)| **view != View::NotToBeAsked) {
+            *view = View::Asked(out.look(node, by));
+        }
+    }
+
+    pub(super) fn on_probe(&mut self, contention: &Contention) {
+        self.named.clone_from(&contention.owner);
+    }
+
+    pub(super) fn on_look(&mut self, id: SendId, reply: &Reply) {
+        if let Some((_, view)) = self.views.iter_mut().find(|(_, view)| **view == View::Asked(id)) {
+            *view = match reply {
+                Reply::Taken(contention) => View::Holder(contention.owner.clone()),
+                Reply::Done(_) => View::SeveralHolders,
+                Reply::Failed(failure) if failure.kind.is_final() => View::NotToBeAsked,
+                _ => View::Nothing,
+            };
+        }
+    }
+
+    /// The owner of the stray lease, once it is certain.
+    pub(super) fn stray(&mut self, settings: &Settings, now: Instant) -> Option<Owner> {
+        let denied = self.denied(settings)?.clone();
+        self.suspect.take_if(|(suspect, _)| *suspect != denied);
+        let (_, since) = self.suspect.get_or_insert_with(|| (denied.clone(), now));
+        (now.since_us(*since) >= DENIED_FOR_US).then_some(denied)
+    }
+
+    /// The named owner, if a majority is known to be without its lease.
+    fn denied(&self, settings: &Settings) -> Option<&Owner> {
+        let denies = |view: &&View| match view {
+            View::Holder(holder) => *holder != self.named,
+            // Of several holders, each node may name another.
+            View::SeveralHolders => matches!(self.views[self.queue_node], View::Holder(_)),
+            View::Nothing | View::Asked(_) | View::NotToBeAsked => false,
+        };
+        self.named.as_ref().filter(|_| self.views.count(denies) >= settings.majority())
+    }
+}

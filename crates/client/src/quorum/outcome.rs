@@ -1,0 +1,57 @@
+//! How long an attempt may last, and how it ends.
+
+use lockfence_core::clock::Instant;
+
+use super::message::{Contention, Failure};
+use super::nodes::PerNode;
+use super::round::Grant;
+use super::settings::Settings;
+
+/// How long to wait for a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum WaitLimit {
+    /// Not at all.
+    None,
+    /// Until then.
+    Until(Instant),
+    /// Without limit.
+    Forever,
+}
+
+impl WaitLimit {
+    /// How long the wait may still last, in µs.
+    pub(crate) fn left_us(self, now: Instant) -> u64 {
+        match self {
+            Self::None => 0,
+            Self::Until(at) => at.since_us(now),
+            Self::Forever => u64::MAX,
+        }
+    }
+
+    pub(super) const fn ends_at(self) -> Option<Instant> {
+        if let Self::Until(at) = self { Some(at) } else { None }
+    }
+}
+
+/// How an attempt ended.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Outcome {
+    /// The lock is held.
+    Won(Grant),
+    /// Another client has it, and waiting was not asked for.
+    Held(Option<Contention>),
+    /// Another client had it until the wait timed out.
+    TimedOut(Option<Contention>),
+    /// Too few nodes answered. Says why, for each that did not.
+    NoQuorum(PerNode<Option<Failure>>),
+    /// So many nodes will refuse it again that no majority is left.
+    Refused(PerNode<Option<Failure>>),
+    /// It was cancelled.
+    Cancelled,
+}
+
+/// Whether so many nodes refuse for good that no majority is left.
+pub(super) fn is_hopeless(failures: &PerNode<Option<Failure>>, settings: &Settings) -> bool {
+    let refusing = failures.count(|failure| failure.as_ref().is_some_and(|failure| failure.kind.is_final()));
+    settings.nodes.saturating_sub(refusing) < settings.majority()
+}
