@@ -1,0 +1,178 @@
+//! Waiting when hosts vanish, links fail, leases stay behind, or the module is older than `KEEP`.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures_util::future::join_all;
+use lockfence_client::quorum::KEEP_MS;
+use lockfence_client::{Error, Held, Lockfence, Options, Released};
+use lockfence_testkit::{Proxy, Server, ServerKind, cmd, released_module, server_tests, wait_until};
+use tokio::task::JoinHandle;
+
+use crate::{LONG, client, client_of, get, ms, run, three};
+
+/// A lease that outlasts every test.
+const FOREVER_MS: u64 = 3_600_000;
+
+/// The owners that wait at `server`, in order, and for how many ms each has waited.
+fn queue(server: &Server) -> Vec<(String, u64)> {
+    let info = cmd!(server.connect(), "LOCK.INFO", "lock", "FULL");
+    let waiters = if info.is_nil() { &[] } else { info.field("waiter-list").items() };
+    waiters
+        .iter()
+        .map(|waiter| (waiter.field("owner").text(), waiter.field("waited-ms").int() as u64))
+        .collect()
+}
+
+/// Starts a waiter, and returns when it is in the queue of one of `servers`.
+fn queued(locks: Lockfence, servers: &[Server]) -> JoinHandle<Held> {
+    let waiters = || servers.iter().map(|server| queue(server).len()).sum::<usize>();
+    let before = waiters();
+    let waiting = tokio::spawn(async move { get(&locks, Options::wait_forever()).await });
+    wait_until("one more waiter", LONG, waiters, |now| *now > before);
+    waiting
+}
+
+fn hold(servers: &[Server]) {
+    for server in servers {
+        cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "other", FOREVER_MS).token();
+    }
+}
+
+fn release(servers: &[Server]) {
+    for server in servers {
+        assert_eq!(cmd!(server.connect(), "LOCK.RELEASE", "lock", "other").int(), 1);
+    }
+}
+
+/// A number from the line of `command` in `INFO commandstats`.
+fn count(server: &Server, command: &str, field: &str) -> u64 {
+    let stats = server.info("commandstats");
+    let line = stats.get(&format!("cmdstat_{command}")).map_or("", String::as_str);
+    let value = line.split(',').find_map(|pair| pair.strip_prefix(field)?.strip_prefix('='));
+    value.map_or(0, |value| value.parse().unwrap())
+}
+
+server_tests! {
+    #[allow(deprecated, reason = "released programs set a slice")]
+    fn a_waiter_keeps_its_place_from_one_slice_of_its_wait_to_the_next(kind: ServerKind) {
+        let servers = [Server::start(kind)];
+        hold(&servers);
+        run(async {
+            let sliced = client_of([servers[0].url().as_str()]).wait_slice(ms(100)).build().unwrap();
+            let first = queued(sliced, &servers);
+            let second = queued(client(&servers), &servers);
+            wait_until("several slices", LONG, || queue(&servers[0]), |queue| queue[0].1 > 500);
+            release(&servers);
+            let first = first.await.unwrap();
+            assert!(!second.is_finished());
+            first.release().await;
+            assert_eq!(second.await.unwrap().release().await, Released::Ended);
+        });
+    }
+
+    fn a_wait_that_times_out_leaves_no_place(kind: ServerKind) {
+        let servers = [Server::start(kind)];
+        hold(&servers);
+        let locks = client(&servers);
+        run(async {
+            let result = locks.acquire("lock", Options::wait_up_to(ms(1_200))).await;
+            assert!(matches!(result, Err(Error::TimedOut { by: Some(_) })), "{result:?}");
+            assert!(locks.settled(LONG).await);
+            assert_eq!(queue(&servers[0]), []);
+        });
+    }
+
+    fn clients_that_each_miss_another_server_all_get_turns(kind: ServerKind) {
+        let servers = three(kind);
+        let silent = Proxy::to(&servers[0]);
+        silent.black_hole();
+        let turns = [0, 0, 0].map(AtomicU64::new);
+        let all = || turns.iter().map(|turns| turns.load(Ordering::Relaxed)).collect::<Vec<_>>();
+        let work = async |me: usize| {
+            let url = |node: usize| if node == me { silent.url() } else { servers[node].url() };
+            let locks = client_of([0, 1, 2].map(url).iter().map(String::as_str)).build().unwrap();
+            while all().iter().sum::<u64>() < 45 {
+                let held = get(&locks, Options::wait_forever()).await;
+                turns[me].fetch_add(1, Ordering::Relaxed);
+                tokio::time::sleep(ms(20)).await;
+                held.release().await;
+            }
+        };
+        run(join_all((0..3).map(work)));
+        assert!(all().iter().all(|turns| *turns >= 5), "{:?}", all());
+    }
+
+    /// Each server has such a lease of another lock, whose queue it keeps.
+    fn a_lease_on_the_queue_server_alone_does_not_block_a_waiter(kind: ServerKind) {
+        let servers = three(kind);
+        let names: Vec<String> = servers.iter().map(|server| format!("127.0.0.1:{}/0", server.port())).collect();
+        let locks = client(&servers);
+        let wait = async |node: usize| {
+            let is_queued_there = |lock: &String| lockfence_client::quorum::order(lock.as_bytes(), &names)[0].0 == node;
+            let lock = (0..1_000).map(|n| format!("lock:{n}")).find(is_queued_there).unwrap();
+            cmd!(servers[node].connect(), "LOCK.ACQUIRE", &lock, "crashed", FOREVER_MS).token();
+            let held = locks.acquire(lock, Options::wait_up_to(LONG)).await.unwrap();
+            assert_eq!(held.release().await, Released::Ended);
+        };
+        run(join_all((0..3).map(wait)));
+    }
+
+    fn a_waiter_that_may_not_run_lock_info_asks_only_once(kind: ServerKind) {
+        let servers = three(kind);
+        hold(&servers);
+        for server in &servers {
+            cmd!(server.connect(), "ACL", "SETUSER", "worker", "on", ">secret", "~*", "+@all", "-lock.info").ok();
+        }
+        let urls: Vec<String> = servers.iter().map(|server| server.url().replace("://", "://worker:secret@")).collect();
+        run(async {
+            let locks = client_of(urls.iter().map(String::as_str)).node_timeout(ms(100)).build().unwrap();
+            let waiting = queued(locks, &servers);
+            let longest = || servers.iter().flat_map(queue).map(|(_, waited_ms)| waited_ms).max();
+            wait_until("several probes", LONG, longest, |waited_ms| *waited_ms > Some(1_500));
+            release(&servers);
+            waiting.await.unwrap().release().await;
+        });
+        assert_eq!(servers.iter().map(|server| count(server, "lock.info", "rejected_calls")).sum::<u64>(), 3);
+    }
+
+    #[ignore = "long: make test-all"]
+    fn a_waiter_that_vanishes_loses_its_place_and_one_that_stays_keeps_it(kind: ServerKind) {
+        let servers = [Server::start(kind)];
+        let proxy = Proxy::to(&servers[0]);
+        hold(&servers);
+        run(async {
+            // It does not close its connections before its probe has timed out.
+            let patient = client_of([proxy.url().as_str()]).ttl(ms(FOREVER_MS)).node_timeout(2 * LONG);
+            let vanishing = queued(patient.build().unwrap(), &servers);
+            let staying = queued(client(&servers), &servers);
+            let stays = queue(&servers[0]).pop().unwrap().0;
+            proxy.black_hole();
+            let is_alone = |queue: &Vec<(String, u64)>| matches!(queue[..], [(_, waited_ms)] if waited_ms > KEEP_MS + 1_000);
+            assert_eq!(wait_until("one waiter", LONG, || queue(&servers[0]), is_alone)[0].0, stays);
+            release(&servers);
+            assert_eq!(staying.await.unwrap().release().await, Released::Ended);
+            vanishing.abort();
+        });
+    }
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn waiters_are_served_in_order_by_a_module_without_keep() {
+    for count_of_servers in [1, 3] {
+        let start = |_| Server::builder(ServerKind::System).module(released_module("47dda2c")).start();
+        let servers: Vec<Server> = (0..count_of_servers).map(start).collect();
+        hold(&servers);
+        run(async {
+            let waiters = [(); 3].map(|()| queued(client(&servers), &servers));
+            let shortest = || servers.iter().flat_map(queue).map(|(_, waited_ms)| waited_ms).min();
+            wait_until("several probes", LONG, shortest, |waited_ms| *waited_ms > Some(2_500));
+            release(&servers);
+            for waiter in waiters {
+                assert_eq!(waiter.await.unwrap().release().await, Released::Ended);
+            }
+        });
+        let refused: u64 = servers.iter().map(|server| count(server, "lock.acquire", "failed_calls")).sum();
+        assert_eq!(refused, 3, "each client has sent KEEP once");
+    }
+}
