@@ -6,7 +6,7 @@
 //!
 //! # Only nodes that never lost the lease count
 //! If a node loses the lease, another client may get the lock there. So this node gets a new ACQUIRE, but counts again only
-//! after a renewal that succeeds without it. If too few nodes count, the lock is lost.
+//! after a later renewal has succeeded without it. If too few nodes count, the lock is lost.
 
 use lockfence_core::clock::{Instant, sooner};
 
@@ -44,8 +44,8 @@ enum Phase {
 enum LeaseState {
     /// Held since the lock was won, or since a majority renewed it without this node.
     Counts,
-    /// Granted again after it was lost.
-    New,
+    /// Granted again after it was lost, by a reply that came at this time.
+    New(Instant),
     Missing,
 }
 
@@ -243,7 +243,8 @@ impl Hold {
                 at.open.clear(); // later answers are about the lost lease
             }
             (Question::Acquire, Reply::Granted { token }) => {
-                (at.lease, at.token, at.granted_at) = (LeaseState::New, Some(token), Some(self.renewed_at));
+                (at.lease, at.token, at.granted_at) =
+                    (LeaseState::New(now), Some(token), Some(self.renewed_at));
             }
             (Question::Acquire, Reply::Taken(_)) => {}
             // The user may not run FENCE.CHECK. Do not fill the server's ACL LOG.
@@ -261,6 +262,11 @@ impl Hold {
         let is_renewed = at > self.granted_at;
         self.granted_at = at;
         if is_renewed {
+            for (_, node) in self.nodes.iter_mut() {
+                if matches!(node.lease, LeaseState::New(since) if since < at) {
+                    node.lease = LeaseState::Counts;
+                }
+            }
             self.next_renewal = self.next_renewal.map(|_| self.after_renewal(cx));
         }
     }
@@ -276,13 +282,9 @@ impl Hold {
     /// EXTEND where the lease is, ACQUIRE where it is missing.
     fn renew(&mut self, cx: &mut Context<'_>) {
         let now = cx.mono();
-        let has_succeeded = self.granted_at >= self.renewed_at;
         self.renewed_at = now;
         for node in self.all_nodes() {
             let at = &mut self.nodes[node];
-            if has_succeeded && at.lease == LeaseState::New {
-                at.lease = LeaseState::Counts;
-            }
             at.open.retain(|(_, question)| matches!(question, Question::Extend(_)));
             let is_missing = at.lease == LeaseState::Missing;
             self.ask(node, if is_missing { Question::Acquire } else { Question::Extend(now) }, now);
@@ -294,9 +296,9 @@ impl Hold {
         self.checked_at = now;
     }
 
-    /// When to renew after a success. Sooner if a node lacks the lease: until it has one, the lock survives fewer failures.
+    /// When to renew after a success. Sooner if a node does not count: until it does, the lock survives fewer failures.
     fn after_renewal(&self, cx: &mut Context<'_>) -> Instant {
-        let could = |at: &&AtNode| at.lease == LeaseState::Missing && at.failure.is_none();
+        let could = |at: &&AtNode| at.lease != LeaseState::Counts && at.failure.is_none();
         let part = if self.nodes.count(could) > 0 { 12 } else { 3 };
         self.granted_at.plus_us(cx.jittered(self.settings.ttl_us() / part))
     }

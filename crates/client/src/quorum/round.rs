@@ -256,13 +256,16 @@ impl Round {
     pub(super) fn verdict(&self, now: Instant) -> Verdict {
         let majority = self.settings.majority();
         if now >= self.valid_until() {
-            return Verdict::Lost;
+            // After a stall, replies that are not read yet tell whether the nodes are to blame.
+            return if self.has_quorum() || self.is_settled() { Verdict::Lost } else { Verdict::Pending };
         }
         let (level, asked) = (self.level(), self.ballots.count(is_asked));
         match self.token {
             Some(token) if level >= majority => Verdict::Won(token),
             Some(_) if let Some(token) = self.token_out_of_reach() => Verdict::Won(token),
             Some(_) if level.saturating_add(asked) >= majority => Verdict::Pending,
+            // T is chosen again when these nodes have answered.
+            Some(_) if self.is_any_below() && self.is_raising() => Verdict::Pending,
             _ if self.is_settled() => Verdict::Lost,
             _ => Verdict::Pending,
         }
@@ -275,12 +278,19 @@ impl Round {
 
     /// Whether refusals have left T without a majority.
     fn is_token_refused(&self) -> bool {
-        let is_raising =
-            |ballot: &&Ballot| matches!(ballot, Ballot::Asked { question: Question::Raise { .. }, .. });
-        self.ballots.count(|ballot| matches!(ballot, Ballot::Below { .. })) > 0
-            && self.ballots.count(is_raising) == 0
+        self.is_any_below()
+            && !self.is_raising()
             && self.is_settled()
             && self.level() < self.settings.majority()
+    }
+
+    fn is_any_below(&self) -> bool {
+        self.ballots.count(|ballot| matches!(ballot, Ballot::Below { .. })) > 0
+    }
+
+    fn is_raising(&self) -> bool {
+        self.ballots.count(|ballot| matches!(ballot, Ballot::Asked { question: Question::Raise { .. }, .. }))
+            > 0
     }
 
     /// If no majority can be raised to one token: the token that a majority has not passed, and a majority has reached.
