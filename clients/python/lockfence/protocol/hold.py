@@ -25,6 +25,8 @@ MOST_REQUESTS_PER_SECOND = 2500
 TICKS_PER_INTERVAL = 8
 """Requests leave on a tick, so that those of many locks share one write. A failed one is repeated sooner."""
 TICKS_AFTER_FAILURE = 3
+EARLY_RETAKES = 3
+"""A server that lacks the lease is asked for it with each renewal. This many renewals come early for that."""
 
 BROKEN = "it was broken or deleted, or another client has it"
 HELD_TOO_LONG = "it was held for as long as max_hold allows"
@@ -66,6 +68,7 @@ class Hold:
         self._loss: str | None = None
         self._leases = {server: Lease(token, grant.sent, end) for server, token in grant.tokens.items()}
         self._open: list[Asked] = []
+        self._early_retakes = EARLY_RETAKES
         self._failures: Failures = {}
         self._wanted_until = grant.sent  # renewals do not cut short what `refresh` has asked for
         self._tick = min(CHECK_INTERVAL, terms.ttl * LATEST_RENEWAL) / TICKS_PER_INTERVAL
@@ -155,9 +158,10 @@ class Hold:
         if not self.renews:
             return False
         leases, ttl = self._leases.values(), self.terms.ttl
-        if not all(
-            lease.counts and lease.token for lease in leases
-        ):  # a check would not make it count, or cannot be made
+        # A check cannot make a lease count, and needs its token.
+        if not all(lease.counts and lease.token for lease in leases):
+            return True
+        if self._early_retakes > 0 and len(leases) < len(self.terms.servers):
             return True
         renewed = sorted([lease.confirmed for lease in leases])[-min(self.terms.majority, len(leases))]
         return now >= renewed + ttl * EARLIEST_RENEWAL or self.due > renewed + ttl * LATEST_RENEWAL
@@ -185,7 +189,7 @@ class Hold:
                 question, command = Question.EXTEND, terms.extend(self.owner, ttl_ms)
             elif lease and lease.token:
                 question, command = Question.CHECK, terms.check(lease.token)
-            elif not lease and self.renews:
+            elif not lease and ttl_ms and self.renews:
                 is_behind = self._failures.get(server, NO_ANSWER).cause is Cause.TOO_FAR_AHEAD
                 question = Question.RETAKE
                 command = terms.acquire(self.owner, terms.timeout, None if is_behind else self.token)
@@ -195,6 +199,8 @@ class Hold:
             self._open.append(Asked(question, request, now, terms.lease_end(now, ttl_ms if lease else None)))
             if lease:
                 requests.append(request)
+        if ttl_ms and len(self._leases) < len(terms.servers):
+            self._early_retakes -= 1
         return requests
 
     def _note_silence(self, now: float) -> None:
@@ -229,7 +235,8 @@ class Hold:
             self.may_have_lease = self.may_have_lease | {server}
         self._failures.pop(server, None)
         if request.lease_is_gone:
-            self._leases.pop(server, None)
+            if self._leases.pop(server, None):
+                self._early_retakes = EARLY_RETAKES
         elif asked.question is Question.CHECK:
             if lease and request.cause is Cause.FINAL:
                 lease.token = None  # no permission: do not fill the server's ACL LOG

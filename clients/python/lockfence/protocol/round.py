@@ -22,6 +22,7 @@ class Round:
         self.waiters: dict[int, int] = {}  # where another client has the lock
         self.failures: Failures = {}
         self.may_have_lease: set[int] = set()
+        self._raised: set[int] = set()
         self._strays: set[int] = set()  # those in `waiters` whose lease has no holder
 
     def collect(self, timeout: float, doublings: int, is_try: bool) -> Steps[None]:
@@ -103,6 +104,7 @@ class Round:
             server = request.server
             if request.reply == 1:
                 self.tokens[server] = token
+                self._raised.add(server)
             elif request.cause is Cause.TOO_FAR_AHEAD:
                 refused[server] = request.reply
             elif request.lease_is_gone:
@@ -117,4 +119,7 @@ class Round:
         return rank(self._terms.name, self._terms.server_names[server])
 
     def _grant(self, token: int) -> Grant:
-        return Grant(self._owner, token, self.started, dict(self.tokens), self.may_have_lease)
+        tokens: dict[int, int | None] = dict(self.tokens)
+        if self._terms.mode.shared:  # a server raises such a lease further if another reader has the token
+            tokens |= dict.fromkeys(self._raised & tokens.keys())
+        return Grant(self._owner, token, self.started, tokens, self.may_have_lease)
