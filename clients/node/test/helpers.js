@@ -1,7 +1,8 @@
 // What tests share. All that is opened with a test's context is closed after it.
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -66,7 +67,7 @@ export async function stat(server, field) {
 
 const addresses = (servers) => servers.map(({ port }) => ({ host, port }));
 
-function ofIoredis(name, { Redis, Cluster }) {
+export function ofIoredis(name, { Redis, Cluster }) {
   const open = async (t, redis) => {
     defer(t, () => redis.disconnect());
     await new Promise((ready) => redis.on('error', () => {}).once('ready', ready));
@@ -80,7 +81,7 @@ function ofIoredis(name, { Redis, Cluster }) {
   };
 }
 
-function ofNodeRedis(name, { createClient, createCluster, createSentinel }) {
+export function ofNodeRedis(name, { createClient, createCluster, createSentinel }) {
   const open = (t, redis) => {
     defer(t, () => void (redis.isOpen && redis.destroy()));
     return redis.on('error', () => {}).connect();
@@ -100,21 +101,72 @@ export const nodeRedis = ofNodeRedis('node-redis', redis6);
 export const DRIVERS = [ioredis, nodeRedis];
 export const ALL_DRIVERS = [...DRIVERS, ofIoredis('ioredis-5', ioredis5), ofNodeRedis('node-redis-5', redis5)];
 
-/** A proxy for a server. If `cutAfter` is set, the next request that matches runs, but its connection breaks. */
+/**
+ * A proxy for a server. If `cutAfter` is set, the next request that matches runs, but its connection breaks.
+ * `stall()` holds back what the open connections send, as TCP does after a partition, until its result is called.
+ * A connection that is reset meanwhile loses that, and counts in `resets`.
+ */
 export async function startProxy(t, server) {
-  const proxy = {};
+  const links = new Set();
+  const proxy = {
+    resets: 0,
+    stall() {
+      const stalled = [...links];
+      for (const link of stalled) link.held = [];
+      return () => {
+        for (const link of stalled) {
+          for (const deliver of link.held) deliver();
+          link.held = undefined;
+        }
+      };
+    },
+  };
   const listener = createServer((client) => {
     const upstream = connect(server.port, host);
+    const link = {};
+    const inOrder = (deliver) => (link.held ? link.held.push(deliver) : deliver());
     let isCut = false;
+    links.add(link);
     client.on('data', (bytes) => {
       if (proxy.cutAfter?.test(bytes)) [isCut, proxy.cutAfter] = [true, undefined];
-      upstream.write(bytes);
+      inOrder(() => upstream.write(bytes));
     });
     upstream.on('data', (bytes) => (isCut ? client.destroy() : client.write(bytes)));
-    client.on('error', () => {}).on('close', () => upstream.destroy());
+    client.on('error', ({ code }) => {
+      if (code === 'ECONNRESET') proxy.resets++;
+      upstream.destroy();
+    });
+    client.on('close', () => inOrder(() => upstream.end()));
     upstream.on('error', () => {}).on('close', () => client.destroy());
+    defer(t, () => upstream.destroy());
   });
   await once(listener.listen(0, host), 'listening');
   defer(t, () => listener.close());
   return Object.assign(proxy, { port: listener.address().port });
+}
+
+/** The options with which a driver gives up a command that it has sent. */
+export function timeoutOptions(ms) {
+  return { commandTimeout: ms, commandOptions: { timeout: ms, rejectInFlight: true } };
+}
+
+/** The warnings that are given until the test ends. */
+export function warningsOf(t) {
+  const messages = [];
+  const record = ({ message }) => messages.push(message);
+  process.on('warning', record);
+  defer(t, () => process.off('warning', record));
+  return messages;
+}
+
+/** A scratch project with these packages, and the library as it is built. */
+export function projectWith(t, packages) {
+  const project = scratch(t);
+  writeFileSync(join(project, 'package.json'), '{}');
+  const flags = ['--prefer-offline', '--no-audit', '--no-fund', '--legacy-peer-deps'];
+  execFileSync('npm', ['install', ...flags, ...packages], { cwd: project, stdio: 'pipe' });
+  for (const file of ['package.json', 'dist']) {
+    cpSync(join(import.meta.dirname, '..', file), join(project, 'node_modules/lockfence', file), { recursive: true });
+  }
+  return project;
 }

@@ -1,18 +1,94 @@
 // The kinds of lock, and handing one over.
 import assert from 'node:assert/strict';
-import { EventEmitter, once } from 'node:events';
+import { EventEmitter } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { describe, test } from 'node:test';
 import { Fenced, Lockfence, LockHeld, LockLost } from 'lockfence';
 import Redlock, { ExecutionError, Lock } from 'lockfence/redlock';
 import { RESP_TYPES } from 'redis';
 import { format, parse } from '../dist/api/detached.js';
-import { DRIVERS, ioredis, nodeRedis, serve, times, until, waitersAt } from './helpers.js';
+import { DRIVERS, ioredis, nodeRedis, serve, stat, times, until, waitersAt, warningsOf } from './helpers.js';
 
 describe('options', { concurrency: 4 }, () => {
   test('the drop-in takes its default for a setting that is undefined', async (t) => {
     const redlock = new Redlock([await ioredis.single(t, await serve(t))], { retryCount: undefined });
     assert.equal(await redlock.using(['a'], 60_000, { retryDelay: undefined }, () => 'done'), 'done');
+  });
+
+  test('an option that is undefined keeps its default', async (t) => {
+    const server = await serve(t);
+    const redis = await ioredis.single(t, server);
+    await server.run('LOCK.ACQUIRE held other 600000');
+    const locks = new Lockfence(redis, { wait: 0, name: 'web', holder: undefined });
+    await assert.rejects(locks.acquire('held', { wait: undefined }), LockHeld);
+    await locks.using('a', { holder: undefined }, async () => assert.equal((await locks.info('a')).holder, 'web'));
+    await assert.rejects(new Lockfence(redis, { minReplicas: 1 }).acquire('b', { minReplicas: undefined }), /replicas/);
+  });
+
+  test('maxHold gives a lock up, and counts from the grant of a group', async (t) => {
+    const server = await serve(t);
+    const locks = new Lockfence(await ioredis.single(t, server), { ttl: 600_000, maxHold: 300, holdAtLeast: 600_000 });
+    const hangs = (held) => until(() => held.signal.aborted);
+    await assert.rejects(locks.using('a', hangs), { name: 'LockLost', message: /maxHold/ });
+    await until(async () => !(await locks.info('a')));
+    await server.run('LOCK.ACQUIRE b other 800');
+    await assert.rejects(locks.usingAll(['a', 'b'], hangs), /maxHold/);
+    assert.equal((await server.run('LOCK.INFO a')).grants, 2);
+    await assert.rejects(locks.acquire('a', { maxHold: 0 }), /maxHold is in ms/);
+  });
+
+  test("holdAtLeast and a redlock that is handed over round up to the server's shortest lease", async (t) => {
+    const redis = await ioredis.single(t, await serve(t, { lines: ['lockfence.min-ttl-ms 60000'] }));
+    const locks = new Lockfence(redis, { ttl: 600_000 });
+    await locks.using('a', { holdAtLeast: 30_000 }, () => {});
+    const { ttl } = await locks.info('a');
+    assert(ttl > 30_000 && ttl <= 60_000, ttl);
+    const redlock = new Redlock([redis]);
+    const { value, expiration } = await redlock.acquire(['b'], 60_000);
+    await until(async () => (await locks.info('lockfence:{b}')).ttl < 60_000);
+    await new Lock(redlock, ['b'], value, [], expiration).release();
+    assert.equal(await locks.info('lockfence:{b}'), null);
+  });
+
+  test('an odd name gets one warning, and is used as it is', async (t) => {
+    const [warnings, server] = [warningsOf(t), await serve(t)];
+    const locks = new Lockfence(await ioredis.single(t, server));
+    for (const name of ['job\r', 'job\r', ' job', 'j\u009bb', 'a job']) await locks.using(name, () => {});
+    const names = warnings.flatMap((text) => /lock name (".*")/.exec(text)?.[1] ?? []);
+    assert.deepEqual(names, ['"job\\r"', '" job"', '"j\\u009bb"']);
+    assert.equal(await server.run('EXISTS job\r job'), 1);
+  });
+
+  test('clients that the library cannot use are refused by name', () => {
+    const method = () => {};
+    class Other {}
+    for (const [client, name] of [
+      [{ send: method, connect: method, bufferedAmount: 0 }, /Bun's own/],
+      [{ sendCommand: method, send_command: method }, /node-redis 3/],
+      [new Other(), /class Other.*FakeLockfence/],
+      [undefined, /not undefined/],
+    ]) {
+      assert.throws(() => new Lockfence(client), name);
+      assert.throws(() => new Redlock([client]), name);
+    }
+  });
+
+  test('a server without the module is named as the cause', async (t) => {
+    const redis = await ioredis.single(t, await serve(t, { hasModule: false }));
+    const locks = new Lockfence(redis);
+    for (const use of [() => locks.acquire('a'), () => locks.info('a'), () => new Redlock([redis]).acquire(['a'], 900)])
+      await assert.rejects(use, /lacks the lockfence module/);
+  });
+
+  test('the drop-in reports an outage as one, also behind a process that uses redlock', async (t) => {
+    const server = await serve(t);
+    const redlock = new Redlock([await ioredis.single(t, server)], { retryCount: 3, retryDelay: 400 });
+    await server.run('SET a redlock');
+    const waiting = redlock.acquire(['a'], 60_000).catch((error) => error);
+    await until(() => stat(server, 'cmdstat_eval'));
+    await server.run('ACL SETUSER default -eval');
+    const [vote] = (await (await waiting).attempts.at(-1)).votesAgainst.values();
+    assert.deepEqual([vote.name, /NOPERM/.test(vote.message)], ['NoQuorum', true]);
   });
 
   test('after a ttl that the server refuses, renewals keep the former one', async (t) => {
@@ -157,7 +233,8 @@ describe('options', { concurrency: 4 }, () => {
     for (const clients of ['redis://host', [], Promise.resolve(redis)])
       assert.throws(() => new Lockfence(clients), /client/);
     assert.equal(await redis.dbsize(), 0);
-    const [[warning]] = await Promise.all([once(process, 'warning'), locks.using('a', { timeout: 5 }, () => {})]);
-    assert.match(warning.message, /unknown option "timeout"/);
+    const warnings = warningsOf(t);
+    await locks.using('a', { timeout: 5 }, () => {});
+    assert.match(warnings.join(), /unknown option "timeout"/);
   });
 });

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Attempt } from '../dist/protocol/attempt.js';
+import { Hints } from '../dist/protocol/hints.js';
 import { Hold } from '../dist/protocol/hold.js';
 import { failure, Owner } from '../dist/protocol/message.js';
 import { orderOf } from '../dist/protocol/order.js';
@@ -37,8 +38,8 @@ function drive(make, proposal = 1) {
   return { machine, open, released, answer };
 }
 
-const attempt = (limit, proposal) =>
-  drive((effects) => new Attempt(THREE, effects, { limit, order: [0, 1, 2] }, 0), proposal);
+const attempt = (limit, proposal, hints = new Hints()) =>
+  drive((effects) => new Attempt(THREE, effects, { limit, order: [0, 1, 2], hints }, 0), proposal);
 
 function hold() {
   const grant = { owner: new Owner('owner', 3), token: 7, startedAt: 0, ballots: [7, 7, 7].map(granted) };
@@ -87,12 +88,74 @@ test('a try gives way to the queue, and waits where most others do', () => {
   for (const [replies, server] of [
     [[taken(0), granted(1), granted(1)], 0],
     [[taken(1), taken(0), taken(4)], 2],
-    [[DOWN, taken(0), taken(0)], 1],
+    [[DOWN, taken(0), taken(4)], 1],
   ]) {
     const { open, released, answer } = attempt('forever');
     answer(1, ...replies);
     assert.deepEqual([open.length, open[0].command.kind, open[0].server, released.length], [1, 'wait', server, 1]);
     assert.notEqual(open[0].owner, released[0]);
+  }
+});
+
+const kindsOf = (open) => open.map(({ server, command }) => `${command.kind} ${server}`);
+
+test('the next wait begins in the same queue, for a second and if it has time', () => {
+  const hints = new Hints();
+  attempt('forever', 1, hints).answer(0, taken(0), taken(2), taken(0));
+  assert.deepEqual(kindsOf(attempt('forever', 1, hints).open), ['wait 1']);
+  assert.equal(attempt({ until: 2000 }, 1, hints).open.length, 3);
+  assert.equal(hints.queueServer(1000), undefined);
+});
+
+test('a head waits at the next server that refuses, and asks all again when that one grants', () => {
+  const { machine, open, released, answer } = attempt('forever');
+  answer(1, granted(1), taken(0), DOWN);
+  assert.deepEqual([kindsOf(open), open[0].command.keeps], [['wait 1'], false]);
+  answer(2, undefined, granted(1));
+  answer(3, granted(1), granted(1), DOWN);
+  assert.deepEqual([machine.outcome.kind, released], ['won', []]);
+});
+
+test('a head never waits at an earlier server: it gives up its leases and queues there', () => {
+  const { machine, open, released, answer } = attempt('forever');
+  answer(1, taken(0), taken(0), taken(3));
+  answer(2, undefined, undefined, granted(1));
+  let rounds = 0;
+  for (let now = 2; open[0].command.kind === 'acquire' && rounds < 100; rounds++) {
+    answer(now, taken(0), taken(0), granted(1));
+    now = machine.deadline;
+    if (open.length === 0) machine.onTime(now);
+  }
+  assert.deepEqual([rounds, kindsOf(open), released.length], [9, ['wait 0'], 2]);
+});
+
+test('a WAIT that ends early keeps its owner, and so its place', () => {
+  const { machine, open, released, answer } = attempt('forever');
+  answer(1, taken(0), taken(0), taken(0));
+  const [{ owner }] = open;
+  answer(2, failure('unsent', 'no connection'));
+  machine.onTime(machine.deadline);
+  machine.onReply(open.splice(0)[0], taken(1), 4);
+  assert.deepEqual([kindsOf(open), open[0].owner === owner, released.length], [['wait 0'], true, 1]);
+});
+
+test('a lease that a majority denies in two probes is stray, and its server is left out', () => {
+  for (const [elsewhere, expected] of [
+    [{ kind: 'holders', count: 0 }, 'won'],
+    [{ kind: 'holders', count: 1, owner: 'ghost' }, undefined],
+  ]) {
+    const { machine, open, answer } = attempt('forever');
+    const ghost = { ...taken(1), owner: 'ghost' };
+    answer(1, ghost, granted(1), granted(1));
+    for (const now of [1001, 2001]) {
+      open.length = 0;
+      machine.onTime(now);
+      machine.onReply(open.shift(), ghost, now);
+      answer(now, { kind: 'holders', count: 1, owner: 'ghost' }, elsewhere, elsewhere);
+    }
+    machine.onTime(2100);
+    answer(2101, ghost, granted(1), granted(1));
+    assert.equal(machine.outcome?.kind, expected);
   }
 });
 
@@ -147,7 +210,7 @@ test('a server that has not answered gets no more checks, and a failed renewal i
   assert.equal(open.length, 3);
   machine.onTime(20_000);
   answer(20_001, DOWN, DOWN, DOWN);
-  machine.onTime(25_000);
+  machine.onTime(21_000);
   assert.equal(open[0].command.kind, 'extend');
 });
 
@@ -166,7 +229,7 @@ for (const [name, reply, expected] of [
       const { machine, open, answer } = drive((effects) => new Attempt({ ...THREE, servers: 1 }, effects, plan, 0));
       const wait = open.pop();
       machine.onTime(until - 1);
-      answer(until - 1, reply);
+      answer(until - 1, taken(1));
       machine.onReply(wait, taken(0), until);
       answer(until + 1, reply);
       assert.equal(machine.outcome?.kind, expected);

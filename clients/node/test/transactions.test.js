@@ -2,9 +2,20 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { describe, test } from 'node:test';
-import { Fenced, Lockfence, LockHeld, LockLost } from 'lockfence';
+import { Fenced, Lockfence, LockHeld, LockLost, PartlyApplied } from 'lockfence';
 import { SCRIPT } from '../dist/api/script.js';
-import { ALL_DRIVERS, DRIVERS, ioredis, serve, startProxy, stat, times, until, waitersAt } from './helpers.js';
+import {
+  ALL_DRIVERS,
+  DRIVERS,
+  ioredis,
+  serve,
+  startProxy,
+  stat,
+  times,
+  until,
+  waitersAt,
+  warningsOf,
+} from './helpers.js';
 import { MODULE, startCluster } from './servers.js';
 
 const transfer = (tx) => tx.call('DECRBY', '{a}1', 30).call('INCRBY', '{a}2', 30);
@@ -96,6 +107,35 @@ describe('transactions', { concurrency: 4 }, () => {
       assert.throws(() => late.call('DEL', 'k'), /has ended/);
     });
 
+    test(`${name}: a transaction that has half run is PartlyApplied, whatever its command's error`, async (t) => {
+      const redis = await single(t, await serve(t));
+      const lock = await new Lockfence(redis).acquire('a');
+      const stale = (tx) => tx.call('FENCE.CHECK', 'a', 1);
+      const error = await lock.transaction((tx) => stale(transfer(tx))).catch((thrown) => thrown);
+      assert(error instanceof PartlyApplied && !(error instanceof Fenced));
+      assert.deepEqual([error.name, error.failedCommand, await redis.get('{a}2')], ['PartlyApplied', 3, '30']);
+      assert.match(error.message, /^FENCED .*those before it have run/);
+      await assert.rejects(
+        lock.transaction((tx) => tx.call('INCR', 'a')),
+        (thrown) => !(thrown instanceof PartlyApplied),
+      );
+    });
+
+    test(`${name}: with key prefixes, holders of other languages and of earlier releases share a fence`, async (t) => {
+      const server = await serve(t);
+      const locks = new Lockfence(await single(t, server, { keyPrefix: 'app:' }));
+      for (const keyPrefix of ['app:', '']) {
+        const data = await single(t, server, { keyPrefix });
+        for (const key of ['fence:app:a', `${keyPrefix}fence:a`]) {
+          const fence = await locks.using('a', (lock) => lock.fence(data));
+          assert.equal(await fence.write('state', 1), 'OK');
+          await assert.rejects(server.run(`FENCE.CHECK ${key} ${fence.token - 1}`), /is stale/);
+          await server.run(`FENCE.ADVANCE ${key} ${fence.token + 1}`);
+          await assert.rejects(fence.write('state', 2), Fenced);
+        }
+      }
+    });
+
     test(`${name}: a fence without the module, which the server then gets`, async (t) => {
       const plain = await serve(t, { hasModule: false, lines: ['enable-module-command yes'] });
       const locks = new Lockfence(await single(t, await serve(t)));
@@ -125,6 +165,24 @@ describe('transactions', { concurrency: 4 }, () => {
       assert((await plain.run('PTTL p:f')) > 0);
     });
   }
+
+  test('a user who may use only keys with the prefix keeps the prefixed fence, and is warned', async (t) => {
+    const [warnings, server] = [warningsOf(t), await serve(t, { lines: ['user app on >secret ~app:* +@all'] })];
+    const redis = await ioredis.single(t, server, { keyPrefix: 'app:', username: 'app', password: 'secret' });
+    await new Lockfence(redis).using('a', async (lock) => (await lock.fence(redis)).write('state', 1));
+    assert.equal(await server.run('EXISTS app:state app:fence:a'), 2);
+    assert.match(warnings.join(), /cannot check the fences/);
+  });
+
+  test('a group is whole at its grant, although a lock was broken just before', async (t) => {
+    const server = await serve(t);
+    const locks = new Lockfence(await ioredis.single(t, server), { ttl: 600_000 });
+    await server.run('LOCK.ACQUIRE b other 600000');
+    const waiting = locks.acquireAll(['a', 'b']);
+    await until(() => waitersAt(server, 'b'));
+    await Promise.all([server.run('LOCK.BREAK a'), server.run('LOCK.RELEASE b other')]);
+    await (await waiting).check();
+  });
 
   test('if one lock of a group is broken, nothing is written and all are lost', async (t) => {
     const server = await serve(t);

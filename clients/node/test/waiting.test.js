@@ -3,7 +3,8 @@ import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Lockfence, LockHeld, NoQuorum } from 'lockfence';
-import { DRIVERS, ioredis, nodeRedis, serve, stat, times, until, waitersAt } from './helpers.js';
+import { orderOf } from '../dist/protocol/order.js';
+import { DRIVERS, host, ioredis, nodeRedis, serve, stat, times, until, waitersAt } from './helpers.js';
 
 describe('waiting', { concurrency: 4 }, () => {
   for (const { name, single } of DRIVERS) {
@@ -55,6 +56,31 @@ describe('waiting', { concurrency: 4 }, () => {
     await cancelled;
     await lock.release();
     assert((await last).token > lock.token);
+  });
+
+  test('waiters beyond the bound of connections have a place, and give it up', async (t) => {
+    const server = await serve(t);
+    const locks = new Lockfence(await ioredis.single(t, server));
+    await times(60, (index) => server.run(`LOCK.ACQUIRE a${index} other 600000`));
+    const cancelled = new AbortController();
+    const waits = times(60, (index) => locks.using(`a${index}`, { signal: cancelled.signal }, () => 1).catch(() => 0));
+    await times(60, (index) => until(() => waitersAt(server, `a${index}`)));
+    assert((await stat(server, 'blocked_clients')) <= 48);
+    await server.run('LOCK.RELEASE a59 other');
+    await until(async () => (await server.run('LOCK.INFO a59')).grants === 2);
+    await until(async () => (await server.run('LOCK.INFO a59')).state === 'free');
+    cancelled.abort();
+    assert.deepEqual(await waits, [...Array(59).fill(0), 1]);
+    await times(60, (index) => until(async () => !(await waitersAt(server, `a${index}`))));
+  });
+
+  test('a wait that times out leaves no place behind', async (t) => {
+    const server = await serve(t);
+    await server.run('LOCK.ACQUIRE a other 600000');
+    const locks = new Lockfence(await ioredis.single(t, server));
+    await assert.rejects(locks.acquire('a', { wait: 500 }), LockHeld);
+    await locks.info('a');
+    assert.equal(await waitersAt(server, 'a'), 0);
   });
 
   test('waiters back off from a full queue, and get the lock', async (t) => {
@@ -109,6 +135,17 @@ describe('waiting', { concurrency: 4 }, () => {
     await sleep(50);
     await lock.release();
     assert((await next).token > lock.token);
+  });
+
+  test('a lease on one server alone does not block a free majority', async (t) => {
+    const servers = await times(3, () => serve(t));
+    const locks = await quorumOf(t, servers);
+    const [first] = orderOf(
+      'a',
+      servers.map(({ port }) => `${host}:${port}/0`),
+    );
+    await servers[first].run('LOCK.ACQUIRE a ghost 600000');
+    assert.equal(await locks.using('a', { wait: 60_000 }, () => 'done'), 'done');
   });
 
   test('one server has one vote', async (t) => {

@@ -59,6 +59,7 @@ export class Attempt implements Machine {
   #failures?: (Failure | undefined)[];
   /** Whether the queue server has failed since then. */
   #isOutage = false;
+  #hasTried = false;
 
   constructor(settings: Settings, effects: Effects, plan: Plan, now: number) {
     this.#settings = settings;
@@ -157,21 +158,23 @@ export class Attempt implements Machine {
     } else {
       this.#failures = verdict === 'late' ? round.ballots.map(() => TOO_LATE) : round.ballots.map(failureOf);
       this.#isOutage = false;
+      this.#hasTried = true;
       this.#phase = this.#afterLoss(round, round.hasQuorum ? server : undefined, now);
     }
   }
 
   /** The server with the queue: the one with the most waiters, or the first in the lock's order. */
-  #queueServer(round: Round): number | undefined {
-    let best: { server: number; waiters: number } | undefined;
-    for (const server of this.#plan.order) {
-      const ballot = round.ballots[server];
-      if (ballot?.kind === 'failed' || (ballot?.kind === 'asked' && round.isSettled)) continue;
-      if (this.#plan.hints?.isStray(server, ballot)) continue;
-      const waiters = ballot?.kind === 'taken' ? ballot.waiters : 0;
-      if (!best || waiters > best.waiters) best = { server, waiters };
-    }
-    return best?.server;
+  #queueServer({ ballots, isSettled }: Round): number | undefined {
+    if (ballots.length === 1) return ballots[0]?.kind === 'failed' ? undefined : 0;
+    const { order, hints } = this.#plan;
+    const candidates = order.filter((server) => {
+      const ballot = ballots[server];
+      return ballot?.kind !== 'failed' && !(ballot?.kind === 'asked' && isSettled) && !hints?.isStray(server, ballot);
+    });
+    // A client that needs all of them would block a later server's queue while it waits for an earlier server.
+    if (candidates.length <= majorityOf(order.length)) return candidates[0];
+    const waitersAt = (server: number) => (ballots[server]?.kind === 'taken' ? ballots[server].waiters : 0);
+    return candidates.reduce((best, server) => (waitersAt(server) > waitersAt(best) ? server : best));
   }
 
   /** `server` has the queue, if a majority has answered. */
@@ -220,8 +223,8 @@ export class Attempt implements Machine {
       this.#phase = this.#askAll(now);
     } else if (end.kind === 'timeUp') {
       this.#release(owner);
-      // A timeout does not tell a held lock from a quarantine. If no other answer has, a try does.
-      this.#phase = this.#failures ? { kind: 'ended', outcome: this.#refusal() } : this.#askAll(now);
+      // In the queue, a quarantine looks like a held lock. Only a try tells them apart.
+      this.#phase = this.#hasTried ? { kind: 'ended', outcome: this.#refusal() } : this.#askAll(now);
     } else {
       if (end.kind === 'stray') this.#plan.hints?.onStray(server, end.owner);
       else this.#isOutage = end.failure?.cause === 'unknown';
@@ -230,8 +233,8 @@ export class Attempt implements Machine {
     }
   }
 
-  #repeat(head: Head, firstPause: number, now: number): Phase {
-    return { kind: 'pausing', until: now + this.#pause(Math.max(firstPause, FIRST_PAUSE_MS) * 2 ** head.repeats++) };
+  #repeat(head: Head, roundMs: number, now: number): Phase {
+    return { kind: 'pausing', until: now + this.#pause(head.nextPause(roundMs)) };
   }
 
   #beginAgain(now: number): Phase {

@@ -3,7 +3,7 @@
 import { isTimeUp, timeoutOf, type WaitLimit } from './limit.js';
 import type { Effects, Owner, Reply, Request } from './message.js';
 import type { Ballot } from './round.js';
-import { longestPause, type Settings } from './settings.js';
+import { FIRST_PAUSE_MS, longestPause, type Settings } from './settings.js';
 
 /** How often it repeats its round with no server to wait at; the same if it does not wait. */
 const HEAD_REPEATS = 8;
@@ -11,8 +11,12 @@ const TRY_REPEATS = 3;
 /** A try also goes on for this part of the longest pause, so that one of many simultaneous tries wins. */
 const TRY_TIME_FACTOR = 1 / 4;
 
+/** Shorter pauses would let a repeat overtake the grant of its WAIT, whose connection would then be closed. */
+const WAITING_PAUSE_MS = 4;
+
 export class Head {
-  repeats = 0;
+  #repeats = 0;
+  #firstPause?: number;
   readonly #settings: Settings;
   readonly #effects: Effects;
   readonly #limit: WaitLimit;
@@ -37,12 +41,12 @@ export class Head {
   goesOn(ballots: readonly Ballot[], order: readonly number[], refusing: readonly number[], now: number): boolean {
     const { ttl } = this.#settings;
     if (isTimeUp(this.#limit, now))
-      return this.repeats < TRY_REPEATS || now - this.since < longestPause(ttl) * TRY_TIME_FACTOR;
+      return this.#repeats < TRY_REPEATS || now - this.since < longestPause(ttl) * TRY_TIME_FACTOR;
 
     const last = order.findLastIndex((server) => server === this.server || hasLease(ballots[server]));
     const next = refusing.find((server) => order.indexOf(server) > last);
     const isStuck = next === undefined || !hasLease(ballots[this.server]);
-    if ((isStuck && this.repeats >= HEAD_REPEATS) || now - this.since >= ttl) return false;
+    if ((isStuck && this.#repeats >= HEAD_REPEATS) || now - this.since >= ttl) return false;
 
     if (next !== this.#wait?.server) this.stopWaiting();
     if (next !== undefined && next !== this.#grantedBy && !this.#wait) {
@@ -51,6 +55,12 @@ export class Head {
     }
     this.#grantedBy = undefined;
     return true;
+  }
+
+  /** The pause before the next repeat, without jitter. The first is as long as the round that was lost. */
+  nextPause(roundMs: number): number {
+    this.#firstPause ??= Math.max(roundMs, this.#wait ? WAITING_PAUSE_MS : FIRST_PAUSE_MS);
+    return this.#firstPause * 2 ** this.#repeats++;
   }
 
   /** Whether this reply grants its WAIT. */

@@ -1,5 +1,5 @@
 // A place in one server's queue. A WAIT gets the grant at once, and a probe each second keeps the place.
-// If the WAIT ends early or finds no connection, both are sent again after a pause, under the same owner.
+// If the WAIT ends early or finds no connection, a probe and another WAIT follow after a pause, under the same owner.
 import { isTimeUp, timeoutOf, type WaitLimit, within } from './limit.js';
 import {
   type Effects,
@@ -37,6 +37,7 @@ export class Place implements Machine {
   #nextProbe: number;
   /** When to send the WAIT again, while none is open. */
   #nextWait = Number.POSITIVE_INFINITY;
+  #waitsAfterProbe = false;
   #pauses = 0;
 
   constructor(
@@ -61,11 +62,12 @@ export class Place implements Machine {
 
   onTime(now: number): void {
     if (this.#probe?.timeout.hasPassed(now)) {
-      this.#onProbed(NO_ANSWER);
+      this.#onProbed(NO_ANSWER, now);
     } else if (this.#nextWait <= now && isTimeUp(this.#limit, now)) {
       this.end = { kind: 'timeUp' };
     } else if (this.#nextWait <= now) {
-      this.#sendWait(now);
+      this.#nextWait = Number.POSITIVE_INFINITY;
+      this.#waitsAfterProbe = true;
       this.#sendProbe(now);
     } else if (this.#nextProbe <= now) {
       this.#sendProbe(now);
@@ -75,7 +77,7 @@ export class Place implements Machine {
   onReply(request: Request, reply: Reply, now: number): void {
     if (request.owner !== this.owner) return;
     if (request === this.#wait) this.#onWaited(reply, now);
-    else if (request === this.#probe?.request) this.#onProbed(reply);
+    else if (request === this.#probe?.request) this.#onProbed(reply, now);
     const owner = this.#strays?.onReply(request, reply);
     if (owner !== undefined) this.end ??= { kind: 'stray', owner };
   }
@@ -94,7 +96,6 @@ export class Place implements Machine {
       keeps: true,
     } as const;
     this.#wait = this.#effects.send(this.server, this.owner, command, now);
-    this.#nextWait = Number.POSITIVE_INFINITY;
   }
 
   #sendProbe(now: number): void {
@@ -119,12 +120,14 @@ export class Place implements Machine {
     }
   }
 
-  #onProbed(reply: Reply): void {
+  #onProbed(reply: Reply, now: number): void {
     this.#probe = undefined;
     this.probed = reply;
     if (reply.kind === 'granted') this.end = reply;
     else if (reply.kind === 'failed' && !(isForNow(reply) && this.#wait)) this.end = { kind: 'failed', failure: reply };
     else if (reply.kind === 'taken' && reply.waiters === 0 && this.#wait) this.end = { kind: 'failed' };
+    else if (this.#waitsAfterProbe) this.#sendWait(now);
+    this.#waitsAfterProbe = false;
   }
 }
 

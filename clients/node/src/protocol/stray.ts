@@ -10,7 +10,8 @@ interface Survey {
   readonly probe: Request;
   /** The owner that the queue server names. */
   named?: string | undefined;
-  readonly holders: Extract<Reply, { kind: 'holders' }>[];
+  /** By server. */
+  readonly holders: Map<number, Extract<Reply, { kind: 'holders' }>>;
   isDenied: boolean;
 }
 
@@ -29,10 +30,9 @@ export class StrayWatch {
 
   onProbe(probe: Request, owner: Owner, now: number): void {
     if (!this.#survey?.isDenied) this.#suspect = undefined;
-    this.#survey = { probe, holders: [], isDenied: false };
+    this.#survey = { probe, holders: new Map(), isDenied: false };
     for (let server = 0; server < this.#servers; server++) {
-      const isAsked = server !== probe.server && !this.#refusing.has(server);
-      if (isAsked) this.#effects.send(server, owner, { kind: 'holders' }, now);
+      if (!this.#refusing.has(server)) this.#effects.send(server, owner, { kind: 'holders' }, now);
     }
   }
 
@@ -42,12 +42,13 @@ export class StrayWatch {
     const isRefusal = request.command.kind === 'holders' && reply.kind === 'failed' && reply.cause === 'final';
     if (isRefusal) this.#refusing.add(request.server);
     if (!survey || request.id < survey.probe.id) return undefined;
-    if (reply.kind === 'holders') survey.holders.push(reply);
+    if (reply.kind === 'holders') survey.holders.set(request.server, reply);
     else if (request === survey.probe && reply.kind === 'taken') survey.named = reply.owner;
 
     const { named, probe } = survey;
-    // Several holders deny nothing: servers name readers in different orders.
-    const denials = count(survey.holders, (held) => held.count === 0 || (held.count === 1 && held.owner !== named));
+    // Servers name several holders in different orders.
+    const isAlone = survey.holders.get(probe.server)?.count === 1;
+    const denials = count([...survey.holders.values()], (held) => held.owner !== named && (held.count < 2 || isAlone));
     if (named === undefined || denials < majorityOf(this.#servers)) return undefined;
     survey.isDenied = true;
     if (this.#suspect?.owner !== named) this.#suspect = { owner: named, since: probe.sentAt };

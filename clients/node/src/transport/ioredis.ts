@@ -62,6 +62,8 @@ interface Client extends Commander {
   readonly isCluster?: false;
   readonly stream?: Socket;
   readonly condition?: { readonly select: number } | null;
+  /** Private. The sentinels, and the one that the client asks next. */
+  readonly connector?: { readonly sentinelIterator?: { readonly sentinels: readonly Address[]; cursor: number } };
   duplicate(options: object): Client;
   disconnect(): void;
 }
@@ -130,6 +132,7 @@ function sentinelDriver(redis: Client, name: string, sentinels: readonly Address
   const translate = (address: HostAndPort) =>
     (typeof options.natMap === 'function' ? options.natMap(textOf(address)) : options.natMap?.[textOf(address)]) ??
     address;
+  const reachable = (sentinel: HostAndPort) => (seeds.includes(sentinel) ? sentinel : translate(sentinel));
   const watch = new SentinelWatch({
     name,
     seeds: () => seeds,
@@ -137,7 +140,7 @@ function sentinelDriver(redis: Client, name: string, sentinels: readonly Address
     onClose: driver.onClose,
     connectTo: (sentinel) =>
       connect(redis, {
-        ...(seeds.includes(sentinel) ? sentinel : translate(sentinel)),
+        ...reachable(sentinel),
         sentinels: null,
         db: 0,
         username: options.sentinelUsername,
@@ -152,6 +155,13 @@ function sentinelDriver(redis: Client, name: string, sentinels: readonly Address
     },
     // `disconnect(true)` would wait for the old primary to close its side.
     move: () => reset(redis.stream),
+    prefer(advice) {
+      const iterator = redis.connector?.sentinelIterator;
+      if (!advice || !iterator || redis.status === 'connecting') return;
+      const wanted = textOf(reachable(advice.sentinel));
+      const index = iterator.sentinels.findIndex(({ host, port = SENTINEL_PORT }) => `${host}:${port}` === wanted);
+      if (index >= 0) iterator.cursor = index;
+    },
   });
   const hosts = sentinels.map(({ host, port = SENTINEL_PORT }) => `${host}:${port}`.toLowerCase());
   return {
@@ -235,6 +245,7 @@ function connect(redis: Client, overrides: Options & Record<string, unknown> = {
   const copy = redis.duplicate({
     db: redis.condition?.select ?? redis.options.db,
     keyPrefix: '',
+    connectTimeout: 0,
     commandTimeout: undefined,
     socketTimeout: undefined,
     disconnectTimeout: 0,

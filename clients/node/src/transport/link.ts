@@ -25,6 +25,8 @@ const MISROUTED_TICKS = 40;
 
 /** The command has not run, and the user's client knows what to do: it follows a redirection, or has logged in. */
 const FOR_THE_CLIENT = new Set(['MOVED', 'ASK', 'TRYAGAIN', 'CLUSTERDOWN', 'READONLY', 'LOADING', 'NOAUTH', 'NOPERM']);
+/** A partition, which has not spared the user's connection. */
+const UNREACHABLE = new Set(['EHOSTUNREACH', 'EHOSTDOWN', 'ENETUNREACH', 'ENETDOWN', 'ETIMEDOUT', 'EAI_AGAIN']);
 const MISROUTED = 'nothing was sent: the sentinels name another primary, which the client has not reached yet';
 
 export class Call implements Ticket {
@@ -33,6 +35,7 @@ export class Call implements Ticket {
   socket: Ticket['socket'];
   via: 'nothing' | 'client' | Detour = 'nothing';
   ticks = 0;
+  isSentTwice = false;
   timer: NodeJS.Timeout | undefined;
 
   constructor(
@@ -116,7 +119,7 @@ export class Link {
 
   /** Whether a detour's failure leaves the user's connection as the better way. */
   #mustFallBack(call: Call, failure: Error | undefined): boolean {
-    if (!failure) return false;
+    if (!failure || UNREACHABLE.has(Object(failure).code)) return false;
     const isPatient = isForData(call) && this.#driver.timeout === undefined;
     return isPatient || !this.#isSilent || codeOf(failure) !== undefined;
   }
@@ -184,6 +187,7 @@ export class Link {
   #putBehindStuck(call: Call): void {
     const { kind, owner } = call;
     if (!owner || kind === 'ask' || !this.#stuckOwners.has(owner)) return;
+    call.isSentTwice = true;
     if (kind === 'release') this.#stuckOwners.delete(owner);
     this.#askClient(call.key, call.words, { kind: 'ask', aborted: false }).then(
       (answer) => this.#succeed(call, answer),
@@ -270,7 +274,9 @@ export class Link {
   }
 
   #succeed(call: Call, answer: unknown): void {
-    if (this.#end(call)) call.resolve(answer);
+    // The other copy may have released the lease.
+    if (call.isSentTwice && call.kind === 'release' && Number(answer) === 0) this.#fail(call, NO_ANSWER.error);
+    else if (this.#end(call)) call.resolve(answer);
   }
 
   #fail(call: Call, error: unknown): void {

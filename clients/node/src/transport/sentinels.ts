@@ -3,7 +3,7 @@
 // A primary that was replaced may hang, or go on accepting writes. Both drivers then stay with it, because they depend
 // on one sentinel at a time. So while locks are in use, this asks all sentinels, and makes the client move. A connection
 // of the library's own would not do: the holder would go on reading stale data through the client.
-import { clearInterval, lookup, setInterval } from '../builtins.js';
+import { clearInterval, clearTimeout, lookup, setInterval, setTimeout } from '../builtins.js';
 import { warnOnce } from '../warnings.js';
 import { type Connection, ignore } from './driver.js';
 import { codeOf, errorOf, fieldsOf } from './wire.js';
@@ -13,14 +13,23 @@ const TICK_MS = 250;
 const IDLE_TICKS = 20;
 /** A sentinel gets a new connection after this many ticks without an answer. */
 const SILENT_TICKS = 8;
+/** After this many, it is not recommended to the client. */
+const LATE_TICKS = 2;
 /** For one primary. The client may reach it under an address of its own, and so never seem to arrive. */
 const MOVES_MAX = 8;
-/** A client that is known to be at a former primary goes on trying, once in this many ticks. */
-const LATER_MOVE_TICKS = 4;
+/** A client that is known to be at a former primary is looked at this often, and after those moves at each tenth look. */
+const MOVING_MS = 50;
+const LATER_MOVE_LOOKS = 10;
 
 export interface HostAndPort {
   readonly host: string;
   readonly port: number;
+}
+
+/** A sentinel that answers, and the latest primary as that sentinel names it. */
+export interface Advice {
+  readonly sentinel: HostAndPort;
+  readonly primary: HostAndPort;
 }
 
 export interface Watched {
@@ -35,8 +44,8 @@ export interface Watched {
   peer(): HostAndPort | undefined;
   /** Makes the client ask a sentinel for the primary. */
   move(): void;
-  /** Keeps the client from asking these sentinels, which may not know the latest primary. */
-  avoid?(sentinels: readonly HostAndPort[]): void;
+  /** Makes the client follow this in place of its own choice, until it is called with undefined. */
+  prefer(advice: Advice | undefined): void;
   isClosed(): boolean;
   onClose(listener: () => void): () => void;
 }
@@ -45,6 +54,8 @@ interface Primary extends HostAndPort {
   /** Rises with each failover. */
   readonly epoch: number;
   readonly ips: readonly string[];
+  /** As the sentinel names it. */
+  readonly named: HostAndPort;
 }
 
 interface Sentinel {
@@ -70,6 +81,7 @@ export class SentinelWatch {
   /** The latest primary to which the client was connected. */
   #reached?: Primary | undefined;
   #moves = { epoch: 0, count: 0 };
+  #nextLook?: NodeJS.Timeout;
 
   constructor(client: Watched) {
     this.#client = client;
@@ -104,8 +116,9 @@ export class SentinelWatch {
     this.#stop = () => {
       this.#stop = undefined;
       clearInterval(timer);
+      clearTimeout(this.#nextLook);
       unlisten();
-      this.#client.avoid?.([]);
+      this.#client.prefer(undefined);
       for (const [text, { address, connection, primary }] of this.#sentinels) {
         connection?.close();
         if (primary) this.#sentinels.set(text, { address });
@@ -141,32 +154,43 @@ export class SentinelWatch {
     const peer = this.#client.peer();
     const latest = this.#latest();
     const [newest] = latest;
+    if (newest) this.#client.prefer(this.#adviceFor(newest.epoch));
     if (peer && newest) {
       const reached = latest.find((primary) => isAt(primary, peer));
       const wasPrimary = [this.#reached, ...this.#named()].some((primary) => primary && isAt(primary, peer));
       this.#reached = reached ?? this.#reached;
       this.#clientIs = !reached && wasPrimary ? 'atFormerPrimary' : 'atPrimary';
-      this.#avoidOutdated(newest.epoch);
       if (reached) this.#moves.count = 0;
       else this.#move(newest.epoch);
     } else if (this.#clientIs === 'unknown') {
       this.#clientIs = 'atPrimary';
     }
+    clearTimeout(this.#nextLook);
+    if (this.#clientIs === 'atFormerPrimary') {
+      this.#nextLook = setTimeout(() => this.#follow(), MOVING_MS).unref();
+      return;
+    }
     const onceAtPrimary = this.#onceAtPrimary;
-    if (this.#clientIs !== 'atPrimary') return;
     this.#onceAtPrimary = undefined;
     onceAtPrimary?.();
   }
 
-  #avoidOutdated(epoch: number): void {
-    const isOutdated = ({ primary }: Sentinel) => (primary ? primary.epoch < epoch : this.#clientIs !== 'atPrimary');
-    this.#client.avoid?.([...this.#sentinels.values()].filter(isOutdated).map(({ address }) => address));
+  /** Undefined while any sentinel will do. */
+  #adviceFor(epoch: number): Advice | undefined {
+    const all = [...this.#sentinels.values()];
+    const current = all.filter(
+      ({ primary, askedAt = this.#tick }) => primary?.epoch === epoch && this.#tick - askedAt < LATE_TICKS,
+    );
+    const [first] = current;
+    const isSettled = current.length === all.length && this.#reached?.epoch === epoch;
+    return first?.primary && !isSettled ? { sentinel: first.address, primary: first.primary.named } : undefined;
   }
 
   #move(epoch: number): void {
     if (this.#moves.epoch !== epoch) this.#moves = { epoch, count: 0 };
-    const isDue = this.#clientIs === 'atFormerPrimary' && this.#tick % LATER_MOVE_TICKS === 0;
-    if (this.#moves.count++ < MOVES_MAX || isDue) this.#client.move();
+    const looks = this.#moves.count++;
+    const isDue = this.#clientIs === 'atFormerPrimary' && looks % LATER_MOVE_LOOKS === 0;
+    if (looks < MOVES_MAX || isDue) this.#client.move();
   }
 
   #askAll(): void {
@@ -206,11 +230,12 @@ export class SentinelWatch {
     if (!Array.isArray(address)) return;
     if (isNew && Number(state?.['num-other-sentinels']) >= this.#sentinels.size)
       await this.#learnOthers(connection, name).catch(ignore);
-    const { host, port } = this.#client.translate({ host: String(address[0]), port: Number(address[1]) });
+    const named = { host: String(address[0]), port: Number(address[1]) };
+    const { host, port } = this.#client.translate(named);
     const peer = this.#client.peer();
     const isResolved = known?.host === host && peer && isAt(known, peer);
     const ips = isResolved ? known.ips : (await lookup(host, { all: true })).map((found) => found.address);
-    sentinel.primary = { host, port: Number(port), ips, epoch: Number(state?.['config-epoch'] ?? 0) };
+    sentinel.primary = { host, port: Number(port), ips, named, epoch: Number(state?.['config-epoch'] ?? 0) };
     sentinel.askedAt = undefined;
   }
 
@@ -227,12 +252,14 @@ export class SentinelWatch {
     for (const other of others) if (this.#stop) this.#askIfDue(this.#add(addressOf(fieldsOf(other))));
   }
 
-  /** Requests that are held back go on as soon as the answer is known, without waiting for the next tick. */
+  /** The first answers and a failover do not wait for the next tick. */
   #onReply(sentinel: Sentinel): void {
     sentinel.hasReplied = true;
-    if (!this.#stop || this.#clientIs !== 'unknown') return;
+    if (!this.#stop) return;
     const all = [...this.#sentinels.values()];
-    if (2 * this.#named().length > all.length || all.every(({ hasReplied }) => hasReplied)) this.#follow();
+    const isKnown = 2 * this.#named().length > all.length || all.every(({ hasReplied }) => hasReplied);
+    const isFailover = (sentinel.primary?.epoch ?? 0) > (this.#reached?.epoch ?? Number.POSITIVE_INFINITY);
+    if (this.#clientIs === 'unknown' ? isKnown : isFailover && this.#clientIs === 'atPrimary') this.#follow();
   }
 }
 

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Lockfence } from 'lockfence';
-import { ALL_DRIVERS, host, serve, stat, times, until, waitersAt } from '../helpers.js';
-import { meet } from '../servers.js';
+import { ALL_DRIVERS, host, ioredis, serve, times, until, waitersAt } from '../helpers.js';
+import { meet, startServer } from '../servers.js';
 
 const QUICK_SYNC = 'repl-diskless-sync-delay 0';
 // As the README advises, for ioredis and for node-redis.
@@ -93,24 +93,58 @@ describe('failovers', { concurrency: true }, () => {
     await follows(group, () => failOverWithoutFirst(group));
   });
 
-  test('Sentinel: the first sentinel hangs, and node-redis without timeouts stops renewing at the old primary', async (t) => {
+  test('Sentinel: the first sentinel hangs, and node-redis without timeouts moves all the same', async (t) => {
     const group = await startSentinels(t);
     const clients = await Promise.all(
       ALL_DRIVERS.filter(({ name }) => name.startsWith('node-redis')).map(group.connect),
     );
     const held = await times(clients.length, (index) => new Lockfence(clients[index]).acquire(`a${index}`));
-    // The library must have heard one announcement of the old primary.
-    const announcements = () => stat(group.primary, 'cmdstat_publish');
-    await until(
-      async () => (await group.primary.run('CLIENT LIST')).match(/ name= .* sub=1 /g)?.length === clients.length,
-    );
-    const before = await announcements();
-    await until(async () => (await announcements()) > before);
+    await until(async () => (await group.replica.run('KEYS a*')).length === held.length);
     await failOverWithoutFirst(group);
-    await times(held.length, (index) => until(async () => !(await held[index].extend())));
-    group.sentinels[0].thaw();
+    await times(held.length, (index) =>
+      until(
+        async () => (await held[index].write(`b${index}`, 1).catch(() => {})) && group.replica.run(`GET b${index}`),
+      ),
+    );
     for (const redis of clients)
       await until(async () => (await redis.info()).includes(`tcp_port:${group.replica.port}`));
+  });
+
+  test('Sentinel: the first sentinel and the old primary have missed the failover, and a fence is made later', async (t) => {
+    const { primary, replica, sentinels } = await startSentinels(t);
+    // Nobody knows this sentinel, and it cannot listen to the others.
+    await primary.run('ACL SETUSER deaf on >secret +@all -publish -subscribe');
+    const lines = ['monitor main %s 2', 'auth-user main deaf', 'auth-pass main secret'];
+    const stale = await serve(t, {
+      isSentinel: true,
+      lines: lines.map((line) => `sentinel ${line.replace('%s', `${host} ${primary.port}`)}`),
+    });
+    // node-redis 5 shows only one sentinel, which must know the others.
+    const drivers = ALL_DRIVERS.filter(({ name }) => name !== 'node-redis-5');
+    const clients = await Promise.all(drivers.map((driver) => driver.sentinel(t, [stale, ...sentinels])));
+    await primary.run('ACL SETUSER default -slaveof -replicaof -client|kill');
+    await primary.run('ACL SETUSER deaf -slaveof -replicaof -client|kill');
+    await until(() => sentinels[0].run('SENTINEL FAILOVER main').catch(() => false));
+    const namesReplica = async (sentinel) =>
+      Number((await sentinel.run('SENTINEL GET-MASTER-ADDR-BY-NAME main'))[1]) === replica.port;
+    for (const sentinel of sentinels) await until(() => namesReplica(sentinel));
+    assert(!(await namesReplica(stale)));
+
+    const locks = new Lockfence(await ioredis.single(t, await serve(t)));
+    for (const [index, data] of clients.entries()) {
+      await locks.using(`a${index}`, async (lock) => {
+        await until(() =>
+          lock
+            .fence(data)
+            .then(
+              (fence) => fence.write(`b${index}`, 'new'),
+              () => false,
+            )
+            .catch(() => false),
+        );
+      });
+      await until(async () => (await data.info()).includes(`tcp_port:${replica.port}`));
+    }
   });
 
   test('Sentinel: the old primary hangs', async (t) => {
@@ -134,6 +168,26 @@ describe('failovers', { concurrency: true }, () => {
       cluster.primary.freeze();
       return cluster.replica.run('CLUSTER FAILOVER TAKEOVER');
     });
+  });
+
+  test('cluster: all servers that the clients were given are gone', async (t) => {
+    const lines = ['cluster-enabled yes', `cluster-announce-ip ${host}`, QUICK_SYNC];
+    const [old, successor] = [await startServer({ lines }), await serve(t, { lines })];
+    await old.run('CLUSTER ADDSLOTSRANGE 0 16383');
+    await until(async () => /cluster_state:ok/.test(await old.run('CLUSTER INFO')));
+    const clients = await Promise.all(ALL_DRIVERS.map((driver) => driver.cluster(t, [old], {})));
+    const work = () =>
+      times(clients.length, (index) => new Lockfence(clients[index]).using('a', (lock) => lock.write('{a}1', 1)));
+    await work();
+    await meet(successor, old);
+    await until(async () => successor.run(`CLUSTER REPLICATE ${await old.run('CLUSTER MYID')}`).catch(() => false));
+    await until(() => isSynced(successor));
+    await successor.run('CLUSTER FAILOVER TAKEOVER');
+    await until(async () => !(await isPrimary(old)));
+    for (const redis of clients) await until(() => redis.set('b', 1).catch(() => false));
+    await old.stop();
+    await work();
+    assert.equal(await successor.run('GET {a}1'), '1');
   });
 
   test('Sentinel: waiters do not need the first sentinel, and idle connections are closed', async (t) => {

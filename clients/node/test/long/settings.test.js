@@ -5,13 +5,26 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { Lockfence, LockLost } from 'lockfence';
-import { ALL_DRIVERS, DRIVERS, host, ioredis, nodeRedis, scratch, serve, stall, until, waitersAt } from '../helpers.js';
+import {
+  ALL_DRIVERS,
+  DRIVERS,
+  host,
+  ioredis,
+  nodeRedis,
+  scratch,
+  serve,
+  stall,
+  startProxy,
+  timeoutOptions,
+  until,
+  waitersAt,
+} from '../helpers.js';
 import { freePort } from '../servers.js';
 
 const login = { username: 'worker', password: 'secret' };
 const USER = 'user worker on >secret ~* &* +@all';
 
-test('a waiter connects with TLS, a certificate and a login: single, Sentinel and cluster', async (t) => {
+test('own connections have TLS, a certificate and a login, and can be reset', async (t) => {
   const file = join(scratch(t), 'tls.pem');
   const request = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:${host}`;
   execFileSync('openssl', [...request.split(' '), '-keyout', file, '-out', file], { stdio: 'pipe' });
@@ -36,6 +49,18 @@ test('a waiter connects with TLS, a certificate and a login: single, Sentinel an
     assert.match(await server.run('CLIENT LIST'), new RegExp(`laddr=${host}:${server.port} .*flags=b .*user=worker`));
     await Promise.all([lock.release(), next]);
   };
+  for (const driver of DRIVERS) {
+    const proxy = await startProxy(t, single);
+    const options = { tls, socket: { host, port: proxy.port, tls: true, ...tls }, ...timeoutOptions(3000) };
+    const lock = await new Lockfence(await driver.single(t, proxy, options)).acquire(driver.name);
+    await lock.write('state', 'first');
+    const deliver = proxy.stall();
+    await assert.rejects(lock.write('state', 'late'), /timed out/);
+    await until(() => proxy.resets > 0);
+    deliver();
+    await lock.release();
+    assert.equal(await single.run('GET state'), 'first');
+  }
   for (const driver of ALL_DRIVERS) {
     if (driver.name.startsWith('ioredis')) {
       const options = { ...login, tls };
@@ -78,10 +103,10 @@ test('a credential provider that fails once does not end renewal', async (t) => 
   await lock.release();
 });
 
-test('a holder whose client throws is told', async (t) => {
+test('a holder whose client throws, and cannot be copied, is told', async (t) => {
   const redis = await ioredis.single(t, await serve(t));
   const { signal } = await new Lockfence(redis).acquire('a', { ttl: 1000 });
-  redis.call = () => assert.fail('broken client');
+  redis.call = redis.duplicate = () => assert.fail('broken client');
   await until(() => signal.reason instanceof LockLost);
 });
 

@@ -77,8 +77,28 @@ test('fenceSql', async (t) => {
       );
     }
     client.release();
+    await pool.query('BEGIN');
+    await assert.rejects(
+      locks.using('a', (lock) => lock.fenceSql(pool)),
+      /not a pool/,
+    );
+    await pool.query('ROLLBACK');
+    const other = { query: async () => [[], 0] };
+    await assert.rejects(
+      locks.using('a', (lock) => lock.fenceSql(other)),
+      /client of pg/,
+    );
     for (const mode of [{ shared: true }, { limit: 2 }])
       await assert.rejects(locks.using('a', mode, transact), /not exclusive/);
+  });
+
+  await t.test('a role with a schema of its own uses the table that it sees', async () => {
+    await pool.query('CREATE ROLE job; CREATE SCHEMA AUTHORIZATION job; GRANT ALL ON lockfence_fences TO job');
+    const client = await pool.connect();
+    await client.query('SET ROLE job');
+    await createTable(client);
+    client.release(true);
+    assert.equal((await pool.query("SELECT 1 FROM pg_tables WHERE tablename = 'lockfence_fences'")).rowCount, 1);
   });
 
   await t.test('rejects a group once a later holder of one lock has been there', async () => {

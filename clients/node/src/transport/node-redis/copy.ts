@@ -62,6 +62,7 @@ export class Copy implements Connection {
       socket: {
         ...socket,
         ...this.#optionsThatShowSocket(socket),
+        connectTimeout: 0,
         socketTimeout: undefined,
         reconnectStrategy: false,
         keepAlive: true,

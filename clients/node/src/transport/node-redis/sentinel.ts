@@ -13,12 +13,12 @@ import {
   optionsOf,
 } from './client.js';
 import { Copy } from './copy.js';
+import { Steering, type Traced } from './steering.js';
 
-export interface Sentinel extends Base {
+export interface Sentinel extends Base, Traced {
   readonly commandOptions?: CommandOptions;
   getMasterNode(): HostAndPort | undefined;
   getSentinelNode(): HostAndPort | undefined;
-  setTracer(tracer?: { push(message: string): void }): void;
   duplicate?(): SentinelOptions;
   _execute<T>(isReadonly: boolean, task: (client: Client) => T): Promise<Awaited<T>>;
 }
@@ -32,8 +32,6 @@ interface SentinelOptions {
 }
 
 const ANONYMOUS = { username: undefined, password: undefined, credentialsProvider: undefined };
-/** What node-redis traces before it asks a sentinel. */
-const ASKING = 'observe: trying to connect to sentinel: ';
 
 export function sentinelDriver(redis: Sentinel): Driver {
   const options = optionsOfClient(redis);
@@ -58,6 +56,8 @@ export function sentinelDriver(redis: Sentinel): Driver {
     const map = options?.nodeAddressMap;
     return (typeof map === 'function' ? map(textOf(address)) : map?.[textOf(address)]) ?? address;
   };
+  const steering = new Steering(redis);
+  let isMoving = false;
   const forSentinel = { database: 0, commandOptions: undefined };
   const watch = new SentinelWatch({
     name: options?.name,
@@ -68,8 +68,19 @@ export function sentinelDriver(redis: Sentinel): Driver {
         : withLoginIfNeeded((login) => copy(sentinel, ({ socket }) => ({ ...login, socket, ...forSentinel }))),
     translate,
     peer: () => redis.getMasterNode(),
-    move: () => void rediscover(redis).catch(ignore),
-    avoid: avoider(redis),
+    // A second discovery would make the client begin again, and hold its commands back for longer.
+    async move() {
+      if (isMoving) return;
+      isMoving = true;
+      await Promise.resolve(template)
+        .then(() => rediscover(redis))
+        .catch(ignore);
+      isMoving = false;
+    },
+    prefer(advice) {
+      const reachable = advice && { ...advice, sentinel: translate(advice.sentinel) };
+      template?.then((client) => steering.prefer(client, reachable), ignore);
+    },
     isClosed: basics.isClosed,
     onClose: basics.onClose,
   });
@@ -136,27 +147,4 @@ function rediscover(redis: Sentinel): Promise<void> {
     hasFailed = true;
     throw new Error('READONLY the sentinels name another primary');
   });
-}
-
-/**
- * The client believes the first sentinel that answers, and has no option to change that. But it goes on to the next one
- * if its tracer throws. If that ever fails, the client stays, and the watch keeps locks and writes from the old primary.
- */
-function avoider(redis: Sentinel): (sentinels: readonly HostAndPort[]) => void {
-  let avoided: string[] = [];
-  const push = (message: string) => {
-    const sentinel = message.startsWith(ASKING) && message.slice(ASKING.length);
-    if (sentinel && avoided.includes(sentinel))
-      throw new Error(`lockfence skips the sentinel ${sentinel}, which does not name the latest primary`);
-  };
-  return (sentinels) => {
-    if (avoided.length === 0 && sentinels.length > 0) {
-      redis.on('error', ignore); // The client emits the tracer's error.
-      redis.setTracer({ push });
-    } else if (avoided.length > 0 && sentinels.length === 0) {
-      redis.setTracer(undefined);
-      redis.off('error', ignore);
-    }
-    avoided = sentinels.map(textOf);
-  };
 }

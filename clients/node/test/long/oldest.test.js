@@ -1,0 +1,73 @@
+// The oldest drivers and the oldest module that the library accepts, and a driver that is too old.
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { createRequire } from 'node:module';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { Fenced, Lockfence } from 'lockfence';
+import {
+  DRIVERS,
+  ofIoredis,
+  ofNodeRedis,
+  projectWith,
+  serve,
+  startProxy,
+  times,
+  until,
+  waitersAt,
+} from '../helpers.js';
+import { startCluster, startSentinel } from '../servers.js';
+
+/** Waits, writes and hands over. */
+async function use(redis, servers) {
+  const locks = new Lockfence(redis);
+  const first = await locks.acquire('{a}');
+  const next = locks.acquire('{a}');
+  const [home] = (await Promise.all(servers.map(async (at) => ((await at.run('DBSIZE')) ? [at] : [])))).flat();
+  await until(() => waitersAt(home, '{a}'));
+  assert.equal(await first.write('{a}1', 1), 'OK');
+  assert.deepEqual(await first.transaction((tx) => tx.call('INCR', '{a}1')), [2]);
+  await first.release();
+  await (await next).release();
+  await assert.rejects(first.write('{a}1', 3), Fenced);
+}
+
+test('old drivers', async (t) => {
+  const project = projectWith(t, ['ioredis@5.0.0', 'redis@5.0.0', 'redis-4@npm:redis@4.7.0']);
+  const load = createRequire(join(project, 'package.json'));
+  const [server, cluster, [primary, sentinel]] = await Promise.all([serve(t), startCluster(), startSentinel()]);
+  t.after(() => Promise.all([...cluster, primary, sentinel].map((each) => each.stop())));
+  const Redis = load('ioredis');
+
+  for (const driver of [ofIoredis('ioredis', { Redis, Cluster: Redis.Cluster }), ofNodeRedis('redis', load('redis'))]) {
+    await t.test(`${driver.name} 5.0.0 works, also past a silent connection`, async (t) => {
+      await use(await driver.cluster(t, cluster), cluster);
+      await use(await driver.sentinel(t, [sentinel]), [primary]);
+      const proxy = await startProxy(t, server);
+      const redis = await driver.single(t, proxy);
+      await use(redis, [server]);
+      const deliver = proxy.stall();
+      assert.equal(await new Lockfence(redis).using('b', (lock) => lock.write('c', 1)), 'OK');
+      deliver();
+    });
+  }
+
+  await t.test('node-redis 4 is refused', () => {
+    const { createClient, createCluster } = load('redis-4');
+    for (const redis of [createClient(), createCluster({ rootNodes: [] })])
+      assert.throws(() => new Lockfence(redis), /not node-redis 4/);
+  });
+});
+
+test('a module without KEEP serves waiters, and is not asked for it again', async (t) => {
+  const script = join(import.meta.dirname, '../../../../scripts/released');
+  const module = process.env.LOCKFENCE_RELEASED_MODULE ?? String(execFileSync(script, ['47dda2c'])).trim();
+  await times(DRIVERS.length, async (index) => {
+    const server = await serve(t, { module });
+    const redis = await DRIVERS[index].single(t, server);
+    await use(redis, [server]);
+    await server.run('CONFIG RESETSTAT');
+    await use(redis, [server]);
+    assert.doesNotMatch(await server.run('INFO errorstats'), /errorstat_ERR/);
+  });
+});

@@ -1,0 +1,96 @@
+// The stand-ins, without any server.
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { test } from 'node:test';
+import { Fenced, Lockfence, LockHeld, LockLost, PartlyApplied } from 'lockfence';
+import { ExecutionError } from 'lockfence/redlock';
+import { FakeLockfence, FakeRedlock } from 'lockfence/testing';
+
+function mockClient() {
+  const data = new Map();
+  return {
+    data,
+    set: async (key, value) => data.set(key, value) && 'OK',
+    incrby: async (key, by) => data.set(key, (data.get(key) ?? 0) + by).get(key),
+  };
+}
+
+test('waiters are served in order, one at a time, with rising tokens', async () => {
+  const client = mockClient();
+  const served = [];
+  const work = (index) => new FakeLockfence(client).using('a', ({ token }) => served.push([index, token]));
+  const first = await new FakeLockfence(client).acquire('a');
+  const all = Promise.all([0, 1, 2].map(work));
+  await assert.rejects(new FakeLockfence(client).acquire('a', { wait: 20 }), LockHeld);
+  await new FakeLockfence().using('a', { wait: 0 }, () => assert.deepEqual(served, []));
+  await first.release();
+  await all;
+  assert.deepEqual(
+    served,
+    [0, 1, 2].map((index) => [index, first.token + index + 2]),
+  );
+});
+
+test('breakLock tells the holder at once, and its writes are rejected', async () => {
+  const client = mockClient();
+  const locks = new FakeLockfence(client, { holder: 'test' });
+  assert(locks instanceof Lockfence);
+  const work = locks.using('a', async (lock) => {
+    await lock.write('state', 'first');
+    assert.equal((await locks.info('a')).holder, 'test');
+    assert.equal(locks.breakLock('a'), true);
+    assert(lock.signal.aborted);
+    await assert.rejects(lock.write('state', 'late'), Fenced);
+  });
+  await assert.rejects(work, LockLost);
+  assert.deepEqual([client.data.get('state'), locks.breakLock('a'), await locks.info('a')], ['first', false, null]);
+});
+
+test('leases expire, readers share, a semaphore counts, and a lock is handed over', async () => {
+  const locks = new FakeLockfence();
+  const short = await locks.acquire('a', { ttl: 200, renew: false });
+  const [next] = await Promise.all([locks.acquire('a'), once(short.signal, 'abort')]);
+  await assert.rejects(short.check(), Fenced);
+  await assert.rejects(next.write('state', 1), /give the stand-in a client/);
+  await (await locks.resume(await next.detach())).release();
+  for (const mode of [{ shared: true }, { limit: 2 }]) {
+    const both = [await locks.acquire('b', mode), await locks.acquire('b', mode)];
+    await assert.rejects(locks.acquire('b', { wait: 0, limit: mode.limit }), LockHeld);
+    await Promise.all(both.map((lock) => lock.release()));
+  }
+});
+
+test('transactions and fences write to the client that they are given', async () => {
+  const [client, elsewhere] = [mockClient(), mockClient()];
+  const locks = new FakeLockfence(client);
+  const pay = (tx) => tx.call('INCRBY', 'paid', 30);
+  const early = await locks.usingAll(['a', 'b'], async (both) => {
+    assert.deepEqual(await both.transaction(pay), [30]);
+    await assert.rejects(
+      both.transaction((tx) => pay(tx).call('NOTHING')),
+      PartlyApplied,
+    );
+    return both.fence(elsewhere);
+  });
+  assert.deepEqual(await early.transaction(pay), [30]);
+  await locks.using('b', async (lock) => (await lock.fence(elsewhere)).call('INCRBY', 'paid', 1));
+  await assert.rejects(early.transaction(pay), Fenced);
+  assert.deepEqual([client.data.get('paid'), elsewhere.data.get('paid')], [60, 31]);
+});
+
+test('the stand-in for redlock', async () => {
+  const client = mockClient();
+  const redlock = new FakeRedlock([client], { retryCount: 0 });
+  const lock = await (await redlock.acquire(['a', 'b'], 60_000)).extend(70_000);
+  await assert.rejects(redlock.acquire(['b'], 60_000), ExecutionError);
+  await lock.release();
+  const work = redlock.using(['a'], 60_000, async (signal, held) => {
+    await held.write('a', 'state', 'first');
+    redlock.breakLock('a');
+    assert(signal.aborted);
+    await held.write('a', 'state', 'late');
+  });
+  await assert.rejects(work, Fenced);
+  assert.equal(client.data.get('state'), 'first');
+  await redlock.quit();
+});
