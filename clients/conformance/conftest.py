@@ -9,7 +9,16 @@ from servers import Server
 from topologies import Single
 from worker import Worker
 
-RIVALS = {"threads": "rust", "asyncio": "node-redis", "node-redis": "threads", "ioredis": "rust", "rust": "asyncio"}
+RIVALS = {
+    "threads": "rust",
+    "asyncio": "node-redis",
+    "node-redis": "threads",
+    "ioredis": "rust",
+    "rust": "asyncio",
+    "go": "jedis",
+    "lettuce": "go",
+    "jedis": "ioredis",
+}
 
 
 def pytest_configure(config):

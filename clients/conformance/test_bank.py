@@ -13,7 +13,7 @@ import psycopg
 import pytest
 from servers import eventually
 from topologies import Single, connect
-from worker import LIBRARIES, Exited, Failed, Worker
+from worker import LARGE, LIBRARIES, WITH_SQL, Exited, Failed, Worker
 
 import lockfence.sql
 
@@ -50,6 +50,8 @@ class RedisBank:
 
 
 class PlainRedisBank(RedisBank):
+    libraries = LARGE
+
     def read(self, worker, accounts):
         if self.fenced:
             worker.fence(port=self.server.port)
@@ -57,7 +59,7 @@ class PlainRedisBank(RedisBank):
 
 
 class PostgresBank:
-    libraries = ("threads", "asyncio", "node-redis", "ioredis")
+    libraries = WITH_SQL
     rejections = ("Fenced", "LockLost", "SessionEnded")
 
     def __init__(self, url, fenced):

@@ -11,6 +11,7 @@ from worker import LARGE
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_several_locks_are_taken_in_one_order_and_all_or_none(topology, me, rival, name):
+    """Locks are taken in the order of their UTF-8 bytes, all or none."""
     first, second = name + "\uffee", name + "\U0001f512"  # UTF-16 sorts these the other way
     rival.acquire(name=second)
     with raises("^LockHeld"):
@@ -26,6 +27,8 @@ def test_several_locks_are_taken_in_one_order_and_all_or_none(topology, me, riva
 
 @on(Single, Quorum, *STAND_INS)
 def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, workers, name):
+    """A group that loses a member while it waits releases all and starts again, under the same deadline."""
+
     @at_once(workers, name)
     def _(me, name):
         broken, kept, busy = names = [name + "1", name + "2", name + "3"]
@@ -45,6 +48,8 @@ def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, work
 
 @on(Single, *STAND_INS)
 def test_a_group_that_starts_again_keeps_its_deadline(topology, workers, name):
+    """A group that loses a member while it waits releases all and starts again, under the same deadline."""
+
     @at_once(workers, name)
     def _(me, name):
         broken, busy = names = [name + "1", name + "2"]
@@ -59,6 +64,7 @@ def test_a_group_that_starts_again_keeps_its_deadline(topology, workers, name):
 
 @on(Single, Quorum, *STAND_INS, only=LARGE)
 def test_a_group_is_whole_at_its_grant_without_renewal(topology, workers, name):
+    """A group is whole at its grant, also without renewal. `hold_at_least` counts from then."""
     ttl = 3000
 
     @at_once(workers, name)
@@ -76,6 +82,7 @@ def test_a_group_is_whole_at_its_grant_without_renewal(topology, workers, name):
 
 @on(Single, *STAND_INS)
 def test_a_minimum_time_counts_from_the_grant_of_the_group(topology, workers, name):
+    """A group is whole at its grant, also without renewal. `hold_at_least` counts from then."""
     waited = 2000
 
     @at_once(workers, name)

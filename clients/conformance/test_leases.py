@@ -8,7 +8,7 @@ from scenario import EVERYWHERE, HOUR, at_once, on, raises
 from servers import eventually
 from stand_ins import STAND_INS
 from topologies import Quorum, Single, as_map
-from worker import LARGE, Failed
+from worker import LARGE, SMALL, Failed
 
 SHORT_TTL = 1500
 
@@ -21,6 +21,7 @@ def renewed_after(topology, name, ttl):
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_lease_is_renewed_until_it_is_broken(topology, workers, name):
+    """A lease is renewed after a sixth to a third of its TTL."""
     ttl = 3000
     for library, worker in workers.items():
         worker.acquire(name=name + library, ttl=ttl)
@@ -34,6 +35,7 @@ def test_a_lease_is_renewed_until_it_is_broken(topology, workers, name):
 
 @on(*EVERYWHERE, only=LARGE)
 def test_a_frozen_holder_is_told_and_gets_no_fence(topology, workers, plain, name):
+    """A lease that ends without renewal is lost, and advances no fence."""
     for library, worker in workers.items():
         worker.acquire(name=name + library, ttl=SHORT_TTL)
         worker.freeze()
@@ -47,6 +49,7 @@ def test_a_frozen_holder_is_told_and_gets_no_fence(topology, workers, plain, nam
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_lock_stays_for_its_minimum_time(topology, me, rival, name):
+    """With `hold_at_least`, a released lock stays taken until that long after its grant."""
     me.acquire(name=name, hold_at_least=HOUR)
     me.release()
     eventually(lambda: topology.count(name, "ttl-ms") > HOUR / 2 * len(topology.primaries))
@@ -56,6 +59,7 @@ def test_a_lock_stays_for_its_minimum_time(topology, me, rival, name):
 
 @on(Single)
 def test_a_lease_is_renewed_after_a_sixth_to_a_third_of_its_ttl(topology, workers, name):
+    """A lease is renewed after a sixth to a third of its TTL."""
     ttl = 12_000
 
     @at_once(workers, name)
@@ -68,6 +72,8 @@ def test_a_lease_is_renewed_after_a_sixth_to_a_third_of_its_ttl(topology, worker
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_loss_is_noticed_between_renewals(topology, workers, name):
+    """Between renewals, a check notices a loss within about a second."""
+
     @at_once(workers, name)
     def _(me, name):
         me.acquire(name=name, ttl=HOUR)
@@ -77,12 +83,24 @@ def test_a_loss_is_noticed_between_renewals(topology, workers, name):
 
 @on(Single, Quorum, *STAND_INS, only=LARGE)
 def test_a_block_that_ends_after_a_break_reports_the_loss(topology, me, name):
+    """The end of a block, or a release, reports a loss."""
     with raises("^LockLost"):
         me.break_in_block(name=name)
 
 
-@on(Single, Quorum, *STAND_INS, only=LARGE)
+@on(Single, only=SMALL)
+def test_a_release_reports_a_loss(topology, me, name):
+    """The end of a block, or a release, reports a loss."""
+    me.acquire(name=name)
+    topology.take_away(name)
+    with raises("^LockLost"):
+        me.release()
+
+
+@on(Single, Quorum, *STAND_INS, only=(*LARGE, "go"))
 def test_max_hold_ends_a_lock_as_a_loss(topology, workers, name):
+    """After `max_hold`, a lock is lost and released. `hold_at_least` still applies."""
+
     @at_once(workers, name)
     def _(me, name):
         started = time.monotonic()
@@ -92,8 +110,10 @@ def test_max_hold_ends_a_lock_as_a_loss(topology, workers, name):
         eventually(lambda: topology.count(name, "holders") == 0)
 
 
-@on(Single, *STAND_INS, only=LARGE)
+@on(Single, *STAND_INS, only=(*LARGE, "go"))
 def test_max_hold_leaves_the_minimum_time(topology, workers, name):
+    """After `max_hold`, a lock is lost and released. `hold_at_least` still applies."""
+
     @at_once(workers, name)
     def _(me, name):
         me.acquire(name=name, max_hold=1000, hold_at_least=HOUR)
@@ -103,6 +123,7 @@ def test_max_hold_leaves_the_minimum_time(topology, workers, name):
 
 @on(Single)
 def test_a_ttl_below_100_ms_reaches_the_server(topology, me, name):
+    """The server decides the minimum TTL. A shorter rest of `hold_at_least` is rounded up."""
     with suppress(Failed):  # on a busy machine, the lease ends before the reply arrives
         me.acquire(name=name, ttl=50, wait=0)
         me.release()
@@ -118,6 +139,7 @@ def minimum_ttl(topology):
 
 @on(Single)
 def test_the_server_sets_the_minimum_ttl(topology, me, name, minimum_ttl):
+    """The server decides the minimum TTL. A shorter rest of `hold_at_least` is rounded up."""
     with raises(f"at least {minimum_ttl}"):
         me.acquire(name=name, ttl=minimum_ttl // 2)
     me.acquire(name=name, ttl=3 * minimum_ttl, hold_at_least=minimum_ttl // 2)

@@ -13,6 +13,7 @@ KEEP = 4  # seconds for which a waiter's place outlasts its last request
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_one_holder_and_rising_tokens(topology, me, rival, name):
+    """A lock has one holder, and tokens rise."""
     first = rival.acquire(name=name)
     for wait in (0, 200):
         with raises("^LockHeld"):
@@ -28,6 +29,7 @@ def test_one_holder_and_rising_tokens(topology, me, rival, name):
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_all_languages_share_one_queue(topology, workers, name, monkeypatch):
+    """Processes in all languages take turns in one queue."""
     if isinstance(topology, Quorum):
         # A waiter queues elsewhere if the queue's server is slow, unless there is no majority without it.
         refusing, *needed = topology.primaries
@@ -47,6 +49,7 @@ def test_all_languages_share_one_queue(topology, workers, name, monkeypatch):
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_readers_share_a_lock(topology, me, workers, name):
+    """Readers share a lock, and a semaphore admits its limit."""
     readers = [worker for worker in workers.values() if worker is not me]
     for reader in readers:
         reader.acquire(name=name, shared=True)
@@ -58,6 +61,7 @@ def test_readers_share_a_lock(topology, me, workers, name):
 
 @on(*WITH_DATA, *STAND_INS)
 def test_a_semaphore_admits_its_limit(topology, me, workers, name):
+    """Readers share a lock, and a semaphore admits its limit."""
     holders = [worker for worker in workers.values() if worker is not me]
     for holder in holders:
         holder.acquire(name=name, limit=len(holders))
@@ -69,6 +73,7 @@ def test_a_semaphore_admits_its_limit(topology, me, workers, name):
 
 @on(*EVERYWHERE, *STAND_INS, only=LARGE)
 def test_another_language_resumes_a_lock(topology, me, rival, name):
+    """Any library resumes a lock that another has detached."""
     token = me.acquire(name=name)
     assert rival.resume(text=me.detach() + "\n") == token
     text = rival.detach()
@@ -83,6 +88,7 @@ def test_another_language_resumes_a_lock(topology, me, rival, name):
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_others_see_the_name_of_the_holder(topology, me, rival, name):
+    """Others see the holder's name, by default `host:pid`."""
     assert me.holder(name=name) is None
     rival.acquire(name=name)
     assert me.holder(name=name) == rival.library
@@ -91,11 +97,13 @@ def test_others_see_the_name_of_the_holder(topology, me, rival, name):
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_client_never_loses_to_its_own_release(topology, me, name):
+    """A client never loses to its own release."""
     assert me.retake(name=name, times=50) == 0
 
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_try_takes_no_place_in_the_queue(topology, me, name):
+    """A waiter keeps its place; a try takes none."""
     release = topology.occupy(name)
     with raises("^LockHeld"):
         me.acquire(name=name, wait=0)
@@ -105,6 +113,8 @@ def test_a_try_takes_no_place_in_the_queue(topology, me, name):
 
 @on(Single)
 def test_a_waiter_keeps_its_place(topology, workers, name):
+    """A waiter keeps its place; a try takes none."""
+
     @at_once(workers, name)
     def _(me, name):
         release = topology.occupy(name)
@@ -120,6 +130,8 @@ def test_a_waiter_keeps_its_place(topology, workers, name):
 
 @on(*EVERYWHERE)
 def test_a_frozen_waiter_loses_its_place_and_queues_again(topology, workers, name):
+    """A waiter that is silent for 4 s loses its place, and queues again when it wakes."""
+
     @at_once(workers, name)
     def _(me, name):
         release = topology.occupy(name)

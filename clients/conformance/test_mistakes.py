@@ -25,26 +25,29 @@ def quorum_of(launch, library, stderr, *servers):
 
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_the_default_holder_is_the_host_and_the_process(single, launch, library):
+    """Others see the holder's name, by default `host:pid`."""
     me = launch(library, single, environment={"DEFAULT_HOLDER": "1"})
     me.acquire(name="lock")
     assert me.holder(name="lock") == f"{socket.gethostname()}:{me.process.pid}"
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
-@pytest.mark.parametrize("odd", [" odd", "odd\r", "odd\x1b[31mname"], ids=["space", "return", "escape"])
-def test_an_odd_name_gets_one_warning_and_is_used_as_it_is(single, launch, stderr, library, odd):
+def test_an_odd_name_gets_one_warning_and_is_used_as_it_is(single, launch, stderr, library):
+    """A name with white space at an end, or a control character, gets one warning and is used as it is."""
     me = launch(library, single, stderr=stderr)
-    for name in ["usual name ü", odd, odd]:
+    for name in 2 * ["usual name ü", " odd1", "odd2\r", "odd3\x1b[31mname"]:
         me.acquire(name=name)
         assert single.count(name, "holders") == 1
         me.release()
     assert not lines_with("usual", stderr)
-    [warning] = lines_with("odd", stderr)
-    assert warning.rstrip("\n").isprintable()
+    for odd in ("odd1", "odd2", "odd3"):
+        [warning] = lines_with(odd, stderr)
+        assert warning.rstrip("\n").isprintable()
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_a_missing_module_is_named(plain, launch, library):
+    """The error names a missing module."""
     me = launch(library, SimpleNamespace(kind="single", entries=[plain]))
     for request in (me.acquire, me.holder):
         with raises("^(?!LockHeld).*module"):
@@ -53,6 +56,7 @@ def test_a_missing_module_is_named(plain, launch, library):
 
 @pytest.mark.parametrize("library", LARGE)
 def test_two_databases_of_one_server_get_one_warning(with_module, launch, stderr, library):
+    """Two databases of one server as voters get one warning. The same database twice is refused."""
     port = with_module.port
     me = quorum_of(launch, library, stderr, f"{port}/0", f"{port}/1", f"{port}/2")
     for _ in range(3):
@@ -63,6 +67,7 @@ def test_two_databases_of_one_server_get_one_warning(with_module, launch, stderr
 
 @pytest.mark.parametrize("library", LARGE)
 def test_the_same_database_twice_is_refused(with_module, plain, launch, stderr, library):
+    """Two databases of one server as voters get one warning. The same database twice is refused."""
     port = with_module.port
     me = quorum_of(launch, library, stderr, f"127.0.0.1:{port}/1", f"localhost:{port}/1", str(plain.port))
     with pytest.raises((Failed, Exited)) as refusal:

@@ -40,6 +40,7 @@ def data_of(proxy):
 @on(Single, only=LARGE)
 @pytest.mark.parametrize("proxy", [{"hides": False}, {"hides": True}], indirect=True, ids=["plain to see", "hidden"])
 def test_a_write_reaches_its_shard_or_is_refused(topology, me, name, proxy):
+    """Behind a proxy that shards by key, a write reaches its shard or is refused."""
     near, _, far = keys_by_shard(proxy, name)
     me.acquire(name=name)
     me.fence(port=proxy.port)
@@ -53,6 +54,7 @@ def test_a_write_reaches_its_shard_or_is_refused(topology, me, name, proxy):
 
 @on(Single, only=LARGE)
 def test_every_key_of_a_transaction_must_be_on_the_shard_of_its_fence(topology, me, rival, name, proxy):
+    """Behind a proxy that shards by key, a write reaches its shard or is refused."""
     near, also_near, far = keys_by_shard(proxy, name)
     me.acquire(name=name)
     me.fence(port=proxy.port)
@@ -71,6 +73,7 @@ def test_every_key_of_a_transaction_must_be_on_the_shard_of_its_fence(topology, 
 
 @on(Single, only=LARGE)
 def test_the_fences_of_a_group_go_to_their_own_shards(topology, me, name, proxy):
+    """Behind a proxy that shards by key, a write reaches its shard or is refused."""
     names = (f"{me.library}:{number}" for number in itertools.count())
     apart = [
         next(each for each in names if proxy.shard_of(f"fence:{each}".encode()) is shard) for shard in proxy.shards

@@ -5,9 +5,9 @@ import subprocess
 import sys
 
 import pytest
-from scenario import raises
+from scenario import libraries_for, raises
 from topologies import Quorum, Single, connect
-from worker import LARGE, ROOT
+from worker import LARGE, ROOT, SMALL
 
 RELEASE = "47dda2c"
 
@@ -62,20 +62,35 @@ def with_one_queue(topology):
 
 @pytest.mark.parametrize("kind", [Single, Quorum])
 def test_the_large_libraries_work_with_the_released_module(released_module, launch, kind):
+    """Python, Node.js and Rust work with a module without `KEEP`. Go and Java refuse it."""
     with kind() as topology:
         take_turns(with_one_queue(topology), [launch(library, topology) for library in [*LARGE, LARGE[0]]])
 
 
+@pytest.mark.parametrize("library", SMALL)
+def test_the_small_libraries_refuse_the_released_module(released_module, single, launch, library):
+    """Python, Node.js and Rust work with a module without `KEEP`. Go and Java refuse it."""
+    single.occupy("lock")
+    with raises("^(?!LockHeld).*module"):
+        launch(library, single).acquire(name="lock")
+
+
 @pytest.mark.parametrize("kind", [Single, Quorum])
 def test_released_libraries_share_a_queue_with_new_ones(released, launch, kind):
+    """The last release's libraries share queues and fences with these."""
     with kind() as topology:
-        new = [launch(library, topology) for library in ("rust", "asyncio", "node-redis")]
+        new = [
+            launch(library, topology)
+            for library in ("rust", "asyncio", "go", "node-redis", "jedis")
+            if library in libraries_for(kind)
+        ]
         python, node = released(topology)
-        take_turns(with_one_queue(topology), [new[0], python, new[1], node, new[2]])
+        take_turns(with_one_queue(topology), [new[0], python, new[1], node, *new[2:]])
 
 
 @pytest.mark.parametrize("data", ["plain", "with_module"])
 def test_released_libraries_and_new_ones_fence_each_other(request, single, released, launch, data):
+    """The last release's libraries share queues and fences with these."""
     port = request.getfixturevalue(data).port
     new = [launch(library, single) for library in LARGE]
     for pair in itertools.product(released(single), new):

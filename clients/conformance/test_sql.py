@@ -24,6 +24,7 @@ def users(topology, libraries, launch):
 
 @on(Single, only=WITH_SQL)
 def test_all_languages_fence_each_other_in_sql(topology, users, name, postgres, admin):
+    """Fences in SQL share one table, and need a transaction."""
     for user in users:
         user.create_table(url=postgres)
     for balance, (earlier, later) in enumerate(itertools.permutations(users, 2), 1):
@@ -40,6 +41,7 @@ def test_all_languages_fence_each_other_in_sql(topology, users, name, postgres, 
 
 @on(Single, only=WITH_SQL)
 def test_create_table_uses_the_table_that_it_sees(topology, users, postgres, admin):
+    """Fences in SQL share one table, and need a transaction."""
     users[0].create_table(url=postgres)
     admin.execute("CREATE ROLE job LOGIN; CREATE SCHEMA AUTHORIZATION job; CREATE ROLE web LOGIN")
     admin.execute("REVOKE CREATE ON SCHEMA public FROM PUBLIC")
@@ -51,6 +53,7 @@ def test_create_table_uses_the_table_that_it_sees(topology, users, postgres, adm
 
 @on(Single, only=(*PYTHON, *NODE))
 def test_a_fence_outside_of_a_transaction_is_refused(topology, users, name, postgres):
+    """Fences in SQL share one table, and need a transaction."""
     for user in users:
         user.create_table(url=postgres)
         user.acquire(name=name)

@@ -12,6 +12,7 @@ from worker import LARGE, NODE
 
 @on(*WITH_DATA, *STAND_INS)
 def test_a_stale_write_is_rejected(topology, me, rival, name):
+    """Once a lock has a new holder, in any language, earlier holders' writes are rejected."""
     me.acquire(name=name)
     me.write(key=name + "data", value="first")
     topology.take_away(name)
@@ -26,6 +27,7 @@ def test_a_stale_write_is_rejected(topology, me, rival, name):
 @on(Single, Quorum, only=LARGE)
 @pytest.mark.parametrize("data", ["plain", "with_module"])
 def test_a_fence_elsewhere_rejects_earlier_holders(request, topology, me, rival, name, data):
+    """A fence protects data on another Redis, which can get the module at any time."""
     server = request.getfixturevalue(data)
     me.acquire(name=name)
     me.fence(port=server.port)
@@ -44,6 +46,7 @@ def test_a_fence_elsewhere_rejects_earlier_holders(request, topology, me, rival,
 
 @on(*WITH_DATA, *STAND_INS)
 def test_a_transfer_is_whole_or_nothing(topology, me, name):
+    """A transaction is one request. If a member is lost, or a command or slot is wrong, nothing changes."""
     accounts = [name + "from", name + "to"]
     transfer = [["DECRBY", accounts[0], "30"], ["INCRBY", accounts[1], "30"]]
     me.acquire_all(names=[name + "2", name + "1", name + "2"])
@@ -60,6 +63,7 @@ def test_a_transfer_is_whole_or_nothing(topology, me, name):
 
 @on(Cluster)
 def test_a_key_in_another_slot_stops_the_whole_transaction(topology, me, name):
+    """A transaction is one request. If a member is lost, or a command or slot is wrong, nothing changes."""
     me.acquire(name=name)
     with raises("slot"):
         me.transaction(commands=[["INCR", name + "data"], ["INCR", "{b}"]])
@@ -69,6 +73,8 @@ def test_a_key_in_another_slot_stops_the_whole_transaction(topology, me, name):
 
 @on(Single)
 def test_a_transaction_is_one_request(topology, me, name):
+    """A transaction is one request. If a member is lost, or a command or slot is wrong, nothing changes."""
+
     def scripts():
         calls = connect(topology.primaries[0]).info("commandstats")
         return sum(stats["calls"] for command, stats in calls.items() if "eval" in command or "script" in command)
@@ -84,6 +90,7 @@ def test_a_transaction_is_one_request(topology, me, name):
 
 @on(*WITH_DATA)
 def test_all_languages_fence_each_other(topology, workers, name):
+    """Once a lock has a new holder, in any language, earlier holders' writes are rejected."""
     for earlier, later in itertools.permutations(workers.values(), 2):
         earlier.acquire(name=name)
         topology.take_away(name)
@@ -97,6 +104,7 @@ def test_all_languages_fence_each_other(topology, workers, name):
 
 @on(*WITH_DATA, *STAND_INS)
 def test_a_transaction_that_has_half_run_says_so(topology, me, name):
+    """If a command fails after others have run, the error is `PartlyApplied`, never `Fenced`."""
     count, fails = ["INCR", name + "count"], ["LPUSH", name + "count", "1"]
     me.acquire(name=name)
     with raises("^PartlyApplied.*WRONGTYPE"):
@@ -109,6 +117,7 @@ def test_a_transaction_that_has_half_run_says_so(topology, me, name):
 
 @on(Single)
 def test_a_transaction_that_has_half_run_is_never_fenced(topology, me, name):
+    """If a command fails after others have run, the error is `PartlyApplied`, never `Fenced`."""
     me.acquire(name=name)
     with raises("^PartlyApplied"):
         me.transaction(commands=[["INCR", name + "count"], ["FENCE.WRITE", name + "none", "1", name + "data", "1"]])
@@ -118,6 +127,7 @@ def test_a_transaction_that_has_half_run_is_never_fenced(topology, me, name):
 
 @on(Single, only=LARGE)
 def test_a_plain_server_needs_no_braces_and_one_request(topology, me, name, plain):
+    """On a plain server, keys need no braces and no further permissions."""
     data = connect(plain)
     me.acquire(name=name)
     me.fence(port=plain.port)
@@ -130,6 +140,7 @@ def test_a_plain_server_needs_no_braces_and_one_request(topology, me, name, plai
 
 @on(Single, only=LARGE)
 def test_a_transaction_needs_only_the_keys_that_it_uses(topology, me, name, plain):
+    """On a plain server, keys need no braces and no further permissions."""
     data = connect(plain)
     data.execute_command("ACL", "SETUSER", "default", "resetkeys", "~fence:*", "~written", "%R~read")
     me.acquire(name=name)
@@ -145,6 +156,7 @@ def test_a_transaction_needs_only_the_keys_that_it_uses(topology, me, name, plai
 @on(Single, only=NODE)
 @pytest.mark.parametrize("data", ["plain", "with_module"])
 def test_a_key_prefix_makes_no_second_fence(request, topology, me, rival, launch, name, data):
+    """A key prefix makes no second fence."""
     server = request.getfixturevalue(data)
     prefixed = launch(me.library, topology, environment={"KEY_PREFIX": "app:"})
     for (earlier, its_prefix), (later, prefix) in itertools.permutations([(rival, "app:"), (prefixed, "")]):

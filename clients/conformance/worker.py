@@ -20,10 +20,14 @@ LIBRARIES = {
     "node-redis": ["node", HERE / "workers/worker.mjs", "node-redis"],
     "ioredis": ["node", HERE / "workers/worker.mjs", "ioredis"],
     "rust": [TARGET / "debug/lockfence-conformance"],
+    "go": [TARGET / "clients/go-tools/worker"],
+    "lettuce": ["java", f"@{ROOT}/clients/java/target/worker.args", "lettuce"],
+    "jedis": ["java", f"@{ROOT}/clients/java/target/worker.args", "jedis"],
 }
 PYTHON = ("threads", "asyncio")
 NODE = ("node-redis", "ioredis")
 LARGE = (*PYTHON, *NODE, "rust")  # they have a quorum, detach, and fences on another Redis
+SMALL = ("go", "lettuce", "jedis")
 WITH_SQL = tuple(library for library in LIBRARIES if library != "rust")
 
 
