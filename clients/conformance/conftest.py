@@ -29,7 +29,7 @@ def pytest_collection_modifyitems(items):
     with open(__file__.replace("conftest.py", "pending.txt")) as file:
         pending = file.read().split()
     for item in items:
-        if item.originalname in pending:
+        if item.originalname in pending or item.name in pending:
             item.add_marker(pytest.mark.xfail(run=False, reason="not in every library yet; --runxfail runs it"))
 
 

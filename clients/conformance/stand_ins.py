@@ -62,4 +62,4 @@ class NodeStandIn(StandIn):
     libraries = ("ioredis",)
 
 
-STAND_INS = ()
+STAND_INS = (ThreadsStandIn, AsyncioStandIn, NodeStandIn)

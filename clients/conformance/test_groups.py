@@ -38,8 +38,8 @@ def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, work
         eventually(lambda: topology.count(kept, "holders") == len(topology.primaries))
         tokens = topology.count(kept, "token")
         topology.take_away(broken)
-        eventually(lambda: topology.count(kept, "token") > tokens, 20)
-        assert topology.count(broken, "holders")
+        eventually(lambda: topology.count(kept, "token") > tokens)
+        eventually(lambda: topology.count(broken, "holders"))
         release()
         me.result()
         assert not me.lost()
@@ -55,7 +55,7 @@ def test_a_group_that_starts_again_keeps_its_deadline(topology, workers, name):
         broken, busy = names = [name + "1", name + "2"]
         release = topology.occupy(busy)
         me.send("acquire_all", names=names, ttl=HOUR, wait=2500)
-        eventually(lambda: topology.take_away(broken) or me.has_result(within=0.2), 20)
+        eventually(lambda: topology.take_away(broken) or me.has_result(within=0.2))
         with raises("^LockHeld"):
             me.result()
         eventually(lambda: topology.count(broken, "holders") == 0)

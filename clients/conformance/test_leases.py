@@ -124,10 +124,14 @@ def test_max_hold_leaves_the_minimum_time(topology, workers, name):
 @on(Single)
 def test_a_ttl_below_100_ms_reaches_the_server(topology, me, name):
     """The server decides the minimum TTL. A shorter rest of `hold_at_least` is rounded up."""
-    with suppress(Failed):  # on a busy machine, the lease ends before the reply arrives
-        me.acquire(name=name, ttl=50, wait=0)
-        me.release()
-    assert topology.ask("EXISTS", name) == [1]
+
+    def is_granted():
+        with suppress(Failed):  # on a busy machine, the lease can end before the request or its reply arrives
+            me.acquire(name=name, ttl=50, wait=0)
+            me.release()
+        return topology.ask("EXISTS", name) == [1]
+
+    eventually(is_granted)
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import itertools
 
 from scenario import EVERYWHERE, WITH_DATA, at_once, on, raises
 from servers import eventually
-from stand_ins import STAND_INS
+from stand_ins import STAND_INS, AsyncioStandIn, ThreadsStandIn
 from topologies import Quorum, Single, connect
 from worker import LARGE
 
@@ -27,7 +27,7 @@ def test_one_holder_and_rising_tokens(topology, me, rival, name):
     eventually(lambda: topology.count(name, "holders") == 0, 20)
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, ThreadsStandIn, AsyncioStandIn)  # in Node.js, as on a server, one process counts as one waiter
 def test_all_languages_share_one_queue(topology, workers, name, monkeypatch):
     """Processes in all languages take turns in one queue."""
     if isinstance(topology, Quorum):

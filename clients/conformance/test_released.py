@@ -1,13 +1,14 @@
 """Today's libraries beside the module and the libraries of the last release."""
 
 import itertools
+import shutil
 import subprocess
 import sys
 
 import pytest
 from scenario import libraries_for, raises
 from topologies import Quorum, Single, connect
-from worker import LARGE, ROOT, SMALL
+from worker import HERE, LARGE, NODE, ROOT, SMALL
 
 RELEASE = "47dda2c"
 
@@ -15,8 +16,9 @@ RELEASE = "47dda2c"
 @pytest.fixture(scope="module")
 def released_tree(tmp_path_factory):
     tree = tmp_path_factory.mktemp(RELEASE)
-    archive = subprocess.check_output(["git", "archive", RELEASE, "clients"], cwd=ROOT)
+    archive = subprocess.check_output(["git", "archive", RELEASE, "clients/python", "clients/node"], cwd=ROOT)
     subprocess.run(["tar", "--extract"], input=archive, cwd=tree, check=True)
+    shutil.copytree(HERE / "workers", tree / "clients/conformance/workers")
     (tree / "clients/node/node_modules").symlink_to(ROOT / "clients/node/node_modules")
     subprocess.run(["node", "node_modules/typescript/bin/tsc", "--noCheck"], cwd=tree / "clients/node", check=True)
     return tree / "clients"
@@ -24,12 +26,12 @@ def released_tree(tmp_path_factory):
 
 @pytest.fixture
 def released(released_tree, launch):
-    """Starts the released workers for Python and Node.js."""
+    """Starts workers with the released libraries for Python and Node.js."""
     workers = released_tree / "conformance/workers"
     programs = {"threads": [sys.executable, workers / "worker.py"], "ioredis": ["node", workers / "worker.mjs"]}
-    environment = {"PYTHONPATH": str(released_tree / "python")}
-    return lambda topology: [
-        launch(f"released {library}", topology, program=[*program, library], environment=environment)
+    path = {"PYTHONPATH": str(released_tree / "python")}
+    return lambda topology, **environment: [
+        launch(f"released {library}", topology, program=[*program, library], environment=path | environment)
         for library, program in programs.items()
     ]
 
@@ -89,18 +91,21 @@ def test_released_libraries_share_a_queue_with_new_ones(released, launch, kind):
 
 
 @pytest.mark.parametrize("data", ["plain", "with_module"])
-def test_released_libraries_and_new_ones_fence_each_other(request, single, released, launch, data):
+@pytest.mark.parametrize("prefix", ["", "app:"])
+def test_released_libraries_and_new_ones_fence_each_other(request, single, released, launch, data, prefix):
     """The last release's libraries share queues and fences with these."""
     port = request.getfixturevalue(data).port
-    new = [launch(library, single) for library in LARGE]
-    for pair in itertools.product(released(single), new):
+    python, node = released(single, KEY_PREFIX=prefix)
+    old = [node] if prefix else [python, node]
+    new = [launch(library, single, environment={"KEY_PREFIX": prefix}) for library in (NODE if prefix else LARGE)]
+    for pair in itertools.product(old, new):
         for earlier, later in (pair, pair[::-1]):
             earlier.acquire(name="lock")
             earlier.fence(port=port)
-            single.take_away("lock")
+            single.take_away(prefix + "lock")
             later.acquire(name="lock")
             later.fence(port=port)
-            with raises("^(Fenced|LockLost)"):
-                earlier.transaction(commands=[["INCR", "count"]])
-            later.transaction(commands=[["INCR", "count"]])
+            with raises("^Fenced"):
+                earlier.write(key="data", value="late")
+            later.write(key="data", value="new")
             later.release()

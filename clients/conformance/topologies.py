@@ -65,7 +65,7 @@ class Topology:
         return replies
 
     def count(self, name, field):
-        return sum(as_map(reply).get(field, 0) for reply in self.ask("LOCK.INFO", name))
+        return sum(as_map(reply).get(field) or 0 for reply in self.ask("LOCK.INFO", name))
 
     def await_waiters(self, name, count):
         eventually(lambda: self.count(name, "waiters") == count)
