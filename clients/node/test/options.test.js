@@ -27,13 +27,15 @@ describe('options', { concurrency: 4 }, () => {
 
   test('maxHold gives a lock up, and counts from the grant of a group', async (t) => {
     const server = await serve(t);
-    const locks = new Lockfence(await ioredis.single(t, server), { ttl: 600_000, maxHold: 300, holdAtLeast: 600_000 });
+    const locks = new Lockfence(await ioredis.single(t, server), { ttl: 600_000, maxHold: 300 });
     const hangs = (held) => until(() => held.signal.aborted);
     await assert.rejects(locks.using('a', hangs), { name: 'LockLost', message: /maxHold/ });
     await until(async () => !(await locks.info('a')));
     await server.run('LOCK.ACQUIRE b other 800');
     await assert.rejects(locks.usingAll(['a', 'b'], hangs), /maxHold/);
     assert.equal((await server.run('LOCK.INFO a')).grants, 2);
+    await assert.rejects(locks.using('c', { holdAtLeast: 6_000_000 }, hangs), /maxHold/);
+    await until(async () => (await locks.info('c')).ttl > 600_000);
     await assert.rejects(locks.acquire('a', { maxHold: 0 }), /maxHold is in ms/);
   });
 

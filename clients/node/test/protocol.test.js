@@ -176,9 +176,11 @@ test('a retaken server counts only after a renewal without it', () => {
     machine.renew(3000, 100);
     answer(101, DENIED, CONFIRMED, CONFIRMED);
     machine.renew(3000, 200);
-    answer(201, granted(9), second, CONFIRMED);
+    answer(201, granted(9), CONFIRMED, CONFIRMED);
     machine.renew(3000, 300);
-    answer(301, CONFIRMED, DENIED, CONFIRMED);
+    answer(301, CONFIRMED, second, CONFIRMED);
+    machine.renew(3000, 400);
+    answer(401, CONFIRMED, DENIED, CONFIRMED);
     assert.equal(machine.loss?.kind, loss);
   }
 });

@@ -9,7 +9,9 @@ test("the README's examples work", async (t) => {
   const server = await startServer();
   t.after(() => server.stop());
   const readme = readFileSync(new URL('../README.md', import.meta.url), 'utf8');
-  const [use, without, several, redlock, ...others] = [...readme.matchAll(/```ts\n(.*?)```/gs)].map(([, code]) => code);
+  const [use, without, fake, several, redlock, ...others] = [...readme.matchAll(/```ts\n(.*?)```/gs)].map(
+    ([, code]) => code,
+  );
   assert.equal(others.length, 0);
 
   // Databases of one server stand for several servers.
@@ -19,6 +21,9 @@ test("the README's examples work", async (t) => {
     ${use.replace('createClient()', `createClient({ url: '${server.url}' })`)}
     ${without.replace('await using', 'const')}
     await lock.release();
+    const assert = await import('node:assert');
+    const mock = { set: assert.fail };
+    ${fake}
     const open = (database) => redis.duplicate({ database }).connect();
     const [redis1, redis2, redis3] = [await open(1), await open(2), await open(3)];
     { ${several} }

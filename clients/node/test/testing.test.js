@@ -11,6 +11,7 @@ function mockClient() {
   return {
     data,
     set: async (key, value) => data.set(key, value) && 'OK',
+    hset: () => Promise.reject(new Error('WRONGTYPE other data')),
     incrby: async (key, by) => data.set(key, (data.get(key) ?? 0) + by).get(key),
   };
 }
@@ -67,8 +68,12 @@ test('transactions and fences write to the client that they are given', async ()
   const early = await locks.usingAll(['a', 'b'], async (both) => {
     assert.deepEqual(await both.transaction(pay), [30]);
     await assert.rejects(
-      both.transaction((tx) => pay(tx).call('NOTHING')),
+      both.transaction((tx) => pay(tx).call('HSET', 'paid', 'by', 'me')),
       PartlyApplied,
+    );
+    await assert.rejects(
+      both.transaction((tx) => pay(tx).call('NOTHING')),
+      /unknown command/,
     );
     return both.fence(elsewhere);
   });

@@ -1,4 +1,5 @@
 // Compiled, not run: every kind of client fits, and `await using` works.
+import { FakeLockfence, FakeRedlock } from 'lockfence/testing';
 import { Cluster, Redis } from 'ioredis';
 import { createClient, createClientPool, createCluster, createSentinel } from 'redis';
 import { Lockfence, type Lock } from 'lockfence';
@@ -41,3 +42,6 @@ export const length: Promise<number> = new Redlock([new Redis()]).using(
     return lock.resources.length;
   },
 );
+
+export const fake: Lockfence = new FakeLockfence({}, { maxHold: 1000 });
+export const wasHeld: boolean = new FakeRedlock().breakLock('a');

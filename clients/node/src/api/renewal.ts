@@ -28,7 +28,6 @@ export class Renewal {
   readonly token: number;
   readonly #session: Session;
   readonly #hold: Hold;
-  #keepUntil: number;
   #lost?: LockLost;
   /** Made when it is first needed: it costs more than all else here. */
   #controller?: AbortController;
@@ -43,8 +42,8 @@ export class Renewal {
     this.terms = session.terms;
     this.token = grant.token;
     this.#session = session;
-    this.#keepUntil = time + this.terms.holdAtLeast;
     this.#hold = new Hold(this.terms, session, grant, this.terms.renew, time);
+    this.#hold.keepUntil = time + this.terms.holdAtLeast;
     this.#hold.givesUpAt = time + this.terms.maxHold;
     this.quorum.noteToken(grant.token);
     session.run(this.#hold, false, () => this.#onStep());
@@ -122,7 +121,7 @@ export class Renewal {
 
   /** Counts the minimum and the maximum time from now. */
   beginNow({ holdAtLeast, maxHold }: Terms): void {
-    this.#keepUntil = now() + holdAtLeast;
+    this.#hold.keepUntil = now() + holdAtLeast;
     this.#hold.givesUpAt = now() + maxHold;
     this.#session.step();
   }
@@ -137,7 +136,7 @@ export class Renewal {
 
   /** Releases a lock under which no work was done, regardless of its minimum time. */
   async discard(): Promise<void> {
-    this.#keepUntil = now();
+    this.#hold.keepUntil = now();
     await this.release().catch(() => {});
   }
 
@@ -156,13 +155,13 @@ export class Renewal {
     this.#ended = Promise.resolve();
     const { name, mode, servers } = this.terms;
     const { owner, token, ttl } = this.#hold;
-    const holdAtLeast = Math.max(Math.ceil(this.#keepUntil - now()), 0);
+    const holdAtLeast = Math.max(Math.ceil(this.#hold.keepUntil - now()), 0);
     return format({ key: this.quorum.first.keyOf(name), owner: owner.text, token, ttl, mode, servers, holdAtLeast });
   }
 
   #release(): Promise<void> {
     const settings = { servers: this.terms.servers, ttl: this.#hold.ttl };
-    const release = new Release(settings, this.#session, this.#hold.owner, now(), this.#keepUntil);
+    const release = new Release(settings, this.#session, this.#hold.owner, now(), this.#hold.keepUntil);
     return new Promise((resolve, reject) => {
       this.#session.runRelease(release, true, () => {
         if (release.result === 'notHeld') reject(this.#lose(this.#errorOf({ kind: 'broken' })));

@@ -87,9 +87,9 @@ export class Session implements Effects {
     this.#wait?.abandon();
   }
 
-  release(owner: Owner): void {
+  release(owner: Owner, keepUntil?: number): void {
     const session = new Session(this.quorum, this.terms);
-    const release = new Release(this.terms, session, owner, now());
+    const release = new Release(this.terms, session, owner, now(), keepUntil);
     if (release.isAnswered) return;
     this.released = new Promise((resolve) => session.runRelease(release, false, () => release.isAnswered && resolve()));
   }

@@ -7,23 +7,49 @@ export interface Data {
   /** What the library puts before keys. A mock adds its own prefix. */
   readonly prefix: string;
   run(words: Words): Promise<unknown>;
+  /** As in COMMAND INFO: its number of words, or the least number if it is negative. Undefined if it is unknown. */
+  arityOf(command: string): Promise<number | undefined>;
 }
+
+const ANY_ARITY = -1;
 
 export function dataOf(client: object | undefined): Data {
   if (client === undefined) {
     const remedy = 'give the stand-in a client, such as one of ioredis-mock';
-    return { prefix: '', run: () => Promise.reject(new TypeError(`a fenced write needs a place: ${remedy}`)) };
+    const refuse = () => Promise.reject(new TypeError(`a fenced write needs a place: ${remedy}`));
+    return { prefix: '', run: refuse, arityOf: refuse };
   }
-  if (describeUnsupported(client) === undefined) {
-    const server = Server.of(client as Redis);
-    return { prefix: server.driver.prefix, run: (words) => server.send('write', String(words[1] ?? ''), words) };
-  }
-  return { prefix: '', run: async (words) => runOnMock(client, words) };
+  return describeUnsupported(client) === undefined ? dataOfServer(Server.of(client as Redis)) : dataOfMock(client);
+}
+
+export function unknownCommand(command: string): Error {
+  return new Error(`ERR unknown command ${JSON.stringify(command)}`);
+}
+
+function dataOfServer(server: Server): Data {
+  return {
+    prefix: server.driver.prefix,
+    run: (words) => server.send('write', String(words[1] ?? ''), words),
+    arityOf: (command) =>
+      server.send('fence', '', ['COMMAND', 'INFO', command]).then(
+        (answer) => {
+          const [description] = answer as (unknown[] | null)[];
+          return description ? Number(description[1]) : undefined;
+        },
+        () => ANY_ARITY,
+      ),
+  };
 }
 
 /** Mocks have a method for each command. */
-function runOnMock(mock: object, [command, ...args]: Words): unknown {
-  const method = Reflect.get(mock, command.toLowerCase());
-  if (typeof method !== 'function') throw new Error(`ERR unknown command '${command}'`);
-  return method.apply(mock, args);
+function dataOfMock(mock: object): Data {
+  const methodOf = (command: string) => Reflect.get(mock, command.toLowerCase());
+  return {
+    prefix: '',
+    async run([command, ...args]) {
+      if (typeof methodOf(command) !== 'function') throw unknownCommand(command);
+      return methodOf(command).apply(mock, args);
+    },
+    arityOf: async (command) => (typeof methodOf(command) === 'function' ? ANY_ARITY : undefined),
+  };
 }

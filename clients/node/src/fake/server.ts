@@ -4,7 +4,7 @@ import type { Mode } from '../protocol/settings.js';
 import { type Connection, type Driver, ignore, type Value, type Words } from '../transport/driver.js';
 import { type Redis, Server } from '../transport/server.js';
 import { errorOf } from '../transport/wire.js';
-import { type Data, dataOf } from './data.js';
+import { type Data, dataOf, unknownCommand } from './data.js';
 import { MemoryLock, TIMER_MAX_MS, type Wanted } from './lock.js';
 
 const servers = new WeakMap<object, MemoryServer>();
@@ -170,12 +170,20 @@ export class MemoryServer {
       if (mode === 'advance') this.#advance(key, token, option === '' ? Number.NaN : Number(option));
       else this.#check(key, token);
     }
+    const commands: Words[] = [];
+    while (args.length > 0) commands.push(args.splice(0, Number(args.shift())) as unknown as Words);
+    for (const words of commands) await this.#checkCommand(words);
     const replies: unknown[] = [];
-    while (args.length > 0 && mode !== 'keys') {
-      const words = args.splice(0, Number(args.shift())) as unknown as Words;
+    for (const words of mode === 'keys' ? [] : commands)
       replies.push(await this.#data.run(words).catch((error) => rethrowAt(replies.length + 1, error)));
-    }
     return replies;
+  }
+
+  async #checkCommand(words: Words): Promise<void> {
+    const arity = await this.#data.arityOf(words[0]);
+    if (arity === undefined) throw unknownCommand(words[0]);
+    if (words.length < Math.abs(arity) || (arity > 0 && words.length > arity))
+      throw new Error(`ERR wrong number of arguments for ${JSON.stringify(words[0])}; nothing was changed`);
   }
 }
 

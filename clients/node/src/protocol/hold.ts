@@ -2,7 +2,7 @@
 // asked whether the token is still valid, so that a broken lock is soon known.
 //
 // If a server loses the lease, another client may get the lock there. So that server is asked for a new lease, but
-// counts again only after a renewal that succeeds without it.
+// counts again only after a renewal that is sent after that grant, and succeeds without it.
 import {
   type Effects,
   type Failure,
@@ -34,6 +34,8 @@ export type Loss =
 /** The lease at one server. */
 interface AtServer {
   state: 'counts' | 'retaken' | 'missing';
+  /** When the grant of a lease that was missing arrived. */
+  retakenAt: number;
   /** This owner's token there, if it can be checked. */
   token: number | undefined;
   /** When the last request that it granted was sent, and when that lease ends. */
@@ -57,6 +59,8 @@ export class Hold implements Machine {
   endsAt: number;
   /** When the lock is given up, however long its lease is. */
   givesUpAt = Number.POSITIVE_INFINITY;
+  /** Until when the lock stays taken if it is given up. */
+  keepUntil = 0;
   loss?: Loss;
   readonly #settings: Settings;
   readonly #effects: Effects;
@@ -113,7 +117,7 @@ export class Hold implements Machine {
     // The clock comes first: a reply that arrives after the lease has ended proves nothing.
     if (!this.isHeld(now) || !at) return;
     at.askedAt = undefined;
-    if (request === at.claim) this.#onClaim(at, request, reply);
+    if (request === at.claim) this.#onClaim(at, request, reply, now);
     else if (at.state === 'missing' || request.id < at.firstId) return;
     else if (request.command.kind === 'check') this.#onCheck(at, reply, now);
     else if (request.command.kind === 'extend' && request.sentAt > at.grantedAt) this.#onRenewal(at, request, reply);
@@ -130,9 +134,8 @@ export class Hold implements Machine {
 
   /** EXTEND where the lease is, ACQUIRE where it is missing. Later renewals keep this ttl. */
   renew(ttl: number, now: number): void {
-    const hasSucceeded = this.grantedAt === this.#renewedAt;
     this.#servers.forEach((at, server) => {
-      if (hasSucceeded && at.state === 'retaken') at.state = 'counts';
+      if (at.state === 'retaken' && this.grantedAt > at.retakenAt) at.state = 'counts';
       if (at.state === 'missing') {
         const minToken = at.failure?.cause === 'tooFarAhead' ? undefined : this.token;
         at.claim = this.#effects.send(server, this.owner, { kind: 'acquire', ttl, minToken }, now);
@@ -170,11 +173,12 @@ export class Hold implements Machine {
     });
   }
 
-  #onClaim(at: AtServer, request: Request, reply: Reply): void {
+  #onClaim(at: AtServer, request: Request, reply: Reply, now: number): void {
     at.claim = undefined;
     at.failure = reply.kind === 'failed' ? reply : undefined;
     if (reply.kind !== 'granted' && reply.kind !== 'confirmed') return;
     at.state = this.#renewedAt === undefined ? 'counts' : 'retaken';
+    at.retakenAt = now;
     at.token = reply.kind === 'granted' ? reply.token : undefined;
     at.firstId = request.id;
     credit(at, request);
@@ -223,7 +227,7 @@ export class Hold implements Machine {
 
   /** When to renew. Sooner if a server lacks the lease: until it has one, the lock survives fewer failures. */
   #afterSuccess(): number {
-    const couldRetake = this.#servers.some((at) => at.state === 'missing' && !at.failure);
+    const couldRetake = this.#servers.some((at) => at.state !== 'counts' && !at.failure);
     const lease = this.endsAt - this.grantedAt;
     return this.grantedAt + this.#effects.jittered(lease * (couldRetake ? RETRY_FACTOR : RENEWAL_FACTOR));
   }
@@ -239,7 +243,8 @@ export class Hold implements Machine {
   #lose(loss: Loss): void {
     this.loss = loss;
     // A lease that is not renewed here ends by itself, unless another process has taken it over.
-    if (loss.kind !== 'expired') this.#effects.release(this.owner);
+    if (loss.kind === 'expired') return;
+    this.#effects.release(this.owner, loss.kind === 'heldTooLong' ? this.keepUntil : undefined);
   }
 }
 
@@ -247,7 +252,7 @@ function atServer(ballot: Ballot, grantedAt: number, endsAt: number): AtServer {
   const token = 'token' in ballot ? ballot.token : undefined;
   const state = token !== undefined || ballot.kind === 'resumed' ? 'counts' : 'missing';
   const claim = ballot.kind === 'asked' ? ballot.request : undefined;
-  return { state, token, grantedAt, endsAt, claim, firstId: 0, askedAt: undefined, failure: undefined };
+  return { state, retakenAt: 0, token, grantedAt, endsAt, claim, firstId: 0, askedAt: undefined, failure: undefined };
 }
 
 /** The server has granted this request. */

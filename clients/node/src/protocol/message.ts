@@ -107,7 +107,7 @@ export interface Effects {
   /** Closes the connection of the request that waits, so that the server takes it out of its queue. */
   abandonWait(): void;
   /** Runs a `Release` for this owner in the background. */
-  release(owner: Owner): void;
+  release(owner: Owner, keepUntil?: number): void;
   newOwner(): Owner;
   /** A token a little ahead of the wall clock, and above all that this client has had. */
   proposeToken(): number;

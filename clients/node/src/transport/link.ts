@@ -88,7 +88,7 @@ export class Link {
     this.#lastKey = call.key;
     this.#timer ??= setInterval(() => this.#onTick(), TICK_MS).unref();
     if (timeout !== undefined && isForData(call)) call.timer = setTimeout(() => this.#timeOut(call), timeout);
-    if (this.#isSilent) this.#putBehindStuck(call);
+    if (this.#isSilent) this.putBehindStuck(call);
     if (this.#place(call)) return;
     this.#held.add(call);
     if (call.kind === 'write') this.#writesApart.add(call);
@@ -183,8 +183,8 @@ export class Link {
     }
   }
 
-  /** The first answer counts: this copy's, or that of the call itself. */
-  #putBehindStuck(call: Call): void {
+  /** Sends a copy behind its owner's stuck requests, if there are any. The first answer counts. */
+  putBehindStuck(call: Call): void {
     const { kind, owner } = call;
     if (!owner || kind === 'ask' || !this.#stuckOwners.has(owner)) return;
     call.isSentTwice = true;

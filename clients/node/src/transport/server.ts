@@ -2,7 +2,7 @@
 import { type Command, failure, keepsPlace, type Reply, type Request } from '../protocol/message.js';
 import type { Settings } from '../protocol/settings.js';
 import { driverOf, type Redis } from './clients.js';
-import type { Connection, Driver, Send, Words } from './driver.js';
+import { type Connection, type Driver, ignore, type Send, type Words } from './driver.js';
 import { Identity } from './identity.js';
 import { Call, Link } from './link.js';
 import { Replicas } from './replicas.js';
@@ -95,7 +95,10 @@ export class Server {
     if (kind === 'probe')
       return this.#sendKeeping(subject, request, key, (words) => this.send('ask', key, words, owner));
     const words = encode(command, key, owner, subject);
-    if (kind === 'extend' && subject.minReplicas > 0) return this.#replicas.renew(key, words, subject.minReplicas);
+    if (kind === 'extend' && subject.minReplicas > 0) {
+      this.#linkOf(key).putBehindStuck(new Call(kind, key, words, owner, ignore, ignore));
+      return this.#replicas.renew(key, words, subject.minReplicas);
+    }
     if (kind === 'extend' || kind === 'release') return this.send(kind, key, words, owner);
     return this.send('ask', key, words, kind === 'acquire' ? owner : undefined);
   }
