@@ -12,7 +12,7 @@ from statistics import median
 import pytest
 
 from bounds import BACK_WITHIN, Bounds
-from clients import WITH_TRANSPORT, WRITERS, Client, for_each, meanwhile, one_of_each, sleep_until
+from clients import WRITERS, Client, for_each, meanwhile, one_of_each, sleep_until
 from hosts import Network
 from setups import Cluster, Quorum, Sentinel, Setup, Single, observe, on
 from worker import Failed
@@ -20,8 +20,6 @@ from worker import Failed
 LONG_TTL_MS = 120_000  # a late grant outlasts the test
 PARTITION = 8  # longer than the libraries wait for a reply
 RELEASE_TIME = 3  # for a release that is repeated in the background
-
-pytestmark = pytest.mark.libraries(WITH_TRANSPORT)
 
 
 def succeeds(request: Callable[[], object]) -> bool:
@@ -127,7 +125,7 @@ def test_no_late_renewal_shortens_hold_at_least(
 
 
 @on(Single, Quorum, Sentinel, Cluster)
-@pytest.mark.libraries(WITH_TRANSPORT & WRITERS)
+@pytest.mark.libraries(WRITERS)
 def test_no_late_transaction_pays_twice(network: Network, setup: Setup, libraries: list[str], bounds: Bounds) -> None:
     clients = one_of_each(libraries, network.add_host(), setup)
     data = hold_for_writes(network, setup, clients)
@@ -149,7 +147,7 @@ def test_no_late_transaction_pays_twice(network: Network, setup: Setup, librarie
 
 
 @on(Single, Quorum, Sentinel, Cluster)
-@pytest.mark.libraries(WITH_TRANSPORT & WRITERS)
+@pytest.mark.libraries(WRITERS)
 def test_no_late_write_replaces_a_newer_one(
     network: Network, setup: Setup, libraries: list[str], bounds: Bounds
 ) -> None:
