@@ -29,7 +29,8 @@ class BaseLock(Fence):
         on_lost: OnLost | None,
         options: Options | None = None,
     ) -> None:
-        warn_if_odd(name)
+        if not (type(name) is str and name.isprintable() and name == name.strip()):
+            warn_if_odd(name)
         self.redis, self.blocking, self.blocking_timeout, self._on_lost = servers.client, blocking, wait, on_lost
         self._known_store = (servers.client, servers.store)
         self._state = LockState(servers, name, seconds("timeout", timeout), options or Options())

@@ -27,11 +27,9 @@ def about(name: object) -> str:
 def warn_if_odd(name: object) -> None:
     """A name that was read from a file or a variable may have a line's end, and is then another lock."""
     try:
-        text = name.decode() if isinstance(name, bytes) else name if type(name) is str else as_text(name)
+        text = name.decode() if isinstance(name, bytes) else as_text(name)
     except UnicodeDecodeError:
         return  # no text, such as a digest
-    if text.isprintable() and text == text.strip():
-        return
     if ODD.search(text) and text not in _warned and len(_warned) < MOST_WARNINGS:
         _warned.add(text)
         why = "has white space at an end or a control character in its name, and is another lock than without"

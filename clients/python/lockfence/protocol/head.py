@@ -22,13 +22,14 @@ MOST_DOUBLINGS = 14
 
 
 class Head:
+    doublings = 0  # of the pause, and of the time for slow servers
+    _repeats = 0
+    _first_took = 0.0
+    _wait: Request | None = None
+
     def __init__(self, terms: Terms, owner: bytes, deadline: Deadline, since: float, may_block: bool) -> None:
-        self.doublings = 0  # of the pause, and of the time for slow servers
         self._terms, self._owner, self._deadline, self._since = terms, owner, deadline, since
         self._may_block = may_block
-        self._repeats = 0
-        self._first_took = 0.0
-        self._wait: Request | None = None
 
     def gives_up(self, now: float, lost: Round) -> bool:
         if self._deadline.is_called_off:

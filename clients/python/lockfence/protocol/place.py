@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from .deadline import Deadline
-from .messages import Cause, Port, Request, Steps, ask, fields, gather
+from .messages import Cause, Failure, Port, Request, Steps, ask, fields, gather
 from .terms import Terms, granted_token
 
 # In seconds.
@@ -16,24 +16,26 @@ STRAY_AFTER = 0.5
 
 
 class Place:
+    stray_owner: bytes | None = None  # has the lease at this server alone
+    may_exist = False  # or have become a lease
+    was_renewed = False  # by a probe during the last `wait`
+    _suspect: tuple[bytes, float] | None = None  # an owner that the others deny, and since when
+
     def __init__(self, terms: Terms, owner: bytes, server: int, deadline: Deadline) -> None:
         self.server = server
-        self.stray_owner: bytes | None = None  # has the lease at this server alone
-        self.may_exist = False  # or have become a lease
-        self.was_renewed = False  # by a probe during the last `wait`
         self._terms, self._owner, self._deadline = terms, owner, deadline
         self._witnesses = list(terms.servers) if terms.is_quorum else []
-        self._suspect: tuple[bytes, float] | None = None  # an owner that the others deny, and since when
 
     def wait(self, port: Port) -> Steps[Request]:
         """Waits on a connection of its own. Returns the request whose reply ends the wait."""
         self.was_renewed = False
         wait = port.send(self.server, self._terms.wait(self._owner, self._deadline.left(port.now()), keeps_place=True))
         try:
-            return (yield from self._watch(port, wait))
+            last = yield from self._watch(port, wait)
         finally:
             port.abandon(wait)
-            self._note(wait)
+        self._note(wait)
+        return last
 
     def probe(self, port: Port, wait: Request | None = None) -> Steps[Request]:
         """Renews the place, and takes the lock if its turn has come. A waiter without a connection sends only this."""
@@ -53,11 +55,11 @@ class Place:
 
     def _watch(self, port: Port, wait: Request) -> Steps[Request]:
         deadline, probed = self._deadline, port.now()
-        while wait.is_open and not (port.second_votes() or deadline.is_called_off):
+        while wait.is_open and not (self._terms.is_quorum and port.second_votes()):
             until = probed + deadline.within(probed, PROBE_INTERVAL)
             while wait.is_open and port.now() < until:
                 yield until
-            if not wait.is_open:
+            if not wait.is_open or deadline.is_called_off:
                 break
             probed, was_queued = port.now(), wait.is_sent
             if not deadline.has_time(probed):
@@ -72,7 +74,8 @@ class Place:
         return wait
 
     def _note(self, request: Request) -> None:
-        self.may_exist = self.may_exist or not request.cause or request.is_in_doubt
+        if not isinstance(request.reply, Failure) or request.is_in_doubt:
+            self.may_exist = True
 
     def _judge(self, holder: bytes | None, states: list[Request], sent: float) -> None:
         self._witnesses = [state.server for state in states if state.cause is not Cause.FINAL]

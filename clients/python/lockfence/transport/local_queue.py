@@ -41,11 +41,11 @@ class LocalQueues:
             inside.discard(waiter)
             if waiting := self._waiting.get(key):
                 waiting.pop(waiter, None)
-            while waiting and len(inside) < self._capacity:
-                first = next(iter(waiting))
-                waiting[first]()
-                inside.add(first)
-                del waiting[first]
-            if not inside:
+                while waiting and len(inside) < self._capacity:
+                    first = next(iter(waiting))
+                    waiting[first]()
+                    inside.add(first)
+                    del waiting[first]
+            if not inside and key is not None:
                 self._waiting.pop(key, None)
                 self._inside.pop(key, None)

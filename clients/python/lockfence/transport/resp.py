@@ -11,8 +11,10 @@ from typing import Any
 from ..protocol.messages import Failure, Words
 
 INTEGER, SIMPLE, ERROR, NULL, BOOLEAN, DOUBLE, BULK, VERBATIM, ARRAY, SET, MAP, PUSH, BIG = b":+-_#,$=*~%>("
+STRINGS, LISTS = {BULK, VERBATIM}, {ARRAY, MAP, SET, PUSH}
 FORMAT_BYTES = len("txt:")
 CRLF = b"\r\n"
+CRLF_BYTES = len(CRLF)
 
 
 class ProtocolError(Exception):
@@ -42,17 +44,19 @@ class Parser:
             if len(self._rest) < self._needed:
                 return []
             data, self._rest, self._needed = bytes(self._rest), bytearray(), 0
+        elif data[0] == INTEGER and data.find(CRLF) == len(data) - CRLF_BYTES and not self._lists:
+            return [int(data[1:])]  # most replies are one integer
         replies: list[Any] = []
         start = 0
         while (end := data.find(CRLF, start)) >= 0:
-            kind, line, after = data[start], data[start + 1 : end], end + len(CRLF)
-            if kind in (BULK, VERBATIM) and (size := int(line)) >= 0:
-                if after + size + len(CRLF) > len(data):
-                    self._needed = after + size + len(CRLF) - start
+            kind, line, after = data[start], data[start + 1 : end], end + CRLF_BYTES
+            if kind in STRINGS and (size := int(line)) >= 0:
+                if after + size + CRLF_BYTES > len(data):
+                    self._needed = after + size + CRLF_BYTES - start
                     break
                 self._add(data[after + FORMAT_BYTES if kind == VERBATIM else after : after + size], replies)
-                after += size + len(CRLF)
-            elif kind in (ARRAY, MAP, SET, PUSH) and (size := int(line)) > 0:
+                after += size + CRLF_BYTES
+            elif kind in LISTS and (size := int(line)) > 0:
                 self._lists.append((kind, 2 * size, Map()) if kind == MAP else (kind, size, []))
             else:
                 self._add(_value_of_line(kind, line), replies)

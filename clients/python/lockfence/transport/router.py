@@ -118,9 +118,11 @@ class Call(Request):
         self.timeout, self.silent_since = command.timeout, clock.now()
 
     def pack_for(self, link: Link) -> None:
-        self.payload, self.replies_due = pack(self.command.words + (self.command.keep if link.knows_keep else ())), 1
-        if self.command.then:
-            self.payload += pack(self.command.then)
+        command = self.command
+        self.payload = pack(command.words + command.keep if link.knows_keep else command.words)
+        self.replies_due = 1
+        if command.then:
+            self.payload += pack(command.then)
             self.replies_due += 1
         if self._is_asking:
             self.payload = ASKING + self.payload
