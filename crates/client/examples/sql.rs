@@ -10,6 +10,8 @@ use lockfence_client::Options;
 use lockfence_client::blocking::{Held, Lockfence};
 use rusqlite::Connection;
 
+/// Run this once, in a migration. With PostgreSQL, a role that has a schema of its own would get a second table from it, and so
+/// fences that no other role sees.
 const CREATE_TABLE: &str =
     "CREATE TABLE IF NOT EXISTS lockfence_fences (name TEXT PRIMARY KEY, token BIGINT NOT NULL)";
 

@@ -10,7 +10,7 @@ use crate::options::Options;
 use crate::options::{MAX_TIME, MIN_TIME, check_time, check_ttl};
 use crate::transport::address::Address;
 use crate::transport::connect::{Access, Password};
-use crate::transport::node::Target;
+use crate::transport::server::Target;
 
 /// Each slice of a wait loses the place in the queue.
 const MIN_WAIT_SLICE: Duration = Duration::from_millis(100);

@@ -16,7 +16,7 @@ use crate::lock::link::Link;
 use crate::lock::session::{self, Start};
 use crate::options::Options;
 use crate::stats::Stats;
-use crate::transport::node::Target;
+use crate::transport::server::Target;
 use crate::transport::wire::Owners;
 
 /// A client of one lockfence server, or of a quorum of independent ones. Cheap to clone.
@@ -32,7 +32,7 @@ impl fmt::Debug for Lockfence {
 
 impl From<&Lockfence> for DataServer {
     fn from(client: &Lockfence) -> Self {
-        Self { node: client.0.data(), expiry: None }
+        Self { state: client.0.data(), expiry: None }
     }
 }
 

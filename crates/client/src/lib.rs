@@ -2,37 +2,42 @@
 //!
 //! ```no_run
 //! use std::time::Duration;
-//! use lockfence_client::{Lockfence, Options};
+//! use lockfence_client::{Error, Lockfence, Options};
 //!
-//! # async fn example() -> Result<(), lockfence_client::Error> {
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! // A majority of these servers decides, so one of them may be down.
 //! let locks = Lockfence::builder()
 //!     .node("redis://a.example")
 //!     .node("redis://b.example")
 //!     .node("redis://c.example")
 //!     .build()?;
-//! let held = locks.acquire("deploy", Options::wait_up_to(Duration::from_secs(60))).await?;
-//! println!("token {}", held.token());
-//! // … the work; `held.lost()` returns when it must stop …
+//! let data = redis::Client::open("redis://data.example")?;
+//!
+//! let held = locks.acquire("acct:42", Options::wait_up_to(Duration::from_secs(60))).await?;
+//! let fenced = held.fence(&data).await?;
+//! match fenced.write("balance", 100).await {
+//!     Err(Error::Fenced(_)) => eprintln!("a later holder has the lock: nothing was written"),
+//!     written => written?,
+//! }
 //! held.release().await;
 //! # Ok(()) }
 //! ```
 //!
-//! # Map
-//! Imports run downwards.
-//!
-//! | floor | parts | job |
-//! |---|---|---|
-//! | API | `client`, `builder`, [`blocking`], [`admin`], `lock/` | what programs call; one task for each lock |
-//! | transport | `transport/` | addresses, TLS, connections, Sentinel and cluster, behind `Node` |
-//! | protocol | [`quorum`] | what to send, and when a lock is held, lost or released |
-//!
-//! # Architecture invariants
-//! - [`quorum`] decides everything about locks, without a clock, a socket or randomness of its own. So the tests run the
-//!   same code in a simulated world.
-//! - Everything else carries out what it says, and hands in replies.
-//! - A protected body cannot run without a grant.
-//! - This crate never links the server's module API.
+//! | to | see |
+//! |---|---|
+//! | connect to a server, sentinels, a cluster or a quorum | [`Builder::node`] |
+//! | get a lock, or several | [`Lockfence::acquire`], [`Lockfence::acquire_all`], [`Options`] |
+//! | stop the work when the lock is lost | [`Lockfence::with_lock`], [`Held::lost`] |
+//! | have the server reject a stale write | [`Held::fence`], [`Held::transaction`] |
+//! | work without async | [`blocking`] |
+//! | list and break locks | [`admin`] |
 #![forbid(unsafe_code)]
+
+// Imports run downwards, through three floors:
+// - API (`client`, `builder`, `blocking`, `admin`, `lock/`): what programs call; one task for each lock.
+// - Transport (`transport/`): addresses, TLS, pools, Sentinel and cluster, behind `Server`.
+// - Protocol (`quorum/`): what to send, and when a lock is held, lost or released. It has no clock, socket or randomness of
+//   its own, so the tests run the same code in a simulated world.
 
 mod builder;
 mod client;
@@ -49,6 +54,8 @@ mod warnings;
 
 pub mod admin;
 pub mod blocking;
+// Public for the simulation and the model check, and because it was released.
+#[doc(hidden)]
 pub mod quorum;
 
 pub use builder::Builder;
@@ -62,6 +69,7 @@ pub use lock::held::Held;
 pub use lock::transaction::Transaction;
 pub use options::{Options, Wait};
 pub use owner::Owner;
+#[doc(inline)]
 pub use quorum::Released;
 pub use stats::Stats;
 

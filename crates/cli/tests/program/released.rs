@@ -120,6 +120,27 @@ fn command_lines_of_2c75dc3() {
 }
 
 #[test]
+fn command_lines_of_47dda2c() {
+    check(&[
+        (
+            117,
+            "",
+            "lockfence run -l nightly -n --hold-at-least 1h -- true && lockfence run -l nightly -n -- true",
+        ),
+        (0, "build7", "REDIS_URL=$LOCKFENCE_NODES LOCKFENCE_NODES= REDISCLI_AUTH=unused lockfence ls"),
+        (0, "build7", "lockfence ls --node ${LOCKFENCE_NODES#redis://}"),
+        (0, "build7", "lockfence ls --node \"$LOCKFENCE_NODES/0?socket_timeout=5\""),
+        (0, "build7", "lockfence ls --cacert cert.pem --cert cert.pem --key key.pem --sni localhost"),
+        (0, "build7", "lockfence ls --tls-ca cert.pem --tls-name localhost"),
+        (0, "pool", "lockfence break pool -y >out && lockfence log --count 5"),
+        (0, "pool", "lockfence log -n 0 --json"),
+        (0, "", "lockfence log --reset"),
+        (0, "no findings", "lockfence doctor"),
+        (0, "findings", "lockfence doctor --json"),
+    ]);
+}
+
+#[test]
 fn json_of_7f1f49c() {
     let (server, _waiter) = scene();
     let printed = |args: &str, code| end(lockfence([&server]).args(args.split(' '))).code(code).json();

@@ -8,40 +8,44 @@ use futures_util::future::join_all;
 use redis::Value;
 
 use super::state::{Holder, LockState, NoAnswer, Waiter};
-use crate::transport::node::Node;
-use crate::transport::pool::ConnectionPool;
+use crate::transport::pool::Pool;
+use crate::transport::server::Server;
 use crate::transport::wire::{self, Answer, bytes, command_of, field, mode, number};
 
 /// The COUNT of SCAN.
 const SCAN_COUNT: u64 = 1000;
 
 /// The names of all locks that match: at the one server, or at all that a cluster has.
-pub(super) async fn names(node: &Node, pattern: &[u8], within: Duration) -> Result<Vec<Vec<u8>>, NoAnswer> {
+pub(super) async fn names(
+    server: &Server,
+    pattern: &[u8],
+    within: Duration,
+) -> Result<Vec<Vec<u8>>, NoAnswer> {
     // Without the module, SCAN would return an empty list instead of an error.
-    check_module(node, pattern, within).await?;
+    check_module(server, pattern, within).await?;
     let mut names = BTreeSet::new(); // SCAN may return a name twice
-    for server in primaries(node, within).await? {
-        scan(&server, pattern, within, &mut names).await?;
+    for pool in primaries(server, within).await? {
+        scan(&pool, pattern, within, &mut names).await?;
     }
     Ok(names.into_iter().collect())
 }
 
 /// The servers that have keys. A user who may not list those of a cluster gets an error, not a part of the locks.
-pub(super) async fn primaries(node: &Node, within: Duration) -> Result<Vec<Arc<ConnectionPool>>, NoAnswer> {
-    let servers = node.servers(within).await?;
-    if let [only] = servers.as_slice() {
+pub(super) async fn primaries(server: &Server, within: Duration) -> Result<Vec<Arc<Pool>>, NoAnswer> {
+    let pools = server.primaries(within).await?;
+    if let [only] = pools.as_slice() {
         // HELLO needs no permission, and changes nothing without an argument.
         let hello = only.send(&command_of(["HELLO"]).into(), within).await?;
         if field(&hello, "mode").and_then(bytes) == Some(b"cluster") {
             answered(only.send(&command_of(["CLUSTER", "SLOTS"]).into(), within).await)?;
         }
     }
-    Ok(servers)
+    Ok(pools)
 }
 
 /// An error if the server does not have the module.
-async fn check_module(node: &Node, key: &[u8], within: Duration) -> Result<(), NoAnswer> {
-    match node.send(command_of([b"LOCK.INFO", key]), key, within).await? {
+async fn check_module(server: &Server, key: &[u8], within: Duration) -> Result<(), NoAnswer> {
+    match server.send(command_of([b"LOCK.INFO", key]), key, within).await? {
         Value::ServerError(error) if wire::line(&error).contains("unknown command") => {
             Err(wire::failure(&error).into())
         }
@@ -50,7 +54,7 @@ async fn check_module(node: &Node, key: &[u8], within: Duration) -> Result<(), N
 }
 
 async fn scan(
-    server: &ConnectionPool,
+    pool: &Pool,
     pattern: &[u8],
     within: Duration,
     names: &mut BTreeSet<Vec<u8>>,
@@ -60,7 +64,7 @@ async fn scan(
     loop {
         let words: [&[u8]; 8] =
             [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", count.as_bytes(), b"TYPE", b"lockfence"];
-        let page = answered(server.send(&command_of(words).into(), within).await)?;
+        let page = answered(pool.send(&command_of(words).into(), within).await)?;
         let (next, found) = scanned(&page).ok_or_else(|| wire::not_understood(&page))?;
         names.extend(found);
         if next == b"0" {
@@ -72,14 +76,14 @@ async fn scan(
 
 /// The state of each lock at that node. All requests are sent at once.
 pub(super) async fn states(
-    node: &Node,
+    server: &Server,
     names: &[Vec<u8>],
     count: u64,
     within: Duration,
 ) -> Vec<Result<Option<LockState>, NoAnswer>> {
     let count = count.to_string();
     let question = |name: &[u8]| command_of([b"LOCK.INFO", name, b"FULL", b"COUNT", count.as_bytes()]);
-    let answers = join_all(names.iter().map(|name| node.send(question(name), name, within))).await;
+    let answers = join_all(names.iter().map(|name| server.send(question(name), name, within))).await;
     let read = |(name, answer): (&Vec<u8>, Answer)| match answered(answer)? {
         Value::Nil => Ok(None),
         value => state(name, &value).map(Some).ok_or_else(|| wire::not_understood(&value).into()),

@@ -10,8 +10,8 @@ use redis::{ConnectionAddr, FromRedisValue, Value};
 
 use super::ask::{answered, primaries};
 use super::state::NoAnswer;
-use crate::transport::connect::{Connection, Server};
-use crate::transport::node::Node;
+use crate::transport::connect::{Connection, Endpoint};
+use crate::transport::server::Server;
 use crate::transport::wire::command_of;
 
 /// How far to follow replicas of replicas.
@@ -43,27 +43,27 @@ pub struct Report {
     pub settings: Result<BTreeMap<String, String>, NoAnswer>,
 }
 
-pub(super) async fn all(node: &Node, within: Duration) -> Result<Vec<Inspected>, NoAnswer> {
+pub(super) async fn all(server: &Server, within: Duration) -> Result<Vec<Inspected>, NoAnswer> {
     // The node itself refuses to connect to a server that another node leads to.
-    let node = Node::new(node.target().clone(), None);
-    let mut servers: Vec<Server> =
-        primaries(&node, within).await?.iter().map(|pool| pool.server().clone()).collect();
+    let server = Server::new(server.target().clone(), None);
+    let mut endpoints: Vec<Endpoint> =
+        primaries(&server, within).await?.iter().map(|pool| pool.endpoint().clone()).collect();
     let mut found = Vec::new();
     for generation in 0..GENERATIONS {
-        let reports = join_all(servers.iter().map(|server| report(server, within))).await;
-        for (server, report) in std::mem::take(&mut servers).into_iter().zip(reports) {
+        let reports = join_all(endpoints.iter().map(|endpoint| report(endpoint, within))).await;
+        for (endpoint, report) in std::mem::take(&mut endpoints).into_iter().zip(reports) {
             if let Ok(Report { info: Ok(info), .. }) = &report {
                 let lines = (0..info.len()).filter_map(|index| info.get(&format!("slave{index}")));
-                servers.extend(lines.filter_map(|line| replica(&server, line)));
+                endpoints.extend(lines.filter_map(|line| replica(&endpoint, line)));
             }
-            found.push(Inspected { address: server.addr().to_string(), replica: generation > 0, report });
+            found.push(Inspected { address: endpoint.addr().to_string(), replica: generation > 0, report });
         }
     }
     Ok(found)
 }
 
-async fn report(server: &Server, within: Duration) -> Result<Report, NoAnswer> {
-    let mut connection = server.open(within).await?;
+async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswer> {
+    let mut connection = endpoint.open(within).await?;
     // A server says that it does not know a command before it checks any permission.
     let probe = ask::<Value>(&mut connection, "LOCK.INFO lockfence", within).await?;
     let has_module = !probe.is_err_and(|refusal| refusal.cause.contains("unknown command"));
@@ -98,7 +98,7 @@ fn fields(info: &str) -> BTreeMap<String, String> {
 }
 
 /// From `ip=10.0.0.2,port=6379,state=online,…`.
-fn replica(primary: &Server, line: &str) -> Option<Server> {
+fn replica(primary: &Endpoint, line: &str) -> Option<Endpoint> {
     let part = |name| line.split(',').find_map(|part| part.strip_prefix(name));
     // Backup tools are listed with port 0.
     let (ip, port) = (part("ip=")?, part("port=")?.parse().ok().filter(|port| *port != 0)?);

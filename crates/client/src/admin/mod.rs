@@ -35,7 +35,7 @@ pub use self::inspect::{Inspected, Report};
 pub use self::log::LogEntry;
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::client::Lockfence;
-use crate::transport::node::Node;
+use crate::transport::server::Server;
 use crate::transport::wire::{command_of, not_understood, number};
 
 /// How long a node may take to answer, by default.
@@ -92,7 +92,7 @@ impl Admin {
     /// user may not read.
     pub async fn list(&self, pattern: impl AsRef<[u8]>, count: u64) -> Vec<AtNode<Vec<LockState>>> {
         let (pattern, within) = (pattern.as_ref(), self.within);
-        let list = |node: Arc<Node>| async move {
+        let list = |node: Arc<Server>| async move {
             let names = names(&node, pattern, within).await?;
             let mut found = Vec::new();
             for names in names.chunks(AT_ONCE) {
@@ -114,7 +114,7 @@ impl Admin {
     pub async fn look(&self, lock: impl AsRef<[u8]>, count: u64) -> Vec<AtNode<Option<LockState>>> {
         self.client.0.odd_names.check(lock.as_ref());
         let (lock, within) = (&[lock.as_ref().to_vec()], self.within);
-        let look = |node: Arc<Node>| async move {
+        let look = |node: Arc<Server>| async move {
             states(&node, lock, count, within).await.pop().unwrap_or(Ok(None))
         };
         self.at_all(look).await
@@ -161,7 +161,7 @@ impl Admin {
     ) -> Vec<AtNode<u64>> {
         self.client.0.odd_names.check(lock);
         let within = self.within;
-        let carry_out = |node: Arc<Node>| {
+        let carry_out = |node: Arc<Server>| {
             let request = request(node.name());
             async move {
                 let Some(request) = request? else { return Ok(0) };
@@ -174,7 +174,7 @@ impl Admin {
     }
 
     /// Carries out `work` at all nodes at once.
-    async fn at_all<T, Work>(&self, work: impl Fn(Arc<Node>) -> Work) -> Vec<AtNode<T>>
+    async fn at_all<T, Work>(&self, work: impl Fn(Arc<Server>) -> Work) -> Vec<AtNode<T>>
     where
         Work: Future<Output = Result<T, NoAnswer>>,
     {

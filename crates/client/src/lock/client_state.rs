@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
-use super::data::DataNode;
+use super::data::DataState;
 use super::durable::Durability;
 use super::ending::Endings;
 use super::local_queue::LocalQueues;
@@ -14,7 +14,7 @@ use super::waiting::Learned;
 use crate::error::ConfigError;
 use crate::stats::Counters;
 use crate::transport::identity::Identities;
-use crate::transport::node::{Node, Target};
+use crate::transport::server::{Server, Target};
 use crate::warnings::OddNames;
 
 /// How many releases are retried at once. The leases of further ones expire.
@@ -57,11 +57,11 @@ fn host_and_process() -> String {
 
 #[derive(Debug)]
 pub(crate) struct ClientState {
-    pub(crate) nodes: Vec<Arc<Node>>,
+    pub(crate) nodes: Vec<Arc<Server>>,
     /// Which servers the nodes of a quorum lead to.
     pub(crate) identities: Arc<Identities>,
     /// Connections for data beside the locks, if there is one server for both.
-    data: OnceLock<Arc<DataNode>>,
+    data: OnceLock<Arc<DataState>>,
     pub(crate) config: Config,
     /// The highest token of any grant.
     pub(crate) seen: AtomicU64,
@@ -86,8 +86,10 @@ impl ClientState {
         let identities = Identities::new(&names);
         // Only the nodes of a quorum must be different servers.
         let identity = |node| (names.len() > 1).then(|| identities.node(node));
-        let nodes =
-            targets.into_iter().enumerate().map(|(node, target)| Arc::new(Node::new(target, identity(node))));
+        let nodes = targets
+            .into_iter()
+            .enumerate()
+            .map(|(node, target)| Arc::new(Server::new(target, identity(node))));
         Self {
             nodes: nodes.collect(),
             identities,
@@ -108,9 +110,9 @@ impl ClientState {
     }
 
     /// The connections for data on the locks' own server.
-    pub(crate) fn data(&self) -> Result<Arc<DataNode>, ConfigError> {
+    pub(crate) fn data(&self) -> Result<Arc<DataState>, ConfigError> {
         match self.nodes.as_slice() {
-            [node] => Ok(self.data.get_or_init(|| DataNode::new(node.target().clone())).clone()),
+            [node] => Ok(self.data.get_or_init(|| DataState::new(node.target().clone())).clone()),
             nodes => Err(ConfigError::DataOnQuorum { nodes: nodes.len() }),
         }
     }

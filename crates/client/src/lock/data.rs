@@ -8,7 +8,7 @@ use redis::Value;
 
 use crate::error::{ConfigError, Error};
 use crate::quorum::Failure;
-use crate::transport::node::{Node, Place, Target};
+use crate::transport::server::{Place, Server, Target};
 use crate::transport::wire::{Answer, line};
 
 /// The server with the data, as [`Held::fence`](crate::Held::fence) takes it: a `&redis::Client`, or a `&Lockfence` of one
@@ -17,7 +17,7 @@ use crate::transport::wire::{Answer, line};
 /// Clones share their connection. Each conversion from a `&redis::Client` opens a new one.
 #[derive(Clone, Debug)]
 pub struct DataServer {
-    pub(crate) node: Result<Arc<DataNode>, ConfigError>,
+    pub(crate) state: Result<Arc<DataState>, ConfigError>,
     pub(crate) expiry: Option<Duration>,
 }
 
@@ -39,25 +39,25 @@ impl From<&Self> for DataServer {
 impl From<&redis::Client> for DataServer {
     fn from(client: &redis::Client) -> Self {
         let info = client.get_connection_info().clone();
-        let target = Target { name: info.addr().to_string(), place: Place::Server(info.into()) };
-        Self { node: Ok(DataNode::new(target)), expiry: None }
+        let target = Target { name: info.addr().to_string(), place: Place::Single(info.into()) };
+        Self { state: Ok(DataState::new(target)), expiry: None }
     }
 }
 
 /// The connections for data, and what they have shown about the server.
 #[derive(Debug)]
-pub(crate) struct DataNode {
-    pub(super) node: Node,
+pub(crate) struct DataState {
+    pub(super) server: Server,
     pub(super) lacks_module: AtomicBool,
     pub(super) has_script: AtomicBool,
     /// Whether it is a proxy, which may shard by key.
     pub(super) is_proxy: OnceLock<bool>,
 }
 
-impl DataNode {
+impl DataState {
     pub(super) fn new(target: Target) -> Arc<Self> {
         Arc::new(Self {
-            node: Node::new(target, None),
+            server: Server::new(target, None),
             lacks_module: false.into(),
             has_script: false.into(),
             is_proxy: OnceLock::new(),
@@ -78,6 +78,6 @@ impl DataNode {
     }
 
     pub(super) fn not_carried_out(&self, failure: &Failure) -> Error {
-        Error::Refused(format!("{}: {}", self.node.name(), failure.text))
+        Error::Refused(format!("{}: {}", self.server.name(), failure.text))
     }
 }

@@ -11,7 +11,7 @@ use redis::{Cmd, Value};
 
 use crate::error::Error;
 use crate::quorum::{Failure, FailureKind, Reply};
-use crate::transport::node::Node;
+use crate::transport::server::Server;
 use crate::transport::wire::{self, Answer};
 
 /// How long replicas and the disk may take by default.
@@ -101,7 +101,7 @@ impl Acks {
     /// Sends `extend`, and returns what acknowledged it; `None` if the lease is lost.
     pub(crate) async fn ask(
         self,
-        node: &Node,
+        server: &Server,
         lock: &[u8],
         extend: Cmd,
     ) -> Result<Option<Acknowledged>, Failure> {
@@ -114,13 +114,13 @@ impl Acks {
             cmds.push(wire::command_of(["WAITAOF", "1", "0", &ms]));
         }
         let longest = self.node_timeout.saturating_add(self.within).saturating_add(self.within);
-        let answer = node.send_durable(cmds, lock, self.node_timeout, longest).await;
+        let answer = server.send_durable(cmds, lock, self.node_timeout, longest).await;
         self.durability.read(answer)
     }
 
     /// Renews the lease. This succeeds only if it is acknowledged.
-    pub(crate) async fn renew(self, node: &Node, lock: &[u8], extend: Cmd) -> Reply {
-        match self.ask(node, lock, extend).await {
+    pub(crate) async fn renew(self, server: &Server, lock: &[u8], extend: Cmd) -> Reply {
+        match self.ask(server, lock, extend).await {
             Ok(None) => Reply::Done(false),
             Ok(Some(acknowledged)) => match self.durability.check(acknowledged) {
                 Ok(()) => Reply::Done(true),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use redis::{Arg, Cmd, Value};
 use sha1_smol::Sha1;
 
-use super::data::DataNode;
+use super::data::DataState;
 use super::lease::Lease;
 use crate::error::Error;
 use crate::transport::request::Request;
@@ -35,7 +35,7 @@ pub(super) enum Check {
 /// Tokens, and where they are checked.
 #[derive(Clone, Debug)]
 pub(super) struct Guard {
-    pub(super) data: Arc<DataNode>,
+    pub(super) data: Arc<DataState>,
     pub(super) check: Check,
     /// Each lock or fence with its token.
     pub(super) tokens: Vec<(Vec<u8>, u64)>,
@@ -56,7 +56,7 @@ impl Guard {
     /// Sends `cmd` to the server that has the keys.
     pub(super) async fn send(&self, cmd: Cmd) -> Answer {
         let key = self.tokens.first().map(|(key, _)| key.as_slice()).unwrap_or_default();
-        self.data.node.send(Request::write(cmd), key, self.within).await
+        self.data.server.send(Request::write(cmd), key, self.within).await
     }
 
     /// Checks the tokens and runs `commands`, in one call of the script.
@@ -64,7 +64,7 @@ impl Guard {
         self.leases.iter().try_for_each(|lease| lease.ensure_held())?;
         let call = Call { check: self.check, data_keys: &[], commands };
         // A proxy that shards by key sends a script to the shard of its first key, whichever keys it then uses.
-        if matches!(self.check, Check::Fences) && !commands.is_empty() && !self.data.node.is_cluster() {
+        if matches!(self.check, Check::Fences) && !commands.is_empty() && !self.data.server.is_cluster() {
             if self.data.is_proxy.get() != Some(&true) {
                 let answer = self.eval(Call { data_keys: &second_words(commands), ..call }).await?;
                 // Otherwise nothing has run, and a second word may be no key.
@@ -79,7 +79,7 @@ impl Guard {
 
     /// Finds out, once, whether the server is a proxy: that cannot route a script without keys.
     pub(super) async fn detect_proxy(&self) -> Result<(), Error> {
-        if self.data.is_proxy.get().is_some() || self.data.node.is_cluster() {
+        if self.data.is_proxy.get().is_some() || self.data.server.is_cluster() {
             return Ok(());
         }
         let answer = self.send(command_of(["EVAL", "return 1", "0"])).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use lockfence_core::ids::Mode;
 use tokio::sync::{mpsc, oneshot};
 
-use super::data::{DataNode, DataServer};
+use super::data::{DataServer, DataState};
 use super::detached::Detached;
 use super::fenced::Fenced;
 use super::guard::{Check, Guard};
@@ -218,9 +218,9 @@ impl Held {
         if self.link.request.mode != Mode::Exclusive {
             return Err(ConfigError::FenceNotExclusive { mode: self.link.request.mode.name() }.into());
         }
-        let DataServer { node, expiry } = data.into();
+        let DataServer { state, expiry } = data.into();
         check_time("the fence's expiry", expiry, MAX_TIME)?;
-        let guard = self.guard(node?, Check::Fences, fence.into());
+        let guard = self.guard(state?, Check::Fences, fence.into());
         // The fence may have expired, and a successor's higher token with it. That can also happen during the request.
         self.lease.ensure_held()?;
         let fenced = Fenced::advance(guard, expiry).await?;
@@ -248,7 +248,7 @@ impl Held {
         Ok(self.guard(self.link.client.data()?, Check::Locks, self.name().to_vec()))
     }
 
-    fn guard(&self, data: Arc<DataNode>, check: Check, key: Vec<u8>) -> Guard {
+    fn guard(&self, data: Arc<DataState>, check: Check, key: Vec<u8>) -> Guard {
         let within = self.link.client.config.fence_timeout;
         Guard { data, check, tokens: vec![(key, self.token)], leases: Vec::new(), within }
     }

@@ -15,7 +15,7 @@ use crate::quorum::{
     Command, Contention, Failure, FailureKind, Loss, NodeId, Outcome, OwnerId, PerNode, Reply, Settings,
     WAIT_FOREVER_MS, order,
 };
-use crate::transport::node::Node;
+use crate::transport::server::Server;
 use crate::transport::wire::{self, LockRequest, Owners};
 
 /// One acquisition of a lock: its settings, and the way to its nodes.
@@ -145,7 +145,7 @@ impl Link {
         }
     }
 
-    fn node(&self, node: NodeId) -> Option<&Arc<Node>> {
+    fn node(&self, node: NodeId) -> Option<&Arc<Server>> {
         self.client.nodes.get(node.0)
     }
 

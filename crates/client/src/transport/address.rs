@@ -6,10 +6,10 @@ use redis::io::tcp::TcpSettings;
 use redis::io::tcp::socket2::TcpKeepalive;
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, RedisConnectionInfo};
 
-use super::connect::{Access, Server};
-use super::node::{Place, Target};
+use super::connect::{Access, Endpoint};
 use super::query;
 use super::sentinel::Sentinels;
+use super::server::{Place, Target};
 use crate::error::ConfigError;
 
 /// The default port of sentinels.
@@ -47,16 +47,16 @@ impl std::fmt::Debug for Address {
 impl Address {
     /// The node of that address.
     pub(crate) fn target(&self, access: &Access) -> Result<Target, ConfigError> {
-        let servers = |urls: &[String]| {
-            urls.iter().map(|url| server(url, &shown(url), access)).collect::<Result<Vec<_>, _>>()
+        let endpoints = |urls: &[String]| {
+            urls.iter().map(|url| endpoint(url, &shown(url), access)).collect::<Result<Vec<_>, _>>()
         };
         match self {
             Self::Url(url) => target_of(url, access),
-            Self::Cluster(urls) => cluster(servers(urls)?),
+            Self::Cluster(urls) => cluster(endpoints(urls)?),
             Self::Sentinel { primary, urls } => {
-                let sentinels = servers(urls)?;
-                let server = sentinels.first().cloned().ok_or(ConfigError::NoNodes)?;
-                Ok(behind_sentinels(primary, server, sentinels, &RedisConnectionInfo::default()))
+                let sentinels = endpoints(urls)?;
+                let endpoint = sentinels.first().cloned().ok_or(ConfigError::NoNodes)?;
+                Ok(behind_sentinels(primary, endpoint, sentinels, &RedisConnectionInfo::default()))
             }
         }
     }
@@ -65,31 +65,36 @@ impl Address {
 fn target_of(url: &str, access: &Access) -> Result<Target, ConfigError> {
     let bad = |cause: &str| ConfigError::BadNode { node: shown(url), cause: cause.to_owned() };
     let Some(group) = Group::parse(url) else {
-        let server = server(url, &shown(url), access)?;
-        return Ok(Target { name: name(&server.info), place: Place::Server(server) });
+        let endpoint = endpoint(url, &shown(url), access)?;
+        return Ok(Target { name: name(&endpoint.info), place: Place::Single(endpoint) });
     };
     let db = group.path.get(1).copied().unwrap_or_default();
     let path = match group.kind {
         Kind::Cluster => format!("{db}?{}", group.query),
         Kind::Sentinel => db.to_owned(),
     };
-    let servers = group.servers(group.login, &path, None, access)?;
-    let is_in_database_0 = |server: &Server| server.info.redis_settings().db() == 0;
+    let endpoints = group.endpoints(group.login, &path, None, access)?;
+    let is_in_database_0 = |endpoint: &Endpoint| endpoint.info.redis_settings().db() == 0;
     match (group.kind, group.path.as_slice()) {
-        (Kind::Cluster, [] | ["" | "0"]) if servers.iter().all(is_in_database_0) => cluster(servers),
+        (Kind::Cluster, [] | ["" | "0"]) if endpoints.iter().all(is_in_database_0) => cluster(endpoints),
         (Kind::Cluster, _) => Err(bad("a cluster has no database but 0")),
         (Kind::Sentinel, [primary] | [primary, _]) if !primary.is_empty() => {
             let login = group
                 .sentinel_settings()
                 .ok_or_else(|| bad("an unknown option; there are sentinel_user and sentinel_password"))?;
-            let server = servers.into_iter().next().ok_or(ConfigError::NoNodes)?;
-            Ok(behind_sentinels(primary, server, group.servers("", "", Some(SENTINEL_PORT), access)?, &login))
+            let endpoint = endpoints.into_iter().next().ok_or(ConfigError::NoNodes)?;
+            Ok(behind_sentinels(
+                primary,
+                endpoint,
+                group.endpoints("", "", Some(SENTINEL_PORT), access)?,
+                &login,
+            ))
         }
         (Kind::Sentinel, _) => Err(bad("expected /name or /name/database after the sentinels")),
     }
 }
 
-fn cluster(seeds: Vec<Server>) -> Result<Target, ConfigError> {
+fn cluster(seeds: Vec<Endpoint>) -> Result<Target, ConfigError> {
     if seeds.is_empty() {
         return Err(ConfigError::NoNodes);
     }
@@ -100,13 +105,13 @@ fn cluster(seeds: Vec<Server>) -> Result<Target, ConfigError> {
 /// `login` is for the sentinels.
 fn behind_sentinels(
     primary: &str,
-    server: Server,
-    sentinels: Vec<Server>,
+    endpoint: Endpoint,
+    sentinels: Vec<Endpoint>,
     login: &RedisConnectionInfo,
 ) -> Target {
-    let name = format!("{primary}@{}/{}", hosts(&sentinels), server.info.redis_settings().db());
+    let name = format!("{primary}@{}/{}", hosts(&sentinels), endpoint.info.redis_settings().db());
     let sentinels = sentinels.into_iter().map(|sentinel| sentinel.with_login(login.clone())).collect();
-    let sentinels = Sentinels { primary: primary.to_owned(), sentinels, server };
+    let sentinels = Sentinels { primary: primary.to_owned(), sentinels, endpoint };
     Target { name, place: Place::Sentinel(sentinels) }
 }
 
@@ -145,17 +150,17 @@ impl<'u> Group<'u> {
         Some(Self { url, kind, scheme, login, hosts: hosts.split(',').collect(), path, query })
     }
 
-    fn servers(
+    fn endpoints(
         &self,
         login: &str,
         path: &str,
         port: Option<u16>,
         access: &Access,
-    ) -> Result<Vec<Server>, ConfigError> {
+    ) -> Result<Vec<Endpoint>, ConfigError> {
         let each = self.hosts.iter().map(|host| {
             let has_port = host.rsplit_once(':').is_some_and(|(_, after)| !after.contains(']'));
             let port = port.filter(|_| !has_port).map(|port| format!(":{port}")).unwrap_or_default();
-            server(&format!("{}://{login}{host}{port}/{path}", self.scheme), &shown(self.url), access)
+            endpoint(&format!("{}://{login}{host}{port}/{path}", self.scheme), &shown(self.url), access)
         });
         each.collect()
     }
@@ -176,9 +181,9 @@ impl<'u> Group<'u> {
 }
 
 /// The hosts of a group, sorted, so that their order in the URL does not matter.
-fn hosts(servers: &[Server]) -> String {
+fn hosts(endpoints: &[Endpoint]) -> String {
     let mut hosts: Vec<String> =
-        servers.iter().map(|server| server.addr().to_string().to_ascii_lowercase()).collect();
+        endpoints.iter().map(|endpoint| endpoint.addr().to_string().to_ascii_lowercase()).collect();
     hosts.sort_unstable();
     hosts.dedup();
     hosts.join(",")
@@ -193,14 +198,14 @@ fn name(info: &ConnectionInfo) -> String {
     format!("{address}/{}", info.redis_settings().db())
 }
 
-fn server(url: &str, shown: &str, access: &Access) -> Result<Server, ConfigError> {
+fn endpoint(url: &str, shown: &str, access: &Access) -> Result<Endpoint, ConfigError> {
     let bad = |cause: String| ConfigError::BadNode { node: shown.to_owned(), cause };
     if cfg!(not(feature = "tls")) && (url.starts_with("rediss:") || url.starts_with("valkeys:")) {
         return Err(bad("TLS needs the feature `tls` of lockfence-client".to_owned()));
     }
     let info = url.into_connection_info().map_err(|error| bad(error.to_string()))?;
     let settings = query::apply(url, info.redis_settings().clone()).map_err(bad)?;
-    Server::new(with_settings(info.set_redis_settings(settings)), access).map_err(bad)
+    Endpoint::new(with_settings(info.set_redis_settings(settings)), access).map_err(bad)
 }
 
 /// `CLIENT LIST` shows this client's name and version. Keep-alive finds connections that were cut silently, and keeps those
@@ -235,7 +240,7 @@ mod tests {
     use redis::ConnectionAddr;
 
     use super::{Access, Address, Place, Target};
-    use crate::transport::connect::Server;
+    use crate::transport::connect::Endpoint;
 
     fn target(url: &str) -> Target {
         let target = Address::Url(url.to_owned()).target(&Access::default());
@@ -243,7 +248,7 @@ mod tests {
     }
 
     /// Address, TLS, user, password, database.
-    fn shown(Server { info, .. }: &Server) -> String {
+    fn shown(Endpoint { info, .. }: &Endpoint) -> String {
         let (settings, tls) = (info.redis_settings(), matches!(info.addr(), ConnectionAddr::TcpTls { .. }));
         let (user, password) = (settings.username().unwrap_or("-"), settings.password().unwrap_or("-"));
         format!("{} {tls} {user} {password} {}", info.addr(), settings.db())
@@ -257,14 +262,14 @@ mod tests {
         let Place::Sentinel(group) = target.place else { unreachable!() };
         let sentinels: Vec<String> = group.sentinels.iter().map(shown).collect();
         assert_eq!(sentinels, ["b:26379 true s t&u 0", "::1:7 true s t&u 0", "a:26380 true s t&u 0"]);
-        assert_eq!(shown(&group.server.at("c", 1)), "c:1 true us@er pa/ss 3");
+        assert_eq!(shown(&group.endpoint.at("c", 1)), "c:1 true us@er pa/ss 3");
     }
 
     #[test]
     fn clusters_and_servers() {
         let Place::Cluster(seeds) = target("valkey+cluster://:p@a:7000,b/").place else { unreachable!() };
         assert_eq!(seeds.iter().map(shown).collect::<Vec<_>>(), ["a:7000 false - p 0", "b:6379 false - p 0"]);
-        let Place::Server(info) = target("valkeys://u:p@A/5").place else { unreachable!() };
+        let Place::Single(info) = target("valkeys://u:p@A/5").place else { unreachable!() };
         assert_eq!(shown(&info), "A:6379 true u p 5");
         assert_eq!(target("redis://A").name, target("redis://a:6379/0").name);
         assert_eq!(target("redis+unix:///run/server.sock?db=2&pass=secret").name, "/run/server.sock/2");
@@ -283,8 +288,8 @@ mod tests {
             ("redis://u:p@a?password=other", "a:6379 false u p 0"),
             ("unix:///server.sock?db=3&password=p", "/server.sock false - p 3"),
         ] {
-            let Place::Server(server) = target(url).place else { unreachable!() };
-            assert_eq!(shown(&server), expected, "{url}");
+            let Place::Single(endpoint) = target(url).place else { unreachable!() };
+            assert_eq!(shown(&endpoint), expected, "{url}");
         }
         for (url, cause) in [
             ("redis://a/0?db=2", "two different databases"),

@@ -17,8 +17,8 @@ use futures_util::stream::FuturesUnordered;
 use redis::{ConnectionAddr, ServerError, Value};
 use tokio::time::Instant;
 
-use super::connect::Server;
-use super::pool::{Checks, ConnectionPool};
+use super::connect::Endpoint;
+use super::pool::{Checks, Pool};
 use super::slots::{self, Shard};
 use super::wire::command_of;
 
@@ -39,8 +39,8 @@ pub(crate) struct Cluster {
 
 #[derive(Debug, Default)]
 struct Map {
-    owners: HashMap<u16, Arc<ConnectionPool>>,
-    pools: Vec<(String, Arc<ConnectionPool>)>,
+    owners: HashMap<u16, Arc<Pool>>,
+    pools: Vec<(String, Arc<Pool>)>,
     /// The index of the server to ask about an unknown slot.
     turn: usize,
     explored_at: Option<Instant>,
@@ -94,9 +94,9 @@ impl<'a> Redirect<'a> {
 
 impl Cluster {
     /// A cluster with those servers, and perhaps others.
-    pub(crate) fn new(seeds: &[Server], checks: &Checks) -> Self {
-        let pool = |info: &Server| {
-            let pool = ConnectionPool::new(info.clone(), checks.clone());
+    pub(crate) fn new(seeds: &[Endpoint], checks: &Checks) -> Self {
+        let pool = |info: &Endpoint| {
+            let pool = Pool::new(info.clone(), checks.clone());
             (info.addr().to_string(), Arc::new(pool))
         };
         let pools = seeds.iter().map(pool).collect();
@@ -108,18 +108,18 @@ impl Cluster {
     }
 
     /// The owner of that slot, or a server that will redirect to it.
-    pub(crate) fn pool(&self, slot: u16) -> Option<Arc<ConnectionPool>> {
+    pub(crate) fn pool(&self, slot: u16) -> Option<Arc<Pool>> {
         let map = self.map();
         map.owners.get(&slot).or_else(|| map.pools.get(map.turn).map(|(_, pool)| pool)).cloned()
     }
 
     /// The owner of that slot, if it is known.
-    pub(crate) fn owner(&self, slot: u16) -> Option<Arc<ConnectionPool>> {
+    pub(crate) fn owner(&self, slot: u16) -> Option<Arc<Pool>> {
         self.map().owners.get(&slot).cloned()
     }
 
     /// Notes that `pool` has served a request for that slot.
-    pub(crate) fn confirm(&self, slot: u16, pool: &Arc<ConnectionPool>) {
+    pub(crate) fn confirm(&self, slot: u16, pool: &Arc<Pool>) {
         let mut map = self.map();
         if map.pools.len() > 1 {
             map.owners.entry(slot).or_insert_with(|| pool.clone());
@@ -127,11 +127,7 @@ impl Cluster {
     }
 
     /// The server that the redirect of `from` leads to.
-    pub(crate) fn follow(
-        &self,
-        redirect: Redirect<'_>,
-        from: &ConnectionPool,
-    ) -> Option<Arc<ConnectionPool>> {
+    pub(crate) fn follow(&self, redirect: Redirect<'_>, from: &Pool) -> Option<Arc<Pool>> {
         match redirect {
             Redirect::Moved { slot, to } => {
                 let pool = self.pool_to(to, from)?;
@@ -144,7 +140,7 @@ impl Cluster {
     }
 
     /// Forgets the slots of a server that has failed, and turns to another one.
-    pub(crate) fn forget(&self, pool: &Arc<ConnectionPool>) {
+    pub(crate) fn forget(&self, pool: &Arc<Pool>) {
         let mut map = self.map();
         map.owners.retain(|_, owner| !Arc::ptr_eq(owner, pool));
         if map.pools.get(map.turn).is_some_and(|(_, asked)| Arc::ptr_eq(asked, pool)) {
@@ -153,7 +149,7 @@ impl Cluster {
     }
 
     /// Asks `from` for the other servers, now and then and in the background: they can redirect when the known ones fail.
-    pub(crate) fn explore(self: &Arc<Self>, from: &Arc<ConnectionPool>) {
+    pub(crate) fn explore(self: &Arc<Self>, from: &Arc<Pool>) {
         if !self.map().is_due(EXPLORE_EVERY) {
             return;
         }
@@ -166,7 +162,7 @@ impl Cluster {
     }
 
     /// Asks other servers, in the background, who has `slot` and the other slots of `suspect`, which fails or hangs.
-    pub(crate) fn look_beyond(self: &Arc<Self>, suspect: &Arc<ConnectionPool>, slot: u16) {
+    pub(crate) fn look_beyond(self: &Arc<Self>, suspect: &Arc<Pool>, slot: u16) {
         let mut map = self.map();
         if map.pools.len() < 2 || !map.is_due(LOOK_BEYOND_EVERY) {
             return;
@@ -188,8 +184,8 @@ impl Cluster {
     }
 
     /// The primaries in `from`'s answer to `CLUSTER SLOTS`. `None` if a slot has none.
-    pub(crate) fn primaries(&self, slots: &Value, from: &ConnectionPool) -> Option<Vec<Arc<ConnectionPool>>> {
-        let mut found: Vec<Arc<ConnectionPool>> = Vec::new();
+    pub(crate) fn primaries(&self, slots: &Value, from: &Pool) -> Option<Vec<Arc<Pool>>> {
+        let mut found: Vec<Arc<Pool>> = Vec::new();
         for shard in slots::shards(slots).filter(|shards| slots::is_complete(shards))? {
             let pool = self.pool_to(&shard.primary, from)?;
             if !found.iter().any(|other| Arc::ptr_eq(other, &pool)) {
@@ -200,7 +196,7 @@ impl Cluster {
     }
 
     /// Adds the servers that `from` names, forgets those that have left, and turns to `from`.
-    fn learn_servers(&self, shards: &[Shard], from: &Arc<ConnectionPool>) {
+    fn learn_servers(&self, shards: &[Shard], from: &Arc<Pool>) {
         let addresses = shards.iter().flat_map(|shard| shard.replicas.iter().chain([&shard.primary]));
         let named = addresses.filter_map(|address| self.pool_to(address, from));
         let mut kept: HashSet<_> = named.map(|pool| Arc::as_ptr(&pool)).collect();
@@ -211,13 +207,7 @@ impl Cluster {
         map.turn = map.pools.iter().position(|(_, pool)| Arc::ptr_eq(pool, from)).unwrap_or(0);
     }
 
-    fn learn_successors(
-        &self,
-        shards: &[Shard],
-        from: &ConnectionPool,
-        suspect: &Arc<ConnectionPool>,
-        slot: u16,
-    ) {
+    fn learn_successors(&self, shards: &[Shard], from: &Pool, suspect: &Arc<Pool>, slot: u16) {
         self.map().owners.entry(slot).or_insert_with(|| suspect.clone());
         for shard in shards {
             let Some(primary) = self.pool_to(&shard.primary, from) else { continue };
@@ -229,17 +219,17 @@ impl Cluster {
         }
     }
 
-    fn pool_to(&self, to: &str, from: &ConnectionPool) -> Option<Arc<ConnectionPool>> {
+    fn pool_to(&self, to: &str, from: &Pool) -> Option<Arc<Pool>> {
         let (host, port) = to.rsplit_once(':')?;
         let host = match host.trim_start_matches('[').trim_end_matches(']') {
-            "" => match from.server().addr() {
+            "" => match from.endpoint().addr() {
                 ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => host,
                 _ => return None,
             },
-            "?" => return None, // the server does not know it
+            "?" => return None, // the endpoint does not know it
             host => host,
         };
-        let info = from.server().at(host, port.parse().ok()?);
+        let info = from.endpoint().at(host, port.parse().ok()?);
         let name = info.addr().to_string();
         let mut map = self.map();
         if let Some((_, pool)) = map.pools.iter().find(|(other, _)| *other == name) {
@@ -255,7 +245,7 @@ impl Cluster {
     }
 }
 
-async fn ask_for_shards(from: Arc<ConnectionPool>) -> Option<(Arc<ConnectionPool>, Vec<Shard>)> {
+async fn ask_for_shards(from: Arc<Pool>) -> Option<(Arc<Pool>, Vec<Shard>)> {
     let answer = from.send(&command_of(["CLUSTER", "SLOTS"]).into(), EXPLORE_WITHIN).await.ok()?;
     Some((from, slots::shards(&answer).filter(|shards| !shards.is_empty())?))
 }
@@ -264,9 +254,9 @@ async fn ask_for_shards(from: Arc<ConnectionPool>) -> Option<(Arc<ConnectionPool
 mod tests {
     use redis::IntoConnectionInfo as _;
 
-    use super::{Checks, Cluster, Redirect, Server, Shard};
+    use super::{Checks, Cluster, Endpoint, Redirect, Shard};
 
-    fn seed() -> Server {
+    fn seed() -> Endpoint {
         "redis://user:secret@first:7000"
             .into_connection_info()
             .unwrap_or_else(|error| unreachable!("{error}"))

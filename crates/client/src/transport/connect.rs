@@ -58,14 +58,14 @@ impl DerefMut for Connection {
 
 /// How to reach one server: its address, login, database and TLS settings.
 #[derive(Clone, Debug)]
-pub(crate) struct Server {
+pub(crate) struct Endpoint {
     pub(super) info: ConnectionInfo,
     #[cfg(feature = "tls")]
     tls: Option<Connector>,
     fallback_password: Option<Password>,
 }
 
-impl From<ConnectionInfo> for Server {
+impl From<ConnectionInfo> for Endpoint {
     fn from(info: ConnectionInfo) -> Self {
         Self {
             info,
@@ -76,7 +76,7 @@ impl From<ConnectionInfo> for Server {
     }
 }
 
-impl Server {
+impl Endpoint {
     pub(super) fn new(info: ConnectionInfo, access: &Access) -> Result<Self, String> {
         Ok(Self {
             #[cfg(feature = "tls")]

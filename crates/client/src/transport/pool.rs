@@ -24,7 +24,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::connect::{Connection, Server, no_connection};
+use super::connect::{Connection, Endpoint, no_connection};
 use super::group_commit::GroupCommit;
 use super::identity::Identity;
 use super::request::{Request, no_answer};
@@ -71,8 +71,8 @@ impl<T> Epoch<T> {
 }
 
 /// The connections to one server.
-pub(crate) struct ConnectionPool {
-    server: Server,
+pub(crate) struct Pool {
+    endpoint: Endpoint,
     checks: Checks,
     waiting: Semaphore,
     commits: GroupCommit,
@@ -83,10 +83,10 @@ pub(crate) struct ConnectionPool {
     idle: Mutex<Vec<Epoch<Connection>>>,
 }
 
-impl ConnectionPool {
-    pub(crate) fn new(server: Server, checks: Checks) -> Self {
+impl Pool {
+    pub(crate) fn new(endpoint: Endpoint, checks: Checks) -> Self {
         Self {
-            server,
+            endpoint,
             checks,
             waiting: Semaphore::new(WAITING_MAX),
             commits: GroupCommit::new(),
@@ -96,13 +96,13 @@ impl ConnectionPool {
         }
     }
 
-    pub(crate) const fn server(&self) -> &Server {
-        &self.server
+    pub(crate) const fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
     }
 
     /// A pool for another server of the same node.
-    pub(super) fn beside(&self, server: Server) -> Self {
-        Self::new(server, self.checks.clone())
+    pub(super) fn beside(&self, endpoint: Endpoint) -> Self {
+        Self::new(endpoint, self.checks.clone())
     }
 
     /// Sends `request` on the shared connection.
@@ -166,7 +166,7 @@ impl ConnectionPool {
         let epoch = self.epoch();
         let mut connection = match self.idle() {
             Some(idle) => idle,
-            None => Box::pin(self.server.open(connect_within)).await?,
+            None => Box::pin(self.endpoint.open(connect_within)).await?,
         };
         let answer = tokio::time::timeout_at(deadline(within), request.exchange(&mut connection)).await;
         let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
@@ -212,10 +212,10 @@ impl ConnectionPool {
 
     /// Opens a shared connection in the background: the request that starts it may be dropped before.
     fn connect(&self, within: Duration) -> Connecting {
-        let (server, Checks { identity, is_primary }) = (self.server.clone(), self.checks.clone());
+        let (endpoint, Checks { identity, is_primary }) = (self.endpoint.clone(), self.checks.clone());
         let connecting = tokio::spawn(async move {
             let connected = tokio::time::timeout(within, async {
-                let mut connection = server.open(within).await?;
+                let mut connection = endpoint.open(within).await?;
                 if is_primary {
                     check_primary(&mut connection).await?;
                 }
@@ -255,9 +255,9 @@ impl ConnectionPool {
     }
 }
 
-impl std::fmt::Debug for ConnectionPool {
+impl std::fmt::Debug for Pool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ConnectionPool").field("server", &self.server).finish_non_exhaustive()
+        f.debug_struct("Pool").field("endpoint", &self.endpoint).finish_non_exhaustive()
     }
 }
 

@@ -12,8 +12,8 @@ use redis::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::connect::Server;
-use super::pool::{Checks, ConnectionPool, deadline};
+use super::connect::Endpoint;
+use super::pool::{Checks, Pool, deadline};
 use super::request::Request;
 use super::wire::{self, bytes, command_of, field};
 use crate::clock;
@@ -33,9 +33,9 @@ const REPORT_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) struct Sentinels {
     /// The name that the sentinels know it by.
     pub(crate) primary: String,
-    pub(crate) sentinels: Vec<Server>,
+    pub(crate) sentinels: Vec<Endpoint>,
     /// User, password, database and TLS settings for the primary. The address comes from the sentinels.
-    pub(crate) server: Server,
+    pub(crate) endpoint: Endpoint,
 }
 
 /// What one sentinel says about the primary.
@@ -48,7 +48,7 @@ struct Report {
 
 #[derive(Debug)]
 struct Sentinel {
-    pool: Arc<ConnectionPool>,
+    pool: Arc<Pool>,
     /// Set while a question is open. One that is still open then is replaced: its runtime does not run.
     overdue_at: Option<Instant>,
     report: Result<Report, Failure>,
@@ -62,22 +62,22 @@ struct View {
     /// Until then, requests wait for the reports.
     awaited_until: Option<Instant>,
     /// Stays as it is while no sentinel answers.
-    primary: Option<(Report, Arc<ConnectionPool>)>,
+    primary: Option<(Report, Arc<Pool>)>,
 }
 
 /// The primary, as the sentinels last named it.
 #[derive(Debug)]
 pub(super) struct Primary {
     name: String,
-    like: Server,
+    like: Endpoint,
     checks: Checks,
     view: watch::Sender<View>,
 }
 
 impl Primary {
     pub(super) fn new(group: &Sentinels, checks: Checks) -> Self {
-        let sentinel = |server: &Server| Sentinel {
-            pool: Arc::new(ConnectionPool::new(server.clone(), Checks::default())),
+        let sentinel = |endpoint: &Endpoint| Sentinel {
+            pool: Arc::new(Pool::new(endpoint.clone(), Checks::default())),
             overdue_at: None,
             report: Err(not_sent("no answer")),
             reported_at: Instant::now(),
@@ -85,14 +85,14 @@ impl Primary {
         let sentinels = group.sentinels.iter().map(sentinel).collect();
         Self {
             name: group.primary.clone(),
-            like: group.server.clone(),
+            like: group.endpoint.clone(),
             checks: Checks { is_primary: true, ..checks },
             view: watch::Sender::new(View { sentinels, asked_at: None, awaited_until: None, primary: None }),
         }
     }
 
     /// The connections to the primary, for a request that may take `within`.
-    pub(super) async fn pool(self: &Arc<Self>, within: Duration) -> Result<Arc<ConnectionPool>, Failure> {
+    pub(super) async fn pool(self: &Arc<Self>, within: Duration) -> Result<Arc<Pool>, Failure> {
         self.ask_if_due(within.max(REPORT_WITHIN));
         // If these waits time out, the view says why.
         let mut view = self.view.subscribe();
@@ -158,7 +158,7 @@ impl Primary {
                 None => view.awaited_until = Some(Instant::now() + PATIENCE),
             }
             let (host, port) = &latest.address;
-            let pool = ConnectionPool::new(self.like.at(host, *port), self.checks.clone());
+            let pool = Pool::new(self.like.at(host, *port), self.checks.clone());
             view.primary = Some((latest, Arc::new(pool)));
         });
     }
@@ -173,7 +173,7 @@ impl Primary {
             if !failure.kind.is_final() {
                 kind = FailureKind::NotSent;
             }
-            causes.push(format!("{}: {}", sentinel.pool.server().addr(), failure.text));
+            causes.push(format!("{}: {}", sentinel.pool.endpoint().addr(), failure.text));
         }
         Failure::new(kind, format!("no primary {:?}: {}", self.name, causes.join("; ")))
     }
@@ -214,7 +214,7 @@ struct Question {
 }
 
 impl Question {
-    async fn ask(mut self, sentinel: Arc<ConnectionPool>, within: Duration) {
+    async fn ask(mut self, sentinel: Arc<Pool>, within: Duration) {
         // MASTER has the epoch, but names the old address until all replicas follow the new primary.
         let cmds = ["MASTER", "GET-MASTER-ADDR-BY-NAME"]
             .map(|what| command_of(["SENTINEL", what, &self.primary.name]));

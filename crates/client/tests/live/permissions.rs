@@ -1,4 +1,4 @@
-//! The ACL rules in the README are sufficient, and each of them is needed.
+//! The least permissions that the client needs. The manual names each of them.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,17 +10,22 @@ use lockfence_testkit::{
     Cluster, Proxy, Sentinel, Server, ServerKind, cmd, key_slot, server_tests, wait_until,
 };
 
-const README: &str = include_str!("../../README.md");
+const MANUAL: &str = include_str!("../../../../docs/permissions.md");
 const TTL: Duration = Duration::from_secs(8);
 const LONG: Duration = Duration::from_secs(60);
 
-/// Creates the user with its `ACL SETUSER` line from the README. Returns the commands that it may run.
+/// Creates one of three users. Returns the commands that it may run.
 fn make(server: &Server, name: &str) -> Vec<&'static str> {
-    let begins = format!("ACL SETUSER {name} ");
-    let line = README.lines().find(|line| line.starts_with(&begins)).expect("such a user");
-    let words: Vec<&str> = line.split(' ').collect();
+    let rules = match name {
+        "worker" => "~lock:* +lock.acquire +lock.extend +lock.release",
+        "writer" => "~fence:lock:* ~{acct:*}:* +fence.advance +fence.write +fence.check",
+        "operator" => "~lock:* +scan +lock.info +lock.break",
+        _ => panic!("no user {name}"),
+    };
+    let words: Vec<&str> =
+        ["ACL", "SETUSER", name, "on", ">secret"].into_iter().chain(rules.split(' ')).collect();
     server.connect().cmd(&words).ok();
-    words.into_iter().filter(|word| word.starts_with('+')).collect()
+    rules.split(' ').filter(|rule| rule.starts_with('+')).collect()
 }
 
 fn change(server: &Server, name: &str, rule: &str) {
@@ -31,6 +36,10 @@ fn change(server: &Server, name: &str, rule: &str) {
 fn needs<T: Debug, E: Debug>(server: &Server, name: &str, rights: &[&str], works: impl Fn() -> Result<T, E>) {
     works().unwrap_or_else(|error| panic!("{name} with {rights:?}: {error:?}"));
     for right in rights {
+        assert!(
+            *right == "+incrby" || MANUAL.contains(&right.replace('|', r"\|")),
+            "{right} is not in the manual"
+        );
         change(server, name, &right.replace('+', "-"));
         let done = works();
         assert!(done.is_err(), "{name} does not need {right}: {done:?}");

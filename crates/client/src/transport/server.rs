@@ -1,4 +1,4 @@
-//! One node: a server, the server that sentinels name as the primary, or a cluster.
+//! One voter: a single server, the primary that sentinels name, or a cluster. The public API calls it a node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +7,9 @@ use redis::{Cmd, Value};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, Redirect};
-use super::connect::Server;
+use super::connect::Endpoint;
 use super::identity::Identity;
-use super::pool::{Checks, ConnectionPool, deadline};
+use super::pool::{Checks, Pool, deadline};
 use super::request::Request;
 use super::sentinel::{Primary, Sentinels};
 use super::slots::slot;
@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How often a waiting request or a write checks that its server still has the key.
 const WATCH_EVERY: Duration = Duration::from_millis(250);
 
-/// A node, as configured.
+/// A server, as configured.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     /// Its address without secrets: the same at all clients that write it in the same way.
@@ -31,35 +31,35 @@ pub(crate) struct Target {
     pub(crate) place: Place,
 }
 
-/// Where a node is.
+/// Where a server is.
 #[derive(Clone, Debug)]
 pub(crate) enum Place {
     /// A server with that address.
-    Server(Server),
+    Single(Endpoint),
     /// The primary that the sentinels name.
     Sentinel(Sentinels),
     /// A cluster, of which these servers are known.
-    Cluster(Vec<Server>),
+    Cluster(Vec<Endpoint>),
 }
 
 /// Finds the server that has a key now.
 #[derive(Debug)]
 enum Router {
-    Fixed(Arc<ConnectionPool>),
+    Fixed(Arc<Pool>),
     Sentinel(Arc<Primary>),
     Cluster(Arc<Cluster>),
 }
 
-/// A node and the connections to it.
+/// A voter, and the pools of its endpoints.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct Server {
     target: Target,
     router: Router,
 }
 
-/// Which connections a request uses. Requests in one lane never wait behind those in another.
+/// Which connections a request uses. Requests of one kind never wait behind those of another.
 #[derive(Clone, Copy)]
-enum Lane {
+enum Kind {
     Shared,
     Waiting,
     Durable,
@@ -68,7 +68,7 @@ enum Lane {
 /// How to send one request.
 #[derive(Clone, Copy)]
 struct Route {
-    lane: Lane,
+    kind: Kind,
     slot: u16,
     connect_within: Duration,
     until: Instant,
@@ -79,27 +79,27 @@ enum Next {
     Take,
     /// Send the request there.
     Redirect {
-        to: Arc<ConnectionPool>,
+        to: Arc<Pool>,
         asking: bool,
     },
     /// The server is cut off from its cluster. Another one may know a successor.
-    AskAnother(Arc<ConnectionPool>),
+    AskAnother(Arc<Pool>),
     /// Send it again after a pause.
     Retry,
 }
 
-impl Node {
+impl Server {
     /// `identity` is set for the nodes of a quorum.
     pub(crate) fn new(target: Target, identity: Option<Identity>) -> Self {
         let checks = Checks { identity, is_primary: false };
         let router = match &target.place {
             // Redirects could lead several nodes of a quorum to one server.
-            Place::Server(server) if checks.identity.is_some() => {
-                Router::Fixed(Arc::new(ConnectionPool::new(server.clone(), checks)))
+            Place::Single(endpoint) if checks.identity.is_some() => {
+                Router::Fixed(Arc::new(Pool::new(endpoint.clone(), checks)))
             }
             // It may turn out to be part of a cluster.
-            Place::Server(server) => {
-                Router::Cluster(Cluster::new(std::slice::from_ref(server), &checks).into())
+            Place::Single(endpoint) => {
+                Router::Cluster(Cluster::new(std::slice::from_ref(endpoint), &checks).into())
             }
             Place::Cluster(seeds) => Router::Cluster(Cluster::new(seeds, &checks).into()),
             Place::Sentinel(sentinels) => Router::Sentinel(Arc::new(Primary::new(sentinels, checks))),
@@ -127,14 +127,14 @@ impl Node {
     /// Sends `request`, which is about `key`, on a shared connection.
     pub(crate) async fn send(&self, request: impl Into<Request>, key: &[u8], within: Duration) -> Answer {
         let route =
-            Route { lane: Lane::Shared, slot: slot(key), connect_within: within, until: deadline(within) };
+            Route { kind: Kind::Shared, slot: slot(key), connect_within: within, until: deadline(within) };
         self.carry_out(request.into(), route).await
     }
 
     /// Sends a request that waits in the queue of the lock `key`. Its connection closes if this future is dropped.
     pub(crate) async fn send_waiting(&self, cmd: Cmd, key: &[u8], connect_within: Duration) -> Answer {
         let route =
-            Route { lane: Lane::Waiting, slot: slot(key), connect_within, until: deadline(Duration::MAX) };
+            Route { kind: Kind::Waiting, slot: slot(key), connect_within, until: deadline(Duration::MAX) };
         self.carry_out(cmd.into(), route).await
     }
 
@@ -146,25 +146,25 @@ impl Node {
         connect_within: Duration,
         within: Duration,
     ) -> Answer {
-        let route = Route { lane: Lane::Durable, slot: slot(key), connect_within, until: deadline(within) };
+        let route = Route { kind: Kind::Durable, slot: slot(key), connect_within, until: deadline(within) };
         self.carry_out(Request::batch(cmds), route).await
     }
 
-    /// All servers that have keys: one, or those of a cluster, which is asked for them.
-    pub(crate) async fn servers(&self, within: Duration) -> Result<Vec<Arc<ConnectionPool>>, Failure> {
+    /// All primaries: one, or those of a cluster, which is asked for them.
+    pub(crate) async fn primaries(&self, within: Duration) -> Result<Vec<Arc<Pool>>, Failure> {
         let here = self.pool(0, within).await?;
         let Router::Cluster(cluster) = &self.router else { return Ok(vec![here]) };
         let mut cmd = redis::cmd("CLUSTER");
         cmd.arg("SLOTS");
         match (self.send(cmd, b"", within).await?, &self.target.place) {
-            (Value::ServerError(_), Place::Server(_)) => Ok(vec![here]),
+            (Value::ServerError(_), Place::Single(_)) => Ok(vec![here]),
             (slots, _) => cluster.primaries(&slots, &here).ok_or_else(|| {
                 Failure::new(FailureKind::Refused, "the cluster names no servers for some of its slots")
             }),
         }
     }
 
-    async fn pool(&self, slot: u16, within: Duration) -> Result<Arc<ConnectionPool>, Failure> {
+    async fn pool(&self, slot: u16, within: Duration) -> Result<Arc<Pool>, Failure> {
         match &self.router {
             Router::Fixed(pool) => Ok(pool.clone()),
             Router::Sentinel(primary) => primary.pool(within).await,
@@ -200,21 +200,21 @@ impl Node {
             }
             // The node's name does not have this address.
             (Router::Sentinel(_), Err(failure)) => {
-                Err(Failure::new(failure.kind, format!("{}: {}", pool.server().addr(), failure.text)))
+                Err(Failure::new(failure.kind, format!("{}: {}", pool.endpoint().addr(), failure.text)))
             }
             (_, answer) => answer,
         }
     }
 
-    async fn send_to(&self, pool: &Arc<ConnectionPool>, request: &Request, route: Route) -> Answer {
-        match route.lane {
+    async fn send_to(&self, pool: &Arc<Pool>, request: &Request, route: Route) -> Answer {
+        match route.kind {
             // In a box, so that the futures of all other requests stay small.
-            Lane::Shared if request.is_write && self.can_fail_over() => {
+            Kind::Shared if request.is_write && self.can_fail_over() => {
                 Box::pin(self.watch(pool.send(request, left(route.until)), pool, request, route)).await
             }
-            Lane::Shared => pool.send(request, left(route.until)).await,
-            Lane::Durable => pool.send_durable(request, route.connect_within, left(route.until)).await,
-            Lane::Waiting => {
+            Kind::Shared => pool.send(request, left(route.until)).await,
+            Kind::Durable => pool.send_durable(request, route.connect_within, left(route.until)).await,
+            Kind::Waiting => {
                 Box::pin(self.watch(pool.send_waiting(request, route.connect_within), pool, request, route))
                     .await
             }
@@ -229,7 +229,7 @@ impl Node {
     async fn watch(
         &self,
         answer: impl Future<Output = Answer>,
-        pool: &Arc<ConnectionPool>,
+        pool: &Arc<Pool>,
         request: &Request,
         route: Route,
     ) -> Answer {
@@ -255,7 +255,7 @@ impl Node {
         }
     }
 
-    fn next(&self, answer: &Answer, pool: &Arc<ConnectionPool>, request: &Request, slot: u16) -> Next {
+    fn next(&self, answer: &Answer, pool: &Arc<Pool>, request: &Request, slot: u16) -> Next {
         match &self.router {
             Router::Sentinel(_) if refusal(answer).is_some_and(|error| error.code() == "READONLY") => {
                 Next::Retry
@@ -266,13 +266,7 @@ impl Node {
     }
 }
 
-fn next_in(
-    cluster: &Arc<Cluster>,
-    answer: &Answer,
-    pool: &Arc<ConnectionPool>,
-    request: &Request,
-    slot: u16,
-) -> Next {
+fn next_in(cluster: &Arc<Cluster>, answer: &Answer, pool: &Arc<Pool>, request: &Request, slot: u16) -> Next {
     match (answer, refusal(answer)) {
         (_, Some(error)) => match Redirect::of(error) {
             Some(Redirect::TryAgain) => return Next::Retry,
@@ -297,7 +291,7 @@ fn next_in(
 }
 
 /// Forgets a server that has failed. Returns another one to ask about `slot`.
-fn turn_from(cluster: &Arc<Cluster>, pool: &Arc<ConnectionPool>, slot: u16) -> Option<Arc<ConnectionPool>> {
+fn turn_from(cluster: &Arc<Cluster>, pool: &Arc<Pool>, slot: u16) -> Option<Arc<Pool>> {
     cluster.forget(pool);
     let other = cluster.pool(slot).filter(|other| !Arc::ptr_eq(other, pool));
     cluster.look_beyond(pool, slot);
