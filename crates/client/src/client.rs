@@ -25,7 +25,7 @@ pub struct Lockfence(pub(crate) Arc<ClientState>);
 
 impl fmt::Debug for Lockfence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nodes: Vec<&str> = self.0.nodes.iter().map(|node| node.name()).collect();
+        let nodes: Vec<&str> = self.0.servers.iter().map(|node| node.name()).collect();
         f.debug_struct("Lockfence").field("nodes", &nodes).finish_non_exhaustive()
     }
 }
@@ -80,8 +80,10 @@ impl Lockfence {
     /// [`Error::RefusedByNodes`]. After [`Error::NoQuorum`] and [`Error::Indeterminate`] you can try again.
     pub async fn resume(&self, detached: &str) -> Result<Held, Error> {
         let Detached { name, owner, token, ttl, mode, nodes, hold_at_least } = Detached::parse(detached)?;
-        if nodes != self.0.nodes.len() {
-            return Err(ConfigError::DetachedElsewhere { taken_on: nodes, nodes: self.0.nodes.len() }.into());
+        if nodes != self.0.servers.len() {
+            return Err(
+                ConfigError::DetachedElsewhere { taken_on: nodes, nodes: self.0.servers.len() }.into()
+            );
         }
         let options = Options { mode, hold_at_least, ..Options::try_once().ttl(ttl) };
         let link = Link::new(&self.0, &name, Owners::Resumed(owner), options)?;

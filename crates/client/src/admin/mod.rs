@@ -78,13 +78,13 @@ impl Admin {
     /// The nodes' names, in the order in which they were configured.
     #[must_use]
     pub fn nodes(&self) -> Vec<String> {
-        self.client.0.nodes.iter().map(|node| node.name().to_owned()).collect()
+        self.client.0.servers.iter().map(|node| node.name().to_owned()).collect()
     }
 
     /// How many nodes are a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
-        (self.client.0.nodes.len() / 2).saturating_add(1)
+        (self.client.0.servers.len() / 2).saturating_add(1)
     }
 
     /// All locks whose name matches `pattern` (as in SCAN: `*`, `?`, `[…]`) at each node, sorted by name, with at most `count`
@@ -178,7 +178,7 @@ impl Admin {
     where
         Work: Future<Output = Result<T, NoAnswer>>,
     {
-        let answers = join_all(self.client.0.nodes.iter().cloned().map(work)).await;
+        let answers = join_all(self.client.0.servers.iter().cloned().map(work)).await;
         self.nodes().into_iter().zip(answers).map(|(node, answer)| AtNode { node, answer }).collect()
     }
 }

@@ -57,7 +57,7 @@ fn host_and_process() -> String {
 
 #[derive(Debug)]
 pub(crate) struct ClientState {
-    pub(crate) nodes: Vec<Arc<Server>>,
+    pub(crate) servers: Vec<Arc<Server>>,
     /// Which servers the nodes of a quorum lead to.
     pub(crate) identities: Arc<Identities>,
     /// Connections for data beside the locks, if there is one server for both.
@@ -86,12 +86,12 @@ impl ClientState {
         let identities = Identities::new(&names);
         // Only the nodes of a quorum must be different servers.
         let identity = |node| (names.len() > 1).then(|| identities.node(node));
-        let nodes = targets
+        let servers = targets
             .into_iter()
             .enumerate()
             .map(|(node, target)| Arc::new(Server::new(target, identity(node))));
         Self {
-            nodes: nodes.collect(),
+            servers: servers.collect(),
             identities,
             data: OnceLock::new(),
             config,
@@ -111,7 +111,7 @@ impl ClientState {
 
     /// The connections for data on the locks' own server.
     pub(crate) fn data(&self) -> Result<Arc<DataState>, ConfigError> {
-        match self.nodes.as_slice() {
+        match self.servers.as_slice() {
             [node] => Ok(self.data.get_or_init(|| DataState::new(node.target().clone())).clone()),
             nodes => Err(ConfigError::DataOnQuorum { nodes: nodes.len() }),
         }

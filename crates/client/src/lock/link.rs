@@ -39,7 +39,7 @@ impl Link {
         owners: Owners,
         options: Options,
     ) -> Result<Arc<Self>, ConfigError> {
-        let (config, nodes) = (&client.config, &client.nodes);
+        let (config, nodes) = (&client.config, &client.servers);
         if name.is_empty() {
             return Err(ConfigError::NoLockName);
         }
@@ -146,7 +146,7 @@ impl Link {
     }
 
     fn node(&self, node: NodeId) -> Option<&Arc<Server>> {
-        self.client.nodes.get(node.0)
+        self.client.servers.get(node.0)
     }
 
     pub(super) fn error(&self, outcome: Outcome) -> Error {

@@ -24,9 +24,6 @@ const QUEUED_AT_ONCE_MAX: usize = 16;
 /// The pause after a grant whose acknowledgement met an outage.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(100);
 
-/// The error of an attempt whose future was dropped. The program never sees it.
-const CANCELLED: Error = Error::TimedOut { by: None };
-
 /// How to get the lock.
 #[derive(Clone, Copy)]
 pub(crate) enum Start {
@@ -79,7 +76,7 @@ impl Session {
             let grant = self.attempt_in_turn(limit).await?;
             let acknowledged = tokio::select! {
                 biased;
-                () = self.tell.closed() => Err(CANCELLED),
+                () = self.tell.closed() => Err(abandoned()),
                 acknowledged = self.link.acknowledged(grant.owner) => acknowledged,
             };
             let Err(error) = acknowledged else { return Ok(grant) };
@@ -101,7 +98,7 @@ impl Session {
         let waiter = link.client.queues.join(&link.request.lock);
         let turn = tokio::select! {
             biased;
-            () = self.tell.closed() => return Err(CANCELLED),
+            () = self.tell.closed() => return Err(abandoned()),
             turn = waiter.turn() => turn,
             () = tokio::time::sleep(Duration::from_micros(limit.left_us(clock::mono()))) => None,
         };
@@ -194,4 +191,9 @@ impl Session {
     fn release(&self, owner: OwnerId) {
         release::start(&self.link, owner, &self.link.order, None, None);
     }
+}
+
+/// The error of an attempt whose future was dropped. The program never sees it.
+fn abandoned() -> Error {
+    Error::Refused("the program has dropped the request".to_owned())
 }

@@ -67,7 +67,7 @@ impl Link {
 
     /// Asks who holds the lock at `node`.
     pub(super) async fn look(&self, node: NodeId, answer_by: Instant) -> Reply {
-        let Some(node) = self.client.nodes.get(node.0) else {
+        let Some(node) = self.client.servers.get(node.0) else {
             return Reply::Failed(Failure::new(FailureKind::Fatal, "not a node"));
         };
         let lock = self.request.lock.as_slice();

@@ -260,9 +260,13 @@ impl Round {
             return if self.has_quorum() || self.is_settled() { Verdict::Lost } else { Verdict::Pending };
         }
         let (level, asked) = (self.level(), self.ballots.count(is_asked));
+        let won = self
+            .token
+            .and_then(|token| if level >= majority { Some(token) } else { self.token_out_of_reach() });
+        if let Some(token) = won {
+            return Verdict::Won(token);
+        }
         match self.token {
-            Some(token) if level >= majority => Verdict::Won(token),
-            Some(_) if let Some(token) = self.token_out_of_reach() => Verdict::Won(token),
             Some(_) if level.saturating_add(asked) >= majority => Verdict::Pending,
             // T is chosen again when these nodes have answered.
             Some(_) if self.is_any_below() && self.is_raising() => Verdict::Pending,

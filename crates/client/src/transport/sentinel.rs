@@ -233,9 +233,10 @@ fn report(answer: &Value) -> Result<Report, Failure> {
     let report = match answer.as_sequence() {
         Some([_, Value::Nil]) => return Err(Failure::new(FailureKind::Fatal, "knows no such name")),
         Some([_, Value::ServerError(error)]) => return Err(wire::failure(error)),
-        Some([state, Value::Array(address)]) if let [host, port] = address.as_slice() => {
+        Some([state, Value::Array(address)]) => {
             let epoch = field(state, "config-epoch").and_then(parsed);
-            parsed(host).zip(parsed(port)).map(|address| Report { epoch, address })
+            let (host, port) = (address.first().and_then(parsed), address.get(1).and_then(parsed));
+            host.zip(port).map(|address| Report { epoch, address })
         }
         _ => None,
     };

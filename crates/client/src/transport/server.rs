@@ -270,13 +270,14 @@ fn next_in(cluster: &Arc<Cluster>, answer: &Answer, pool: &Arc<Pool>, request: &
     match (answer, refusal(answer)) {
         (_, Some(error)) => match Redirect::of(error) {
             Some(Redirect::TryAgain) => return Next::Retry,
-            Some(redirect) if let Some(to) = cluster.follow(redirect, pool) => {
-                return Next::Redirect { to, asking: matches!(redirect, Redirect::Ask { .. }) };
+            Some(redirect) => {
+                let asking = matches!(redirect, Redirect::Ask { .. });
+                return cluster.follow(redirect, pool).map_or(Next::Take, |to| Next::Redirect { to, asking });
             }
             None if matches!(error.code(), "CLUSTERDOWN" | "READONLY" | "MASTERDOWN") => {
                 return turn_from(cluster, pool, slot).map_or(Next::Take, Next::AskAnother);
             }
-            _ => {}
+            None => {}
         },
         (Ok(_), None) if !request.asking => cluster.confirm(slot, pool),
         // `Refused` comes from the pool itself, and says nothing about the server.
