@@ -21,6 +21,17 @@
     <spring-boot.version>4.2.0</spring-boot.version>
   </properties>
 
+  <dependencyManagement>
+    <dependencies>
+      <!-- The drivers name version 1, on which the tests' Spring Boot does not start. -->
+      <dependency>
+        <groupId>org.slf4j</groupId>
+        <artifactId>slf4j-api</artifactId>
+        <version>2.0.20</version>
+      </dependency>
+    </dependencies>
+  </dependencyManagement>
+
   <dependencies>
     <!-- All are optional: the application brings its driver, and the frameworks that it uses. -->
     <dependency>
@@ -111,11 +122,21 @@
         <configuration>
           <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
           <failIfNoTests>true</failIfNoTests>
+          <systemPropertyVariables>
+            <lockfence.jar>${project.build.directory}/${project.build.finalName}.jar</lockfence.jar>
+          </systemPropertyVariables>
         </configuration>
       </plugin>
       <plugin>
         <artifactId>maven-jar-plugin</artifactId>
         <version>3.4.2</version>
+        <executions>
+          <!-- Before the tests, because some build programs against the jar. -->
+          <execution>
+            <id>default-jar</id>
+            <phase>process-classes</phase>
+          </execution>
+        </executions>
         <configuration>
           <archive>
             <manifest>

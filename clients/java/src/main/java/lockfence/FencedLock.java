@@ -18,7 +18,8 @@ public final class FencedLock implements Lock {
 
     FencedLock(Lockfence locks, LocalLocks localLocks, String name, LockOptions options) {
         if (!options.isExclusive()) {
-            throw new IllegalArgumentException("a reentrant lock is exclusive: use acquire for shared locks and semaphores");
+            throw new IllegalArgumentException(
+                    "a reentrant lock is exclusive: use acquire for shared locks and semaphores");
         }
         this.locks = locks;
         this.localLocks = localLocks;

@@ -65,14 +65,18 @@ public final class HeldLock implements AutoCloseable {
 
     /** For how long you hold the lock if no further renewal succeeds. */
     public Duration remaining() {
-        return leases.stream().map(Renewal::remaining).min(Comparator.naturalOrder()).orElseThrow();
+        return leases.stream()
+                .map(Renewal::remaining)
+                .min(Comparator.naturalOrder())
+                .orElseThrow();
     }
 
     /** Calls the listener once, on a thread of its own, within a second of a loss. If the lock is lost already, at once. */
     public void onLoss(Consumer<? super LockLostException> listener) {
         var losses = leases.stream().map(lease -> lease.loss).toArray(CompletableFuture<?>[]::new);
         var unused = CompletableFuture.anyOf(losses)
-                .thenAcceptAsync(message -> listener.accept(new LockLostException((String) message)), Background.THREADS)
+                .thenAcceptAsync(
+                        message -> listener.accept(new LockLostException((String) message)), Background.THREADS)
                 .whenComplete((nothing, failure) -> {
                     if (failure != null) {
                         Background.LOG.log(Level.ERROR, "a listener of onLoss failed", Background.unwrap(failure));

@@ -12,8 +12,6 @@ import java.util.Optional;
 import java.util.WeakHashMap;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
-import java.util.concurrent.TimeUnit;
-import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Function;
 import redis.clients.jedis.AbstractPipeline;
@@ -31,7 +29,7 @@ final class JedisDriver implements Driver {
     static final int DEFAULT_POOL_SIZE = 8;
 
     private static final int UNLIMITED_POOL_SIZE = 64;
-    private static final long SHARE_TIMEOUT_SECONDS = 10;
+
     /** A WAIT of a second can end a little late. */
     private static final Duration LONGEST_WAIT = Duration.ofMillis(1500);
 
@@ -44,15 +42,16 @@ final class JedisDriver implements Driver {
     }
 
     /** Waiters may use half of a pool to ask, and a quarter to block. */
-    private record Share(Semaphore asking, Semaphore blocking) {
+    private record Share(Turnstile asking, Semaphore blocking) {
         static Share of(int poolSize) {
             int size = poolSize < 0 ? UNLIMITED_POOL_SIZE : poolSize;
-            return new Share(new Semaphore(Math.max(1, size / 2), true), new Semaphore(size / 4));
+            return new Share(new Turnstile(Math.max(1, size / 2)), new Semaphore(size / 4));
         }
     }
 
     private final Lender lender;
     private final Share share;
+    private final SlotRefresh slots = new SlotRefresh();
     private volatile boolean timesOutBeforeWaitEnds;
 
     JedisDriver(Object pool, int poolSize, Lender lender) {
@@ -72,14 +71,7 @@ final class JedisDriver implements Driver {
 
     @Override
     public Object ask(Request request) throws InterruptedException {
-        if (!share.asking.tryAcquire(SHARE_TIMEOUT_SECONDS, TimeUnit.SECONDS)) {
-            throw UnavailableException.unsent(new TimeoutException("earlier requests still wait for their replies"));
-        }
-        try {
-            return call(request);
-        } finally {
-            share.asking.release();
-        }
+        return share.asking.pass(() -> call(request));
     }
 
     @Override
@@ -105,6 +97,15 @@ final class JedisDriver implements Driver {
     @Override
     public void close() {}
 
+    /** For methods that only some classes and versions of Jedis have. Null for the others. */
+    static Object invokeIfPresent(Object client, String method) {
+        try {
+            return client.getClass().getMethod(method).invoke(client);
+        } catch (ReflectiveOperationException missing) {
+            return null;
+        }
+    }
+
     private Object run(Request request, boolean once) {
         AtomicBoolean isSent = new AtomicBoolean();
         CommandArguments arguments = argumentsOf(request, () -> isSent.set(true));
@@ -118,8 +119,13 @@ final class JedisDriver implements Driver {
                 return ((Jedis) client).getConnection().executeCommand(arguments);
             }));
         } catch (RuntimeException failure) {
-            interrupted |= Background.findCause(failure, InterruptedException.class).isPresent();
-            throw translate(failure, isSent.get());
+            interrupted |=
+                    Background.findCause(failure, InterruptedException.class).isPresent();
+            LockfenceException error = translate(failure, isSent.get());
+            if (ServerErrors.hasCode(error, "CLUSTERDOWN")) {
+                slots.request(() -> lender.lend(client -> invokeIfPresent(client, "refreshClusterTopology")));
+            }
+            throw error;
         } finally {
             if (interrupted) {
                 Thread.currentThread().interrupt();
@@ -184,6 +190,7 @@ final class JedisDriver implements Driver {
     private static LockfenceException translate(RuntimeException failure, boolean isSent) {
         return Background.findCause(failure, JedisDataException.class)
                 .map(error -> ServerErrors.toException(error.getMessage()))
-                .orElseGet(() -> isSent ? UnavailableException.unanswered(failure) : UnavailableException.unsent(failure));
+                .orElseGet(
+                        () -> isSent ? UnavailableException.unanswered(failure) : UnavailableException.unsent(failure));
     }
 }

@@ -24,12 +24,9 @@ public final class JedisLockfence {
         }));
     }
 
-    /** The classes that have {@code getPool} differ between versions of Jedis. */
     private static int poolSize(UnifiedJedis client) {
-        try {
-            return ((Pool<?>) client.getClass().getMethod("getPool").invoke(client)).getMaxTotal();
-        } catch (ReflectiveOperationException unknown) {
-            return JedisDriver.DEFAULT_POOL_SIZE;
-        }
+        return JedisDriver.invokeIfPresent(client, "getPool") instanceof Pool<?> pool
+                ? pool.getMaxTotal()
+                : JedisDriver.DEFAULT_POOL_SIZE;
     }
 }

@@ -26,15 +26,15 @@ final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
     private boolean isSent;
     private boolean isHeldBack;
 
-    private record Keyword(String name) implements ProtocolKeyword {
+    private record Keyword(String word) implements ProtocolKeyword {
         @Override
         public byte[] getBytes() {
-            return name.getBytes(US_ASCII);
+            return word.getBytes(US_ASCII);
         }
 
         @Override
         public String toString() {
-            return name;
+            return word;
         }
     }
 

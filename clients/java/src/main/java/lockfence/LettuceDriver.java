@@ -7,7 +7,6 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Supplier;
 import lockfence.LettucePool.Link;
 
@@ -18,8 +17,11 @@ final class LettuceDriver implements Driver {
     /** The first connection also starts Netty, which is slow on a small machine. */
     private static final Duration FIRST_CONNECT_TIMEOUT = Duration.ofSeconds(15);
 
+    private static final int MAX_ASKING = 32;
+
     private final LettucePool pool;
-    private final AtomicBoolean isRefreshing = new AtomicBoolean();
+    private final Turnstile asking = new Turnstile(MAX_ASKING);
+    private final SlotRefresh slots = new SlotRefresh();
 
     LettuceDriver(Supplier<AbstractRedisClient> clients) {
         this.pool = new LettucePool(clients);
@@ -45,7 +47,9 @@ final class LettuceDriver implements Driver {
         if (!link.isDone()) {
             connectDeadline().await(link);
         }
-        return exchange(request, link);
+        return link.isDone() && !link.isCompletedExceptionally()
+                ? asking.pass(() -> call(request))
+                : exchange(request, link);
     }
 
     @Override
@@ -54,15 +58,17 @@ final class LettuceDriver implements Driver {
         var unused = pool.shared()
                 .copy()
                 .orTimeout(TIMEOUT.toMillis(), TimeUnit.MILLISECONDS)
-                .whenComplete((link, failure) -> {
-                    if (failure != null) {
-                        command.fail(Background.unwrap(failure));
-                    } else {
-                        dispatch(link, command);
-                        abandonAfter(TIMEOUT, link, command);
-                    }
-                });
-        // Lettuce's threads must not wait for the monitors of those who send.
+                .whenCompleteAsync(
+                        (link, failure) -> {
+                            if (failure != null) {
+                                command.fail(Background.unwrap(failure));
+                            } else {
+                                dispatch(link, command);
+                                abandonAfter(TIMEOUT, link, command);
+                            }
+                        },
+                        Background.THREADS);
+        // No monitor of the library is held in a call of Lettuce, and Lettuce's threads wait for none of a lease.
         return command.reply.whenCompleteAsync((reply, failure) -> {}, Background.THREADS);
     }
 
@@ -91,7 +97,9 @@ final class LettuceDriver implements Driver {
         if (!connecting.isDone()) {
             command.giveUp(new TimeoutException("no connection in time"));
         } else if (connecting.isCompletedExceptionally()) {
-            command.fail(connecting.handle((link, failure) -> Background.unwrap(failure)).join());
+            command.fail(connecting
+                    .handle((link, failure) -> Background.unwrap(failure))
+                    .join());
         } else {
             dispatch(connecting.join(), command);
             if (!Deadline.after(TIMEOUT).awaitUninterruptibly(command.reply)) {
@@ -103,7 +111,7 @@ final class LettuceDriver implements Driver {
 
     private void dispatch(Link link, LettuceCommand command) {
         var unused = command.reply.whenComplete((reply, failure) -> {
-            if (ServerErrors.hasCode(failure, "READONLY")) {
+            if (ServerErrors.hasCode(failure, "READONLY") || ServerErrors.hasCode(failure, "CLUSTERDOWN")) {
                 Background.THREADS.execute(() -> lookForPrimary(link));
             }
         });
@@ -129,7 +137,7 @@ final class LettuceDriver implements Driver {
     private void abandon(Link link, LettuceCommand command) {
         command.holdBack();
         try {
-            Deadline.after(TIMEOUT).awaitUninterruptibly(LettuceSockets.reset(link.client(), command));
+            Deadline.after(TIMEOUT).awaitUninterruptibly(LettuceInternals.resetSocketOf(command, link.client()));
         } finally {
             command.giveUp(new TimeoutException("no reply in time"));
         }
@@ -137,11 +145,10 @@ final class LettuceDriver implements Driver {
     }
 
     private void lookForPrimary(Link link) {
-        if (!(link.client() instanceof RedisClusterClient cluster)) {
+        if (link.client() instanceof RedisClusterClient cluster) {
+            slots.request(cluster::refreshPartitions);
+        } else {
             pool.discardShared(link);
-        } else if (isRefreshing.compareAndSet(false, true)) {
-            var unused = CompletableFuture.runAsync(cluster::refreshPartitions, Background.THREADS)
-                    .whenComplete((nothing, failure) -> isRefreshing.set(false));
         }
     }
 }

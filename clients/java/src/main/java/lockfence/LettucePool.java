@@ -3,9 +3,11 @@ package lockfence;
 import io.lettuce.core.AbstractRedisClient;
 import io.lettuce.core.RedisChannelHandler;
 import io.lettuce.core.RedisClient;
+import io.lettuce.core.RedisURI;
 import io.lettuce.core.api.StatefulConnection;
 import io.lettuce.core.cluster.RedisClusterClient;
 import io.lettuce.core.codec.ByteArrayCodec;
+import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Deque;
@@ -24,24 +26,16 @@ final class LettucePool {
     record Link(AbstractRedisClient client, StatefulConnection<byte[], byte[]> connection, long generation) {
         /** A cluster's connection stands for those to all nodes, and Lettuce mends them one by one. */
         boolean isUsable() {
-            return client instanceof RedisClusterClient ? !isClosed() : connection.isOpen();
+            return client instanceof RedisClusterClient ? !isClosed(connection) : connection.isOpen();
         }
 
-        /** On another thread, because Lettuce's locks must not be taken under the pool's monitor. */
         void close() {
-            Background.THREADS.execute(() -> {
-                if (!isClosed()) {
-                    var unused = connection.closeAsync();
-                }
-            });
-        }
-
-        private boolean isClosed() {
-            return connection instanceof RedisChannelHandler<?, ?> handler && handler.isClosed();
+            closeSoon(connection);
         }
     }
 
     private final Supplier<AbstractRedisClient> clients;
+    private final LettuceSentinels sentinels = new LettuceSentinels(this::follow);
     private final Deque<Link> idle = new ArrayDeque<>();
     private CompletableFuture<Link> shared = CompletableFuture.failedFuture(new IllegalStateException("not yet open"));
     private Deadline redialAt = Deadline.now();
@@ -49,12 +43,28 @@ final class LettucePool {
     /** Rises when the shared connection is replaced. Older connections may lead to a former primary. */
     private long generation;
 
+    /** The primary that a sentinel has announced, until it fails. Another sentinel may still name the former one. */
+    private RedisURI announced;
+
     private int blocking;
     private boolean isClosed;
     private volatile boolean hasConnected;
 
     LettucePool(Supplier<AbstractRedisClient> clients) {
         this.clients = clients;
+    }
+
+    /** On another thread, because Lettuce's locks must not be taken under the pool's monitor. */
+    static void closeSoon(StatefulConnection<?, ?> connection) {
+        Background.THREADS.execute(() -> {
+            if (!isClosed(connection)) {
+                var unused = connection.closeAsync();
+            }
+        });
+    }
+
+    private static boolean isClosed(StatefulConnection<?, ?> connection) {
+        return connection instanceof RedisChannelHandler<?, ?> handler && handler.isClosed();
     }
 
     boolean hasConnected() {
@@ -85,6 +95,7 @@ final class LettucePool {
         if (link.equals(sharedLink())) {
             shared = CompletableFuture.failedFuture(new IllegalStateException("discarded"));
             generation++;
+            announced = null;
             link.close();
         }
     }
@@ -116,9 +127,18 @@ final class LettucePool {
 
     synchronized void close() {
         isClosed = true;
+        sentinels.close();
         idle.forEach(Link::close);
         idle.clear();
         Optional.ofNullable(sharedLink()).ifPresent(this::discardShared);
+    }
+
+    private synchronized void follow(RedisURI primary) {
+        if (!primary.equals(announced)) {
+            Optional.ofNullable(sharedLink()).ifPresent(this::discardShared);
+            generation++;
+            announced = primary;
+        }
     }
 
     private Link sharedLink() {
@@ -136,33 +156,52 @@ final class LettucePool {
 
     private void dialShared(CompletableFuture<Link> result) {
         redialAt = Deadline.after(REDIAL);
+        long born = generation;
         var unused = dial().whenCompleteAsync(
                         (link, failure) -> {
-                            if (failure != null) {
-                                result.completeExceptionally(Background.unwrap(failure));
-                            } else if (isClosed() || !result.complete(link)) {
+                            if (!settle(result, born, link, failure) && link != null) {
                                 link.close();
-                                result.completeExceptionally(new IllegalStateException("this Lockfence is closed"));
-                            } else {
-                                hasConnected = true;
                             }
                         },
                         Background.THREADS);
     }
 
-    private synchronized boolean isClosed() {
-        return isClosed;
+    /** Completes the future under the monitor, so that no failover comes between the check and the use of a link. */
+    private synchronized boolean settle(CompletableFuture<Link> result, long born, Link link, Throwable failure) {
+        if (result.isDone()) {
+            return false;
+        }
+        if (isClosed || born != generation) {
+            result.completeExceptionally(new IOException("the primary has changed, or this Lockfence is closed"));
+            return false;
+        }
+        if (failure != null) {
+            announced = null;
+            result.completeExceptionally(Background.unwrap(failure));
+            return false;
+        }
+        hasConnected = true;
+        return result.complete(link);
     }
 
     private CompletableFuture<Link> dial() {
         long born = generation;
+        RedisURI primary = announced;
         return CompletableFuture.supplyAsync(
                 () -> {
                     AbstractRedisClient client = clients.get();
-                    return client instanceof RedisClusterClient cluster
-                            ? new Link(client, cluster.connect(ByteArrayCodec.INSTANCE), born)
-                            : new Link(client, ((RedisClient) client).connect(ByteArrayCodec.INSTANCE), born);
+                    return new Link(client, connect(client, primary), born);
                 },
                 Background.THREADS);
+    }
+
+    private StatefulConnection<byte[], byte[]> connect(AbstractRedisClient client, RedisURI primary) {
+        if (client instanceof RedisClient single) {
+            sentinels.watch(single);
+            return primary == null
+                    ? single.connect(ByteArrayCodec.INSTANCE)
+                    : single.connect(ByteArrayCodec.INSTANCE, primary);
+        }
+        return ((RedisClusterClient) client).connect(ByteArrayCodec.INSTANCE);
     }
 }

@@ -1,10 +1,10 @@
 package lockfence;
 
+import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.Objects;
 import java.util.Optional;
-import net.javacrumbs.shedlock.core.AbstractSimpleLock;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
@@ -42,9 +42,11 @@ public final class LockfenceLockProvider implements ExtensibleLockProvider {
 
     @Override
     public Optional<SimpleLock> lock(LockConfiguration configuration) {
-        Optional<HeldLock> held = locks.tryAcquire(configuration.getName(), optionsOf(configuration));
+        Optional<HeldLock> held = locks.tryAcquire(
+                configuration.getName(),
+                optionsOf(configuration.getLockAtMostFor(), configuration.getLockAtLeastFor()));
         held.ifPresent(takenByThisThread()::push);
-        return held.map(lock -> new JobLock(configuration, lock));
+        return held.map(JobLock::new);
     }
 
     /** Another thread may have unlocked some of them. */
@@ -54,34 +56,30 @@ public final class LockfenceLockProvider implements ExtensibleLockProvider {
         return taken;
     }
 
-    private LockOptions optionsOf(LockConfiguration configuration) {
-        return options.ttl(configuration.getLockAtMostFor()).holdAtLeast(configuration.getLockAtLeastFor());
+    private LockOptions optionsOf(Duration lockAtMostFor, Duration lockAtLeastFor) {
+        return options.ttl(lockAtMostFor).holdAtLeast(lockAtLeastFor);
     }
 
-    private final class JobLock extends AbstractSimpleLock {
+    private final class JobLock implements SimpleLock {
         private final HeldLock held;
 
-        JobLock(LockConfiguration configuration, HeldLock held) {
-            super(configuration);
+        JobLock(HeldLock held) {
             this.held = held;
         }
 
         @Override
-        protected void doUnlock() {
+        public void unlock() {
             try {
                 held.close();
             } catch (LockLostException lost) {
-                // The loss is in the log. ShedLock unlocks in a finally block, where this would hide the job's own error.
+                // The loss is in the log. ShedLock unlocks in a finally block, where this would hide the job's own
+                // error.
             }
         }
 
         @Override
-        protected Optional<SimpleLock> doExtend(LockConfiguration configuration) {
-            if (held.extend(optionsOf(configuration))) {
-                return Optional.of(new JobLock(configuration, held));
-            }
-            doUnlock(); // ShedLock does not allow an unlock after this
-            return Optional.empty();
+        public Optional<SimpleLock> extend(Duration lockAtMostFor, Duration lockAtLeastFor) {
+            return held.extend(optionsOf(lockAtMostFor, lockAtLeastFor)) ? Optional.of(this) : Optional.empty();
         }
     }
 }

@@ -62,7 +62,8 @@ final class Release {
             } else {
                 Background.LOG.log(
                         Level.WARNING,
-                        "lock " + Names.quoted(name) + " was not released, and ends with its TTL: " + failure.getMessage());
+                        "lock " + Names.quoted(name) + " was not released, and ends with its TTL: "
+                                + failure.getMessage());
                 done.complete(null);
             }
         });

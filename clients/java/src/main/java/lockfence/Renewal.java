@@ -20,7 +20,6 @@ final class Renewal {
     private final Session session;
     private final String owner;
     private final boolean renews;
-    private final Runnable onClose = () -> lose("its Lockfence was closed");
 
     private Duration ttl;
     private Deadline validUntil;
@@ -45,7 +44,7 @@ final class Renewal {
     static Renewal start(Session session, String name, String owner, long token, LockOptions options, Deadline sent) {
         Renewal renewal = new Renewal(session, name, owner, token, options);
         renewal.countFrom(sent);
-        session.addCloseListener(renewal.onClose);
+        session.add(renewal);
         return renewal;
     }
 
@@ -188,7 +187,7 @@ final class Renewal {
     private void stop() {
         stopped = true;
         timer.cancel(false);
-        session.removeCloseListener(onClose);
+        session.remove(this);
     }
 
     private void report(String reason) {

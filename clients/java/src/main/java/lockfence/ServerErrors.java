@@ -7,8 +7,22 @@ import java.util.regex.Pattern;
 /** Turns the server's error replies into exceptions. */
 final class ServerErrors {
     private static final Set<String> TEMPORARY = Set.of(
-            "ASK", "BUSY", "CLUSTERDOWN", "INCOMPLETE", "LOADING", "LOCKLOST", "MASTERDOWN", "MISCONF", "MOVED",
-            "NOREPLICAS", "OOM", "QUARANTINE", "QUEUEFULL", "READONLY", "TRYAGAIN", "UNBLOCKED");
+            "ASK",
+            "BUSY",
+            "CLUSTERDOWN",
+            "INCOMPLETE",
+            "LOADING",
+            "LOCKLOST",
+            "MASTERDOWN",
+            "MISCONF",
+            "MOVED",
+            "NOREPLICAS",
+            "OOM",
+            "QUARANTINE",
+            "QUEUEFULL",
+            "READONLY",
+            "TRYAGAIN",
+            "UNBLOCKED");
     private static final Pattern PARTIAL = Pattern.compile("PARTIAL (\\d{1,9}) (.*)", Pattern.DOTALL);
     private static final Pattern NO_MODULE =
             Pattern.compile("ERR unknown command .(LOCK|FENCE)\\.", Pattern.CASE_INSENSITIVE);

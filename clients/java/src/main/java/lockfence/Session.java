@@ -1,5 +1,6 @@
 package lockfence;
 
+import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -8,10 +9,13 @@ import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 
 /** What the locks of one {@link Lockfence} share. */
 final class Session {
     private static final Duration CLOSE_PATIENCE = Duration.ofSeconds(3);
+    private static final Duration WARNING_INTERVAL = Duration.ofSeconds(10);
+    private static final String CLOSED = "its Lockfence was closed";
     private static final long HEARTBEAT_MS = 500;
 
     final Driver driver;
@@ -20,7 +24,8 @@ final class Session {
     private final ScheduledThreadPoolExecutor timer = new ScheduledThreadPoolExecutor(
             1, Background.daemons("lockfence-timer"), new ThreadPoolExecutor.DiscardPolicy());
     private final Set<CompletableFuture<?>> unfinished = ConcurrentHashMap.newKeySet();
-    private final Set<Runnable> closeListeners = ConcurrentHashMap.newKeySet();
+    private final Set<Renewal> held = ConcurrentHashMap.newKeySet();
+    private final AtomicReference<Deadline> quietUntil = new AtomicReference<>(Deadline.now());
     private volatile boolean closed;
 
     Session(Driver driver) {
@@ -36,20 +41,30 @@ final class Session {
     }
 
     /** Makes {@link #close} wait for this work. */
+    @SuppressWarnings("CollectionUndefinedEquality") // identity is meant
     void finishBeforeClose(CompletableFuture<?> work) {
         unfinished.add(work);
         var unused = work.whenComplete((result, error) -> unfinished.remove(work));
     }
 
-    void addCloseListener(Runnable listener) {
-        closeListeners.add(listener);
+    void add(Renewal lease) {
+        held.add(lease);
         if (closed) {
-            listener.run();
+            lease.lose(CLOSED);
         }
     }
 
-    void removeCloseListener(Runnable listener) {
-        closeListeners.remove(listener);
+    void remove(Renewal lease) {
+        held.remove(lease);
+    }
+
+    /** One line stands for all waiters. */
+    void warnOfOutage(String name, UnavailableException outage) {
+        Deadline quiet = quietUntil.get();
+        if (quiet.hasPassed() && quietUntil.compareAndSet(quiet, Deadline.after(WARNING_INTERVAL))) {
+            Background.LOG.log(
+                    Level.WARNING, "still waiting for lock " + Names.quoted(name) + ": " + outage.getMessage());
+        }
     }
 
     void checkOpen() {
@@ -60,7 +75,7 @@ final class Session {
 
     void close() {
         closed = true;
-        closeListeners.forEach(Runnable::run);
+        held.forEach(lease -> lease.lose(CLOSED));
         // A waiter that ends adds its release.
         Deadline deadline = Deadline.after(CLOSE_PATIENCE);
         while (!unfinished.isEmpty() && !deadline.hasPassed()) {

@@ -17,7 +17,8 @@ public final class SpringLockfence {
             return OnJedis.create(jedis);
         }
         String found = factory == null ? "null" : factory.getClass().getName();
-        throw new IllegalArgumentException("expected a LettuceConnectionFactory or a JedisConnectionFactory, not " + found);
+        throw new IllegalArgumentException(
+                "expected a LettuceConnectionFactory or a JedisConnectionFactory, not " + found);
     }
 
     /** Each driver has a class of its own, which is loaded only if the application has that driver. */

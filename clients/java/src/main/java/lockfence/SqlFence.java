@@ -46,7 +46,9 @@ public final class SqlFence {
         } catch (SQLException failure) {
             if (UNDEFINED_TABLE.equals(failure.getSQLState())) {
                 throw new SQLException(
-                        "the table lockfence_fences is missing: call SqlFence.createTable once", UNDEFINED_TABLE, failure);
+                        "the table lockfence_fences is missing: call SqlFence.createTable once",
+                        UNDEFINED_TABLE,
+                        failure);
             }
             throw failure;
         }

@@ -20,7 +20,8 @@ public final class UnavailableException extends LockfenceException {
     }
 
     static UnavailableException unanswered(Throwable cause) {
-        return new UnavailableException("the server did not answer, and the request may have run: " + cause, cause, true);
+        return new UnavailableException(
+                "the server did not answer, and the request may have run: " + cause, cause, true);
     }
 
     /** Whether the request may have had its effect. If so, read the data before you repeat a write. */

@@ -1,6 +1,5 @@
 package lockfence;
 
-import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -105,10 +104,8 @@ final class Waiter {
 
     private void pauseAfter(UnavailableException outage, LocalQueues.Ticket ticket, Deadline deadline)
             throws InterruptedException {
-        if (!isUnavailable) {
-            Background.LOG.log(Level.WARNING, "still waiting for lock " + Names.quoted(name) + ": " + outage.getMessage());
-        }
-        isUnavailable = true;
+        session.warnOfOutage(name, outage);
+
         ticket.sleep(deadline.orEarlier(Deadline.after(RETRY_PAUSE.plus(session.queues.pollInterval()))));
         if (deadline.hasPassed()) {
             throw outage;
@@ -144,6 +141,7 @@ final class Waiter {
             return reply;
         } catch (UnavailableException outage) {
             mayBeKnown |= outage.mayHaveRun();
+            isUnavailable = true;
             throw outage;
         }
     }

@@ -51,13 +51,13 @@ public record Clients(Lockfence locks, Runnable closeClient) implements AutoClos
 
     private static Clients jedis(String topology, List<HostAndPort> addresses) {
         Set<HostAndPort> all = addresses.stream().collect(toSet());
-        var client =
-                switch (topology) {
-                    case "cluster" -> RedisClusterClient.create(all);
-                    case "sentinel" -> RedisSentinelClient.builder().masterName(PRIMARY).sentinels(all).build();
-                    case "single" -> RedisClient.create(addresses.get(0));
-                    default -> throw new IllegalArgumentException("unknown topology " + topology);
-                };
+        var client = switch (topology) {
+            case "cluster" -> RedisClusterClient.create(all);
+            case "sentinel" ->
+                RedisSentinelClient.builder().masterName(PRIMARY).sentinels(all).build();
+            case "single" -> RedisClient.create(addresses.get(0));
+            default -> throw new IllegalArgumentException("unknown topology " + topology);
+        };
         return new Clients(JedisLockfence.create(client), client::close);
     }
 

@@ -55,7 +55,8 @@ public final class Worker {
         PrintStream replies = new PrintStream(System.out, true, UTF_8);
         for (String line = requests.readLine(); line != null; line = requests.readLine()) {
             JsonArray request = JsonParser.parseString(line).getAsJsonArray();
-            replies.println(JSON.toJson(worker.serve(request.get(0).getAsString(), request.get(1).getAsJsonObject())));
+            replies.println(JSON.toJson(
+                    worker.serve(request.get(0).getAsString(), request.get(1).getAsJsonObject())));
         }
         System.exit(0);
     }
@@ -97,7 +98,8 @@ public final class Worker {
                     SqlFence.createTable(connection);
                 }
             }
-            case "begin" -> begin(text(arguments, "url"), arguments.get("fenced").getAsBoolean());
+            case "begin" ->
+                begin(text(arguments, "url"), arguments.get("fenced").getAsBoolean());
             case "commit" -> commit(arguments.getAsJsonArray("balances"));
             default -> throw new UnsupportedOperationException(request);
         }
@@ -112,7 +114,10 @@ public final class Worker {
         if (given(arguments, "shared").filter(JsonElement::getAsBoolean).isPresent()) {
             options = options.shared();
         }
-        return given(arguments, "limit").map(JsonElement::getAsInt).map(options::limit).orElse(options);
+        return given(arguments, "limit")
+                .map(JsonElement::getAsInt)
+                .map(options::limit)
+                .orElse(options);
     }
 
     private int retake(String name, int times) {
@@ -169,7 +174,9 @@ public final class Worker {
         URI uri = URI.create(url);
         String query = uri.getRawQuery() == null ? "" : "?" + uri.getRawQuery();
         return DriverManager.getConnection(
-                "jdbc:postgresql://" + uri.getHost() + ":" + uri.getPort() + uri.getPath() + query, uri.getUserInfo(), "");
+                "jdbc:postgresql://" + uri.getHost() + ":" + uri.getPort() + uri.getPath() + query,
+                uri.getUserInfo(),
+                "");
     }
 
     private static Optional<JsonElement> given(JsonObject arguments, String name) {
@@ -185,6 +192,8 @@ public final class Worker {
     }
 
     private static List<String> texts(JsonElement array) {
-        return array.getAsJsonArray().asList().stream().map(JsonElement::getAsString).toList();
+        return array.getAsJsonArray().asList().stream()
+                .map(JsonElement::getAsString)
+                .toList();
     }
 }

@@ -1,0 +1,82 @@
+package lockfence;
+
+import io.lettuce.core.RedisClient;
+import io.lettuce.core.RedisURI;
+import io.lettuce.core.pubsub.RedisPubSubAdapter;
+import io.lettuce.core.pubsub.StatefulRedisPubSubConnection;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
+
+/**
+ * Listens to all sentinels for a failover. Lettuce asks one of them, and only when it connects, so it would go on
+ * writing to a former primary that still answers.
+ */
+final class LettuceSentinels {
+    private final Consumer<RedisURI> onFailover;
+    private final Map<RedisURI, CompletableFuture<StatefulRedisPubSubConnection<String, String>>> subscriptions =
+            new HashMap<>();
+    private RedisClient watched;
+    private boolean isClosed;
+
+    LettuceSentinels(Consumer<RedisURI> onFailover) {
+        this.onFailover = onFailover;
+    }
+
+    /** Subscribes where that is still missing. Does nothing for a client without sentinels. */
+    synchronized void watch(RedisClient client) {
+        if (!client.equals(watched)) {
+            unsubscribe();
+            watched = client;
+        }
+        subscriptions.values().removeIf(CompletableFuture::isCompletedExceptionally);
+        LettuceInternals.uriOf(client).filter(uri -> !isClosed).ifPresent(uri -> {
+            for (RedisURI sentinel : uri.getSentinels()) {
+                subscriptions.computeIfAbsent(
+                        sentinel,
+                        key -> CompletableFuture.supplyAsync(
+                                () -> subscribe(client, uri, sentinel), Background.THREADS));
+            }
+        });
+    }
+
+    synchronized void close() {
+        isClosed = true;
+        unsubscribe();
+    }
+
+    private void unsubscribe() {
+        for (var subscription : subscriptions.values()) {
+            var unused = subscription.thenAccept(LettucePool::closeSoon);
+        }
+        subscriptions.clear();
+    }
+
+    private StatefulRedisPubSubConnection<String, String> subscribe(
+            RedisClient client, RedisURI uri, RedisURI sentinel) {
+        var connection = client.connectPubSub(sentinel);
+        connection.addListener(new RedisPubSubAdapter<>() {
+            @Override
+            public void message(String channel, String message) {
+                String[] words = message.split(" ", -1); // name, old host, old port, new host, new port
+                if (words.length == 5 && words[0].equals(uri.getSentinelMasterId())) {
+                    onFailover.accept(primaryAt(uri, words[3], Integer.parseInt(words[4])));
+                }
+            }
+        });
+        var unused = connection.async().subscribe("+switch-master");
+        return connection;
+    }
+
+    private static RedisURI primaryAt(RedisURI uri, String host, int port) {
+        RedisURI primary = RedisURI.Builder.redis(host, port)
+                .withSsl(uri)
+                .withAuthentication(uri)
+                .withDatabase(uri.getDatabase())
+                .withTimeout(uri.getTimeout())
+                .build();
+        primary.setClientName(uri.getClientName());
+        return primary;
+    }
+}

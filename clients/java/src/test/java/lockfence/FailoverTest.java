@@ -1,0 +1,55 @@
+package lockfence;
+
+import static lockfence.kit.Checks.eventually;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.util.List;
+import lockfence.kit.Checks;
+import lockfence.kit.EachDriver;
+import lockfence.kit.Scenario;
+import lockfence.kit.Server;
+import redis.clients.jedis.exceptions.JedisException;
+
+/** Failovers in which the former primary still answers. clients/conformance has the others. */
+class FailoverTest extends Scenario {
+    @EachDriver
+    void writesFollowTheSentinels(String driver) throws Exception {
+        // Without SLAVEOF, the sentinel can neither demote this server nor disconnect its clients.
+        Server former = server("--rename-command", "SLAVEOF", "", "--repl-diskless-sync-delay", "0");
+        Server replica = server("--replicaof", Server.HOST, String.valueOf(former.port()));
+        eventually(() -> former.statistic("connected_slaves:") == 1);
+        Server sentinel = own(Server.sentinelOf(former));
+        HeldLock lock = connect(driver, "sentinel", sentinel.port()).acquire("a", LONG);
+        eventually(() -> replica.count("a", "holders") == 1);
+        eventually(() -> sentinel.send("CLIENT", "LIST").toString().contains(" sub=1 "));
+        eventually(() -> succeeds(() -> sentinel.send("SENTINEL", "FAILOVER", "main")));
+        eventually(() -> replica.send("ROLE").toString().startsWith("[master"));
+        eventually(() -> succeeds(() -> lock.write("key", "new")) && "new".equals(replica.send("GET", "key")));
+        lock.close();
+        assertEquals(0, replica.count("a", "holders"));
+    }
+
+    @EachDriver
+    void clusterDownMakesTheClientReadTheSlotsAgain(String driver) throws Exception {
+        List<Server> nodes = cluster();
+        Server former = nodes.get(0);
+        Server next = nodes.get(1);
+        Lockfence locks = connect(driver, "cluster", next.port());
+        Object slot = former.send("CLUSTER", "KEYSLOT", "{d}");
+        Object nextId = next.send("CLUSTER", "MYID");
+        former.send("CLUSTER", "FORGET", nextId);
+        next.send("CLUSTER", "SETSLOT", slot, "NODE", nextId);
+        eventually(() -> former.send("CLUSTER", "INFO").toString().contains("cluster_state:fail"));
+        locks.acquire("{d}", LONG.maxWait(Checks.PATIENCE));
+        assertEquals(1, next.count("{d}", "holders"));
+    }
+
+    private static boolean succeeds(Runnable request) {
+        try {
+            request.run();
+            return true;
+        } catch (UnavailableException | JedisException notYet) {
+            return false;
+        }
+    }
+}

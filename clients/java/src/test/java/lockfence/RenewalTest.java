@@ -1,0 +1,106 @@
+package lockfence;
+
+import static lockfence.kit.Checks.assertContains;
+import static lockfence.kit.Checks.eventually;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executors;
+import lockfence.kit.EachDriver;
+import lockfence.kit.Proxy;
+import lockfence.kit.Scenario;
+import lockfence.kit.Server;
+import lockfence.kit.Task;
+
+class RenewalTest extends Scenario {
+    @EachDriver
+    void aLossComesWithItsReasonAlthoughAnotherListenerHangs(String driver) throws Exception {
+        Server server = server();
+        Lockfence locks = connect(driver, server);
+        CompletableFuture<LockLostException> second = new CompletableFuture<>();
+        CompletableFuture<LockLostException> first = new CompletableFuture<>();
+        HeldLock lock = locks.acquire("first", LONG);
+        lock.onLoss(loss -> {
+            first.complete(loss);
+            second.join();
+        });
+        locks.acquire("second", LONG).onLoss(second::complete);
+        server.send("LOCK.BREAK", "first");
+        assertContains("lock \"first\" is lost: FENCED", first.get());
+        server.send("SET", "second", "overwritten");
+        assertContains("WRONGTYPE", second.get());
+        assertEquals(Duration.ZERO, lock.remaining());
+        assertThrows(LockLostException.class, lock::close);
+        lock.close();
+    }
+
+    @EachDriver
+    void closingReportsALossThatWasNotNoticedYet(String driver) throws Exception {
+        Server server = server();
+        HeldLock lock = connect(driver, server).acquire("a", LONG);
+        server.send("LOCK.BREAK", "a");
+        assertThrows(LockLostException.class, lock::close);
+    }
+
+    @EachDriver
+    void aNodeThatHangsCostsOnlyItsOwnLocks(String driver) throws Exception {
+        List<Server> nodes = cluster();
+        Lockfence locks = connect(driver, "cluster", nodes.get(0).port());
+        LockOptions options = LONG.ttl(Duration.ofSeconds(4));
+        HeldLock kept = locks.acquire("{a}kept", options);
+        HeldLock broken = locks.acquire("{a}broken", LONG);
+        CountDownLatch losses = new CountDownLatch(20);
+        for (int number = 0; number < 20; number++) {
+            locks.acquire("{b}" + number, options).onLoss(loss -> losses.countDown());
+        }
+        nodes.get(1).pause();
+        losses.await();
+        nodes.get(0).send("LOCK.BREAK", "{a}broken");
+        eventually(() -> !broken.isHeld());
+        assertTrue(kept.isHeld());
+        nodes.get(1).resume();
+    }
+
+    @EachDriver
+    void aHolderSurvivesARenewalThatVanishes(String driver) throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        HeldLock lock = connect(driver, "single", proxy.port()).acquire("a", LONG.ttl(Duration.ofSeconds(8)));
+        assertTrue(proxy.swallow("LOCK.EXTEND").get());
+        eventually(() -> server.statistic("cmdstat_lock.extend:calls=") > 0);
+        assertTrue(lock.isHeld());
+    }
+
+    @EachDriver
+    void aSlowRenewalDoesNotCutTheMinimumTime(String driver) throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        CountDownLatch delayed = proxy.delay("LOCK.EXTEND");
+        HeldLock lock = connect(driver, "single", proxy.port())
+                .acquire("a", LONG.ttl(Duration.ofSeconds(8)).holdAtLeast(HOUR));
+        delayed.await();
+        Task<Object> release = Task.start(Executors.callable(lock::close));
+        eventually(() -> !lock.isHeld());
+        proxy.endDelay();
+        release.result();
+        eventually(() -> server.statistic("cmdstat_lock.extend:calls=") >= 2);
+        assertTrue(server.count("a", "ttl-ms") > HOUR.toMillis() / 2);
+    }
+
+    @EachDriver
+    void aFailedReleaseIsRepeated(String driver) throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        HeldLock lock = connect(driver, "single", proxy.port()).acquire("a", LONG);
+        proxy.setDown(true);
+        lock.close();
+        assertEquals(1, server.count("a", "holders"));
+        proxy.setDown(false);
+        eventually(() -> server.count("a", "holders") == 0);
+    }
+}

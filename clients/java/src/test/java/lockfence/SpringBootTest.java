@@ -1,0 +1,84 @@
+package lockfence;
+
+import static lockfence.kit.Checks.eventually;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import lockfence.app.Application;
+import lockfence.kit.Programs;
+import lockfence.kit.Scenario;
+import lockfence.kit.Server;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.springframework.data.redis.connection.RedisStandaloneConfiguration;
+import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
+
+class SpringBootTest extends Scenario {
+    private static final long TURNS = 5;
+
+    @TempDir
+    Path folder;
+
+    @Test
+    void instancesRunAJobOnceAndTakeTurns() throws Exception {
+        Server server = server();
+        server.send("SET", "turns", 0);
+        List<Process> instances =
+                List.of(start(server, "/jedis/"), start(server, "/jedis/"), start(server, "/lettuce-core/"));
+        for (Process instance : instances) {
+            eventually(() -> {
+                assertTrue(instance.isAlive(), Files.readString(folder.resolve("log")));
+                return number(server, "turns:" + instance.pid()) >= TURNS;
+            });
+        }
+        instances.forEach(Process::destroy);
+        long turns = 0;
+        for (Process instance : instances) {
+            instance.waitFor();
+            turns += number(server, "turns:" + instance.pid());
+        }
+        assertEquals(1, number(server, "reports"));
+        assertEquals(turns, number(server, "turns"));
+        assertEquals(1, server.count("report", "holders"));
+    }
+
+    @Test
+    void aLockfenceFollowsItsFactoryThroughARestartAndUsesItsDatabase() throws Exception {
+        Server server = server();
+        var settings = new RedisStandaloneConfiguration(Server.HOST, server.port());
+        settings.setDatabase(3);
+        var factory = new LettuceConnectionFactory(settings);
+        own(factory::destroy);
+        Lockfence locks = own(SpringLockfence.create(factory));
+        for (int run = 0; run < 2; run++) {
+            factory.start();
+            locks.acquire("a").close();
+            factory.stop();
+        }
+        assertEquals(1, server.statistic("db3:keys="));
+    }
+
+    /** Spring Boot uses the driver that is left on the class path. */
+    private Process start(Server server, String without) throws IOException {
+        List<String> command = Programs.java(
+                path -> !path.contains(without),
+                Application.class.getName(),
+                "--spring.data.redis.host=" + Server.HOST,
+                "--spring.data.redis.port=" + server.port());
+        Process instance = new ProcessBuilder(command)
+                .redirectErrorStream(true)
+                .redirectOutput(
+                        ProcessBuilder.Redirect.appendTo(folder.resolve("log").toFile()))
+                .start();
+        own(() -> instance.destroyForcibly().waitFor());
+        return instance;
+    }
+
+    private static long number(Server server, String key) {
+        return (Long) server.send("INCRBY", key, 0);
+    }
+}

@@ -1,0 +1,142 @@
+package lockfence;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static lockfence.kit.Checks.assertContains;
+import static lockfence.kit.Checks.eventually;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.util.Arrays;
+import java.util.List;
+import java.util.concurrent.Future;
+import lockfence.kit.EachDriver;
+import lockfence.kit.Proxy;
+import lockfence.kit.Scenario;
+import lockfence.kit.Server;
+import org.junit.jupiter.api.function.Executable;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+
+class WritingTest extends Scenario {
+    @EachDriver
+    void aStaleWriteIsRejected(String driver) throws Exception {
+        Server server = server();
+        HeldLock lock = connect(driver, server).acquire("a", LONG);
+        assertTrue(lock.write("key", "first"));
+        lock.check();
+        server.send("LOCK.BREAK", "a");
+        assertThrows(FencedException.class, () -> lock.write("key", "late"));
+        assertFalse(lock.isHeld());
+        assertThrows(FencedException.class, () -> lock.call("DEL", "key"));
+        assertThrows(FencedException.class, () -> lock.transaction(tx -> tx.write("key", "late")));
+        assertThrows(FencedException.class, lock::check);
+        assertEquals("first", server.send("GET", "key"));
+    }
+
+    @EachDriver
+    void repliesOfEveryShapeComeBack(String driver) throws Exception {
+        HeldLock lock = connect(driver, server()).acquire("a", LONG);
+        assertTrue(lock.write("text", "ü".getBytes(UTF_8), "EX", 60));
+        assertFalse(lock.write("text", "other", "NX"));
+        assertEquals(1L, lock.call("HSET", "hash", "field", 1.5));
+        assertEquals(List.of("field", "1.5"), lock.call("HGETALL", "hash"));
+        assertEquals(Arrays.asList("ü", null), lock.call("MGET", "text", "none"));
+        assertEquals(
+                Arrays.asList(List.of(), List.of("0", List.of("field", "1.5")), null, "OK"),
+                lock.transaction(tx -> tx.call("LRANGE", "none", 0, -1)
+                        .call("HSCAN", "hash", 0)
+                        .call("GET", "none")
+                        .write("key", 1)));
+        lock.close();
+        assertThrows(IllegalStateException.class, () -> lock.write("key", 2));
+    }
+
+    @EachDriver
+    void aGroupWritesOnlyWhileAllItsTokensAreValid(String driver) throws Exception {
+        Server server = server();
+        HeldLock both = connect(driver, server).acquireAll(List.of("a", "b"), LONG);
+        assertEquals(1L, both.call("INCR", "n"));
+        server.send("LOCK.BREAK", "b");
+        assertThrows(FencedException.class, () -> both.write("n", 7));
+        assertThrows(LockLostException.class, both::close);
+        assertEquals("1", server.send("GET", "n"));
+        assertEquals(0, server.count("a", "holders"));
+    }
+
+    @EachDriver
+    void aTransactionThatHasHalfRunSaysSo(String driver) throws Exception {
+        Server server = server();
+        HeldLock lock = connect(driver, server).acquire("a", LONG);
+        var partly = assertThrows(
+                PartlyAppliedException.class,
+                () -> lock.transaction(tx -> tx.write("key", "text").call("LPOP", "key")));
+        assertEquals(2, partly.failedCommand());
+        assertContains("WRONGTYPE", partly);
+        assertTrue(lock.isHeld());
+    }
+
+    @ParameterizedTest
+    @CsvSource({"lettuce, single", "lettuce, cluster", "jedis, single", "jedis, cluster"})
+    void aWriteWhoseReplyIsLostIsNotSentAgain(String driver, String topology) throws Exception {
+        boolean isCluster = topology.equals("cluster");
+        Server server = server("--cluster-enabled", isCluster ? "yes" : "no");
+        Proxy proxy = own(new Proxy(server));
+        if (isCluster) {
+            server.send("CONFIG", "SET", "cluster-announce-ip", Server.HOST, "cluster-announce-port", proxy.port());
+            server.send("CLUSTER", "ADDSLOTSRANGE", 0, 16383);
+            awaitCluster(server);
+        }
+        HeldLock lock = connect(driver, topology, proxy.port()).acquire("{a}", LONG);
+        lock.transaction(tx -> tx.write("{a}n", 0));
+        List<Executable> writes =
+                List.of(() -> lock.call("INCR", "{a}n"), () -> lock.transaction(tx -> tx.call("INCR", "{a}n")));
+        for (Executable write : writes) {
+            proxy.loseReplyOf("INCR");
+            assertTrue(assertThrows(UnavailableException.class, write).mayHaveRun());
+            eventually(() -> answers(lock));
+        }
+        assertEquals("2", lock.call("GET", "{a}n"));
+    }
+
+    @EachDriver
+    void theSocketOfAWriteThatTimesOutIsReset(String driver) throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        HeldLock lock = connect(driver, "single", proxy.port()).acquire("a", LONG);
+        Future<Boolean> wasReset = proxy.swallow("INCR");
+        assertThrows(UnavailableException.class, () -> lock.call("INCR", "n"));
+        assertTrue(wasReset.get());
+        eventually(() -> answers(lock));
+        assertNull(server.send("GET", "n"));
+    }
+
+    @EachDriver
+    void aWriteFollowsItsSlotToAnotherNode(String driver) throws Exception {
+        List<Server> nodes = cluster();
+        Server from = nodes.get(0);
+        Server to = nodes.get(1);
+        Lockfence locks = connect(driver, "cluster", from.port());
+        HeldLock lock = locks.acquire("{d}", LONG);
+        Object slot = from.send("CLUSTER", "KEYSLOT", "{d}");
+        Object target = to.send("CLUSTER", "MYID");
+        to.send("CLUSTER", "SETSLOT", slot, "IMPORTING", from.send("CLUSTER", "MYID"));
+        from.send("CLUSTER", "SETSLOT", slot, "MIGRATING", target);
+        from.send("MIGRATE", Server.HOST, to.port(), "{d}", 0, 60_000);
+        to.send("CLUSTER", "SETSLOT", slot, "NODE", target);
+        from.send("CLUSTER", "SETSLOT", slot, "NODE", target);
+        assertEquals(1L, lock.call("INCR", "{d}n"));
+        assertEquals("1", to.send("GET", "{d}n"));
+    }
+
+    private static boolean answers(HeldLock lock) {
+        try {
+            lock.check();
+            return true;
+        } catch (UnavailableException reconnecting) {
+            return false;
+        }
+    }
+}

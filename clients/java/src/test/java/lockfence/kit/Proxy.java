@@ -1,0 +1,140 @@
+package lockfence.kit;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
+import java.net.SocketException;
+import java.util.Arrays;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicReference;
+
+/** Stands between clients and a server, and breaks or silences their connections. */
+public final class Proxy implements AutoCloseable {
+    private final ServerSocket listener = new ServerSocket(0, 50, InetAddress.getLoopbackAddress());
+    private final List<Socket> sockets = new CopyOnWriteArrayList<>();
+    private final AtomicReference<String> loseReplyOf = new AtomicReference<>();
+    private final AtomicReference<String> swallow = new AtomicReference<>();
+    private final AtomicReference<String> delay = new AtomicReference<>();
+    private final CountDownLatch delayed = new CountDownLatch(1);
+    private final CountDownLatch delayEnds = new CountDownLatch(1);
+    private final CompletableFuture<Boolean> swallowedWasReset = new CompletableFuture<>();
+    private volatile boolean isDown;
+
+    public Proxy(Server server) throws IOException {
+        Task.start(() -> {
+            while (!listener.isClosed()) {
+                connect(listener.accept(), server);
+            }
+            return null;
+        });
+    }
+
+    public int port() {
+        return listener.getLocalPort();
+    }
+
+    /** The next request with this text runs, and its connection breaks in place of the reply. */
+    public void loseReplyOf(String text) {
+        loseReplyOf.set(text);
+    }
+
+    /** The next request with this text vanishes. The result says if the client then reset the connection. */
+    public Future<Boolean> swallow(String text) {
+        swallow.set(text);
+        return swallowedWasReset;
+    }
+
+    /** Holds the next request with this text until {@link #endDelay}. The latch opens when it has arrived. */
+    public CountDownLatch delay(String text) {
+        delay.set(text);
+        return delayed;
+    }
+
+    public void endDelay() {
+        delayEnds.countDown();
+    }
+
+    /** While it is down, the proxy closes every connection. */
+    public synchronized void setDown(boolean down) throws IOException {
+        isDown = down;
+        for (Socket socket : down ? sockets : List.<Socket>of()) {
+            socket.close();
+        }
+    }
+
+    private synchronized void connect(Socket client, Server server) throws IOException {
+        if (isDown) {
+            client.close();
+            return;
+        }
+        Socket upstream = new Socket(InetAddress.getLoopbackAddress(), server.port());
+        sockets.addAll(List.of(client, upstream));
+        AtomicBoolean losesReply = new AtomicBoolean();
+        Task.start(() -> {
+            try (client;
+                    upstream) {
+                forwardRequests(client, upstream, losesReply);
+            }
+            return null;
+        });
+        Task.start(() -> {
+            try (client;
+                    upstream) {
+                for (byte[] data = read(upstream); data.length > 0 && !losesReply.get(); data = read(upstream)) {
+                    client.getOutputStream().write(data);
+                }
+            }
+            return null;
+        });
+    }
+
+    private void forwardRequests(Socket client, Socket upstream, AtomicBoolean losesReply)
+            throws IOException, InterruptedException {
+        for (byte[] data = read(client); data.length > 0; data = read(client)) {
+            if (triggers(swallow, data)) {
+                swallowedWasReset.complete(endsInReset(client));
+                return;
+            }
+            if (triggers(delay, data)) {
+                delayed.countDown();
+                delayEnds.await();
+            }
+            losesReply.compareAndSet(false, triggers(loseReplyOf, data));
+            upstream.getOutputStream().write(data);
+        }
+    }
+
+    private static boolean endsInReset(Socket client) throws IOException {
+        try {
+            client.getInputStream().readAllBytes();
+            return false;
+        } catch (SocketException reset) {
+            return true;
+        }
+    }
+
+    private static boolean triggers(AtomicReference<String> trap, byte[] data) {
+        String text = trap.get();
+        return text != null && new String(data, UTF_8).contains(text) && trap.compareAndSet(text, null);
+    }
+
+    private static byte[] read(Socket socket) throws IOException {
+        byte[] buffer = new byte[16_384];
+        return Arrays.copyOf(buffer, Math.max(0, socket.getInputStream().read(buffer)));
+    }
+
+    @Override
+    public void close() throws IOException {
+        listener.close();
+        endDelay();
+        setDown(true);
+    }
+}

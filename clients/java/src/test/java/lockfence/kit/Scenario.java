@@ -1,0 +1,67 @@
+package lockfence.kit;
+
+import static lockfence.kit.Checks.eventually;
+
+import java.time.Duration;
+import java.util.Deque;
+import java.util.List;
+import java.util.concurrent.ConcurrentLinkedDeque;
+import lockfence.LockOptions;
+import lockfence.Lockfence;
+import lockfence.conformance.Clients;
+import org.junit.jupiter.api.AfterEach;
+
+/** The base of tests. It closes what they start. */
+public abstract class Scenario {
+    protected static final Duration HOUR = Duration.ofHours(1);
+    /** No test can pass because such a lease expires. */
+    protected static final LockOptions LONG = LockOptions.defaults().ttl(HOUR);
+
+    private final Deque<AutoCloseable> started = new ConcurrentLinkedDeque<>();
+
+    protected <T extends AutoCloseable> T own(T resource) {
+        started.push(resource);
+        return resource;
+    }
+
+    protected Server server(String... options) throws Exception {
+        return own(Server.withModule(options));
+    }
+
+    protected Lockfence connect(String driver, Server server) throws InterruptedException {
+        return connect(driver, "single", server.port());
+    }
+
+    protected Lockfence connect(String driver, String topology, int port) throws InterruptedException {
+        Lockfence locks = own(Clients.connect(driver, topology, List.of(String.valueOf(port))))
+                .locks();
+        locks.acquire("{a}:connect").close();
+        return locks;
+    }
+
+    /** Two primaries: the first has the slot of {a}, and the second that of {b}. */
+    protected List<Server> cluster() throws Exception {
+        Server first = server("--cluster-enabled", "yes");
+        Server second = server("--cluster-enabled", "yes");
+        first.send("CLUSTER", "ADDSLOTSRANGE", 8192, 16383);
+        second.send("CLUSTER", "ADDSLOTSRANGE", 0, 8191);
+        first.send("CLUSTER", "SET-CONFIG-EPOCH", 1);
+        second.send("CLUSTER", "SET-CONFIG-EPOCH", 2);
+        Object bus = ((List<?>) second.send("CONFIG", "GET", "cluster-port")).get(1);
+        first.send("CLUSTER", "MEET", Server.HOST, second.port(), bus);
+        awaitCluster(first);
+        awaitCluster(second);
+        return List.of(first, second);
+    }
+
+    protected static void awaitCluster(Server node) throws Exception {
+        eventually(() -> node.send("CLUSTER", "INFO").toString().contains("cluster_state:ok"));
+    }
+
+    @AfterEach
+    protected void closeAll() throws Exception {
+        for (AutoCloseable resource : started) {
+            resource.close();
+        }
+    }
+}
