@@ -17,14 +17,14 @@ from typing import Any, TypeVar
 from hosts import Host, kill, send_signal
 from setups import Setup
 from topologies import PATIENCE
-from worker import LIBRARIES, TARGET, Exited, Failed
+from worker import LARGE, LIBRARIES, TARGET, Exited, Failed
 
 T = TypeVar("T")
 PROGRAM = "program"
 COMMANDS = {**LIBRARIES, PROGRAM: [sys.executable, Path(__file__).with_name("program.py"), TARGET / "debug/lockfence"]}
 
 # These have connections of their own. The other libraries leave the network to the user's driver.
-WITH_TRANSPORT = {"threads", "asyncio", "node-redis", "ioredis", "rust", PROGRAM}
+WITH_TRANSPORT = {*LARGE, PROGRAM}
 WRITERS = set(COMMANDS) - {PROGRAM}
 
 
@@ -101,7 +101,7 @@ class Client:
 
 
 def one_of_each(libraries: list[str], host: Host, setup: Setup) -> list[Client]:
-    """They start one after the other, which leaves time for the tests that run beside this one."""
+    """They start one after the other, which leaves processor time for the tests that run beside this one."""
     return [Client(library, host, setup) for library in libraries]
 
 

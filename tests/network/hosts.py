@@ -141,8 +141,11 @@ class Network:
     def _dropping(self, *matches: str) -> Iterator[None]:
         self._switch.nft(*(f"add rule bridge faults drops {match} drop" for match in matches))
         logging.info("the switch drops %s", "; ".join(matches))
+        # Started now, so that the fault ends on time on a busy machine.
+        healer = self._switch.spawn(["nft", "--file", "-"], stdin=subprocess.PIPE)
         yield
-        self._switch.nft("flush chain bridge faults drops")
+        healer.communicate(b"flush chain bridge faults drops\n")
+        assert healer.returncode == 0
         logging.info("the network is whole")
 
 

@@ -194,6 +194,11 @@ class Cluster(Replicated):
         return dict(line.split(":", 1) for line in server.ask("CLUSTER", "INFO").splitlines())
 
 
-def on(*setups: type[Setup]) -> pytest.MarkDecorator:
+def only(libraries: set[str], setup: type[Setup]) -> object:
+    """A setup for `on` that only these libraries are tested with."""
+    return pytest.param(setup, marks=pytest.mark.libraries(libraries))
+
+
+def on(*setups: object) -> pytest.MarkDecorator:
     """Runs a test with each of these as its fixture `setup`."""
     return pytest.mark.parametrize("setup", setups, indirect=True)

@@ -3,19 +3,17 @@
 import time
 from statistics import median
 
-import pytest
-
 from bounds import BACK_WITHIN, Bounds
 from clients import WITH_TRANSPORT, Client, for_each, meanwhile, one_of_each, sleep_until
 from hosts import Network
-from setups import Cluster, Quorum, Sentinel, Setup, Single, on
+from setups import Cluster, Quorum, Sentinel, Setup, Single, on, only
 
 TTL = 34
 CLOCK_ALLOWANCE = TTL / 100  # a library ends its lease this much before the server does
 
 
-@on(Single, Quorum, Sentinel, Cluster)
-@pytest.mark.libraries(WITH_TRANSPORT)
+# How soon Go and Java find the servers of Sentinel or a cluster again is up to their drivers.
+@on(Single, Quorum, only(WITH_TRANSPORT, Sentinel), only(WITH_TRANSPORT, Cluster))
 def test_waiters_and_holders_are_back_at_once(
     network: Network, setup: Setup, libraries: list[str], bounds: Bounds
 ) -> None:
