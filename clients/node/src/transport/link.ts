@@ -82,6 +82,7 @@ export class Link {
     this.#forData = new Detour(driver, this.#flush);
   }
 
+  /** The call's `resolve` or `reject` follows later, never from within this. */
   send(call: Call): void {
     const { timeout } = this.#driver;
     this.#open.add(call);
@@ -163,14 +164,13 @@ export class Link {
     if (this.#isSilent && call.owner) this.#stuckOwners.add(call.owner);
     this.#askClient(call.key, call.words, call).then(
       (answer) => {
-        this.#succeed(call, answer);
         this.#onClientAnswer();
+        this.#succeed(call, answer);
       },
       (error) => {
-        const isAnswer = codeOf(error) !== undefined;
-        if (!isAnswer && !isOffline(error) && !call.aborted) this.#fallSilent();
+        if (codeOf(error) !== undefined) this.#onClientAnswer();
+        else if (!isOffline(error) && !call.aborted) this.#fallSilent();
         this.#fail(call, error);
-        if (isAnswer) this.#onClientAnswer();
       },
     );
   }
@@ -283,8 +283,8 @@ export class Link {
     if (!this.#end(call)) return;
     const code = codeOf(error);
     if (code === undefined || code === 'CLUSTERDOWN') this.#failedKey = call.key;
-    call.reject(error);
     call.onAbort?.();
+    call.reject(error);
   }
 
   /** False if it had ended before. */

@@ -75,7 +75,7 @@ export class Server {
     const onAnswer = (answer: unknown) => onReply(decode(command, answer));
     try {
       if (command.kind !== 'wait') {
-        this.#ask(subject, request, key).then(onAnswer, onError);
+        this.#ask(subject, request, key, onAnswer, onError);
         return undefined;
       }
       const wait = this.#wait(subject, request, key);
@@ -88,19 +88,23 @@ export class Server {
     }
   }
 
-  #ask(subject: Subject, request: Request, key: string): Promise<unknown> {
-    const { command } = request;
-    const { kind } = command;
+  #ask(subject: Subject, request: Request, key: string, onAnswer: Call['resolve'], onError: Call['reject']): void {
+    const { kind } = request.command;
     const owner = request.owner.text;
-    if (kind === 'probe')
-      return this.#sendKeeping(subject, request, key, (words) => this.send('ask', key, words, owner));
-    const words = encode(command, key, owner, subject);
-    if (kind === 'extend' && subject.minReplicas > 0) {
-      this.#linkOf(key).putBehindStuck(new Call(kind, key, words, owner, ignore, ignore));
-      return this.#replicas.renew(key, words, subject.minReplicas);
+    if (kind === 'probe') {
+      this.#sendKeeping(subject, request, key, (words) => this.send('ask', key, words, owner)).then(onAnswer, onError);
+      return;
     }
-    if (kind === 'extend' || kind === 'release') return this.send(kind, key, words, owner);
-    return this.send('ask', key, words, kind === 'acquire' ? owner : undefined);
+    const words = encode(request.command, key, owner, subject);
+    const link = this.#linkOf(key);
+    if (kind === 'extend' && subject.minReplicas > 0) {
+      link.putBehindStuck(new Call(kind, key, words, owner, ignore, ignore));
+      this.#replicas.renew(key, words, subject.minReplicas).then(onAnswer, onError);
+    } else if (kind === 'extend' || kind === 'release') {
+      link.send(new Call(kind, key, words, owner, onAnswer, onError));
+    } else {
+      link.send(new Call('ask', key, words, kind === 'acquire' ? owner : undefined, onAnswer, onError));
+    }
   }
 
   #wait(subject: Subject, request: Request, key: string): Wait | undefined {

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Lockfence } from 'lockfence';
 import { ALL_DRIVERS, host, ioredis, serve, times, until, waitersAt } from '../helpers.js';
-import { meet, startServer } from '../servers.js';
+import { meet } from '../servers.js';
 
 const QUICK_SYNC = 'repl-diskless-sync-delay 0';
 // As the README advises, for ioredis and for node-redis.
@@ -100,6 +100,8 @@ describe('failovers', { concurrency: true }, () => {
     );
     const held = await times(clients.length, (index) => new Lockfence(clients[index]).acquire(`a${index}`));
     await until(async () => (await group.replica.run('KEYS a*')).length === held.length);
+    const watchers = async () => (await group.sentinels[1].run('CLIENT LIST')).match(/cmd=sentinel\|get-master/g);
+    await until(async () => (await watchers())?.length >= clients.length);
     await failOverWithoutFirst(group);
     await times(held.length, (index) =>
       until(
@@ -112,18 +114,14 @@ describe('failovers', { concurrency: true }, () => {
 
   test('Sentinel: the first sentinel and the old primary have missed the failover, and a fence is made later', async (t) => {
     const { primary, replica, sentinels } = await startSentinels(t);
-    // Nobody knows this sentinel, and it cannot listen to the others.
-    await primary.run('ACL SETUSER deaf on >secret +@all -publish -subscribe');
-    const lines = ['monitor main %s 2', 'auth-user main deaf', 'auth-pass main secret'];
-    const stale = await serve(t, {
-      isSentinel: true,
-      lines: lines.map((line) => `sentinel ${line.replace('%s', `${host} ${primary.port}`)}`),
-    });
+    // This sentinel cannot hear the others, announce itself, or undo their failover.
+    const renamed = ['SUBSCRIBE PSUBSCRIBE', 'PUBLISH HGET', 'SLAVEOF HGET', 'REPLICAOF HGET'];
+    const lines = [`monitor main ${host} ${primary.port} 2`, ...renamed.map((names) => `rename-command main ${names}`)];
+    const stale = await serve(t, { isSentinel: true, lines: lines.map((line) => `sentinel ${line}`) });
     // node-redis 5 shows only one sentinel, which must know the others.
     const drivers = ALL_DRIVERS.filter(({ name }) => name !== 'node-redis-5');
     const clients = await Promise.all(drivers.map((driver) => driver.sentinel(t, [stale, ...sentinels])));
     await primary.run('ACL SETUSER default -slaveof -replicaof -client|kill');
-    await primary.run('ACL SETUSER deaf -slaveof -replicaof -client|kill');
     await until(() => sentinels[0].run('SENTINEL FAILOVER main').catch(() => false));
     const namesReplica = async (sentinel) =>
       Number((await sentinel.run('SENTINEL GET-MASTER-ADDR-BY-NAME main'))[1]) === replica.port;
@@ -172,7 +170,7 @@ describe('failovers', { concurrency: true }, () => {
 
   test('cluster: all servers that the clients were given are gone', async (t) => {
     const lines = ['cluster-enabled yes', `cluster-announce-ip ${host}`, QUICK_SYNC];
-    const [old, successor] = [await startServer({ lines }), await serve(t, { lines })];
+    const [old, successor] = await times(2, () => serve(t, { lines }));
     await old.run('CLUSTER ADDSLOTSRANGE 0 16383');
     await until(async () => /cluster_state:ok/.test(await old.run('CLUSTER INFO')));
     const clients = await Promise.all(ALL_DRIVERS.map((driver) => driver.cluster(t, [old], {})));
@@ -185,7 +183,7 @@ describe('failovers', { concurrency: true }, () => {
     await successor.run('CLUSTER FAILOVER TAKEOVER');
     await until(async () => !(await isPrimary(old)));
     for (const redis of clients) await until(() => redis.set('b', 1).catch(() => false));
-    await old.stop();
+    old.freeze();
     await work();
     assert.equal(await successor.run('GET {a}1'), '1');
   });

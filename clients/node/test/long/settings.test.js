@@ -89,6 +89,18 @@ test('own connections have TLS, a certificate and a login, and can be reset', as
   }
 });
 
+test('node-redis: the sentinels are asked with their own login', async (t) => {
+  const primary = await serve(t, { lines: [USER] });
+  const lines = [`sentinel monitor main ${host} ${primary.port} 1`, 'user watcher on >other ~* &* +@all'];
+  const sentinel = await serve(t, { isSentinel: true, lines });
+  await sentinel.run('ACL SETUSER default resetpass >unknown');
+  const options = { nodeClientOptions: login, sentinelClientOptions: { username: 'watcher', password: 'other' } };
+  const drivers = ALL_DRIVERS.filter(({ name }) => name.startsWith('node-redis'));
+  for (const driver of drivers) await new Lockfence(await driver.sentinel(t, [sentinel], options)).acquire(driver.name);
+  const watchers = async () => (await sentinel.run('CLIENT LIST')).match(/get-master-addr-by-name user=watcher/g);
+  await until(async () => (await watchers())?.length === drivers.length);
+});
+
 test('a credential provider that fails once does not end renewal', async (t) => {
   const server = await serve(t, { lines: [USER] });
   let calls = 0;

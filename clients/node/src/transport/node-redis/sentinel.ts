@@ -32,6 +32,7 @@ interface SentinelOptions {
 }
 
 const ANONYMOUS = { username: undefined, password: undefined, credentialsProvider: undefined };
+const NO_DATA = { database: 0, commandOptions: undefined };
 
 export function sentinelDriver(redis: Sentinel): Driver {
   const options = optionsOfClient(redis);
@@ -58,14 +59,22 @@ export function sentinelDriver(redis: Sentinel): Driver {
   };
   const steering = new Steering(redis);
   let isMoving = false;
-  const forSentinel = { database: 0, commandOptions: undefined };
+  let forSentinels = options && (options.sentinelClientOptions ?? {});
+  let learning: Promise<void> | undefined;
+  const connectTo = (sentinel: HostAndPort) =>
+    copy(translate(sentinel), ({ socket }) => ({ ...ANONYMOUS, ...(forSentinels ?? { socket }), ...NO_DATA }));
+  // node-redis 5 shows them only while it asks a sentinel, which holds the user's commands back. So guess first.
+  const learnOptions = () => {
+    learning ??= Promise.resolve(template).then(async (client) => {
+      forSentinels = client && (await steering.optionsDuring(client, () => rediscover(redis)));
+    });
+    return learning;
+  };
   const watch = new SentinelWatch({
     name: options?.name,
     seeds: () => options?.sentinelRootNodes ?? [redis.getSentinelNode() ?? []].flat(),
     connectTo: (sentinel) =>
-      options
-        ? copy(translate(sentinel), () => ({ ...ANONYMOUS, ...options.sentinelClientOptions, ...forSentinel }))
-        : withLoginIfNeeded((login) => copy(sentinel, ({ socket }) => ({ ...login, socket, ...forSentinel }))),
+      forSentinels ? connectTo(sentinel) : withSecondTry(() => connectTo(sentinel), learnOptions),
     translate,
     peer: () => redis.getMasterNode(),
     // A second discovery would make the client begin again, and hold its commands back for longer.
@@ -98,28 +107,29 @@ export function sentinelDriver(redis: Sentinel): Driver {
   };
 }
 
-/** node-redis 6 passes the options to its constructor to duplicate a client. node-redis 5 never shows them. */
+/** node-redis 6 passes the options to its constructor to duplicate a client. node-redis 5 cannot. */
 function optionsOfClient(redis: Sentinel): SentinelOptions | undefined {
   const keepOptions = new Proxy(Object, { construct: (_, [options]) => options });
   return redis.duplicate?.call(Object.create(Object.create(redis, { constructor: { value: keepOptions } })));
 }
 
-/** Without the options for the sentinels, the primary's login is the best guess if they want one. */
-function withLoginIfNeeded(connect: (login: object) => Connection): Connection {
-  const anonymous = connect(ANONYMOUS);
-  let connection = anonymous;
+/** A connection that is made once more if it fails, after `prepare`. */
+function withSecondTry(connect: () => Connection, prepare: () => Promise<void>): Connection {
+  const first = connect();
+  let connection = first;
   let isClosed = false;
   return {
     send: (words) =>
-      connection.send(words).catch((error) => {
-        if (codeOf(error) !== 'NOAUTH' || isClosed) throw error;
-        if (connection === anonymous) connection = connect({});
+      connection.send(words).catch(async (error) => {
+        if (!isClosed) await prepare();
+        if (isClosed) throw error;
+        if (connection === first) connection = connect();
         return connection.send(words);
       }),
     isClosed: () => connection.isClosed(),
     close() {
       isClosed = true;
-      anonymous.close();
+      first.close();
       connection.close();
     },
   };

@@ -4,6 +4,7 @@
 // change that. But it calls its tracer just before it creates a connection to a sentinel. So the tracer replaces the
 // address for that one call. If a later node-redis does it otherwise, the client stays where it is, and the watch still
 // keeps locks and writes from the old primary.
+import { ignore } from '../driver.js';
 import type { Advice } from '../sentinels.js';
 import type { Client, ClientOptions } from './client.js';
 
@@ -23,7 +24,10 @@ interface ClientClass {
 
 export class Steering {
   readonly #redis: Traced;
+  #Class: ClientClass | null = null;
   #advice?: Advice | undefined;
+  #onOptions?: ((options: ClientOptions) => void) | undefined;
+  #isTracing = false;
 
   constructor(redis: Traced) {
     this.#redis = redis;
@@ -31,12 +35,40 @@ export class Steering {
 
   /** `client` is any of the Sentinel client's connections. */
   prefer(client: Client, advice: Advice | undefined): void {
-    const push = (message: string) => {
-      if (this.#advice && CONNECTING.test(message)) redirectNext(classOf(client), this.#advice);
-    };
-    if (Boolean(advice) !== Boolean(this.#advice)) this.#redis.setTracer(advice && { push });
     this.#advice = advice;
+    this.#update(client);
   }
+
+  /** The options with which the client connects to a sentinel while `ask` runs. */
+  async optionsDuring(client: Client, ask: () => Promise<unknown>): Promise<ClientOptions | undefined> {
+    let seen: ClientOptions | undefined;
+    this.#onOptions = (options) => {
+      seen = options;
+    };
+    this.#update(client);
+    await ask().catch(ignore);
+    this.#onOptions = undefined;
+    this.#update(client);
+    return seen;
+  }
+
+  #update(client: Client): void {
+    this.#Class ??= classOf(client);
+    const isNeeded = Boolean(this.#advice ?? this.#onOptions);
+    if (isNeeded !== this.#isTracing) this.#redis.setTracer(isNeeded ? this.#tracer : undefined);
+    this.#isTracing = isNeeded;
+  }
+
+  readonly #tracer = {
+    push: (message: string) => {
+      const Class = this.#Class;
+      if (!Class || !CONNECTING.test(message)) return;
+      replaceNextCreate(Class, (options) => {
+        this.#onOptions?.(options);
+        return this.#advice ? createAdvised(Class, options, this.#advice) : Class.create(options);
+      });
+    },
+  };
 }
 
 function classOf(client: Client): ClientClass | null {
@@ -45,25 +77,28 @@ function classOf(client: Client): ClientClass | null {
   return found as unknown as ClientClass | null;
 }
 
-function redirectNext(Class: ClientClass | null, { sentinel: { host, port }, primary }: Advice): void {
-  if (!Class) return;
+function replaceNextCreate(Class: ClientClass, replacement: ClientClass['create']): void {
   const { create } = Class;
   const restore = () => {
     Class.create = create;
   };
   Class.create = (options) => {
     restore();
-    const client = Class.create({ ...options, socket: { ...options.socket, host, port } });
-    const { sentinel } = client;
-    const { sentinelMaster } = sentinel;
-    // The sentinel that leads a failover shows the old primary in this command for some seconds more.
-    sentinel.sentinelMaster = async (name) => ({
-      ...(await sentinelMaster.call(sentinel, name)),
-      ip: primary.host,
-      port: String(primary.port),
-      flags: 'master',
-    });
-    return client;
+    return replacement(options);
   };
   void Promise.resolve().then(restore);
+}
+
+function createAdvised(Class: ClientClass, options: ClientOptions, { sentinel: { host, port }, primary }: Advice) {
+  const client = Class.create({ ...options, socket: { ...options.socket, host, port } });
+  const { sentinel } = client;
+  const { sentinelMaster } = sentinel;
+  // The sentinel that leads a failover shows the old primary in this command for some seconds more.
+  sentinel.sentinelMaster = async (name) => ({
+    ...(await sentinelMaster.call(sentinel, name)),
+    ip: primary.host,
+    port: String(primary.port),
+    flags: 'master',
+  });
+  return client;
 }
