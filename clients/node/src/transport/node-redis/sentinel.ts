@@ -151,9 +151,12 @@ function send(redis: Sentinel, words: Words, ticket: Ticket): Promise<unknown> {
 
 /** The client asks a sentinel when a task fails with READONLY, and then runs the task again. */
 function rediscover(redis: Sentinel): Promise<void> {
+  const routeOf = () => JSON.stringify(redis.getMasterNode());
+  const former = routeOf();
   let hasFailed = false;
   return redis._execute(ON_PRIMARY, () => {
-    if (hasFailed) return;
+    // A discovery that was under way may have moved the client already.
+    if (hasFailed || routeOf() !== former) return;
     hasFailed = true;
     throw new Error('READONLY the sentinels name another primary');
   });
