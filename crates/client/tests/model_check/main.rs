@@ -228,7 +228,8 @@ fn the_rules_hold_with_a_waiter() {
 #[test]
 #[ignore = "long: make test-all"]
 fn the_rules_hold_with_places() {
-    holds("probes", Setup { ttl: 2, ticks: 1, ..WAITS_FIRST }, &[BOTH, RESERVES]);
+    let setup = Setup { begins_in_queue: true, taken: [true, false, false], ttl: 2, ticks: 1, ..WAITS_FIRST };
+    holds("a wait and a probe", setup, &[BOTH, RESERVES]);
 }
 
 #[test]

@@ -103,6 +103,8 @@ pub(crate) struct Setup {
     pub(crate) ticks: u64,
     /// The nodes at which a third client has the lock at the beginning. It may release it there.
     pub(crate) taken: [bool; 3],
+    /// Whether the world begins one tick after the first client has lost a round, with its wait and its probe on their way.
+    pub(crate) begins_in_queue: bool,
     /// Whether a node that lost its data refuses grants for one ttl.
     pub(crate) quarantine: bool,
     pub(crate) client_bug: Option<ClientBug>,
@@ -132,6 +134,7 @@ impl Setup {
             ttl: 1,
             ticks: 1,
             taken: [false; 3],
+            begins_in_queue: false,
             quarantine: true,
             client_bug: None,
             node_bug: None,

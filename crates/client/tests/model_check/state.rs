@@ -66,6 +66,11 @@ pub(crate) enum Action {
 
 impl State {
     pub(crate) fn new(setup: &Setup) -> Self {
+        let state = Self::untouched(setup);
+        if setup.begins_in_queue { state.in_queue(setup) } else { state }
+    }
+
+    fn untouched(setup: &Setup) -> Self {
         Self {
             tick: 0,
             nodes: [0, 1, 2].map(|node| {
@@ -80,6 +85,16 @@ impl State {
             closing: BTreeSet::new(),
             left: setup.chances,
         }
+    }
+
+    fn in_queue(&self, setup: &Setup) -> Self {
+        let mut state = self.after(setup, Action::Begin(0));
+        while let Some((key, _)) =
+            state.messages.iter().find(|(_, it)| !matches!(it, Message::Request(.., true)))
+        {
+            state = state.after(setup, Action::Arrives(*key));
+        }
+        state.after(setup, Action::Tick).after(setup, Action::Timer(0))
     }
 
     pub(crate) fn client_now(&self, setup: &Setup, client: usize) -> Now {
