@@ -124,6 +124,8 @@ const RENEWS_BROKEN: Setup = Setup {
 /// The first client waits for a holder that releases; then the second one tries.
 const WAITS_FIRST: Setup =
     Setup { behaviours: [WAITS, TRIES], in_turn: true, taken: [true, true, false], ..AT_ONCE };
+/// The same, from the moment at which its wait and its first probe are on their way.
+const IN_QUEUE: Setup = Setup { begins_in_queue: true, ttl: 2, ticks: 1, ..WAITS_FIRST };
 
 const fn with_client_bug(setup: Setup, bug: ClientBug) -> Setup {
     Setup { client_bug: Some(bug), ..setup }
@@ -222,14 +224,12 @@ fn the_rules_hold_for_a_reader_and_a_writer() {
 #[ignore = "long: make test-all"]
 fn the_rules_hold_with_a_waiter() {
     holds("waits", WAITS_FIRST, &[BOTH, QUEUES, HEAD_WAITS]);
-    holds("waits, not in turn", Setup { in_turn: false, ..WAITS_FIRST }, &[BOTH, QUEUES, HEAD_WAITS]);
+    holds("in the queue, not in turn", Setup { in_turn: false, ..IN_QUEUE }, &[BOTH, HEAD_WAITS, RESERVES]);
 }
 
 #[test]
-#[ignore = "long: make test-all"]
-fn the_rules_hold_with_places() {
-    let setup = Setup { begins_in_queue: true, taken: [true, false, false], ttl: 2, ticks: 1, ..WAITS_FIRST };
-    holds("a wait and a probe", setup, &[BOTH, RESERVES]);
+fn the_rules_hold_when_a_probe_overtakes_a_wait() {
+    holds("in the queue", Setup { taken: [true, false, false], ..IN_QUEUE }, &[BOTH, RESERVES]);
 }
 
 #[test]
