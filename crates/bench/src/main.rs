@@ -36,7 +36,7 @@ use crate::results::{Figures, Machine, Measured, Part, Results};
 use crate::rounds::{DEFAULT_ROUNDS, Effort};
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
-const LAST_RELEASE: &str = "2c75dc3";
+const LAST_RELEASE: &str = "47dda2c";
 
 /// Measures lockfence, and writes performance.json and performance.svg into target/bench
 #[derive(Parser)]
@@ -53,13 +53,17 @@ struct Options {
     #[arg(long, default_value_t = DEFAULT_ROUNDS, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
-    /// The commit whose Rust library the part "contention" compares with
+    /// The commit whose libraries the part "released" compares with
     #[arg(long, default_value = LAST_RELEASE, value_name = "COMMIT")]
     against: String,
 
-    /// Fail if a goal is missed
+    /// Show the project's goals, and fail if one is missed
     #[arg(long)]
     check: bool,
+
+    /// Rewrite the tables, the chart and the JSON in docs/. Parts that are not measured keep their published figures
+    #[arg(long)]
+    update_docs: bool,
 
     /// Measure nothing: rewrite the tables, the chart and the JSON in docs/ from this file
     #[arg(long, value_name = "JSON", exclusive = true)]
@@ -100,8 +104,9 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
 
     let parts = if options.only.is_empty() { Part::value_variants() } else { &options.only };
     let json = folder.join(report::JSON);
-    let keep_earlier = !options.only.is_empty() && json.exists();
-    let mut results = if keep_earlier { Results::read(&json)? } else { Results::default() };
+    let earlier = if options.update_docs { Path::new(DOCS).join(report::JSON) } else { json.clone() };
+    let keep_earlier = !options.only.is_empty() && earlier.exists();
+    let mut results = if keep_earlier { Results::read(&earlier)? } else { Results::default() };
     for &part in parts {
         let (began, machine) = (Instant::now(), Machine::this());
         let figures = match part {
@@ -113,18 +118,22 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
             Part::Single => Figures::Race(arena.race(&lineup::SINGLE)?),
             Part::Quorum => Figures::Race(arena.race(&lineup::QUORUM)?),
             Part::Durable => Figures::Race(arena.race(&lineup::DURABLE)?),
-            Part::Contention => Figures::Columns(arena.contention(&options.against)?),
+            Part::Contention => Figures::Columns(arena.contention()?),
+            Part::Released => Figures::Columns(arena.released(&options.against)?),
         };
         eprintln!("{part:?} took {:.0?}", began.elapsed());
         results.0.insert(part, Measured { machine, rounds: options.rounds, figures });
         report::save(&results, &folder)?;
     }
 
+    if options.update_docs {
+        report::publish(&results, Path::new(DOCS))?;
+    }
     results.0.retain(|part, _| parts.contains(part));
     report::print(&results);
     eprintln!("The figures are in {}, with the chart beside them.", json.display());
-    match report::missed_goals(&results) {
-        missed @ 1.. if options.check => Err(format!("goals missed: {missed}").into()),
-        _ => Ok(()),
+    if options.check {
+        report::check(&results)?;
     }
+    Ok(())
 }

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The name of our library in every language.
 pub(crate) const OURS: &str = "lockfence";
+/// The one peer that is no lock for Redis.
+pub(crate) const ETCD: &str = "etcd";
 /// How many workers contend in a race, and for how long each holds the lock in [`Entry::holding`].
 pub(crate) const WORKERS: usize = 8;
 pub(crate) const HOLD_MS: u32 = 2;
@@ -34,8 +36,10 @@ pub(crate) enum Part {
     Quorum,
     /// Three servers with fsync, beside etcd
     Durable,
-    /// The Rust library with 1 to 32 workers, beside an earlier commit
+    /// The Rust library on three servers and on one, with 1 to 32 workers
     Contention,
+    /// The libraries beside those of a release. Only --check shows it
+    Released,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -59,10 +63,6 @@ impl Results {
             Figures::Race(race) => Some(race),
             Figures::Columns(_) => None,
         }
-    }
-
-    pub(crate) fn races(&self) -> impl Iterator<Item = &Race> {
-        self.0.keys().filter_map(|part| self.race(*part))
     }
 }
 
@@ -156,6 +156,48 @@ pub(crate) struct Race {
     pub(crate) title: String,
     pub(crate) server: String,
     pub(crate) entries: Vec<Entry>,
+}
+
+impl Race {
+    /// Our library in each language, with the other locks for Redis in that language.
+    pub(crate) fn rivalries(&self) -> impl Iterator<Item = Rivalry<'_>> {
+        self.entries.chunk_by(|one, next| one.language == next.language).filter_map(|entries| {
+            let ours = entries.iter().find(|entry| entry.is_ours())?;
+            let peers = entries.iter().filter(|entry| !entry.is_ours() && entry.library != ETCD).collect();
+            Some(Rivalry { ours, peers })
+        })
+    }
+}
+
+pub(crate) struct Rivalry<'race> {
+    pub(crate) ours: &'race Entry,
+    pub(crate) peers: Vec<&'race Entry>,
+}
+
+impl<'race> Rivalry<'race> {
+    pub(crate) fn only(&self, library: &str) -> Self {
+        Self {
+            ours: self.ours,
+            peers: self.peers.iter().copied().filter(|peer| peer.library == library).collect(),
+        }
+    }
+
+    /// Our rate beside that of the fastest peer.
+    pub(crate) fn rate(&self, what: &str, score: fn(&Entry) -> Score) -> Option<Row> {
+        let fastest = self.peers.iter().map(|peer| score(peer).per_second).reduce(f64::max)?;
+        Some(Row::new(what, "/s", score(self.ours).per_second, fastest))
+    }
+
+    /// The peer whose longest wait is the shortest.
+    pub(crate) fn fairest(&self) -> Option<&'race Entry> {
+        let wait = |peer: &Entry| peer.holding.longest_wait_ms;
+        self.peers.iter().copied().min_by(|one, other| wait(one).total_cmp(&wait(other)))
+    }
+
+    /// Our longest wait beside that of the fairest peer.
+    pub(crate) fn wait(&self, what: &str) -> Option<Row> {
+        Some(Row::new(what, "ms", self.ours.holding.longest_wait_ms, self.fairest()?.holding.longest_wait_ms))
+    }
 }
 
 /// A library with one of its settings.

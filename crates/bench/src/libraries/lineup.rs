@@ -1,8 +1,10 @@
 //! Which libraries race, with which settings, on which servers.
 
-use Language::{Go, Node, Python, Rust};
+use std::time::Duration;
 
-use crate::results::OURS;
+use Language::{Go, Java, Node, Python, Rust};
+
+use crate::results::{self, OURS};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Language {
@@ -10,6 +12,14 @@ pub(crate) enum Language {
     Node,
     Rust,
     Go,
+    Java,
+}
+
+impl Language {
+    /// How long a team works before it is measured. A JVM needs several seconds of a processor to compile its code.
+    pub(crate) fn warm_up(self) -> Duration {
+        if self == Java { Duration::from_secs(30) } else { Duration::from_millis(1200) }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,9 +64,12 @@ const REDIS_PY: Library = Library { language: Python, name: "redis-py", tunings:
 const PYTHON_REDIS_LOCK: Library = Library { language: Python, name: "python-redis-lock", tunings: &[] };
 const REDLOCK: Library = Library { language: Node, name: "redlock", tunings: RETRIES };
 const REDIS_SEMAPHORE: Library = Library { language: Node, name: "redis-semaphore", tunings: RETRIES };
-pub(crate) const ETCD: Library = Library { language: Go, name: "etcd", tunings: &[Setting::WatchFromNow] };
+const REDSYNC: Library = Library { language: Go, name: "redsync", tunings: RETRIES };
+const REDISLOCK: Library = Library { language: Go, name: "redislock", tunings: RETRIES };
+pub(crate) const ETCD: Library =
+    Library { language: Go, name: results::ETCD, tunings: &[Setting::WatchFromNow] };
 
-const fn ours(language: Language) -> Library {
+pub(crate) const fn ours(language: Language) -> Library {
     Library { language, name: OURS, tunings: &[] }
 }
 
@@ -79,6 +92,9 @@ pub(crate) const SINGLE: Lineup = Lineup {
         REDLOCK,
         REDIS_SEMAPHORE,
         ours(Rust),
+        ours(Go),
+        REDSYNC,
+        REDISLOCK,
         ETCD,
     ],
 };

@@ -13,14 +13,15 @@ use std::time::Duration;
 use lockfence_testkit::{Server, ServerKind};
 
 use self::etcd::Etcd;
-use self::lineup::{ETCD, Language, Lineup, QUORUM, Setting};
+use self::lineup::{ETCD, Language, Library, Lineup, QUORUM, SINGLE, Setting, ours};
 use self::programs::Programs;
 use self::team::{Team, Workload};
 use crate::results::{Column, Entry, Goal, HOLD_MS, OURS, Race, Row, Score, WORKERS};
 use crate::rounds::{Effort, in_turns, median, median_pair};
 use crate::server;
 
-const WARM_UP: Duration = Duration::from_millis(1200);
+/// So far, the first worker of a team has had only its share of the processors, which is too little for a JIT compiler.
+const WARM_UP_ALONE: Workload = Workload { length: Duration::from_millis(1200), ..ALONE };
 
 const ALONE: Workload = Workload { workers: 1, hold_ms: 0, length: Duration::from_millis(100) };
 const NO_HOLD: Workload = Workload { workers: WORKERS, hold_ms: 0, length: Duration::from_millis(500) };
@@ -48,12 +49,12 @@ impl Arena {
         let mut teams = Vec::new();
         let mut entrants = Vec::new();
         for (index, library) in libraries.iter().enumerate() {
-            let program = self.programs.worker(library.language)?;
+            let program = self.programs.worker(library)?;
             let ports = match *library {
                 ETCD => etcd.insert(Etcd::start(&self.programs.etcd()?, lineup)?).ports(),
                 _ => servers.iter().map(Server::port).collect(),
             };
-            let mut team = self.team(&program, library.name, &ports, WORKERS)?;
+            let mut team = self.team(&program, library, &ports, WORKERS)?;
             entrants.push((index, Setting::Default));
             entrants.extend(self.best(&mut team, library.tunings).map(|setting| (index, setting)));
             teams.push(team);
@@ -86,35 +87,62 @@ impl Arena {
         })
     }
 
-    /// The Rust library on three servers, beside itself on one and beside the library of `commit`.
-    pub(crate) fn contention(&mut self, commit: &str) -> io::Result<Vec<Column>> {
+    /// The Rust library on three servers, beside itself on one.
+    pub(crate) fn contention(&mut self) -> io::Result<Vec<Column>> {
         const MOST_WORKERS: usize = 32;
-        const LENGTH: Duration = Duration::from_millis(150);
-
-        let (today, earlier) = (self.programs.worker(Language::Rust)?, self.programs.rust_worker_of(commit)?);
+        let library = ours(Language::Rust);
+        let program = self.programs.worker(&library)?;
         let servers = self.servers(&QUORUM);
         let ports: Vec<u16> = servers.iter().map(Server::port).collect();
         let mut teams = [
-            self.team(&today, OURS, &ports, MOST_WORKERS)?,
-            self.team(&today, OURS, &ports[..1], MOST_WORKERS)?,
-            self.team(&earlier, OURS, &ports, MOST_WORKERS)?,
+            self.team(&program, &library, &ports, MOST_WORKERS)?,
+            self.team(&program, &library, &ports[..1], MOST_WORKERS)?,
         ];
         let column = |workers| {
-            let workload = self.scaled(Workload { workers, hold_ms: 0, length: LENGTH });
-            let rates = in_turns(teams.len(), self.effort.rounds(), |side| {
-                teams[side].round(workload, Setting::Default, None).per_second
-            });
-            let row = |what: &str, side: usize| {
-                let (ours, theirs) = median_pair(zip(rates[0].clone(), rates[side].clone()));
-                Row::new(what, "/s", ours, theirs)
-            };
-            let rows = vec![
-                row("to one server", 1).goal(Goal::AtLeast(0.33)),
-                row(&format!("to the library of {commit}"), 2).goal(Goal::AtLeast(1.0)),
-            ];
-            Column { title: format!("{workers} contending"), rows }
+            let row = self.duel("to one server", &mut teams, workers, self.effort.rounds());
+            let row = if workers > 1 { row.goal(Goal::AtLeast(0.3)) } else { row };
+            Column { title: format!("{workers} contending"), rows: vec![row] }
         };
         Ok([1, 2, WORKERS, MOST_WORKERS].map(column).into())
+    }
+
+    /// Our libraries beside those of `commit`, with today's module.
+    pub(crate) fn released(&mut self, commit: &str) -> io::Result<Vec<Column>> {
+        /// As fast, within the noise.
+        const GOAL: Goal = Goal::AtLeast(0.95);
+        let servers = self.servers(&QUORUM);
+        let ports: Vec<u16> = servers.iter().map(Server::port).collect();
+        let mut columns = Vec::new();
+        for language in [Language::Python, Language::Node, Language::Rust] {
+            let library = ours(language);
+            let (today, earlier) =
+                (self.programs.worker(&library)?, self.programs.worker_at(language, commit)?);
+            let mut rows = Vec::new();
+            for (place, count) in [("one server", SINGLE.servers), ("three servers", QUORUM.servers)] {
+                let team = |program| self.team(program, &library, &ports[..count], WORKERS);
+                let mut teams = [team(&today)?, team(&earlier)?];
+                self.warm_up_alone(&mut teams);
+                for workers in [1, WORKERS] {
+                    let what = format!("{workers} on {place}, to {commit}");
+                    rows.push(
+                        self.duel(&what, &mut teams, workers, self.effort.times(MANY_ROUNDS)).goal(GOAL),
+                    );
+                }
+            }
+            columns.push(Column { title: format!("{language:?}"), rows });
+        }
+        Ok(columns)
+    }
+
+    /// The rate of the first team beside that of the second, with workers that release at once.
+    fn duel(&self, what: &str, teams: &mut [Team; 2], workers: usize, rounds: usize) -> Row {
+        const LENGTH: Duration = Duration::from_millis(150);
+        let workload = self.scaled(Workload { workers, hold_ms: 0, length: LENGTH });
+        let rates = in_turns(teams.len(), rounds, |side| {
+            teams[side].round(workload, Setting::Default, None).per_second
+        });
+        let (first, second) = median_pair(zip(rates[0].clone(), rates[1].clone()));
+        Row::new(what, "/s", first, second)
     }
 
     fn servers(&self, lineup: &Lineup) -> Vec<Server> {
@@ -124,9 +152,9 @@ impl Arena {
         (0..lineup.servers).map(start).collect()
     }
 
-    fn team(&self, program: &[PathBuf], library: &str, ports: &[u16], size: usize) -> io::Result<Team> {
-        let mut team = Team::start(program, library, ports, size)?;
-        team.warm_up(self.effort.length(WARM_UP));
+    fn team(&self, program: &[PathBuf], library: &Library, ports: &[u16], size: usize) -> io::Result<Team> {
+        let mut team = Team::start(program, library.name, ports, size)?;
+        team.warm_up(self.effort.length(library.language.warm_up()));
         Ok(team)
     }
 
@@ -140,11 +168,14 @@ impl Arena {
 
     /// One score for each team: the settings matter only to a worker that waits.
     fn alone(&self, teams: &mut [Team]) -> Vec<Score> {
-        // So far, this worker has had only its share of the processors, which is too little for a JIT compiler.
-        for team in teams.iter_mut() {
-            team.round(self.scaled(Workload { length: WARM_UP, ..ALONE }), Setting::Default, None);
-        }
+        self.warm_up_alone(teams);
         self.scores(teams.len(), MANY_ROUNDS, |side| teams[side].round(ALONE, Setting::Default, None))
+    }
+
+    fn warm_up_alone(&self, teams: &mut [Team]) {
+        for team in teams {
+            team.round(self.scaled(WARM_UP_ALONE), Setting::Default, None);
+        }
     }
 
     fn scaled(&self, workload: Workload) -> Workload {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::{env, io};
 
-use super::lineup::Language;
+use super::lineup::{ETCD, Language, Library};
 
 const PREPARE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/workers/prepare");
 
@@ -19,17 +19,27 @@ impl Programs {
         Self { folder: folder.to_owned(), prepared: BTreeSet::new() }
     }
 
-    pub(super) fn worker(&mut self, language: Language) -> io::Result<Vec<PathBuf>> {
-        Ok(match language {
-            Language::Python => vec![self.file("python", "bin/python")?, self.file("python", "worker.py")?],
-            Language::Node => vec!["node".into(), self.file("node", "worker.js")?],
-            Language::Rust => vec![env::current_exe()?.with_file_name("lockfence-bench-worker")],
-            Language::Go => vec![self.file("etcd", "worker")?],
-        })
+    pub(super) fn worker(&mut self, library: &Library) -> io::Result<Vec<PathBuf>> {
+        match library.language {
+            Language::Go if *library == ETCD => Ok(vec![self.file("etcd", "worker")?]),
+            Language::Rust => Ok(vec![env::current_exe()?.with_file_name("lockfence-bench-worker")]),
+            language => self.prepared_worker(language, ""),
+        }
     }
 
-    pub(super) fn rust_worker_of(&mut self, commit: &str) -> io::Result<Vec<PathBuf>> {
-        Ok(vec![self.file(&format!("rust@{commit}"), "target/release/worker")?])
+    /// Today's worker with our library of another commit.
+    pub(super) fn worker_at(&mut self, language: Language, commit: &str) -> io::Result<Vec<PathBuf>> {
+        self.prepared_worker(language, &format!("@{commit}"))
+    }
+
+    fn prepared_worker(&mut self, language: Language, suffix: &str) -> io::Result<Vec<PathBuf>> {
+        let name = format!("{language:?}").to_lowercase() + suffix;
+        Ok(match language {
+            Language::Python => vec![self.file(&name, "bin/python")?, self.file(&name, "worker.py")?],
+            Language::Node => vec!["node".into(), self.file(&name, "worker.js")?],
+            Language::Rust => vec![self.file(&name, "release/worker")?],
+            Language::Go | Language::Java => vec![self.file(&name, "worker")?],
+        })
     }
 
     pub(super) fn etcd(&mut self) -> io::Result<PathBuf> {

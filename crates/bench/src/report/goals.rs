@@ -1,27 +1,47 @@
-//! The goals of the libraries, computed from the races.
+//! The project's own goals, for `--check`. Those of the libraries are computed from the races.
 
-use crate::results::{Column, Entry, Goal, Part, Race, Results, Row};
+use crate::results::{Column, Entry, Goal, Part, Race, Results, Rivalry, Row};
 
 /// One to acquire, one to release.
 const FEWEST_REQUESTS: f64 = 2.0;
 
-/// A column for each language.
-pub(super) fn of_libraries(results: &Results) -> Vec<Column> {
-    let Some(single) = results.race(Part::Single) else { return Vec::new() };
-    let column = |ours: &Entry| Column {
-        title: ours.language.clone(),
-        rows: rows(ours, single, results.race(Part::Quorum)),
-    };
-    single.entries.iter().filter(|entry| entry.is_ours()).map(column).collect()
+/// Each row that has a goal, with the title of its column.
+pub(super) fn all(results: &Results) -> Vec<(String, Row)> {
+    let measured = results.0.keys().flat_map(|part| results.columns(*part)).cloned();
+    let rows = |Column { title, rows }| rows.into_iter().map(move |row| (title.clone(), row));
+    measured.chain(of_libraries(results)).flat_map(rows).filter(|(_, row)| row.goal.is_some()).collect()
 }
 
-fn rows(ours: &Entry, single: &Race, quorum: Option<&Race>) -> Vec<Row> {
-    let same_language = |entry: &&Entry| entry.language == ours.language;
-    let to_fastest = |what: &str, rate: fn(&Entry) -> f64| {
-        let peers = single.entries.iter().filter(same_language).filter(|entry| !entry.is_ours());
-        let fastest = peers.map(rate).reduce(f64::max)?;
-        Some(Row::new(format!("{what}, to the fastest peer"), "/s", rate(ours), fastest))
+/// A column for each language.
+fn of_libraries(results: &Results) -> impl Iterator<Item = Column> {
+    results.race(Part::Single).into_iter().flat_map(Race::rivalries).map(|rivalry| {
+        let rows = rates(&rivalry).into_iter().chain(fairness(&rivalry, results.race(Part::Quorum)));
+        Column { title: rivalry.ours.language.clone(), rows: rows.flatten().collect() }
+    })
+}
+
+/// Go and Java each have one library to match. The others have the fastest peer.
+fn rates(rivalry: &Rivalry<'_>) -> [Option<Row>; 2] {
+    let at_least = |ratio| move |row: Row| row.goal(Goal::AtLeast(ratio));
+    let to = |library: &str, ratio: f64| {
+        let rivalry = rivalry.only(library);
+        [
+            rivalry.rate(&format!("alone, to {library}"), |entry| entry.alone).map(at_least(ratio)),
+            rivalry.rate(&format!("no hold, to {library}"), |entry| entry.no_hold).map(at_least(ratio)),
+        ]
     };
+    match rivalry.ours.language.as_str() {
+        "Go" => to("redsync", 1.0),
+        "Java" => to("redisson", 2.0),
+        _ => [
+            rivalry.rate("alone, to the fastest peer", |entry| entry.alone).map(at_least(1.0)),
+            rivalry.rate("holding, to the fastest peer", |entry| entry.holding).map(at_least(0.95)),
+        ],
+    }
+}
+
+fn fairness(rivalry: &Rivalry<'_>, quorum: Option<&Race>) -> [Option<Row>; 5] {
+    let ours = rivalry.ours;
     let share = |servers: &str, entry: &Entry| {
         let what = format!("least share on {servers}, to an equal share");
         Row::new(what, "%", entry.holding.least_share * 100.0, 100.0).goal(Goal::AtLeast(0.95))
@@ -33,17 +53,13 @@ fn rows(ours: &Entry, single: &Race, quorum: Option<&Race>) -> Vec<Row> {
     let requests = |count| {
         Row::new("requests for a contended lock, to two", "", count, FEWEST_REQUESTS).goal(Goal::AtMost(1.0))
     };
-    let on_three =
-        quorum.and_then(|race| race.entries.iter().filter(same_language).find(|entry| entry.is_ours()));
-
-    let rows = [
-        to_fastest("alone", |entry| entry.alone.per_second).map(|row| row.goal(Goal::AtLeast(1.0))),
-        to_fastest("no hold", |entry| entry.no_hold.per_second),
-        to_fastest("holding", |entry| entry.holding.per_second).map(|row| row.goal(Goal::AtLeast(0.95))),
+    let mut on_three = quorum.into_iter().flat_map(Race::rivalries).map(|rivalry| rivalry.ours);
+    let on_three = on_three.find(|entry| entry.language == ours.language);
+    [
+        rivalry.wait("longest wait, to the fairest peer").map(|row| row.goal(Goal::AtMost(1.0))),
         Some(share("one server", ours)),
         on_three.map(|entry| share("three servers", entry)),
         on_three.map(wait),
         ours.holding.requests.map(requests),
-    ];
-    rows.into_iter().flatten().collect()
+    ]
 }

@@ -31,10 +31,14 @@ pub(crate) fn print(results: &Results) {
     }
 }
 
-pub(crate) fn missed_goals(results: &Results) -> usize {
-    let libraries = goals::of_libraries(results);
-    let columns = results.0.keys().flat_map(|part| results.columns(*part)).chain(&libraries);
-    columns.flat_map(|column| &column.rows).filter(|row| !row.meets_goal()).count()
+/// Prints the goals, and fails if one is missed.
+pub(crate) fn check(results: &Results) -> Result<(), String> {
+    let goals = goals::all(results);
+    println!("## goals\n\n{}", tables::goals(&goals));
+    match goals.iter().filter(|(_, row)| !row.meets_goal()).count() {
+        0 => Ok(()),
+        missed => Err(format!("goals missed: {missed}")),
+    }
 }
 
 pub(crate) fn save(results: &Results, folder: &Path) -> Result<(), Box<dyn Error>> {
@@ -64,12 +68,11 @@ fn fill(mut page: String, results: &Results) -> Result<String, String> {
 
 /// The name of each section, and its text if it was measured.
 fn sections(results: &Results) -> Vec<(String, Option<String>)> {
-    let mut sections = Vec::new();
-    for &part in Part::value_variants() {
+    let mut sections = vec![("summary".to_owned(), results.race(Part::Single).and_then(tables::summary))];
+    for &part in Part::value_variants().iter().filter(|part| **part != Part::Released) {
         let table = results.race(part).map(tables::race).or_else(|| tables::columns(results.columns(part)));
         sections.push((format!("{part:?}").to_lowercase(), table));
     }
-    sections.push(("goals".to_owned(), tables::columns(&goals::of_libraries(results))));
     sections.push(("machine".to_owned(), Some(machines(results))));
     sections
 }
@@ -77,7 +80,7 @@ fn sections(results: &Results) -> Vec<(String, Option<String>)> {
 fn machines(results: &Results) -> String {
     let machines = results.0.values().map(|part| &part.machine);
     let lines: BTreeSet<String> = machines
-        .map(|machine| format!("Measured on {} cores of: {}.\n", machine.cores, machine.processor))
+        .map(|machine| format!("The machine has {} cores ({}).\n", machine.cores, machine.processor))
         .collect();
     lines.into_iter().collect()
 }

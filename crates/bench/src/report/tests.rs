@@ -1,7 +1,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{CHART, END, JSON, PAGE, chart, fill, missed_goals, text};
+use super::{CHART, END, JSON, PAGE, chart, check, fill, goals, tables, text};
 use crate::results::{Entry, Figures, Machine, Measured, OURS, Part, Race, Results, Score};
 
 fn published(file: &str) -> String {
@@ -10,7 +10,7 @@ fn published(file: &str) -> String {
 
 fn race(rates: &[(&str, &str, f64)]) -> Results {
     let entry = |&(language, library, per_second): &(&str, &str, f64)| {
-        let score = Score { per_second, longest_wait_ms: 10.0, least_share: 1.0, requests: Some(2.0) };
+        let score = Score { per_second, longest_wait_ms: per_second, least_share: 1.0, requests: Some(2.0) };
         Entry {
             language: language.to_owned(),
             library: library.to_owned(),
@@ -44,10 +44,27 @@ fn the_page_and_the_chart_show_the_published_figures() {
 fn a_goal_is_judged_by_the_fastest_peer_in_the_same_language() {
     let results =
         race(&[("Python", OURS, 96.0), ("Python", "a", 50.0), ("Python", "b", 100.0), ("Go", "c", 900.0)]);
+    let table = tables::goals(&goals::all(&results));
+    assert!(table.contains("| alone, to the fastest peer | 96/s, 0.96× | ≥ 1× | **missed** |"), "{table}");
+    assert!(table.contains("| holding, to the fastest peer | 96/s, 0.96× | ≥ 0.95× | met |"), "{table}");
+    assert!(
+        table.contains("| longest wait, to the fairest peer | 96 ms, 1.92× | ≤ 1× | **missed** |"),
+        "{table}"
+    );
+    assert_eq!(check(&results).unwrap_err(), "goals missed: 2");
+}
+
+#[test]
+fn go_has_its_goal_beside_redsync_but_the_page_shows_the_fastest_peer() {
+    let results = race(&[
+        ("Go", OURS, 100.0),
+        ("Go", "redsync", 100.0),
+        ("Go", "redislock", 200.0),
+        ("Go", "etcd", 10.0),
+    ]);
+    assert_eq!(check(&results), Ok(()));
     let page = fill(published(PAGE), &results).unwrap();
-    assert!(page.contains("| alone, to the fastest peer | 96/s, 0.96 × **missed** | ≥ 1 × |"), "{page}");
-    assert!(page.contains("| holding, to the fastest peer | 96/s, 0.96 × | ≥ 0.95 × |"), "{page}");
-    assert_eq!(missed_goals(&results), 1);
+    assert!(page.contains("| longest wait | 1.00× |\n| rate alone | 0.50× |"), "{page}");
 }
 
 #[test]
@@ -57,10 +74,11 @@ fn a_page_that_lacks_a_mark_is_refused() {
 
 #[test]
 fn bars_are_proportional_and_names_stay_text() {
-    let chart = chart::draw(&race(&[("Python", OURS, 50.0), ("Python", "<&", 200.0)]));
+    let chart =
+        chart::draw(&race(&[("Python", OURS, 50.0), ("Python", "<&", 170.0), ("Python", "b", 900.0)]));
     let first_bar =
         |class| chart.lines().find(|line| line.starts_with(&format!("<rect class='{class}'"))).unwrap();
-    assert!(first_bar("ours").contains("width='25'") && first_bar("peer").contains("width='100'"), "{chart}");
+    assert!(first_bar("ours").contains("width='50'") && first_bar("peer").contains("width='170'"), "{chart}");
     assert!(chart.contains(">&lt;&amp; 1.0<"), "{chart}");
 }
 
