@@ -1,49 +1,145 @@
-//! The programs of docs/clients, for languages without a library of lockfence: each takes a lock twice, and is fenced with
-//! its first token.
-//!
-//! `scripts/clients` installs what they need.
+//! Runs the loop of docs/clients/README.md with drivers on their default settings. `scripts/clients` installs them.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::thread;
+use std::time::Duration;
 
-use lockfence_testkit::{Server, ServerKind, client_library, server_tests};
+use lockfence_testkit::{Server, ServerKind, client_library, wait_for};
 
-server_tests! {
-    #[ignore = "long: make test-all"]
-    fn go_redis(kind: ServerKind) {
-        let folder = client_library("go");
-        fs::copy(program("go_redis.go"), folder.join("main.go")).unwrap();
-        let mut command = Command::new("go");
-        command.args(["run", "."]).current_dir(folder);
-        alice_is_fenced(kind, command);
+const PAGE: &str = include_str!("../docs/clients/README.md");
+/// Longer than the timeouts of go-redis with all its retries, and than the TTL on the page.
+const WAIT: Duration = Duration::from_secs(31);
+const PATIENCE: Duration = Duration::from_secs(60);
+
+// Each program sends the lines that it reads as commands, and prints their replies. An error ends it.
+const REDIS_PY: &str = r#"
+import os, sys, redis
+client = redis.Redis(port=int(os.environ["PORT"]))
+for line in sys.stdin:
+    reply = client.execute_command(*line.split())
+    print("null" if reply is None else reply.decode() if isinstance(reply, bytes) else reply, flush=True)
+"#;
+
+const IOREDIS: &str = r"
+const client = new (require('ioredis').Redis)(Number(process.env.PORT));
+require('node:readline').createInterface(process.stdin)
+  .on('line', async (line) => console.log(String(await client.call(...line.split(' ')))))
+  .on('close', () => client.disconnect());
+";
+
+const GO_REDIS: &str = r#"
+package main
+
+import ("bufio"; "context"; "fmt"; "log"; "os"; "strings"; "github.com/redis/go-redis/v9")
+
+func main() {
+    client := redis.NewClient(&redis.Options{Addr: "127.0.0.1:" + os.Getenv("PORT")})
+    for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+        var words []any
+        for _, word := range strings.Fields(lines.Text()) {
+            words = append(words, word)
+        }
+        reply, err := client.Do(context.Background(), words...).Result()
+        if err == redis.Nil {
+            reply = "null"
+        } else if err != nil {
+            log.Fatal(err)
+        }
+        fmt.Println(reply)
+    }
+}
+"#;
+
+#[test]
+#[ignore = "long: make test-long"]
+fn the_loop_waits_for_long_is_served_in_order_and_writes() {
+    let server = Server::start(ServerKind::System);
+    let mut admin = server.connect();
+    admin.cmd(["LOCK.ACQUIRE", "lock", "admin", "3600000"]).token();
+
+    let mut clients = Vec::new();
+    for (name, command) in [("redis-py", redis_py()), ("ioredis", ioredis()), ("go-redis", go_redis())] {
+        let driver = Driver::start(name, command, &server);
+        clients.push(thread::spawn(move || driver.follow_the_page()));
+        wait_for(&format!("{name} to queue"), PATIENCE, || {
+            let info = admin.cmd(["LOCK.INFO", "lock"]);
+            if info.field("waiters").int() == i64::try_from(clients.len()).unwrap() {
+                Ok(())
+            } else {
+                Err(format!("{info:?}"))
+            }
+        });
+    }
+    thread::sleep(WAIT);
+    assert_eq!(admin.cmd(["LOCK.RELEASE", "lock", "admin"]).int(), 1);
+
+    let tokens: Vec<u64> = clients.into_iter().map(|client| client.join().unwrap()).collect();
+    assert!(tokens.is_sorted(), "{tokens:?}");
+    assert_eq!(admin.cmd(["GET", "key"]).text(), "go-redis");
+}
+
+fn redis_py() -> Command {
+    let mut command = Command::new("python3");
+    command.args(["-c", REDIS_PY]).env("PYTHONPATH", client_library("python"));
+    command
+}
+
+fn ioredis() -> Command {
+    let mut command = Command::new("node");
+    command.args(["-e", IOREDIS]).current_dir(client_library("node"));
+    command
+}
+
+fn go_redis() -> Command {
+    let folder = client_library("go");
+    fs::write(folder.join("main.go"), GO_REDIS).unwrap();
+    assert!(
+        Command::new("go").args(["build", "-o", "driver"]).current_dir(&folder).status().unwrap().success()
+    );
+    Command::new(folder.join("driver"))
+}
+
+struct Driver {
+    name: &'static str,
+    process: Child,
+    replies: BufReader<ChildStdout>,
+}
+
+impl Driver {
+    fn start(name: &'static str, mut command: Command, server: &Server) -> Self {
+        command.env("PORT", server.port().to_string()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = command.spawn().unwrap();
+        let replies = BufReader::new(process.stdout.take().unwrap());
+        Self { name, process, replies }
     }
 
-    #[ignore = "long: make test-all"]
-    fn jedis(kind: ServerKind) {
-        let folder = client_library("java");
-        let mut command = Command::new("java");
-        command.arg("-cp").arg(folder.join("lib/*")).arg(program("LockfenceJedis.java"));
-        alice_is_fenced(kind, command);
+    /// Returns the token.
+    fn follow_the_page(mut self) -> u64 {
+        let block = PAGE.split("```text\n").nth(1).unwrap().split("```").next().unwrap();
+        let commands: Vec<&str> = block.lines().map(|line| line.split('#').next().unwrap().trim()).collect();
+        let [acquire, extend, write, release] = commands.try_into().expect("four commands");
+
+        let mut replies = (0..(WAIT + PATIENCE).as_secs()).map(|_| self.ask(acquire));
+        let token = replies.find(|reply| reply != "null").expect("a grant");
+        assert_eq!(self.ask(extend), "1");
+        assert_eq!(self.ask(&write.replace("token", &token).replace("value", self.name)), "OK");
+        assert_eq!(self.ask(release), "1");
+        token.parse().unwrap()
+    }
+
+    fn ask(&mut self, command: &str) -> String {
+        writeln!(self.process.stdin.as_ref().unwrap(), "{}", command.replace("owner", self.name)).unwrap();
+        let mut reply = String::new();
+        self.replies.read_line(&mut reply).unwrap();
+        reply.trim_end().to_owned()
     }
 }
 
-fn alice_is_fenced(kind: ServerKind, mut command: Command) {
-    let server = Server::start(kind);
-    let output = command.env("REDIS_PORT", server.port().to_string()).output().expect("it runs");
-    let (printed, errors) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{printed}\n{errors}");
-    let said = |who: &str| {
-        let line = printed.lines().find_map(|line| line.strip_prefix(who)?.strip_prefix(' '));
-        line.unwrap_or_else(|| panic!("nothing of {who} in {printed}\n{errors}")).to_ascii_lowercase()
-    };
-    let token = |who: &str| said(who).parse::<u64>().expect("a token");
-    assert!(token("alice") < token("bob"), "{printed}");
-    assert_eq!(said("fenced"), "true", "{printed}");
-    assert_eq!(said("balance"), "250", "{printed}");
-}
-
-fn program(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/clients").join(name)
+impl Drop for Driver {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
 }
