@@ -125,6 +125,7 @@ func (r *renewal) finish(notBefore time.Time) error {
 	}
 	isHeld, err := r.release(notBefore)
 	if err == nil && !isHeld {
+		go r.repeatRelease(notBefore) // it may have overtaken a request of this owner that had timed out
 		return &LostError{Name: r.name, Reason: Broken}
 	}
 	return err
