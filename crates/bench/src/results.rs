@@ -8,7 +8,7 @@ use std::path::Path;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// The name of our library in every language.
+/// The name of our library in every language. In Java, a hyphen and the driver follow.
 pub(crate) const OURS: &str = "lockfence";
 /// The one peer that is no lock for Redis.
 pub(crate) const ETCD: &str = "etcd";
@@ -159,12 +159,12 @@ pub(crate) struct Race {
 }
 
 impl Race {
-    /// Our library in each language, with the other locks for Redis in that language.
+    /// Each of our entries, with the other locks for Redis in its language.
     pub(crate) fn rivalries(&self) -> impl Iterator<Item = Rivalry<'_>> {
-        self.entries.chunk_by(|one, next| one.language == next.language).filter_map(|entries| {
-            let ours = entries.iter().find(|entry| entry.is_ours())?;
-            let peers = entries.iter().filter(|entry| !entry.is_ours() && entry.library != ETCD).collect();
-            Some(Rivalry { ours, peers })
+        self.entries.iter().filter(|entry| entry.is_ours()).map(|ours| {
+            let is_peer =
+                |entry: &&Entry| entry.language == ours.language && !entry.is_ours() && entry.library != ETCD;
+            Rivalry { ours, peers: self.entries.iter().filter(is_peer).collect() }
         })
     }
 }
@@ -175,6 +175,11 @@ pub(crate) struct Rivalry<'race> {
 }
 
 impl<'race> Rivalry<'race> {
+    /// Such as "Go", or "Java, jedis".
+    pub(crate) fn title(&self) -> String {
+        self.ours.library.replace(OURS, &self.ours.language).replace('-', ", ")
+    }
+
     pub(crate) fn only(&self, library: &str) -> Self {
         Self {
             ours: self.ours,
@@ -215,7 +220,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     pub(crate) fn is_ours(&self) -> bool {
-        self.library == OURS
+        self.library.starts_with(OURS)
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) enum Language {
 impl Language {
     /// How long a team works before it is measured. A JVM needs several seconds of a processor to compile its code.
     pub(crate) fn warm_up(self) -> Duration {
-        if self == Java { Duration::from_secs(30) } else { Duration::from_millis(1200) }
+        if self == Java { Duration::from_secs(20) } else { Duration::from_millis(1200) }
     }
 }
 
@@ -28,6 +28,8 @@ pub(crate) enum Setting {
     RetryMs(u32),
     /// See `watchFromNow` in etcd's worker.
     WatchFromNow,
+    /// Redisson without its watchdog and its check of replicas.
+    FixedLease,
 }
 
 impl Setting {
@@ -37,6 +39,7 @@ impl Setting {
             Self::Default => "default".to_owned(),
             Self::RetryMs(ms) => ms.to_string(),
             Self::WatchFromNow => "watch".to_owned(),
+            Self::FixedLease => "tuned".to_owned(),
         }
     }
 
@@ -46,6 +49,7 @@ impl Setting {
             Self::Default => None,
             Self::RetryMs(ms) => Some(format!("retry {ms} ms")),
             Self::WatchFromNow => Some("changed watch".to_owned()),
+            Self::FixedLease => Some("fixed lease".to_owned()),
         }
     }
 }
@@ -66,6 +70,10 @@ const REDLOCK: Library = Library { language: Node, name: "redlock", tunings: RET
 const REDIS_SEMAPHORE: Library = Library { language: Node, name: "redis-semaphore", tunings: RETRIES };
 const REDSYNC: Library = Library { language: Go, name: "redsync", tunings: RETRIES };
 const REDISLOCK: Library = Library { language: Go, name: "redislock", tunings: RETRIES };
+const ON_LETTUCE: Library = Library { language: Java, name: "lockfence-lettuce", tunings: &[] };
+const ON_JEDIS: Library = Library { language: Java, name: "lockfence-jedis", tunings: &[] };
+const REDISSON: Library = Library { language: Java, name: "redisson", tunings: &[Setting::FixedLease] };
+const REDISSON_FAIR: Library = Library { name: "redisson-fair", ..REDISSON };
 pub(crate) const ETCD: Library =
     Library { language: Go, name: results::ETCD, tunings: &[Setting::WatchFromNow] };
 
@@ -96,6 +104,10 @@ pub(crate) const SINGLE: Lineup = Lineup {
         REDSYNC,
         REDISLOCK,
         ETCD,
+        ON_LETTUCE,
+        ON_JEDIS,
+        REDISSON,
+        REDISSON_FAIR,
     ],
 };
 

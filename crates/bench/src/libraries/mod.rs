@@ -60,23 +60,24 @@ impl Arena {
             teams.push(team);
         }
 
-        let mut run = |workload| {
-            self.scores(entrants.len(), FEW_ROUNDS, |side| {
+        let run = |teams: &mut [Team], workload, rounds| {
+            self.scores(entrants.len(), rounds, |side| {
                 let (index, setting) = entrants[side];
-                let watched = servers.first().filter(|_| libraries[index].name == OURS);
+                let watched = servers.first().filter(|_| libraries[index].name.starts_with(OURS));
                 teams[index].round(self.scaled(workload), setting, watched)
             })
         };
-        let no_hold = run(NO_HOLD);
-        let holding = run(HOLDING);
-        let alone = self.alone(&mut teams);
+        let no_hold = run(&mut teams, NO_HOLD, FEW_ROUNDS);
+        let holding = run(&mut teams, HOLDING, FEW_ROUNDS);
+        self.warm_up_alone(&mut teams);
+        let alone = run(&mut teams, ALONE, MANY_ROUNDS);
 
         let entries = entrants.iter().enumerate().map(|(side, &(index, setting))| Entry {
             language: format!("{:?}", libraries[index].language),
             library: libraries[index].name.to_owned(),
             version: teams[index].version.clone(),
             tuning: setting.tuning(),
-            alone: alone[index],
+            alone: alone[side],
             no_hold: no_hold[side],
             holding: holding[side],
         });
@@ -154,7 +155,11 @@ impl Arena {
 
     fn team(&self, program: &[PathBuf], library: &Library, ports: &[u16], size: usize) -> io::Result<Team> {
         let mut team = Team::start(program, library.name, ports, size)?;
-        team.warm_up(self.effort.length(library.language.warm_up()));
+        let settings = [&[Setting::Default], library.tunings].concat();
+        let length = library.language.warm_up() / settings.len() as u32;
+        for setting in settings {
+            team.warm_up(self.effort.length(length), setting);
+        }
         Ok(team)
     }
 
@@ -164,12 +169,6 @@ impl Arena {
         let waits =
             settings.iter().map(|&setting| (setting, team.round(trial, setting, None).longest_wait_ms));
         waits.min_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(setting, _)| setting)
-    }
-
-    /// One score for each team: the settings matter only to a worker that waits.
-    fn alone(&self, teams: &mut [Team]) -> Vec<Score> {
-        self.warm_up_alone(teams);
-        self.scores(teams.len(), MANY_ROUNDS, |side| teams[side].round(ALONE, Setting::Default, None))
     }
 
     fn warm_up_alone(&self, teams: &mut [Team]) {

@@ -38,7 +38,10 @@ impl Programs {
             Language::Python => vec![self.file(&name, "bin/python")?, self.file(&name, "worker.py")?],
             Language::Node => vec!["node".into(), self.file(&name, "worker.js")?],
             Language::Rust => vec![self.file(&name, "release/worker")?],
-            Language::Go | Language::Java => vec![self.file(&name, "worker")?],
+            Language::Go => vec![self.file(&name, "worker")?],
+            Language::Java => {
+                vec!["java".into(), format!("@{}", self.file(&name, "worker.args")?.display()).into()]
+            }
         })
     }
 

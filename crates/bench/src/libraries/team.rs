@@ -44,15 +44,16 @@ impl Team {
         Ok(Self { workers, version, rounds: 0 })
     }
 
-    /// Each worker takes a lock of its own, so that an unfair library warms up all its workers, too.
-    pub(super) fn warm_up(&mut self, length: Duration) {
+    /// Each worker first takes a lock of its own, so that an unfair library warms up all its workers, too.
+    pub(super) fn warm_up(&mut self, length: Duration, setting: Setting) {
         let alone = Workload { workers: 1, hold_ms: 0, length };
         for worker in &mut self.workers {
-            worker.begin(&worker.name(), alone, Setting::Default);
+            worker.begin(&worker.name(), alone, setting);
         }
         for worker in &mut self.workers {
             worker.finish();
         }
+        self.round(Workload { workers: self.workers.len(), hold_ms: 0, length: length / 4 }, setting, None);
     }
 
     /// Also counts the requests to `watched`.

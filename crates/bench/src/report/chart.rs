@@ -46,7 +46,9 @@ pub(super) fn draw(results: &Results) -> String {
     let headings_y = y;
 
     let mut rows = Vec::new();
-    for rivalry in results.race(Part::Single).into_iter().flat_map(Race::rivalries) {
+    let mut rivalries: Vec<_> = results.race(Part::Single).into_iter().flat_map(Race::rivalries).collect();
+    rivalries.dedup_by_key(|rivalry| &rivalry.ours.language);
+    for rivalry in rivalries {
         let Some(peer) = rivalry.fairest() else { continue };
         y += GAP;
         shapes += &text(MARGIN, y + LINE, "note", &peer.language);

@@ -16,7 +16,7 @@ pub(super) fn all(results: &Results) -> Vec<(String, Row)> {
 fn of_libraries(results: &Results) -> impl Iterator<Item = Column> {
     results.race(Part::Single).into_iter().flat_map(Race::rivalries).map(|rivalry| {
         let rows = rates(&rivalry).into_iter().chain(fairness(&rivalry, results.race(Part::Quorum)));
-        Column { title: rivalry.ours.language.clone(), rows: rows.flatten().collect() }
+        Column { title: rivalry.title(), rows: rows.flatten().collect() }
     })
 }
 

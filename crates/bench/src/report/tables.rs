@@ -33,7 +33,7 @@ pub(super) fn summary(race: &Race) -> Option<String> {
             rivalry.rate("rate with no hold", |entry| entry.no_hold)?,
             rivalry.rate("rate while holding", |entry| entry.holding)?,
         ];
-        Some(Column { title: rivalry.ours.language.clone(), rows })
+        Some(Column { title: rivalry.title(), rows })
     };
     grid(&race.rivalries().filter_map(column).collect::<Vec<_>>(), ratio)
 }

@@ -68,6 +68,23 @@ fn go_has_its_goal_beside_redsync_but_the_page_shows_the_fastest_peer() {
 }
 
 #[test]
+fn each_java_driver_has_its_goals_and_the_chart_shows_the_first() {
+    let results = race(&[
+        ("Java", "lockfence-lettuce", 200.0),
+        ("Java", "lockfence-jedis", 150.0),
+        ("Java", "redisson", 100.0),
+    ]);
+    let table = tables::goals(&goals::all(&results));
+    assert!(table.contains("| Java, lettuce | alone, to redisson | 200/s, 2.00× | ≥ 2× | met |"), "{table}");
+    assert!(
+        table.contains("| Java, jedis | no hold, to redisson | 150/s, 1.50× | ≥ 2× | **missed** |"),
+        "{table}"
+    );
+    let chart = chart::draw(&results);
+    assert!(chart.contains("lettuce") && !chart.contains("jedis"), "{chart}");
+}
+
+#[test]
 fn a_page_that_lacks_a_mark_is_refused() {
     assert!(fill(published(PAGE).replacen(END, "", 1), &Results::default()).unwrap_err().contains(END));
 }
