@@ -44,7 +44,7 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize("topology", topologies, indirect=True)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def running():
     """Topologies and their workers, started on first use."""
     started = {}
@@ -76,6 +76,9 @@ def worker_of(request, running, topology):
             return topology.new_user()
         if library not in workers:
             workers[library] = Worker(library, topology)
+            # Connects it. On a busy machine, that can take longer than a try may.
+            workers[library].acquire(name="{a}connect")
+            workers[library].release()
         return workers[library]
 
     failures = request.session.testsfailed

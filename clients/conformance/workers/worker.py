@@ -181,7 +181,7 @@ async def converse(locks, requests, replies):
 
 
 async def host_stand_in(port, path):
-    from lockfence.testing import FakeLockfence
+    from lockfence.testing import FakeLockfence  # here, because released libraries run this worker too
 
     locks = FakeLockfence(connect("single", port), holder=holder)
     listener = socket.create_server(path, family=socket.AF_UNIX)
