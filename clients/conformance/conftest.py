@@ -25,14 +25,6 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "on: see scenario.py")
 
 
-def pytest_collection_modifyitems(items):
-    with open(__file__.replace("conftest.py", "pending.txt")) as file:
-        pending = file.read().split()
-    for item in items:
-        if item.originalname in pending or item.name in pending:
-            item.add_marker(pytest.mark.xfail(run=False, reason="not in every library yet; --runxfail runs it"))
-
-
 def pytest_generate_tests(metafunc):
     if not (marker := metafunc.definition.get_closest_marker("on")):
         return
