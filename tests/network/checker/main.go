@@ -11,18 +11,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"time"
 
 	"github.com/anishathalye/porcupine"
 )
-
-func check(history []operation) (porcupine.CheckResult, porcupine.LinearizationInfo) {
-	operations := make([]porcupine.Operation, len(history))
-	for i, op := range history {
-		operations[i] = porcupine.Operation{ClientId: op.Client, Input: op, Call: op.Call, Return: op.Return}
-	}
-	return porcupine.CheckOperationsVerbose(fencedMutex, operations, time.Minute)
-}
 
 func read(path string) ([]operation, error) {
 	text, err := os.ReadFile(path)

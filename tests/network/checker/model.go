@@ -1,10 +1,6 @@
 package main
 
-import (
-	"fmt"
-
-	"github.com/anishathalye/porcupine"
-)
+import "fmt"
 
 // An operation is a request that took effect, at some moment from Call to Return.
 type operation struct {
@@ -75,13 +71,4 @@ func (op operation) describe() string {
 	return text
 }
 
-var fencedMutex = porcupine.Model{
-	Init: func() any { return state{} },
-	Step: func(before, input, _ any) (bool, any) {
-		next, op := before.(state), input.(operation)
-		possible := rules[op.Kind](&next, op)
-		return possible, next
-	},
-	DescribeOperation: func(input, _ any) string { return input.(operation).describe() },
-	DescribeState:     func(s any) string { return fmt.Sprintf("%+v", s) },
-}
+func (s state) describe() string { return fmt.Sprintf("%+v", s) }

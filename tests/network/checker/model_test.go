@@ -41,6 +41,19 @@ func TestCorrectHistoriesPass(t *testing.T) {
 	})
 }
 
+func TestALongQueueIsCheckedInTime(t *testing.T) {
+	const waiters = 40
+	var history []operation
+	for token := int64(1); token <= waiters; token++ {
+		granted := 100 + 10*token
+		history = append(history,
+			operation{Kind: "acquire", Token: token, Call: waiters - token, Return: granted},
+			operation{Kind: "hold", Token: token, Call: granted + 1, Return: granted + 2},
+		)
+	}
+	expect(t, porcupine.Ok, map[string][]operation{"a long queue": history})
+}
+
 func TestEachBrokenPromiseFails(t *testing.T) {
 	expect(t, porcupine.Illegal, map[string][]operation{
 		"a repeated token":    oneAfterTheOther(lock("acquire", 1), lock("acquire", 1)),
