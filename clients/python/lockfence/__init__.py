@@ -16,6 +16,9 @@ In this folder:
     deprecated, locks, servers        released names that nothing here imports
 """
 
+import importlib
+from typing import TYPE_CHECKING
+
 from . import sql
 from .errors import Fenced, LockHeld, LockLost, NoQuorum, PartlyApplied
 from .fence import Fence, Fences
@@ -38,3 +41,11 @@ __all__ = [
     "Transaction",
     "sql",
 ]
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        """The modules with released names are loaded only for programs that ask for them."""
+        if name not in ("deprecated", "locks", "servers"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return importlib.import_module(f"{__name__}.{name}")

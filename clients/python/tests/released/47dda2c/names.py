@@ -7,6 +7,8 @@ import lockfence.asyncio
 import lockfence.sql
 import lockfence.threads
 
+assert lockfence.locks.new_owner() and lockfence.servers.Servers and lockfence.deprecated.finish
+
 for module, names in {
     "lockfence": "Fence Fenced Fences Lock LockGroup LockHeld LockInfo LockLost Lockfence NoQuorum Transaction sql",
     "lockfence.asyncio": "AsyncFence AsyncFences Client Fence Lock LockGroup LockHeld LockLost Lockfence",
