@@ -2,6 +2,7 @@
 // client that has lost its lock.
 
 import { acquireAll, makeWhole, resume } from './api/acquire.js';
+import { now } from './api/clock.js';
 import { Fenced, LockHeld, NoQuorum } from './api/errors.js';
 import { holdingOf } from './api/info.js';
 import { Lock as Held } from './api/lock.js';
@@ -244,10 +245,12 @@ export class Redlock extends EventEmitter {
   /** Tries as often as redlock does. The last try tells whether the resources are locked or the servers fail. */
   async #takeKeys(keys: Pick<Lock, 'resources' | 'value'>, duration: number, settings: Settings): Promise<void> {
     const { retryCount, retryDelay, retryJitter } = settings;
+    // In an outage each try takes seconds, so the time counts as well.
+    const until = retryCount < 0 ? Number.POSITIVE_INFINITY : now() + retryCount * retryDelay;
     for (let retries = 0; this.#keys; retries++) {
       const result = await this.#keys.take(keys, duration).catch(errorOf);
       if (result === true) return;
-      if (retries === retryCount) throw result || new LockHeld(KEYS_TAKEN);
+      if (retries === retryCount || (result && now() > until)) throw result || new LockHeld(KEYS_TAKEN);
       await sleep(retryDelay + (2 * Math.random() - 1) * retryJitter);
     }
   }

@@ -93,6 +93,16 @@ describe('options', { concurrency: 4 }, () => {
     assert.deepEqual([vote.name, /NOPERM/.test(vote.message)], ['NoQuorum', true]);
   });
 
+  test('the drop-in does not spend all of its tries on a server that hangs', async (t) => {
+    const server = await serve(t);
+    const redlock = new Redlock([await ioredis.single(t, server)], { retryCount: 500, retryDelay: 2, retryJitter: 0 });
+    await server.run('SET a redlock');
+    const waiting = redlock.acquire(['a'], 60_000).catch((error) => error);
+    await until(() => stat(server, 'cmdstat_eval'));
+    server.freeze();
+    assert.equal((await waiting).cause.name, 'NoQuorum');
+  });
+
   test('after a ttl that the server refuses, renewals keep the former one', async (t) => {
     const server = await serve(t);
     await server.run('CONFIG SET lockfence.max-ttl-ms 60000');

@@ -159,6 +159,14 @@ test('a lease that a majority denies in two probes is stray, and its server is l
   }
 });
 
+test('a wait that ends in an outage does not report the earlier "held"', () => {
+  const { machine, answer } = attempt({ until: 500 });
+  answer(1, taken(0), taken(0), taken(0));
+  answer(400, DOWN);
+  for (let steps = 0; steps < 100 && !machine.outcome; steps++) machine.onTime(machine.deadline);
+  assert.equal(machine.outcome.kind, 'noQuorum');
+});
+
 test('a stall of the process is no timeout, and its late grants are asked for again', () => {
   const { machine, answer } = attempt('none');
   machine.onTime(60_000);

@@ -42,13 +42,12 @@ export class RedlockKeys {
   }
 
   async take(keys: Keys, duration: number): Promise<boolean> {
-    let isTaken = false;
-    try {
-      isTaken = await this.#change(keys, NO_KEY, keys.value, duration);
-      return isTaken;
-    } finally {
-      if (!isTaken) await this.delete(keys); // Some servers may have set them.
-    }
+    const isTaken = await this.#change(keys, NO_KEY, keys.value, duration).catch((outage) => {
+      void this.delete(keys);
+      throw outage;
+    });
+    if (!isTaken) await this.delete(keys); // Some servers may have set them.
+    return isTaken;
   }
 
   renew(keys: Keys, duration: number): Promise<boolean> {
