@@ -1,6 +1,7 @@
 //! Uses the Rust library as a test tells it. `clients/conformance/README.md` describes the requests.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::time::Duration;
 use std::{env, io};
 
@@ -143,10 +144,11 @@ impl Worker {
         let server = if with.servers.is_empty() {
             DataServer::from(&redis::Client::open(("127.0.0.1", with.port))?)
         } else {
-            if !self.data_clients.contains_key(&with.servers) {
-                self.data_clients.insert(with.servers.clone(), connect(&with.topology, &with.servers, 0)?);
-            }
-            DataServer::from(&self.data_clients[&with.servers])
+            let client = match self.data_clients.entry(with.servers.clone()) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(connect(&with.topology, &with.servers, 0)?),
+            };
+            DataServer::from(&*client)
         };
         Ok(match with.expiry {
             Some(ms) => server.fence_expiry(Duration::from_millis(ms)),
