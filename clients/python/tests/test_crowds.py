@@ -84,7 +84,8 @@ def test_a_full_queue(start, name):
 
 
 @LONG
-def test_ten_thousand_locks_stay_renewed(start):
+def test_ten_thousand_locks_stay_renewed(start, monkeypatch):
+    monkeypatch.setattr("lockfence.protocol.hold.EARLIEST_RENEWAL", 0)  # a long TTL, without waiting for a sixth of it
     client = start().client()
     locks = Lockfence(client)
     with ExitStack() as stack:
