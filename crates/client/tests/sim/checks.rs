@@ -147,8 +147,11 @@ impl World {
 
     /// At the end of a world no lease and no waiter is left.
     pub(crate) fn nothing_left(&mut self) {
-        // One ttl by the slowest clock, and the delay of the last messages.
-        let after = self.now + TTL_US + TTL_US / 100 + 2_000_000;
+        // A waiter that has died may still get a lease.
+        let waiters = self.nodes.iter().map(|node| node.waiters() as u64).max().unwrap_or(0);
+        let leases = 1 + waiters.min(self.stats.of("died"));
+        // Each lasts one ttl by the slowest clock. Then comes the delay of the last messages.
+        let after = self.now + leases * (TTL_US + TTL_US / 100) + 2_000_000;
         while let Some((at, event)) = self.next_event() {
             if at > after {
                 break;

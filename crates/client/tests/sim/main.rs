@@ -7,7 +7,7 @@
 //! - the tokens of confirmed grants that exclude each other are unique and rise in real time;
 //! - at any time the lock has one writer or several readers, and no renewal keeps it after a LOCK.BREAK;
 //! - a waiter gets the lock while a majority is up, and every wait ends by its deadline;
-//! - one ttl after the end of a world no lease and no waiter is left.
+//! - one ttl after the end of a world, and one more for each dead waiter, no lease and no waiter is left.
 //!
 //! [`waiting`] checks shares, delays and costs in worlds that are made for that.
 //!

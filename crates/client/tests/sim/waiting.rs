@@ -182,9 +182,10 @@ fn waiters_that_have_vanished_cost_nothing_after_their_places_have_ended() {
     }
 }
 
-/// The wait, the round and the release. Once a second, each client also asks where the queue is, which disturbs the head.
+/// The wait, the round and the release are seven. A round that overtakes the last release costs four more. Once a second,
+/// each client also asks where the queue is, which disturbs the head.
 #[test]
-fn a_hand_over_on_three_nodes_costs_seven_requests() {
+fn a_hand_over_on_three_nodes_costs_at_most_eight_requests() {
     for contenders in [2, 8, 32] {
         for seed in 0..worlds(80) {
             let mut world = World::crowded(seed, contenders, 0);
@@ -194,7 +195,7 @@ fn a_hand_over_on_three_nodes_costs_seven_requests() {
             world.stats = Stats::default();
             world.run_until(3_000_000, |_| false);
             let (requests, grants) = (world.stats.of("messages"), world.stats.of("grants"));
-            let extra_per_second = requests.saturating_sub(7 * grants) / 2 / contenders as u64;
+            let extra_per_second = requests.saturating_sub(8 * grants) / 2 / contenders as u64;
             assert!(
                 grants > 100 && extra_per_second < 20,
                 "world {seed}, {contenders}: {requests} for {grants}"
