@@ -292,6 +292,38 @@ fn after_one_ttl_a_head_gives_up_its_lease_and_queues_behind_the_holder() {
     assert_eq!((*id, nodes.len(), *node, waits(*command)), (first[0].0, 3, NodeId(1), true));
 }
 
+/// The other nodes are free. A lease that is renewed belongs to a head that waits for one of them.
+#[test]
+fn a_waiter_leaves_the_queue_only_for_a_lease_that_runs_down() {
+    for is_renewed in [false, true] {
+        let mut story = Story::new();
+        let began = story.at;
+        let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::Forever);
+        let asked = sent(|| attempt.effect());
+        story.answer(&mut attempt, &asked, std::iter::repeat(taken(0)));
+        let wait = sent(|| attempt.effect())[0].0;
+        let mut has_left = false;
+        while !has_left && story.at.since_ms(began) < 3_000 {
+            story.at = attempt.deadline().unwrap();
+            story.step(|cx| attempt.on_time(cx));
+            let ttl_ms = if is_renewed { TTL_MS } else { TTL_MS - story.at.since_ms(began) };
+            let lease = Contention { owner: Some(b"other".to_vec().into()), waiters: 1, ttl_ms };
+            while let Some(action) = attempt.action() {
+                let (id, contention) = match action {
+                    Action::Keep { id, .. } | Action::Look { id, node: NodeId(0), .. } => (id, lease.clone()),
+                    Action::Look { id, .. } => (id, Contention::default()),
+                    other => {
+                        has_left |= other == Action::Effect(Effect::Abandon(wait));
+                        continue;
+                    }
+                };
+                story.step(|cx| attempt.on_reply(cx, id, Reply::Taken(contention)));
+            }
+        }
+        assert_eq!(has_left, !is_renewed);
+    }
+}
+
 /// As with a slice of the wait, a full queue, or no free connection.
 #[test]
 fn a_wait_that_ends_early_keeps_its_owner_and_its_place() {

@@ -135,7 +135,7 @@ impl Place {
             News::None
         };
         match news {
-            News::None => self.stray.stray(&plan.settings, cx.mono()).map_or(News::None, News::Stray),
+            News::None => self.stray.stray(&plan.settings).map_or(News::None, News::Stray),
             news => news,
         }
     }

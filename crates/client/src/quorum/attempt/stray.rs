@@ -8,8 +8,9 @@ use crate::quorum::message::{Contention, Outbox, Reply, SendId};
 use crate::quorum::nodes::{NodeId, PerNode};
 use crate::quorum::settings::Settings;
 
-/// How long a majority must deny an owner. During each hand-over it does so for a moment.
-const DENIED_FOR_US: u64 = 500_000;
+/// How far a lease must run down while a majority denies its owner. A majority also denies a head that has not won yet, but
+/// each of its rounds renews the lease.
+const RUNS_DOWN_MS: u64 = 800;
 
 /// What the latest `LOCK.INFO` shows of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -29,14 +30,22 @@ pub(super) struct StrayWatch {
     views: PerNode<View>,
     /// The owner that the latest probe named.
     named: Option<Owner>,
-    /// The owner that was denied with each probe since that time.
-    suspect: Option<(Owner, Instant)>,
+    /// What was left of its lease.
+    ttl_ms: u64,
+    /// The owner that was denied with each probe, and the most that was left of its lease meanwhile.
+    suspect: Option<(Owner, u64)>,
 }
 
 impl StrayWatch {
     pub(super) fn new(nodes: usize, queue_node: NodeId) -> Self {
         let view = if nodes == 1 { View::NotToBeAsked } else { View::Nothing };
-        Self { queue_node, views: PerNode::new(nodes, |_| view.clone()), named: None, suspect: None }
+        Self {
+            queue_node,
+            views: PerNode::new(nodes, |_| view.clone()),
+            named: None,
+            ttl_ms: 0,
+            suspect: None,
+        }
     }
 
     /// Asks all nodes, as a probe is sent.
@@ -52,6 +61,7 @@ impl StrayWatch {
 
     pub(super) fn on_probe(&mut self, contention: &Contention) {
         self.named.clone_from(&contention.owner);
+        self.ttl_ms = contention.ttl_ms;
     }
 
     pub(super) fn on_look(&mut self, id: SendId, reply: &Reply) {
@@ -66,11 +76,12 @@ impl StrayWatch {
     }
 
     /// The owner of the stray lease, once it is certain.
-    pub(super) fn stray(&mut self, settings: &Settings, now: Instant) -> Option<Owner> {
+    pub(super) fn stray(&mut self, settings: &Settings) -> Option<Owner> {
         let denied = self.denied(settings)?.clone();
         self.suspect.take_if(|(suspect, _)| *suspect != denied);
-        let (_, since) = self.suspect.get_or_insert_with(|| (denied.clone(), now));
-        (now.since_us(*since) >= DENIED_FOR_US).then_some(denied)
+        let (_, most_ms) = self.suspect.get_or_insert_with(|| (denied.clone(), 0));
+        *most_ms = self.ttl_ms.max(*most_ms);
+        (most_ms.saturating_sub(self.ttl_ms) >= RUNS_DOWN_MS).then_some(denied)
     }
 
     /// The named owner, if a majority is known to be without its lease.
