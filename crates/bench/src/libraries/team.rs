@@ -19,6 +19,7 @@ use crate::results::Score;
 
 /// A worker that is silent for this long has hung.
 const PATIENCE: Duration = Duration::from_secs(60);
+const CONNECT: Workload = Workload { workers: 1, hold_ms: 0, length: Duration::from_millis(10) };
 
 #[derive(Clone, Copy)]
 pub(super) struct Workload {
@@ -40,6 +41,9 @@ impl Team {
         let mut version = String::new();
         for worker in &mut workers {
             version = worker.read();
+            // One at a time: JVMs that all load their classes at once miss their timeouts for connecting.
+            worker.begin(&worker.name(), CONNECT, Setting::Default);
+            worker.finish();
         }
         Ok(Self { workers, version, rounds: 0 })
     }
