@@ -262,7 +262,7 @@ export class Redlock extends EventEmitter {
 
   #failure(action: string, resources: string[], reason: unknown): ExecutionError {
     const cause = reason instanceof LockHeld ? new ResourceLockedError(reason.message) : errorOf(reason);
-    this.emit('error', cause);
+    if (!this.#keys?.hasReported(cause)) this.emit('error', cause);
     return new ExecutionError(`cannot ${action} ${resources.join(', ')}: ${cause.message}`, this.#attempts(cause), {
       cause,
     });

@@ -35,6 +35,7 @@ export function lockNameOf(resource: string): string {
 export class RedlockKeys {
   readonly #quorum: Quorum;
   readonly #onError: (error: unknown) => void;
+  readonly #outages = new WeakSet<Error>();
 
   constructor(quorum: Quorum, onError: (error: unknown) => void) {
     this.#quorum = quorum;
@@ -74,6 +75,11 @@ export class RedlockKeys {
     await this.#change(keys, keys.value, NO_KEY, 0).catch(ignore);
   }
 
+  /** Whether this error only sums up those that `onError` gets. */
+  hasReported(error: Error): boolean {
+    return this.#outages.has(error);
+  }
+
   async #change({ resources, value }: Keys, from: string, to: string, duration: number): Promise<boolean> {
     const { servers } = this.#quorum;
     const kind = from === NO_KEY ? 'ask' : to === NO_KEY ? 'release' : 'extend';
@@ -91,8 +97,11 @@ export class RedlockKeys {
       count(votes, (vote) => vote === on) >= majorityOf(servers.length);
     const isDecided = (votes: boolean[]) => isAgreed(votes, true) || isAgreed(votes, false);
     const { answers, failures } = await gather(servers.map(change), isDecided);
-    if (answers.length < majorityOf(servers.length))
-      throw noQuorum(this.#quorum, resources.join(), kind === 'ask' ? 'acquired' : 'extended', failures);
+    if (answers.length < majorityOf(servers.length)) {
+      const outage = noQuorum(this.#quorum, resources.join(), kind === 'ask' ? 'acquired' : 'extended', failures);
+      this.#outages.add(outage);
+      throw outage;
+    }
     return isAgreed(answers, true);
   }
 }
