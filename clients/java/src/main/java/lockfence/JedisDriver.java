@@ -97,15 +97,6 @@ final class JedisDriver implements Driver {
     @Override
     public void close() {}
 
-    /** For methods that only some classes and versions of Jedis have. Null for the others. */
-    static Object invokeIfPresent(Object client, String method) {
-        try {
-            return client.getClass().getMethod(method).invoke(client);
-        } catch (ReflectiveOperationException missing) {
-            return null;
-        }
-    }
-
     private Object run(Request request, boolean once) {
         AtomicBoolean isSent = new AtomicBoolean();
         CommandArguments arguments = argumentsOf(request, () -> isSent.set(true));
@@ -123,7 +114,8 @@ final class JedisDriver implements Driver {
                     Background.findCause(failure, InterruptedException.class).isPresent();
             LockfenceException error = translate(failure, isSent.get());
             if (ServerErrors.hasCode(error, "CLUSTERDOWN")) {
-                slots.request(() -> lender.lend(client -> invokeIfPresent(client, "refreshClusterTopology")));
+                slots.request(
+                        () -> lender.lend(client -> JedisVersions.invokeIfPresent(client, "refreshClusterTopology")));
             }
             throw error;
         } finally {
@@ -137,7 +129,7 @@ final class JedisDriver implements Driver {
     private static Object runOnce(UnifiedJedis client, CommandArguments arguments, byte[] key) {
         try {
             Response<Object> response;
-            try (AbstractPipeline pipeline = client.pipelined()) {
+            try (AbstractPipeline pipeline = JedisVersions.pipelined(client)) {
                 response = pipeline.sendCommand(arguments);
             }
             return response.get();

@@ -25,7 +25,7 @@ public final class JedisLockfence {
     }
 
     private static int poolSize(UnifiedJedis client) {
-        return JedisDriver.invokeIfPresent(client, "getPool") instanceof Pool<?> pool
+        return JedisVersions.invokeIfPresent(client, "getPool") instanceof Pool<?> pool
                 ? pool.getMaxTotal()
                 : JedisDriver.DEFAULT_POOL_SIZE;
     }
