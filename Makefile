@@ -46,7 +46,7 @@ test: ## Test the core, the module on the system's server, the clients and the d
 	scripts/test
 
 .PHONY: test-long
-test-long: ## Test on all servers, with faults, upgrades, real hosts and the packages
+test-long: ## Test on all servers and in all languages, with faults, partitions, upgrades and the packages
 	scripts/setup test
 	scripts/test --long
 
@@ -79,7 +79,10 @@ lint: ## Format, linters, types, docs, dependencies, texts: all without a warnin
 	RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps
 	clients/python/run-tests lint
 	clients/node/run-tests lint
+	clients/go/run-tests lint
+	clients/java/run-tests lint
 	clients/conformance/run-tests lint
+	tests/network/run-tests lint
 	packaging/run-tests lint
 	crates/bench/run lint
 	scripts/deny
@@ -100,7 +103,7 @@ servers: ## Fetch the other servers that tests run on
 	scripts/servers
 
 .PHONY: clients
-clients: ## Fetch the client libraries that docs/clients shows and tests/clients.rs runs
+clients: ## Fetch the drivers that the long tests use
 	scripts/clients
 
 .PHONY: clean
