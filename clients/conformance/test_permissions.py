@@ -1,0 +1,43 @@
+"""The table in docs/permissions.md is enough for every library."""
+
+import re
+
+import pytest
+from scenario import EVERYWHERE, HOUR, at_once, libraries_for, raises
+from topologies import Quorum, Sentinel, connect
+from worker import ROOT
+
+ROWS = dict(re.findall(r"^\| (.*?) \| `(\+.*?)`", (ROOT / "docs/permissions.md").read_text(), re.MULTILINE))
+
+
+def permissions(*purposes):
+    rows = [next(row for purpose, row in ROWS.items() if wanted in purpose) for wanted in purposes]
+    return " ".join(rows).replace("\\", "").split()
+
+
+@pytest.mark.parametrize("kind", EVERYWHERE)
+def test_the_listed_permissions_are_enough(kind, launch):
+    """Libraries need only the [listed permissions](permissions.md)."""
+    with kind() as topology:
+        for server in topology.servers:
+            if kind is Sentinel and server in topology.entries:
+                allowed = permissions("sentinels")
+            else:
+                allowed = [*permissions("connecting", "locks", "fenced writes", "transactions"), "+incrby"]
+            connect(server).execute_command("ACL", "SETUSER", "default", "-@all", *allowed)
+        workers = {library: launch(library, topology) for library in libraries_for(kind)}
+
+        @at_once(workers, "{a}")
+        def _(me, name):
+            free = topology.occupy(name)
+            me.send("acquire", name=name, ttl=HOUR, wait=HOUR)
+            topology.await_waiters(name, 1)
+            free()
+            me.result()
+            assert me.holder(name=name) == me.library
+            if kind is not Quorum:
+                me.write(key=f"{name}:value", value="written")
+                assert me.transaction(commands=[["INCRBY", f"{name}:count", "2"]]) == [2]
+                with raises("NOPERM|may not run|no permissions"):
+                    me.transaction(commands=[["DEL", f"{name}:value"]])
+            me.release()
