@@ -46,6 +46,7 @@ mod time;
 mod tls;
 mod tokens;
 mod transactions;
+mod version;
 mod wait;
 
 /// The tests of a file without a `mod` line would not run.

@@ -1,10 +1,11 @@
 """What pip, npm and cargo install, from a package and from git. Git serves the last commit, without later edits."""
 
 import shutil
+import zipfile
 
 import pytest
 
-from support import ROOT, TARGET, assert_program_writes, assert_written, documented, sh
+from support import ROOT, TARGET, VERSION, assert_program_writes, assert_written, documented, sh
 
 REPO = ROOT.as_uri()
 
@@ -61,9 +62,21 @@ def project(dist, tmp_path):
     return shutil.copytree(dist, tmp_path / "project")
 
 
-@pytest.mark.parametrize("command", ["pip install lockfence", 'pip install "git'], ids=["package", "git"])
-def test_python_library(command, project, server):
-    sh(f"python3 -m venv venv; source venv/bin/activate; {documented(command)}", project, REPO=REPO)
+@pytest.fixture(scope="session")
+def released(tmp_path_factory):
+    """A folder with the wheel and the npm package of the last release. The documented commands must replace them."""
+    folder = tmp_path_factory.mktemp("released")
+    sh(f"git -C {ROOT} archive 47dda2c clients | tar -x", folder)
+    sh("python3 -m pip wheel --quiet --no-deps ./clients/python", folder)
+    sh(f"npm ci --ignore-scripts --no-audit; npm pack --pack-destination {folder}", folder / "clients/node")
+    return folder
+
+
+@pytest.mark.parametrize("source", ["lockfence", '"git'], ids=["package", "git"])
+def test_python_library(source, project, server, released):
+    sh(f"python3 -m venv venv; venv/bin/pip install --no-deps {released}/*.whl", project)
+    sh(f"source venv/bin/activate; {documented(f'pip install --upgrade {source}')}", project, REPO=REPO)
+    assert sh("venv/bin/python -Ic 'import lockfence; print(lockfence.__version__)'", project).strip() == VERSION
     (project / "main.py").write_text(PYTHON)
     sh(f"venv/bin/python -I main.py {server.url}", project)
     assert_written(server)
@@ -71,13 +84,20 @@ def test_python_library(command, project, server):
 
 
 @pytest.mark.parametrize("command", ["npm install ./lockfence", 'npm install "git'], ids=["package", "git"])
-def test_node_library(command, project, server):
-    sh(f"npm init --yes; {documented(command)}", project, REPO=REPO, npm_config_audit="false")
+def test_node_library(command, project, server, released):
+    install = f"npm init --yes; npm install {released}/*.tgz; {documented(command)}"
+    sh(install, project, REPO=REPO, npm_config_audit="false")
+    assert f'"version": "{VERSION}"' in (project / "node_modules/lockfence/package.json").read_text()
     for name, imports in NODE_IMPORTS.items():
         (project / name).write_text(imports + NODE)
         sh(f"node {name} {server.url}", project)
         assert_written(server)
     assert (project / "node_modules/lockfence/LICENSE").is_file()
+
+
+def test_the_jar_has_the_classes_and_the_script(dist):
+    with zipfile.ZipFile(dist / f"lockfence-{VERSION}.jar") as jar:
+        assert {"lockfence/Lockfence.class", "lockfence/transaction.lua"} <= set(jar.namelist())
 
 
 def test_rust_library_from_git(tmp_path, server):

@@ -26,6 +26,8 @@ from .protocol.info import LockInfo
 from .threads import Lock, Lockfence, LockGroup
 from .transaction import Transaction
 
+__version__ = "1.0.0"
+
 __all__ = [
     "Fence",
     "Fenced",
