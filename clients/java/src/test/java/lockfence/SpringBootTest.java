@@ -7,30 +7,36 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
+import java.util.concurrent.TimeUnit;
 import lockfence.app.Application;
 import lockfence.kit.Programs;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.data.redis.connection.RedisStandaloneConfiguration;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 
 class SpringBootTest extends Scenario {
     private static final long TURNS = 5;
+    /** Each instance needs several seconds of CPU to start, which takes minutes on a busy machine. */
+    private static final Duration STARTUP = Duration.ofMinutes(5);
 
     @TempDir
     Path folder;
 
     @Test
+    @Timeout(value = 6, unit = TimeUnit.MINUTES)
     void instancesRunAJobOnceAndTakeTurns() throws Exception {
         Server server = server();
         server.send("SET", "turns", 0);
         List<Process> instances =
                 List.of(start(server, "/jedis/"), start(server, "/jedis/"), start(server, "/lettuce-core/"));
         for (Process instance : instances) {
-            eventually(() -> {
+            eventually(STARTUP, () -> {
                 assertTrue(instance.isAlive(), Files.readString(folder.resolve("log")));
                 return number(server, "turns:" + instance.pid()) >= TURNS;
             });

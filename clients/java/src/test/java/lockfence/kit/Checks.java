@@ -12,7 +12,11 @@ public final class Checks {
     private Checks() {}
 
     public static void eventually(Callable<Boolean> condition) throws Exception {
-        long end = System.nanoTime() + PATIENCE.toNanos();
+        eventually(PATIENCE, condition);
+    }
+
+    public static void eventually(Duration patience, Callable<Boolean> condition) throws Exception {
+        long end = System.nanoTime() + patience.toNanos();
         while (!condition.call()) {
             assertTrue(System.nanoTime() - end < 0, "this did not happen in time");
             Thread.sleep(20);
