@@ -292,6 +292,36 @@ fn after_one_ttl_a_head_gives_up_its_lease_and_queues_behind_the_holder() {
     assert_eq!((*id, nodes.len(), *node, waits(*command)), (first[0].0, 3, NodeId(1), true));
 }
 
+/// The last node is down, so each head needs the other's node. If both moved, their queues would swap forever.
+#[test]
+fn two_queues_that_block_each_other_merge_at_the_earlier_node() {
+    let down = || failed(FailureKind::NotSent);
+    for (joins, replies, within_ms) in [
+        ([taken(2), taken(0), taken(0)], [granted(), taken(2), down()], TTL_MS + 1_000),
+        ([taken(0), taken(2), taken(0)], [taken(2), granted(), down()], 0),
+    ] {
+        let mut story = Story::new();
+        let began = story.at;
+        let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::Forever);
+        let asked = sent(|| attempt.effect());
+        story.answer(&mut attempt, &asked, joins);
+        let wait = sent(|| attempt.effect());
+        story.answer(&mut attempt, &wait, [granted()]);
+        let mut asked = sent(|| attempt.effect());
+        loop {
+            story.answer(&mut attempt, &asked, replies.clone());
+            if sent(|| attempt.effect())
+                .iter()
+                .any(|(_, node, command)| *node == NodeId(0) && waits(*command))
+            {
+                break;
+            }
+            asked = story.wait(&mut attempt);
+            assert!(story.at.since_ms(began) <= within_ms, "{replies:?}");
+        }
+    }
+}
+
 /// The other nodes are free. A lease that is renewed belongs to a head that waits for one of them.
 #[test]
 fn a_waiter_leaves_the_queue_only_for_a_lease_that_runs_down() {

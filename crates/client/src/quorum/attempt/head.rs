@@ -86,8 +86,14 @@ impl Head {
         let after_leases = plan.order.rsplit(|node| *node == self.node || round.has_granted(*node)).next();
         let next = after_leases.and_then(|nodes| nodes.iter().copied().find(refuses));
         let next = next.filter(|_| plan.limit != WaitLimit::None);
-        if !self.goes_on(plan, next, now) {
-            return AfterLoss::GivesUp { queues_at: plan.order.iter().copied().find(refuses) };
+        let is_outvoted = plan.order.iter().copied().filter(refuses).count() >= plan.settings.majority();
+        let queues_at =
+            plan.order.iter().copied().find(|node| refuses(node) || (*node == self.node && !is_outvoted));
+        // Two queues whose heads need each other's node merge at the earlier one.
+        let has_waiters = |node| matches!(&round.ballots()[node], Ballot::Taken(it) if it.waiters > 0);
+        let merges = plan.limit != WaitLimit::None && next.is_none() && queues_at.is_some_and(has_waiters);
+        if merges || !self.goes_on(plan, next, now) {
+            return AfterLoss::GivesUp { queues_at };
         }
         self.wait_at(next, plan, now, out);
         let round_us = *self.round_us.get_or_insert(now.since_us(round.started()));
