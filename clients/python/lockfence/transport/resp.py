@@ -44,7 +44,7 @@ class Parser:
             if len(self._rest) < self._needed:
                 return []
             data, self._rest, self._needed = bytes(self._rest), bytearray(), 0
-        elif data[0] == INTEGER and data.find(CRLF) == len(data) - CRLF_BYTES and not self._lists:
+        elif data[0] == INTEGER and 0 < data.find(CRLF) == len(data) - CRLF_BYTES and not self._lists:
             return [int(data[1:])]  # most replies are one integer
         replies: list[Any] = []
         start = 0
