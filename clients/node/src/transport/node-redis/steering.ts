@@ -4,11 +4,15 @@
 // change that. But it calls its tracer just before it creates a connection to a sentinel. So the tracer replaces the
 // address for that one call. If a later node-redis does it otherwise, the client stays where it is, and the watch still
 // keeps locks and writes from the old primary.
+//
+// node-redis builds a class for each address, keeps only the latest, and holds all commands back meanwhile. That work
+// is most of a move on a busy machine. So the connections of a move reuse the classes that exist.
 import { ignore } from '../driver.js';
 import type { Advice } from '../sentinels.js';
 import type { Client, ClientOptions } from './client.js';
 
-const CONNECTING = /^(observe: trying to connect to sentinel|transform: creating new sentinel)/;
+const TO_SENTINEL = /^(observe: trying to connect to sentinel|transform: creating new sentinel)/;
+const TO_PRIMARY = /^transform: creating all master clients/;
 
 export interface Traced {
   setTracer(tracer?: { push(message: string): void }): void;
@@ -19,12 +23,16 @@ interface SentinelCommands {
 }
 
 interface ClientClass {
-  create(options: ClientOptions): Client & { readonly sentinel: SentinelCommands };
+  create(options: ClientOptions): Client;
+  factory(options: ClientOptions): (options: ClientOptions) => Client & { readonly sentinel: SentinelCommands };
 }
+
+type PrimaryClass = new (options: ClientOptions) => Client;
 
 export class Steering {
   readonly #redis: Traced;
   #Class: ClientClass | null = null;
+  #PrimaryClass?: PrimaryClass;
   #advice?: Advice | undefined;
   #onOptions?: ((options: ClientOptions) => void) | undefined;
   #isTracing = false;
@@ -54,6 +62,7 @@ export class Steering {
 
   #update(client: Client): void {
     this.#Class ??= classOf(client);
+    this.#PrimaryClass ??= client.constructor as PrimaryClass;
     const isNeeded = Boolean(this.#advice ?? this.#onOptions);
     if (isNeeded !== this.#isTracing) this.#redis.setTracer(isNeeded ? this.#tracer : undefined);
     this.#isTracing = isNeeded;
@@ -61,12 +70,17 @@ export class Steering {
 
   readonly #tracer = {
     push: (message: string) => {
-      const Class = this.#Class;
-      if (!Class || !CONNECTING.test(message)) return;
-      replaceNextCreate(Class, (options) => {
-        this.#onOptions?.(options);
-        return this.#advice ? createAdvised(Class, options, this.#advice) : Class.create(options);
-      });
+      const [Class, PrimaryClass] = [this.#Class, this.#PrimaryClass];
+      if (!Class || !PrimaryClass) return;
+      if (TO_PRIMARY.test(message)) {
+        // As `create` does, this puts an object in front of the instance.
+        replaceNextCreate(Class, (options) => Object.create(new PrimaryClass(options)));
+      } else if (TO_SENTINEL.test(message)) {
+        replaceNextCreate(Class, (options) => {
+          this.#onOptions?.(options);
+          return this.#advice ? createAdvised(Class, options, this.#advice) : Class.create(options);
+        });
+      }
     },
   };
 }
@@ -90,7 +104,7 @@ function replaceNextCreate(Class: ClientClass, replacement: ClientClass['create'
 }
 
 function createAdvised(Class: ClientClass, options: ClientOptions, { sentinel: { host, port }, primary }: Advice) {
-  const client = Class.create({ ...options, socket: { ...options.socket, host, port } });
+  const client = Class.factory(options)({ ...options, socket: { ...options.socket, host, port } });
   const { sentinel } = client;
   const { sentinelMaster } = sentinel;
   // The sentinel that leads a failover shows the old primary in this command for some seconds more.
