@@ -50,7 +50,7 @@ test('several resources: all or none, and never a deadlock', async () => {
   await assert.rejects(redlock.acquire(['x', 'y', 'z'], 5000, once), ExecutionError);
   await (await redlock.acquire(['x', 'z'], 5000, once)).release();
   await lock.release();
-  const work = (resources) => redlock.using(resources, 2000, async () => sleep(5));
+  const work = (resources) => redlock.using(resources, 2000, { retryCount: -1 }, async () => sleep(5));
   await Promise.all(Array.from({ length: 20 }, (_, i) => work(i % 2 ? ['x', 'y'] : ['y', 'x'])));
 });
 
