@@ -6,6 +6,7 @@ import { Hints } from '../dist/protocol/hints.js';
 import { Hold } from '../dist/protocol/hold.js';
 import { failure, Owner } from '../dist/protocol/message.js';
 import { orderOf } from '../dist/protocol/order.js';
+import { ANSWER_MS } from '../dist/protocol/timeout.js';
 
 const THREE = { servers: 3, ttl: 3000, mode: 'exclusive' };
 const [CONFIRMED, DENIED] = [{ kind: 'confirmed' }, { kind: 'denied' }];
@@ -139,25 +140,35 @@ test('a WAIT that ends early keeps its owner, and so its place', () => {
   assert.deepEqual([kindsOf(open), open[0].owner === owner, released.length], [['wait 0'], true, 1]);
 });
 
-test('a lease that a majority denies in two probes is stray, and its server is left out', () => {
-  for (const [elsewhere, expected] of [
-    [{ kind: 'holders', count: 0 }, 'won'],
-    [{ kind: 'holders', count: 1, owner: 'ghost' }, undefined],
-  ]) {
+const [FREE, GHOST] = [
+  { kind: 'holders', count: 0 },
+  { kind: 'holders', count: 1, owner: 'ghost' },
+];
+
+for (const [name, elsewhere, ttls, expected] of [
+  ['runs down while a majority denies it is stray, and its server is left out', FREE, [2500, 1500], 'won'],
+  ['runs down after a renewal is stray', FREE, [2000, 2900, 2100], 'won'],
+  ['is renewed is not stray: its owner is a head that has not won yet', FREE, [2900, 2200, 2800, 2101], undefined],
+  ['a majority has is not stray', GHOST, [2500, 1500], undefined],
+]) {
+  test(`a lease that ${name}`, () => {
     const { machine, open, answer } = attempt('forever');
     const ghost = { ...taken(1), owner: 'ghost' };
-    answer(1, ghost, granted(1), granted(1));
-    for (const now of [1001, 2001]) {
+    let now = 1;
+    answer(now, ghost, granted(1), granted(1));
+    for (const ttl of ttls) {
+      now += 1000;
       open.length = 0;
       machine.onTime(now);
-      machine.onReply(open.shift(), ghost, now);
-      answer(now, { kind: 'holders', count: 1, owner: 'ghost' }, elsewhere, elsewhere);
+      assert.equal(open[0].command.kind, 'probe');
+      machine.onReply(open.shift(), { ...ghost, ttl }, now);
+      answer(now, GHOST, elsewhere, elsewhere);
     }
-    machine.onTime(2100);
-    answer(2101, ghost, granted(1), granted(1));
+    machine.onTime(now + 100);
+    answer(now + 101, ghost, granted(1), granted(1));
     assert.equal(machine.outcome?.kind, expected);
-  }
-});
+  });
+}
 
 test('a wait that ends in an outage does not report the earlier "held"', () => {
   const { machine, answer } = attempt({ until: 500 });
@@ -165,6 +176,16 @@ test('a wait that ends in an outage does not report the earlier "held"', () => {
   answer(400, DOWN);
   for (let steps = 0; steps < 100 && !machine.outcome; steps++) machine.onTime(machine.deadline);
   assert.equal(machine.outcome.kind, 'noQuorum');
+});
+
+test('no pause follows a round that has waited for silent servers', () => {
+  for (const servers of [1, 3]) {
+    const plan = { limit: 'forever', order: [0, 1, 2].slice(0, servers) };
+    const { machine, open } = drive((effects) => new Attempt({ ...THREE, servers }, effects, plan, 0));
+    for (let steps = 0; steps < 30; steps++) machine.onTime(machine.deadline);
+    const starts = [...new Set(open.map(({ sentAt }) => sentAt))];
+    assert.deepEqual(starts.slice(0, 4), [0, ANSWER_MS, 2 * ANSWER_MS, 3 * ANSWER_MS]);
+  }
 });
 
 test('a stall of the process is no timeout, and its late grants are asked for again', () => {
@@ -222,6 +243,15 @@ test('a server that has not answered gets no more checks, and a failed renewal i
   answer(20_001, DOWN, DOWN, DOWN);
   machine.onTime(21_000);
   assert.equal(open[0].command.kind, 'extend');
+});
+
+test('the pause after a failed renewal is at most a quarter of the lease that is left', () => {
+  const { machine, open, answer } = hold();
+  const sentAt = machine.endsAt - 200;
+  machine.onTime(sentAt);
+  answer(sentAt, DOWN, DOWN, DOWN);
+  machine.onTime(sentAt + 50);
+  assert.equal(open[0]?.command.kind, 'extend');
 });
 
 test('the order of servers is that of docs/quorum.md', () => {

@@ -11,6 +11,7 @@ from lockfence.protocol.hold import Hold
 from lockfence.protocol.memory import Memory
 from lockfence.protocol.messages import NO_ANSWER, Failure, Request
 from lockfence.protocol.order import rank
+from lockfence.protocol.place import Place
 from lockfence.protocol.terms import Grant, Terms
 from lockfence.transport.resp import Parser
 
@@ -150,6 +151,42 @@ def test_a_wait_that_times_out_tells_a_quarantine_from_a_holder(reply, failures,
     assert (attempt.failures, attempt.is_over) == (failures, not early)
 
 
+@pytest.mark.parametrize(
+    ("ttls", "is_stray"), [([2500, 1500], True), ([2000, 2900, 2100], True), ([2900, 2200, 2800, 2101], False)]
+)
+def test_a_lease_that_a_majority_denies_is_stray_only_if_it_runs_down(ttls, is_stray):
+    """A majority also denies a head that has not won yet, but each of its rounds renews the lease."""
+    left = iter(ttls)
+
+    def answer(server, words):
+        if words[0] == b"LOCK.ACQUIRE":
+            return [b"owner", b"ghost", b"ttl-ms", next(left), b"waiters", 1]
+        return [b"state", b"held", b"owner", b"ghost", b"holders", 1] if server == 0 else [b"state", b"free"]
+
+    port = Port(answer)
+    place = Place(THREE, b"me/1", 0, Deadline(port.time, None))
+    for _ in ttls:
+        assert place.stray_owner is None
+        port.time += 1
+        port.run(place.probe(port))
+    assert place.stray_owner == (b"ghost" if is_stray else None)
+
+
+@pytest.mark.parametrize(("probed", "waits"), [([b"waiters", 1], 2), (Failure.from_reply("QUEUEFULL no room"), 1)])
+def test_after_a_wait_that_ends_early_a_probe_decides_about_the_next(probed, waits):
+    asked = []
+
+    def answer(server, words):
+        asked.append(words)
+        return None if b"WAIT" in words else probed
+
+    port = Port(answer)
+    place = Place(ONE, b"me/1", 0, Deadline(port.time, None))
+    for _ in range(2):
+        port.run(place.wait(port))
+    assert b"WITHINFO" in asked[1] and sum(b"WAIT" in words for words in asked) == waits
+
+
 def kept(port):
     hold = Hold(THREE, Grant(b"me/1", 7, 1000.0, dict.fromkeys(range(3), 7), {0, 1, 2}), renews=True)
     port.run(hold.keep(port, lambda: port.time < 1100, [hold]))
@@ -189,6 +226,21 @@ def test_a_server_counts_again_only_after_a_renewal_without_it(second_loss, surv
 
     port = Port(answer)
     assert (kept(port) is None) == survives
+
+
+def test_the_pause_after_a_failed_renewal_is_at_most_a_quarter_of_the_lease_that_is_left():
+    asked = []
+
+    def answer(server, words):
+        asked.append(port.time)
+        return NO_ANSWER
+
+    port = Port(answer)
+    hold = Hold(ONE, Grant(b"me/1", 7, 1000.0, {0: 7}, {0}), renews=True)
+    port.time = hold.valid_until - 0.6
+    port.run(hold.keep(port, lambda: len(asked) < 4, [hold]))
+    assert len(asked) == 4
+    assert all(later - earlier <= (hold.valid_until - earlier) / 4 + 1e-6 for earlier, later in pairwise(asked))
 
 
 def test_who_is_blamed_for_an_expiry():

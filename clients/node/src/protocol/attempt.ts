@@ -183,6 +183,8 @@ export class Attempt implements Machine {
     const { ballots, owner } = round;
     const atQueue = server === undefined ? 'failed' : ballots[server]?.kind;
     let queue = this.#head ? undefined : server;
+    // The wait for silent servers was pause enough. Another would delay the lock when a partition ends.
+    const pauseFrom = round.hasQuorum ? now : round.startedAt;
     if (server !== undefined && atQueue !== 'taken' && atQueue !== 'failed') {
       // With the queue server's lease it is the head of the queue, even if it has not waited there.
       const head = this.#becomeHead(server, owner, now);
@@ -191,13 +193,13 @@ export class Attempt implements Machine {
       [queue] = refusing;
     } else if (this.#settings.servers === 1 && this.#failures?.[0]?.cause === 'unknown' && !isTimeUp(limit, now)) {
       // The server may have granted the lock. If so, the same owner gets that lease.
-      return this.#repeat(this.#becomeHead(0, owner, now), FIRST_PAUSE_MS, now);
+      return this.#repeat(this.#becomeHead(0, owner, now), FIRST_PAUSE_MS, now, pauseFrom);
     }
 
     this.#release(owner);
     const isHopeless = this.#leaveNoMajority((failed) => failed?.cause === 'final');
     if (isHopeless || isTimeUp(limit, now)) return { kind: 'ended', outcome: this.#refusal() };
-    if (queue === undefined) return this.#beginAgain(now);
+    if (queue === undefined) return this.#beginAgain(now, pauseFrom);
     hints?.onQueued(queue, now);
     return this.#queue(queue, now);
   }
@@ -233,13 +235,14 @@ export class Attempt implements Machine {
     }
   }
 
-  #repeat(head: Head, roundMs: number, now: number): Phase {
-    return { kind: 'pausing', until: now + this.#pause(head.nextPause(roundMs)) };
+  #repeat(head: Head, roundMs: number, now: number, pauseFrom = now): Phase {
+    return { kind: 'pausing', until: Math.max(now, pauseFrom + this.#pause(head.nextPause(roundMs))) };
   }
 
-  #beginAgain(now: number): Phase {
+  #beginAgain(now: number, pauseFrom = now): Phase {
     this.#plan.hints?.onFailure();
-    return { kind: 'pausing', until: within(this.#plan.limit, now + this.#pause(FIRST_PAUSE_MS * 2 ** this.#pauses)) };
+    const until = Math.max(now, pauseFrom + this.#pause(FIRST_PAUSE_MS * 2 ** this.#pauses));
+    return { kind: 'pausing', until: within(this.#plan.limit, until) };
   }
 
   #pause(ms: number): number {

@@ -23,6 +23,9 @@ const RECHECK_MS = 3000;
 const RENEWAL_FACTOR = 1 / 3;
 const RESEND_FACTOR = 1 / 4;
 const RETRY_FACTOR = 1 / 12;
+/** The pause after a failure is at most this part of the lease that is left, down to the shortest pause. */
+const LEFT_FACTOR = 1 / 4;
+const SHORTEST_PAUSE_MS = 10;
 /** A process that wakes later than this part of the ttl has stalled. */
 const STALL_FACTOR = 1 / 4;
 
@@ -189,7 +192,8 @@ export class Hold implements Machine {
     if (reply.kind === 'confirmed') credit(at, request);
     else if (reply.kind === 'denied') at.state = 'missing';
     else if (request.sentAt > this.grantedAt) {
-      const pause = Math.min(this.ttl * RETRY_FACTOR, longestPause(this.ttl));
+      const nearEnd = Math.max((this.endsAt - request.sentAt) * LEFT_FACTOR, SHORTEST_PAUSE_MS);
+      const pause = Math.min(this.ttl * RETRY_FACTOR, longestPause(this.ttl), nearEnd);
       this.#nextRenewal = Math.min(this.#nextRenewal, request.sentAt + pause);
     }
   }

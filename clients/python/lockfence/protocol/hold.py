@@ -25,6 +25,8 @@ MOST_REQUESTS_PER_SECOND = 2500
 TICKS_PER_INTERVAL = 8
 """Requests leave on a tick, so that those of many locks share one write. A failed one is repeated sooner."""
 TICKS_AFTER_FAILURE = 3
+PART_OF_REST, SHORTEST_PAUSE = 1 / 4, 0.01
+"""The pause after a failure is at most this part of the lease that is left, down to that many seconds."""
 EARLY_RETAKES = 3
 """A server that lacks the lease is asked for it with each renewal. This many renewals come early for that."""
 
@@ -224,7 +226,8 @@ class Hold:
         for lease in self._leases.values():
             lease.counts = lease.counts or sum(other.confirmed >= lease.confirmed for other in counting) >= majority
         if self.terms.no_majority_without(len(self._failures)):
-            self.due = min(self.due, self._ticks_after(now, TICKS_AFTER_FAILURE))
+            longest_pause = max((self.valid_until - now) * PART_OF_REST, SHORTEST_PAUSE)
+            self.due = min(self.due, self._ticks_after(now, TICKS_AFTER_FAILURE), now + longest_pause)
 
     def _read_reply(self, asked: Asked, now: float) -> None:
         request, server = asked.request, asked.request.server

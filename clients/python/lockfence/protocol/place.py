@@ -12,14 +12,17 @@ from .terms import Terms, granted_token
 PROBE_INTERVAL = 1.0
 PROBE_TIMEOUT = 2.0
 DENIAL_TIMEOUT = 0.3
-STRAY_AFTER = 0.5
+
+RUNS_DOWN_MS = 800
+"""How far a lease must run down while it is denied. A head that has not won yet is denied too, but renews its lease."""
 
 
 class Place:
     stray_owner: bytes | None = None  # has the lease at this server alone
     may_exist = False  # or have become a lease
     was_renewed = False  # by a probe during the last `wait`
-    _suspect: tuple[bytes, float] | None = None  # an owner that the others deny, and since when
+    _has_waited = False
+    _suspect: tuple[bytes, int] | None = None  # an owner that the others deny, and its highest ttl-ms meanwhile
 
     def __init__(self, terms: Terms, owner: bytes, server: int, deadline: Deadline) -> None:
         self.server = server
@@ -29,6 +32,11 @@ class Place:
     def wait(self, port: Port) -> Steps[Request]:
         """Waits on a connection of its own. Returns the request whose reply ends the wait."""
         self.was_renewed = False
+        if self._has_waited:
+            probe = yield from self.probe(port)
+            if granted_token(probe) or probe.cause or self.stray_owner:
+                return probe
+        self._has_waited = True
         wait = port.send(self.server, self._terms.wait(self._owner, self._deadline.left(port.now()), keeps_place=True))
         try:
             last = yield from self._watch(port, wait)
@@ -44,13 +52,14 @@ class Place:
         timeout = min(self._deadline.timeout(sent, terms), PROBE_TIMEOUT)
         (probe,) = yield from ask(port, [self.server], terms.probe(self._owner, timeout))
         self._note(probe)
-        holder = None if granted_token(probe) else fields(probe.reply).get(b"owner")
+        lease = {} if granted_token(probe) else fields(probe.reply)
+        holder = lease.get(b"owner")
         until = port.now() + DENIAL_TIMEOUT
         while holder and any(state.is_open for state in states) and (not wait or wait.is_open) and port.now() < until:
             yield until
         for state in states:
             port.abandon(state)
-        self._judge(holder, states, sent)
+        self._judge(holder, lease.get(b"ttl-ms", 0), states)
         return probe
 
     def _watch(self, port: Port, wait: Request) -> Steps[Request]:
@@ -77,15 +86,15 @@ class Place:
         if not isinstance(request.reply, Failure) or request.is_in_doubt:
             self.may_exist = True
 
-    def _judge(self, holder: bytes | None, states: list[Request], sent: float) -> None:
+    def _judge(self, holder: bytes | None, ttl_ms: int, states: list[Request]) -> None:
         self._witnesses = [state.server for state in states if state.cause is not Cause.FINAL]
         answers = {state.server: fields(state.reply) for state in states if not state.cause}
         is_alone = answers.pop(self.server, {}).get(b"holders") == 1
         if not holder or sum(_denies(answer, holder, is_alone) for answer in answers.values()) < self._terms.majority:
             self._suspect = None
-        elif not self._suspect or self._suspect[0] != holder:
-            self._suspect = (holder, sent)
-        elif sent >= self._suspect[1] + STRAY_AFTER:
+        elif not self._suspect or self._suspect[0] != holder or ttl_ms > self._suspect[1]:
+            self._suspect = (holder, ttl_ms)
+        elif self._suspect[1] - ttl_ms >= RUNS_DOWN_MS:
             self.stray_owner = holder
 
 
