@@ -97,7 +97,7 @@ def test_others_see_the_name_of_the_holder(topology, me, rival, name):
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_client_never_loses_to_its_own_release(topology, me, name):
-    """A client never loses to its own release."""
+    """A try right after your own release is not refused because of it."""
     assert me.retake(name=name, times=50) == 0
 
 

@@ -41,7 +41,7 @@ class Writer:
         return self._result(self._call(*command.split(), *arguments))
 
     def check(self) -> Any:
-        """Raises `Fenced` if a write would. Use it just before an effect elsewhere, such as an email."""
+        """Raises `Fenced` if a write would. It passes on an expired lease: before an email, use `extend`."""
         return self._result(self._check_tokens())
 
     def transaction(self) -> Transaction:

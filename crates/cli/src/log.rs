@@ -68,7 +68,7 @@ fn as_table(entries: &[(&str, &LogEntry)], is_quorum: bool, terminal: Option<Ter
     let columns = [
         (if terminal.is_some() { "AGO" } else { "TIME" }, Stays),
         ("EVENT", Stays),
-        ("COUNT", Goes(6)),
+        ("COUNT", Goes(5)),
         ("DB", Goes(1)),
         ("LOCK", IsCut),
         ("TOKEN", Goes(3)),
@@ -76,7 +76,7 @@ fn as_table(entries: &[(&str, &LogEntry)], is_quorum: bool, terminal: Option<Ter
         ("CLIENT", Goes(4)),
         ("USER", Goes(2)),
     ];
-    let mut table = Table::new(columns.into_iter().chain(is_quorum.then_some(("SERVER", Goes(5)))));
+    let mut table = Table::new(columns.into_iter().chain(is_quorum.then_some(("SERVER", IsCut))));
     for (node, entry) in entries {
         let time = match terminal {
             Some(_) => durations::shown(entry.last.elapsed().unwrap_or_default()),

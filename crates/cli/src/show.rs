@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::os::unix::ffi::OsStrExt as _;
 
-use lockfence_client::admin::{Admin, AtNode, LockState};
+use lockfence_client::admin::{Admin, AtNode, LockState, Mode};
 
 use crate::args::{Info, List, Watch};
 use crate::durations::shown;
@@ -116,11 +116,14 @@ fn as_table<'a, T>(
     if locks::answered(answers).next().is_none() {
         return String::new();
     }
-    let servers = answers.len();
+    let (servers, locks) = (answers.len(), Vec::from_iter(locks));
+    // A column may go only if it says the usual for every lock.
+    let goes_if =
+        |is_usual: fn(&&Lock) -> bool, rank| if locks.iter().all(is_usual) { Goes(rank) } else { Stays };
     let columns = [
         ("LOCK", IsCut),
-        ("STATE", Goes(3)),
-        ("MODE", Goes(1)),
+        ("STATE", goes_if(|lock| lock.state == State::Held, 3)),
+        ("MODE", goes_if(|lock| lock.mode.is_none_or(|mode| mode == Mode::Exclusive), 1)),
         ("HOLDER", IsCut),
         ("HELD", Stays),
         ("LEFT", Stays),

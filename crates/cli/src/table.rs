@@ -9,7 +9,7 @@ use crate::text::one_line;
 /// Spaces between two columns.
 const GAP: u16 = 2;
 /// Names are cut to this width before a column is left out.
-const LONG_NAME: usize = 32;
+const LONG_NAME: usize = 26;
 /// They are never cut to less than this.
 const SHORT_NAME: usize = 7;
 /// The heading, the note below the table, and the cursor.
@@ -132,7 +132,7 @@ fn note(more_rows: usize, more_columns: &[&str]) -> Option<String> {
     if !more_columns.is_empty() {
         parts.push(format!("without {}", more_columns.join(", ")));
     }
-    (!parts.is_empty()).then(|| format!("({}; a pipe gets all)", parts.join("; ")))
+    (!parts.is_empty()).then(|| format!("({}; pipe for all)", parts.join("; ")))
 }
 
 fn without_middle(text: &str, width: usize) -> String {

@@ -37,7 +37,7 @@ export class Writer {
     return guard.call([command, ...args]);
   }
 
-  /** Rejects with Fenced if a write would. Call it just before an effect elsewhere, such as an email. */
+  /** Rejects with Fenced if a write would. It passes on an expired lease: before an email, use `extend`. */
   async check(): Promise<void> {
     await this.#guard().check();
   }

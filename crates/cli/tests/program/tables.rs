@@ -65,11 +65,21 @@ fn a_small_terminal_shows_what_matters_and_says_what_is_missing() {
     let text = shown(&server, "watch -c 1", (80, 10), "1");
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[1].starts_with("lock:{invoice:1029}") && lines[1].contains(POD), "{text}");
-    assert_eq!(lines[8], "(and 23 more; without MODE; a pipe gets all)");
+    assert_eq!(lines[8], "(and 23 more; without MODE; pipe for all)");
     let narrow = shown(&server, "ls", (50, 10), "1");
     assert!(narrow.contains('…') && narrow.contains("1000}"), "{narrow}");
     assert_eq!(shown(&server, "log -n 30", (200, 10), "1").lines().count(), 31);
     assert_eq!(end(lockfence([&server]).arg("ls")).code(0).out.lines().count(), 31);
+}
+
+#[test]
+fn an_unusual_state_or_mode_is_never_left_out() {
+    let server = busy_server();
+    let mut conn = server.connect();
+    cmd!(conn, "LOCK.ACQUIRE", "a:semaphore", format!("{POD}/1"), 600_000, "LIMIT", 3).token();
+    cmd!(conn, "LOCK.BREAK", "lock:{invoice:1000}").int();
+    let text = shown(&server, "ls --all", (70, 10), "1");
+    assert!(text.contains("limit 3") && text.contains("free"), "{text}");
 }
 
 #[test]

@@ -92,7 +92,7 @@ impl Fenced {
         Transaction::new(Ok(self.guard.clone()))
     }
 
-    /// Whether the token is still valid: check it right before a side effect elsewhere.
+    /// Whether the token is still valid. It is after an expiry too, so before an effect elsewhere, renew the lease instead.
     ///
     /// # Errors
     /// [`Error::Fenced`] if it is not; otherwise as [`Self::write`].
