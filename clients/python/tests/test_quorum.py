@@ -52,7 +52,7 @@ def test_a_server_that_is_ahead_is_not_followed(start: Callable[..., Server], na
     """Its next token is seconds ahead of the others'. The majority's is taken, and the lowest server raised to it."""
     servers = [start() for _ in range(3)]
     clients = [server.client() for server in servers]
-    base = max(client.execute_command("LOCK.ACQUIRE", name, "before", 600_000) for client in clients)
+    base = min(client.execute_command("LOCK.ACQUIRE", name, "before", 600_000) for client in clients)
     for client, ahead in zip(clients, (9_500_000, 7_500_000, 7_000_000), strict=True):
         client.execute_command("LOCK.ACQUIRE", name, "before", 600_000, "MINTOKEN", base + ahead)
         client.execute_command("LOCK.RELEASE", name, "before")
