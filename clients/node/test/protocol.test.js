@@ -130,6 +130,22 @@ test('a head never waits at an earlier server: it gives up its leases and queues
   assert.deepEqual([rounds, kindsOf(open), released.length], [9, ['wait 0'], 2]);
 });
 
+// If each head moved to the other's server, the queues would swap forever.
+test('with the last server down, two queues merge at the earlier server', () => {
+  const later = attempt('forever');
+  later.answer(1, taken(0), taken(3), taken(0));
+  later.answer(2, undefined, granted(1));
+  later.answer(3, taken(2), granted(1), DOWN);
+  assert.deepEqual(kindsOf(later.open), ['wait 0']);
+
+  const { machine, open, released, answer } = attempt('forever');
+  answer(1, granted(1), taken(2), DOWN);
+  open.length = 0;
+  machine.onTime(THREE.ttl + 1);
+  answer(THREE.ttl + 2, granted(1), taken(2), DOWN);
+  assert.deepEqual([kindsOf(open), released.length], [['wait 0'], 1]);
+});
+
 test('a WAIT that ends early keeps its owner, and so its place', () => {
   const { machine, open, released, answer } = attempt('forever');
   answer(1, taken(0), taken(0), taken(0));

@@ -187,6 +187,34 @@ def test_after_a_wait_that_ends_early_a_probe_decides_about_the_next(probed, wai
     assert b"WITHINFO" in asked[1] and sum(b"WAIT" in words for words in asked) == waits
 
 
+@pytest.mark.parametrize("own", [0, 1])
+def test_with_the_last_server_down_two_queues_merge_at_the_earlier_server(own):
+    """If each head moved to the other's server, the queues would swap forever."""
+    order = sorted(THREE.servers, key=lambda server: rank(b"lock", NAMES[server]))
+    queued_at, rounds = [], []
+
+    def answer(server, words):
+        if words[0] == b"LOCK.RELEASE":
+            return 1
+        if b"WAIT" in words:
+            if server != order[own] and port.sent.count((server, b"LOCK.RELEASE")) == 0:
+                return HANGS  # the head's wait at the next server
+            queued_at.append(server)
+            return 7 if len(queued_at) == 1 else NO_ANSWER
+        if server == order[own]:
+            rounds.append(port.time)
+            return [b"token", 7]
+        return NO_ANSWER if server == order[2] else [b"waiters", 2]
+
+    port, memory = Port(answer), Memory()
+    memory.note_queue(THREE.name, order[own], port.time)
+    attempt = Attempt(THREE, b"me", Deadline(port.time, None), memory)
+    for _ in range(2):
+        assert port.run(attempt.run(port, may_block=True)) is None
+    assert queued_at == [order[own], order[0]]
+    assert (len(rounds) == 1) == (own == 1)
+
+
 def kept(port):
     hold = Hold(THREE, Grant(b"me/1", 7, 1000.0, dict.fromkeys(range(3), 7), {0, 1, 2}), renews=True)
     port.run(hold.keep(port, lambda: port.time < 1100, [hold]))

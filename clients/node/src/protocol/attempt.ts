@@ -190,7 +190,7 @@ export class Attempt implements Machine {
       const head = this.#becomeHead(server, owner, now);
       const refusing = order.filter((at) => ballots[at]?.kind === 'taken' && !hints?.isStray(at, ballots[at]));
       if (head.goesOn(ballots, order, refusing, now)) return this.#repeat(head, now - round.startedAt, now);
-      [queue] = refusing;
+      queue = head.queuesAt(order, refusing);
     } else if (this.#settings.servers === 1 && this.#failures?.[0]?.cause === 'unknown' && !isTimeUp(limit, now)) {
       // The server may have granted the lock. If so, the same owner gets that lease.
       return this.#repeat(this.#becomeHead(0, owner, now), FIRST_PAUSE_MS, now, pauseFrom);

@@ -3,7 +3,7 @@
 import { isTimeUp, timeoutOf, type WaitLimit } from './limit.js';
 import type { Effects, Owner, Reply, Request } from './message.js';
 import type { Ballot } from './round.js';
-import { FIRST_PAUSE_MS, longestPause, type Settings } from './settings.js';
+import { FIRST_PAUSE_MS, longestPause, majorityOf, type Settings } from './settings.js';
 
 /** How often it repeats its round with no server to wait at; the same if it does not wait. */
 const HEAD_REPEATS = 8;
@@ -45,6 +45,9 @@ export class Head {
 
     const last = order.findLastIndex((server) => server === this.server || hasLease(ballots[server]));
     const next = refusing.find((server) => order.indexOf(server) > last);
+    const atQueue = ballots[this.queuesAt(order, refusing) ?? this.server];
+    // Two queues whose heads need each other's server merge at the earlier one.
+    if (next === undefined && atQueue?.kind === 'taken' && atQueue.waiters > 0) return false;
     const isStuck = next === undefined || !hasLease(ballots[this.server]);
     if ((isStuck && this.#repeats >= HEAD_REPEATS) || now - this.since >= ttl) return false;
 
@@ -55,6 +58,12 @@ export class Head {
     }
     this.#grantedBy = undefined;
     return true;
+  }
+
+  /** Where to queue after giving up: the first that refused, or its own server unless a majority refused. */
+  queuesAt(order: readonly number[], refusing: readonly number[]): number | undefined {
+    const isOutvoted = refusing.length >= majorityOf(order.length);
+    return order.find((server) => refusing.includes(server) || (server === this.server && !isOutvoted));
   }
 
   /** The pause before the next repeat, without jitter. The first is as long as the round that was lost. */

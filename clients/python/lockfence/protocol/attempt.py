@@ -161,8 +161,9 @@ class Attempt:
                 elif not self.has_quorum:
                     return None, None
                 self.may_have_lease = set(self.terms.servers)
-                if head.gives_up(port.now(), round):
-                    return None, next(iter(round.refusing()), None)
+                queues_at = round.server_to_queue_at(head_of)
+                if head.gives_up(port.now(), round, queues_at):
+                    return None, queues_at
                 yield from head.pause(port, round)
         finally:
             head.stop_waiting(port)

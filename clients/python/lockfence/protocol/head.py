@@ -31,12 +31,15 @@ class Head:
         self._terms, self._owner, self._deadline, self._since = terms, owner, deadline, since
         self._may_block = may_block
 
-    def gives_up(self, now: float, lost: Round) -> bool:
+    def gives_up(self, now: float, lost: Round, queues_at: int | None) -> bool:
         if self._deadline.is_called_off:
             return True
         if not self._deadline.has_time(now):
             return self._repeats >= TRY_REPEATS and now >= self._since + TRY_SECONDS
-        return now >= self._since + self._terms.ttl or (self._repeats >= REPEATS and lost.next_server() is None)
+        # Two queues whose heads need each other's server merge at the earlier one.
+        merges = queues_at is not None and lost.waiters.get(queues_at, 0) > 0
+        is_stuck = lost.next_server() is None and (merges or self._repeats >= REPEATS)
+        return is_stuck or now >= self._since + self._terms.ttl
 
     def pause(self, port: Port, lost: Round) -> Steps[None]:
         """Until the next round is due, or the next server grants the lock."""

@@ -70,6 +70,13 @@ class Round:
         last = max(map(self._rank, self.tokens), default=-1)
         return next((server for server in self.refusing() if self._rank(server) > last), None)
 
+    def server_to_queue_at(self, head_of: int | None) -> int | None:
+        """For a head that gives up: the first that refused, or its own server unless a majority refused."""
+        servers = self.refusing()
+        if head_of is not None and len(servers) < self._terms.majority:
+            servers.append(head_of)
+        return min(servers, key=self._rank, default=None)
+
     def agree(self) -> Steps[Grant | None]:
         """Brings a majority to exactly one token. A server with a higher one may just have given it to a rival."""
         majority = self._terms.majority
