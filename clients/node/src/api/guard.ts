@@ -3,7 +3,7 @@ import type { Value, Words } from '../transport/driver.js';
 import type { Server } from '../transport/server.js';
 import { codeOf, errorOf, explained, isUnknownCommand } from '../transport/wire.js';
 import { Fenced, partlyApplied } from './errors.js';
-import { type Claim, ScriptRunner } from './script-runner.js';
+import { type Claim, checkWords, ScriptRunner } from './script-runner.js';
 
 export class Guard {
   readonly #kind: 'lock' | 'fence';
@@ -43,10 +43,12 @@ export class Guard {
   }
 
   async write(args: Value[]): Promise<unknown> {
-    return this.#direct ? this.#send('FENCE.WRITE', this.#direct, args) : this.call(['SET', ...args]);
+    if (!this.#direct) return this.call(['SET', ...args]);
+    return this.#send('FENCE.WRITE', this.#direct, this.#converted(['SET', ...args]).slice(1));
   }
 
-  async call(words: Words): Promise<unknown> {
+  async call(given: Words): Promise<unknown> {
+    const words = this.#converted(given);
     return this.#direct ? this.#send('FENCE.CALL', this.#direct, words) : (await this.run([words]))[0];
   }
 
@@ -62,6 +64,15 @@ export class Guard {
   /** Runs the commands in one step. */
   run(commands: readonly Words[]): Promise<unknown[]> {
     return ScriptRunner.of(this.server).run(this.#kind, this.#claims, commands).catch(rethrow);
+  }
+
+  /** Programs rely on their driver's conversions, such as of lists, under one token on a server with the module. */
+  #converted(given: Words): Words {
+    const hasOneToken = this.#claims.every(({ token }) => token === this.#claims[0]?.token);
+    const mayConvert = hasOneToken && ScriptRunner.of(this.server).hasModule;
+    const words = ((mayConvert && this.server.driver.convert?.(given)) || given) as Words;
+    checkWords(words);
+    return words;
   }
 
   async #send(command: string, { key, token }: Claim, args: readonly Value[]): Promise<unknown> {

@@ -125,9 +125,13 @@ function isErrorReply(error: unknown): boolean {
 
 /** A command as the script takes it. ioredis would flatten a list, whose items would then be read as commands. */
 function counted(words: Words): Value[] {
+  checkWords(words);
+  return [words.length, ...words];
+}
+
+export function checkWords(words: Words): void {
   for (const word of words) {
     if (typeof word === 'string' || typeof word === 'number' || Buffer.isBuffer(word)) continue;
     throw new TypeError(`the words of ${quoted(words[0])} must be strings, numbers or Buffers; nothing was changed`);
   }
-  return [words.length, ...words];
 }

@@ -59,6 +59,7 @@ export class MemoryServer {
       route: () => this,
       send: (_, words) => this.#inTurn(() => this.#run(words)),
       connect: () => this.#connect(),
+      convert: (args) => args.flat() as Value[],
       standInFor: (client) => MemoryServer.of(client),
     };
   }

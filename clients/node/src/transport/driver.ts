@@ -30,6 +30,8 @@ export interface Driver {
   connect(key: string): Connection;
   /** Calls `listener` when the client is closed. Returns a function that ends this. */
   onClose(listener: () => void): () => void;
+  /** Makes a user's arguments into words, for a client that takes more than strings, numbers and Buffers. */
+  convert?(args: readonly unknown[]): Value[];
   /** With Sentinel: false while the client may be at a former primary. `onceItIs` is called when that has ended. */
   isAtPrimary?(onceItIs: () => void): boolean;
   /** In a cluster: makes the client read the map of slots again, because the primary of `key` fails. */

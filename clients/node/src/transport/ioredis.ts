@@ -96,6 +96,8 @@ function basicsOf(redis: Ioredis): Omit<Driver, 'send' | 'route' | 'connect'> {
     keepsOrder: typeof socketTimeout !== 'number',
     isClosed: () => redis.status === 'end' || (redis.status === 'reconnecting' && redis.manuallyClosing === true),
     onClose: (listener) => listen(redis, 'end', listener),
+    convert: (args) =>
+      args.flat().map((arg) => (Buffer.isBuffer(arg) || typeof arg === 'number' ? arg : String(arg ?? ''))),
   };
 }
 
