@@ -1,7 +1,7 @@
 """The server with the data, to which fenced writes go.
 
-They use the connections of locks. The user's client would send a write again if its connection broke, let one arrive
-after it has given up, and stay with an old primary.
+They use the connections of locks where they can. The user's client would send a write again if its connection broke,
+let one arrive after it has given up, and stay with an old primary.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from .protocol.script import Check, Script, ScriptCall
 from .protocol.write import deliver
 from .transport.aio import AsyncDrivers
 from .transport.blocking import BlockingDrivers
-from .transport.clients import Cluster, Value, can_connect_like, is_for_asyncio
+from .transport.clients import Cluster, Value, can_connect_like, has_own_ways, is_for_asyncio, response_callback
 from .transport.driver import Drivers, resolved
 from .transport.servers import Servers
 
@@ -33,7 +33,8 @@ REPEATABLE = ("FENCE.CHECK", "FENCE.ADVANCE")
 class Store(Protocol):
     """Both methods raise the errors of the user's client. `run_script` also raises `Fenced` and `PartlyApplied`."""
 
-    lacks_module: bool
+    @property
+    def lacks_module(self) -> bool: ...
 
     async def send(self, command: str, fence: str, token: int, *arguments: Value) -> Any:
         """One of the module's `FENCE` commands."""
@@ -84,13 +85,16 @@ class ServerStore:
                 raise self._client.error_for(request.reply)
         self.lacks_module = True
 
+    async def leave_old_primary(self) -> None:
+        if leaving := self._drivers.servers.leave_old_primary():
+            await resolved(leaving)
+
     async def _reply_to(self, request: Request, what: str) -> Any:
         if request.is_in_doubt:
             raise self._client.errors.ConnectionError(_explained(request, what))
         if request.cause:
             raise self._error_for(request.reply)
-        if leaving := self._drivers.servers.leave_old_primary():
-            await resolved(leaving)
+        await self.leave_old_primary()
         return self._client.decode(request.reply)
 
     def _error_for(self, failure: Failure) -> Exception:
@@ -102,27 +106,38 @@ class ServerStore:
 
 
 class ClientStore:
-    """A pipeline, or a wrapper around a client. The module's commands go through it."""
+    """Chooses the way for each command, since a program may adapt its client at any time.
 
-    lacks_module = False
+    The module's commands go through a pipeline, a wrapper or a client with ways of its own. Scripts never do.
+    """
 
-    def __init__(self, redis: Any) -> None:
-        self._redis = redis
+    def __init__(self, redis: Any, server: ServerStore | None) -> None:
+        self._redis, self._server = redis, server
+
+    @property
+    def lacks_module(self) -> bool:
+        return self._server is not None and self._server.lacks_module
 
     async def send(self, command: str, fence: str, token: int, *arguments: Value) -> Any:
+        if self._server and not has_own_ways(self._redis):
+            reply = await self._server.send(command, fence, token, *arguments)
+            callback = response_callback(self._redis, command)
+            return await resolved(callback(reply)) if callback else reply
+        if self._server:
+            await self._server.leave_old_primary()
         return await resolved(self._redis.execute_command(command, fence, token, *arguments))
 
     async def run_script(
         self, check: Check, tokens: Mapping[str, int], commands: Commands, expiry_ms: int | None = None
     ) -> list[Any]:
-        return await _server_store_of(self._redis).run_script(check, tokens, commands, expiry_ms)
+        return await (self._server or _server_store_of(self._redis)).run_script(check, tokens, commands, expiry_ms)
 
     async def note_missing_module(self) -> None:
-        await _server_store_of(self._redis).note_missing_module()
+        await (self._server or _server_store_of(self._redis)).note_missing_module()
 
 
 def store_of(redis: object) -> Store:
-    return _server_store_of(redis) if can_connect_like(redis) else ClientStore(redis)
+    return ClientStore(redis, _server_store_of(redis) if can_connect_like(redis) else None)
 
 
 def _server_store_of(redis: object) -> ServerStore:

@@ -7,7 +7,7 @@ import queue
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import fakeredis
 import pytest
@@ -122,6 +122,25 @@ def test_with_asyncio() -> None:
         await data.aclose()
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("replacement", [fakeredis.FakeRedis, Mock()])
+@pytest.mark.parametrize("target", ["redis.Redis", "redis.RedisCluster", "redis.client.Redis"])
+def test_while_the_driver_is_patched(data: redis.Redis, target: str, replacement: object) -> None:
+    with patch(target, replacement), FakeLockfence(data).lock("a") as lock:
+        assert lock.write("k", 1) == b"OK" and AsyncFakeLockfence().lock("a").name == "a"
+
+
+def test_it_refuses_what_a_server_refuses(data: redis.Redis) -> None:
+    with FakeLockfence(data).lock("a") as lock:
+        with pytest.raises(redis.ResponseError, match="lock or fence itself"):
+            lock.write(b"a", 1)
+        with pytest.raises(redis.ResponseError, match="blpop"):
+            lock.call("BLPOP", "list", 1)
+        with pytest.raises(redis.ResponseError, match="blpop"), lock.transaction() as tx:
+            tx.call("INCR", "k")
+            tx.call("blpop", "list", 1)
+    assert data.keys() == []
 
 
 def test_it_needs_nothing_that_only_linux_has() -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 from weakref import WeakValueDictionary
 
-from redis import Redis
+from redis.client import Redis  # tests often patch `redis.Redis`
 
 from .. import asyncio, threads
 from ..backend import Backend

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
-from redis.exceptions import LockError
+from redis.exceptions import LockError, ResponseError
 
 from ..errors import Fenced, partly_applied
 from ..protocol.messages import Failure
@@ -16,6 +16,9 @@ from ..transport.clients import Value, is_cluster, is_error
 from ..transport.driver import Drivers, resolved
 from .router import POLL_INTERVAL
 from .table import Table
+
+BLOCKING = frozenset({b"blpop", b"brpop", b"brpoplpush", b"blmove", b"bzpopmin", b"bzpopmax"})
+"""Redis 7.0 refuses them in a fenced write, and no server waits there."""
 
 
 class TableStore:
@@ -33,7 +36,11 @@ class TableStore:
             highest = _accepted(self._table.check(self._encode(fence), token), fence)
             if command == "FENCE.CHECK":
                 return highest
-            return await self._run(("SET", *arguments) if command == "FENCE.WRITE" else arguments)
+            if command == "FENCE.WRITE" and self._encode(arguments[0]) == self._encode(fence):
+                raise ResponseError("the data key must not be the lock or fence itself")
+            words = ("SET", *arguments) if command == "FENCE.WRITE" else arguments
+            self._refuse_blocking([words])
+            return await self._run(words)
 
     async def run_script(
         self, check: Check, tokens: Mapping[str, int], commands: Commands, expiry_ms: int | None = None
@@ -41,6 +48,7 @@ class TableStore:
         async with self._alone():
             for name, token in tokens.items():
                 _accepted(self._table.check(self._encode(name), token), name)
+            self._refuse_blocking(commands)
             if len(commands) > 1 and not is_cluster(self._redis):
                 await self._find_mistakes(commands)
             replies: list[Any] = []
@@ -67,6 +75,11 @@ class TableStore:
 
     async def _run(self, words: Sequence[Value]) -> Any:
         return await resolved(self._client().execute_command(*self._unparsed(words)))
+
+    def _refuse_blocking(self, commands: Commands) -> None:
+        for words in commands:
+            if (name := self._encode(words[0]).lower()) in BLOCKING:
+                raise ResponseError(f"command '{name.decode()}' is not allowed: a fenced write cannot wait")
 
     async def _find_mistakes(self, commands: Commands) -> None:
         """An unknown command or a wrong number of arguments changes nothing. MULTI finds them while it queues."""

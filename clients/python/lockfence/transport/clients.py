@@ -214,6 +214,25 @@ def can_connect_like(client: object) -> bool:
     )
 
 
+def has_own_ways(client: object) -> bool:
+    """Whether another connection would miss something: a `select`, or what the program's `execute_command` does.
+
+    A tracer that patches the driver's own class does not count.
+    """
+    if getattr(client, "connection", None) or getattr(client, "single_connection_client", False):
+        return True
+    if "execute_command" in getattr(client, "__dict__", ()):
+        return True
+    definer = next(kind for kind in client.__class__.__mro__ if "execute_command" in vars(kind))
+    return definer.__module__.partition(".")[0] not in CLASS_NAMES
+
+
+def response_callback(client: object, command: str) -> Callable[[object], object] | None:
+    callbacks: Any = getattr(client, "cluster_response_callbacks", None) or getattr(client, "response_callbacks", {})
+    callback: Callable[[object], object] | None = callbacks.get(command)
+    return callback
+
+
 def _package_of(client: object, is_async: bool) -> str:
     suffix = ".asyncio" if is_async else ""
     if mock := _mock_name(client):
@@ -228,9 +247,11 @@ def _package_of(client: object, is_async: bool) -> str:
 
 
 def _driver_of(client: object, is_async: bool) -> str | None:
-    for package, names in CLASS_NAMES.items():
-        module = sys.modules.get(f"{package}.asyncio" if is_async else package)
-        if module and isinstance(client, tuple(getattr(module, name) for name in names)):
+    """It compares names, since a test may have patched the driver's classes away."""
+    kinds = {_name_of(kind) for kind in client.__class__.__mro__}
+    for package, (single, cluster) in CLASS_NAMES.items():
+        module = f"{package}.asyncio" if is_async else package
+        if kinds & {f"{module}.client.{single}", f"{module}.cluster.{cluster}"}:
             return package
     return None
 
