@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from functools import lru_cache
+from functools import cache, lru_cache
 from math import inf, isnan
 from socket import gethostname
 from typing import SupportsFloat, TypedDict
@@ -25,6 +26,9 @@ OnLost = Callable[[LockLost], object]
 DEFAULT_TIMEOUT = 30
 SHORTEST_TIME = 0.001
 MAX_HOLDER_BYTES = 512 - len("/") - 2 * OWNER_RANDOM_BYTES
+UNAMBIGUOUS_TEXTS = ("", "1", "true", "yes", "on")
+
+log = logging.getLogger("lockfence")
 
 
 class LockOptions(TypedDict, total=False):
@@ -62,8 +66,8 @@ class Options:
         if replicas and servers > 1:
             raise LockError("min_replicas works on one server only: a quorum does not rely on replicas")
         return Options(
-            mode=_mode(bool(given.get("shared")), given.get("limit"), servers),
-            renew=given.get("renew", True),
+            mode=_mode(_flag("shared", given.get("shared")), given.get("limit"), servers),
+            renew=_flag("renew", given.get("renew", True)),
             hold_at_least=lease_ms("hold_at_least", minimum) / 1000 if minimum else 0,
             max_hold=_max_hold(given.get("max_hold")),
             holder=holder,
@@ -81,6 +85,8 @@ def seconds(what: str, time: Duration) -> float:
         raise TypeError(f"{what} must be a number of seconds or a timedelta, not {time!r}")
     if isnan(time):
         raise LockError(f"{what} is not a number")
+    if time is True:
+        _warn_of_true(what)
     return float(time)
 
 
@@ -93,7 +99,7 @@ def lease_ms(what: str, time: Duration) -> int:
 
 def deadline_of(blocking: bool, timeout: Duration | None) -> Deadline:
     now = clock.now()
-    if not blocking:
+    if not _flag("blocking", blocking):
         return Deadline(now, now)
     if timeout is None or timeout == inf:
         return Deadline(now, None)
@@ -103,6 +109,18 @@ def deadline_of(blocking: bool, timeout: Duration | None) -> Deadline:
 def new_owner() -> str:
     """A new, unique name. `lockfence ls` shows the part before the slash."""
     return owner_of(_process_name(os.getpid()), os.urandom(OWNER_RANDOM_BYTES)).decode()
+
+
+def _flag(what: str, value: object) -> bool:
+    """Python takes "false" for true, as it might come from a variable of the environment."""
+    if isinstance(value, str) and value.strip().lower() not in UNAMBIGUOUS_TEXTS:
+        raise TypeError(f"{what} must be True or False, not {value!r}")
+    return bool(value)
+
+
+@cache
+def _warn_of_true(what: str) -> None:
+    log.warning("lockfence: %s is a time, and True counts as 1 second", what)
 
 
 def _mode(shared: bool, limit: int | None, servers: int) -> Mode:

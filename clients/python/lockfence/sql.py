@@ -11,7 +11,7 @@ from typing import Any, Protocol, overload
 from redis.exceptions import LockError
 
 from .errors import Fenced
-from .names import about
+from .names import about, as_text
 from .transport.databases import Database, Dialect, database_of
 from .transport.driver import complete
 
@@ -60,9 +60,22 @@ async def _create_table(database: Database) -> None:
         await database.commit()
 
 
-def advance(connection: object, name: str, token: int) -> None:
+def advance(connection: object, name: str | bytes, token: int) -> None:
     """`lock.fence_sql` for code that has only the lock's name and token, such as a function in `sync_to_async`."""
-    complete(advance_all(connection, {name: token}, may_await=False))
+    complete(_advance_one(connection, name, token))
+
+
+async def _advance_one(connection: object, name: Any, token: int) -> None:
+    """For bytes or an enum, earlier releases use another row than `fence_sql` does. The fence then has both rows."""
+    text = as_text(name)
+    if type(name) is not str and ("\0" not in text or await _allows_nul(connection)):
+        await advance_all(connection, {text: token}, may_await=False)
+    await advance_all(connection, {name: token}, may_await=False)
+
+
+async def _allows_nul(connection: object) -> bool:
+    database = database_of(connection)
+    return not database.is_async and await database.dialect() is Dialect.SQLITE
 
 
 async def advance_all(connection: object, tokens: dict[str, int], may_await: bool) -> None:

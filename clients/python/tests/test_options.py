@@ -55,11 +55,20 @@ def test_who_holds_it(anywhere, name):
         {"min_replicas": -1},
         {"shared": True, "limit": 2},
         {"sharde": True},
+        *({flag: "false"} for flag in ("shared", "renew", "blocking")),
     ],
 )
 def test_a_wrong_option_is_named(locks, name, options):
     with pytest.raises((TypeError, ValueError), match=next(iter(options))):
         locks.lock(name, **options).acquire()
+
+
+def test_loose_values_keep_their_meaning(locks, name, caplog):
+    for shared, mode in [(0, "exclusive"), ("", "exclusive"), (1, "shared"), ("True", "shared")]:
+        with locks.lock(name, shared=shared, blocking_timeout=1):
+            assert locks.info(name).mode == mode
+    assert [locks.lock(name, timeout).timeout for timeout in (1, True, True)] == [1, 1, 1]
+    assert caplog.messages == ["lockfence: timeout is a time, and True counts as 1 second"]
 
 
 @pytest.mark.parametrize("option", ["limit", "min_replicas"])
