@@ -83,6 +83,25 @@ test('transactions and fences write to the client that they are given', async ()
   assert.deepEqual([client.data.get('paid'), elsewhere.data.get('paid')], [60, 31]);
 });
 
+test('what a server or a driver refuses is refused', async () => {
+  await new FakeLockfence(mockClient()).using('a', async (lock) => {
+    await assert.rejects(lock.write('a', 1), /must not be the lock/);
+    await assert.rejects(lock.call('HSET', 'hash', { field: 1 }), TypeError);
+    assert.equal(await lock.call('INCRBY', ['count', 2]), 2);
+  });
+  await new FakeLockfence({ ...mockClient(), options: { keyPrefix: 'app:' } }).using('a', async (lock) => {
+    await assert.rejects(lock.call('INCRBY', 'count', 1), /keyPrefix/);
+    assert.equal(await lock.write('state', 1), 'OK');
+  });
+});
+
+test('duplicates of ioredis-mock share their locks', async () => {
+  const mock = { ...mockClient(), customCommands: {} };
+  await new FakeLockfence(mock).using('a', () =>
+    assert.rejects(new FakeLockfence({ ...mock }).acquire('a', { wait: 0 }), LockHeld),
+  );
+});
+
 test('the stand-in for redlock', async () => {
   const client = mockClient();
   const redlock = new FakeRedlock([client], { retryCount: 0 });

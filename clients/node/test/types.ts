@@ -45,3 +45,9 @@ export const length: Promise<number> = new Redlock([new Redis()]).using(
 
 export const fake: Lockfence = new FakeLockfence({}, { maxHold: 1000 });
 export const wasHeld: boolean = new FakeRedlock().breakLock('a');
+
+export async function withUndefined(locks: Lockfence, wait?: number, signal?: AbortSignal, name?: string) {
+  const lock = await locks.acquire('a', { wait, signal, holder: name });
+  await lock.fence(redis, { name, expiry: wait });
+  return new Lockfence(redis, { name, ttl: wait }).resume(await lock.detach(), { maxHold: wait });
+}

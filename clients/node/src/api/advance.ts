@@ -12,9 +12,9 @@ import type { Renewal } from './renewal.js';
 
 export interface FenceOptions {
   /** The fence's key: `fence:` and the lock's name by default. */
-  name?: string;
+  name?: string | undefined;
   /** Deletes the fence after this many ms. From then on it rejects all writes, so choose more than your work takes. */
-  expiry?: number;
+  expiry?: number | undefined;
 }
 
 export function fenceNameOf({ terms }: Renewal, name?: string): string {

@@ -9,31 +9,31 @@ import { quoted } from './errors.js';
 
 export interface Options {
   /** How long to wait for the lock, in ms. By default there is no limit; 0 tries once. */
-  wait?: number;
+  wait?: number | undefined;
   /** How long the lock stays taken if this process dies, in ms: 30,000 by default. A living process renews it. */
-  ttl?: number;
+  ttl?: number | undefined;
   /** Ends the waiting when it is aborted. */
-  signal?: AbortSignal;
+  signal?: AbortSignal | undefined;
   /** Shares the lock with other shared holders, but not with an exclusive one. */
-  shared?: boolean;
+  shared?: boolean | undefined;
   /** A semaphore: up to this many hold the lock at once. Not on a quorum. */
-  limit?: number;
+  limit?: number | undefined;
   /** With false, the lock expires after `ttl` unless you call `extend()`. */
-  renew?: boolean;
+  renew?: boolean | undefined;
   /** The lock stays taken for this many ms from its grant, even if you release it earlier. */
-  holdAtLeast?: number;
+  holdAtLeast?: number | undefined;
   /** Gives the lock up after this many ms, with LockLost: for work that may hang. By default there is no limit. */
-  maxHold?: number;
+  maxHold?: number | undefined;
   /** How many replicas must acknowledge the grant and each renewal. Not on a quorum. */
-  minReplicas?: number;
+  minReplicas?: number | undefined;
   /** The name that others see: `host:pid` by default. */
-  holder?: string;
+  holder?: string | undefined;
 }
 
 /** The options for all locks of a `Lockfence`. */
 export interface Defaults extends Options {
   /** The same as `holder`. */
-  name?: string;
+  name?: string | undefined;
 }
 
 export type ResumeOptions = Pick<Options, 'renew' | 'minReplicas' | 'maxHold'>;

@@ -6,6 +6,8 @@ import { type Redis, Server } from '../transport/server.js';
 export interface Data {
   /** What the library puts before keys. A mock adds its own prefix. */
   readonly prefix: string;
+  /** The prefix that a mock adds. */
+  readonly ownPrefix?: string;
   run(words: Words): Promise<unknown>;
   /** As in COMMAND INFO: its number of words, or the least number if it is negative. Undefined if it is unknown. */
   arityOf(command: string): Promise<number | undefined>;
@@ -20,6 +22,11 @@ export function dataOf(client: object | undefined): Data {
     return { prefix: '', run: refuse, arityOf: refuse };
   }
   return describeUnsupported(client) === undefined ? dataOfServer(Server.of(client as Redis)) : dataOfMock(client);
+}
+
+/** What a client has in common with its duplicates: those of ioredis-mock share `data`, which includes the prefix. */
+export function identityOf(client: object): object {
+  return ('customCommands' in client && Reflect.get(client, 'data')) || client;
 }
 
 export function unknownCommand(command: string): Error {
@@ -46,6 +53,7 @@ function dataOfMock(mock: object): Data {
   const methodOf = (command: string) => Reflect.get(mock, command.toLowerCase());
   return {
     prefix: '',
+    ownPrefix: Reflect.get(mock, 'options')?.keyPrefix,
     async run([command, ...args]) {
       if (typeof methodOf(command) !== 'function') throw unknownCommand(command);
       return methodOf(command).apply(mock, args);

@@ -1,10 +1,11 @@
 // A server with the module, in memory. It answers the library's own requests, so the library above it is the real one.
+import { prefixRefused } from '../api/errors.js';
 import { clearTimeout, performance, setTimeout } from '../builtins.js';
 import type { Mode } from '../protocol/settings.js';
 import { type Connection, type Driver, ignore, type Value, type Words } from '../transport/driver.js';
 import { type Redis, Server } from '../transport/server.js';
 import { errorOf } from '../transport/wire.js';
-import { type Data, dataOf, unknownCommand } from './data.js';
+import { type Data, dataOf, identityOf, unknownCommand } from './data.js';
 import { MemoryLock, TIMER_MAX_MS, type Wanted } from './lock.js';
 
 const servers = new WeakMap<object, MemoryServer>();
@@ -23,12 +24,12 @@ export class MemoryServer {
     Server.register(this.asClient, this.#driver());
   }
 
-  /** The same for each use of a client. Without a client, a new one. */
+  /** The same for each use of a client, and of a mock's duplicates. Without a client, a new one. */
   static of(client?: object): MemoryServer {
     if (client === undefined) return new MemoryServer(undefined);
     if (typeof client !== 'object' || client === null) throw new TypeError('expected a client or a mock of one');
-    const server = servers.get(client) ?? new MemoryServer(client);
-    servers.set(client, server);
+    const server = servers.get(identityOf(client)) ?? new MemoryServer(client);
+    servers.set(identityOf(client), server);
     return server;
   }
 
@@ -96,8 +97,11 @@ export class MemoryServer {
       case 'FENCE.WRITE':
       case 'FENCE.CALL': {
         this.#check(String(key), Number(first));
-        const words = args.slice(1);
-        return this.#data.run((command === 'FENCE.WRITE' ? ['SET', ...words] : words) as unknown as Words);
+        const words = (command === 'FENCE.WRITE' ? ['SET', ...args.slice(1)] : args.slice(1)) as unknown as Words;
+        if (command === 'FENCE.CALL' && this.#data.ownPrefix) throw prefixRefused();
+        if (command === 'FENCE.WRITE' && words[1] === key)
+          throw new Error('ERR the data key must not be the lock or fence itself');
+        return this.#data.run(words);
       }
       case 'EVAL':
       case 'EVALSHA':

@@ -62,6 +62,9 @@ interface Client extends Commander {
   readonly isCluster?: false;
   readonly stream?: Socket;
   readonly condition?: { readonly select: number } | null;
+  /** Private. The state to restore after a reconnect, and the commands that wait for it. */
+  readonly prevCondition?: { readonly select: number } | null;
+  readonly offlineQueue?: { toArray(): { readonly command: { name: string; args: readonly unknown[] } }[] };
   /** Private. The sentinels, and the one that the client asks next. */
   readonly connector?: { readonly sentinelIterator?: { readonly sentinels: readonly Address[]; cursor: number } };
   duplicate(options: object): Client;
@@ -114,13 +117,20 @@ function serverDriver(redis: Client): Driver {
         : sendWithTicket(redis, commandOf(words), ticket),
     // Attempts to reconnect do not count.
     route() {
-      const { stream, condition, status } = redis;
-      const hasChanged = stream !== route?.stream || condition?.select !== route?.database;
-      if (status === 'ready' && hasChanged) route = { stream, database: condition?.select };
+      const stream = redis.status === 'ready' ? redis.stream : route?.stream;
+      const database = databaseOf(redis);
+      if (stream !== route?.stream || database !== route?.database) route = { stream, database };
       return route;
     },
     connect: () => connect(redis),
   };
+}
+
+/** The database in which the client's next command will run. */
+function databaseOf({ status, condition, prevCondition, offlineQueue, options }: Client): number {
+  const waiting = status === 'ready' ? undefined : offlineQueue?.toArray();
+  const queued = waiting?.findLast(({ command }) => command.name === 'select')?.command.args[0];
+  return Number(queued ?? (prevCondition ?? condition)?.select ?? options.db ?? 0);
 }
 
 function sentinelDriver(redis: Client, name: string, sentinels: readonly Address[]): Driver {
@@ -170,7 +180,7 @@ function sentinelDriver(redis: Client, name: string, sentinels: readonly Address
     ...driver,
     name: `${name}@${hosts.sort().join()}/${driver.database}`,
     isAtPrimary: (onceItIs) => options.role !== 'master' || watch.isAtPrimary(onceItIs),
-    route: () => `${watch.route}/${redis.condition?.select}`,
+    route: () => `${watch.route}/${databaseOf(redis)}`,
     // Goes straight to the client's server: a copy would ask the sentinels in turn, and one of them may hang.
     connect() {
       const { address } = watch;
@@ -245,7 +255,7 @@ function connect(redis: Client, overrides: Options & Record<string, unknown> = {
   const { host, port, path, family, tls, Connector } = { ...redis.options, ...overrides };
   const tcp = tls && !Connector ? openTcp({ host, port, path, family, ...Object(tls) }) : undefined;
   const copy = redis.duplicate({
-    db: redis.condition?.select ?? redis.options.db,
+    db: databaseOf(redis),
     keyPrefix: '',
     connectTimeout: 0,
     commandTimeout: undefined,
@@ -263,14 +273,18 @@ function connect(redis: Client, overrides: Options & Record<string, unknown> = {
   let open = 0;
   /** It says more than the commands' "Connection is closed". */
   let failure: unknown;
+  let refusedSelect: unknown;
   copy.on('error', (error) => {
     failure = error;
+    // ioredis would go on in database 0.
+    if (Object(error).command?.name === 'select') refusedSelect = error;
   });
   copy.on('connect', () => copy.stream?.unref());
   return {
     async send(words) {
       open++;
       try {
+        if (refusedSelect) throw refusedSelect;
         return await copy.call(...words);
       } catch (error) {
         throw codeOf(error) === undefined ? (failure ?? error) : error;

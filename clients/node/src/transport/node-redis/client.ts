@@ -28,6 +28,7 @@ export interface Base extends Emitter {
 
 export interface Client extends Base {
   readonly options?: ClientOptions;
+  readonly _self?: Client;
   readonly isReady: boolean;
   readonly socketEpoch: number;
   sendCommand(args: Args, options?: object): Promise<unknown>;

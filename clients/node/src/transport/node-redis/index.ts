@@ -1,5 +1,4 @@
 // The adapter for node-redis 5 and later.
-import { sleep } from '../../builtins.js';
 import { slotOf } from '../cluster.js';
 import { type Driver, ignore, nameOf } from '../driver.js';
 import {
@@ -13,10 +12,8 @@ import {
   optionsOf,
 } from './client.js';
 import { Copy } from './copy.js';
+import { SelectedDatabase } from './database.js';
 import { type Sentinel, sentinelDriver } from './sentinel.js';
-
-/** How long the answer to a question that only helps is waited for. */
-const HELP_MS = 500;
 
 interface Pool extends Base {
   sendCommand(args: Args, options?: object): Promise<unknown>;
@@ -48,30 +45,21 @@ export function nodeRedisDriver(redis: NodeRedis): Driver {
 
 function serverDriver(redis: Client): Driver {
   const { socket = {}, database: configured = 0 } = redis.options ?? {};
-  let database = configured;
-  let asking: Promise<unknown> | undefined;
-  // The client does not show which database it has selected.
-  const learnDatabase = () => {
-    asking ??= Promise.race([
-      redis.sendCommand(['CLIENT', 'INFO']).then((info) => {
-        database = Number(/ db=(\d+)/.exec(String(info))?.[1] ?? database);
-      }, ignore),
-      sleep(HELP_MS, undefined, { ref: false }),
-    ]);
-    return asking;
-  };
+  const selected = new SelectedDatabase(redis);
   const commandOptions = redis._commandOptions;
   return {
     ...basicsOf(redis, redis.options?.socket),
     name: nameOf(socket, configured),
     database: configured,
     send(_, words, ticket) {
-      if (!asking) void learnDatabase();
+      void selected.ask();
       // A client that is ready sends it at once.
       return redis.sendCommand(argsOf(words), redis.isReady ? undefined : optionsOf(ticket, commandOptions));
     },
-    route: () => `${redis.socketEpoch}/${database}`,
-    connect: () => new Copy(learnDatabase().then(() => ({ client: redis, overrides: { database, commandOptions } }))),
+    route: () => `${redis.socketEpoch}/${selected.number}`,
+    hidesDatabase: () => selected.isHidden,
+    connect: () =>
+      new Copy(selected.learn().then((database) => ({ client: redis, overrides: { database, commandOptions } }))),
   };
 }
 
