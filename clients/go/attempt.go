@@ -67,7 +67,7 @@ func (a *attempt) try(ctx context.Context) error {
 		return a.request(ctx)
 	}
 	err := ask()
-	// The pool's connection may have broken while it was idle, or lead to a former primary.
+	// The pool's connection may lead to a former primary.
 	if errors.Is(err, ErrUnavailable) && !isTimeout(err) && ctx.Err() == nil {
 		return ask()
 	}
@@ -123,19 +123,19 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 	return err
 }
 
-// request sends LOCK.ACQUIRE once. Without an error, the lock is held and its lease is young.
+// request sends LOCK.ACQUIRE. Without an error, the lock is held and its lease is young.
 func (a *attempt) request(ctx context.Context, queueing ...any) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	words := append([]any{"LOCK.ACQUIRE", a.name, a.owner, a.ttl.Milliseconds()}, queueing...)
+	words := append([]any{a.owner, a.ttl.Milliseconds()}, queueing...)
 	if a.options.shared {
 		words = append(words, "SHARED")
 	} else if a.options.limit > 0 {
 		words = append(words, "LIMIT", a.options.limit)
 	}
 	sent := time.Now()
-	token, err := a.server.send(ctx, keyOfCommand, words...).Int64()
+	token, err := a.server.ask(ctx, "LOCK.ACQUIRE", a.name, words...).Int64()
 	if errors.Is(err, redis.Nil) {
 		a.leftTrace = a.leftTrace || len(queueing) > 0
 		return held(a.name)
@@ -161,7 +161,7 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 func (a *attempt) withdraw(asking *task) error {
 	// A release ends a blocked request. But it can also overtake one, so only a release after the last reply is final.
 	for pauses := backoff(0); !asking.isDone(); {
-		a.server.send(context.Background(), keyOfCommand, "LOCK.RELEASE", a.name, a.owner)
+		a.server.ask(context.Background(), "LOCK.RELEASE", a.name, a.owner)
 		select {
 		case <-asking.done:
 		case <-time.After(pauses.next()):

@@ -138,6 +138,11 @@ func mayHaveRun(err error) bool {
 	return code == "" && !errors.Is(err, redis.ErrPoolTimeout) && !errors.Is(err, redis.ErrPoolExhausted)
 }
 
+// foundClosed tells a request that failed because its connection had ended.
+func foundClosed(ctx context.Context, err error) bool {
+	return errors.Is(err, ErrUnavailable) && mayHaveRun(err) && !isTimeout(err) && ctx.Err() == nil
+}
+
 func isTimeout(err error) bool {
 	network, ok := errors.AsType[net.Error](err)
 	return ok && network.Timeout()

@@ -26,7 +26,7 @@ func (l *Lockfence) Info(ctx context.Context, name string) (*Info, error) {
 	if err := checkNames([]string{name}); err != nil {
 		return nil, err
 	}
-	reply, err := l.server.send(ctx, keyOfCommand, "LOCK.INFO", name).Result()
+	reply, err := l.server.ask(ctx, "LOCK.INFO", name).Result()
 	if err != nil && err != redis.Nil {
 		return nil, err
 	}

@@ -26,7 +26,7 @@ func (l *lease) renewalDue() time.Time { return l.renewed.Add(l.ttl / 4) }
 
 // extend makes the lease end after ttl, and reports whether the server still had it.
 func (l *lease) extend(ctx context.Context, ttl time.Duration) (bool, error) {
-	return wasHeld(l.server.send(ctx, keyOfCommand, "LOCK.EXTEND", l.name, l.owner, ttl.Milliseconds()).Bool())
+	return wasHeld(l.server.ask(ctx, "LOCK.EXTEND", l.name, l.owner, ttl.Milliseconds()).Bool())
 }
 
 // release ends the lease, at the given time if that is in the future, and reports whether the server still had it.
@@ -54,7 +54,7 @@ func (l *lease) releaseOnce(notBefore time.Time) (bool, error) {
 	ctx := context.Background()
 	rest := time.Until(notBefore)
 	if rest <= 0 {
-		return wasHeld(l.server.send(ctx, keyOfCommand, "LOCK.RELEASE", l.name, l.owner).Bool())
+		return wasHeld(l.server.ask(ctx, "LOCK.RELEASE", l.name, l.owner).Bool())
 	}
 	isHeld, err := l.extend(ctx, (rest + time.Millisecond - 1).Truncate(time.Millisecond))
 	if least, ok := minimumTTL(err); ok {

@@ -136,7 +136,7 @@ func (l *Lockfence) take(ctx context.Context, name string, chosen options, how p
 	if !queue.isFresh() {
 		// The head's first request may still be blocked, or the server may hang.
 		spawn(func() error {
-			queue.record(l.server.send(context.Background(), keyOfCommand, "LOCK.INFO", name).Err())
+			queue.record(l.server.ask(context.Background(), "LOCK.INFO", name).Err())
 			return nil
 		}).awaitBriefly()
 	}

@@ -173,3 +173,36 @@ func swallowWrites(listener net.Listener, address string, endings chan<- error) 
 		go passOn(client)
 	}
 }
+
+// go-redis notices that an idle connection is closed only on plain TCP. A wire hides the socket from it, as TLS does.
+func TestRequestsGoPastClosedIdleConnections(t *testing.T) {
+	const idle = 20
+	s := startServer(t)
+	client := redis.NewClient(&redis.Options{Addr: s.address, Dialer: new(wire).dial, PoolSize: idle})
+	locks := locksOn(t, client, anHour)
+	closeIdle := func() {
+		var connections []*redis.Conn
+		for range idle {
+			connection := client.Conn()
+			must(t, connection.Ping(background).Err())
+			connections = append(connections, connection)
+		}
+		for _, connection := range connections {
+			must(t, connection.Close())
+		}
+		equal(t, s.do(t, "CLIENT", "KILL", "TYPE", "normal").(int64) >= idle, true)
+	}
+	for _, name := range []string{"first use", "later"} {
+		closeIdle()
+		lock, err := locks.TryAcquire(background, name)
+		must(t, err)
+		closeIdle()
+		must(t, lock.Renew(background))
+		closeIdle()
+		_, err = locks.Info(background, name)
+		must(t, err)
+		closeIdle()
+		must(t, lock.Release(background))
+		equal(t, s.count(name, "holders"), 0)
+	}
+}

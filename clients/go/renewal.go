@@ -71,7 +71,7 @@ func (r *renewal) seemsLost(due time.Time) bool {
 	select {
 	case pool.polling <- struct{}{}:
 		defer pool.polling.release()
-		return r.server.send(r.ctx, keyOfCommand, "FENCE.CHECK", r.name, r.token).Err() != nil
+		return r.server.ask(r.ctx, "FENCE.CHECK", r.name, r.token).Err() != nil
 	case <-ctx.Done():
 		return true
 	}

@@ -55,6 +55,33 @@ func (s *server) send(ctx context.Context, firstKey int8, words ...any) *redis.C
 	return command
 }
 
+// ask sends a command that is safe to repeat. On TLS go-redis lends idle connections that the server has closed, so after
+// one of them the command goes out again at once: on each other idle connection at most, and then on a new one.
+func (s *server) ask(ctx context.Context, command, name string, arguments ...any) *redis.Cmd {
+	words := append([]any{command, name}, arguments...)
+	first := s.send(ctx, keyOfCommand, words...)
+	if !foundClosed(ctx, first.Err()) {
+		return first
+	}
+	p, err := s.poolOf(ctx, name)
+	if err != nil {
+		return first
+	}
+	for range p.client.PoolStats().IdleConns + 1 {
+		reply := s.send(ctx, keyOfCommand, words...)
+		if foundClosed(ctx, reply.Err()) {
+			continue
+		}
+		// An earlier request may have run. A later refusal must not hide that, nor its release look like a loss.
+		isRefused := errors.Is(reply.Err(), ErrUnavailable) && !mayHaveRun(reply.Err())
+		if isRefused || command == "LOCK.RELEASE" && reply.Val() == int64(0) {
+			return first
+		}
+		return reply
+	}
+	return first
+}
+
 func (s *server) failure(ctx context.Context, err error) error {
 	if err == nil || s.cluster == nil {
 		return classify(err)
@@ -97,7 +124,7 @@ func (s *server) prepare(ctx context.Context, name string) (*pool, error) {
 		return p, err
 	}
 	// Every module refuses this request. One that knows KEEP complains of its value.
-	err = s.send(ctx, keyOfCommand, "LOCK.ACQUIRE", name, "lockfence", defaultTTL.Milliseconds(), "KEEP", 0).Err()
+	err = s.ask(ctx, "LOCK.ACQUIRE", name, "lockfence", defaultTTL.Milliseconds(), "KEEP", 0).Err()
 	if _, rest := errorReply(err); err != nil && !strings.HasPrefix(rest, "KEEP ") && !strings.HasPrefix(rest, "ttl-ms ") {
 		return nil, err
 	}
