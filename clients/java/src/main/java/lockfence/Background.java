@@ -1,5 +1,6 @@
 package lockfence;
 
+import java.lang.System.Logger.Level;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
@@ -25,6 +26,24 @@ final class Background {
             thread.setDaemon(true);
             return thread;
         };
+    }
+
+    /** When the JVM exits, a hook of the JDK removes the log's handlers. Then the warning goes to standard error. */
+    static void warn(String message) {
+        if (isExiting()) {
+            System.err.println("lockfence: WARNING: " + message);
+        } else {
+            LOG.log(Level.WARNING, message);
+        }
+    }
+
+    private static boolean isExiting() {
+        try {
+            Runtime.getRuntime().removeShutdownHook(Thread.currentThread());
+            return false;
+        } catch (IllegalStateException exiting) {
+            return true;
+        }
     }
 
     /** The error with which a future was completed, without the wrapper that its later stages add. */

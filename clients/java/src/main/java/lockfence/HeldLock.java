@@ -10,6 +10,7 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
+import java.util.function.Function;
 
 /**
  * A lock, or a group of locks, that is renewed until you close it. Any thread may use it. If one lock of a group is
@@ -111,10 +112,13 @@ public final class HeldLock implements AutoCloseable {
         return transaction.run(leases, this::send);
     }
 
-    /** Asks the server if it would accept a write. Use it just before an effect elsewhere, such as an email. */
+    /**
+     * Asks the server if it would accept a write. That is so even after the lease has expired, until the lock has a new
+     * holder. So before an effect elsewhere, such as an email, call {@link #ensureHeld} after it.
+     */
     public void check() {
         for (Renewal lease : leases) {
-            send(Request.of("FENCE.CHECK", lease.name, lease.token));
+            send(Request.of("FENCE.CHECK", lease.name, lease.token), session.driver::call);
         }
     }
 
@@ -170,12 +174,16 @@ public final class HeldLock implements AutoCloseable {
 
     /** Also sends the write of a lock that is lost: the server decides. */
     private Object send(Request request) {
+        return send(request, session.driver::write);
+    }
+
+    private Object send(Request request, Function<Request, Object> sender) {
         checkNotReleased();
         session.checkOpen();
         Deadline deadline = Deadline.after(MIGRATION_PATIENCE);
         while (true) {
             try {
-                return session.driver.write(request);
+                return sender.apply(request);
             } catch (FencedException rejection) {
                 throw fenced(rejection);
             } catch (UnavailableException refusal) {

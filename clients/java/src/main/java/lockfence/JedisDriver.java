@@ -42,10 +42,10 @@ final class JedisDriver implements Driver {
     }
 
     /** Waiters may use half of a pool to ask, and a quarter to block. */
-    private record Share(Turnstile asking, Semaphore blocking) {
+    private record Share(int poolSize, Turnstile asking, Semaphore blocking) {
         static Share of(int poolSize) {
             int size = poolSize < 0 ? UNLIMITED_POOL_SIZE : poolSize;
-            return new Share(new Turnstile(Math.max(1, size / 2)), new Semaphore(size / 4));
+            return new Share(size, new Turnstile(Math.max(1, size / 2)), new Semaphore(size / 4));
         }
     }
 
@@ -59,9 +59,28 @@ final class JedisDriver implements Driver {
         this.share = SHARES.computeIfAbsent(pool, key -> Share.of(poolSize));
     }
 
+    /** Jedis lends idle connections that the server has closed. The request goes past them, to a new one. */
     @Override
     public Object call(Request request) {
-        return run(request, false);
+        UnavailableException outage = null;
+        for (int attempt = 0; attempt <= share.poolSize; attempt++) {
+            Object reply;
+            try {
+                reply = run(request, false);
+            } catch (UnavailableException failure) {
+                // An earlier attempt may have run, and a later refusal must not hide that.
+                outage = outage == null || failure.mayHaveRun() ? failure : outage;
+                if (foundClosed(failure)) {
+                    continue;
+                }
+                throw outage;
+            }
+            if (outage != null && request.command().equals("LOCK.RELEASE") && reply.equals(0L)) {
+                throw outage; // this shows no loss: an earlier attempt may have released the lock
+            }
+            return reply;
+        }
+        throw outage;
     }
 
     @Override
@@ -96,6 +115,14 @@ final class JedisDriver implements Driver {
 
     @Override
     public void close() {}
+
+    private static boolean foundClosed(UnavailableException failure) {
+        // Only its message tells a connection that Jedis could not open.
+        return Background.findCause(failure, JedisConnectionException.class)
+                        .filter(error -> !String.valueOf(error.getMessage()).startsWith("Failed to "))
+                        .isPresent()
+                && Background.findCause(failure, SocketTimeoutException.class).isEmpty();
+    }
 
     private Object run(Request request, boolean once) {
         AtomicBoolean isSent = new AtomicBoolean();

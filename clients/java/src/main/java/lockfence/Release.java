@@ -1,8 +1,8 @@
 package lockfence;
 
-import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -16,6 +16,7 @@ final class Release {
     private final String owner;
     private final Deadline expired;
     private final Deadline keepUntil;
+    private final AtomicBoolean isGivenUp = new AtomicBoolean();
     private volatile long minTtlMs;
 
     /** After {@code ttl} the server has forgotten the owner anyway, and failures are no longer retried. */
@@ -35,7 +36,7 @@ final class Release {
             return !reply.equals(0L);
         } catch (LockfenceException failure) {
             CompletableFuture<Void> retried = inBackground();
-            if (!(failure instanceof UnavailableException)) {
+            if (!isRetried(failure)) {
                 Deadline.after(Duration.ofSeconds(1)).awaitUninterruptibly(retried);
             }
             return true;
@@ -44,6 +45,10 @@ final class Release {
 
     CompletableFuture<Void> inBackground() {
         CompletableFuture<Void> done = new CompletableFuture<>();
+        var unused = done.exceptionally(failure -> {
+            giveUp(done, failure); // the Lockfence has closed
+            return null;
+        });
         session.finishBeforeClose(done);
         attempt(done);
         return done;
@@ -57,16 +62,25 @@ final class Release {
                 done.complete(null);
             } else if (learnsMinTtl(failure)) {
                 attempt(done);
-            } else if (failure instanceof UnavailableException && !expired.hasPassed()) {
+            } else if (isRetried(failure)) {
                 var unusedRetry = session.schedule(Deadline.after(RETRY_PAUSE), () -> attempt(done));
             } else {
-                Background.LOG.log(
-                        Level.WARNING,
-                        "lock " + Names.quoted(name) + " was not released, and ends with its TTL: "
-                                + failure.getMessage());
-                done.complete(null);
+                giveUp(done, failure);
             }
         });
+    }
+
+    /** Warns first: the program may end as soon as the release is done. */
+    private void giveUp(CompletableFuture<Void> done, Throwable failure) {
+        if (isGivenUp.compareAndSet(false, true)) {
+            Background.warn(
+                    "lock " + Names.quoted(name) + " was not released, and ends with its TTL: " + failure.getMessage());
+            done.complete(null);
+        }
+    }
+
+    private boolean isRetried(Throwable failure) {
+        return failure instanceof UnavailableException && !expired.hasPassed() && session.canSchedule();
     }
 
     private Request request() {

@@ -1,6 +1,5 @@
 package lockfence;
 
-import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -193,6 +192,6 @@ final class Renewal {
     private void report(String reason) {
         String message = "lock " + Names.quoted(name) + " is lost: " + reason;
         loss.complete(message);
-        Background.THREADS.execute(() -> Background.LOG.log(Level.WARNING, message));
+        Background.THREADS.execute(() -> Background.warn(message));
     }
 }

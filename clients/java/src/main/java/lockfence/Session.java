@@ -40,7 +40,11 @@ final class Session {
         return timer.schedule(task, time.nanosLeft(), TimeUnit.NANOSECONDS);
     }
 
-    /** Makes {@link #close} wait for this work. */
+    boolean canSchedule() {
+        return !timer.isShutdown();
+    }
+
+    /** Makes {@link #close} wait for this work, and fail it if it takes too long. */
     @SuppressWarnings("CollectionUndefinedEquality") // identity is meant
     void finishBeforeClose(CompletableFuture<?> work) {
         unfinished.add(work);
@@ -82,6 +86,7 @@ final class Session {
             deadline.awaitUninterruptibly(CompletableFuture.allOf(unfinished.toArray(CompletableFuture<?>[]::new)));
         }
         timer.shutdownNow();
+        unfinished.forEach(work -> work.completeExceptionally(new IllegalStateException(CLOSED)));
         driver.close();
     }
 }

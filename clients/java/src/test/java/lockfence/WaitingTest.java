@@ -18,6 +18,7 @@ import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
+import org.junit.jupiter.api.Test;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.RedisClient;
 
@@ -132,11 +133,12 @@ class WaitingTest extends Scenario {
         assertEquals(0, server.count("a", "holders"));
     }
 
-    @EachDriver
-    void aTryWhoseReplyIsLostLeavesNoLock(String driver) throws Exception {
+    /** On Jedis the try is repeated: see {@link ClosedConnectionsTest}. */
+    @Test
+    void aTryWhoseReplyIsLostLeavesNoLock() throws Exception {
         Server server = server();
         Proxy proxy = own(new Proxy(server));
-        Lockfence locks = connect(driver, "single", proxy.port());
+        Lockfence locks = connect("lettuce", "single", proxy.port());
         proxy.loseReplyOf("LOCK.ACQUIRE");
         assertThrows(UnavailableException.class, () -> locks.tryAcquire("a", LONG));
         eventually(() -> server.count("a", "grants") == 1 && server.count("a", "holders") == 0);

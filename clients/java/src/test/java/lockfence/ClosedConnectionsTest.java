@@ -1,0 +1,50 @@
+package lockfence;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import lockfence.kit.Proxy;
+import lockfence.kit.Scenario;
+import lockfence.kit.Server;
+import org.junit.jupiter.api.Test;
+import redis.clients.jedis.RedisClient;
+
+/** Jedis lends idle connections without testing them. */
+class ClosedConnectionsTest extends Scenario {
+    @Test
+    void requestsGoPastClosedIdleConnections() throws Exception {
+        Server server = server();
+        RedisClient client = own(RedisClient.create(Server.HOST, server.port()));
+        Lockfence locks = own(JedisLockfence.create(client));
+        Runnable closeIdle = () -> {
+            client.getPool().clear();
+            client.getPool().addObjects(JedisDriver.DEFAULT_POOL_SIZE);
+            assertTrue((Long) server.send("CLIENT", "KILL", "TYPE", "normal") > 2);
+        };
+
+        closeIdle.run();
+        HeldLock lock = locks.tryAcquire("a", LONG).orElseThrow();
+        closeIdle.run();
+        assertTrue(lock.extend(LONG));
+        closeIdle.run();
+        lock.check();
+        closeIdle.run();
+        assertTrue(locks.info("a").isPresent());
+        closeIdle.run();
+        lock.close();
+        assertEquals(0, server.count("a", "holders"));
+    }
+
+    @Test
+    void aRepeatedTryIsOneGrantAndARepeatedReleaseIsNoLoss() throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = connect("jedis", "single", proxy.port());
+        proxy.loseReplyOf("LOCK.ACQUIRE");
+        HeldLock lock = locks.tryAcquire("a", LONG).orElseThrow();
+        assertEquals(1, server.count("a", "grants"));
+        proxy.loseReplyOf("LOCK.RELEASE");
+        lock.close();
+        assertEquals(0, server.count("a", "holders"));
+    }
+}
