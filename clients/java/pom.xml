@@ -174,11 +174,31 @@
   <profiles>
     <profile>
       <id>lint</id>
+      <dependencies>
+        <!-- For the benchmark's worker, which is checked with the tests. -->
+        <dependency>
+          <groupId>org.redisson</groupId>
+          <artifactId>redisson</artifactId>
+          <version>4.8.0</version>
+          <scope>test</scope>
+        </dependency>
+      </dependencies>
       <build>
         <directory>target/lint</directory>
         <plugins>
           <plugin>
             <artifactId>maven-compiler-plugin</artifactId>
+            <executions>
+              <execution>
+                <id>default-testCompile</id>
+                <configuration>
+                  <compileSourceRoots>
+                    <root>${project.basedir}/src/test/java</root>
+                    <root>${project.basedir}/../../crates/bench/workers/java</root>
+                  </compileSourceRoots>
+                </configuration>
+              </execution>
+            </executions>
             <configuration>
               <failOnWarning>true</failOnWarning>
               <compilerArgs>

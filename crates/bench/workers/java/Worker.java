@@ -13,6 +13,7 @@ import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
 /** The worker for Java's libraries; src/libraries/team.rs describes its input and output. */
+@SuppressWarnings("DefaultPackage") // a program of one file
 public final class Worker {
     private static final long TTL_SECONDS = 30;
     private static final double NANOS_PER_MS = 1e6;
@@ -30,13 +31,14 @@ public final class Worker {
 
         BufferedReader rounds = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         for (String line = rounds.readLine(); line != null; line = rounds.readLine()) {
-            String[] words = line.split(" ");
+            String[] words = line.split(" ", -1);
             System.out.println(race(library, words[0], Long.parseLong(words[1]), Long.parseLong(words[2]), words[3]));
         }
         System.exit(0);
     }
 
-    private static String race(Library library, String name, long holdMs, long roundMs, String setting) throws Exception {
+    private static String race(Library library, String name, long holdMs, long roundMs, String setting)
+            throws Exception {
         long end = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(roundMs);
         long grants = 0;
         long longest = 0;
