@@ -56,7 +56,7 @@ fn assert_has(value: &Value, shape: &Value) {
 #[test]
 fn command_lines_of_both_releases() {
     check(&[
-        (0, "lockfence 0.", "lockfence --version && lockfence -V"),
+        (0, concat!("lockfence ", env!("CARGO_PKG_VERSION")), "lockfence --version && lockfence -V"),
         (0, "--lock", "lockfence -h && lockfence --help && lockfence run -h && lockfence help run"),
         (
             0,

@@ -54,7 +54,7 @@ impl Ending {
         self
     }
 
-    /// The release has its outcome.
+    /// The release is confirmed, or given up.
     pub(super) fn finish(mut self) {
         self.fallback = None;
     }

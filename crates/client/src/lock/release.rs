@@ -33,24 +33,29 @@ pub(super) fn start(
     let mut task = Box::pin(async move {
         let link = &link;
         let (mut replies, mut permit, mut has_outcome) = (FuturesUnordered::new(), None, false);
+        let mut ending = None;
         loop {
             while let Some(Effect::Send { id, node, .. }) = release.effect() {
                 replies.push(async move { (id, link.end_lease(node, owner, stays_until).await) });
             }
             if !has_outcome && let Some(released) = release.outcome() {
                 has_outcome = true;
-                link.ending().take().into_iter().for_each(Ending::finish);
+                ending = link.ending().take();
                 if let Some(tell) = tell.take() {
                     // The program may have dropped the future that waits for this.
                     let _ = tell.send(released);
                 }
             }
+            // A runtime that shuts down can fail the request first, and then drop this task: the fallback must still run.
+            if release.is_majority_free() {
+                ending.take().into_iter().for_each(Ending::finish);
+            }
             if release.is_settled() {
                 drop(busy.take());
             }
-            let Some(deadline) = release.deadline() else { return };
+            let Some(deadline) = release.deadline() else { break };
             if release.is_retrying() && permit.is_none() {
-                let Some(granted) = link.client.permit_to_retry(release.is_majority_free()) else { return };
+                let Some(granted) = link.client.permit_to_retry(release.is_majority_free()) else { break };
                 permit = Some(granted);
             }
             tokio::select! {
@@ -59,6 +64,7 @@ pub(super) fn start(
                 () = clock::sleep_until(Some(deadline)) => release.on_time(clock::mono()),
             }
         }
+        ending.into_iter().for_each(Ending::finish);
     });
     // This queues the requests on the shared connections now: after their ACQUIRE, and before any later request.
     if (&mut task).now_or_never().is_none() {
