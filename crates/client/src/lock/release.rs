@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock, mpsc};
+use std::thread;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -76,7 +77,18 @@ pub(super) fn start(
 pub(super) fn without_runtime(link: &Arc<Link>, owner: OwnerId, stays_until: Option<Instant>) {
     /// It starts when it is first needed, and ends with the process.
     static LATE: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
-        runtime::Builder::new_multi_thread().worker_threads(1).thread_name("lockfence").enable_all().build()
+        let build = || {
+            runtime::Builder::new_multi_thread()
+                .worker_threads(1)
+                .thread_name("lockfence")
+                .enable_all()
+                .build()
+        };
+        // This thread may be inside `tokio::spawn`, which drops its task if the runtime has ended. A build there panics.
+        thread::Builder::new()
+            .spawn(build)?
+            .join()
+            .unwrap_or_else(|_| Err(io::Error::other("tokio panicked")))
     });
     let gave_up = &link.client.gave_up_late_releases;
     let (false, Ok(runtime)) = (gave_up.load(Ordering::Relaxed), &*LATE) else { return };
