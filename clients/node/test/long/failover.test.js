@@ -171,6 +171,7 @@ describe('failovers', { concurrency: true }, () => {
   test('cluster: all servers that the clients were given are gone', async (t) => {
     const lines = ['cluster-enabled yes', `cluster-announce-ip ${host}`, QUICK_SYNC];
     const [old, successor] = await times(2, () => serve(t, { lines }));
+    for (const [index, server] of [old, successor].entries()) await server.run(`CLUSTER SET-CONFIG-EPOCH ${index + 1}`);
     await old.run('CLUSTER ADDSLOTSRANGE 0 16383');
     await until(async () => /cluster_state:ok/.test(await old.run('CLUSTER INFO')));
     const clients = await Promise.all(ALL_DRIVERS.map((driver) => driver.cluster(t, [old], {})));
@@ -180,6 +181,8 @@ describe('failovers', { concurrency: true }, () => {
     await meet(successor, old);
     await until(async () => successor.run(`CLUSTER REPLICATE ${await old.run('CLUSTER MYID')}`).catch(() => false));
     await until(() => isSynced(successor));
+    // A replica takes over only the slots that it has heard of.
+    await until(async () => /cluster_slots_assigned:16384/.test(await successor.run('CLUSTER INFO')));
     await successor.run('CLUSTER FAILOVER TAKEOVER');
     await until(async () => !(await isPrimary(old)));
     for (const redis of clients) await until(() => redis.set('b', 1).catch(() => false));
