@@ -13,13 +13,14 @@ pub(crate) mod held;
 pub(crate) mod link;
 pub(crate) mod session;
 pub(crate) mod transaction;
-mod waiting;
 
 mod durable;
 mod ending;
 mod guard;
 mod in_flight;
+mod learned;
 mod lease;
 mod local_queue;
 mod release;
 mod renewal;
+mod waiting;
