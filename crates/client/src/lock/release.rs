@@ -48,7 +48,8 @@ pub(super) fn start(
                 }
             }
             // A runtime that shuts down can fail the request first, and then drop this task: the fallback must still run.
-            if release.is_majority_free() {
+            // The slowest node counts too: if it keeps the queue, a lease there beats the client's next try.
+            if release.is_majority_free() && release.is_settled() {
                 ending.take().into_iter().for_each(Ending::finish);
             }
             if release.is_settled() {
