@@ -43,12 +43,14 @@ impl Drop for Held {
         let Link { client, request, options, .. } = &*self.link;
         let (client, request, options) = (client.clone(), request.clone(), *options);
         let (owner, lease) = (self.owner, self.lease.clone());
-        let ending = client.endings.begin(&request.lock).with_fallback(move || {
+        // If the program dropped its future before the grant, a try may be waiting for that ending already.
+        let mut slot = self.link.ending();
+        let ending = slot.take().unwrap_or_else(|| client.endings.begin(&request.lock));
+        *slot = Some(ending.with_fallback(move || {
             if let Ok(link) = Link::new(&client, &request.lock, request.owners, options) {
                 release::without_runtime(&link, owner, lease.stays_until.get().copied());
             }
-        });
-        *self.link.ending() = Some(ending);
+        }));
     }
 }
 
