@@ -6,18 +6,11 @@ use crate::common::{
     SOON, assert_same_data, hold, number, owner, pair, queue, release, request, stat, wait_queue, waiter,
     waiter_with,
 };
-use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, server_tests, wait_until};
+use crate::wait::held;
+use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, server_tests};
 
 /// A place that does not end while a test runs.
 const KEEP: &str = "KEEP 60000";
-
-/// A server on which `a` holds `lock`, and the holder's connection.
-fn held(kind: ServerKind) -> (Server, Conn) {
-    let server = Server::start(kind);
-    let mut conn = server.connect();
-    hold(&mut conn, "lock", "a");
-    (server, conn)
-}
 
 fn ask(conn: &mut Conn, owner: &str, options: &str) -> Reply {
     conn.cmd(request("lock", owner, options))
@@ -28,13 +21,8 @@ fn blocked_in_place(server: &Server, owner: &str, options: &str, nth: u64) -> (C
     let mut conn = server.connect();
     let id = conn.id();
     conn.send(request("lock", owner, options));
-    wait_blocked(server, nth);
+    server.wait_blocked_clients(nth);
     (conn, id)
-}
-
-fn wait_blocked(server: &Server, clients: u64) {
-    let blocked = || server.info("clients")["blocked_clients"].clone();
-    wait_until("the blocked clients", SOON, blocked, |seen| *seen == clients.to_string());
 }
 
 server_tests! {
@@ -150,7 +138,7 @@ server_tests! {
         let (second, _) = blocked_in_place(&server, "b", "WAIT 0 KEEP 60000", 2);
         assert_eq!(queue(&mut conn, "lock"), ["b"]);
         first.close();
-        wait_blocked(&server, 1);
+        server.wait_blocked_clients(1);
         assert_eq!(queue(&mut conn, "lock"), ["b"]);
         second.close();
         wait_queue(&mut conn, "lock", 0);

@@ -16,7 +16,7 @@ use lockfence_testkit::{
 };
 
 /// A server on which `a` holds `lock`, and the holder's connection.
-fn held(kind: ServerKind) -> (Server, Conn) {
+pub(crate) fn held(kind: ServerKind) -> (Server, Conn) {
     let server = Server::start(kind);
     let mut conn = server.connect();
     hold(&mut conn, "lock", "a");
