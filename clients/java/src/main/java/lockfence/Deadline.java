@@ -50,6 +50,10 @@ record Deadline(long nanoTime) {
         }
     }
 
+    void sleepUninterruptibly() {
+        awaitUninterruptibly(new CompletableFuture<>());
+    }
+
     /** As {@link #await}, but leaves an interrupt for later. */
     boolean awaitUninterruptibly(CompletableFuture<?> future) {
         boolean interrupted = false;

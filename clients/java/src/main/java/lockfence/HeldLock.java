@@ -190,7 +190,7 @@ public final class HeldLock implements AutoCloseable {
                 if (!isSlotMoving(refusal) || deadline.hasPassed()) {
                     throw refusal;
                 }
-                Deadline.after(MIGRATION_PAUSE).awaitUninterruptibly(new CompletableFuture<>());
+                Deadline.after(MIGRATION_PAUSE).sleepUninterruptibly();
             }
         }
     }

@@ -55,7 +55,7 @@ public final class Lockfence implements AutoCloseable {
         return tryAcquire(name, LockOptions.defaults());
     }
 
-    /** Tries once, whatever the options' {@code maxWait}. Empty if another client holds the lock. */
+    /** Tries once, and ignores the options' {@code maxWait}. Empty if another client holds the lock. */
     public Optional<HeldLock> tryAcquire(String name, LockOptions options) {
         boolean interrupted = Thread.interrupted();
         try {
@@ -80,7 +80,7 @@ public final class Lockfence implements AutoCloseable {
         return new FencedLock(this, localLocks, Names.checked(name), options);
     }
 
-    /** Who holds the lock. Empty if nobody does. */
+    /** Who holds the lock. Empty if it is free. */
     public Optional<LockInfo> info(String name) {
         session.checkOpen();
         return LockInfo.parse(session.driver.call(Request.of("LOCK.INFO", Names.checked(name))));

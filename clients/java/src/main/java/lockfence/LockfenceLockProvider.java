@@ -72,8 +72,7 @@ public final class LockfenceLockProvider implements ExtensibleLockProvider {
             try {
                 held.close();
             } catch (LockLostException lost) {
-                // The loss is in the log. ShedLock unlocks in a finally block, where this would hide the job's own
-                // error.
+                // The loss is in the log. Thrown from ShedLock's finally block, it would hide the job's own error.
             }
         }
 

@@ -105,7 +105,6 @@ final class Waiter {
     private void pauseAfter(UnavailableException outage, LocalQueues.Ticket ticket, Deadline deadline)
             throws InterruptedException {
         session.warnOfOutage(name, outage);
-
         ticket.sleep(deadline.orEarlier(Deadline.after(RETRY_PAUSE.plus(session.queues.pollInterval()))));
         if (deadline.hasPassed()) {
             throw outage;

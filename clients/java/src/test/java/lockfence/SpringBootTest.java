@@ -2,6 +2,7 @@ package lockfence;
 
 import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
@@ -11,13 +12,18 @@ import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import lockfence.app.Application;
+import lockfence.kit.EachDriver;
 import lockfence.kit.Programs;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
+import org.springframework.beans.factory.DisposableBean;
+import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+import org.springframework.data.redis.connection.RedisConnectionFactory;
 import org.springframework.data.redis.connection.RedisStandaloneConfiguration;
+import org.springframework.data.redis.connection.jedis.JedisConnectionFactory;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 
 class SpringBootTest extends Scenario {
@@ -66,6 +72,40 @@ class SpringBootTest extends Scenario {
             factory.stop();
         }
         assertEquals(1, server.statistic("db3:keys="));
+    }
+
+    /** Spring stops the factory before it destroys beans, and before it awaits jobs with {@code await-termination}. */
+    @EachDriver
+    void aBeanCanWriteAndReleaseWhileItIsDestroyed(String driver) throws Exception {
+        Server server = server();
+        var settings = new RedisStandaloneConfiguration(Server.HOST, server.port());
+        var factory = driver.equals("lettuce")
+                ? new LettuceConnectionFactory(settings)
+                : new JedisConnectionFactory(settings);
+        try (var context = new AnnotationConfigApplicationContext()) {
+            context.registerBean("redis", RedisConnectionFactory.class, () -> factory);
+            context.registerBean(Lockfence.class, () -> SpringLockfence.create(factory));
+            context.registerBean(Leader.class);
+            context.refresh();
+        }
+        assertEquals("resigned", server.send("GET", "state"));
+        assertEquals(0, server.count("leader", "holders"));
+        assertFalse(factory.isRunning());
+    }
+
+    /** Holds a lock for as long as its application runs. */
+    static final class Leader implements DisposableBean {
+        private final HeldLock lock;
+
+        Leader(Lockfence locks) throws InterruptedException {
+            lock = locks.acquire("leader", LONG);
+        }
+
+        @Override
+        public void destroy() {
+            lock.write("state", "resigned");
+            lock.close();
+        }
     }
 
     /** Spring Boot uses the driver that is left on the class path. */

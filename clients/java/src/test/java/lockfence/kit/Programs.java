@@ -39,12 +39,16 @@ public final class Programs {
                 .filter(entry -> !entry.endsWith("/classes"))
                 .filter(filter)
                 .forEach(path::add);
+        return java(String.join(File.pathSeparator, path), arguments);
+    }
+
+    public static List<String> java(String classPath, String... arguments) {
         List<String> command = new ArrayList<>(List.of(
                 Path.of(System.getProperty("java.home"), "bin", "java").toString(),
                 "-XX:TieredStopAtLevel=1",
                 "-XX:+UseSerialGC",
                 "-cp",
-                String.join(File.pathSeparator, path)));
+                classPath));
         command.addAll(List.of(arguments));
         return command;
     }
