@@ -80,6 +80,8 @@ var transientCodes = []string{
 	"QUEUEFULL", "READONLY", "TRYAGAIN", "UNBLOCKED",
 }
 
+var errUnknownPrimary = fmt.Errorf("%w: no sentinel knows the client's MasterName", ErrUnavailable)
+
 func held(name string) error { return fmt.Errorf("%w %q", ErrHeld, name) }
 
 // ended is the error of a context that has ended. It also matches the context's cause.
@@ -100,11 +102,15 @@ func errorReply(err error) (code, rest string) {
 
 // classify turns an error of go-redis into one of this package, which wraps it. Mistakes in a program or setup stay as they are.
 func classify(err error) error {
-	if err == nil || errors.Is(err, redis.Nil) {
-		return err
+	if err == nil {
+		return nil
 	}
 	code, rest := errorReply(err)
 	switch {
+	case errors.Is(err, redis.Nil) && strings.Contains(err.Error(), "all sentinels"):
+		return errUnknownPrimary // go-redis wraps a sentinel's null, which would pass for the server's
+	case errors.Is(err, redis.Nil):
+		return err
 	case code == "FENCED":
 		return fmt.Errorf("%w: %w", ErrFenced, err)
 	case code == "PARTIAL":
@@ -135,7 +141,8 @@ func mayHaveRun(err error) bool {
 		return false
 	}
 	code, _ := errorReply(err)
-	return code == "" && !errors.Is(err, redis.ErrPoolTimeout) && !errors.Is(err, redis.ErrPoolExhausted)
+	isUnsent := errors.Is(err, redis.ErrPoolTimeout) || errors.Is(err, redis.ErrPoolExhausted) || errors.Is(err, errUnknownPrimary)
+	return code == "" && !isUnsent
 }
 
 // foundClosed tells a request that failed because its connection had ended.

@@ -1,6 +1,7 @@
 package lockfence_test
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -69,6 +70,28 @@ func TestSentinelFailover(t *testing.T) {
 	followsFailover(t, primary, replica, connect, func() {
 		eventually(t, "the failover begins", func() bool { return sentinel.admin.Do(background, "SENTINEL", "FAILOVER", "main").Err() == nil })
 	})
+}
+
+// go-redis wraps the sentinel's null, which must not pass for the server's.
+func TestASentinelThatForgetsThePrimaryIsAnOutage(t *testing.T) {
+	primary := startServer(t)
+	sentinel := startBare(t, fmt.Sprintf("sentinel monitor main 127.0.0.1 %d 1", primary.port))
+	settings := &redis.FailoverOptions{MasterName: "main", SentinelAddrs: []string{sentinel.address}, DialerRetries: 1}
+	locks := locksOn(t, redis.NewFailoverClient(settings), anHour)
+	lock := take(t, locks, "a")
+	sentinel.do(t, "SENTINEL", "REMOVE", "main")
+	primary.do(t, "CLIENT", "KILL", "TYPE", "normal")
+
+	_, err := locks.TryAcquire(background, "free")
+	failsWith(t, err, lockfence.ErrUnavailable)
+	mentions(t, err, "MasterName")
+	err = lock.Call(background, "GET", "data").Err()
+	failsWith(t, err, lockfence.ErrUnavailable)
+	equal(t, errors.Is(err, redis.Nil), false)
+	failsWith(t, lock.Release(background), lockfence.ErrUnavailable)
+
+	sentinel.do(t, "SENTINEL", "MONITOR", "main", "127.0.0.1", primary.port, 1)
+	primary.await(t, "a", "holders", 0)
 }
 
 func TestClusterFailover(t *testing.T) {
