@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -80,6 +81,9 @@ var transientCodes = []string{
 	"QUEUEFULL", "READONLY", "TRYAGAIN", "UNBLOCKED",
 }
 
+// Redis before 7 quotes the command with backticks.
+var unknownToServer = regexp.MustCompile("^unknown command ['`](LOCK|FENCE)[.]")
+
 var errUnknownPrimary = fmt.Errorf("%w: no sentinel knows the client's MasterName", ErrUnavailable)
 
 func held(name string) error { return fmt.Errorf("%w %q", ErrHeld, name) }
@@ -117,7 +121,7 @@ func classify(err error) error {
 		number, message, _ := strings.Cut(rest, " ")
 		command, _ := strconv.Atoi(number)
 		return &PartlyAppliedError{Command: command, Message: message}
-	case strings.HasPrefix(rest, "unknown command 'LOCK."), strings.HasPrefix(rest, "unknown command 'FENCE."):
+	case unknownToServer.MatchString(rest):
 		return fmt.Errorf("%w, and has not loaded it: %w", ErrModule, err)
 	case strings.HasPrefix(rest, `unexpected argument "KEEP"`):
 		return fmt.Errorf("%w, and has an older one: %w", ErrModule, err)

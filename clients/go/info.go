@@ -2,6 +2,7 @@ package lockfence
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -27,7 +28,7 @@ func (l *Lockfence) Info(ctx context.Context, name string) (*Info, error) {
 		return nil, err
 	}
 	reply, err := l.server.ask(ctx, "LOCK.INFO", name).Result()
-	if err != nil && err != redis.Nil {
+	if err != nil && !errors.Is(err, redis.Nil) {
 		return nil, err
 	}
 	fields := asMap(reply)

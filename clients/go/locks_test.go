@@ -179,6 +179,16 @@ func TestAMistakeInTheSetupEndsAWait(t *testing.T) {
 	mentions(t, err, "refused")
 }
 
+func TestRedis6WithoutTheModuleIsNamed(t *testing.T) {
+	t.Parallel()
+	client := redis.NewClient(&redis.Options{Addr: fmt.Sprint("127.0.0.1:", freePort())})
+	client.AddHook(hook(func(context.Context, redis.Cmder, redis.ProcessHook) error {
+		return errorReply("ERR unknown command `LOCK.ACQUIRE`, with args beginning with: `a`, ")
+	}))
+	_, err := locksOn(t, client).Acquire(background, "a")
+	failsWith(t, err, lockfence.ErrModule)
+}
+
 func TestAnOldModuleFailsTheFirstTry(t *testing.T) {
 	long(t)
 	t.Parallel()

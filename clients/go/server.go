@@ -58,8 +58,9 @@ func (s *server) send(ctx context.Context, firstKey int8, words ...any) *redis.C
 // ask sends a command that is safe to repeat. On TLS go-redis lends idle connections that the server has closed, so after
 // one of them the command goes out again at once: on each other idle connection at most, and then on a new one.
 func (s *server) ask(ctx context.Context, command, name string, arguments ...any) *redis.Cmd {
-	words := append([]any{command, name}, arguments...)
-	first := s.send(ctx, keyOfCommand, words...)
+	// Each request gets its own words: a user's hook may change them, as with a key prefix.
+	send := func() *redis.Cmd { return s.send(ctx, keyOfCommand, append([]any{command, name}, arguments...)...) }
+	first := send()
 	if !foundClosed(ctx, first.Err()) {
 		return first
 	}
@@ -68,7 +69,7 @@ func (s *server) ask(ctx context.Context, command, name string, arguments ...any
 		return first
 	}
 	for range p.client.PoolStats().IdleConns + 1 {
-		reply := s.send(ctx, keyOfCommand, words...)
+		reply := send()
 		if foundClosed(ctx, reply.Err()) {
 			continue
 		}
