@@ -23,6 +23,7 @@ type attempt struct {
 	lease
 	options options
 	answer  *lastAnswer
+	began   time.Time
 
 	// leftTrace says that the server may have a place or a lease for this owner.
 	leftTrace bool
@@ -33,6 +34,7 @@ func newAttempt(server *server, name string, chosen options, answer *lastAnswer)
 		lease:   lease{server: server, name: name, owner: chosen.newOwner(), ttl: chosen.ttl},
 		options: chosen,
 		answer:  answer,
+		began:   time.Now(),
 	}
 }
 
@@ -75,9 +77,11 @@ func (a *attempt) try(ctx context.Context) error {
 }
 
 func (a *attempt) wait(ctx context.Context) error {
-	began := time.Now()
 	var pauses backoff
 	for isFirst := true; ctx.Err() == nil; isFirst = false {
+		if err := a.checkReachable(ctx); err != nil {
+			return err
+		}
 		err := a.queue(ctx, isFirst)
 		if ctx.Err() == nil {
 			a.answer.record(err)
@@ -87,8 +91,6 @@ func (a *attempt) wait(ctx context.Context) error {
 			pauses = 0
 		case !errors.Is(err, ErrUnavailable):
 			return err
-		case a.isHopeless(ctx, began):
-			return err
 		default:
 			pauses.sleep(ctx)
 		}
@@ -96,10 +98,13 @@ func (a *attempt) wait(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// isHopeless keeps a wrong address from looking like a wait without end.
-func (a *attempt) isHopeless(ctx context.Context, began time.Time) bool {
-	_, hasDeadline := ctx.Deadline()
-	return !hasDeadline && !a.server.reached.Load() && time.Since(began) >= a.ttl
+// checkReachable keeps a wrong address from looking like a wait without end. The time in the local queue counts, and so
+// does the failure of the waiter before.
+func (a *attempt) checkReachable(ctx context.Context) error {
+	if _, hasDeadline := ctx.Deadline(); hasDeadline || a.server.reached.Load() || time.Since(a.began) < a.ttl {
+		return nil
+	}
+	return a.answer.lastFailure()
 }
 
 // queue takes a place in the server's queue, or keeps it. It blocks there for a moment if the pool can spare a connection.

@@ -127,10 +127,11 @@ func (l *Lockfence) take(ctx context.Context, name string, chosen options, how p
 	}
 	queue := l.queues.join(name)
 	defer l.queues.leave(name, queue)
+	attempt := newAttempt(l.server, name, chosen, &queue.lastAnswer)
 	select {
 	case queue.head <- struct{}{}:
 		defer func() { <-queue.head }()
-		return newAttempt(l.server, name, chosen, &queue.lastAnswer).run(ctx, waiting)
+		return attempt.run(ctx, waiting)
 	case <-ctx.Done():
 	}
 	if !queue.isFresh() {

@@ -65,6 +65,13 @@ func (a *lastAnswer) record(err error) {
 	}
 }
 
+// lastFailure returns nil unless the latest request found the server unavailable.
+func (a *lastAnswer) lastFailure() error {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	return a.failure
+}
+
 // isFresh reports whether the server has answered lately.
 func (a *lastAnswer) isFresh() bool {
 	a.mutex.Lock()
@@ -76,9 +83,7 @@ func (a *lastAnswer) isFresh() bool {
 func (a *lastAnswer) explain(ctx context.Context, name string) error {
 	why := held(name)
 	if !a.isFresh() {
-		a.mutex.Lock()
-		defer a.mutex.Unlock()
-		why = cmp.Or(a.failure, errNoAnswer)
+		why = cmp.Or(a.lastFailure(), errNoAnswer)
 	}
 	return fmt.Errorf("%w: %w", why, ended(ctx))
 }

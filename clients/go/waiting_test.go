@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -98,6 +100,29 @@ func TestAWaitOnAHungServerEndsWithItsContext(t *testing.T) {
 	s.resume()
 	take(t, s.locks(t), "a")
 	take(t, s.locks(t), "b")
+}
+
+func TestWaitersGiveUpTogetherOnAServerThatNeverAnswers(t *testing.T) {
+	t.Parallel()
+	client := redis.NewClient(&redis.Options{Addr: fmt.Sprint("127.0.0.1:", freePort())})
+	client.AddHook(hook(func(context.Context, redis.Cmder, redis.ProcessHook) error {
+		time.Sleep(time.Second)
+		return os.ErrDeadlineExceeded
+	}))
+	locks := locksOn(t, client, lockfence.TTL(30*time.Second))
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		failures := make([]error, 100)
+		var all sync.WaitGroup
+		for i := range failures {
+			all.Go(func() { _, failures[i] = locks.Acquire(background, "a") })
+		}
+		all.Wait()
+		equal(t, time.Since(began).Truncate(10*time.Second), 30*time.Second)
+		for _, err := range failures {
+			failsWith(t, err, lockfence.ErrUnavailable, os.ErrDeadlineExceeded)
+		}
+	})
 }
 
 func TestProcessesTakeTurns(t *testing.T) {
