@@ -3,9 +3,11 @@ package lockfence
 import (
 	"context"
 	"net"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
+	"weak"
 
 	"github.com/redis/go-redis/v9"
 )
@@ -40,6 +42,32 @@ type semaphore chan struct{}
 
 func (s semaphore) release() { <-s }
 
+// pools keeps no client alive. A client keeps its pool alive, through its hook.
+var (
+	poolsMutex sync.Mutex
+	pools      = map[weak.Pointer[redis.Client]]weak.Pointer[pool]{}
+)
+
+// poolOfClient returns the same pool for each Lockfence that uses the client.
+func poolOfClient(client *redis.Client) *pool {
+	key := weak.Make(client)
+	poolsMutex.Lock()
+	defer poolsMutex.Unlock()
+	p := pools[key].Value()
+	if p == nil {
+		p = newPool(client)
+		pools[key] = weak.Make(p)
+		runtime.AddCleanup(client, forgetPool, key)
+	}
+	return p
+}
+
+func forgetPool(key weak.Pointer[redis.Client]) {
+	poolsMutex.Lock()
+	defer poolsMutex.Unlock()
+	delete(pools, key)
+}
+
 func newPool(client *redis.Client) *pool {
 	settings := client.Options()
 	size := settings.PoolSize
@@ -53,7 +81,7 @@ func newPool(client *redis.Client) *pool {
 	if p.waitSlice >= minWaitSlice {
 		p.blocking = make(semaphore, size/4)
 	}
-	client.AddHook(resetOnClose{})
+	client.AddHook(resetOnClose{p})
 	p.hasUnhooked.Store(client.PoolStats().TotalConns > 0)
 	return p
 }
@@ -106,7 +134,7 @@ func (p *pool) replaceUnhooked(ctx context.Context) {
 
 // resetOnClose sets SO_LINGER to 0. After a normal close the kernel goes on sending, so a request that timed out in a
 // partition would run when the partition ends.
-type resetOnClose struct{}
+type resetOnClose struct{ keptAlive *pool }
 
 func (resetOnClose) DialHook(dial redis.DialHook) redis.DialHook {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"sync/atomic"
 
 	"github.com/redis/go-redis/v9"
@@ -23,19 +22,15 @@ type server struct {
 	cluster *redis.ClusterClient // nil unless the client is one
 	single  *pool                // nil in a cluster
 	reached atomic.Bool          // whether a server with the module has ever answered
-
-	mutex sync.Mutex
-	nodes map[*redis.Client]*pool
 }
 
 func newServer(client redis.UniversalClient) (*server, error) {
 	switch client := client.(type) {
 	case *redis.Client:
-		return &server{client: client, single: newPool(client)}, nil
+		return &server{client: client, single: poolOfClient(client)}, nil
 	case *redis.ClusterClient:
-		s := &server{client: client, cluster: client, nodes: map[*redis.Client]*pool{}}
-		client.OnNewNode(func(node *redis.Client) { s.poolOfNode(node) })
-		return s, nil
+		client.OnNewNode(func(node *redis.Client) { poolOfClient(node) })
+		return &server{client: client, cluster: client}, nil
 	case *redis.Ring:
 		return nil, errors.New("lockfence: a *redis.Ring moves keys when a shard fails, so a lock could have two holders")
 	}
@@ -106,31 +101,31 @@ func (s *server) poolOf(ctx context.Context, name string) (*pool, error) {
 	if err != nil {
 		return nil, s.failure(ctx, err)
 	}
-	return s.poolOfNode(node), nil
-}
-
-func (s *server) poolOfNode(node *redis.Client) *pool {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	if s.nodes[node] == nil {
-		s.nodes[node] = newPool(node)
-	}
-	return s.nodes[node]
+	return poolOfClient(node), nil
 }
 
 // prepare is poolOf, and on a pool's first use checks the module. An old one must fail the first lock, not the first wait.
 func (s *server) prepare(ctx context.Context, name string) (*pool, error) {
 	p, err := s.poolOf(ctx, name)
-	if err != nil || p.prepared.Load() {
-		return p, err
-	}
-	// Every module refuses this request. One that knows KEEP complains of its value.
-	err = s.ask(ctx, "LOCK.ACQUIRE", name, "lockfence", defaultTTL.Milliseconds(), "KEEP", 0).Err()
-	if _, rest := errorReply(err); err != nil && !strings.HasPrefix(rest, "KEEP ") && !strings.HasPrefix(rest, "ttl-ms ") {
+	if err != nil {
 		return nil, err
 	}
-	p.replaceUnhooked(ctx)
-	p.prepared.Store(true)
+	if !p.prepared.Load() {
+		if err := s.checkModule(ctx, name); err != nil {
+			return nil, err
+		}
+		p.replaceUnhooked(ctx)
+		p.prepared.Store(true)
+	}
 	s.reached.Store(true)
 	return p, nil
+}
+
+// checkModule sends a request that every module refuses. One that knows KEEP complains of its value.
+func (s *server) checkModule(ctx context.Context, name string) error {
+	err := s.ask(ctx, "LOCK.ACQUIRE", name, "lockfence", defaultTTL.Milliseconds(), "KEEP", 0).Err()
+	if _, rest := errorReply(err); strings.HasPrefix(rest, "KEEP ") || strings.HasPrefix(rest, "ttl-ms ") {
+		return nil
+	}
+	return err
 }
