@@ -84,7 +84,10 @@ var transientCodes = []string{
 // Redis before 7 quotes the command with backticks.
 var unknownToServer = regexp.MustCompile("^unknown command ['`](LOCK|FENCE)[.]")
 
-var errUnknownPrimary = fmt.Errorf("%w: no sentinel knows the client's MasterName", ErrUnavailable)
+var (
+	errNoAnswer       = fmt.Errorf("%w: it has not answered", ErrUnavailable)
+	errUnknownPrimary = fmt.Errorf("%w: no sentinel knows the client's MasterName", ErrUnavailable)
+)
 
 func held(name string) error { return fmt.Errorf("%w %q", ErrHeld, name) }
 
@@ -95,6 +98,9 @@ func ended(ctx context.Context) error {
 	}
 	return ctx.Err()
 }
+
+// unanswered is the error of a call whose context ended before the server's reply.
+func unanswered(ctx context.Context) error { return fmt.Errorf("%w: %w", errNoAnswer, ended(ctx)) }
 
 // errorReply splits an error reply of the server after its first word. The code is empty for any other error.
 func errorReply(err error) (code, rest string) {

@@ -136,5 +136,5 @@ func (h *hold) Release(ctx context.Context) error {
 	if releasing := h.startRelease(ctx); releasing.await(ctx) || releasing.awaitBriefly() {
 		return releasing.err
 	}
-	return errNoAnswer
+	return unanswered(ctx)
 }

@@ -27,9 +27,19 @@ func (l *Lockfence) Info(ctx context.Context, name string) (*Info, error) {
 	if err := checkNames([]string{name}); err != nil {
 		return nil, err
 	}
-	reply, err := l.server.ask(ctx, "LOCK.INFO", name).Result()
-	if err != nil && !errors.Is(err, redis.Nil) {
-		return nil, err
+	if ctx.Err() != nil {
+		return nil, ended(ctx)
+	}
+	var reply any
+	asking := start(ctx, func() (err error) {
+		reply, err = l.server.ask(ctx, "LOCK.INFO", name).Result()
+		return err
+	})
+	if !asking.await(ctx) {
+		return nil, unanswered(ctx)
+	}
+	if asking.err != nil && !errors.Is(asking.err, redis.Nil) {
+		return nil, asking.err
 	}
 	fields := asMap(reply)
 	if fields["state"] != "held" {

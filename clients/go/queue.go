@@ -54,8 +54,6 @@ type lastAnswer struct {
 	failure error
 }
 
-var errNoAnswer = fmt.Errorf("%w: it has not answered", ErrUnavailable)
-
 func (a *lastAnswer) record(err error) {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()

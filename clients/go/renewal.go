@@ -2,7 +2,6 @@ package lockfence
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"time"
 )
@@ -150,5 +149,5 @@ func renewAll(ctx context.Context, renewals []*renewal) error {
 	if cause := context.Cause(renewals[0].ctx); cause != nil {
 		return cause
 	}
-	return errors.Join(errNoAnswer, ended(ctx))
+	return unanswered(ctx)
 }
