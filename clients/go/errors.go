@@ -48,7 +48,7 @@ const (
 
 // LostError is the cause of a lost lock's context. It matches [ErrLost].
 type LostError struct {
-	Name   string // of the lock
+	Name   string // of the lock; a group's first one after MaxHold or a rejected transaction
 	Reason Reason
 	detail error // not wrapped: a loss must not also match ErrUnavailable or ErrFenced
 }

@@ -18,7 +18,7 @@ import (
 type cronLocker struct{ locks *lockfence.Lockfence }
 
 func (c cronLocker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
-	// Without HoldAtLeast, an instance whose clock is late would run a short job again.
+	// Without HoldAtLeast, an instance whose clock is late would run a short job again. Keep it below the job's interval.
 	lock, err := c.locks.TryAcquire(ctx, "job:"+job, lockfence.HoldAtLeast(5*time.Minute))
 	if err != nil {
 		return nil, err

@@ -28,7 +28,7 @@ type Lockfence struct {
 //
 // New makes the client reset the connections that it closes, so that the kernel does not deliver a request after its timeout.
 // The first lock replaces the idle connections from before. That does not cover one that is busy just then, a Dialer that hides
-// the socket, or a request that has already reached a proxy or a stalled server.
+// the socket, a copy from WithTimeout, or a request that has already reached a proxy or a stalled server.
 func New(client redis.UniversalClient, defaults ...Option) (*Lockfence, error) {
 	chosen, err := defaultOptions().with(defaults)
 	if err != nil {

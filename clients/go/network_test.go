@@ -174,7 +174,7 @@ func swallowWrites(listener net.Listener, address string, endings chan<- error) 
 	}
 }
 
-// go-redis notices that an idle connection is closed only on plain TCP. A wire hides the socket from it, as TLS does.
+// go-redis reliably notices a closed idle connection only on plain TCP. A wire hides the socket from it, as TLS does.
 func TestRequestsGoPastClosedIdleConnections(t *testing.T) {
 	const idle = 20
 	s := startServer(t)

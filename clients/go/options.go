@@ -35,7 +35,7 @@ type options struct {
 	holder      string
 }
 
-// TTL sets how long the lock stays taken if this process dies. The default is 30 seconds.
+// TTL sets how long the lock stays taken if this process crashes. The default is 30 seconds.
 func TTL(ttl time.Duration) Option {
 	return func(o *options) error {
 		o.ttl = ttl.Truncate(time.Millisecond)

@@ -50,7 +50,7 @@ func (s *server) send(ctx context.Context, firstKey int8, words ...any) *redis.C
 	return command
 }
 
-// ask sends a command that is safe to repeat. On TLS go-redis lends idle connections that the server has closed, so after
+// ask sends a command that is safe to repeat. On TLS go-redis can lend idle connections that the server has closed, so after
 // one of them the command goes out again at once: on each other idle connection at most, and then on a new one.
 func (s *server) ask(ctx context.Context, command, name string, arguments ...any) *redis.Cmd {
 	// Each request gets its own words: a user's hook may change them, as with a key prefix.
