@@ -34,7 +34,7 @@ def expect_free_locks(setup: Setup, clients: list[Client], bounds: Bounds) -> No
     clients[0].host.await_delivery()
     time.sleep(RELEASE_TIME)
     leases = {client: max(setup.leases(client.lock)) for client in clients}
-    bounds.at_most(0, "seconds left of a lease that nobody holds", leases)
+    bounds.at_most(0, "seconds left of a lease without a holder", leases)
 
 
 def hold_for_writes(network: Network, setup: Setup, clients: list[Client]) -> Setup:

@@ -38,19 +38,19 @@ def test_clients_that_each_miss_another_server_all_get_turns(
 
 
 @on(Quorum)
-def test_a_lease_without_a_holder_on_one_server_blocks_nobody(
+def test_a_lease_without_a_holder_on_one_server_blocks_no_waiter(
     network: Network, setup: Setup, libraries: list[str], bounds: Bounds
 ) -> None:
     def longest_wait(client: Client) -> float:
         """One of the servers keeps the queue of this lock."""
         waits = []
         for server in setup.servers:
-            server.ask("LOCK.ACQUIRE", client.lock, "nobody", 10_000, "WAIT", 0)
+            server.ask("LOCK.ACQUIRE", client.lock, "orphan", 10_000, "WAIT", 0)
             began = time.monotonic()
             client.acquire(client.lock)
             waits.append(time.monotonic() - began)
             client.release()
-            server.ask("LOCK.RELEASE", client.lock, "nobody")
+            server.ask("LOCK.RELEASE", client.lock, "orphan")
         return max(waits)
 
     clients = one_of_each(libraries, network.add_host(), setup)

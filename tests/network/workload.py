@@ -123,7 +123,7 @@ class Workload:
             client.lost()
             claim.error = "LockLost" if client.lost() else None
 
-        # The client writes even if it knows better, as one does that stalls right after its check.
+        # The client writes even after a loss, like a holder that stalls right after its check.
         with self._recording(replace(grant, kind="write")) as write:
             write.value = write.id
             self.write(client, write.id)
