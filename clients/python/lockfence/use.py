@@ -6,10 +6,10 @@ lock would be renewed for ever. But a `with` statement keeps its `__exit__` obje
 
 from __future__ import annotations
 
+import threading  # not its `get_ident`, which gevent may replace later
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
 from functools import partial
-from threading import get_ident
 from typing import Any, Generic, TypeVar, cast
 from weakref import ref
 
@@ -41,7 +41,7 @@ class _WatchedExit:
         if instance is None:
             return self._method
         bound = partial(self._method, instance)
-        instance._next_exit = (get_ident(), ref(bound))
+        instance._next_exit = (threading.get_ident(), ref(bound))
         return bound
 
 
@@ -52,7 +52,7 @@ def watched(exit_method: F) -> F:
 def entering(instance: object, tell: OnLost) -> Use:
     """For `__enter__`. Without a `with` statement, as from `ExitStack`, there is nothing to watch."""
     thread, exit = instance.__dict__.pop("_next_exit", (None, None))
-    caller = get_ident()
+    caller = threading.get_ident()
     return Use(caller, tell, is_block=True, exit=exit if thread == caller and exit() else None)
 
 

@@ -44,6 +44,13 @@ def test_gunicorn_with_gevent_and_django(start):
 
 
 @pytest.mark.long
+def test_gevent_patches_after_the_import(server, name):
+    """As in gunicorn with --preload."""
+    with running(server, "-W", "ignore", "-m", "preloaded", name, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout.read() == "resumed\nnot reentrant\n"
+
+
+@pytest.mark.long
 def test_celery_with_a_time_limit(start):
     from celery import Celery
 
