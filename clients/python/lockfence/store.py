@@ -146,7 +146,10 @@ def _server_store_of(redis: object) -> ServerStore:
     store = getattr(pool, POOL_ATTRIBUTE, None)
     if not isinstance(store, ServerStore):
         is_async = is_for_asyncio(redis)
-        store = ServerStore((AsyncDrivers if is_async else BlockingDrivers)(Servers([redis], is_async)))
+        servers = Servers([redis], is_async)
+        if is_async:  # the event loop keeps each open connection, which would keep the pool and this store
+            servers.clients[0].refer_weakly()
+        store = ServerStore((AsyncDrivers if is_async else BlockingDrivers)(servers))
         setattr(pool, POOL_ATTRIBUTE, store)
     return store
 

@@ -15,6 +15,7 @@ import redis.asyncio
 from redis.exceptions import LockError
 from servers import eventually
 from test_asyncio import connect
+from test_settings import cluster_of_one
 from test_threads import info, is_free
 
 import lockfence.asyncio
@@ -155,6 +156,46 @@ def test_nothing_leaks(server, client, name):
     assert not any(loop() for loop in loops)
     shared.close()
     eventually(lambda: connections() == 0)
+
+
+class Forwarding:
+    """Like Werkzeug's LocalProxy, it takes no weak reference."""
+
+    __slots__ = ("_target",)
+    __class__ = property(lambda self: type(self._target))
+
+    def __init__(self, target):
+        object.__setattr__(self, "_target", target)
+
+    def __getattr__(self, name):
+        return getattr(self._target, name)
+
+    def __setattr__(self, name, value):
+        setattr(self._target, name, value)
+
+
+@pytest.mark.parametrize("kind", [redis.asyncio.Redis, redis.asyncio.RedisCluster])
+def test_the_connections_of_fences_end_with_their_client(server, start, name, kind):
+    data = start() if kind is redis.asyncio.Redis else cluster_of_one(start)
+    admin = data.client()
+
+    def are_closed():
+        gc.collect()
+        return len(admin.client_list()) == 1
+
+    async def request(locks):
+        async with kind(host="127.0.0.1", port=data.port) as client, locks.lock(name) as lock:
+            fence = await lock.fence(Forwarding(client))
+            gc.collect()
+            await fence.write(name + "data", 1)
+
+    async def main():
+        async with connect(server) as (_, locks):
+            for _ in range(3):
+                await request(locks)
+            await asyncio.to_thread(eventually, are_closed, 20)
+
+    asyncio.run(main())
 
 
 def test_a_task_that_is_cancelled_at_every_await(server, name):

@@ -10,6 +10,7 @@ import asyncio
 import re
 import socket
 import sys
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -81,7 +82,7 @@ class Adapter:
         self.topology: Sentinels | Cluster | None = None
         if nodes := getattr(client, "nodes_manager", None):
             seeds, remap = _addresses(nodes.startup_nodes), nodes.address_remap or (lambda address: address)
-            self.topology = Cluster(seeds, remap, lambda: _addresses(nodes.nodes_cache, nodes.startup_nodes))
+            self.topology = Cluster(seeds, remap, self._known_nodes)
             self._pool = client
             if not is_async:  # only the pool of a node knows the connection class
                 self._pool = getattr(client, f"get_{self._package}_connection")(client.get_nodes()[0]).connection_pool
@@ -96,6 +97,15 @@ class Adapter:
         self.timeout: float | None = settings.get("socket_timeout")
         retries = getattr(getattr(client, "retry", None) or settings.get("retry"), "_retries", 0)
         self.retries: int = max(MOST_RETRIES if retries < 0 else retries, FAILOVER_RETRIES if self.topology else 0)
+
+    def refer_weakly(self) -> None:
+        """For asyncio. From now on, the adapter works only as long as the program keeps the client's pool."""
+        self._client = weakref.proxy(self._client.get_encoder.__self__)  # the real one, behind a framework's proxy
+        self._pool = self._client if isinstance(self.topology, Cluster) else weakref.proxy(self._pool)
+
+    def _known_nodes(self) -> list[Address]:
+        nodes = self._client.nodes_manager
+        return _addresses(nodes.nodes_cache, nodes.startup_nodes)
 
     @property
     def place(self) -> str:
