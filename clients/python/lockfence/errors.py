@@ -32,6 +32,8 @@ class Fenced(_Error, LockNotOwnedError):
 class NoQuorum(_Error, LockError, ConnectionError):
     """The server, or a majority of several, did not answer or refused the request."""
 
+    _is_final = False  # asking again is of no use
+
 
 class LostAndFenced(LockLost, Fenced):
     """A write was not even sent, because the lock is lost. A moment earlier the server would have rejected it."""
@@ -62,4 +64,5 @@ def _partly_applied_and(kind: type) -> type[PartlyApplied]:
 def no_quorum(name: str, verb: str, terms: Terms, failures: Failures) -> NoQuorum:
     error = NoQuorum(f"{about(name)} could not be {verb}: {terms.explain(failures)}", name)
     error.__cause__ = next((failure.error for failure in failures.values() if failure.error), None)
+    error._is_final = terms.is_hopeless(failures)
     return error

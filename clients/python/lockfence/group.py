@@ -24,7 +24,7 @@ async def take_all(members: Sequence[LockState], use: Use, deadline: Deadline) -
         failure = _loss(members) if refused else await _complete(members, use)
         if failure is None or (refused and is_last_try):
             return refused
-        if is_last_try:
+        if is_last_try or (isinstance(failure, NoQuorum) and failure._is_final):
             raise failure
         for member in reversed(members):
             with suppress(LockError):

@@ -1,4 +1,4 @@
-"""A group is whole at its grant, whatever has happened to its members while it waited."""
+"""A group is whole at its grant, even if it lost a member while it waited."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from servers import Server, eventually
 from test_asyncio import connect
 from test_threads import info
 
-from lockfence import Lockfence, LockLost
+from lockfence import Lockfence, LockLost, NoQuorum
 
 
 @pytest.fixture
@@ -72,3 +72,12 @@ def test_its_times_count_from_its_grant(
     assert ends_after_grant() > 600_400
     group.release()
     assert ends_after_grant() > 900_400
+
+
+def test_it_gives_up_if_the_server_will_always_refuse(server: Server, client: redis.Redis, name: str) -> None:
+    client.execute_command("ACL SETUSER", "no-extend", "on", ">secret", "~*", "+@all", "-lock.extend")
+    locks = Lockfence(server.client(username="no-extend", password="secret"))
+    with pytest.raises(NoQuorum, match="NOPERM"):
+        locks.lock_all([name + "a", name + "b"], blocking_timeout=5).acquire()
+    assert [entry["count"] for entry in client.acl_log() if entry["username"] == "no-extend"] == [1]
+    assert locks.info(name + "a") is None

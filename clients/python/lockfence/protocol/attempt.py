@@ -38,7 +38,7 @@ class Attempt:
     @property
     def has_quorum(self) -> bool:
         """Whether a majority has answered. Without a grant, that means that another client has the lock."""
-        return not self.terms.no_majority_without(len(self.failures)) and not self._count(Cause.SECOND_VOTE)
+        return not self.terms.no_majority_without(len(self.failures)) and not self._has_second_vote
 
     def run(self, port: Port, may_block: bool) -> Steps[Grant | None]:
         """`may_block`: there is a connection to wait on. Without one, each run renews the place in the queue."""
@@ -47,7 +47,7 @@ class Attempt:
         else:
             grant = yield from self._on_one_server(port, may_block)
         if grant is None:
-            is_hopeless = self.terms.no_majority_without(self._count(Cause.FINAL)) or self._count(Cause.SECOND_VOTE) > 0
+            is_hopeless = self.terms.is_hopeless(self.failures) or self._has_second_vote
             self.is_over = self.is_over or is_hopeless or not self._has_time(port)
             self.pause = max(self.deadline.within(port.now(), jittered(port, self._backoff)), 0)
             self._backoff = min(2 * self._backoff, LONGEST_PAUSE)
@@ -187,8 +187,9 @@ class Attempt:
     def _new_owner(self, port: Port) -> bytes:
         return owner_of(self._holder, port.random(OWNER_RANDOM_BYTES))
 
-    def _count(self, cause: Cause) -> int:
-        return sum(failure.cause is cause for failure in self.failures.values())
+    @property
+    def _has_second_vote(self) -> bool:
+        return any(failure.cause is Cause.SECOND_VOTE for failure in self.failures.values())
 
     def _has_time(self, port: Port) -> bool:
         return self.deadline.has_time(port.now()) and not self.deadline.is_called_off

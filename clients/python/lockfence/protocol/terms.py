@@ -65,6 +65,10 @@ class Terms:
     def no_majority_without(self, servers: int) -> bool:
         return len(self.servers) - servers < self.majority
 
+    def is_hopeless(self, failures: Failures) -> bool:
+        """Whether so many servers will always refuse that there can be no majority."""
+        return self.no_majority_without(sum(failure.cause is Cause.FINAL for failure in failures.values()))
+
     def explain(self, failures: Failures) -> str:
         return "; ".join(f"{self.server_names[server]}: {_why(failure)}" for server, failure in failures.items())
 
