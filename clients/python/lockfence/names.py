@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import re
 
-ODD = re.compile(r"^\s|\s$|[\x00-\x1f\x7f-\x9f]")
+ODD = re.compile(r"^[\s\ufeff]|\s$|[\x00-\x1f\x7f-\x9f]")  # a file from Windows may begin with U+FEFF
 MOST_WARNINGS = 100
 
 log = logging.getLogger("lockfence")

@@ -173,10 +173,11 @@ def test_max_hold(anywhere, name):
 
 
 def test_an_odd_name_gets_one_warning(locks, name, caplog):
-    for given in [name + "\r", name + "\r", f" {name}".encode(), name + " ü\u00a0x", b"\xff\x00" + name.encode()]:
+    odd = [name + "\r", name + "\r", f" {name}".encode(), "\ufeff" + name]
+    for given in [*odd, name + " ü\u00a0x", b"\xff\x00" + name.encode()]:
         with locks.lock(given) as lock:
             assert lock.name == given
-    assert [message.isprintable() and name in message for message in caplog.messages] == [True, True]
+    assert [message.isprintable() and name in message for message in caplog.messages] == [True] * 3
 
 
 def test_errors_name_their_cause(start):
