@@ -12,6 +12,7 @@ from unittest.mock import Mock, patch
 import fakeredis
 import pytest
 import redis
+from freezegun import freeze_time
 from redis.exceptions import LockError
 from servers import eventually
 
@@ -41,6 +42,17 @@ def test_waiters_are_served_in_order_with_rising_tokens() -> None:
             threads.submit(wait, number)
             eventually(lambda number=number: locks.info("a").waiters == number + 1)
     assert [number for _, number in sorted(served)] == list(range(5)) and locks.info("a") is None
+
+
+def test_each_instance_has_its_own_locks() -> None:
+    with FakeLockfence().lock("a") as first, FakeLockfence().lock("a") as second:
+        assert first.owned() and second.owned()
+
+
+def test_tokens_rise_from_one_instance_to_the_next_while_the_date_is_frozen() -> None:
+    """An SQL fence may outlive an instance."""
+    with FakeLockfence().lock("a") as first, freeze_time("2020-01-01"), FakeLockfence().lock("b") as second:
+        assert second.token > first.token
 
 
 def test_modes_and_times() -> None:
@@ -149,9 +161,11 @@ import os, select, socket, time
 for module, names in [(os, "fork"), (select, "poll epoll"), (time, "CLOCK_BOOTTIME"), (socket, "TCP_USER_TIMEOUT")]:
     for name in names.split():
         delattr(module, name)
+from freezegun import freeze_time
 from lockfence.testing import FakeLockfence
-with FakeLockfence().lock("a") as lock:
-    print(lock.owned())
+locks = FakeLockfence()
+with locks.lock("a") as lock, freeze_time("2020-01-01"):
+    print(lock.owned() and not locks.lock("a").acquire(blocking_timeout=0.01))
 """
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert (result.stdout, result.stderr) == ("True\n", "")

@@ -81,7 +81,8 @@ class _TableBackend(Backend):
     def __init__(self, client: object, is_async: bool) -> None:
         if isinstance(client, list | tuple):
             raise TypeError("the stand-in takes one client, for the data: it has no quorum")
-        servers = Servers([Redis()], is_async=False)  # it encodes names, and never connects
+        # It encodes names, and never connects. The address tells these locks from those of another instance.
+        servers = Servers([Redis(host=f"stand-in-{id(self)}.invalid")], is_async=False)
         self._table = Table(lambda name: self.drivers.current().locally_waiting(name))
         self.drivers = (AsyncDrivers if is_async else BlockingDrivers)(servers, self._new_router)
         self.states: WeakValueDictionary[int, LockState] = WeakValueDictionary()

@@ -13,6 +13,9 @@ from ..protocol.messages import Failure, Words
 from ..protocol.terms import Mode
 from ..transport import clock
 
+CLOCK_ORIGIN = time.time() - clock.now()
+"""Tokens follow the date, as in the module, since an SQL fence may outlive a table. A test may freeze the date."""
+
 
 @dataclass
 class Lease:
@@ -102,8 +105,7 @@ class Table:
     def _acquire(self, entry: Entry, owner: bytes, ttl: float, options: list[bytes]) -> object:
         now, mode = clock.now(), Mode(b"SHARED" in options, _number_after(b"LIMIT", options))
         if owner not in entry.leases and entry.admits(owner, mode):
-            # From the wall clock, as in the module: an SQL fence may outlive this table.
-            self._highest_token = entry.latest_token = max(self._highest_token + 1, time.time_ns() // 1000)
+            self._highest_token = entry.latest_token = max(self._highest_token + 1, int((CLOCK_ORIGIN + now) * 1e6))
             entry.leases[owner] = Lease(self._highest_token, mode, now, now)
             entry.places.pop(owner, None)
         if lease := entry.leases.get(owner):

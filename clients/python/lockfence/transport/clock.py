@@ -6,6 +6,6 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-now: Callable[[], float] = time.monotonic
+now: Callable[[], float] = partial(time.monotonic)  # freezegun would replace the bare function in users' tests
 if hasattr(time, "CLOCK_BOOTTIME"):
     now = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
