@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TypeVar
 
 from redis.exceptions import LockError
@@ -27,12 +28,14 @@ from .use import Enclosing, Use
 F = TypeVar("F", bound=Fence)
 
 CURRENT = "current"
+CLOSING_PAUSES = (0.001, 0.01, 0.1)
+"""Seconds. After a `break`, asyncio closes a generator and its blocks only some turns of the loop later."""
 
 _enclosing: Enclosing[LockState] = Enclosing()
 
 
 class LockState:
-    """A signal handler may raise at any point. `end` then frees whatever has been taken, and can be repeated."""
+    """A signal handler may raise at any point. `end` then frees what has been taken, and can be repeated."""
 
     def __init__(self, backend: Backend, name: str, timeout: float, options: Options) -> None:
         self.name, self.timeout, self.options, self.token = name, timeout, options, 0
@@ -72,7 +75,7 @@ class LockState:
         driver, terms = self._drivers.current(), self.terms()
         enclosing, key = _enclosing.of(use.caller), (terms.name, driver.servers.names)
         outer = enclosing.get(key)
-        if outer and deadline.end is None and outer.options.mode.excludes(terms.mode) and await outer.owned():
+        if outer and deadline.end is None and await outer._keeps_out_for_ever(driver, terms):
             why = "a `with` block around this code holds it. Locks are not reentrant: pass the lock on"
             raise LockError(f"{about(self.name)} would wait for ever: {why}", self.name)
         attempt = self._attempt = Attempt(terms, self.options.holder_name(), deadline, driver.servers.memory)
@@ -82,8 +85,18 @@ class LockState:
                 raise no_quorum(self.name, "acquired", terms, attempt.failures)
             return False
         await self._hold(use, driver, terms, grant)
-        if use.is_block and not (outer and outer._is_wanted()):
+        if use.is_block and not (outer and outer._is_wanted() and outer._own_renewal() and not outer.lost):
             self._listed, enclosing[key] = (enclosing, key), self
+        return True
+
+    async def _keeps_out_for_ever(self, driver: Driver, terms: Terms) -> bool:
+        """Asked by the thread or task that has entered this block. The block may be in an abandoned generator."""
+        if self.options.max_hold < inf or not self.options.mode.excludes(terms.mode):
+            return False
+        for seconds in CLOSING_PAUSES:
+            await driver.sleep(seconds)
+            if not await self.owned():
+                return False
         return True
 
     async def resume(self, use: Use, detached: Detached) -> None:
@@ -117,7 +130,8 @@ class LockState:
         """Raises `LockLost` if the lock was lost before."""
         if self._listed:
             enclosing, key = self._listed
-            enclosing.pop(key, None)
+            if enclosing.get(key) is self:
+                enclosing.pop(key, None)
             self._listed = None
         if attempt := self._attempt:
             driver = self._drivers.current()

@@ -86,7 +86,7 @@ class BlockingDriver(Driver):
             return None
 
     async def run_with_renewals(self, procedure: Procedure[T]) -> T:
-        if not self._renewals.is_running:
+        if not self._renewals.is_running or self._renewals.is_current_thread:
             return await self.run(procedure)
         results: list[T | Exception] = []
         done = host.Flag()

@@ -7,6 +7,7 @@ import logging
 import os
 import socket
 import ssl
+import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -94,11 +95,17 @@ class RenewalLoop(Loop):
         super().__init__()
         self._posted: deque[host.Callback] = deque()
         self._threads = count()
+        self._thread_id: int | None = None
         self.is_running = False
         self._wake_reader, self._wake_writer = socket.socketpair()
         self._wake_reader.setblocking(False)
         self._wake_writer.setblocking(False)
         self.readers[self._wake_reader.fileno()] = self._take_posted
+
+    @property
+    def is_current_thread(self) -> bool:
+        """The garbage collector can close a generator, and so end its block, on any thread."""
+        return threading.get_native_id() == self._thread_id
 
     def start(self) -> None:
         if not self.is_running and not host.is_exiting():
@@ -120,6 +127,7 @@ class RenewalLoop(Loop):
     def _run(self) -> None:
         if next(self._threads) > 0:
             return  # two callers started it at once
+        self._thread_id = threading.get_native_id()
         while True:
             try:
                 self.turn()
