@@ -2,17 +2,24 @@ import { clearTimeout, performance, setImmediate, setTimeout } from '../builtins
 
 /** Node.js fires a longer timer at once. */
 const TIMER_MAX_MS = 2 ** 31 - 1;
-const BATCH_MS = 10;
+const BATCH_MS = 100;
 
 /** Milliseconds on a monotonic clock. */
 export function now(): number {
   return performance.now();
 }
 
+interface Batch {
+  readonly due: number;
+  readonly alarms: Set<Alarm>;
+  /** It keeps the process alive only while there are alarms. */
+  readonly timer: NodeJS.Timeout;
+}
+
 /** A timer that is cheap to set. It rings after the event loop has read the answers that have arrived. */
 export class Alarm {
   /** Most alarms are cleared within a moment. So they get a timer only if they are still set when this batch is due. */
-  static #batch?: { readonly due: number; readonly alarms: Alarm[] };
+  static #batch?: Batch;
 
   readonly #ring: () => void;
   #due?: number;
@@ -36,6 +43,8 @@ export class Alarm {
   }
 
   clear(): void {
+    const batch = Alarm.#batch;
+    if (batch?.alarms.delete(this) && batch.alarms.size === 0) batch.timer.unref();
     if (this.#timer) clearTimeout(this.#timer);
     this.#timer = undefined;
     this.#wakesAt = undefined;
@@ -44,16 +53,17 @@ export class Alarm {
 
   /** Returns when the batch is due. */
   static #addToBatch(alarm: Alarm): number {
-    if (!Alarm.#batch) {
-      const alarms: Alarm[] = [];
-      Alarm.#batch = { due: now() + BATCH_MS, alarms };
-      setTimeout(() => {
-        Alarm.#batch = undefined;
-        for (const each of alarms) if (!each.#timer) each.#startTimer();
-      }, BATCH_MS);
-    }
-    Alarm.#batch.alarms.push(alarm);
-    return Alarm.#batch.due;
+    Alarm.#batch ??= { due: now() + BATCH_MS, alarms: new Set(), timer: setTimeout(Alarm.#endBatch, BATCH_MS) };
+    const { due, alarms, timer } = Alarm.#batch;
+    alarms.add(alarm);
+    timer.ref();
+    return due;
+  }
+
+  static #endBatch(): void {
+    const alarms = Alarm.#batch?.alarms ?? [];
+    Alarm.#batch = undefined;
+    for (const alarm of alarms) if (!alarm.#timer) alarm.#startTimer();
   }
 
   #startTimer(): void {

@@ -61,6 +61,8 @@ interface Commander extends Emitter {
 interface Client extends Commander {
   readonly isCluster?: false;
   readonly stream?: Socket;
+  /** The commands that are sent and not answered. */
+  readonly commandQueue?: { readonly length: number };
   readonly condition?: { readonly select: number } | null;
   /** Private. The state to restore after a reconnect, and the commands that wait for it. */
   readonly prevCondition?: { readonly select: number } | null;
@@ -270,7 +272,6 @@ function connect(redis: Client, overrides: Options & Record<string, unknown> = {
     ...overrides,
     ...(tcp && { tls: { ...Object(tls), socket: tcp } }),
   });
-  let open = 0;
   /** It says more than the commands' "Connection is closed". */
   let failure: unknown;
   let refusedSelect: unknown;
@@ -280,21 +281,12 @@ function connect(redis: Client, overrides: Options & Record<string, unknown> = {
     if (Object(error).command?.name === 'select') refusedSelect = error;
   });
   copy.on('connect', () => copy.stream?.unref());
+  const explain = (error: unknown) => Promise.reject(codeOf(error) === undefined ? (failure ?? error) : error);
   return {
-    async send(words) {
-      open++;
-      try {
-        if (refusedSelect) throw refusedSelect;
-        return await copy.call(...words);
-      } catch (error) {
-        throw codeOf(error) === undefined ? (failure ?? error) : error;
-      } finally {
-        open--;
-      }
-    },
+    send: (words) => (refusedSelect ? Promise.reject(refusedSelect) : copy.call(...words).catch(explain)),
     isClosed: () => copy.status === 'end' || copy.stream?.destroyed === true,
     close() {
-      if (open > 0) reset(tcp ?? copy.stream);
+      if (copy.commandQueue?.length) reset(tcp ?? copy.stream);
       copy.disconnect();
       // `disconnect` alone waits for the server, or for the connection to be made.
       copy.stream?.destroy();

@@ -1,8 +1,8 @@
 // The server, Sentinel group or cluster behind one of the user's clients, and all that its locks share.
-import { type Command, failure, keepsPlace, type Reply, type Request } from '../protocol/message.js';
+import { failure, type Reply, type Request } from '../protocol/message.js';
 import type { Settings } from '../protocol/settings.js';
 import { driverOf, type Redis } from './clients.js';
-import { type Connection, type Driver, ignore, type Send, type Words } from './driver.js';
+import { type Driver, ignore, type Send, type Words } from './driver.js';
 import { Identity } from './identity.js';
 import { Call, Link } from './link.js';
 import { Replicas } from './replicas.js';
@@ -78,9 +78,8 @@ export class Server {
         this.#ask(subject, request, key, onAnswer, onError);
         return undefined;
       }
-      const wait = this.#wait(subject, request, key);
-      if (wait) wait.answer.then(onAnswer, onError);
-      else void Promise.resolve(NO_CONNECTION).then(onReply);
+      const wait = this.#wait(subject, request, key, onAnswer, onError);
+      if (!wait) void Promise.resolve(NO_CONNECTION).then(onReply);
       return wait;
     } catch (error) {
       Promise.reject(error).catch(onError);
@@ -92,7 +91,14 @@ export class Server {
     const { kind } = request.command;
     const owner = request.owner.text;
     if (kind === 'probe') {
-      this.#sendKeeping(subject, request, key, (words) => this.send('ask', key, words, owner)).then(onAnswer, onError);
+      const send = (words: Words) => this.send('ask', key, words, owner);
+      const sendOther = (error: unknown) => {
+        const other = this.#wordsAfter(error, subject, request, key);
+        return other ? send(other) : Promise.reject(error);
+      };
+      send(this.#keeping(subject, request, key))
+        .catch(sendOther)
+        .then(onAnswer, onError);
       return;
     }
     const words = encode(request.command, key, owner, subject);
@@ -107,31 +113,38 @@ export class Server {
     }
   }
 
-  #wait(subject: Subject, request: Request, key: string): Wait | undefined {
+  #wait(
+    subject: Subject,
+    request: Request,
+    key: string,
+    onAnswer: Call['resolve'],
+    onError: Call['reject'],
+  ): Wait | undefined {
     const { ttl, mode } = subject;
     const owner = request.owner.text;
-    const alone = (command: Command) => encode(command, key, owner, { servers: 1, ttl, mode });
-    const [acquire, release] = [alone({ kind: 'acquire', ttl }), alone({ kind: 'release' })];
-    const wait = (connection: Connection) =>
-      this.#sendKeeping(subject, request, key, (words) => connection.send(words));
-    return this.#waiting.start({ key, owner, wait, acquire, release });
+    return this.#waiting.start({
+      key,
+      owner,
+      words: this.#keeping(subject, request, key),
+      wordsFor: (kind) => encode({ kind, ttl }, key, owner, { servers: 1, ttl, mode }),
+      wordsAfter: (error) => this.#wordsAfter(error, subject, request, key),
+      onAnswer,
+      onError,
+    });
   }
 
-  /** Sends a request that may have KEEP. Sends it again without, if the module is too old. */
-  #sendKeeping(
-    subject: Subject,
-    { command, owner, sentAt }: Request,
-    key: string,
-    send: (words: Words) => Promise<unknown>,
-  ): Promise<unknown> {
+  /** The words of a request that may have KEEP. They lack it if the module has refused it lately. */
+  #keeping(subject: Subject, { command, owner, sentAt }: Request, key: string): Words {
     const refusal = this.#withoutKeep;
     const isRefused = refusal && sentAt < refusal.at + RETRY_KEEP_MS && refusal.route === this.driver.route(key);
-    if (isRefused || !keepsPlace(command)) return send(encode(command, key, owner.text, subject, false));
-    return send(encode(command, key, owner.text, subject)).catch((error) => {
-      if (!isKeepUnknown(error) || owner.isReleased) throw error;
-      this.#withoutKeep = { route: this.driver.route(key), at: sentAt };
-      return send(encode(command, key, owner.text, subject, false));
-    });
+    return encode(command, key, owner.text, subject, !isRefused);
+  }
+
+  /** The same words without KEEP, if the error shows that the module is too old for it. */
+  #wordsAfter(error: unknown, subject: Subject, { command, owner, sentAt }: Request, key: string): Words | undefined {
+    if (!isKeepUnknown(error) || owner.isReleased) return undefined;
+    this.#withoutKeep = { route: this.driver.route(key), at: sentAt };
+    return encode(command, key, owner.text, subject, false);
   }
 
   readonly #linkOf = (key: string): Link => {
