@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use nix::libc;
 use nix::sys::prctl;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{Pid, getpgid, getpgrp, getsid};
 use tokio::signal::unix::{self, SignalKind, signal};
@@ -49,6 +49,8 @@ impl Work {
     /// both. Call this on the main thread: the command is killed when that ends.
     pub(crate) fn start(words: &[OsString], variables: [(&str, OsString); 2]) -> Result<Self, Failure> {
         let child_ended = signal(SignalKind::child())?;
+        // A blocked signal is inherited from the parent. Without this one, the lock would outlast the command forever.
+        SigSet::from(Signal::SIGCHLD).thread_unblock().map_err(io::Error::from)?;
         let has_children = waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok();
         let inherited = if has_children { processes::descendants(&[]) } else { Vec::new() };
         // Processes whose parent has ended become children of lockfence, so that `descendants` finds them.

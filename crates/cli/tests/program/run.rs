@@ -116,6 +116,18 @@ fn a_signal_that_nohup_ignores_stays_ignored() {
     run.end().code(0).prints("done");
 }
 
+/// A parent that reads its signals from a `signalfd` blocks them, and its children inherit that.
+#[test]
+fn the_end_of_the_command_is_noticed_if_the_parent_blocks_signals() {
+    let server = server();
+    let mut blocking = with_usual_signals("env");
+    blocking.env("LOCKFENCE_NODES", server.url()).args(["--block-signal", PROGRAM]);
+    let run = start(blocking.args(["run", "-l", "lock", "--", "sh", "-c", "echo ready; read x; exit 7"]));
+    run.line();
+    run.end().code(7);
+    assert!(is_free(&server));
+}
+
 #[test]
 fn readers_share_a_lock_and_a_limit_counts_its_holders() {
     let server = server();
