@@ -72,8 +72,8 @@ pub(crate) struct ClientState {
     pub(crate) counters: Counters,
     pub(super) queues: LocalQueues,
     pub(super) endings: Endings,
-    /// Set when a release outside the lock's runtime got no answer: further ones would delay the program's end, too.
-    pub(super) gave_up_late_releases: AtomicBool,
+    /// Whether the last release outside its lock's runtime got no answer. The next one then does not delay the program's end.
+    pub(super) late_release_has_failed: AtomicBool,
     pub(crate) odd_names: OddNames,
     pub(super) learned: Learned,
     retries: Semaphore,
@@ -101,7 +101,7 @@ impl ClientState {
             counters: Counters::default(),
             queues: LocalQueues::default(),
             endings: Endings::default(),
-            gave_up_late_releases: AtomicBool::new(false),
+            late_release_has_failed: AtomicBool::new(false),
             odd_names: OddNames::default(),
             learned: Learned::default(),
             retries: Semaphore::new(RETRIES_MAX),

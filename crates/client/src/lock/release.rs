@@ -74,7 +74,8 @@ pub(super) fn start(
     }
 }
 
-/// As [`start`], for a lock whose runtime has ended, as it does when `main` returns. This blocks until the outcome is known.
+/// As [`start`], for a lock whose runtime has ended, as it does when `main` returns. This blocks until the outcome is known,
+/// unless the last such release got no answer.
 pub(super) fn without_runtime(link: &Arc<Link>, owner: OwnerId, stays_until: Option<Instant>) {
     /// It starts when it is first needed, and ends with the process.
     static LATE: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
@@ -91,15 +92,18 @@ pub(super) fn without_runtime(link: &Arc<Link>, owner: OwnerId, stays_until: Opt
             .join()
             .unwrap_or_else(|_| Err(io::Error::other("tokio panicked")))
     });
-    let gave_up = &link.client.gave_up_late_releases;
-    let (false, Ok(runtime)) = (gave_up.load(Ordering::Relaxed), &*LATE) else { return };
-    let (link, (tell, outcome)) = (link.clone(), mpsc::channel());
+    let Ok(runtime) = &*LATE else { return };
+    let has_failed = &link.client.late_release_has_failed;
+    let blocks = !has_failed.load(Ordering::Relaxed);
+    let (link, (tell, ended)) = (link.clone(), mpsc::channel());
     runtime.spawn(async move {
         let (tell_task, released) = oneshot::channel();
         start(&link, owner, &link.order, stays_until, Some(tell_task));
-        tell.send(released.await)
+        let is_answered = matches!(released.await, Ok(Released::Ended | Released::NotHeld));
+        link.client.late_release_has_failed.store(!is_answered, Ordering::Relaxed);
+        tell.send(())
     });
-    let is_answered =
-        matches!(outcome.recv_timeout(LATE_WITHIN), Ok(Ok(Released::Ended | Released::NotHeld)));
-    gave_up.store(!is_answered, Ordering::Relaxed);
+    if blocks && ended.recv_timeout(LATE_WITHIN).is_err() {
+        has_failed.store(true, Ordering::Relaxed);
+    }
 }

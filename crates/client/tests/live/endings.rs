@@ -66,6 +66,18 @@ fn a_lock_that_is_dropped_as_its_runtime_ends_or_later_is_released() {
 }
 
 #[test]
+fn locks_are_released_without_their_runtime_also_after_an_outage() {
+    let servers = server();
+    let locks = client_of([servers[0].url().as_str()]).ttl(10 * LONG).build().unwrap();
+    let [during, after] = ["other", "lock"].map(|name| runtime().block_on(locks.try_acquire(name)).unwrap());
+    servers[0].pause();
+    drop(during);
+    servers[0].resume();
+    drop(after);
+    wait_until("the release", LONG, || is_free(&servers[0]), |free| *free);
+}
+
+#[test]
 fn a_blocking_client_that_is_dropped_on_a_thread_of_tokio_releases() {
     let servers = server();
     let held = blocking_client(&servers[0]).try_acquire("lock").unwrap();
