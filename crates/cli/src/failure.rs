@@ -150,6 +150,7 @@ const HINTS: &[(&str, &str)] = &[
     ("not valid yet", CHECK_DATES),
     ("InvalidPurpose", "give the server a certificate that is meant for servers"),
     ("UnsupportedSignature", "sign with SHA-2 and RSA, P-256, P-384 or Ed25519"),
+    ("X509VerifyResult", "OpenSSL rejects this certificate or its authority, as it does for redis-cli"),
     (
         "invalid peer certificate",
         "the authority that signed it, also an intermediate one, must be in the file of --tls-ca",

@@ -77,6 +77,9 @@ fn usual_certificates_are_accepted() {
             "sign mid ca Mid basicConstraints=CA:TRUE; sign server mid x nsCertType=server; cat mid.crt >>server.crt",
             "",
         ),
+        ("sign server mid x; cat mid.crt ca.crt >>server.crt; cp mid.crt trusted.crt", ""),
+        ("sign server mid x; cat mid.crt >>trusted.crt", ""),
+        (r"sign server ca x; printf '\357\273\277' | cat - ca.crt >trusted.crt", ""),
     ] {
         let again = "cp last.crt trusted.crt";
         for (script, protocol) in
@@ -92,6 +95,7 @@ fn usual_certificates_are_accepted() {
 fn verification_stays_on() {
     let setup = Setup::start();
     let limited = "root some Some '-addext nameConstraints=permitted;DNS:example'; cp some.crt trusted.crt";
+    let below_some = "sign mid some Mid basicConstraints=CA:TRUE; cat mid.crt >>trusted.crt";
     for (script, options, cause) in [
         ("root server localhost", "", "UnknownIssuer"),
         ("root twin Authority; sign server twin localhost", "", "invalid peer certificate"),
@@ -128,6 +132,9 @@ fn verification_stays_on() {
         ),
         (&format!("{limited}; sign server some localhost"), "", "invalid peer certificate"),
         (&format!("{limited}; sign server some localhost nsCertType=server"), "", "not valid for name"),
+        (&format!("{limited}; {below_some}; sign server mid x nsCertType=server"), "", "not valid for name"),
+        (&format!("{limited}; {below_some}; sign server mid x subjectAltName=DNS:localhost"), "", "OpenSSL"),
+        ("sign server ca localhost; cp server.crt trusted.crt", "", "UnknownIssuer"),
     ] {
         let ended = setup.ls(script, "TLSv1.3", options);
         assert!(ended.code == 119 && ended.err.contains(cause), "{script}: {ended:?}");

@@ -124,7 +124,7 @@ fn system_authorities() -> RootCertStore {
 
 fn identity(pem: &redis::ClientTlsConfig, provider: &CryptoProvider) -> Result<SingleCertAndKey, String> {
     let chain = certificates(&pem.client_cert).ok_or("the client's certificate is not PEM")?;
-    let key = PrivateKeyDer::from_pem_slice(&pem.client_key);
+    let key = PrivateKeyDer::from_pem_slice(without_bom(&pem.client_key));
     let key = key.map_err(|_| "the client's key is not PEM, or has a passphrase")?;
     let key = provider.key_provider.load_private_key(key).map_err(|error| error.to_string())?;
     let identity = CertifiedKey::new(chain, key);
@@ -136,7 +136,13 @@ fn identity(pem: &redis::ClientTlsConfig, provider: &CryptoProvider) -> Result<S
 }
 
 fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
-    CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok().filter(|all| !all.is_empty())
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(without_bom(pem)).collect();
+    all.ok().filter(|all| !all.is_empty())
+}
+
+/// Editors on Windows begin a file with a byte order mark, which OpenSSL skips.
+fn without_bom(pem: &[u8]) -> &[u8] {
+    pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem)
 }
 
 #[cfg(test)]

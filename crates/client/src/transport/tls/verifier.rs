@@ -24,7 +24,10 @@ use webpki::RawPublicKeyEntity;
 const SECURITY_LEVEL: i32 = 2;
 
 pub(super) struct LenientVerifier {
-    authorities: X509Store,
+    /// The authorities, for chains that end at a root among them.
+    up_to_root: X509Store,
+    /// The same, for chains that end at any of them.
+    up_to_any: X509Store,
     algorithms: WebPkiSupportedAlgorithms,
     /// The user has said which name the certificate must have.
     name_required: bool,
@@ -36,18 +39,14 @@ impl LenientVerifier {
         provider: &CryptoProvider,
         name_required: bool,
     ) -> Result<Self, ErrorStack> {
-        let mut rules = X509VerifyParam::new()?;
-        rules.set_purpose(X509PurposeId::SSL_SERVER)?;
-        rules.set_auth_level(SECURITY_LEVEL);
-        // An intermediate authority that the user has named is trusted without its root.
-        rules.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
-        let mut store = X509StoreBuilder::new()?;
-        store.set_param(&rules)?;
-        for authority in authorities {
-            store.add_cert(X509::from_der(authority)?)?;
-        }
-        let algorithms = provider.signature_verification_algorithms;
-        Ok(Self { authorities: store.build(), algorithms, name_required })
+        let authorities: Vec<X509> =
+            authorities.iter().map(|der| X509::from_der(der)).collect::<Result<_, _>>()?;
+        Ok(Self {
+            up_to_root: store(&authorities, X509VerifyFlags::empty())?,
+            up_to_any: store(&authorities, X509VerifyFlags::PARTIAL_CHAIN)?,
+            algorithms: provider.signature_verification_algorithms,
+            name_required,
+        })
     }
 
     /// The verified chain, from `certificate` to one of the authorities.
@@ -56,14 +55,22 @@ impl LenientVerifier {
         for intermediate in intermediates {
             untrusted.push(parse(intermediate)?).map_err(other)?;
         }
-        let mut context = X509StoreContext::new().map_err(other)?;
-        let verdict = context.init(&self.authorities, certificate, &untrusted, |context| {
-            Ok(match (context.verify_cert()?, context.chain()) {
-                (true, Some(chain)) => Ok(chain.iter().map(X509Ref::to_owned).collect()),
-                _ => Err(refusal(context.error())),
+        let verify = |store: &X509Store| {
+            X509StoreContext::new()?.init(store, certificate, &untrusted, |context| {
+                Ok(match (context.verify_cert()?, context.chain()) {
+                    (true, Some(chain)) => Ok(chain.iter().map(X509Ref::to_owned).collect()),
+                    _ => Err(context.error()),
+                })
             })
-        });
-        verdict.map_err(other)?
+        };
+        // The root's constraints and dates count. Only if the user has not named it is an intermediate authority enough.
+        let verdict = match verify(&self.up_to_root).map_err(other)? {
+            Err(error) if error.as_raw() == openssl_sys::X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT => {
+                verify(&self.up_to_any).map_err(other)?
+            }
+            verdict => verdict,
+        };
+        verdict.map_err(refusal)
     }
 
     fn check_common_name(&self, certificate: &X509Ref, server: &ServerName<'_>) -> Result<(), Error> {
@@ -137,6 +144,19 @@ impl fmt::Debug for LenientVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LenientVerifier").field("name_required", &self.name_required).finish_non_exhaustive()
     }
+}
+
+fn store(authorities: &[X509], flags: X509VerifyFlags) -> Result<X509Store, ErrorStack> {
+    let mut rules = X509VerifyParam::new()?;
+    rules.set_purpose(X509PurposeId::SSL_SERVER)?;
+    rules.set_auth_level(SECURITY_LEVEL);
+    rules.set_flags(flags)?;
+    let mut store = X509StoreBuilder::new()?;
+    store.set_param(&rules)?;
+    for authority in authorities {
+        store.add_cert(authority.clone())?;
+    }
+    Ok(store.build())
 }
 
 /// OpenSSL's verdict in the terms of rustls, so that both verifiers give the same messages.
