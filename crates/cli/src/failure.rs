@@ -132,6 +132,8 @@ const HINTS: &[(&str, &str)] = &[
     ("'SENTINEL'", "this server is not a sentinel: sentinels usually listen on port 26379"),
     ("WAITAOF", "--fsync needs Redis 7.2 or Valkey, and appendonly yes"),
     ("unknown command 'LOCK.LOG'", "load the lockfence module into this server, or upgrade it"),
+    ("unknown command 'SCAN'", RENAMED),
+    ("unknown command 'SELECT'", RENAMED),
     ("unknown command", "load the lockfence module into this server"),
     ("NOAUTH", "put user and password into the URL: redis://user:password@host; or set REDISCLI_AUTH"),
     ("uthentication", CHECK_LOGIN),
@@ -162,9 +164,10 @@ const HINTS: &[(&str, &str)] = &[
     ),
     ("CertificateRequired", "the server wants a client certificate: use --tls-cert and --tls-key"),
     ("names no servers", "for a single server use redis://"),
-    ("no connection within", CHECK_TLS),
-    ("onnection reset", CHECK_TLS),
-    ("end of file", CHECK_TLS),
+    ("no connection within", "check the address; rediss:// uses TLS, redis:// does not"),
+    ("onnection reset", CLOSED),
+    ("roken pipe", CLOSED),
+    ("end of file", CLOSED),
     (
         "did not parse",
         "an address is like redis://host:6379; in a list, repeat redis:// for each server; \
@@ -172,6 +175,9 @@ const HINTS: &[(&str, &str)] = &[
     ),
 ];
 pub(crate) const USE_A_SHELL: &str = "for a shell command, write -- sh -c 'COMMAND'";
+pub(crate) const RENAMED: &str =
+    "the command is renamed or disabled: check this in the server's configuration";
 const CHECK_LOGIN: &str = "check user and password; in a URL @ is %40, and / is %2F";
 const CHECK_DATES: &str = "renew the server's certificate, or correct this machine's clock";
-const CHECK_TLS: &str = "check the address; rediss:// uses TLS, redis:// does not";
+const CLOSED: &str =
+    "check the server's maxclients and protected-mode; rediss:// uses TLS, redis:// does not";

@@ -275,8 +275,7 @@ fn not_checked(why: impl ToString, remedy: &'static str) -> Problem {
 
 /// No permission helps if the server does not know the command.
 fn refused(why: &NoAnswer, permission: &'static str) -> Problem {
-    const RENAMED: &str = "the command is renamed or disabled: check this in the server's configuration";
-    not_checked(why, if why.cause.contains("unknown command") { RENAMED } else { permission })
+    not_checked(why, if why.cause.contains("unknown command") { failure::RENAMED } else { permission })
 }
 
 fn not_reported(name: &str) -> Problem {

@@ -20,6 +20,7 @@ fn usage_errors_say_what_is_wrong() {
         ("ls --tls-cert /nowhere", "--tls-key"),
         ("ls --tls-ca /nowhere", "cannot read /nowhere"),
         ("ls --node localhost:port", "an address is like redis://host:6379"),
+        ("ls --node unix://app:secret@/nowhere", "?username="),
         ("run -l lock --max-hold 0 true", "above 0"),
         ("run -l lock --wait -1s true", "cannot be negative"),
         ("man nothing", "no command or folder nothing"),
@@ -47,6 +48,22 @@ fn server_errors_say_what_to_do() {
     ] {
         end(at(url).args(args.split(' '))).code(code).says(message);
     }
+}
+
+#[test]
+fn a_renamed_command_is_not_called_a_missing_module() {
+    let server = Server::builder(ServerKind::System).config_line("rename-command SCAN other").start();
+    end(lockfence([&server]).arg("ls")).code(125).says("'SCAN'").says("renamed or disabled");
+}
+
+#[test]
+fn a_server_that_closes_each_connection_gets_a_hint() {
+    let server = server();
+    let mut only = server.connect();
+    cmd!(only, "CONFIG", "SET", "maxclients", 1).ok();
+    let ended = end(lockfence([&server]).args(["ls", "--node-timeout", "1m"]));
+    cmd!(only, "CONFIG", "SET", "maxclients", 100).ok();
+    ended.code(119).says("maxclients");
 }
 
 #[test]

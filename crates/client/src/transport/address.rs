@@ -15,6 +15,8 @@ use crate::error::ConfigError;
 /// The default port of sentinels.
 const SENTINEL_PORT: u16 = 26379;
 
+const SOCKET_LOGIN: &str = "a socket's login follows its path: unix:///path?username=name&password=secret";
+
 /// How long a connection is idle before it is probed, and how often. Without an answer it is closed after 30 s.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(15))
@@ -203,7 +205,11 @@ fn endpoint(url: &str, shown: &str, access: &Access) -> Result<Endpoint, ConfigE
     if cfg!(not(feature = "tls")) && (url.starts_with("rediss:") || url.starts_with("valkeys:")) {
         return Err(bad("TLS needs the feature `tls` of lockfence-client".to_owned()));
     }
-    let info = url.into_connection_info().map_err(|error| bad(error.to_string()))?;
+    let info = url.into_connection_info().map_err(|error| {
+        // redis-py accepts this form.
+        let is_login_at_socket = url.contains("unix://") && url.contains("@/");
+        bad(if is_login_at_socket { SOCKET_LOGIN.to_owned() } else { error.to_string() })
+    })?;
     let settings = query::apply(url, info.redis_settings().clone()).map_err(bad)?;
     Endpoint::new(with_settings(info.set_redis_settings(settings)), access).map_err(bad)
 }
