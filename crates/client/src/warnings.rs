@@ -1,7 +1,9 @@
 //! Warnings about a setup that works, but is probably a mistake.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use crate::mutex;
 
 /// Their `tracing` target. The program prints them by it.
 pub(crate) const TARGET: &str = "lockfence_client::warnings";
@@ -19,7 +21,7 @@ impl OddNames {
         if !is_odd(name) {
             return;
         }
-        let mut warned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = mutex::lock(&self.0);
         let is_new = warned.len() < NAMES_MAX && warned.insert(name.to_vec());
         drop(warned);
         if is_new {

@@ -3,10 +3,12 @@
 //! Dropping a handle or a future only tells the lock's task. A try that follows at once must not lose to that lease.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::watch;
+
+use crate::mutex;
 
 /// For each lock, channels that close when its releases have ended.
 type ByLock = HashMap<Vec<u8>, Vec<watch::Receiver<()>>>;
@@ -44,7 +46,7 @@ impl Endings {
     }
 
     fn by_lock(&self) -> MutexGuard<'_, ByLock> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0)
     }
 }
 

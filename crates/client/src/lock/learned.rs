@@ -1,12 +1,12 @@
 //! What a client remembers between attempts.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use lockfence_core::clock::Instant;
 
-use crate::clock;
 use crate::quorum::{Hints, NodeId};
+use crate::{clock, mutex};
 
 /// After this long, a node whose module lacked `KEEP` may have been upgraded.
 const LACKS_KEEP_MS: u64 = 60_000;
@@ -23,11 +23,11 @@ pub(super) struct Learned {
 
 impl Learned {
     pub(super) fn hints(&self, lock: &[u8]) -> Hints {
-        guard(&self.hints).get(lock).cloned().unwrap_or_default()
+        mutex::lock(&self.hints).get(lock).cloned().unwrap_or_default()
     }
 
     pub(super) fn set_hints(&self, lock: &[u8], hints: &Hints) {
-        let mut all = guard(&self.hints);
+        let mut all = mutex::lock(&self.hints);
         if all.len() >= HINTED_LOCKS_MAX {
             all.clear();
         }
@@ -35,14 +35,10 @@ impl Learned {
     }
 
     pub(super) fn lacks_keep(&self, node: NodeId) -> bool {
-        guard(&self.lacks_keep_until).get(&node).is_some_and(|until| clock::mono() < *until)
+        mutex::lock(&self.lacks_keep_until).get(&node).is_some_and(|until| clock::mono() < *until)
     }
 
     pub(super) fn note_lack_of_keep(&self, node: NodeId) {
-        guard(&self.lacks_keep_until).insert(node, clock::mono().plus_ms(LACKS_KEEP_MS));
+        mutex::lock(&self.lacks_keep_until).insert(node, clock::mono().plus_ms(LACKS_KEEP_MS));
     }
-}
-
-fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,6 @@
 //! Links one lock's protocol to the client's nodes: commands become requests, and outcomes become errors.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use lockfence_core::clock::Instant;
@@ -10,6 +10,7 @@ use super::durable::Acks;
 use super::ending::Ending;
 use crate::clock::{self, micros};
 use crate::error::{ConfigError, Error, Lost, NodeError};
+use crate::mutex;
 use crate::options::Options;
 use crate::quorum::{
     Command, Contention, Failure, FailureKind, Loss, NodeId, Outcome, OwnerId, PerNode, Reply, Settings,
@@ -63,7 +64,7 @@ impl Link {
     }
 
     pub(super) fn ending(&self) -> MutexGuard<'_, Option<Ending>> {
-        self.ending.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.ending)
     }
 
     /// Sends `command` to `node`.

@@ -1,9 +1,11 @@
 //! A client's waiters for each lock, first come, first served. Only the first of them waits at a server.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::mutex;
 
 #[derive(Debug)]
 struct Queue {
@@ -38,7 +40,7 @@ impl LocalQueues {
     }
 
     fn all(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Queue>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0)
     }
 }
 

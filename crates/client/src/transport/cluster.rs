@@ -9,7 +9,7 @@
 //! for each request that waits.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -21,6 +21,7 @@ use super::connect::Endpoint;
 use super::pool::{Checks, Pool};
 use super::slots::{self, Shard};
 use super::wire::command_of;
+use crate::mutex;
 
 /// How often a cluster that is in use is asked for its servers.
 const EXPLORE_EVERY: Duration = Duration::from_secs(30);
@@ -241,7 +242,7 @@ impl Cluster {
     }
 
     fn map(&self) -> std::sync::MutexGuard<'_, Map> {
-        self.map.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.map)
     }
 }
 

@@ -3,7 +3,7 @@
 //! These commands block their connection, and report on all its earlier writes. So the writes that arrive while all
 //! connections are busy are sent together, with one wait at their end.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use futures_util::future::join_all;
 use redis::{Cmd, Value};
@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::request::Request;
 use super::wire::{Answer, not_understood};
+use crate::mutex;
 
 /// How many groups are on their way at once, each on its own connection.
 const GROUPS_MAX: usize = 8;
@@ -88,6 +89,6 @@ impl GroupCommit {
     }
 
     fn pending(&self) -> MutexGuard<'_, Vec<Write>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.pending)
     }
 }

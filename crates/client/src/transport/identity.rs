@@ -4,14 +4,14 @@
 //! A server is identified by its `run_id` (`INFO server`), which changes with each start. Each new shared connection asks for
 //! it before the first request. If the user may not run INFO, nothing is detected.
 
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once};
 
 use redis::Value;
 
 use super::connect::Connection;
 use crate::error::ConfigError;
 use crate::quorum::{Failure, FailureKind};
-use crate::warnings;
+use crate::{mutex, warnings};
 
 /// The servers of a quorum.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Identities {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Seen>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.seen)
     }
 }
 

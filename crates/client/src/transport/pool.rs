@@ -13,7 +13,7 @@
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use super::identity::Identity;
 use super::request::{Request, no_answer};
 use super::shared::{Exchange, SharedConnection};
 use super::wire::{Answer, bytes, line, refusal};
+use crate::mutex;
 use crate::quorum::{Failure, FailureKind};
 
 /// How many requests wait in the server's queues at once.
@@ -172,7 +173,7 @@ impl Pool {
         let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
         self.give_up_if_broken(&answer, epoch);
         if answer.is_ok() && epoch == self.epoch() {
-            lock(&self.idle).push(Epoch::new(epoch, connection));
+            mutex::lock(&self.idle).push(Epoch::new(epoch, connection));
         }
         answer
     }
@@ -195,7 +196,7 @@ impl Pool {
     /// The shared connection, or the attempt to open it.
     fn shared(&self, within: Duration) -> (u64, Connecting) {
         let (epoch, runtime) = (self.epoch(), Handle::current().id());
-        let mut shared = lock(&self.shared);
+        let mut shared = mutex::lock(&self.shared);
         if let Some(shared) = shared.iter_mut().find(|shared| shared.runtime == runtime)
             && shared.epoch == epoch
             && is_usable(shared)
@@ -239,7 +240,7 @@ impl Pool {
 
     fn idle(&self) -> Option<Connection> {
         let (epoch, runtime) = (self.epoch(), Handle::current().id());
-        let mut idle = lock(&self.idle);
+        let mut idle = mutex::lock(&self.idle);
         idle.retain(|idle| idle.is_recent(epoch));
         while let Some(last) = idle.iter().rposition(|idle| idle.runtime == runtime) {
             let mut idle = idle.remove(last);
@@ -259,10 +260,6 @@ impl std::fmt::Debug for Pool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Pool").field("endpoint", &self.endpoint).finish_non_exhaustive()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The end of that time from now, at most in a hundred years: the clock could overflow.

@@ -3,7 +3,7 @@
 //! The kernel goes on sending a request that got no answer, and delivers it when a partition ends. Only a reset discards it,
 //! together with all other open requests.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::connect::Connection;
 use super::request::Request;
 use super::wire::Answer;
+use crate::mutex;
 use crate::quorum::{Failure, FailureKind};
 
 #[derive(Debug)]
@@ -107,7 +108,7 @@ impl SharedConnection {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.state)
     }
 }
 

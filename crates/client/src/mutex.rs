@@ -1,0 +1,7 @@
+//! Mutexes that stay usable after a panic: locks must still be released while a thread unwinds.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
