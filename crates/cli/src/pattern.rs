@@ -2,7 +2,7 @@
 
 /// `*` is any text, `?` any byte, `[a-c]` and `[^a-c]` a choice of bytes. A backslash takes the next byte as it is.
 pub(crate) fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
-    // Where to go on after a mismatch: behind the last star, which then takes one more byte.
+    // Where to continue after a mismatch: after the last star, which then takes one more byte.
     let mut star: Option<(&[u8], &[u8])> = None;
     while let [byte, later @ ..] = name {
         if let [b'*', rest @ ..] = pattern {

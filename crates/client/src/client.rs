@@ -99,7 +99,7 @@ impl Lockfence {
     }
 
     /// Runs `body` while the lock is held. If the lock is lost the body is dropped, and this returns [`Error::Lost`].
-    /// So it does if the release finds that the lock was lost before the body ended.
+    /// It also returns that error if the release finds that the lock was lost before the body ended.
     ///
     /// # Errors
     /// As [`Self::acquire`], and [`Error::Lost`].

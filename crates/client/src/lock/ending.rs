@@ -33,7 +33,7 @@ impl Endings {
         Ending { all: self.clone(), lock: lock.to_vec(), channel, fallback: None }
     }
 
-    /// Waits for the releases of `lock` that have begun by now. Their runtime may be at rest, so only for `within`.
+    /// Waits for the releases of `lock` that have begun by now. It waits at most `within`: their runtime may not be running.
     pub(super) async fn wait(&self, lock: &[u8], within: Duration) {
         let Some(endings) = self.by_lock().get(lock).cloned() else { return };
         let ended = async {

@@ -50,7 +50,7 @@ pub enum Outcome {
     Cancelled,
 }
 
-/// Whether so many nodes refuse for good that no majority is left.
+/// Whether so many nodes refuse permanently that no majority is left.
 pub(super) fn is_hopeless(failures: &PerNode<Option<Failure>>, settings: &Settings) -> bool {
     let refusing = failures.count(|failure| failure.as_ref().is_some_and(|failure| failure.kind.is_final()));
     settings.nodes.saturating_sub(refusing) < settings.majority()

@@ -1,6 +1,6 @@
 //! A connection that many requests share, and that any of them can reset.
 //!
-//! The kernel goes on sending a request that got no answer, and delivers it when a partition ends. Only a reset discards it,
+//! The kernel retransmits a request that got no answer, and delivers it when a partition ends. Only a reset discards it,
 //! together with all other open requests.
 
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -112,7 +112,7 @@ impl SharedConnection {
     }
 }
 
-/// Counts a request, and sees to it that a write does not run after its deadline, even if its future is dropped.
+/// Counts a request, and ensures that a write does not run after its deadline, even if its future is dropped.
 struct OpenRequest<'s> {
     shared: &'s Arc<SharedConnection>,
     is_answered: bool,

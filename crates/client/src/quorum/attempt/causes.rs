@@ -53,7 +53,7 @@ impl Causes {
         }
     }
 
-    /// The outcome, if so many nodes refuse for good that no majority is left.
+    /// The outcome, if so many nodes refuse permanently that no majority is left.
     pub(super) fn refused_for_good(&self) -> Option<Outcome> {
         is_hopeless(&self.failures, &self.settings).then(|| Outcome::Refused(self.failures.clone()))
     }

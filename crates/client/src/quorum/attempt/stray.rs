@@ -20,7 +20,7 @@ enum View {
     /// Its only holder, or none.
     Holder(Option<Owner>),
     SeveralHolders,
-    /// It refuses for good. Each further request would fill its ACL LOG.
+    /// It refuses permanently. Each further request would fill its ACL LOG.
     NotToBeAsked,
 }
 
