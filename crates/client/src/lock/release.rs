@@ -37,7 +37,13 @@ pub(super) fn start(
         let mut ending = None;
         loop {
             while let Some(Effect::Send { id, node, .. }) = release.effect() {
-                replies.push(async move { (id, link.end_lease(node, owner, stays_until).await) });
+                // The first poll queues the request. All must be queued before the outcome lets the program try again.
+                let mut request =
+                    Box::pin(async move { (id, link.end_lease(node, owner, stays_until).await) });
+                match (&mut request).now_or_never() {
+                    Some((id, reply)) => release.on_reply(clock::mono(), id, &reply),
+                    None => replies.push(request),
+                }
             }
             if !has_outcome && let Some(released) = release.outcome() {
                 has_outcome = true;

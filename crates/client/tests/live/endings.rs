@@ -34,6 +34,7 @@ fn a_try_never_loses_to_the_clients_own_release() {
         run(async {
             let task = tokio::spawn(async move {
                 for _ in 0..100 {
+                    locks.try_acquire("lock").await.unwrap().release().await;
                     drop(locks.try_acquire("lock").await.unwrap());
                     drop(locks.acquire_all(["lock", "other"], Options::try_once()).await.unwrap());
                     tokio::select! {
