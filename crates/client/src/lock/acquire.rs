@@ -20,17 +20,6 @@ use crate::transport::wire::Owners;
 /// The pause before a group starts again after an outage.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Counts an attempt as ending if its future is dropped: its task may have a grant to release.
-struct Abandoned<'l>(Option<&'l Link>);
-
-impl Drop for Abandoned<'_> {
-    fn drop(&mut self) {
-        if let Some(link) = self.0 {
-            link.ending().get_or_insert_with(|| link.client.endings.begin(&link.request.lock));
-        }
-    }
-}
-
 pub(crate) async fn one(
     client: &Arc<ClientState>,
     name: &[u8],
@@ -41,10 +30,7 @@ pub(crate) async fn one(
     if limit == WaitLimit::None {
         client.endings.wait(name, Duration::from_micros(link.settings.node_timeout_us)).await;
     }
-    let mut abandoned = Abandoned(Some(&link));
-    let result = session::start(link.clone(), Start::Acquire(limit)).await;
-    abandoned.0 = None;
-    result
+    link.ending_if_dropped(session::start(link.clone(), Start::Acquire(limit))).await
 }
 
 /// Takes all `names` in their order, and starts again if one is lost meanwhile.

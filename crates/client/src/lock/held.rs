@@ -183,7 +183,7 @@ impl Held {
     async fn release_by(self, order: fn(oneshot::Sender<Released>) -> Order) -> Released {
         let (tell, result) = oneshot::channel();
         if self.orders.send(order(tell)).is_ok()
-            && let Ok(released) = result.await
+            && let Ok(released) = self.link.ending_if_dropped(result).await
         {
             return released;
         }

@@ -67,6 +67,15 @@ impl Link {
         mutex::lock(&self.ending)
     }
 
+    /// Awaits a result of the lock's task. If this future is dropped, the lock counts as ending: the task may have a lease
+    /// to release.
+    pub(super) async fn ending_if_dropped<T>(&self, result: impl Future<Output = T>) -> T {
+        let mut abandoned = Abandoned(Some(self));
+        let result = result.await;
+        abandoned.0 = None;
+        result
+    }
+
     /// Sends `command` to `node`.
     pub(super) async fn ask(&self, node: NodeId, command: Command, answer_by: Option<Instant>) -> Reply {
         let command = self.sliced(command);
@@ -195,5 +204,16 @@ impl Link {
         let name = |node: NodeId| self.node(node).map(|node| node.name().to_owned());
         let named = |(node, cause)| Some(NodeError { node: name(node)?, cause });
         causes.into_iter().filter_map(named).collect()
+    }
+}
+
+/// See [`Link::ending_if_dropped`].
+struct Abandoned<'l>(Option<&'l Link>);
+
+impl Drop for Abandoned<'_> {
+    fn drop(&mut self) {
+        if let Some(link) = self.0 {
+            link.ending().get_or_insert_with(|| link.client.endings.begin(&link.request.lock));
+        }
     }
 }

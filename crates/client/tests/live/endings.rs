@@ -35,6 +35,11 @@ fn a_try_never_loses_to_the_clients_own_release() {
             let task = tokio::spawn(async move {
                 for _ in 0..100 {
                     locks.try_acquire("lock").await.unwrap().release().await;
+                    tokio::select! {
+                        biased;
+                        _ = locks.try_acquire("lock").await.unwrap().release() => {}
+                        () = tokio::task::yield_now() => {}
+                    }
                     drop(locks.try_acquire("lock").await.unwrap());
                     drop(locks.acquire_all(["lock", "other"], Options::try_once()).await.unwrap());
                     tokio::select! {
