@@ -15,6 +15,7 @@
     reason = "a failed measurement ends the program"
 )]
 
+mod cpu;
 mod libraries;
 mod report;
 mod results;

@@ -16,9 +16,14 @@ pub(crate) enum Language {
 }
 
 impl Language {
-    /// How long a team works before it is measured. A JVM needs several seconds of a processor to compile its code.
+    /// How long each stage of a team's warm-up lasts. Eight JIT compilers share the processors with their workers, and
+    /// Node's rate under contention triples in its first ten seconds.
     pub(crate) fn warm_up(self) -> Duration {
-        if self == Java { Duration::from_secs(20) } else { Duration::from_millis(1200) }
+        match self {
+            Java => Duration::from_secs(30),
+            Node => Duration::from_secs(10),
+            Python | Rust | Go => Duration::from_millis(600),
+        }
     }
 }
 

@@ -20,9 +20,6 @@ use crate::results::{Column, Entry, Goal, HOLD_MS, OURS, Race, Row, Score, WORKE
 use crate::rounds::{Effort, in_turns, median, median_pair};
 use crate::server;
 
-/// So far, the first worker of a team has had only its share of the processors, which is too little for a JIT compiler.
-const WARM_UP_ALONE: Workload = Workload { length: Duration::from_millis(1200), ..ALONE };
-
 const ALONE: Workload = Workload { workers: 1, hold_ms: 0, length: Duration::from_millis(100) };
 const NO_HOLD: Workload = Workload { workers: WORKERS, hold_ms: 0, length: Duration::from_millis(500) };
 const HOLDING: Workload = Workload { workers: WORKERS, hold_ms: HOLD_MS, length: Duration::from_secs(1) };
@@ -69,7 +66,6 @@ impl Arena {
         };
         let no_hold = run(&mut teams, NO_HOLD, FEW_ROUNDS);
         let holding = run(&mut teams, HOLDING, FEW_ROUNDS);
-        self.warm_up_alone(&mut teams);
         let alone = run(&mut teams, ALONE, MANY_ROUNDS);
 
         let entries = entrants.iter().enumerate().map(|(side, &(index, setting))| Entry {
@@ -122,12 +118,9 @@ impl Arena {
             for (place, count) in [("one server", SINGLE.servers), ("three servers", QUORUM.servers)] {
                 let team = |program| self.team(program, &library, &ports[..count], WORKERS);
                 let mut teams = [team(&today)?, team(&earlier)?];
-                self.warm_up_alone(&mut teams);
                 for workers in [1, WORKERS] {
                     let what = format!("{workers} on {place}, to {commit}");
-                    rows.push(
-                        self.duel(&what, &mut teams, workers, self.effort.times(MANY_ROUNDS)).goal(GOAL),
-                    );
+                    rows.push(self.duel(&what, &mut teams, workers, self.effort.rounds()).goal(GOAL));
                 }
             }
             columns.push(Column { title: format!("{language:?}"), rows });
@@ -169,12 +162,6 @@ impl Arena {
         let waits =
             settings.iter().map(|&setting| (setting, team.round(trial, setting, None).longest_wait_ms));
         waits.min_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(setting, _)| setting)
-    }
-
-    fn warm_up_alone(&self, teams: &mut [Team]) {
-        for team in teams {
-            team.round(self.scaled(WARM_UP_ALONE), Setting::Default, None);
-        }
     }
 
     fn scaled(&self, workload: Workload) -> Workload {

@@ -9,12 +9,14 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use lockfence_testkit::Server;
 
 use super::lineup::Setting;
 use super::programs::Running;
+use crate::cpu;
 use crate::results::Score;
 
 /// A worker that is silent for this long has hung.
@@ -48,16 +50,18 @@ impl Team {
         Ok(Self { workers, version, rounds: 0 })
     }
 
-    /// Each worker first takes a lock of its own, so that an unfair library warms up all its workers, too.
+    /// Each worker first takes a lock of its own, so that an unfair library warms up all its workers, too. Then they
+    /// contend. Then the first one, which also runs the rounds alone, gets the processors for itself.
     pub(super) fn warm_up(&mut self, length: Duration, setting: Setting) {
-        let alone = Workload { workers: 1, hold_ms: 0, length };
+        let alone = Workload { workers: 1, hold_ms: 0, length: length / 2 };
         for worker in &mut self.workers {
             worker.begin(&worker.name(), alone, setting);
         }
         for worker in &mut self.workers {
             worker.finish();
         }
-        self.round(Workload { workers: self.workers.len(), hold_ms: 0, length: length / 4 }, setting, None);
+        self.round(Workload { workers: self.workers.len(), hold_ms: 0, length }, setting, None);
+        self.round(alone, setting, None);
     }
 
     /// Also counts the requests to `watched`.
@@ -73,6 +77,7 @@ impl Team {
         let workers = &mut self.workers[..workload.workers];
         workers.iter_mut().for_each(|worker| worker.begin(&lock, workload, setting));
         let (grants, waits): (Vec<f64>, Vec<f64>) = workers.iter_mut().map(Worker::finish).unzip();
+        self.await_rest();
 
         let all: f64 = grants.iter().sum();
         let fewest = grants.iter().copied().fold(all, f64::min);
@@ -85,6 +90,22 @@ impl Team {
                 .zip(granted_before)
                 .map(|(server, before)| requests(server) / (granted(server) - before)),
         }
+    }
+
+    /// A JIT compiler goes on after a round, and would slow the next team.
+    fn await_rest(&self) {
+        const WINDOW: Duration = Duration::from_millis(20);
+        let used =
+            || self.workers.iter().map(|worker| cpu::all_threads_ns(worker.process.0.id())).sum::<u64>();
+        let began = Instant::now();
+        while began.elapsed() < PATIENCE {
+            let before = used();
+            thread::sleep(WINDOW);
+            if Duration::from_nanos(used().saturating_sub(before)) < WINDOW / 4 {
+                return;
+            }
+        }
+        panic!("the workers of {} do not come to rest", self.workers[0].library);
     }
 }
 

@@ -5,6 +5,8 @@ use std::net::TcpStream;
 
 use lockfence_testkit::Server;
 
+use crate::cpu;
+
 /// The owner of every lock, as the libraries send it: the host, here a Kubernetes pod, the process and 128 random bits.
 pub(crate) const OWNER: &str = "worker-7d9c6b5f4-x2k8p:4127/9f3c51d0a72b71e88c04d1f6a0b3c5e7";
 /// The value of every plain key, as redis-py and redlock send it.
@@ -93,7 +95,5 @@ pub(crate) fn encode(out: &mut Vec<u8>, words: &[&str]) {
 
 /// Nanoseconds for which the server's main thread has been running.
 pub(crate) fn cpu_ns(server: &Server) -> u64 {
-    let path = format!("/proc/{0}/task/{0}/schedstat", server.pid());
-    let text = std::fs::read_to_string(&path).unwrap_or_default();
-    text.split_whitespace().next().and_then(|ns| ns.parse().ok()).unwrap_or(0)
+    cpu::main_thread_ns(server.pid())
 }
