@@ -133,9 +133,8 @@ class Waiter {
 
   #ask(limit: WaitLimit, isContended = false, onRefusal?: () => void): void {
     const session = this.#session;
-    const { name } = this.#terms;
-    const plan = { limit, isContended, order: session.quorum.orderOf(name), hints: session.quorum.hintsOf(name) };
-    const attempt = new Attempt(this.#terms, session, plan, now());
+    const { order, hints } = session.quorum.memoryOf(this.#terms.name);
+    const attempt = new Attempt(this.#terms, session, { limit, isContended, order, hints }, now());
     this.#attempt = attempt;
     session.run(attempt, true, () => {
       const { outcome } = attempt;

@@ -1,4 +1,5 @@
 // The servers of a lock. One server is a quorum of one.
+import type { Plan } from '../protocol/attempt.js';
 import { Hints } from '../protocol/hints.js';
 import { type Failure, failure, type Reply, type Request } from '../protocol/message.js';
 import { orderOf } from '../protocol/order.js';
@@ -10,9 +11,13 @@ import { explained } from './wire.js';
 /** How far ahead of the wall clock a token is proposed. If the servers' clocks are closer, all of them issue it. */
 const TOKEN_LEAD_MS = 200;
 const TOKENS_PER_MS = 1000;
-const ONLY_SERVER = [0];
+
+/** What is kept about a lock between its attempts. */
+type Memory = Pick<Plan, 'order' | 'hints'>;
+
+const ONLY_SERVER: Memory = { order: [0], hints: undefined };
 /** For this many locks, the latest ones. */
-const HINTS_MAX = 1024;
+const MEMORIES_MAX = 1024;
 
 /** The quorum of a list of servers, and those of the lists that begin with it. */
 interface Known {
@@ -25,7 +30,7 @@ const KNOWN: Known = { longer: new WeakMap() };
 export class Quorum {
   readonly servers: readonly Server[];
   readonly first: Server;
-  readonly #hints = new Map<string, Hints>();
+  readonly #memories = new Map<string, Memory>();
   #highestToken = 0;
   #hasWarned = false;
 
@@ -53,21 +58,14 @@ export class Quorum {
     return this.servers.length === 1 ? this.first : undefined;
   }
 
-  orderOf(name: string): readonly number[] {
+  memoryOf(name: string): Memory {
     if (this.only) return ONLY_SERVER;
-    const names = this.servers.map(({ driver }) => driver.name);
-    return orderOf(this.first.keyOf(name), names);
-  }
-
-  /** Undefined for one server. */
-  hintsOf(name: string): Hints | undefined {
-    if (this.only) return undefined;
-    const hints = this.#hints.get(name) ?? new Hints();
-    this.#hints.delete(name);
-    this.#hints.set(name, hints);
-    const [oldest] = this.#hints.size > HINTS_MAX ? this.#hints.keys() : [];
-    if (oldest !== undefined) this.#hints.delete(oldest);
-    return hints;
+    const memory = this.#memories.get(name) ?? { order: this.#orderOf(name), hints: new Hints() };
+    this.#memories.delete(name);
+    this.#memories.set(name, memory);
+    const [oldest] = this.#memories.size > MEMORIES_MAX ? this.#memories.keys() : [];
+    if (oldest !== undefined) this.#memories.delete(oldest);
+    return memory;
   }
 
   proposeToken(): number {
@@ -104,6 +102,11 @@ export class Quorum {
       return error ? `${driver.name}: ${explained(error)}` : [];
     });
     return lines.join('; ');
+  }
+
+  #orderOf(name: string): readonly number[] {
+    const names = this.servers.map(({ driver }) => driver.name);
+    return orderOf(this.first.keyOf(name), names);
   }
 
   #doubleVote(): Failure | undefined {
