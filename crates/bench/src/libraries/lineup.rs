@@ -90,29 +90,19 @@ pub(crate) struct Lineup {
     pub(crate) title: &'static str,
     pub(crate) servers: usize,
     pub(crate) fsync: bool,
-    pub(crate) libraries: &'static [Library],
+    /// The libraries of a heat take turns. One heat follows another, because Node discards its compiled code while it idles.
+    pub(crate) heats: &'static [&'static [Library]],
 }
 
 pub(crate) const SINGLE: Lineup = Lineup {
     title: "One server, no fsync",
     servers: 1,
     fsync: false,
-    libraries: &[
-        ours(Python),
-        REDIS_PY,
-        PYTHON_REDIS_LOCK,
-        ours(Node),
-        REDLOCK,
-        REDIS_SEMAPHORE,
-        ours(Rust),
-        ours(Go),
-        REDSYNC,
-        REDISLOCK,
-        ETCD,
-        ON_LETTUCE,
-        ON_JEDIS,
-        REDISSON,
-        REDISSON_FAIR,
+    heats: &[
+        &[ours(Python), REDIS_PY, PYTHON_REDIS_LOCK],
+        &[ours(Node), REDLOCK, REDIS_SEMAPHORE],
+        &[ours(Rust), ours(Go), REDSYNC, REDISLOCK, ETCD],
+        &[ON_LETTUCE, ON_JEDIS, REDISSON, REDISSON_FAIR],
     ],
 };
 
@@ -120,12 +110,12 @@ pub(crate) const QUORUM: Lineup = Lineup {
     title: "Three servers, no fsync",
     servers: 3,
     fsync: false,
-    libraries: &[ours(Python), ours(Node), REDLOCK, REDIS_SEMAPHORE, ours(Rust)],
+    heats: &[&[ours(Python), ours(Node), REDLOCK, REDIS_SEMAPHORE, ours(Rust)]],
 };
 
 pub(crate) const DURABLE: Lineup = Lineup {
     title: "Three servers, fsync before each reply",
     servers: 3,
     fsync: true,
-    libraries: &[ours(Rust), ETCD],
+    heats: &[&[ours(Rust), ETCD]],
 };

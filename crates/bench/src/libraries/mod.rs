@@ -40,7 +40,14 @@ impl Arena {
     }
 
     pub(crate) fn race(&mut self, lineup: &Lineup) -> io::Result<Race> {
-        let libraries = lineup.libraries;
+        let mut entries = Vec::new();
+        for libraries in lineup.heats {
+            entries.extend(self.heat(lineup, libraries)?);
+        }
+        Ok(Race { title: lineup.title.to_owned(), server: server::title(self.kind), entries })
+    }
+
+    fn heat(&mut self, lineup: &Lineup, libraries: &[Library]) -> io::Result<Vec<Entry>> {
         let servers = self.servers(lineup);
         let mut etcd = None;
         let mut teams = Vec::new();
@@ -77,11 +84,7 @@ impl Arena {
             no_hold: no_hold[side],
             holding: holding[side],
         });
-        Ok(Race {
-            title: lineup.title.to_owned(),
-            server: server::title(self.kind),
-            entries: entries.collect(),
-        })
+        Ok(entries.collect())
     }
 
     /// The Rust library on three servers, beside itself on one.

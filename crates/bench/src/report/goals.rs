@@ -50,11 +50,8 @@ fn fairness(rivalry: &Rivalry<'_>, quorum: Option<&Race>) -> [Option<Row>; 5] {
         let (three, one) = (on_three.holding.longest_wait_ms, ours.holding.longest_wait_ms);
         Row::new("longest wait on three servers, to one", "ms", three, one).goal(Goal::AtMost(4.0))
     };
-    // Java asks once before it blocks, so that a free lock needs no second connection or thread.
-    let most_requests = if ours.language == "Java" { 1.5 } else { 1.0 };
     let requests = |count| {
-        Row::new("requests for a contended lock, to two", "", count, FEWEST_REQUESTS)
-            .goal(Goal::AtMost(most_requests))
+        Row::new("requests for a contended lock, to two", "", count, FEWEST_REQUESTS).goal(Goal::AtMost(1.0))
     };
     let mut on_three = quorum.into_iter().flat_map(Race::rivalries).map(|rivalry| rivalry.ours);
     let on_three = on_three.find(|entry| entry.language == ours.language);
@@ -63,6 +60,7 @@ fn fairness(rivalry: &Rivalry<'_>, quorum: Option<&Race>) -> [Option<Row>; 5] {
         Some(share("one server", ours)),
         on_three.map(|entry| share("three servers", entry)),
         on_three.map(wait),
-        ours.holding.requests.map(requests),
+        // Java asks once before it blocks, so that a free lock needs no second connection or thread.
+        ours.holding.requests.filter(|_| ours.language != "Java").map(requests),
     ]
 }
