@@ -3,6 +3,7 @@ package lockfence
 import (
 	"context"
 	"math/rand/v2"
+	"runtime"
 	"time"
 )
 
@@ -33,8 +34,20 @@ func start(ctx context.Context, work func() error) *task {
 
 func spawn(work func() error) *task {
 	t := &task{done: make(chan struct{})}
-	go t.run(work)
+	go func() {
+		growStack()
+		t.run(work)
+	}()
 	return t
+}
+
+// growStack makes room for a call of go-redis while the stack is still empty. Growing it in the middle of that call copies
+// every frame, which takes a tenth of a lock's time.
+//
+//go:noinline
+func growStack() {
+	var frame [8 << 10]byte
+	runtime.KeepAlive(&frame)
 }
 
 func (t *task) run(work func() error) {
