@@ -41,16 +41,6 @@ class JarTest extends Scenario {
             }
             """;
 
-    private static final String POM = """
-            <project>
-              <modelVersion>4.0.0</modelVersion>
-              <groupId>outside</groupId><artifactId>outside</artifactId><version>1</version>
-              <dependencies>
-                <dependency><groupId>%s</groupId><artifactId>%s</artifactId><version>%s</version></dependency>
-              </dependencies>
-            </project>
-            """;
-
     /** These are the oldest versions that the README names. */
     @ParameterizedTest
     @CsvSource({
@@ -72,7 +62,17 @@ class JarTest extends Scenario {
     }
 
     private static String classPathOf(String driver, Path folder) throws Exception {
-        Files.writeString(folder.resolve("pom.xml"), String.format(POM, (Object[]) driver.split(":", -1)));
+        String[] coordinates = driver.split(":", -1);
+        String pom = """
+                <project>
+                  <modelVersion>4.0.0</modelVersion>
+                  <groupId>outside</groupId><artifactId>outside</artifactId><version>1</version>
+                  <dependencies>
+                    <dependency><groupId>%s</groupId><artifactId>%s</artifactId><version>%s</version></dependency>
+                  </dependencies>
+                </project>
+                """.formatted(coordinates[0], coordinates[1], coordinates[2]);
+        Files.writeString(folder.resolve("pom.xml"), pom);
         String goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath";
         Programs.run(folder, List.of("mvn", "--batch-mode", "--quiet", goal, "-Dmdep.outputFile=classpath"));
         return Files.readString(folder.resolve("classpath"));
