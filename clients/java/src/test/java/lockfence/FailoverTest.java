@@ -23,7 +23,9 @@ class FailoverTest extends Scenario {
         eventually(() -> replica.count("a", "holders") == 1);
         eventually(() -> sentinel.send("CLIENT", "LIST").toString().contains(" sub=1 "));
         eventually(() -> succeeds(() -> sentinel.send("SENTINEL", "FAILOVER", "main")));
-        eventually(() -> replica.send("ROLE").toString().startsWith("[master"));
+        // The replica is not asked: the promotion closes its clients' connections.
+        List<String> promoted = List.of(Server.HOST, String.valueOf(replica.port()));
+        eventually(() -> promoted.equals(sentinel.send("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main")));
         eventually(() -> succeeds(() -> lock.write("key", "new")) && "new".equals(replica.send("GET", "key")));
         lock.close();
         assertEquals(0, replica.count("a", "holders"));
