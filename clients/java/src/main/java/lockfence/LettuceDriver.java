@@ -84,7 +84,8 @@ final class LettuceDriver implements Driver {
 
     @Override
     public void close() {
-        pool.close();
+        // The client's shutdown may be next, and Lettuce warns of a connection that both close.
+        Deadline.after(TIMEOUT).awaitUninterruptibly(pool.close());
     }
 
     private Deadline connectDeadline() {

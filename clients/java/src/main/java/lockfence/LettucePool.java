@@ -10,7 +10,9 @@ import io.lettuce.core.codec.ByteArrayCodec;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayDeque;
+import java.util.ArrayList;
 import java.util.Deque;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Supplier;
@@ -30,7 +32,7 @@ final class LettucePool {
         }
 
         void close() {
-            closeSoon(connection);
+            var unused = closeSoon(connection);
         }
     }
 
@@ -55,12 +57,11 @@ final class LettucePool {
     }
 
     /** On another thread, because Lettuce's locks must not be taken under the pool's monitor. */
-    static void closeSoon(StatefulConnection<?, ?> connection) {
-        Background.THREADS.execute(() -> {
-            if (!isClosed(connection)) {
-                var unused = connection.closeAsync();
-            }
-        });
+    static CompletableFuture<Void> closeSoon(StatefulConnection<?, ?> connection) {
+        return CompletableFuture.completedFuture(connection)
+                .thenComposeAsync(
+                        open -> isClosed(open) ? CompletableFuture.completedFuture(null) : open.closeAsync(),
+                        Background.THREADS);
     }
 
     private static boolean isClosed(StatefulConnection<?, ?> connection) {
@@ -125,12 +126,13 @@ final class LettucePool {
         }
     }
 
-    synchronized void close() {
+    synchronized CompletableFuture<Void> close() {
         isClosed = true;
-        sentinels.close();
-        idle.forEach(Link::close);
+        List<CompletableFuture<Void>> closing = new ArrayList<>(sentinels.close());
+        idle.forEach(link -> closing.add(closeSoon(link.connection)));
         idle.clear();
-        Optional.ofNullable(sharedLink()).ifPresent(this::discardShared);
+        Optional.ofNullable(sharedLink()).ifPresent(link -> closing.add(closeSoon(link.connection)));
+        return CompletableFuture.allOf(closing.toArray(CompletableFuture<?>[]::new));
     }
 
     private synchronized void follow(RedisURI primary) {

@@ -5,6 +5,7 @@ import io.lettuce.core.RedisURI;
 import io.lettuce.core.pubsub.RedisPubSubAdapter;
 import io.lettuce.core.pubsub.StatefulRedisPubSubConnection;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
@@ -41,16 +42,17 @@ final class LettuceSentinels {
         });
     }
 
-    synchronized void close() {
+    synchronized List<CompletableFuture<Void>> close() {
         isClosed = true;
-        unsubscribe();
+        return unsubscribe();
     }
 
-    private void unsubscribe() {
-        for (var subscription : subscriptions.values()) {
-            var unused = subscription.thenAccept(LettucePool::closeSoon);
-        }
+    private List<CompletableFuture<Void>> unsubscribe() {
+        List<CompletableFuture<Void>> closing = subscriptions.values().stream()
+                .map(subscription -> subscription.thenCompose(LettucePool::closeSoon))
+                .toList();
         subscriptions.clear();
+        return closing;
     }
 
     private StatefulRedisPubSubConnection<String, String> subscribe(

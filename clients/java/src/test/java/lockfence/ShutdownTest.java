@@ -1,15 +1,27 @@
 package lockfence;
 
+import static java.util.stream.Collectors.toSet;
+import static lockfence.kit.Checks.eventually;
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.lettuce.core.RedisChannelHandler;
+import io.lettuce.core.RedisClient;
+import io.lettuce.core.RedisConnectionStateListener;
+import io.lettuce.core.RedisURI;
+import java.net.SocketAddress;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.Set;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.logging.LogManager;
 import lockfence.conformance.Clients;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Programs;
 import lockfence.kit.Scenario;
+import lockfence.kit.Server;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 class ShutdownTest extends Scenario {
@@ -27,6 +39,28 @@ class ShutdownTest extends Scenario {
         own(() -> program.destroyForcibly().waitFor());
         program.waitFor();
         assertTrue(Files.readString(log).contains("lock \"a\" was not released"), Files.readString(log));
+    }
+
+    @Test
+    void closingReturnsWhenLettucesConnectionsAreClosed() throws Exception {
+        Server server = server();
+        Server sentinel = own(Server.sentinelOf(server));
+        RedisClient client = own(RedisClient.create(
+                RedisURI.Builder.sentinel(Server.HOST, sentinel.port(), "main").build()));
+        List<RedisChannelHandler<?, ?>> connections = new CopyOnWriteArrayList<>();
+        client.addListener(new RedisConnectionStateListener() {
+            @Override
+            public void onRedisConnected(RedisChannelHandler<?, ?> connection, SocketAddress address) {
+                connections.add(connection);
+            }
+        });
+        Lockfence locks = own(LettuceLockfence.create(client));
+        locks.acquire("a", LONG).close();
+        eventually(() -> sentinel.send("CLIENT", "LIST").toString().contains(" sub=1 "));
+        locks.close();
+        assertEquals(
+                Set.of(true),
+                connections.stream().map(RedisChannelHandler::isClosed).collect(toSet()));
     }
 
     /** Releases its lock in a shutdown hook, after its client has stopped, as a job that Spring awaits does. */
