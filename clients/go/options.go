@@ -129,11 +129,16 @@ func checkNames(names []string) error {
 		if name == "" {
 			return errors.New("lockfence: the name of a lock must not be empty")
 		}
-		if name != strings.TrimSpace(name) || strings.ContainsFunc(name, unicode.IsControl) {
+		if looksMistyped(name) {
 			warnOnce(name)
 		}
 	}
 	return nil
+}
+
+func looksMistyped(name string) bool {
+	const byteOrderMark = "\ufeff" // a file from Windows may begin with it
+	return name != strings.TrimSpace(name) || strings.HasPrefix(name, byteOrderMark) || strings.ContainsFunc(name, unicode.IsControl)
 }
 
 // The bound keeps a program that generates such names from filling its memory and its log.

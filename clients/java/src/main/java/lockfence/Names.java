@@ -24,6 +24,9 @@ final class Names {
     static final String DEFAULT_HOLDER =
             hostName() + ":" + ProcessHandle.current().pid();
 
+    /** A file from Windows may begin with it. */
+    private static final char BYTE_ORDER_MARK = 0xFEFF;
+
     private static final int MAX_WARNINGS = 1000;
     private static final Set<String> warned = ConcurrentHashMap.newKeySet();
     private static final SecureRandom random = new SecureRandom();
@@ -69,7 +72,7 @@ final class Names {
     static String quoted(String name) {
         StringBuilder text = new StringBuilder("\"");
         name.codePoints().forEach(c -> {
-            if (Character.isISOControl(c)) {
+            if (Character.isISOControl(c) || c == BYTE_ORDER_MARK) {
                 text.append(String.format("\\u%04x", c));
             } else {
                 text.appendCodePoint(c);
@@ -79,7 +82,8 @@ final class Names {
     }
 
     private static boolean looksMistyped(String name) {
-        return Character.isSpaceChar(name.charAt(0))
+        return name.charAt(0) == BYTE_ORDER_MARK
+                || Character.isSpaceChar(name.charAt(0))
                 || Character.isSpaceChar(name.charAt(name.length() - 1))
                 || name.chars().anyMatch(Character::isISOControl);
     }
