@@ -30,8 +30,8 @@ export interface Driver {
   connect(key: string): Connection;
   /** Calls `listener` when the client is closed. Returns a function that ends this. */
   onClose(listener: () => void): () => void;
-  /** True if the client's database cannot be found out: `connect` may then reach another one. */
-  hidesDatabase?(): boolean;
+  /** True if `connect` may reach other keys: it skips the program's hooks, or the client hides its database. */
+  hasOwnWays?(): boolean;
   /** Makes a user's arguments into words, for a client that takes more than strings, numbers and Buffers. */
   convert?(args: readonly unknown[]): Value[];
   /** With Sentinel: false while the client may be at a former primary. `onceItIs` is called when that has ended. */

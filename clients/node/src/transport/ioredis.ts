@@ -92,6 +92,7 @@ function basicsOf(redis: Ioredis): Omit<Driver, 'send' | 'route' | 'connect'> {
   const database = redis.options.db ?? 0;
   const { commandTimeout, socketTimeout } = redis.options.redisOptions ?? redis.options;
   const timeouts = [commandTimeout, socketTimeout].filter((ms) => typeof ms === 'number');
+  const plain = plainMethodsOf(redis);
   return {
     name: redis.isCluster ? 'cluster' : nameOf(redis.options, database),
     database,
@@ -101,22 +102,31 @@ function basicsOf(redis: Ioredis): Omit<Driver, 'send' | 'route' | 'connect'> {
     keepsOrder: typeof socketTimeout !== 'number',
     isClosed: () => redis.status === 'end' || (redis.status === 'reconnecting' && redis.manuallyClosing === true),
     onClose: (listener) => listen(redis, 'end', listener),
+    hasOwnWays: () => redis.call !== plain?.call || redis.sendCommand !== plain.sendCommand,
     convert: (args) =>
       args.flat().map((arg) => (Buffer.isBuffer(arg) || typeof arg === 'number' ? arg : String(arg ?? ''))),
   };
 }
 
+/** The prototype of ioredis's own class, which copies have. A tracer patches this one. */
+function plainMethodsOf(object: object): Commander | undefined {
+  const parent = Object.getPrototypeOf(object);
+  if (!parent) return undefined;
+  return plainMethodsOf(parent) ?? (Object.hasOwn(parent, 'duplicate') ? parent : undefined);
+}
+
 function serverDriver(redis: Client): Driver {
-  const commandOf = commandMaker(redis);
   const hasOnlyCall = typeof redis.sendCommand !== 'function';
+  // `withCommand` skips a `call` that the program has put on the client, and so may name another lock.
+  const prefersCall = () => redis.status === 'ready' || redis.call !== Object.getPrototypeOf(redis).call;
   let route: { readonly stream: unknown; readonly database: unknown } | undefined;
   return {
     ...basicsOf(redis),
     // `call` takes part in auto-pipelining, and so keeps its order with the user's commands.
     send: (_, words, ticket) =>
-      hasOnlyCall || (redis.status === 'ready' && !redis.options.keyPrefix && !isForData(ticket))
+      hasOnlyCall || (prefersCall() && !redis.options.keyPrefix && !isForData(ticket))
         ? redis.call(...words)
-        : sendWithTicket(redis, commandOf(words), ticket),
+        : withCommand(redis, words, (command) => sendWithTicket(redis, command, ticket)),
     // Attempts to reconnect do not count.
     route() {
       const stream = redis.status === 'ready' ? redis.stream : route?.stream;
@@ -194,13 +204,13 @@ function sentinelDriver(redis: Client, name: string, sentinels: readonly Address
 }
 
 function clusterDriver(redis: Cluster): Driver {
-  const commandOf = commandMaker(redis);
   // ioredis does not know the keys of a module's commands, and would ask any server.
-  const routed = (key: string, words: Words) => Object.assign(commandOf(words), { getSlot: () => slotOf(key) });
+  const routed = (key: string, command: Command) => Object.assign(command, { getSlot: () => slotOf(key) });
   const route = (key: string) => redis.slots[slotOf(key)]?.[0];
   return {
     ...basicsOf(redis),
-    send: (key, words, ticket) => sendWithTicket(redis, routed(key, words), ticket),
+    send: (key, words, ticket) =>
+      withCommand(redis, words, (command) => sendWithTicket(redis, routed(key, command), ticket)),
     route,
     refresh: () => redis.status === 'ready' && redis.refreshSlotsCache(),
     connect(key) {
@@ -212,21 +222,10 @@ function clusterDriver(redis: Cluster): Driver {
   };
 }
 
-/** Makes commands of the client's own version of ioredis, without a key prefix: `call` builds them for a stand-in. */
-function commandMaker(redis: Ioredis): (words: Words) => Command {
-  let made: Command;
-  const standIn: Commander = Object.create(redis, {
-    options: { value: {} },
-    sendCommand: {
-      value(command: Command) {
-        made = command;
-      },
-    },
-  });
-  return ([name, ...args]) => {
-    void Object.getPrototypeOf(redis).call.call(standIn, name, args);
-    return made;
-  };
+/** Gives `send` a command of the client's own version of ioredis, without a key prefix: `call` builds it for a stand-in. */
+function withCommand(redis: Ioredis, [name, ...args]: Words, send: Commander['sendCommand']): Promise<unknown> {
+  const standIn: Commander = Object.create(redis, { options: { value: {} }, sendCommand: { value: send } });
+  return Object.getPrototypeOf(redis).call.call(standIn, name, args);
 }
 
 /** After a reconnect, ioredis writes all queued and open commands. A PING takes the place of one that must not run. */

@@ -114,7 +114,7 @@ export class Link {
   }
 
   #avoidsClient(call: Call): boolean {
-    if (this.#driver.hidesDatabase?.()) return false;
+    if (this.#driver.hasOwnWays?.()) return false;
     if (!isForData(call)) return this.#isSilent || !this.#driver.keepsOrder;
     return this.#driver.timeout !== undefined || (this.#isSilent && this.#writesOnClient === 0);
   }

@@ -131,7 +131,8 @@ export class SentinelWatch {
   }
 
   #onTick(): void {
-    if (++this.#tick - this.#usedAt > IDLE_TICKS) {
+    // node-redis 5 has no event for the end of a Sentinel client.
+    if (++this.#tick - this.#usedAt > IDLE_TICKS || this.#client.isClosed()) {
       this.#stop?.();
       return;
     }

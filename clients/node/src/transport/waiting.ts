@@ -30,12 +30,14 @@ interface Blocked extends Wait {
 }
 
 export class Waiting {
+  readonly #driver: Driver;
   readonly #send: Send;
   readonly #pool: Pool;
   /** Whether these connections are known to reach the client's database. A copy does not repeat a `SELECT`. */
   #isSameDatabase = false;
 
   constructor(driver: Driver, send: Send) {
+    this.#driver = driver;
     this.#send = send;
     this.#pool = new Pool(driver, CONNECTIONS_MAX);
   }
@@ -68,7 +70,7 @@ export class Waiting {
   #onAnswer(wait: Blocked, token: unknown): void {
     if (token === null || !wait.isOpen) this.#succeed(wait, token);
     else if (!this.#pool.isCurrent(wait.pooled)) void this.#releaseStray(wait);
-    else if (this.#isSameDatabase) this.#succeed(wait, token);
+    else if (this.#isSameDatabase && !this.#driver.hasOwnWays?.()) this.#succeed(wait, token);
     else this.#checkDatabase(wait, token);
   }
 
@@ -84,7 +86,7 @@ export class Waiting {
     );
   }
 
-  /** For a lease that the user's client does not reach: it is closed, or uses another server or database. */
+  /** For a lease that the user's client does not reach: it is closed, or uses another server, database or key. */
   async #releaseStray(wait: Blocked): Promise<void> {
     wait.request.onError(new Error('the client has left the server that granted the lock'));
     // By then the attempt has given up this owner, or has got a lease for it and abandoned this connection.

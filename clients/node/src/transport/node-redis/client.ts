@@ -26,6 +26,11 @@ export interface Base extends Emitter {
   readonly _commandOptions?: CommandOptions;
 }
 
+interface Sender {
+  readonly _self?: Sender;
+  readonly sendCommand: unknown;
+}
+
 export interface Client extends Base {
   readonly options?: ClientOptions;
   readonly _self?: Client;
@@ -54,6 +59,11 @@ export function basicsOf(
     isClosed: () => redis.isOpen === false,
     onClose: (listener) => listen(redis, 'end', listener),
   };
+}
+
+/** Whether the program has replaced `sendCommand`, on the client or by a Proxy. A tracer patches the class instead. */
+export function isWrapped(redis: Sender): boolean {
+  return redis.sendCommand !== (redis._self ?? redis).sendCommand;
 }
 
 export function argsOf(words: Words): Args {

@@ -5,6 +5,8 @@ import type { Client } from './client.js';
 
 type Method = (this: unknown, ...args: unknown[]) => Promise<unknown>;
 
+const databases = new WeakMap<Client, SelectedDatabase>();
+
 export class SelectedDatabase {
   readonly #redis: Client;
   /** Undefined until the server has told it, or the client has selected one. */
@@ -13,12 +15,20 @@ export class SelectedDatabase {
   #isRefused = false;
   #question?: { readonly epoch: number; readonly answer: Promise<void> } | undefined;
 
-  constructor(redis: Client) {
+  private constructor(redis: Client) {
     this.#redis = redis;
     this.#watch('sendCommand', ([words]) => (Array.isArray(words) && isSelect(words[0]) ? words[1] : undefined));
     this.#watch('_executeMulti', ([, database]) => database);
     this.#watch('_executePipeline', ([, database]) => database);
     this.#watch('reset', () => this.#configured);
+  }
+
+  /** All views of a client, such as those of `withAbortSignal`, inherit from `_self`. It is wrapped only once. */
+  static of(view: Client): SelectedDatabase {
+    const redis = view._self ?? view;
+    const database = databases.get(redis) ?? new SelectedDatabase(redis);
+    databases.set(redis, database);
+    return database;
   }
 
   get number(): number {
@@ -70,9 +80,7 @@ export class SelectedDatabase {
 
   /** `databaseOf` finds the database that a call selects, if any. */
   #watch(name: string, databaseOf: (args: unknown[]) => unknown): void {
-    // All views of a client, such as those of `withCommandOptions`, inherit from `_self`.
-    const owner = this.#redis._self ?? this.#redis;
-    const method: Method | undefined = Reflect.get(owner, name);
+    const method: Method | undefined = Reflect.get(this.#redis, name);
     if (typeof method !== 'function') return;
     const onSelect = this.#onSelect.bind(this);
     const value: Method = function (...args) {
@@ -81,7 +89,7 @@ export class SelectedDatabase {
       if (database !== undefined) onSelect(Number(database), result);
       return result;
     };
-    Object.defineProperty(owner, name, { value, writable: true, configurable: true });
+    Object.defineProperty(this.#redis, name, { value, writable: true, configurable: true });
   }
 
   /** It counts from when it is sent, as it does for the client's later commands. */

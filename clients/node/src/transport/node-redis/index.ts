@@ -8,6 +8,7 @@ import {
   basicsOf,
   type Client,
   type ClientOptions,
+  isWrapped,
   ON_PRIMARY,
   optionsOf,
 } from './client.js';
@@ -45,7 +46,7 @@ export function nodeRedisDriver(redis: NodeRedis): Driver {
 
 function serverDriver(redis: Client): Driver {
   const { socket = {}, database: configured = 0 } = redis.options ?? {};
-  const selected = new SelectedDatabase(redis);
+  const selected = SelectedDatabase.of(redis);
   const commandOptions = redis._commandOptions;
   return {
     ...basicsOf(redis, redis.options?.socket),
@@ -57,7 +58,7 @@ function serverDriver(redis: Client): Driver {
       return redis.sendCommand(argsOf(words), redis.isReady ? undefined : optionsOf(ticket, commandOptions));
     },
     route: () => `${redis.socketEpoch}/${selected.number}`,
-    hidesDatabase: () => selected.isHidden,
+    hasOwnWays: () => selected.isHidden || isWrapped(redis),
     connect: () =>
       new Copy(selected.learn().then((database) => ({ client: redis, overrides: { database, commandOptions } }))),
   };
@@ -73,6 +74,7 @@ function poolDriver(redis: Pool): Driver {
     ...basicsOf(redis, undefined),
     name: 'pool',
     keepsOrder: false,
+    hasOwnWays: () => isWrapped(redis),
     send: (_, words, ticket) => redis.sendCommand(argsOf(words), optionsOf(ticket, redis._commandOptions)),
     route: () => member?.socketEpoch ?? 1,
     connect: () => new Copy(original()),
@@ -86,6 +88,7 @@ function clusterDriver(redis: Cluster): Driver {
     ...basicsOf(redis, redis._options?.defaults?.socket),
     name: 'cluster',
     isCluster: true,
+    hasOwnWays: () => isWrapped(redis),
     send: (key, words, ticket) =>
       redis.sendCommand(key, ON_PRIMARY, argsOf(words), optionsOf(ticket, redis._commandOptions)),
     route: (key) => primaryOf(key)?.address,
