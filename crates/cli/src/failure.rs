@@ -135,6 +135,7 @@ const HINTS: &[(&str, &str)] = &[
     ("unknown command 'SCAN'", RENAMED),
     ("unknown command 'SELECT'", RENAMED),
     ("unknown command", "load the lockfence module into this server"),
+    ("is not UTF-8", "load the lockfence module into this server, or allow the key with ACL SETUSER"),
     ("NOAUTH", "put user and password into the URL: redis://user:password@host; or set REDISCLI_AUTH"),
     ("uthentication", CHECK_LOGIN),
     ("WRONGPASS", CHECK_LOGIN),
@@ -145,6 +146,7 @@ const HINTS: &[(&str, &str)] = &[
     ("onnection refused", "check the port, and that the server runs"),
     ("lookup address", "check the host name"),
     ("InvalidContentType", "this server has no TLS: use redis://"),
+    ("not valid for any names", "give the server's certificate its host as an alternative name"),
     ("not valid for name", "use a name that the certificate has: in the URL, or with --tls-name"),
     ("certificate: Expired", CHECK_DATES),
     ("certificate expired", CHECK_DATES),
@@ -152,15 +154,20 @@ const HINTS: &[(&str, &str)] = &[
     ("not valid yet", CHECK_DATES),
     ("InvalidPurpose", "give the server a certificate that is meant for servers"),
     ("UnsupportedSignature", "sign with SHA-2 and RSA, P-256, P-384 or Ed25519"),
+    (
+        "UnsupportedCriticalExtension",
+        "issue the server's certificate without the critical flag on extensions such as certificatePolicies",
+    ),
     ("X509VerifyResult", "OpenSSL rejects this certificate or its authority, as it does for redis-cli"),
     (
         "invalid peer certificate",
-        "the authority that signed it, also an intermediate one, must be in the file of --tls-ca",
+        "the authority that signed it, also an intermediate one, must be in the file of --tls-ca \
+         as BEGIN CERTIFICATE",
     ),
     ("UnknownCA", "the server does not trust the authority that signed --tls-cert"),
     (
         "HandshakeFailure",
-        "the server may want a client certificate, or have a key other than RSA, P-256, P-384 or Ed25519",
+        "the server may want a client certificate, or have a key other than RSA (not RSA-PSS), P-256, P-384 or Ed25519",
     ),
     ("CertificateRequired", "the server wants a client certificate: use --tls-cert and --tls-key"),
     ("names no servers", "for a single server use redis://"),

@@ -91,6 +91,50 @@ fn usual_certificates_are_accepted() {
     }
 }
 
+/// The servers of a quorum may each have made their own certificates with the same script.
+#[test]
+fn certificates_with_the_same_subject_do_not_hide_each_other() {
+    let setup = Setup::start();
+    let pinned = "root server redis '-addext authorityKeyIdentifier=none'";
+    for script in [
+        "root twin Authority; cat twin.crt >>trusted.crt; sign server ca x",
+        "sign server twin x; cat twin.crt >>trusted.crt",
+        &format!("{pinned}; cp server.crt trusted.crt; {pinned}; cat server.crt >>trusted.crt"),
+        "days=-1; sign old ca Mid basicConstraints=CA:TRUE; cat old.crt >>trusted.crt; days=2
+         sign mid ca Mid basicConstraints=CA:TRUE; sign server mid x; cat mid.crt >>server.crt",
+    ] {
+        let ended = setup.ls(script, "TLSv1.3", "");
+        assert_eq!(ended.code, 0, "{script}: {ended:?}");
+    }
+}
+
+#[test]
+fn a_form_that_only_redis_cli_accepts_is_named() {
+    let setup = Setup::start();
+    let trusted = "openssl x509 -in ca.crt -addtrust serverAuth -out trusted.crt";
+    for (script, code, cause) in [
+        (trusted, 125, "BEGIN CERTIFICATE"),
+        (&format!("{trusted}; root other x; cat other.crt >>trusted.crt"), 119, "BEGIN CERTIFICATE"),
+        (
+            "sign server ca x 'subjectAltName=DNS:localhost certificatePolicies=critical,1.2.3'",
+            119,
+            "without the critical flag",
+        ),
+        ("sign server ca db.example/CN=localhost", 119, "only valid for db.example"),
+        (
+            "root some Some '-addext nameConstraints=permitted;DNS:localhost'; cp some.crt trusted.crt
+             sign server some localhost",
+            119,
+            "alternative name",
+        ),
+        ("key=rsa-pss; sign server ca x", 119, "not RSA-PSS"),
+        ("key='ec -pkeyopt ec_paramgen_curve:P-521'; sign client ca x", 125, "P-384"),
+    ] {
+        let ended = setup.ls(script, "TLSv1.3", "");
+        assert!(ended.code == code && ended.err.contains(cause), "{script}: {ended:?}");
+    }
+}
+
 #[test]
 fn verification_stays_on() {
     let setup = Setup::start();
@@ -118,7 +162,7 @@ fn verification_stays_on() {
         (
             "sign server ca Team 'basicConstraints=CA:TRUE nameConstraints=permitted;DNS:example'",
             "",
-            "--tls-name",
+            "alternative name",
         ),
         (
             "sign leaf ca x basicConstraints=CA:FALSE; cp leaf.crt trusted.crt; sign server leaf localhost",

@@ -21,6 +21,10 @@ use tokio_rustls::client::TlsStream;
 
 use self::verifier::LenientVerifier;
 
+const NO_AUTHORITY: &str = "the authorities contain no certificate as BEGIN CERTIFICATE; `openssl x509 -in FILE` converts other forms";
+const UNSUPPORTED_KEY: &str =
+    "the client's key must be RSA of 2048 to 4096 bits (not RSA-PSS), P-256, P-384 or Ed25519";
+
 /// Settings for addresses with TLS.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tls {
@@ -52,7 +56,7 @@ impl Tls {
         let provider = builder.crypto_provider().clone();
         let builder = match &self.authorities {
             Some(pem) => {
-                let authorities = certificates(pem).ok_or("the authorities contain no certificate (PEM)")?;
+                let authorities = certificates(pem).ok_or(NO_AUTHORITY)?;
                 if self.lenient {
                     let verifier = LenientVerifier::new(&authorities, &provider, self.name.is_some());
                     let verifier = verifier.map_err(unreadable)?;
@@ -126,7 +130,7 @@ fn identity(pem: &redis::ClientTlsConfig, provider: &CryptoProvider) -> Result<S
     let chain = certificates(&pem.client_cert).ok_or("the client's certificate is not PEM")?;
     let key = PrivateKeyDer::from_pem_slice(without_bom(&pem.client_key));
     let key = key.map_err(|_| "the client's key is not PEM, or has a passphrase")?;
-    let key = provider.key_provider.load_private_key(key).map_err(|error| error.to_string())?;
+    let key = provider.key_provider.load_private_key(key).map_err(|_| UNSUPPORTED_KEY)?;
     let identity = CertifiedKey::new(chain, key);
     // Any other error is for the server to judge: rustls cannot read a certificate of version 1.
     if identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {

@@ -3,8 +3,8 @@
 //! rustls follows the rules of the public web, which certificates from a few `openssl` commands break. So OpenSSL verifies
 //! the chain here, as it does for `redis-cli`. Only the host's name is checked in addition: `redis-cli` ignores it.
 
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, slice};
 
 use openssl::error::ErrorStack;
 use openssl::nid::Nid;
@@ -28,6 +28,8 @@ pub(super) struct LenientVerifier {
     up_to_root: X509Store,
     /// The same, for chains that end at any of them.
     up_to_any: X509Store,
+    /// Each of them as the only root. Of several with the same subject, OpenSSL may try only the first.
+    each_root: Vec<X509Store>,
     algorithms: WebPkiSupportedAlgorithms,
     /// The user has said which name the certificate must have.
     name_required: bool,
@@ -41,9 +43,11 @@ impl LenientVerifier {
     ) -> Result<Self, ErrorStack> {
         let authorities: Vec<X509> =
             authorities.iter().map(|der| X509::from_der(der)).collect::<Result<_, _>>()?;
+        let alone = |authority| store(slice::from_ref(authority), X509VerifyFlags::empty());
         Ok(Self {
             up_to_root: store(&authorities, X509VerifyFlags::empty())?,
             up_to_any: store(&authorities, X509VerifyFlags::PARTIAL_CHAIN)?,
+            each_root: authorities.iter().map(alone).collect::<Result<_, _>>()?,
             algorithms: provider.signature_verification_algorithms,
             name_required,
         })
@@ -70,7 +74,9 @@ impl LenientVerifier {
             }
             verdict => verdict,
         };
-        verdict.map_err(refusal)
+        verdict.or_else(|error| {
+            self.each_root.iter().find_map(|root| verify(root).ok()?.ok()).ok_or_else(|| refusal(error))
+        })
     }
 
     fn check_common_name(&self, certificate: &X509Ref, server: &ServerName<'_>) -> Result<(), Error> {
@@ -80,8 +86,7 @@ impl LenientVerifier {
         if is_name_of(&name, server) || (is_label(&name) && !self.name_required) {
             return Ok(());
         }
-        Err(CertificateError::NotValidForNameContext { expected: server.to_owned(), presented: vec![name] }
-            .into())
+        Err(wrong_name(server, vec![name]))
     }
 }
 
@@ -96,11 +101,13 @@ impl ServerCertVerifier for LenientVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let certificate = parse(der)?;
         let chain = self.chain(&certificate, intermediates)?;
-        // Name constraints do not bind a label, or an IP address in the common name.
-        if has_alternative_host(&certificate) || !chain.iter().all(|link| is_unconstrained(link)) {
+        if has_alternative_host(&certificate) {
             verify_server_name(&ParsedCertificate::try_from(der)?, server)?;
-        } else {
+        } else if chain.iter().all(|link| is_unconstrained(link)) {
             self.check_common_name(&certificate, server)?;
+        } else {
+            // Name constraints do not bind a label, or an IP address in the common name.
+            return Err(wrong_name(server, Vec::new()));
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -171,6 +178,10 @@ fn refusal(verdict: X509VerifyResult) -> Error {
         | openssl_sys::X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN => CertificateError::UnknownIssuer.into(),
         _ => other(verdict),
     }
+}
+
+fn wrong_name(server: &ServerName<'_>, presented: Vec<String>) -> Error {
+    CertificateError::NotValidForNameContext { expected: server.to_owned(), presented }.into()
 }
 
 fn other(error: impl std::error::Error + Send + Sync + 'static) -> Error {
