@@ -42,6 +42,7 @@ fn server_errors_say_what_to_do() {
     for (url, args, code, message) in [
         ("redis://127.0.0.1:1", "ls", 119, "check the port"),
         (&without_module.url(), "ls", 125, "load the lockfence module"),
+        (&without_module.url(), &format!("info {}", "请".repeat(50)), 125, "load the lockfence module"),
         (&format!("redis://user:secret@{place}"), "ls", 125, "check user and password"),
         (&format!("rediss://{place}"), "ls", 119, "rediss://"),
         (&server.url(), "run -l data true", 125, "choose another name for the lock"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, ErrorKind, Pipeline, RedisResult, Value};
 
-use super::wire::Answer;
+use super::wire::{Answer, UNREADABLE_ERROR};
 use crate::clock;
 use crate::quorum::{Failure, FailureKind};
 
@@ -61,8 +61,11 @@ fn outcome(answer: RedisResult<Value>) -> Answer {
         let text = error.to_string();
         // redis-rs reports a connection that ends within an answer as one that it cannot parse.
         let garbled = error.kind() == ErrorKind::Parse && !text.contains("end of input");
-        let kind = if garbled { FailureKind::NotUnderstood } else { FailureKind::Unknown };
-        Failure::new(kind, text)
+        match garbled {
+            true if text.contains("utf-8") => Failure::new(FailureKind::NotUnderstood, UNREADABLE_ERROR),
+            true => Failure::new(FailureKind::NotUnderstood, text),
+            false => Failure::new(FailureKind::Unknown, text),
+        }
     })
 }
 

@@ -7,6 +7,9 @@ use redis::{ServerError, ToRedisArgs, Value};
 
 use crate::quorum::{Command, Contention, Failure, FailureKind, OwnerId, Reply, WAIT_FOREVER_MS};
 
+/// redis-rs discards such an error. Those for an unknown command and for a forbidden key quote the lock's name.
+pub(super) const UNREADABLE_ERROR: &str = "the server's error message is not UTF-8";
+
 /// The server's answer to a request, which may be an error, or why there is none. An array for several commands.
 pub(crate) type Answer = Result<Value, Failure>;
 
@@ -93,16 +96,14 @@ pub(crate) fn command_of(words: impl IntoIterator<Item = impl ToRedisArgs>) -> r
 
 /// Parses the answer to `command`.
 pub(crate) fn reply(command: Command, answer: Answer) -> Reply {
+    let failed = |Failure { kind, text }| Reply::Failed(Failure::new(kind, with_module_hint(text)));
     let value = match answer {
         Ok(Value::ServerError(error)) if !matches!(command, Command::Acquire { .. }) && is_lost(&error) => {
             return Reply::Done(false);
         }
-        Ok(Value::ServerError(error)) => {
-            let Failure { kind, text } = failure(&error);
-            return Reply::Failed(Failure::new(kind, with_module_hint(text)));
-        }
+        Ok(Value::ServerError(error)) => return failed(failure(&error)),
         Ok(value) => value,
-        Err(failure) => return Reply::Failed(failure),
+        Err(failure) => return failed(failure),
     };
     let understood = match command {
         // The request was withdrawn from the queue.
@@ -229,6 +230,11 @@ pub(crate) fn with_module_hint(cause: String) -> String {
         // The rest quotes the arguments, and so the owner.
         let (cause, _) = cause.split_once(", with args").unwrap_or((&cause, ""));
         return format!("{cause} (load the lockfence module into this server)");
+    }
+    if cause.ends_with(UNREADABLE_ERROR) {
+        return format!(
+            "{cause} (load the lockfence module into this server, or allow the key with ACL SETUSER)"
+        );
     }
     cause
 }

@@ -225,9 +225,13 @@ fn configurations_that_cannot_work_are_refused() {
 #[test]
 fn a_server_without_the_module_is_named_as_such() {
     let server = Server::builder(ServerKind::System).without_module().start();
-    let locks = client_of([server.url().as_str()]).build().unwrap();
-    let errors = run(async { [locks.try_acquire("lock").await.err(), locks.info("lock").await.err()] });
-    for error in errors {
-        assert!(error.as_ref().unwrap().to_string().contains("load the lockfence module"), "{error:?}");
+    // An unreadable answer ends its connection, so each request has its own client.
+    let locks = || client_of([server.url().as_str()]).build().unwrap();
+    // The server quotes 128 bytes of the arguments, which can end within a character.
+    for name in [&b"lock"[..], b"\xff", "请".repeat(50).as_bytes()] {
+        let errors = run(async { [locks().try_acquire(name).await.err(), locks().info(name).await.err()] });
+        for error in errors {
+            assert!(error.as_ref().unwrap().to_string().contains("load the lockfence module"), "{error:?}");
+        }
     }
 }
