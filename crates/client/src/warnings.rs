@@ -36,7 +36,9 @@ impl OddNames {
 
 fn is_odd(name: &[u8]) -> bool {
     let name = String::from_utf8_lossy(name);
-    name.trim().len() < name.len() || name.chars().any(char::is_control)
+    // A file from Windows may begin with a byte order mark.
+    let is_blank = |c: char| c.is_whitespace() || c == '\u{feff}';
+    name.starts_with(is_blank) || name.ends_with(is_blank) || name.chars().any(char::is_control)
 }
 
 #[cfg(test)]
@@ -45,7 +47,7 @@ mod tests {
 
     #[test]
     fn only_ends_and_control_characters_make_a_name_odd() {
-        for odd in ["a ", " a", "a\r", "a\tb", "a\u{a0}", "a\0b", "a\u{7f}"] {
+        for odd in ["a ", " a", "a\r", "a\tb", "a\u{a0}", "a\0b", "a\u{7f}", "\u{feff}a", "a\u{feff}"] {
             assert!(is_odd(odd.as_bytes()), "{odd:?}");
         }
         for usual in [&b"nightly report"[..], "zürich".as_bytes(), b"\xff"] {

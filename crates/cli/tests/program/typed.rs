@@ -146,7 +146,7 @@ fn a_database_among_the_options_of_a_url_counts() {
 fn an_odd_name_gets_one_warning_and_is_used_as_it_is() {
     let server = server();
     take(&server, "other");
-    for name in ["lock\r", "lock ", " lock"] {
+    for name in ["lock\r", "lock ", " lock", "\u{feff}lock"] {
         let ended = end(lockfence([&server]).args(["run", "-n", "-l", name, "true"]));
         assert_eq!(ended.code(0).says("warning: the lock name").err.lines().count(), 1, "{ended:?}");
     }
