@@ -292,6 +292,8 @@ mod tests {
             ("redis://a/2?db=", "a:6379 false - - 2"),
             ("redis://a?username=u&password=p%26", "a:6379 false u p& 0"),
             ("redis://u:p@a?password=other", "a:6379 false u p 0"),
+            ("redis://u.v:p.%2e@a.b/2/?name=./..#.", "a.b:6379 false u.v p.. 2"),
+            ("unix:///run/../server.sock", "/server.sock false - - 0"),
             ("unix:///server.sock?db=3&password=p", "/server.sock false - p 3"),
         ] {
             let Place::Single(endpoint) = target(url).place else { unreachable!() };
@@ -301,6 +303,13 @@ mod tests {
             ("redis://a/0?db=2", "two different databases"),
             ("redis://a?db=1&db=2", "two different databases"),
             ("redis://a?db=two", "number"),
+            ("redis://a/./2", "the path"),
+            ("redis://a/2/.", "the path"),
+            ("rediss://u:p@a/x/../2?db=2", "the path"),
+            ("redis://a/%2e/2", "the path"),
+            ("redis://a/x/%2E%2E/2", "the path"),
+            ("redis://a/%32", "Invalid database"),
+            ("redis+sentinel://a/main/..", "the path"),
             ("redis://a?port=6380", "port="),
             ("redis://a?keyPrefix=app:", "keyPrefix="),
             ("redis+cluster://a,b?db=2", "no database but 0"),
