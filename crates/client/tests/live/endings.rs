@@ -1,7 +1,10 @@
 //! How a lock ends: dropped anywhere, or lost before the work is done.
 
+use std::pin::pin;
+
+use futures_util::FutureExt as _;
 use lockfence_client::{Error, Held, Lost, Options, blocking};
-use lockfence_testkit::{Server, ServerKind, cmd, wait_until};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, wait_until};
 
 use crate::common::runtime;
 use crate::{LONG, client, client_of, get, is_free, ms, run, three};
@@ -54,6 +57,25 @@ fn a_try_never_loses_to_the_clients_own_release() {
     }
     let locks = blocking_client(&servers[0]);
     (0..100).for_each(|_| drop(locks.try_acquire("lock").unwrap()));
+}
+
+#[test]
+fn a_try_waits_for_a_release_whose_future_was_dropped() {
+    let servers = server();
+    let proxy = Proxy::to(&servers[0]);
+    let locks = client_of([proxy.url().as_str()]).ttl(10 * LONG).node_timeout(LONG).build().unwrap();
+    run(async {
+        let mut release = Box::pin(get(&locks, Options::try_once().without_renewal()).await.release());
+        proxy.hold(Direction::ToServer);
+        assert!((&mut release).now_or_never().is_none());
+        wait_until("the release on its way", LONG, || proxy.held(), |held| *held > 0);
+        drop(release);
+        let mut next = pin!(locks.try_acquire("lock"));
+        assert!((&mut next).now_or_never().is_none());
+        assert_eq!(locks.stats().asked, 1, "the try must not begin before the release has an answer");
+        proxy.pass();
+        next.await.unwrap();
+    });
 }
 
 #[test]
