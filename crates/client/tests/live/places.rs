@@ -82,6 +82,7 @@ server_tests! {
         });
     }
 
+    /// Their shares depend on the machine. The simulation checks those.
     fn clients_that_each_miss_another_server_all_get_turns(kind: ServerKind) {
         let servers = three(kind);
         let silent = Proxy::to(&servers[0]);
@@ -91,15 +92,17 @@ server_tests! {
         let work = async |me: usize| {
             let url = |node: usize| if node == me { silent.url() } else { servers[node].url() };
             let locks = client_of([0, 1, 2].map(url).iter().map(String::as_str)).build().unwrap();
-            while all().iter().sum::<u64>() < 45 {
+            while all().iter().any(|turns| *turns < 5) {
                 let held = get(&locks, Options::wait_forever()).await;
                 turns[me].fetch_add(1, Ordering::Relaxed);
                 tokio::time::sleep(ms(20)).await;
                 held.release().await;
             }
         };
-        run(join_all((0..3).map(work)));
-        assert!(all().iter().all(|turns| *turns >= 5), "{:?}", all());
+        run(async {
+            let ended = tokio::time::timeout(LONG, join_all((0..3).map(work))).await;
+            assert!(ended.is_ok(), "turns: {:?}", all());
+        });
     }
 
     /// Each server has such a lease of another lock, whose queue it keeps.
@@ -125,14 +128,15 @@ server_tests! {
         }
         let urls: Vec<String> = servers.iter().map(|server| server.url().replace("://", "://worker:secret@")).collect();
         run(async {
-            let locks = client_of(urls.iter().map(String::as_str)).node_timeout(ms(100)).build().unwrap();
+            let locks = client_of(urls.iter().map(String::as_str)).build().unwrap();
             let waiting = queued(locks, &servers);
             let longest = || servers.iter().flat_map(queue).map(|(_, waited_ms)| waited_ms).max();
-            wait_until("several probes", LONG, longest, |waited_ms| *waited_ms > Some(1_500));
+            wait_until("several probes", LONG, longest, |waited_ms| *waited_ms > Some(2_500));
+            let rejected = servers.iter().map(|server| count(server, "lock.info", "rejected_calls"));
+            assert_eq!(rejected.collect::<Vec<_>>(), [1, 1, 1]);
             release(&servers);
             waiting.await.unwrap().release().await;
         });
-        assert_eq!(servers.iter().map(|server| count(server, "lock.info", "rejected_calls")).sum::<u64>(), 3);
     }
 
     #[ignore = "long: make test-all"]
@@ -158,7 +162,7 @@ server_tests! {
 
 #[test]
 #[ignore = "long: make test-all"]
-fn waiters_are_served_in_order_by_a_module_without_keep() {
+fn waiters_are_served_by_a_module_without_keep() {
     for count_of_servers in [1, 3] {
         let start = |_| Server::builder(ServerKind::System).module(released_module("47dda2c")).start();
         let servers: Vec<Server> = (0..count_of_servers).map(start).collect();
@@ -167,12 +171,18 @@ fn waiters_are_served_in_order_by_a_module_without_keep() {
             let waiters = [(); 3].map(|()| queued(client(&servers), &servers));
             let shortest = || servers.iter().flat_map(queue).map(|(_, waited_ms)| waited_ms).min();
             wait_until("several probes", LONG, shortest, |waited_ms| *waited_ms > Some(2_500));
+            let refused = servers.iter().map(|server| count(server, "lock.acquire", "failed_calls"));
+            assert_eq!(refused.sum::<u64>(), 3, "each client has sent KEEP once");
             release(&servers);
-            for waiter in waiters {
-                assert_eq!(waiter.await.unwrap().release().await, Released::Ended);
-            }
+            let served = waiters.map(async |waiter| {
+                let held = waiter.await.unwrap();
+                let token = held.token();
+                assert_eq!(held.release().await, Released::Ended);
+                token
+            });
+            let tokens = join_all(served).await;
+            // On a quorum, a waiter queues at another server if the first one answers late.
+            assert!(count_of_servers > 1 || tokens.is_sorted(), "{tokens:?}");
         });
-        let refused: u64 = servers.iter().map(|server| count(server, "lock.acquire", "failed_calls")).sum();
-        assert_eq!(refused, 3, "each client has sent KEEP once");
     }
 }
