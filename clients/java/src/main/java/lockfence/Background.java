@@ -1,7 +1,6 @@
 package lockfence;
 
 import java.lang.System.Logger.Level;
-import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executor;
@@ -49,15 +48,6 @@ final class Background {
     /** The error with which a future was completed, without the wrapper that its later stages add. */
     static Throwable unwrap(Throwable error) {
         return error instanceof CompletionException ? error.getCause() : error;
-    }
-
-    static <T> Optional<T> findCause(Throwable error, Class<T> type) {
-        for (Throwable cause = error; cause != null; cause = cause.getCause()) {
-            if (type.isInstance(cause)) {
-                return Optional.of(type.cast(cause));
-            }
-        }
-        return Optional.empty();
     }
 
     /** Waits without regard to interrupts, and throws the future's own error. */

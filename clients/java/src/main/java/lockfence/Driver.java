@@ -23,6 +23,11 @@ interface Driver {
     /** Sends a request that blocks for up to a second, if a connection can be spared for it now. */
     Optional<CompletableFuture<Object>> block(Request request);
 
+    /** Whether the current thread may be the one that reads the replies, and so must not wait for one. */
+    default boolean isOnEventLoop() {
+        return false;
+    }
+
     /** Closes the connections that the library has opened. */
     void close();
 }

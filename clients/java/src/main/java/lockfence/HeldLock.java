@@ -179,7 +179,7 @@ public final class HeldLock implements AutoCloseable {
 
     private Object send(Request request, Function<Request, Object> sender) {
         checkNotReleased();
-        session.checkOpen();
+        session.checkUsable();
         Deadline deadline = Deadline.after(MIGRATION_PATIENCE);
         while (true) {
             try {

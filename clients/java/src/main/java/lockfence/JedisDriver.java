@@ -107,7 +107,7 @@ final class JedisDriver implements Driver {
         Deadline waitEnds = Deadline.after(LONGEST_WAIT);
         return Optional.of(send(request).whenComplete((reply, failure) -> {
             share.blocking.release();
-            if (Background.findCause(failure, SocketTimeoutException.class).isPresent() && !waitEnds.hasPassed()) {
+            if (Causes.find(failure, SocketTimeoutException.class).isPresent() && !waitEnds.hasPassed()) {
                 timesOutBeforeWaitEnds = true;
             }
         }));
@@ -118,10 +118,10 @@ final class JedisDriver implements Driver {
 
     private static boolean foundClosed(UnavailableException failure) {
         // Only its message tells a connection that Jedis could not open.
-        return Background.findCause(failure, JedisConnectionException.class)
+        return Causes.find(failure, JedisConnectionException.class)
                         .filter(error -> !String.valueOf(error.getMessage()).startsWith("Failed to "))
                         .isPresent()
-                && Background.findCause(failure, SocketTimeoutException.class).isEmpty();
+                && Causes.find(failure, SocketTimeoutException.class).isEmpty();
     }
 
     private Object run(Request request, boolean once) {
@@ -137,8 +137,7 @@ final class JedisDriver implements Driver {
                 return ((Jedis) client).getConnection().executeCommand(arguments);
             }));
         } catch (RuntimeException failure) {
-            interrupted |=
-                    Background.findCause(failure, InterruptedException.class).isPresent();
+            interrupted |= Causes.find(failure, InterruptedException.class).isPresent();
             LockfenceException error = translate(failure, isSent.get());
             if (ServerErrors.hasCode(error, "CLUSTERDOWN")) {
                 slots.request(
@@ -207,8 +206,9 @@ final class JedisDriver implements Driver {
     }
 
     private static LockfenceException translate(RuntimeException failure, boolean isSent) {
-        return Background.findCause(failure, JedisDataException.class)
+        return Causes.find(failure, JedisDataException.class)
                 .map(error -> ServerErrors.toException(error.getMessage()))
+                .or(() -> Causes.refusedCertificate(failure))
                 .orElseGet(
                         () -> isSent ? UnavailableException.unanswered(failure) : UnavailableException.unsent(failure));
     }

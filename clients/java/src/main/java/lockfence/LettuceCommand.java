@@ -11,6 +11,7 @@ import io.lettuce.core.protocol.CommandArgs;
 import io.lettuce.core.protocol.ProtocolKeyword;
 import io.netty.buffer.ByteBuf;
 import java.io.IOException;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 
 /**
@@ -19,6 +20,8 @@ import java.util.concurrent.CompletableFuture;
  */
 final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
     private static final byte[] PING = "*1\r\n$4\r\nPING\r\n".getBytes(US_ASCII);
+    private static final String NO_URI = " Spring's static master/replica setup has no URI either:"
+            + " use LettuceLockfence.create(RedisClient.create(uriOfThePrimary))";
 
     /** Fails with a {@link LockfenceException}. */
     final CompletableFuture<Object> reply = new CompletableFuture<>();
@@ -112,13 +115,19 @@ final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
 
     void fail(Throwable failure) {
         if (!holdBack()) {
-            // A wrong password, or a client without a URI, is no outage: waiting would not help.
-            if (failure instanceof IllegalStateException) {
-                reply.completeExceptionally(new LockfenceException("cannot use the client: " + failure, failure));
-            }
-            Background.findCause(failure, RedisCommandExecutionException.class)
-                    .ifPresent(error -> reply.completeExceptionally(ServerErrors.toException(error.getMessage())));
+            explainRefusal(failure).ifPresent(reply::completeExceptionally);
         }
         giveUp(failure);
+    }
+
+    /** A wrong password or certificate, or a client without a URI, is no outage: waiting would not help. */
+    private static Optional<LockfenceException> explainRefusal(Throwable failure) {
+        if (failure instanceof IllegalStateException) {
+            String advice = failure.toString().contains("RedisURI") ? NO_URI : "";
+            return Optional.of(new LockfenceException("cannot use the client: " + failure + advice, failure));
+        }
+        return Causes.findAtAnyNode(failure, RedisCommandExecutionException.class)
+                .map(error -> ServerErrors.toException(error.getMessage()))
+                .or(() -> Causes.refusedCertificate(failure));
     }
 }

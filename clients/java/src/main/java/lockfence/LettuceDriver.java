@@ -82,6 +82,13 @@ final class LettuceDriver implements Driver {
         });
     }
 
+    /** The name is lettuce-nioEventLoop-…, or that of another transport of Netty. */
+    @Override
+    public boolean isOnEventLoop() {
+        String thread = Thread.currentThread().getName();
+        return thread.startsWith("lettuce-") && thread.contains("EventLoop");
+    }
+
     @Override
     public void close() {
         // The client's shutdown may be next, and Lettuce warns of a connection that both close.

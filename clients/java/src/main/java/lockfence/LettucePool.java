@@ -64,7 +64,7 @@ final class LettucePool {
                         Background.THREADS);
     }
 
-    private static boolean isClosed(StatefulConnection<?, ?> connection) {
+    static boolean isClosed(StatefulConnection<?, ?> connection) {
         return connection instanceof RedisChannelHandler<?, ?> handler && handler.isClosed();
     }
 

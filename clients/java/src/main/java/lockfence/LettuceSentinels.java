@@ -8,6 +8,8 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 
 /**
@@ -15,6 +17,8 @@ import java.util.function.Consumer;
  * writing to a former primary that still answers.
  */
 final class LettuceSentinels {
+    private static final Executor LATER = CompletableFuture.delayedExecutor(1, TimeUnit.SECONDS, Background.THREADS);
+
     private final Consumer<RedisURI> onFailover;
     private final Map<RedisURI, CompletableFuture<StatefulRedisPubSubConnection<String, String>>> subscriptions =
             new HashMap<>();
@@ -25,26 +29,45 @@ final class LettuceSentinels {
         this.onFailover = onFailover;
     }
 
-    /** Subscribes where that is still missing. Does nothing for a client without sentinels. */
+    /** Does nothing for a client without sentinels. */
     synchronized void watch(RedisClient client) {
         if (!client.equals(watched)) {
             unsubscribe();
             watched = client;
+            LettuceInternals.uriOf(client)
+                    .filter(uri -> !uri.getSentinels().isEmpty())
+                    .ifPresent(uri -> keepSubscribed(client, uri));
         }
-        subscriptions.values().removeIf(CompletableFuture::isCompletedExceptionally);
-        LettuceInternals.uriOf(client).filter(uri -> !isClosed).ifPresent(uri -> {
-            for (RedisURI sentinel : uri.getSentinels()) {
-                subscriptions.computeIfAbsent(
-                        sentinel,
-                        key -> CompletableFuture.supplyAsync(
-                                () -> subscribe(client, uri, sentinel), Background.THREADS));
-            }
-        });
     }
 
     synchronized List<CompletableFuture<Void>> close() {
         isClosed = true;
         return unsubscribe();
+    }
+
+    /** A sentinel may be down at first, and the client's options may forbid Lettuce to reconnect. */
+    private synchronized void keepSubscribed(RedisClient client, RedisURI uri) {
+        if (isClosed || !client.equals(watched)) {
+            return;
+        }
+        for (RedisURI sentinel : uri.getSentinels()) {
+            var current = subscriptions.get(sentinel);
+            if (current != null && isBroken(current)) {
+                var unused = subscriptions.remove(sentinel).thenCompose(LettucePool::closeSoon);
+            }
+            subscriptions.computeIfAbsent(
+                    sentinel,
+                    key -> CompletableFuture.supplyAsync(() -> subscribe(client, uri, sentinel), Background.THREADS));
+        }
+        LATER.execute(() -> keepSubscribed(client, uri));
+    }
+
+    /** One that the client's shutdown has closed stays closed. */
+    private static boolean isBroken(CompletableFuture<StatefulRedisPubSubConnection<String, String>> subscription) {
+        return subscription
+                .handle((connection, failure) ->
+                        failure != null || !(connection.isOpen() || LettucePool.isClosed(connection)))
+                .getNow(false);
     }
 
     private List<CompletableFuture<Void>> unsubscribe() {

@@ -82,7 +82,7 @@ public final class Lockfence implements AutoCloseable {
 
     /** Who holds the lock. Empty if it is free. */
     public Optional<LockInfo> info(String name) {
-        session.checkOpen();
+        session.checkUsable();
         return LockInfo.parse(session.driver.call(Request.of("LOCK.INFO", Names.checked(name))));
     }
 

@@ -101,6 +101,10 @@ final class Renewal {
             last = pending;
             release = new Release(session, name, owner, ttl, keepUntil);
         }
+        if (session.driver.isOnEventLoop()) {
+            session.finishBeforeClose(last.thenCompose(done -> release.inBackground()));
+            return;
+        }
         if (!keepUntil.hasPassed()) {
             last.join(); // a renewal that arrived later would cut the minimum time
         }

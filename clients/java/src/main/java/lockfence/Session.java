@@ -71,9 +71,13 @@ final class Session {
         }
     }
 
-    void checkOpen() {
+    void checkUsable() {
         if (closed) {
             throw new IllegalStateException("this Lockfence is closed");
+        }
+        if (driver.isOnEventLoop()) {
+            throw new IllegalStateException("this call would block Lettuce's event loop:"
+                    + " move it to another thread, in Reactor with publishOn(Schedulers.boundedElastic())");
         }
     }
 

@@ -16,7 +16,7 @@ public final class UnavailableException extends LockfenceException {
     }
 
     static UnavailableException unsent(Throwable cause) {
-        return new UnavailableException("cannot reach the server: " + cause, cause, false);
+        return new UnavailableException("cannot reach the server: " + Causes.describe(cause), cause, false);
     }
 
     static UnavailableException unanswered(Throwable cause) {

@@ -41,7 +41,7 @@ final class Waiter {
         session.finishBeforeClose(finished);
         Optional<Renewal> granted = Optional.empty();
         try {
-            session.checkOpen();
+            session.checkUsable();
             granted = deadline.hasPassed() ? ask(request) : queue(deadline, isWanted);
             return granted;
         } finally {
@@ -55,7 +55,7 @@ final class Waiter {
     private Optional<Renewal> queue(Deadline deadline, BooleanSupplier isWanted) throws InterruptedException {
         try (LocalQueues.Ticket ticket = session.queues.join(name)) {
             while (isWanted.getAsBoolean()) {
-                session.checkOpen();
+                session.checkUsable();
                 if (Thread.interrupted()) {
                     throw new InterruptedException();
                 }
@@ -126,7 +126,7 @@ final class Waiter {
     }
 
     private Optional<Renewal> start(Object reply, Deadline sent) {
-        session.checkOpen();
+        session.checkUsable();
         return reply instanceof Long token
                 ? Optional.of(Renewal.start(session, name, owner, token, options, sent))
                 : Optional.empty();

@@ -3,11 +3,15 @@ package lockfence;
 import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
+import io.lettuce.core.ClientOptions;
+import io.lettuce.core.RedisClient;
+import io.lettuce.core.RedisURI;
 import java.util.List;
 import lockfence.kit.Checks;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
+import org.junit.jupiter.api.Test;
 import redis.clients.jedis.exceptions.JedisException;
 
 /** Failovers in which the former primary still answers. clients/conformance has the others. */
@@ -21,7 +25,7 @@ class FailoverTest extends Scenario {
         Server sentinel = own(Server.sentinelOf(former));
         HeldLock lock = connect(driver, "sentinel", sentinel.port()).acquire("a", LONG);
         eventually(() -> replica.count("a", "holders") == 1);
-        eventually(() -> sentinel.send("CLIENT", "LIST").toString().contains(" sub=1 "));
+        awaitSubscriber(sentinel);
         eventually(() -> succeeds(() -> sentinel.send("SENTINEL", "FAILOVER", "main")));
         // The replica is not asked: the promotion closes its clients' connections.
         List<String> promoted = List.of(Server.HOST, String.valueOf(replica.port()));
@@ -29,6 +33,18 @@ class FailoverTest extends Scenario {
         eventually(() -> succeeds(() -> lock.write("key", "new")) && "new".equals(replica.send("GET", "key")));
         lock.close();
         assertEquals(0, replica.count("a", "holders"));
+    }
+
+    @Test
+    void aSentinelIsHeardAgainAlthoughLettuceDoesNotReconnect() throws Exception {
+        Server sentinel = own(Server.sentinelOf(server()));
+        RedisClient client = own(RedisClient.create(
+                RedisURI.Builder.sentinel(Server.HOST, sentinel.port(), "main").build()));
+        client.setOptions(ClientOptions.builder().autoReconnect(false).build());
+        own(LettuceLockfence.create(client)).acquire("a", LONG);
+        awaitSubscriber(sentinel);
+        assertEquals(1L, sentinel.send("CLIENT", "KILL", "TYPE", "pubsub"));
+        awaitSubscriber(sentinel);
     }
 
     @EachDriver
@@ -44,6 +60,10 @@ class FailoverTest extends Scenario {
         eventually(() -> former.send("CLUSTER", "INFO").toString().contains("cluster_state:fail"));
         locks.acquire("{d}", LONG.maxWait(Checks.PATIENCE));
         assertEquals(1, next.count("{d}", "holders"));
+    }
+
+    private static void awaitSubscriber(Server sentinel) throws Exception {
+        eventually(() -> sentinel.send("CLIENT", "LIST").toString().contains(" sub=1 "));
     }
 
     private static boolean succeeds(Runnable request) {

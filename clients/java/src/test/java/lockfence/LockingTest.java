@@ -5,15 +5,12 @@ import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
-import static org.junit.jupiter.api.Assertions.assertThrowsExactly;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import io.lettuce.core.RedisClient;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import lockfence.kit.EachDriver;
-import lockfence.kit.Programs;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
@@ -91,33 +88,6 @@ class LockingTest extends Scenario {
                 () -> LONG.holder("x".repeat(500)),
                 () -> locks.acquire("a").write("key", new Object()));
         mistakes.forEach(mistake -> assertThrows(IllegalArgumentException.class, mistake));
-    }
-
-    @EachDriver
-    void aMissingModuleIsNamed(String driver) throws Exception {
-        Server plain = own(Server.start());
-        assertContains("module", assertThrowsExactly(LockfenceException.class, () -> connect(driver, plain)));
-    }
-
-    @Test
-    void aModuleWithoutKeepIsNamed() throws Exception {
-        String output = Programs.run(Programs.ROOT, List.of("scripts/released", "47dda2c"));
-        Server old = own(Server.start("--loadmodule", output.substring(output.lastIndexOf('\n') + 1)));
-        for (String driver : List.of("lettuce", "jedis")) {
-            assertContains("too old", assertThrowsExactly(LockfenceException.class, () -> connect(driver, old)));
-        }
-    }
-
-    @EachDriver
-    void aMissingPasswordEndsAWaitWithoutLimit(String driver) throws Exception {
-        Server server = server("--requirepass", "secret");
-        assertContains("NOAUTH", assertThrowsExactly(LockfenceException.class, () -> connect(driver, server)));
-    }
-
-    @Test
-    void aLettuceClientWithoutAUriEndsAWaitWithoutLimit() {
-        Lockfence locks = own(LettuceLockfence.create(own(RedisClient.create())));
-        assertContains("RedisURI", assertThrowsExactly(LockfenceException.class, () -> locks.acquire("a")));
     }
 
     @Test

@@ -1,0 +1,123 @@
+package lockfence;
+
+import static lockfence.kit.Checks.assertContains;
+import static lockfence.kit.Checks.eventually;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertThrowsExactly;
+
+import io.lettuce.core.RedisClient;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import lockfence.conformance.Clients;
+import lockfence.kit.EachDriver;
+import lockfence.kit.Programs;
+import lockfence.kit.Scenario;
+import lockfence.kit.Server;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.data.redis.connection.RedisStaticMasterReplicaConfiguration;
+import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
+
+/** A mistake in a program's setup is named, and ends a wait that would outlast an outage. */
+class SetupTest extends Scenario {
+    private static final LockOptions PATIENT = LONG.maxWait(Duration.ofSeconds(30));
+
+    @EachDriver
+    void aMissingModule(String driver) throws Exception {
+        Server plain = own(Server.start());
+        assertNames("module", () -> connect(driver, plain));
+    }
+
+    @Test
+    void aModuleWithoutKeep() throws Exception {
+        String output = Programs.run(Programs.ROOT, List.of("scripts/released", "47dda2c"));
+        Server old = own(Server.start("--loadmodule", output.substring(output.lastIndexOf('\n') + 1)));
+        for (String driver : List.of("lettuce", "jedis")) {
+            assertNames("too old", () -> connect(driver, old));
+        }
+    }
+
+    @EachDriver
+    void aMissingPassword(String driver) throws Exception {
+        Server server = server("--requirepass", "secret");
+        assertNames("NOAUTH", () -> connect(driver, server));
+    }
+
+    /** A client of Jedis fails when it is made. */
+    @ParameterizedTest
+    @ValueSource(strings = {"cluster", "sentinel"})
+    void aMissingPasswordOfTheFirstNodes(String topology) throws Exception {
+        Server server = server("--requirepass", "secret");
+        List<String> nodes = List.of(String.valueOf(server.port()));
+        Lockfence locks = own(Clients.connect("lettuce", topology, nodes)).locks();
+        assertNames("NOAUTH", () -> locks.acquire("a", PATIENT));
+    }
+
+    @EachDriver
+    void anUntrustedCertificate(String driver, @TempDir Path folder) throws Exception {
+        String request = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key -out certificate";
+        Programs.run(folder, List.of(request.split(" ", -1)));
+        Server server = server("--tls-cert-file", folder + "/certificate", "--tls-key-file", folder + "/key");
+        server.send("CONFIG", "SET", "port", 0, "tls-auth-clients", "no", "tls-port", server.port());
+        String url = "rediss://" + Server.HOST + ":" + server.port();
+        Lockfence locks = own(
+                driver.equals("lettuce")
+                        ? LettuceLockfence.create(own(RedisClient.create(url)))
+                        : JedisLockfence.create(own(redis.clients.jedis.RedisClient.create(url))));
+        assertNames("certificate", () -> locks.acquire("a", PATIENT));
+    }
+
+    @Test
+    void aLettuceClientWithoutAUri() {
+        Lockfence locks = own(LettuceLockfence.create(own(RedisClient.create())));
+        assertNames("RedisURI", () -> locks.acquire("a"));
+    }
+
+    @Test
+    void springsStaticListOfReplicas() throws Exception {
+        var factory =
+                new LettuceConnectionFactory(new RedisStaticMasterReplicaConfiguration(Server.HOST, server().port()));
+        own(factory::destroy);
+        Lockfence locks = own(SpringLockfence.create(factory));
+        assertNames("master/replica", () -> locks.acquire("a"));
+    }
+
+    @Test
+    void anOutageNamesItsInnermostCause() throws Exception {
+        Server server = server();
+        server.send("CONFIG", "SET", "port", 0);
+        Lockfence locks = own(LettuceLockfence.create(own(RedisClient.create(urlOf(server)))));
+        assertContains("refused", assertThrows(UnavailableException.class, () -> locks.tryAcquire("a")));
+    }
+
+    @Test
+    void aCallbackOfLettuceCanOnlyRelease() throws Exception {
+        Server server = server();
+        RedisClient client = own(RedisClient.create(urlOf(server)));
+        Lockfence locks = own(LettuceLockfence.create(client));
+        HeldLock lock = locks.acquire("a", LONG);
+        List<Executable> blocking =
+                List.of(() -> locks.tryAcquire("b"), () -> locks.info("a"), () -> lock.write("key", 1), lock::check);
+        var callback = client.connect().async().blpop(0, "go").thenRun(() -> {
+            blocking.forEach(call -> assertContains("event loop", assertThrows(IllegalStateException.class, call)));
+            lock.close();
+        });
+        server.send("RPUSH", "go", 1);
+        callback.toCompletableFuture().get();
+        eventually(() -> server.count("a", "holders") == 0);
+        assertEquals(0L, server.send("EXISTS", "b", "key"));
+    }
+
+    private static String urlOf(Server server) {
+        return "redis://" + Server.HOST + ":" + server.port();
+    }
+
+    private static void assertNames(String cause, Executable use) {
+        assertContains(cause, assertThrowsExactly(LockfenceException.class, use));
+    }
+}
