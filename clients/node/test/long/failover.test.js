@@ -14,6 +14,8 @@ const SENTINEL_TIMEOUTS = {
 const isSynced = async (replica) => /master_link_status:up/.test(await replica.run('INFO replication'));
 // Sentinel disconnects all clients of the server that it promotes.
 const isPrimary = async (server) => (await server.run('ROLE').catch(() => []))[0] === 'master';
+// A client that moves may reject its open commands.
+const isAt = async (redis, { port }) => (await redis.info().catch(() => '')).includes(`tcp_port:${port}`);
 
 /** The sentinels start no failover by themselves, however busy the machine is. */
 async function startSentinels(t, options) {
@@ -103,13 +105,13 @@ describe('failovers', { concurrency: true }, () => {
     const watchers = async () => (await group.sentinels[1].run('CLIENT LIST')).match(/cmd=sentinel\|get-master/g);
     await until(async () => (await watchers())?.length >= clients.length);
     await failOverWithoutFirst(group);
+    await until(() => isPrimary(group.replica));
     await times(held.length, (index) =>
       until(
         async () => (await held[index].write(`b${index}`, 1).catch(() => {})) && group.replica.run(`GET b${index}`),
       ),
     );
-    for (const redis of clients)
-      await until(async () => (await redis.info()).includes(`tcp_port:${group.replica.port}`));
+    for (const redis of clients) await until(() => isAt(redis, group.replica));
   });
 
   test('Sentinel: the first sentinel and the old primary have missed the failover, and a fence is made later', async (t) => {
@@ -141,7 +143,7 @@ describe('failovers', { concurrency: true }, () => {
             .catch(() => false),
         );
       });
-      await until(async () => (await data.info()).includes(`tcp_port:${replica.port}`));
+      await until(() => isAt(data, replica));
     }
   });
 
