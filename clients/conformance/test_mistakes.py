@@ -35,12 +35,12 @@ def test_the_default_holder_is_the_host_and_the_process(single, launch, library)
 def test_an_odd_name_gets_one_warning_and_is_used_as_it_is(single, launch, stderr, library):
     """A name with white space at an end, or a control character, gets one warning and is used as it is."""
     me = launch(library, single, stderr=stderr)
-    for name in 2 * ["usual name ü", " odd1", "odd2\r", "odd3\x1b[31mname"]:
+    for name in 2 * ["usual name ü", " odd1", "odd2\r", "odd3\x1b[31mname", "\ufeffodd4"]:
         me.acquire(name=name)
         assert single.count(name, "holders") == 1
         me.release()
     assert not lines_with("usual", stderr)
-    for odd in ("odd1", "odd2", "odd3"):
+    for odd in ("odd1", "odd2", "odd3", "odd4"):
         [warning] = lines_with(odd, stderr)
         assert warning.rstrip("\n").isprintable()
 

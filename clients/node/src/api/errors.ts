@@ -53,7 +53,7 @@ export function partlyApplied(error: Error): PartlyApplied {
 /** A name in a message, with control characters escaped. */
 export function quoted(name: string): string {
   const escaped = (character: string) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`;
-  return JSON.stringify(name).replace(/\p{Cc}/gu, escaped);
+  return JSON.stringify(name).replace(/[\p{Cc}\ufeff]/gu, escaped);
 }
 
 export function lockLost(name: string, why: string): LockLost {
