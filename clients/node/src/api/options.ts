@@ -70,7 +70,7 @@ export function warnOfUnknown(options: object, known: readonly string[]): void {
 
 /** An option that is undefined counts as not given. */
 export function merged<T extends object>(defaults: T, options: Partial<T> | undefined): T {
-  const all = { ...defaults };
+  const all = Object.assign({}, defaults); // In V8, adding to a copy from `...` is many times slower.
   for (const option in options) {
     const value = options[option];
     if (value !== undefined) all[option] = value as T[typeof option];
