@@ -110,7 +110,7 @@ pub(crate) const QUORUM: Lineup = Lineup {
     title: "Three servers, no fsync",
     servers: 3,
     fsync: false,
-    heats: &[&[ours(Python), ours(Node), REDLOCK, REDIS_SEMAPHORE, ours(Rust)]],
+    heats: &[&[ours(Python)], &[ours(Node), REDLOCK, REDIS_SEMAPHORE], &[ours(Rust)]],
 };
 
 pub(crate) const DURABLE: Lineup = Lineup {
