@@ -62,10 +62,6 @@ class FailoverTest extends Scenario {
         assertEquals(1, next.count("{d}", "holders"));
     }
 
-    private static void awaitSubscriber(Server sentinel) throws Exception {
-        eventually(() -> sentinel.send("CLIENT", "LIST").toString().contains(" sub=1 "));
-    }
-
     private static boolean succeeds(Runnable request) {
         try {
             request.run();

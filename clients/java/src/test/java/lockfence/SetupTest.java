@@ -48,7 +48,6 @@ class SetupTest extends Scenario {
         assertNames("NOAUTH", () -> connect(driver, server));
     }
 
-    /** A client of Jedis fails when it is made. */
     @ParameterizedTest
     @ValueSource(strings = {"cluster", "sentinel"})
     void aMissingPasswordOfTheFirstNodes(String topology) throws Exception {

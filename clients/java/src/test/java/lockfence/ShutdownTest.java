@@ -1,7 +1,6 @@
 package lockfence;
 
 import static java.util.stream.Collectors.toSet;
-import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -56,7 +55,7 @@ class ShutdownTest extends Scenario {
         });
         Lockfence locks = own(LettuceLockfence.create(client));
         locks.acquire("a", LONG).close();
-        eventually(() -> sentinel.send("CLIENT", "LIST").toString().contains(" sub=1 "));
+        awaitSubscriber(sentinel);
         locks.close();
         assertEquals(
                 Set.of(true),

@@ -58,6 +58,10 @@ public abstract class Scenario {
         eventually(() -> node.send("CLUSTER", "INFO").toString().contains("cluster_state:ok"));
     }
 
+    protected static void awaitSubscriber(Server sentinel) throws Exception {
+        eventually(() -> sentinel.send("CLIENT", "LIST").toString().contains(" sub=1 "));
+    }
+
     @AfterEach
     protected void closeAll() throws Exception {
         for (AutoCloseable resource : started) {
