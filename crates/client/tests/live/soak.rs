@@ -1,11 +1,14 @@
 //! Eight workers on three locks during failovers and slot moves, for `LOCKFENCE_SOAK_SECONDS` (default 5).
 
+use std::fs::File;
+use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use lockfence_client::{Builder, Error, Lockfence, Options};
-use lockfence_testkit::{Cluster, Received, Reply, Sentinel, Server, ServerKind, cmd, key_slot, wait_until};
+use lockfence_testkit::{Cluster, Reply, Sentinel, Server, ServerKind, cmd, key_slot, wait_until};
+use tokio::task::JoinHandle;
 
 use crate::{LONG, ms};
 
@@ -67,7 +70,12 @@ fn soak(builder: &Builder, fault: impl Fn(usize)) {
     while Instant::now() < until {
         fault(faults);
         faults += 1;
+        let grants = || seen.grants.load(Ordering::SeqCst);
+        let before = grants();
         std::thread::sleep(ms(700));
+        // More than the workers can have had from before the fault. The error of one that has failed comes below.
+        let has_failed = || workers.iter().any(JoinHandle::is_finished);
+        wait_until("grants after the fault", LONG, grants, |now| *now > before + 10 || has_failed());
     }
     over.store(true, Ordering::SeqCst);
     runtime.block_on(async {
@@ -80,18 +88,24 @@ fn soak(builder: &Builder, fault: impl Fn(usize)) {
     });
     let grants = seen.grants.load(Ordering::SeqCst);
     eprintln!("{faults} faults, {grants} grants, {} refused", seen.refused.load(Ordering::SeqCst));
-    assert!(grants > 10, "{grants} grants in all that time");
 }
 
-/// The server's reply, or `None` if it closed the connection, as it does when its role changes.
-fn ask(server: &Server, command: &[&str]) -> Option<Reply> {
-    match server.try_connect().ok()?.try_cmd(command, LONG) {
-        Received::Reply(reply) => Some(reply),
-        Received::Closed(_) | Received::Nothing => None,
-    }
+/// Makes the sentinel replace a primary that no longer answers. That one comes back as a replica.
+fn replace(old: &Server, sentinel: &Sentinel) {
+    sentinel.failover();
+    let new = wait_until("a new primary", LONG, || sentinel.primary_port(), |port| *port != old.port());
+    old.kill9();
+    let mut settings = File::options().append(true).open(old.dir().join("redis.conf")).unwrap();
+    writeln!(settings, "replicaof 127.0.0.1 {new}").unwrap();
+    old.restart();
+    // This names the new primary only when the failover has ended.
+    let watched = || cmd!(sentinel.connect(), "SENTINEL", "MASTER", sentinel.name()).field("port").text();
+    wait_until("the end of the failover", LONG, watched, |port| *port == new.to_string());
 }
 
-/// In turn the primary is killed, is demoted, or loses its connections.
+/// In turn the primary is killed, loses its connections, or hangs.
+///
+/// Tokens need not rise while there are two primaries, so the sentinel replaces none on its own.
 #[test]
 fn tokens_rise_over_failovers() {
     let kind = ServerKind::System;
@@ -100,7 +114,7 @@ fn tokens_rise_over_failovers() {
         replica.replicate_from(&servers[0]);
         replica.wait_in_sync(&servers[0]);
     }
-    let sentinel = Sentinel::of(&servers[0]).down_after_ms(1500).start();
+    let sentinel = Sentinel::of(&servers[0]).down_after_ms(600_000).start();
     sentinel.wait_known(2, 0);
     let primary = || {
         let port = sentinel.primary_port();
@@ -110,24 +124,25 @@ fn tokens_rise_over_failovers() {
     let builder = Lockfence::builder().node(url).ttl(ms(4_000)).node_timeout(ms(800));
     soak(&builder, |fault| {
         let old = primary();
+        // Within 30 s of a promotion, the next primary must know at least one token of this one.
+        for replica in servers.iter().filter(|server| server.port() != old.port()) {
+            replica.wait_in_sync(old);
+        }
         match fault % 3 {
             0 => {
                 old.kill9();
-                wait_until("a new primary", LONG, || primary().port(), |port| *port != old.port());
-                old.restart();
-                ask(old, &["REPLICAOF", "127.0.0.1", &primary().port().to_string()]);
+                replace(old, &sentinel);
             }
-            // Refused while another failover is running.
-            1 => drop(ask(sentinel.server(), &["SENTINEL", "FAILOVER", "main"])),
-            _ => drop(ask(old, &["CLIENT", "KILL", "TYPE", "normal"])),
+            1 => drop(cmd!(old.connect(), "CLIENT", "KILL", "TYPE", "normal")),
+            _ => {
+                old.pause();
+                replace(old, &sentinel);
+            }
         }
     });
     for (lock, _) in LOCKS {
-        let is_free = |answer: &Option<Reply>| match answer {
-            Some(reply) => reply.is_nil() || (!reply.is_err() && reply.field("state").text() == "free"),
-            None => false,
-        };
-        wait_until("the release", LONG, || ask(primary(), &["LOCK.INFO", lock]), is_free);
+        let is_free = |info: &Reply| info.is_nil() || info.field("state").text() == "free";
+        wait_until("the release", LONG, || cmd!(primary().connect(), "LOCK.INFO", lock), is_free);
     }
 }
 
