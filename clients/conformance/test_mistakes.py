@@ -5,7 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 from scenario import raises
-from worker import LARGE, LIBRARIES, Exited, Failed
+from servers import eventually, free_port
+from worker import LARGE, LIBRARIES, PYTHON, Exited, Failed
 
 
 @pytest.fixture
@@ -52,6 +53,19 @@ def test_a_missing_module_is_named(plain, launch, library):
     for request in (me.acquire, me.holder):
         with raises("^(?!LockHeld).*module"):
             request(name="lock")
+
+
+@pytest.mark.parametrize("library", [library for library in LIBRARIES if library != "node-redis"])  # it connects first
+def test_a_wait_for_a_wrong_address_is_not_silent(launch, stderr, library):
+    """A wait without limit reports a wrong address within about one TTL. Python and Go end it; the others warn."""
+    me = launch(library, SimpleNamespace(kind="single"), servers=[str(free_port())], stderr=stderr)
+    me.send("acquire", name="lock", ttl=500)
+    if library in (*PYTHON, "go"):
+        with raises("^(NoQuorum|Unavailable)"):
+            me.result()
+    else:
+        eventually(lambda: lines_with("still waiting", stderr))
+        assert not me.has_result()
 
 
 @pytest.mark.parametrize("library", LARGE)

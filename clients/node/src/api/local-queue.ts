@@ -3,6 +3,7 @@ import { setMaxListeners } from '../builtins.js';
 import { Attempt, type Outcome } from '../protocol/attempt.js';
 import type { WaitLimit } from '../protocol/limit.js';
 import type { Quorum } from '../transport/quorum.js';
+import { warnOnce } from '../warnings.js';
 import { Alarm, now } from './clock.js';
 import { LockHeld, noQuorum, quoted } from './errors.js';
 import type { Terms } from './options.js';
@@ -134,10 +135,14 @@ class Waiter {
   #ask(limit: WaitLimit, isContended = false, onRefusal?: () => void): void {
     const session = this.#session;
     const { order, hints } = session.quorum.memoryOf(this.#terms.name);
-    const attempt = new Attempt(this.#terms, session, { limit, isContended, order, hints }, now());
+    const startedAt = now();
+    const attempt = new Attempt(this.#terms, session, { limit, isContended, order, hints }, startedAt);
     this.#attempt = attempt;
     session.run(attempt, true, () => {
-      const { outcome } = attempt;
+      const { outcome, outage } = attempt;
+      // A wrong address must not look like a lock that is held.
+      if (outage && limit === 'forever' && now() - startedAt >= this.#terms.ttl)
+        warnOnce(`lockfence is still waiting for its servers: ${session.quorum.describe(outage)}`);
       if (!outcome) return;
       this.#attempt = undefined;
       if (outcome.kind !== 'won') session.stop();

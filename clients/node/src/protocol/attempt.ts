@@ -73,6 +73,11 @@ export class Attempt implements Machine {
     return this.#phase.kind === 'ended' ? this.#phase.outcome : undefined;
   }
 
+  /** Why servers have failed, while it pauses because no majority has answered. */
+  get outage(): readonly (Failure | undefined)[] | undefined {
+    return this.#phase.kind === 'pausing' && this.#leaveNoMajority(Boolean) ? this.#failures : undefined;
+  }
+
   get deadline(): number | undefined {
     const next = deadlineOf(this.#phase);
     const cutoff = this.#cutoff;

@@ -131,12 +131,21 @@ impl Session {
             None => Attempt::start(*settings, order.clone(), limit, seen, cx),
         });
         let mut refused = None;
+        let mut warns_from =
+            (limit == WaitLimit::Forever).then(|| clock::after(Duration::from_millis(settings.ttl_ms)));
         let outcome = loop {
             while let Some(action) = attempt.action() {
                 self.in_flight.act(action);
             }
             if let Some(outcome) = attempt.outcome() {
                 break outcome;
+            }
+            // A wrong address must not look like a lock that is held.
+            if let Some(outage) = attempt.outage()
+                && warns_from.take_if(|from| *from <= clock::mono()).is_some()
+            {
+                let why = self.link.error(outage);
+                tracing::warn!(lock = %request.lock.escape_ascii(), %why, "still waiting for the nodes");
             }
             tokio::select! {
                 biased;

@@ -126,6 +126,12 @@ impl Attempt {
         if let Phase::Ended(outcome) = &mut self.phase { outcome.take() } else { None }
     }
 
+    /// [`Outcome::NoQuorum`], while it pauses because too few nodes have answered.
+    pub(crate) fn outage(&self) -> Option<Outcome> {
+        let so_far = matches!(self.phase, Phase::Pausing { .. }).then(|| self.causes.outcome(Outcome::Held));
+        so_far.filter(|outcome| matches!(outcome, Outcome::NoQuorum(_)))
+    }
+
     /// What the next attempt for this lock should know.
     #[must_use]
     pub const fn hints(&self) -> &Hints {
