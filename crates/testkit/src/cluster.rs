@@ -230,6 +230,7 @@ impl Cluster {
         self.set_timeout(SHORT_TIMEOUT_MS);
         self.wait_views();
         self.set_timeout(TIMEOUT_MS);
+        self.wait_ok(); // a node that stalled for the short timeout has counted as dead
     }
 
     #[track_caller]

@@ -174,9 +174,8 @@ impl Conn {
 
     /// Raw bytes, such as those of a replication stream; empty if none come in time.
     pub(crate) fn recv_raw(&mut self, within: Duration) -> Vec<u8> {
-        if self.unread.is_empty() {
-            let _ = self.fill(Instant::now() + within);
-        }
+        let deadline = Instant::now() + within;
+        while self.unread.is_empty() && matches!(self.fill(deadline), Filled::More) {}
         std::mem::take(&mut self.unread)
     }
 

@@ -256,7 +256,13 @@ fn join(client: TcpStream, upstream: u16, shared: &Arc<Shared>) -> io::Result<()
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let link = Arc::new(Link { client, server, closed: AtomicBool::new(false), open: AtomicU64::new(0) });
-    shared.lock().links.push(Arc::clone(&link));
+    {
+        let mut state = shared.lock();
+        if state.refusing {
+            return Ok(()); // since it was accepted
+        }
+        state.links.push(Arc::clone(&link));
+    }
     for direction in [Direction::ToServer, Direction::ToClient] {
         pump(&link, direction, shared).inspect_err(|_| link.close())?;
     }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::ports::PortLease;
 use crate::process::{Process, describe};
-use crate::{Conn, Received, Reply, ServerBuilder, ServerKind, args, redis_cli};
+use crate::{Conn, Received, Reply, ServerBuilder, ServerKind, args, redis_cli, wait_for};
 
 /// How long a step of a healthy server may take on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
@@ -217,6 +217,8 @@ impl Server {
         if self.is_alive() {
             self.shutdown_clean();
         }
+        // A fork outlives its killed server, and has the port until it gets to close it.
+        wait_for("the port to be free", PATIENCE, || Conn::open(self.port()).err().ok_or("it is open"));
         let fresh = spawn(&self.setup, self.dir())?;
         *self.process() = fresh;
         self.wait_ready().inspect_err(|_| self.process().expect_end())
