@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    LONG_MS, SOON, acquire, acquire_soon, hold, info, number, owner, put_tokens_ahead, release, stat,
-    use_once, wait_queue, waiter,
+    LONG_MS, SOON, acquire_soon, hold, info, number, owner, put_tokens_ahead, release, shorten,
+    shorten_and_send, stat, use_once, waiter,
 };
 use lockfence_testkit::{
     Cluster, Conn, Received, Reply, Server, ServerKind, args, cmd, key_slot, on_servers_with, send,
@@ -60,13 +60,13 @@ fn fail_over(kind: ServerKind, take_over: impl FnOnce(&Cluster, usize, &Server))
     let token = hold(&mut conn, LOCK, "me");
     let last = use_once(&mut conn, OTHER);
     let waiting = waiter(node, LOCK, "w", 1);
-    let mut brief: Vec<Conn> = (0..20).map(|_| node.connect()).collect();
-    for (n, client) in (0..).zip(&mut brief) {
+    let mut brief = Vec::new();
+    for n in 0..20 {
         let lock = format!("{{s}}{n}");
-        acquire(&mut conn, &lock, "me", 200 + 40 * n);
-        send!(client, "LOCK.ACQUIRE", &lock, "w", LONG_MS, "WAIT", 0);
+        hold(&mut conn, &lock, "me");
+        brief.push(waiter(node, &lock, "w", 1));
+        shorten(&mut conn, &lock, "me", 200 + 40 * n);
     }
-    wait_queue(&mut conn, "{s}19", 1);
     replica.wait_in_sync(node);
     take_over(&cluster, home, replica);
     assert_redirected(waiting);
@@ -115,10 +115,11 @@ server_tests! {
         let (from, slot) = (cluster.owner_index(LOCK), key_slot(LOCK.as_bytes()));
         let (node, to) = (cluster.node(from), (from + 1) % 3);
         let mut source = node.connect();
-        acquire(&mut source, LOCK, "first", 2000);
+        hold(&mut source, LOCK, "first");
         let mut next = waiter(node, LOCK, "me", 1);
         let waiting = waiter(node, LOCK, "w", 2);
         cluster.begin_move(slot, from, to);
+        shorten(&mut source, LOCK, "first", 1);
         let token = next.recv(SOON).token();
         cmd!(source, "LOCK.ACQUIRE", OTHER, "x", LONG_MS).assert_err_prefix("ASK ");
         cluster.move_keys(slot, from, to);
@@ -148,13 +149,15 @@ server_tests! {
         let node = cluster.node(0);
         let mut conn = node.connect();
         let token = hold(&mut conn, LOCK, "me");
-        acquire(&mut conn, OTHER, "me", 1500);
+        hold(&mut conn, OTHER, "me");
         let mut next = waiter(node, OTHER, "next", 1);
         let slot = key_slot(LOCK.as_bytes()) ^ 1;
-        cmd!(conn, "CLUSTER", "DELSLOTS", slot).ok();
+        // The cluster is down only after the timers of that turn of the event loop.
+        shorten_and_send(&mut conn, OTHER, "me", 1000, &format!("CLUSTER DELSLOTS {slot}"));
+        conn.recv(SOON).ok();
         cmd!(conn, "LOCK.ACQUIRE", "{s}new", "x", LONG_MS).assert_err_prefix("CLUSTERDOWN ");
         if kind.is_valkey() {
-            next.assert_silent(2500);
+            next.assert_silent(1500);
         } else {
             next.recv(SOON).assert_err_prefix("CLUSTERDOWN ");
         }

@@ -7,20 +7,24 @@ use std::time::{Duration, Instant};
 
 use crate::clock::Shifted;
 use crate::common::{
-    LONG_MS, SOON, acquire, assert_same_data, hold, info, owner, wait_free, waiter, waiter_with, wall_us,
-    with_aof,
+    LONG_MS, SOON, asking, assert_same_data, hold, info, owner, shorten, shorten_and_send, wait_free, waiter,
+    wall_us, with_aof, words,
 };
 use lockfence_testkit::{
-    Conn, Received, Reply, Server, ServerKind, args, cmd, send, server_tests, wait_until,
+    Conn, Received, Reply, Server, ServerKind, args, cmd, encode, send, server_tests, wait_until,
 };
 
-/// A pause that only CLIENT UNPAUSE ends, ms.
-const ENDLESS_MS: u64 = 600_000;
+/// Commands that pause writes for as long as a test runs, and those that end the pause. `PORT` is the replica's.
+const PAUSES: [(&str, &str); 3] = [
+    ("CLIENT PAUSE 600000 WRITE", "CLIENT UNPAUSE"),
+    ("FAILOVER TO 127.0.0.1 PORT TIMEOUT 600000", "FAILOVER ABORT"),
+    ("SHUTDOWN NOSAVE", "SHUTDOWN ABORT"),
+];
 
 /// A primary with an AOF, and its replica. With these the server aborts if the module writes while it must
-/// not. No pings between them, so that the offset shows each write. Idle records are dropped after a second.
+/// not. No pings between them, so that the offset shows each write. Idle records are dropped after 100 ms.
 fn quiet_pair(kind: ServerKind) -> (Shifted, Server) {
-    let primary = with_aof(kind).arg("repl-ping-replica-period", 3600).arg("lockfence.idle-ttl-ms", 1000);
+    let primary = with_aof(kind).arg("repl-ping-replica-period", 3600).arg("lockfence.idle-ttl-ms", 100);
     let (primary, replica) = (Shifted::start(primary), Server::start(kind));
     primary.step(60); // past the restart floor: a record above it is not dropped
     replica.replicate_from(&primary.server);
@@ -33,63 +37,32 @@ fn offset(primary: &Server) -> String {
     primary.info("replication")["master_repl_offset"].clone()
 }
 
-/// How to begin a pause of writes, and how to end it.
-type Pause = (&'static str, fn(&Server, &Server), fn(&Server));
-
-/// Makes the replica lag: a failover or shutdown then waits for it, and pauses writes.
-fn lag(primary: &Server, replica: &Server) -> Conn {
-    replica.pause();
-    let mut conn = primary.connect();
-    cmd!(conn, "SET", "what the replica", "does not have").ok();
-    conn
-}
-
-const PAUSES: [Pause; 3] = [
-    (
-        "CLIENT PAUSE",
-        |primary, _| cmd!(primary.connect(), "CLIENT", "PAUSE", ENDLESS_MS, "WRITE").ok(),
-        |primary| cmd!(primary.connect(), "CLIENT", "UNPAUSE").ok(),
-    ),
-    (
-        "FAILOVER",
-        |primary, replica| {
-            let port = replica.port();
-            cmd!(lag(primary, replica), "FAILOVER", "TO", "127.0.0.1", port, "TIMEOUT", ENDLESS_MS).ok();
-        },
-        |primary| cmd!(primary.connect(), "FAILOVER", "ABORT").ok(),
-    ),
-    (
-        "SHUTDOWN",
-        |primary, replica| {
-            primary.config_set("shutdown-timeout", "600");
-            let mut conn = lag(primary, replica);
-            send!(conn, "SHUTDOWN", "NOSAVE");
-            conn.assert_silent(50);
-        },
-        |primary| cmd!(primary.connect(), "SHUTDOWN", "ABORT").ok(),
-    ),
-];
-
 server_tests! {
     /// Expired locks are handed over after the pause. Waits time out as usual.
     fn the_timer_writes_nothing_while_writes_are_paused(kind: ServerKind) {
-        for (name, begin, end) in PAUSES {
+        for (begin, end) in PAUSES {
             let (shifted, replica) = quiet_pair(kind);
             let primary = &shifted.server;
-            let mut conn = primary.connect();
-            let token = acquire(&mut conn, "lock", "me", 1500);
+            primary.config_set("shutdown-timeout", "600");
+            let (mut conn, mut pauser) = (primary.connect(), primary.connect());
+            let token = hold(&mut conn, "lock", "me");
+            hold(&mut conn, "idle", "me");
             let mut next = waiter(primary, "lock", "next", 1);
-            let mut timed = waiter_with(primary, "lock", "timed", "WAIT 1000", 2);
             replica.wait_in_sync(primary);
-            acquire(&mut conn, "idle", "me", 20);
-            begin(primary, &replica);
+            replica.pause(); // a failover or shutdown waits for it, and pauses writes
+            let mut timed = asking(primary, "lock", "timed", "WAIT 500");
+            // One packet: no timer runs before the pause has begun.
+            let begin = begin.replace("PORT", &replica.port().to_string());
+            let commands = ["LOCK.EXTEND lock me 20", "LOCK.EXTEND idle me 20", &begin];
+            pauser.send_raw(&commands.map(|command| encode(&words(command))).concat());
+            assert_eq!([pauser.recv(SOON).int(), pauser.recv(SOON).int()], [1, 1]);
             let before = offset(primary);
             timed.recv(SOON).nil();
             wait_free(&mut conn, "lock");
             next.assert_silent(400);
-            assert_eq!((offset(primary), cmd!(conn, "EXISTS", "idle").int()), (before, 1), "written in {name}");
-            end(primary);
-            assert!(next.recv(SOON).token() > token, "{name}");
+            assert_eq!((offset(primary), cmd!(conn, "EXISTS", "idle").int()), (before, 1), "written in {begin}");
+            conn.cmd(words(end)).ok();
+            assert!(next.recv(SOON).token() > token, "{begin}");
             replica.resume();
             wait_until("the idle record to go", SOON, || cmd!(conn, "EXISTS", "idle").int(), |there| *there == 0);
             assert_same_data(primary, &replica);
@@ -99,13 +72,22 @@ server_tests! {
     fn a_server_that_shuts_down_grants_no_lock(kind: ServerKind) {
         let (shifted, replica) = quiet_pair(kind);
         let primary = &shifted.server;
-        primary.config_set("shutdown-timeout", "3");
-        acquire(&mut primary.connect(), "lock", "me", 1000);
+        primary.config_set("shutdown-timeout", "600");
+        let mut conn = primary.connect();
+        hold(&mut conn, "lock", "me");
         let mut next = waiter(primary, "lock", "next", 1);
-        drop(lag(primary, &replica));
-        primary.shutdown_clean(); // asserts the exit code
-        next.assert_closed(SOON);
+        replica.wait_in_sync(primary);
+        replica.pause();
+        // Until the shutdown has begun, too few replicas keep the lock from the waiter.
+        shorten_and_send(&mut conn, "lock", "me", 1, "CONFIG SET min-replicas-to-write 2");
+        conn.recv(SOON).ok();
+        primary.signal(libc::SIGTERM);
+        wait_until("the shutdown", SOON, || primary.log(), |log| log.contains("Waiting for replicas"));
+        primary.config_set("min-replicas-to-write", "0");
+        next.assert_silent(400);
         replica.resume();
+        next.assert_closed(SOON);
+        primary.shutdown_clean(); // asserts the exit code
     }
 
     fn requests_in_a_pause_are_served_after_it(kind: ServerKind) {
@@ -125,13 +107,14 @@ server_tests! {
     fn a_server_that_was_stopped_for_longer_than_a_lease_has_one_holder(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();
-        let token = acquire(&mut conn, "lock", "me", 1000);
+        let token = hold(&mut conn, "lock", "me");
         let mut waiting = [waiter(&server, "lock", "w1", 1), waiter(&server, "lock", "w2", 2)];
+        shorten(&mut conn, "lock", "me", 300);
         server.pause();
         let mut late = server.connect();
         send!(conn, "LOCK.EXTEND", "lock", "me", LONG_MS);
         send!(late, "LOCK.ACQUIRE", "lock", "late", LONG_MS);
-        thread::sleep(Duration::from_millis(1200)); // the fault itself
+        thread::sleep(Duration::from_millis(400)); // the fault itself
         server.resume();
         assert_eq!(conn.recv(SOON).int(), 0, "an ended lease was extended");
         late.recv(SOON).nil();
@@ -153,8 +136,8 @@ server_tests! {
                 let keeper = scope.spawn(|| take_many(&server, &format!("kept{life}"), false));
                 let giver = scope.spawn(|| take_many(&server, &format!("given{life}"), true));
                 let mut conn = server.connect();
-                let enough = format!("kept{life}:30");
-                wait_until("some load", SOON, || cmd!(conn, "EXISTS", enough).int(), |there| *there == 1);
+                let enough = args!["EXISTS", format!("kept{life}:30"), format!("given{life}:10")];
+                wait_until("some load", SOON, || conn.cmd(&enough).int(), |there| *there == 2);
                 if life % 2 == 1 {
                     cmd!(conn, "BGREWRITEAOF").no_err();
                 }
@@ -198,6 +181,7 @@ server_tests! {
             }
             over.store(true, Ordering::SeqCst);
         });
+        primary.config_set("lockfence.idle-ttl-ms", "600000"); // no record goes during the comparison
         assert_same_data(primary, &replica);
     }
 }

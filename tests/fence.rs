@@ -2,7 +2,7 @@
 
 use crate::common::{
     LONG_MS, SOON, TOKEN_MAX, acquire, assert_same_data, hold, lock_state, number, pair, release, wait_free,
-    waiter,
+    waiter, wall_us,
 };
 use lockfence_testkit::{
     Conn, ReplicationStream, Reply, Server, ServerKind, args, cmd, server_tests, wait_until,
@@ -163,13 +163,14 @@ server_tests! {
     }
 
     fn write_takes_the_options_of_set_and_replies_as_set_does(kind: ServerKind) {
+        let began_ms = (wall_us() / 1000).cast_signed();
         let server = Server::start(kind);
         let mut conn = server.connect_resp3();
         let token = hold(&mut conn, "lock", "me");
         for before in [None, Some(args!["SET"]), Some(args!["SET", "EX", 500]), Some(args!["RPUSH"])] {
             for options in set_options() {
-                let by_set = try_set(&mut conn, &args!["SET"], "plain", &before, &options);
-                let fenced = try_set(&mut conn, &args!["FENCE.WRITE", "lock", token], "fenced", &before, &options);
+                let by_set = try_set(&mut conn, &args!["SET"], "plain", &before, &options, began_ms);
+                let fenced = try_set(&mut conn, &args!["FENCE.WRITE", "lock", token], "fenced", &before, &options, began_ms);
                 assert_eq!(fenced, by_set, "{before:?} {options:?}");
             }
         }
@@ -246,14 +247,15 @@ fn set_options() -> Vec<Vec<Vec<u8>>> {
     lists.split('|').map(words).collect()
 }
 
-/// Prepares the key with `before`, and sets it by `command`. Returns the reply, the key's value, and its TTL in steps of
-/// 50 s.
+/// Prepares the key with `before`, and sets it by `command`. Returns the reply, the key's value, and when it expires, in
+/// steps of 50 s since `began_ms`.
 fn try_set(
     conn: &mut Conn,
     command: &[Vec<u8>],
     key: &str,
     before: &Option<Vec<Vec<u8>>>,
     options: &[Vec<u8>],
+    began_ms: i64,
 ) -> (Reply, Reply, i64) {
     cmd!(conn, "DEL", key).no_err();
     if let Some(words) = before {
@@ -261,6 +263,6 @@ fn try_set(
     }
     let reply = conn.cmd([command, &args![key, "after"], options].concat());
     let value = cmd!(conn, "GET", key);
-    let left = cmd!(conn, "PTTL", key).int();
-    (reply, value, if left > 0 { (left + 49_999) / 50_000 } else { left })
+    let expires = cmd!(conn, "PEXPIRETIME", key).int();
+    (reply, value, if expires > 0 { (expires - began_ms) / 50_000 } else { expires })
 }

@@ -1,10 +1,8 @@
 //! LOCK.ACQUIRE, LOCK.RELEASE and LOCK.EXTEND for one holder: grants, tokens and leases.
 
-use std::time::{Duration, Instant};
-
 use crate::common::{
-    LONG_MS, SOON, TOKEN_MAX, acquire, acquire_soon, hold, info, lock_state, ms, number, owner, queue,
-    release, stat, use_once, wait_free, waiter, waiter_with, wall_us,
+    LONG_MS, SOON, TOKEN_MAX, acquire, acquire_soon, hold, info, lock_state, number, owner, queue, release,
+    shorten_and_send, stat, use_once, wait_free, waiter, waiter_with, wall_us,
 };
 use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, server_tests};
 
@@ -275,12 +273,11 @@ server_tests! {
     fn a_waiting_client_gets_the_lock_at_the_end_that_extend_has_set(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();
-        let granted = Instant::now();
-        let token = acquire(&mut conn, "lock", "a", 1500);
+        let token = hold(&mut conn, "lock", "a");
         let mut next = waiter(&server, "lock", "b", 1);
-        assert_eq!(cmd!(conn, "LOCK.EXTEND", "lock", "a", LONG_MS).int(), 1);
-        let past_the_old_end = Duration::from_millis(1800).saturating_sub(granted.elapsed());
-        next.assert_silent(ms(past_the_old_end));
+        shorten_and_send(&mut conn, "lock", "a", 1000, &format!("LOCK.EXTEND lock a {LONG_MS}"));
+        assert_eq!(conn.recv(SOON).int(), 1);
+        next.assert_silent(1200);
         assert_eq!(info(&mut conn, "lock").field("token").token(), token);
         assert_eq!(cmd!(conn, "LOCK.EXTEND", "lock", "a", 50).int(), 1, "it may also become shorter");
         assert!(next.recv(SOON).token() > token);

@@ -4,8 +4,8 @@ use std::sync::Mutex;
 use std::thread;
 
 use crate::common::{
-    LONG_MS, SOON, assert_same_data, hold, holders, info, ms, number, owner, pair, queue, release, request,
-    stat, wait_queue, waiter, waiter_with,
+    LONG_MS, SOON, asking, assert_same_data, hold, holders, info, ms, number, owner, pair, queue, release,
+    request, shorten, stat, wait_queue, waiter, waiter_with,
 };
 use lockfence_testkit::{Conn, Server, ServerKind, args, cmd, server_tests, wait_until};
 
@@ -177,13 +177,15 @@ server_tests! {
         let server = Server::start(kind);
         let mut conn = server.connect();
         take(&mut conn, "limit", "long", "LIMIT 2");
-        cmd!(conn, "LOCK.ACQUIRE", "limit", "short", 400, "LIMIT", 2).token();
-        waiter_with(&server, "limit", "next", "LIMIT 2 WAIT 0", 1).recv(SOON).token();
+        take(&mut conn, "limit", "short", "LIMIT 2");
+        let mut next = waiter_with(&server, "limit", "next", "LIMIT 2 WAIT 0", 1);
+        shorten(&mut conn, "limit", "short", 100);
+        next.recv(SOON).token();
         assert_eq!(owners(&mut conn, "limit"), ["long", "next"]);
         for (owner, ttl_ms) in [("r1", 300), ("r2", 900), ("r3", 600)] {
             cmd!(conn, "LOCK.ACQUIRE", "shared", owner, ttl_ms, "SHARED").token();
         }
-        waiter(&server, "shared", "w", 1).recv(SOON).token();
+        take(&mut conn, "shared", "w", "WAIT 0");
         assert_eq!(owners(&mut conn, "shared"), ["w"]);
     }
 
@@ -192,8 +194,11 @@ server_tests! {
         let mut conn = server.connect();
         for way in ["timeout", "disconnect", "release"] {
             take(&mut conn, way, "r1", "SHARED");
-            let mut writer = waiter_with(&server, way, "w", if way == "timeout" { "WAIT 1000" } else { "WAIT 0" }, 1);
-            let mut reader = waiter_with(&server, way, "r2", "SHARED WAIT 0", 2);
+            let mut writer = asking(&server, way, "w", if way == "timeout" { "WAIT 500" } else { "WAIT 0" });
+            let mut reader = asking(&server, way, "r2", "SHARED WAIT 0");
+            if way != "timeout" {
+                assert_eq!(queue(&mut conn, way), ["w", "r2"]);
+            }
             match way {
                 "timeout" => writer.recv(SOON).nil(),
                 "disconnect" => writer.close(),

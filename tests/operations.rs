@@ -104,7 +104,7 @@ server_tests! {
         acquire(&mut conn).token();
         cmd!(conn, "CONFIG", "SET", "maxmemory", 1).ok();
         acquire(&mut conn).assert_err_prefix("OOM ");
-        let extend = "return redis.call('LOCK.EXTEND', KEYS[1], 'me/1', 1000)";
+        let extend = "return redis.call('LOCK.EXTEND', KEYS[1], 'me/1', 600000)";
         cmd!(conn, "EVAL", format!("#!lua\n{extend}"), 1, LOCK).assert_err_prefix("OOM ");
         assert_eq!(cmd!(conn, "EVAL", format!("#!lua flags=allow-oom\n{extend}"), 1, LOCK).int(), 1);
         cmd!(conn, "MULTI").ok();
@@ -186,7 +186,7 @@ server_tests! {
     fn sentinel_fails_over(kind: ServerKind) {
         let (primary, replica) = pair(kind);
         let old = cmd!(primary.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
-        let sentinel = Sentinel::of(&primary).name("mymaster").start();
+        let sentinel = Sentinel::of(&primary).name("mymaster").down_after_ms(LONG_MS).start();
         sentinel.wait_known(1, 0);
         let [fail_over, show_primary] = scripts("Fail over with Sentinel")
             .map(|script: String| script.replace("26379", &sentinel.server().port().to_string()));

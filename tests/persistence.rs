@@ -5,8 +5,7 @@ use std::time::Instant;
 
 use crate::common::{
     LONG_MS, SOON, TOKEN_MAX, acquire, aof_tail, assert_same_data, crash, hold, holders, lock_state, ms,
-    number, owner, release, rewrite_aof, stat, use_once, wait_free, waiter, waiter_with, wall_us, wire,
-    with_aof,
+    number, owner, release, rewrite_aof, shorten, stat, use_once, wait_free, waiter, wall_us, wire, with_aof,
 };
 use lockfence_testkit::{Conn, Server, ServerBuilder, ServerKind, cmd, server_tests, wait_until};
 
@@ -155,12 +154,14 @@ server_tests! {
     fn a_reload_ends_waits_and_keeps_leases(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();
-        let token = acquire(&mut conn, "lock", "me", 2000);
+        let token = hold(&mut conn, "lock", "me");
         let mut waiting = waiter(&server, "lock", "w", 1);
         cmd!(conn, "DEBUG", "RELOAD").ok();
         waiting.recv(SOON).assert_err_prefix("LOCKLOST ");
         assert_eq!(owner(&mut conn, "lock").as_deref(), Some("me"));
-        assert!(waiter_with(&server, "lock", "next", "WAIT 0", 1).recv(SOON).token() > token);
+        let mut next = waiter(&server, "lock", "next", 1);
+        shorten(&mut conn, "lock", "me", 1);
+        assert!(next.recv(SOON).token() > token);
     }
 
     /// Redis 7.0 would write the highest token into every file, so the module leaves it out there.

@@ -2,7 +2,8 @@
 //! refuses.
 
 use crate::common::{
-    LONG_MS, SOON, TOKEN_MAX, hold, lock_state, number, release, stat, wait_free, waiter, wire,
+    LONG_MS, SOON, TOKEN_MAX, hold, lock_state, number, release, shorten, shorten_and_send, stat, wait_free,
+    waiter, wire,
 };
 use lockfence_testkit::{Conn, Server, ServerKind, args, cmd, server_tests, wait_until};
 
@@ -70,7 +71,7 @@ server_tests! {
         let mut conn = server.connect();
         let token = number(&mut conn, "lock", "token");
         hold(&mut conn, "held", "me");
-        cmd!(conn, "LOCK.ACQUIRE", "brief", "me", 1500).token();
+        hold(&mut conn, "brief", "me");
         let mut timed = waiter(&server, "brief", "next", 1);
         server.config_set("maxmemory", "1");
         assert_refused(&server, &[
@@ -84,6 +85,7 @@ server_tests! {
         release(&mut conn, "lock", "me");
         assert!(next.recv(SOON).token() > token);
         assert_eq!(cmd!(conn, "LOCK.BREAK", "held").int(), 1);
+        shorten(&mut conn, "brief", "me", 1);
         timed.recv(SOON).token();
     }
 
@@ -111,29 +113,21 @@ server_tests! {
 
     /// With the same error. The timer hands no lock over either.
     fn no_locks_are_granted_while_the_server_refuses_writes(kind: ServerKind) {
-        let fail_to_save = |server: &Server| {
-            server.config_set("save", "3600 1");
-            // A folder in the snapshot's place.
-            std::fs::create_dir_all(server.dir().join("dump.rdb/full")).unwrap();
-            cmd!(server.connect(), "BGSAVE").no_err();
-            let status = || server.info("persistence")["rdb_last_bgsave_status"].clone();
-            wait_until("the save to fail", SOON, status, |status| status == "err");
-        };
-        type Change = fn(&Server);
-        let cases: [(&str, Change, Change); 2] = [
-            (
-                "NOREPLICAS ",
-                |server| server.config_set("min-replicas-to-write", "1"),
-                |server| server.config_set("min-replicas-to-write", "0"),
-            ),
-            ("MISCONF ", fail_to_save, |server| server.config_set("stop-writes-on-bgsave-error", "no")),
-        ];
-        for (error, begin, end) in cases {
+        for (error, setting, on, off) in [
+            ("NOREPLICAS ", "min-replicas-to-write", "1", "0"),
+            ("MISCONF ", "stop-writes-on-bgsave-error", "yes", "no"),
+        ] {
             let (server, _next) = scene(kind);
+            server.config_set(setting, off);
+            if error == "MISCONF " {
+                fail_to_save(&server);
+            }
             let mut conn = server.connect();
-            cmd!(conn, "LOCK.ACQUIRE", "brief", "me", 1500).token();
+            hold(&mut conn, "brief", "me");
             let mut next = waiter(&server, "brief", "next", 1);
-            begin(&server);
+            shorten_and_send(&mut conn, "brief", "me", 1, &format!("CONFIG SET {setting} {on}"));
+            conn.recv(SOON).ok();
+            wait_free(&mut conn, "brief");
             let refused = [
                 args!["SET", "data", "x"],
                 args!["LOCK.ACQUIRE", "new", "me", LONG_MS],
@@ -145,9 +139,8 @@ server_tests! {
                 args!["FENCE.ADVANCE", "fence", 6],
             ];
             assert_refused(&server, &refused.map(|words| (error, words)));
-            wait_free(&mut conn, "brief");
             next.assert_silent(300);
-            end(&server);
+            server.config_set(setting, off);
             next.recv(SOON).token();
         }
     }
@@ -163,6 +156,15 @@ server_tests! {
         cmd!(conn, "LOCK.ACQUIRE", "last", "x", LONG_MS).assert_err_prefix("EXHAUSTED ");
         cmd!(conn, "FENCE.CHECK", "last", TOKEN_MAX).assert_err_prefix("FENCED ");
     }
+}
+
+fn fail_to_save(server: &Server) {
+    server.config_set("save", "3600 1");
+    // A folder in the snapshot's place.
+    std::fs::create_dir_all(server.dir().join("dump.rdb/full")).unwrap();
+    cmd!(server.connect(), "BGSAVE").no_err();
+    let status = || server.info("persistence")["rdb_last_bgsave_status"].clone();
+    wait_until("the save to fail", SOON, status, |status| status == "err");
 }
 
 /// A server with a lock that is held with the highest token.

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    LONG_MS, SOON, acquire, assert_same_data, hold, info, number, owner, pair, release, stat, wait_free,
-    wait_queue, waiter, waiter_with,
+    LONG_MS, SOON, acquire, assert_same_data, hold, info, number, owner, pair, release, shorten,
+    shorten_and_send, stat, wait_free, wait_queue, waiter, waiter_with,
 };
 use lockfence_testkit::{
     Conn, Direction, Proxy, Received, ReplicationStream, Reply, Server, ServerKind, cmd, send, server_tests,
@@ -90,9 +90,10 @@ server_tests! {
         let (primary, replica) = pair(kind);
         let mut conn = primary.connect();
         let stale = hold(&mut conn, "released", "first");
-        acquire(&mut conn, "ended", "first", 300);
+        hold(&mut conn, "ended", "first");
         let mut next = ["released", "ended"].map(|lock| waiter(&primary, lock, "second", 1));
         release(&mut conn, "released", "first");
+        shorten(&mut conn, "ended", "first", 1);
         let tokens = next.each_mut().map(|client| client.recv(SOON).token());
         replica.wait_in_sync(&primary);
         primary.kill9();
@@ -116,7 +117,7 @@ server_tests! {
         replica.wait_in_sync(&primary);
         replica.promote();
         assert!(number(&mut replica.connect(), "lock", "ttl-ms") <= 3000);
-        waiter(&replica, "lock", "next", 1).recv(SOON).token();
+        cmd!(replica.connect(), "LOCK.ACQUIRE", "lock", "next", LONG_MS, "WAIT", 0).token();
         let after = granted.elapsed();
         assert!(after >= Duration::from_millis(3990) && after < Duration::from_secs(12), "granted after {after:?}");
     }
@@ -125,15 +126,15 @@ server_tests! {
     /// expired.
     fn a_replica_makes_no_decisions(kind: ServerKind) {
         let primary = Server::start(kind);
-        let replica = Server::builder(kind).arg("lockfence.idle-ttl-ms", 100).arg("repl-timeout", 3600).start();
+        let replica = Server::builder(kind).arg("lockfence.idle-ttl-ms", 100).start();
         replica.replicate_from(&primary);
         replica.wait_in_sync(&primary);
         let mut conn = primary.connect();
-        // Redis 7.0 sends nothing before the new replica's first acknowledgement.
-        cmd!(conn, "SET", "the stream", "flows").ok();
-        replica.wait_in_sync(&primary);
-        let token = acquire(&mut conn, "lock", "me", 500);
+        let token = hold(&mut conn, "lock", "me");
         let mut next = waiter(&primary, "lock", "next", 1);
+        // Until the primary is stopped, too few replicas keep the lock from the waiter.
+        shorten_and_send(&mut conn, "lock", "me", 100, "CONFIG SET min-replicas-to-write 2");
+        conn.recv(SOON).ok();
         replica.wait_in_sync(&primary);
         primary.pause();
         let mut there = replica.connect();
@@ -142,6 +143,7 @@ server_tests! {
         let seen = info(&mut there, "lock");
         assert_eq!((seen.field("ttl-ms").int(), seen.field("counter").token()), (0, token));
         primary.resume();
+        primary.config_set("min-replicas-to-write", "0");
         assert!(next.recv(SOON).token() > token);
         assert_same_data(&primary, &replica);
     }
@@ -153,8 +155,9 @@ server_tests! {
             let token = hold(&mut primary.connect(), "both", "theirs");
             let mut own = replica.connect();
             hold(&mut own, "own", "me");
-            acquire(&mut own, "both", "me", 1500);
+            hold(&mut own, "both", "me");
             let waiting = waiter(&replica, "both", "w", 1);
+            shorten(&mut own, "both", "me", 1500);
             replica.replicate_from(&primary);
             assert_dismissed(waiting);
             assert_same_data(&primary, &replica);
@@ -174,10 +177,15 @@ server_tests! {
             cmd!(replica.connect(), "REPLICAOF", "127.0.0.1", link.port()).ok();
             for _ in 0..2 {
                 let before = link.stats().bytes_to_client;
-                let sent = || link.stats().bytes_to_client - before;
+                // A piece at a time, so that the snapshot is not complete before the cut.
+                let sent = || {
+                    link.hold_after(Direction::ToClient, 1);
+                    link.stats().bytes_to_client - before
+                };
                 wait_until("a part of the snapshot", SOON, sent, |bytes| *bytes > 100_000);
                 link.cut();
             }
+            link.pass();
             assert_same_data(&primary, &replica);
             replica.assert_alive();
         }
@@ -271,6 +279,7 @@ server_tests! {
             waiting.into_iter().for_each(assert_dismissed);
             assert_same_data(replica, primary);
             let mut conn = replica.connect();
+            cmd!(conn, "LOCK.BREAK", "brief").int();
             cmd!(conn, "LOCK.BREAK", "lock").int();
             last = number(&mut conn, "lock", "counter");
         }

@@ -241,7 +241,10 @@ impl World {
 fn client(world: &World, seed: u64) {
     let mut random = Random::new(seed);
     while !world.over() {
-        let Ok(mut conn) = world.primary().try_connect() else {
+        let primary = world.primary();
+        // After a failover meanwhile, this server may have restarted as a second primary.
+        let Some(mut conn) = primary.try_connect().ok().filter(|_| world.primary().port() == primary.port())
+        else {
             thread::sleep(Duration::from_millis(5));
             continue;
         };

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::clock::{Shifted, server_wall_us};
 use crate::common::{
-    LONG_MS, SOON, acquire, assert_same_data, crash, hold, ms, number, owner, pair, release, stat, use_once,
-    wait_free, waiter, waiter_with, with_aof,
+    LONG_MS, SOON, acquire, asking, assert_same_data, crash, hold, ms, number, owner, pair, release, stat,
+    use_once, wait_free, with_aof,
 };
 use lockfence_testkit::{Conn, Server, ServerBuilder, ServerKind, args, cmd, send, server_tests, wait_until};
 
@@ -13,14 +13,6 @@ const HOUR: i64 = 3600;
 
 fn dbsize(conn: &mut Conn) -> i64 {
     cmd!(conn, "DBSIZE").int()
-}
-
-/// Takes `held` for good and `brief` for so long; a client waits for `brief`.
-fn brief(server: &Server, ttl_ms: u64) -> (Conn, Conn) {
-    let mut conn = server.connect();
-    hold(&mut conn, "held", "me");
-    acquire(&mut conn, "brief", "me", ttl_ms);
-    (conn, waiter(server, "brief", "next", 1))
 }
 
 server_tests! {
@@ -48,12 +40,14 @@ server_tests! {
         let mut conn = server.connect();
         let mut waiting: Vec<Conn> = (0..300)
             .map(|n| {
-                acquire(&mut conn, n, "me", 1500);
+                hold(&mut conn, n, "me");
                 let mut client = server.connect();
                 send!(client, "LOCK.ACQUIRE", n, "next", LONG_MS, "WAIT", 0);
                 client
             })
             .collect();
+        server.wait_blocked_clients(300);
+        conn.pipeline(&(0..300).map(|n| args!["LOCK.EXTEND", n, "me", 100]).collect::<Vec<_>>());
         waiting.iter_mut().for_each(|client| { client.recv(SOON).token(); });
         assert_eq!(stat(&server, "handovers_total"), 300);
     }
@@ -116,7 +110,7 @@ server_tests! {
         for (change, seconds) in changes.into_iter().zip([60, 120, 180]) {
             shifted.step(seconds); // past the restart floor
             let mut conn = shifted.server.connect();
-            acquire(&mut conn, "old name", "me", 20);
+            hold(&mut conn, "old name", "me");
             cmd!(conn, "RENAME", "old name", "lock").ok();
             acquire(&mut conn, "lock", "me", 20);
             change(&shifted, seconds);
@@ -138,27 +132,28 @@ server_tests! {
     /// The server may not know all leases. Known holders keep their locks.
     fn the_quarantine_after_a_start_delays_grants(kind: ServerKind) {
         let server = with_aof(kind).arg("lockfence.quarantine-ms", 0).start();
-        let mut conn = server.connect();
-        let token = hold(&mut conn, "held", "me");
-        server.config_set("lockfence.quarantine-ms", "3000");
-        cmd!(conn, "CONFIG", "REWRITE").ok();
-        let mut conn = crash(&server);
-        let began = Instant::now();
-        cmd!(conn, "LOCK.ACQUIRE", "free", "x", LONG_MS).assert_err_prefix("QUARANTINE ");
-        cmd!(conn, "LOCK.ACQUIRE", "free", "x", LONG_MS, "WAIT", 30).nil();
+        let token = hold(&mut server.connect(), "held", "me");
+        let start_with_quarantine = |ms: &str| {
+            server.config_set("lockfence.quarantine-ms", ms);
+            cmd!(server.connect(), "CONFIG", "REWRITE").ok();
+            let conn = crash(&server);
+            (conn, ["free", "held"].map(|lock| asking(&server, lock, "next", "WAIT 0")))
+        };
+        let (mut conn, _waiting) = start_with_quarantine("600000");
+        assert!(stat(&server, "quarantine_left_ms") > 0 && stat(&server, "waiters") == 2);
+        cmd!(conn, "LOCK.ACQUIRE", "other", "x", LONG_MS).assert_err_prefix("QUARANTINE ");
+        cmd!(conn, "LOCK.ACQUIRE", "other", "x", LONG_MS, "WAIT", 30).nil();
         assert_eq!(hold(&mut conn, "held", "me"), token);
         cmd!(conn, "FENCE.WRITE", "held", token, "data", "x").ok();
         assert_eq!(cmd!(conn, "FENCE.ADVANCE", "fence", 5).int(), 5);
-        let mut waiting = ["free", "held"].map(|lock| {
-            let mut client = server.connect();
-            send!(client, "LOCK.ACQUIRE", lock, "next", LONG_MS, "WAIT", 0);
-            client
-        });
-        server.wait_blocked_clients(2);
-        assert!(stat(&server, "quarantine_left_ms") > 0 && stat(&server, "waiters") == 2);
+
+        let began = Instant::now();
+        let (mut conn, waiting) = start_with_quarantine("1500");
         release(&mut conn, "held", "me");
-        waiting.iter_mut().for_each(|client| { client.recv(SOON).token(); });
-        assert!(began.elapsed() >= Duration::from_millis(2500), "granted after {:?}", began.elapsed());
+        for mut client in waiting.into_iter().rev() {
+            client.recv(SOON).token();
+            assert!(began.elapsed() >= Duration::from_millis(1500), "granted after {:?}", began.elapsed());
+        }
     }
 
     fn a_promotion_begins_the_quarantine(kind: ServerKind) {
@@ -175,9 +170,12 @@ server_tests! {
     fn changes_of_the_clock_affect_neither_leases_nor_waits(kind: ServerKind) {
         let shifted = Shifted::start(Server::builder(kind));
         let server = &shifted.server;
-        let (mut conn, mut next) = brief(server, 4000);
+        let mut conn = server.connect();
+        hold(&mut conn, "held", "me");
         let began = Instant::now();
-        let mut timed = waiter_with(server, "held", "timed", "WAIT 4000", 1);
+        acquire(&mut conn, "brief", "me", 4000);
+        let mut next = asking(server, "brief", "next", "WAIT 0");
+        let mut timed = asking(server, "held", "timed", "WAIT 4000");
         let before = server_wall_us(&mut conn);
         shifted.step(HOUR);
         assert!(acquire(&mut conn, "other", "me", 100) > before + 3_500_000_000, "the module has the server's clock");

@@ -226,7 +226,9 @@ server_tests! {
 
     /// Even if all locks were deleted before: the replica remembers the highest token.
     fn tokens_rise_over_a_failover_to_a_server_whose_clock_is_behind(kind: ServerKind) {
-        let (primary, replica) = (Shifted::start(Server::builder(kind)), Server::start(kind));
+        // Otherwise a step of the clock can look like a timeout, and lead to a full sync.
+        let primary = Shifted::start(Server::builder(kind).arg("repl-timeout", 86_400));
+        let replica = Server::start(kind);
         replica.replicate_from(&primary.server);
         replica.wait_in_sync(&primary.server);
         let mut conn = primary.server.connect();

@@ -7,8 +7,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    LONG_MS, SOON, acquire, hold, info, lock_state, ms, number, owner, queue, release, stat, wait_queue,
-    waiter, waiter_with,
+    LONG_MS, SOON, acquire, asking, hold, info, lock_state, ms, number, owner, queue, release, shorten, stat,
+    wait_queue, waiter,
 };
 use lockfence_testkit::{
     Conn, Received, Reply, Server, ServerKind, args, cmd, raise_open_files, send, server_tests, wait_for,
@@ -55,6 +55,11 @@ fn ended_right_after_its_grant(kind: ServerKind, end: impl Fn(i64) -> Vec<Vec<u8
             c.try_recv_within(10).map(|reply| reply.token()).ok_or_else(|| reply_to_b.clone())
         });
         assert_eq!((owner(&mut conn, "lock"), number(&mut conn, "lock", "token")), (Some("c".into()), token));
+        if reply_to_b.is_none()
+            && let Received::Reply(reply) = b.receive(SOON)
+        {
+            reply_to_b = Some(reply); // it came just before that of `c`
+        }
         let result = match reply_to_b {
             None => "nothing".to_owned(),
             Some(Reply::Int(_)) => "token".to_owned(),
@@ -95,20 +100,19 @@ server_tests! {
     fn a_lease_begins_at_its_grant(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();
-        acquire(&mut conn, "lock", "a", 2_000);
-        let reply = cmd!(conn, "LOCK.ACQUIRE", "lock", "b", 1_500, "WAIT", 60_000, "WITHINFO");
-        assert_eq!((reply.field("granted").int(), reply.field("ttl-ms").int()), (1, 1_500));
         let began = Instant::now();
+        acquire(&mut conn, "lock", "a", 600);
+        let reply = cmd!(conn, "LOCK.ACQUIRE", "lock", "b", 500, "WAIT", 60_000, "WITHINFO");
+        assert_eq!((reply.field("granted").int(), reply.field("ttl-ms").int()), (1, 500));
         cmd!(conn, "LOCK.ACQUIRE", "lock", "c", 1000, "WAIT", 60_000).token();
-        assert!(began.elapsed() >= Duration::from_millis(1_000), "the lease lasted {:?}", began.elapsed());
+        assert!(began.elapsed() >= Duration::from_millis(600 + 500), "both leases lasted {:?}", began.elapsed());
     }
 
     fn a_wait_times_out_with_null_and_wait_0_never_does(kind: ServerKind) {
         let (server, mut conn) = held(kind);
         let mut endless = waiter(&server, "lock", "endless", 1);
         let began = Instant::now();
-        let mut waiting = [(1_900, 2), (1_300, 3), (1_600, 4)]
-            .map(|(wait_ms, place)| (wait_ms, waiter_with(&server, "lock", "b", &format!("WAIT {wait_ms}"), place)));
+        let mut waiting = [900, 300, 600].map(|wait_ms| (wait_ms, asking(&server, "lock", "b", &format!("WAIT {wait_ms}"))));
         waiting.sort_by_key(|(wait_ms, _)| *wait_ms);
         for (wait_ms, client) in &mut waiting {
             client.recv(SOON).nil();
@@ -152,8 +156,8 @@ server_tests! {
     fn clients_that_stopped_waiting_are_skipped(kind: ServerKind) {
         let (server, mut conn) = held(kind);
         let disconnected = waiter(&server, "lock", "b", 1);
-        let mut timed_out = waiter_with(&server, "lock", "c", "WAIT 1500", 2);
-        let mut next = waiter(&server, "lock", "d", 3);
+        let mut timed_out = asking(&server, "lock", "c", "WAIT 300");
+        let mut next = asking(&server, "lock", "d", "WAIT 0");
         timed_out.recv(SOON).nil();
         disconnected.close();
         wait_queue(&mut conn, "lock", 1);
@@ -178,8 +182,8 @@ server_tests! {
             };
             assert!(replies[0].int() == 1 && replies[1].is_nil(), "{way}: {replies:?}");
             b.recv(SOON).token();
-            assert_eq!(cmd!(conn, "LOCK.EXTEND", "lock", "b", 500).int(), 1);
             let mut c = waiter(&server, "lock", "c", 1);
+            shorten(&mut conn, "lock", "b", 100);
             while owner(&mut conn, "lock").as_deref() != Some("c") {
                 cmd!(conn, "LOCK.ACQUIRE", "lock", "barger", LONG_MS).nil();
             }

@@ -5,7 +5,9 @@ pub(crate) mod wire;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lockfence_testkit::{Conn, Reply, Server, ServerBuilder, ServerKind, ToArg, args, cmd, wait_until};
+use lockfence_testkit::{
+    Conn, Reply, Server, ServerBuilder, ServerKind, ToArg, args, cmd, encode, wait_until,
+};
 
 /// A lease that does not end while a test runs, ms.
 pub(crate) const LONG_MS: u64 = 600_000;
@@ -40,6 +42,20 @@ pub(crate) fn hold(conn: &mut Conn, lock: impl ToArg, owner: &str) -> u64 {
 #[track_caller]
 pub(crate) fn release(conn: &mut Conn, lock: impl ToArg, owner: &str) {
     assert_eq!(cmd!(conn, "LOCK.RELEASE", lock, owner).int(), 1, "{owner} does not hold it");
+}
+
+/// Lets a lease end after `ttl_ms`. A short lease from the start could end before its waiters have queued.
+#[track_caller]
+pub(crate) fn shorten(conn: &mut Conn, lock: impl ToArg, owner: &str, ttl_ms: u64) {
+    assert_eq!(cmd!(conn, "LOCK.EXTEND", lock, owner, ttl_ms).int(), 1, "{owner} does not hold it");
+}
+
+/// Lets a lease end after `ttl_ms`, and sends a command in the same packet: no timer runs between the two. The command's
+/// reply is left to read.
+#[track_caller]
+pub(crate) fn shorten_and_send(conn: &mut Conn, lock: &str, owner: &str, ttl_ms: u64, command: &str) {
+    conn.send_raw(&[encode(&args!["LOCK.EXTEND", lock, owner, ttl_ms]), encode(&words(command))].concat());
+    assert_eq!(conn.recv(SOON).int(), 1, "{owner} does not hold it");
 }
 
 /// Takes a lock and releases it. Returns its token.
@@ -119,6 +135,16 @@ pub(crate) fn waiter_with(server: &Server, lock: &str, owner: &str, options: &st
     let mut conn = server.connect();
     conn.send(request(lock, owner, options));
     wait_queue(&mut server.connect(), lock, place);
+    conn
+}
+
+/// A new connection whose request the server has read. For a wait that may be over before [`waiter_with`] sees it.
+#[track_caller]
+pub(crate) fn asking(server: &Server, lock: &str, owner: &str, options: &str) -> Conn {
+    let mut conn = server.connect();
+    // The server runs all commands of a packet before it replies to the first.
+    conn.send_raw(&[encode(&["PING"]), encode(&request(lock, owner, options))].concat());
+    assert_eq!(conn.recv(SOON).text(), "PONG");
     conn
 }
 
