@@ -243,6 +243,8 @@ impl Cluster {
             }
         });
         self.nodes[replica].wait_in_sync(&self.nodes[primary]);
+        // CLUSTER SLOTS hides a replica that has got no command yet, and a primary's own PING comes only every 10 s.
+        cmd!(self.nodes[primary].connect(), "DEBUG", "REPLICATE", "PING").ok();
     }
 
     /// Waits until every node knows every slot's owner and every replica: redirects and failovers need that.
