@@ -64,11 +64,11 @@ server_tests! {
         let theirs = cmd!(others, "LOCK.ACQUIRE", LOCK, "other/2", LONG_MS).token();
         assert!(theirs > old);
         replica.replicate_from(&primary);
-        replica.wait_in_sync(&primary);
         let mut ours = primary.connect();
         cmd!(ours, "LOCK.BREAK", LOCK).int();
         let next = cmd!(ours, "LOCK.ACQUIRE", LOCK, "next/3", LONG_MS).token();
         assert!(next < theirs && theirs - next < 45_000_000, "{next} {theirs}");
+        replica.wait_in_sync(&primary);
     }
 
     fn a_replica_without_the_module_stops_until_it_has_it(kind: ServerKind) {
@@ -76,7 +76,8 @@ server_tests! {
         cmd!(primary.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
         let replica = Server::builder(kind).without_module().may_die().start();
         replica.replicate_from(&primary);
-        wait_until("the replica to stop", SOON, || replica.is_alive(), |alive| !alive);
+        // As patient as `wait_in_sync`.
+        wait_until("the replica to stop", SOON * 3, || replica.is_alive(), |alive| !alive);
         assert!(replica.log().contains("no matching module"), "{}", replica.log());
         load(&module(), &replica);
         replica.replicate_from(&primary);
