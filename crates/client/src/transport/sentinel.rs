@@ -184,14 +184,17 @@ impl View {
         self.sentinels.iter().all(|sentinel| sentinel.overdue_at.is_none())
     }
 
-    /// Whether half of the sentinels, which may have made a failover meanwhile, have yet to renew an old report.
+    /// Whether a sentinel has yet to renew an old report, and may have made a failover meanwhile. That takes half of the
+    /// sentinels, and those that this client cannot reach count too.
     fn is_outdated(&self) -> bool {
         let is_awaited = |sentinel: &&Sentinel| {
             sentinel.report.is_ok()
                 && sentinel.overdue_at.is_some()
                 && sentinel.reported_at.elapsed() >= STALE_AFTER
         };
-        self.sentinels.iter().filter(is_awaited).count() * 2 >= self.sentinels.len()
+        let awaited = self.sentinels.iter().filter(is_awaited).count();
+        let unreached = self.sentinels.len() - self.reports().count();
+        awaited > 0 && (awaited + unreached) * 2 >= self.sentinels.len()
     }
 
     fn reports(&self) -> impl Iterator<Item = &Report> {

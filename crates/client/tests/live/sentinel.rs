@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use lockfence_client::{Error, Lockfence, Lost, Options, Released};
-use lockfence_testkit::{Received, Sentinel, Server, ServerKind, cmd, server_tests, wait_until};
+use lockfence_testkit::{
+    Direction, Proxy, Received, Sentinel, Server, ServerKind, cmd, server_tests, wait_until,
+};
 
 use crate::{LONG, client_of, get, info, is_free, ms, renewed, run};
 
@@ -106,17 +108,20 @@ server_tests! {
     /// The old primary never learns of the failover, and one sentinel goes on naming it.
     fn holders_and_waiters_leave_an_old_primary_that_still_answers(kind: ServerKind) {
         let (old, new) = (Server::start(kind), Server::start(kind));
-        let stale = Sentinel::watch(&old);
+        // Only the test starts a failover, even if a server stalls.
+        let watch = || Sentinel::of(&old).down_after_ms(600_000).start();
+        let stale = watch();
         cmd!(old.connect(), "ACL", "SETUSER", "default", "-slaveof", "-replicaof", "-publish", "-client|kill").ok();
         cmd!(new.connect(), "ACL", "SETUSER", "default", "-publish").ok();
         new.replicate_from(&old);
         new.wait_in_sync(&old);
-        let (leader, hung) = (Sentinel::watch(&old), Sentinel::watch(&old));
+        let (leader, hung) = (watch(), watch());
         hung.server().pause();
         leader.wait_known(1, 0);
-        let hosts = [&hung, &stale, &leader].map(|sentinel| format!("127.0.0.1:{}", sentinel.server().port()));
+        let to_leader = Proxy::to(leader.server());
+        let hosts = [hung.server().port(), stale.server().port(), to_leader.port()].map(|port| format!("127.0.0.1:{port}"));
         let url = format!("redis+sentinel://{}/main", hosts.join(","));
-        let locks = client_of([url.as_str()]).ttl(10 * LONG).build().unwrap();
+        let locks = client_of([url.as_str()]).ttl(10 * LONG).fence_timeout(LONG).build().unwrap();
         run(async {
             let held = get(&locks, Options::try_once()).await;
             let fenced = held.fence_here().unwrap();
@@ -131,7 +136,11 @@ server_tests! {
             assert_eq!(cmd!(new.connect(), "LOCK.BREAK", "lock").int(), 1);
             assert!(matches!(held.lost().await, Lost::Broken(_)));
             assert!(waiting.await.unwrap().token() > held.token());
-            assert!(matches!(fenced.write("data", "late").await, Err(Error::Fenced(_))));
+            // The first write after a pause needs the leader's report, even if the stale sentinel is faster.
+            to_leader.delay(Direction::ToClient, ms(200));
+            tokio::time::sleep(ms(500)).await;
+            let late = fenced.write("data", "late").await;
+            assert!(matches!(late, Err(Error::Fenced(_))), "{late:?}");
         });
         hung.server().resume();
     }
