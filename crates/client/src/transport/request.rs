@@ -78,6 +78,8 @@ mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::TcpListener;
 
+    use redis::AsyncConnectionConfig;
+
     use super::*;
 
     /// The failure of a request if the server sends these bytes and closes the connection.
@@ -90,7 +92,8 @@ mod tests {
             let _ = connection.write_all(bytes);
         });
         let client = redis::Client::open(format!("redis://{address}")).unwrap();
-        let answer = match client.get_multiplexed_async_connection().await {
+        let patient = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+        let answer = match client.get_multiplexed_async_connection_with_config(&patient).await {
             Ok(mut open) => open.send_packed_command(&redis::cmd("PING")).await,
             Err(error) => Err(error),
         };

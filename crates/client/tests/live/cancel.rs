@@ -36,11 +36,11 @@ impl Nodes {
     }
 
     fn through_proxies(&self) -> Lockfence {
-        client(self.proxies.iter().map(Proxy::url), TTL)
+        client(self.proxies.iter().map(Proxy::url))
     }
 
     fn direct(&self) -> Lockfence {
-        client(self.servers.iter().map(Server::url), TTL)
+        client(self.servers.iter().map(Server::url))
     }
 
     fn hold_after(&self, direction: Direction, pieces: u64) {
@@ -92,9 +92,9 @@ impl Nodes {
     }
 }
 
-fn client(urls: impl Iterator<Item = String>, ttl: Duration) -> Lockfence {
+fn client(urls: impl Iterator<Item = String>) -> Lockfence {
     let builder = urls.fold(Lockfence::builder(), lockfence_client::Builder::node);
-    builder.ttl(ttl).node_timeout((ttl / 4).min(NODE_TIMEOUT)).build().unwrap()
+    builder.ttl(TTL).node_timeout(NODE_TIMEOUT).build().unwrap()
 }
 
 /// The future's result, or `None` if it was not ready after `polls` polls and was dropped.
@@ -229,7 +229,8 @@ server_tests! {
                         let mut held = Some(held);
                         if gives_back {
                             held.take().unwrap().release().await;
-                            is_over = over_or_held_back(&nodes, &task);
+                            // If the release came first, the task has ended without a wait.
+                            is_over = over_or_held_back(&nodes, &task) && waits;
                         }
                         drop(dropped(task).await);
                         if held.is_some() && direction == Direction::ToClient {
@@ -415,12 +416,12 @@ server_tests! {
     fn a_lease_ends_after_its_ttl_when_the_runtime_ended(kind: ServerKind) {
         const TTL: Duration = Duration::from_secs(3);
         let nodes = Nodes::start(kind);
-        let locks = client(nodes.servers.iter().map(Server::url), TTL);
+        let (locks, short) = (nodes.direct(), Options::wait_forever().ttl(TTL));
         let first = runtime();
-        let held = first.block_on(get(&locks, "lock")).unwrap();
+        let held = first.block_on(locks.acquire("lock", short)).unwrap();
         let task = first.spawn({
             let locks = locks.clone();
-            async move { get(&locks, "lock").await }
+            async move { locks.acquire("lock", short).await }
         });
         wait_until("a waiter", LONG, || nodes.has_waiter("lock"), |waits| *waits);
         let ended_at = Instant::now();

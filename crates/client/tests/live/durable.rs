@@ -3,12 +3,11 @@
 use lockfence_client::{Error, Lost, Options, Released};
 use lockfence_testkit::{Server, ServerKind, cmd, server_tests, wait_until};
 
-use crate::{LONG, client_of, get, info, is_free, ms, run};
+use crate::{LONG, add_replica, client_of, get, info, is_free, ms, run};
 
 fn pair(kind: ServerKind) -> (Server, Server) {
     let (primary, replica) = (Server::start(kind), Server::start(kind));
-    replica.replicate_from(&primary);
-    replica.wait_in_sync(&primary);
+    add_replica(&primary, &replica);
     (primary, replica)
 }
 

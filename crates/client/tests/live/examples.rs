@@ -39,9 +39,9 @@ server_tests! {
     }
 
     fn quorum_with_one_server_down(kind: ServerKind) {
-        let mut servers: Vec<Server> = (0..3).map(|_| Server::start(kind)).collect();
+        let servers: Vec<Server> = (0..3).map(|_| Server::start(kind)).collect();
         let urls: Vec<String> = servers.iter().map(url).collect();
-        servers.pop();
+        servers[2].kill9();
         assert_eq!(lines("quorum", &urls), ["held, token above the last: true"; 3]);
     }
 

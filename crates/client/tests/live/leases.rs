@@ -67,7 +67,7 @@ server_tests! {
     }
 
     fn info_names_only_a_holder_with_a_majority(kind: ServerKind) {
-        let mut servers = three(kind);
+        let servers = three(kind);
         let locks = client(&servers);
         run(async {
             cmd!(servers[0].connect(), "LOCK.ACQUIRE", "lock", "bob/1", 600_000).token();
@@ -75,7 +75,7 @@ server_tests! {
             assert_eq!(locks.info("lock").await.unwrap(), None);
             cmd!(servers[2].connect(), "LOCK.ACQUIRE", "lock", "anna/1", 600_000).token();
             assert_eq!(locks.info("lock").await.unwrap().unwrap().holder.to_string(), "anna");
-            servers.truncate(1);
+            servers[1..].iter().for_each(Server::kill9);
             assert!(matches!(locks.info("lock").await, Err(Error::NoQuorum(_))));
         });
     }

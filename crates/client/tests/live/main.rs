@@ -96,6 +96,15 @@ pub(crate) fn wait_released(servers: &[Server]) {
     wait_until("free at all nodes", ms(5_000), || servers.iter().all(is_free), |free| *free);
 }
 
+/// Makes `replica` follow `primary`, and waits until it acknowledges writes. That can be a second after it is in sync.
+pub(crate) fn add_replica(primary: &Server, replica: &Server) {
+    replica.replicate_from(primary);
+    replica.wait_in_sync(primary);
+    let mut conn = primary.connect();
+    cmd!(conn, "SET", "acknowledged", 1).ok();
+    assert_eq!(cmd!(conn, "WAIT", 1, 0).int(), 1);
+}
+
 pub(crate) async fn get(locks: &Lockfence, options: Options) -> Held {
     locks.acquire("lock", options).await.unwrap()
 }

@@ -10,6 +10,8 @@ use lockfence_testkit::{
     Cluster, Proxy, Sentinel, Server, ServerKind, cmd, key_slot, server_tests, wait_until,
 };
 
+use crate::add_replica;
+
 const MANUAL: &str = include_str!("../../../../docs/permissions.md");
 const TTL: Duration = Duration::from_secs(8);
 const LONG: Duration = Duration::from_secs(60);
@@ -107,6 +109,7 @@ server_tests! {
         let server = Server::start(kind);
         make(&server, "worker");
         change(&server, "worker", "+ping");
+        change(&server, "worker", "+fence.check");
         if !kind.redis_at_least(7, 2) {
             assert!(cmd!(server.connect(), "ACL", "SETUSER", "worker", "+client|setinfo").is_err());
         } else {
@@ -129,8 +132,7 @@ server_tests! {
 
     fn other_databases_replicas_and_the_disk_need_more(kind: ServerKind) {
         let (server, replica) = (Server::builder(kind).arg("appendonly", "yes").start(), Server::start(kind));
-        replica.replicate_from(&server);
-        replica.wait_in_sync(&server);
+        add_replica(&server, &replica);
         make(&server, "worker");
         let base = url(&server, "worker");
         let once = |builder: Builder| run(async { builder.build().unwrap().try_acquire(fresh()).await });
@@ -192,7 +194,12 @@ server_tests! {
             let nodes = [url(&servers[0], "worker"), url(&servers[1], "worker"), other.clone()];
             nodes.into_iter().fold(Lockfence::builder(), Builder::node).ttl(TTL).node_timeout(TTL / 4).build().unwrap()
         };
-        run(work(&locks())).unwrap();
+        run(async {
+            let locks = locks();
+            // Connects to all nodes. Otherwise the waiter can overtake the holder at the second server.
+            locks.admin().look("lock:any", 0).await;
+            work(&locks).await.unwrap();
+        });
         servers.iter().for_each(|server| change(server, "worker", "+info"));
         // The client checks that in the background, so the first locks may still be granted.
         let is_refused = |locks: &Lockfence| {

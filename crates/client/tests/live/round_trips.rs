@@ -30,7 +30,7 @@ fn level(servers: &[Server]) {
     let level = servers.iter().map(floor).max().unwrap() + 1_000_000;
     for server in servers {
         let mut conn = server.connect();
-        assert_eq!(cmd!(conn, "LOCK.ACQUIRE", "level", "me", 1000, "MINTOKEN", level).token(), level);
+        assert_eq!(cmd!(conn, "LOCK.ACQUIRE", "level", "me", 600_000, "MINTOKEN", level).token(), level);
         assert_eq!(cmd!(conn, "LOCK.RELEASE", "level", "me").int(), 1);
     }
 }
@@ -142,30 +142,24 @@ server_tests! {
     /// more is sent; so one cheap round of 50 is enough.
     fn a_lock_passed_to_a_waiter_costs_one_round_trip_and_two_on_a_quorum(kind: ServerKind) {
         for (count, cost) in [(1, ONE), (3, Cost { requests: 2, round_trips: 2 })] {
-            let nodes = Nodes::start(kind, count);
-            run(async {
+            // New nodes for each round: a wait that the head gives up never gets a reply.
+            let is_cheap = async |_| {
+                let nodes = Nodes::start(kind, count);
                 let (one, other) = (nodes.client().await, nodes.client().await);
-                let is_cheap = async |round| {
-                    let lock = format!("lock:{round}");
-                    let held = nodes.acquire_at(&one, &lock, Options::try_once()).await;
-                    let waiting = tokio::spawn({
-                        let (other, lock) = (other.clone(), lock.clone());
-                        async move { other.acquire(lock, Options::wait_up_to(LONG)).await }
-                    });
-                    nodes.queue_node(&lock, 1);
-                    wait_until("all replies but the waiter's", LONG, || unanswered(&nodes), |count| *count == 1);
-                    let before = nodes.costs();
-                    held.release().await;
-                    let next = waiting.await.unwrap().unwrap();
-                    nodes.wait_answered();
-                    let is_cheap = nodes.costs_since(&before) == vec![cost; count];
-                    next.release().await;
-                    assert!(one.settled(LONG).await && other.settled(LONG).await);
-                    nodes.wait_answered();
-                    is_cheap
-                };
-                assert!(any_of_50(is_cheap).await, "{count} nodes");
-            });
+                let held = nodes.acquire_at(&one, "lock", Options::try_once()).await;
+                let waiting = tokio::spawn(async move { other.acquire("lock", Options::wait_up_to(LONG)).await });
+                nodes.queue_node("lock", 1);
+                wait_until("all replies but the waiter's", LONG, || unanswered(&nodes), |count| *count == 1);
+                let before = nodes.costs();
+                held.release().await;
+                let _next = waiting.await.unwrap().unwrap();
+                let look = || (unanswered(&nodes), nodes.costs_since(&before));
+                let (_, costs) = wait_until("all replies, or a further request", LONG, look, |(open, costs)| {
+                    *open == 0 || costs.iter().any(|node| node.requests > cost.requests)
+                });
+                costs == vec![cost; count]
+            };
+            assert!(run(any_of_50(is_cheap)), "{count} nodes");
         }
     }
 

@@ -64,7 +64,7 @@ server_tests! {
         let locks = client(&server.url());
         run(async {
             let other = locks.try_acquire("b").await.unwrap();
-            let refused = locks.acquire_all(["a", "b"], Options::wait_up_to(ms(1_500)).hold_at_least(LONG)).await;
+            let refused = locks.acquire_all(["a", "b"], Options::wait_up_to(ms(300)).hold_at_least(LONG)).await;
             assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
             assert_eq!(locks.info("a").await.unwrap(), None);
             assert!(matches!(locks.acquire_all([""; 0], Options::try_once()).await, Err(Error::Config(_))));

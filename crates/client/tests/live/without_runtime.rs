@@ -69,7 +69,7 @@ server_tests! {
             let began = Instant::now();
             while held.is_held() {
                 assert!(began.elapsed() < LONG);
-                std::thread::yield_now();
+                std::thread::sleep(ms(1));
             }
         });
         assert!(matches!(lost, Err(Error::Lost(Lost::Expired))), "{lost:?}");

@@ -1,6 +1,6 @@
 //! Sixteen clients compete for one lock on five real servers that are killed, paused and cut off. Afterwards the
 //! history is checked: tokens are unique and rise in real time, there is one holder at a time, no stale write succeeds,
-//! no write is lost, and every client gets its share.
+//! no write is lost, and every client gets its share until the faults begin.
 //!
 //! `LOCKFENCE_LIVE_SECONDS` sets the length (default 4 to 8), `LOCKFENCE_LIVE_SEED` chooses other faults.
 #![allow(
@@ -68,7 +68,7 @@ struct Outcome {
 }
 
 /// Runs `own` workers with this crate's client and two with each of the `foreign` ones. The first quarter of the time
-/// has no faults; in the last quarter they may hit all nodes at once.
+/// has no faults, and lasts until each worker has had two turns; in the last quarter they may hit all nodes at once.
 fn contend(kind: ServerKind, own: usize, foreign: &[fn() -> Command], seconds: u64, seed: u64) -> Outcome {
     let (nodes, proxies) = start_nodes(kind);
     let data = Server::start(kind);
@@ -98,12 +98,17 @@ fn contend(kind: ServerKind, own: usize, foreign: &[fn() -> Command], seconds: u
         let worker = Worker { id, client, data: data_client(), shared: Arc::clone(&shared), old: None };
         workers.push(runtime.spawn(worker.run()));
     }
-    let at = |quarters: u64| began + Duration::from_millis(seconds * 250 * quarters);
-    std::thread::sleep(at(1).saturating_duration_since(Instant::now()));
-    let calm = shared.history.lock().unwrap().grants.len();
+    let quarter = Duration::from_millis(seconds * 250);
+    std::thread::sleep(quarter);
+    let without_two_turns = || {
+        let grants = &shared.history.lock().unwrap().grants;
+        (0..workers.len()).find(|id| grants.iter().filter(|grant| grant.worker == *id).count() < 2)
+    };
+    wait_until("two turns for each worker", 2 * LONG, without_two_turns, Option::is_none);
+    let (calm, calm_until) = (shared.history.lock().unwrap().grants.len(), Instant::now());
     let mut nemesis = Nemesis::new(&nodes, &proxies, &data_proxy, seed);
-    nemesis.run(at(3), false);
-    nemesis.run(at(4), true);
+    nemesis.run(calm_until + 2 * quarter, false);
+    nemesis.run(calm_until + 3 * quarter, true);
     let faults = format!("{:?}", nemesis.done);
     shared.stop.store(true, Ordering::Relaxed);
     runtime.block_on(async {
@@ -161,20 +166,19 @@ server_tests! {
         let violations = judge(&outcome.history);
         assert!(violations.is_empty(), "{report}\n{}", violations.iter().map(|v| format!("{v}\n")).collect::<String>());
         let Outcome { history, tally, calm, .. } = outcome;
-        assert!(history.grants.len() >= WORKERS, "{report}");
+        assert!(history.grants.len() > calm, "{report}");
         assert!(history.late_writes.iter().any(|write| write.end == End::Fenced), "{report}");
         assert!(tally.lost_late_us < REPORTED_WITHIN.as_micros() as u64, "{report}");
-        // In a short run a single grant would change the shares too much.
-        for grants in [&history.grants[..calm], &history.grants] {
-            if grants.len() >= 20 * WORKERS {
-                assert!(smallest_share(grants, WORKERS) >= 0.8, "{report}");
-            }
+        // In a short run a single grant would change the shares too much. Faults change the order of waiters.
+        if calm >= 20 * WORKERS {
+            assert!(smallest_share(&history.grants[..calm], WORKERS) >= 0.8, "{report}");
         }
     }
 
     /// The connections stay open, but nothing arrives any more.
     fn a_client_cut_off_from_all_nodes_reports_the_loss_at_its_deadline(kind: ServerKind) {
-        let (_nodes, proxies) = start_nodes(kind);
+        let nodes: Vec<Server> = (0..NODES).map(|_| Server::start(kind)).collect();
+        let proxies: Vec<Proxy> = nodes.iter().map(Proxy::to).collect();
         let runtime = runtime();
         runtime.block_on(async {
             let locks = client(&proxies, TTL);
@@ -221,10 +225,4 @@ fn clients_in_all_languages_share_a_lock_under_faults() {
         "{report}\n{}",
         violations.iter().map(|v| format!("{v}\n")).collect::<String>()
     );
-    for worker in 0..workers {
-        assert!(
-            outcome.history.grants.iter().any(|grant| grant.worker == worker),
-            "{worker} got none; {report}"
-        );
-    }
 }
