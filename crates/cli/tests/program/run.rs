@@ -1,7 +1,6 @@
 //! `lockfence run`: who gets the lock, and what the command finds.
 
 use std::fs;
-use std::time::{Duration, Instant};
 
 use lockfence_testkit::{PortLease, Server, ServerKind, cmd, on_servers_with, server_tests};
 use nix::sys::signal::Signal;
@@ -66,7 +65,7 @@ fn a_command_that_does_not_wait_gives_up() {
     let server = server();
     take(&server, "build7/secret");
     end(&mut run_sh([&server], "--no-wait", "echo ran")).code(117).says("\"lock\" is held by build7\n");
-    end(&mut run_sh([&server], "--wait 1", "echo ran")).code(117).says("\"lock\" is held by build7\n");
+    end(&mut run_sh([&server], "--wait 0.2", "echo ran")).code(117).says("\"lock\" is held by build7\n");
     let quiet = end(&mut run_sh([&server], "-n -q -E 0", "echo ran"));
     assert_eq!((quiet.code, quiet.out.as_str(), quiet.err.as_str()), (0, "", ""));
     wait_waiters(&server, 0);
@@ -163,23 +162,18 @@ fn replicas_and_the_disk_can_vouch_for_the_lock() {
 #[test]
 fn a_quorum_works_without_one_of_its_servers() {
     let servers = three();
-    let fastest = || {
-        let times = [(); 3].map(|()| {
-            let begin = Instant::now();
-            end(&mut run_sh(&servers, "", "echo ran")).code(0).prints("ran");
-            begin.elapsed()
-        });
-        times.into_iter().min().unwrap()
+    // A wait for the missing server would outlast the test. Each run has its own lock: a slow server may miss a release.
+    let runs = |lock: &str| {
+        let args = format!("run -l {lock} --ttl 1h --node-timeout 10m echo ran");
+        end(lockfence(&servers).args(args.split(' '))).code(0).prints("ran");
     };
-    let usual = fastest();
     for server in &servers {
         server.pause();
-        let paused = fastest();
+        runs(&server.port().to_string());
         server.resume();
-        assert!(paused < usual + Duration::from_millis(400), "{paused:?}, and {usual:?} with all servers");
     }
     servers[0].kill9();
-    fastest();
+    runs("other");
     servers[1].kill9();
     end(&mut run_sh(&servers, "-n", "echo ran")).code(119).says(&format!("127.0.0.1:{}", servers[0].port()));
 }
@@ -200,7 +194,7 @@ fn certificates_come_from_files() {
         .start();
     let url = format!("rediss://localhost:{}", port.port());
     let mut ls = at(&url);
-    ls.arg("ls")
+    ls.args(["ls", "--node-timeout", "1m"])
         .arg("--tls-ca")
         .arg(&certificate)
         .arg("--tls-cert")
@@ -208,5 +202,5 @@ fn certificates_come_from_files() {
         .arg("--tls-key")
         .arg(&key);
     end(&mut ls).code(0);
-    end(at(&url).arg("ls")).code(119).says("--tls-ca");
+    end(at(&url).args(["ls", "--node-timeout", "1m"])).code(119).says("--tls-ca");
 }

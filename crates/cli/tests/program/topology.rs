@@ -36,7 +36,7 @@ fn a_holder_and_a_waiter_follow_a_failover() {
     let (primary, replica) = (server(), server());
     replica.replicate_from(&primary);
     replica.wait_in_sync(&primary);
-    let sentinel = Sentinel::watch(&primary);
+    let sentinel = Sentinel::of(&primary).down_after_ms(2_000).start();
     sentinel.wait_known(1, 0);
     let url = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
     let doctor = end(at(&url).args(["doctor", "--json"])).code(0).json();

@@ -19,7 +19,7 @@ fn durations_that_may_be_a_mistake_are_named() {
 fn the_longest_durations_do_not_overflow() {
     let server = server();
     let options = format!("--grace {0}s --max-hold {0}s", u64::MAX);
-    end(&mut run_sh([&server], &options, &format!("{PROGRAM} break -y lock; sleep 600"))).code(118);
+    end(&mut run_sh([&server], &options, &format!("{PROGRAM} break -y lock; exec sleep 600"))).code(118);
 }
 
 #[test]
