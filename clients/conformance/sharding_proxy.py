@@ -6,6 +6,7 @@ import threading
 import zlib
 from contextlib import ExitStack, suppress
 
+from servers import free_port
 from topologies import HOST
 
 FOR_EVERY_SHARD = {b"HELLO", b"CLIENT", b"PING", b"INFO", b"SELECT"}
@@ -34,8 +35,8 @@ class ShardingProxy:
 
     def __init__(self, shards, hides=False):
         self.shards, self.hides = shards, hides
-        self.listener = socket.create_server((HOST, 0))
-        self.port = self.listener.getsockname()[1]
+        self.port = free_port()  # never that of an earlier proxy, for which a worker still has a client
+        self.listener = socket.create_server((HOST, self.port))
         threading.Thread(target=self.accept, daemon=True).start()
 
     def close(self):

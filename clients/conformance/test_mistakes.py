@@ -85,7 +85,7 @@ def test_the_same_database_twice_is_refused(with_module, plain, launch, stderr, 
     port = with_module.port
     me = quorum_of(launch, library, stderr, f"127.0.0.1:{port}/1", f"localhost:{port}/1", str(plain.port))
     with pytest.raises((Failed, Exited)) as refusal:
-        me.acquire(name="lock", wait=0)
+        me.acquire(name="lock")
     with open(stderr.name) as file:
         said = f"{refusal.value} {file.read()}"
     assert any(words in said for words in ("same server", "one server", "twice")), said

@@ -8,6 +8,8 @@ from topologies import Quorum, Sentinel, connect
 from worker import ROOT
 
 ROWS = dict(re.findall(r"^\| (.*?) \| `(\+.*?)`", (ROOT / "docs/permissions.md").read_text(), re.MULTILINE))
+# The sentinels are the default user too. Without this, they report the primary as disconnected after some seconds.
+SENTINELS_CHANNEL = ["+publish", "+subscribe", "resetchannels", "&__sentinel__:hello"]
 
 
 def permissions(*purposes):
@@ -24,6 +26,7 @@ def test_the_listed_permissions_are_enough(kind, launch):
                 allowed = permissions("sentinels")
             else:
                 allowed = [*permissions("connecting", "locks", "fenced writes", "transactions"), "+incrby"]
+                allowed += SENTINELS_CHANNEL if kind is Sentinel else []
             connect(server).execute_command("ACL", "SETUSER", "default", "-@all", *allowed)
         workers = {library: launch(library, topology) for library in libraries_for(kind)}
 
