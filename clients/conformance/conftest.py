@@ -36,6 +36,14 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize("topology", topologies, indirect=True)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    """One process runs all tests that share a topology, so that its workers start once."""
+    for item in items:
+        if "running" in item.fixturenames:
+            item.add_marker(pytest.mark.xdist_group(item.callspec.params["topology"].__name__))
+
+
 @pytest.fixture(scope="session")
 def running():
     """Topologies and their workers, started on first use."""

@@ -12,6 +12,8 @@ from worker import HERE, LARGE, NODE, ROOT, SMALL
 
 RELEASE = "47dda2c"
 
+pytestmark = pytest.mark.xdist_group("released")  # one process builds the release
+
 
 @pytest.fixture(scope="module")
 def released_tree(tmp_path_factory):

@@ -40,8 +40,9 @@ def test_all_languages_fence_each_other_in_sql(topology, users, name, postgres, 
 
 
 @on(Single, only=WITH_SQL)
-def test_create_table_uses_the_table_that_it_sees(topology, users, postgres, admin):
+def test_create_table_uses_the_table_that_it_sees(topology, workers, postgres, admin):
     """Fences in SQL share one table, and need a transaction."""
+    users = list(workers.values())
     users[0].create_table(url=postgres)
     admin.execute("CREATE ROLE job LOGIN; CREATE SCHEMA AUTHORIZATION job; CREATE ROLE web LOGIN")
     admin.execute("REVOKE CREATE ON SCHEMA public FROM PUBLIC")

@@ -26,9 +26,9 @@ def succeeds(request):
     return True
 
 
-def is_primary(server):
+def is_primary(client):
     try:
-        return connect(server).info("replication")["role"] == "master"
+        return client.info("replication")["role"] == "master"
     except redis.ConnectionError:  # Sentinel disconnects the clients of the server that it promotes
         return False
 
@@ -40,6 +40,7 @@ class Topology:
 
     def __init__(self):
         self.servers, self.entries, self.primaries = [], [], []
+        self.clients = {}  # by server: tests ask often, and a new client costs more than its request
 
     def __enter__(self):
         try:
@@ -51,18 +52,17 @@ class Topology:
 
     def __exit__(self, *_):
         for server in self.servers:
+            self.clients[server].close()
             server.close()
 
     def start(self, *lines, **options):
-        self.servers.append(Server(*lines, **options))
-        return self.servers[-1]
+        server = Server(*lines, **options)
+        self.servers.append(server)
+        self.clients[server] = connect(server)
+        return server
 
     def ask(self, *command):
-        replies = []
-        for server in self.primaries:
-            with connect(server) as client:
-                replies.append(client.execute_command(*command))
-        return replies
+        return [self.clients[server].execute_command(*command) for server in self.primaries]
 
     def count(self, name, field):
         return sum(as_map(reply).get(field) or 0 for reply in self.ask("LOCK.INFO", name))
@@ -79,8 +79,7 @@ class Topology:
         """Breaks the lock of the present holder, and not that of a waiter that follows it."""
         for server, reply in zip(self.primaries, self.ask("LOCK.INFO", name), strict=True):
             if reply:
-                with connect(server) as client:
-                    client.execute_command("LOCK.BREAK", name, "MAXTOKEN", as_map(reply)["counter"])
+                self.clients[server].execute_command("LOCK.BREAK", name, "MAXTOKEN", as_map(reply)["counter"])
 
 
 class Single(Topology):
@@ -116,7 +115,7 @@ class Replicated(Topology):
     def fail_over(self):
         """Promotes the replica without the help of the primary, which may hang or go on answering."""
         self.promote()
-        eventually(lambda: is_primary(self.replica))
+        eventually(lambda: is_primary(self.clients[self.replica]))
         self.primaries = [self.replica]
 
 
@@ -129,7 +128,7 @@ class Sentinel(Replicated):
         self.replica = self.start(f"replicaof {HOST} {primary.port}")
         self.await_replica()
         self.entries = [self.start(f"sentinel monitor main {HOST} {primary.port} 2", sentinel=True) for _ in range(3)]
-        eventually(lambda: all(connect(entry).info()["master0"]["sentinels"] == 3 for entry in self.entries))
+        eventually(lambda: all(self.clients[entry].info()["master0"]["sentinels"] == 3 for entry in self.entries))
 
     def promote(self):
         sentinel = connect(self.entries[0])

@@ -12,7 +12,6 @@ import sys
 import threading
 from functools import cache
 
-import psycopg
 import redis
 import redis.asyncio
 
@@ -140,6 +139,8 @@ class Worker:
         return tx.results
 
     async def open_sql(self, url, autocommit):
+        import psycopg  # here, because it is slow to load and few workers need it
+
         kind = psycopg.AsyncConnection if is_async else psycopg.Connection
         return await done(kind.connect(url, autocommit=autocommit))
 
