@@ -72,6 +72,7 @@ class Client:
     def paused(self) -> Iterator[None]:
         logging.info("%s is paused", self)
         send_signal(self._process, signal.SIGSTOP)
+        os.waitid(os.P_PID, self._process.pid, os.WSTOPPED)  # its other threads run until one has taken the signal
         yield
         send_signal(self._process, signal.SIGCONT)
         logging.info("%s continues", self)

@@ -34,15 +34,19 @@ class Faults:
 
     def _of_clients(self) -> dict[str, Fault]:
         network, workload = self.network, self.workload
-        harms: dict[str, Callable[[Client], Harm]] = {
+        cuts: dict[str, Callable[[Client], Harm]] = {
             "holder cut off": lambda client: network.isolation(client.host),
             "holder cannot send": lambda client: network.isolation(client.host, incoming=False),
             "holder cannot receive": lambda client: network.isolation(client.host, outgoing=False),
+        }
+        stops: dict[str, Callable[[Client], Harm]] = {
             "holder paused": Client.paused,
             "holder crashes": lambda client: nullcontext(client.crash()),
             "holder vanishes": lambda client: nullcontext(client.host.vanish()),
         }
-        return {name: partial(self.harm_holder, harm) for name, harm in harms.items()} | {
+        return {
+            **{name: partial(self._harm_holder, harm) for name, harm in cuts.items()},
+            **{name: partial(self.stop_holder, harm) for name, harm in stops.items()},
             "all clients cut off": lambda: self._outage(network.isolation(*workload.hosts())),
             "loss": lambda: self._outage(network.loss(workload.hosts(), percent=20)),
         }
@@ -65,7 +69,13 @@ class Faults:
             }
         return {name: lambda harm=harm: self._outage(harm(setup.primary())) for name, harm in harms.items()}
 
-    def harm_holder(self, harm: Callable[[Client], Harm]) -> float:
+    def stop_holder(self, harm: Callable[[Client], Harm]) -> float:
+        """The next fault must hit neither the stale write of this holder nor the start of its successor."""
+        seconds = self._harm_holder(harm)
+        self.workload.await_trapped_client()
+        return seconds
+
+    def _harm_holder(self, harm: Callable[[Client], Harm]) -> float:
         """Counts from the start of the fault, which lasts until another holder has written."""
         client, go_on = self.workload.catch_holder(self.choices.choice(self.workload.libraries))
         with harm(client):

@@ -67,7 +67,7 @@ def test_a_history_without_the_fence_is_refused(
     workload = Unfenced(network, setup, setup, libraries[:2], seed)
     with workload.running():
         await_turns_of_all(workload)
-        Faults(workload).harm_holder(Client.paused)
+        Faults(workload).stop_holder(Client.paused)
 
     verdict, _ = workload.history().check("unfenced")
     assert verdict == "Illegal"

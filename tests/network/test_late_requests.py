@@ -115,7 +115,10 @@ def test_no_late_renewal_shortens_hold_at_least(
     with network.stalled_renewals():
         time.sleep(stall)
         for client in clients:
-            assert max(setup.leases(client.lock)) < ttl - stall + 1, f"a renewal of {client} got through"
+            # The median, because a server that was left out of the grant gets the lease later, and not by a renewal.
+            assert median(setup.leases(client.lock)) < ttl - stall + 1, f"a renewal of {client} got through"
+    if isinstance(setup, Quorum):
+        time.sleep(1)  # a release has only 1 s there, and could spend it behind a renewal that is yet to be sent again
     for_each(Client.release, clients)
     host.await_delivery()
     time.sleep(RELEASE_TIME)

@@ -54,4 +54,5 @@ def test_a_lease_without_a_holder_on_one_server_blocks_no_waiter(
         return max(waits)
 
     clients = one_of_each(libraries, network.add_host(), setup)
-    bounds.at_most(3, "seconds to the grant", for_each(longest_wait, clients))
+    # A waiter leaves at its second probe, after 2 s. If a probe is delayed, that takes a further one.
+    bounds.at_most(5, "seconds to the grant", for_each(longest_wait, clients))

@@ -36,6 +36,7 @@ class Workload:
         self.failovers: list[Failover] = []
         self._clients = {library: Client(library, network.add_host(), locks) for library in libraries}
         self._traps: dict[str, Trap] = {}
+        self._trapped: set[str] = set()  # from the trap until the library's next turn
         self._operations: dict[int, Operation] = {}
         self._granted: dict[int, float] = {}  # by token
         self._ids = itertools.count(1)
@@ -61,6 +62,10 @@ class Workload:
         self._traps[library] = trap = Trap()
         observe(lambda: self._raise_errors() or trap.caught.is_set())
         return self._clients[library], trap.opened
+
+    def await_trapped_client(self) -> None:
+        """Waits until the client that was caught has ended its turn, and has a successor if it crashed."""
+        observe(lambda: self._raise_errors() or not self._trapped)
 
     def await_turn(self, since: float, library: str | None = None) -> float:
         """Returns the seconds until a lock that was granted after `since` has led to a write that the primary has."""
@@ -91,6 +96,7 @@ class Workload:
         while not self._stop.wait(PACE):
             if not self._clients[library].is_running():
                 self._clients[library] = Client(library, self.network.add_host(), self.locks)
+            self._trapped.discard(library)
             with suppress(Failed):
                 self._take_turn(self._clients[library], choices.choice(WAITS))
 
@@ -114,6 +120,7 @@ class Workload:
         time.sleep(PACE)
 
         if trap := self._traps.pop(client.library, None):
+            self._trapped.add(client.library)
             trap.caught.set()
             trap.opened.wait(PATIENCE)
             if not client.is_running():
