@@ -52,7 +52,7 @@ struct Sentinel {
     /// Set while a question is open. One that is still open then is replaced: its runtime does not run.
     overdue_at: Option<Instant>,
     report: Result<Report, Failure>,
-    reported_at: Instant,
+    reported_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -80,7 +80,7 @@ impl Primary {
             pool: Arc::new(Pool::new(endpoint.clone(), Checks::default())),
             overdue_at: None,
             report: Err(not_sent("no answer")),
-            reported_at: Instant::now(),
+            reported_at: None,
         };
         let sentinels = group.sentinels.iter().map(sentinel).collect();
         Self {
@@ -146,7 +146,7 @@ impl Primary {
                 && sentinel.overdue_at == Some(question.overdue_at)
             {
                 (sentinel.overdue_at, sentinel.report) = (None, question.report.clone());
-                sentinel.reported_at = Instant::now();
+                sentinel.reported_at = Some(Instant::now());
             }
             let Some(latest) = view.latest().cloned() else { return };
             let has_majority = view.reports().count() * 2 > view.sentinels.len();
@@ -179,22 +179,27 @@ impl Primary {
     }
 }
 
+impl Sentinel {
+    /// Whether it has yet to give its first report, or to renew an old one.
+    fn is_awaited(&self) -> bool {
+        let is_old = |at: Instant| self.report.is_ok() && at.elapsed() >= STALE_AFTER;
+        self.overdue_at.is_some() && self.reported_at.is_none_or(is_old)
+    }
+}
+
 impl View {
     fn is_complete(&self) -> bool {
         self.sentinels.iter().all(|sentinel| sentinel.overdue_at.is_none())
     }
 
-    /// Whether a sentinel has yet to renew an old report, and may have made a failover meanwhile. That takes half of the
-    /// sentinels, and those that this client cannot reach count too.
+    /// Whether sentinels that are still awaited may have made a failover. That takes half of all sentinels, and those
+    /// that this client cannot reach count too.
     fn is_outdated(&self) -> bool {
-        let is_awaited = |sentinel: &&Sentinel| {
-            sentinel.report.is_ok()
-                && sentinel.overdue_at.is_some()
-                && sentinel.reported_at.elapsed() >= STALE_AFTER
-        };
-        let awaited = self.sentinels.iter().filter(is_awaited).count();
-        let unreached = self.sentinels.len() - self.reports().count();
-        awaited > 0 && (awaited + unreached) * 2 >= self.sentinels.len()
+        let unheard =
+            self.sentinels.iter().filter(|sentinel| sentinel.is_awaited() || sentinel.report.is_err());
+        self.primary.is_some()
+            && self.sentinels.iter().any(Sentinel::is_awaited)
+            && unheard.count() * 2 >= self.sentinels.len()
     }
 
     fn reports(&self) -> impl Iterator<Item = &Report> {

@@ -141,6 +141,10 @@ server_tests! {
             tokio::time::sleep(ms(500)).await;
             let late = fenced.write("data", "late").await;
             assert!(matches!(late, Err(Error::Fenced(_))), "{late:?}");
+            // So does the first request of a new client.
+            let newcomer = client_of([url.as_str()]).ttl(10 * LONG).node_timeout(LONG).build().unwrap();
+            let _other = newcomer.try_acquire("other").await.unwrap();
+            cmd!(old.connect(), "LOCK.INFO", "other").nil();
         });
         hung.server().resume();
     }
