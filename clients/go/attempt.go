@@ -3,6 +3,7 @@ package lockfence
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -144,6 +145,9 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 	if errors.Is(err, redis.Nil) {
 		a.leftTrace = a.leftTrace || len(queueing) > 0
 		return held(a.name)
+	}
+	if code, _ := errorReply(err); code == "WRONGTYPE" {
+		return fmt.Errorf("lockfence: lock %q: %w", a.name, err)
 	}
 	if err != nil {
 		a.leftTrace = a.leftTrace || mayHaveRun(err)

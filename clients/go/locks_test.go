@@ -164,7 +164,7 @@ func TestAMistakeInTheSetupEndsAWait(t *testing.T) {
 	s := startServer(t)
 	s.do(t, "SET", "text", "no lock")
 	_, err := s.locks(t).Acquire(background, "text")
-	mentions(t, err, "WRONGTYPE")
+	mentions(t, err, `"text": WRONGTYPE`)
 
 	_, err = locksOn(t, redis.NewClient(&redis.Options{Addr: s.address, Username: "x", Password: "y"})).Acquire(background, "a")
 	mentions(t, err, "WRONGPASS")

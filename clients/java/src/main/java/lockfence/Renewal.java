@@ -50,7 +50,11 @@ final class Renewal {
     /** Looks at the clock itself: after a freeze, the caller may run before the timer does. */
     synchronized boolean isHeld() {
         if (!stopped && validUntil.hasPassed()) {
-            lose("its lease ended before the server confirmed a renewal" + lastFailure);
+            // Only ShedLock's locks are not renewed.
+            lose(
+                    renews
+                            ? "its lease ended before the server confirmed a renewal" + lastFailure
+                            : "its job has run for longer than lockAtMostFor");
         }
         return !stopped;
     }

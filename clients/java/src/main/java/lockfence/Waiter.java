@@ -142,6 +142,12 @@ final class Waiter {
             mayBeKnown |= outage.mayHaveRun();
             isUnavailable = true;
             throw outage;
+        } catch (LockfenceException refusal) {
+            if (ServerErrors.hasCode(refusal, "WRONGTYPE")) {
+                throw new LockfenceException(
+                        "WRONGTYPE the key " + Names.quoted(name) + " holds other data than a lock");
+            }
+            throw refusal;
         }
     }
 

@@ -1,7 +1,9 @@
 package lockfence;
 
+import static lockfence.kit.Checks.assertContains;
 import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -29,10 +31,21 @@ class LockProviderTest extends Scenario {
         eventually(() -> Task.start(() -> provider.lock(job("a", HOUR, Duration.ZERO)))
                 .result()
                 .isPresent());
-        assertThrows(
-                FencedException.class, () -> LockfenceLockProvider.currentLock().write("key", "late"));
+        HeldLock held = LockfenceLockProvider.currentLock();
+        assertFalse(held.isHeld());
+        assertThrows(FencedException.class, () -> held.write("key", "late"));
+        assertContains("lockAtMostFor", assertThrows(LockLostException.class, held::close));
         overdue.unlock();
         assertEquals(Optional.empty(), provider.lock(job("a", HOUR, Duration.ZERO)));
+    }
+
+    @Test
+    void aJobWhoseKeyHoldsDataIsNamed() throws Exception {
+        Server server = server();
+        server.send("SET", "report", "data");
+        LockProvider provider = new LockfenceLockProvider(connect("jedis", server));
+        var refusal = assertThrows(LockfenceException.class, () -> provider.lock(job("report", HOUR, Duration.ZERO)));
+        assertContains("WRONGTYPE the key \"report\"", refusal);
     }
 
     @Test
