@@ -256,6 +256,24 @@ def test_a_server_counts_again_only_after_a_renewal_without_it(second_loss, surv
     assert (kept(port) is None) == survives
 
 
+@pytest.mark.parametrize(("silent_at", "is_needed"), [(1, True), (3, True), (4, False)])
+def test_an_extension_gives_a_server_that_it_needs_its_full_time(silent_at, is_needed):
+    """Server 0 loses the lease at the first extension, grants it again at the second, and counts after the third."""
+
+    def answer(server, words):
+        extension = sum(asked == server for asked, _ in port.sent)
+        if (server, extension) == (2, silent_at):
+            return HANGS
+        return [b"token", 9] if words[0] == b"LOCK.ACQUIRE" else int((server, extension) != (0, 1))
+
+    port = Port(answer)
+    hold = Hold(THREE, Grant(b"me/1", 7, 1000.0, dict.fromkeys(range(3), 7), {0, 1, 2}), renews=True)
+    for _ in range(silent_at):
+        failed = port.run(hold.refresh(port, 30))
+    assert failed == ({2: NO_ANSWER} if is_needed else {})
+    assert (port.abandoned[0] >= 1000 + THREE.timeout) == is_needed
+
+
 def test_the_pause_after_a_failed_renewal_is_at_most_a_quarter_of_the_lease_that_is_left():
     asked = []
 

@@ -129,7 +129,8 @@ class Hold:
         if seconds is not None:
             self._shorten_to(self.terms.lease_end(now, ttl_ms))
         requests = self._ask_all(port, ttl_ms)
-        yield from gather(port, requests, self.terms.extend(self.owner).timeout, self.terms.majority)
+        timeout = self.terms.extend(self.owner).timeout
+        yield from gather(port, requests, timeout, self.terms.majority, counts=self._confirms)
         self._read_replies(port.now())
         failed = failures(requests)
         if sum(lease.counts for server, lease in self._leases.items() if server not in failed) >= self.terms.majority:
@@ -151,6 +152,10 @@ class Hold:
         self._note_gone({request.server for request in requests if request.lease_is_gone})
         lasts = until <= self.valid_until or sum(request.reply == 1 for request in requests) >= terms.majority
         return {} if lasts else failures(requests)
+
+    def _confirms(self, request: Request) -> bool:
+        lease = self._leases.get(request.server)
+        return lease is not None and lease.counts and not request.lease_is_gone
 
     def _note_gone(self, servers: set[int]) -> None:
         if servers and len(self.may_have_lease - servers) < self.terms.majority:

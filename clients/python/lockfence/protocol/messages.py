@@ -134,15 +134,22 @@ Procedure = Callable[[Port], Steps[T]]
 
 
 def gather(
-    port: Port, requests: Sequence[Request], timeout: float, enough: int | None = None, grace: float = GRACE
+    port: Port,
+    requests: Sequence[Request],
+    timeout: float,
+    enough: int | None = None,
+    *,
+    grace: float = GRACE,
+    counts: Callable[[Request], bool] = lambda request: True,
 ) -> Steps[None]:
-    """Waits for the replies, and closes all requests. After `enough` answers the others get only a little longer."""
+    """Waits for the replies, and closes all requests. After `enough` answers that count, the others get little time."""
     started = now = port.now()
     deadline, was_stalled = started + timeout, False
     took = None
     while late := [request for request in requests if request.is_open]:
-        if took is None and enough is not None and len(requests) - len(late) - len(failures(requests)) >= enough:
-            took = now - started
+        if took is None and enough is not None:
+            answers = sum(not request.is_open and not request.cause and counts(request) for request in requests)
+            took = now - started if answers >= enough else None
         until = deadline
         if took is not None:
             ends = (request.silent_since + grace + (0 if request.is_sent else CONNECT_GRACE) for request in late)

@@ -32,7 +32,7 @@ class Round:
         command = terms.acquire(self._owner, timeout, proposal)
         requests = [port.send(server, command) for server in terms.servers]
         grace = GRACE * 2**doublings + (SIMULTANEOUS if is_try else 0)
-        yield from gather(port, requests, timeout, terms.majority, grace)
+        yield from gather(port, requests, timeout, terms.majority, grace=grace)
         self._count(requests)
         # A wrong clock, here or at another server, must not shut a server out.
         if behind := [request.server for request in requests if request.cause is Cause.TOO_FAR_AHEAD]:
