@@ -7,6 +7,7 @@ import redis
 from servers import Proxy, Server
 
 from lockfence import Lockfence
+from lockfence.protocol.messages import gather
 
 
 @pytest.fixture(scope="session")
@@ -57,9 +58,10 @@ def locks(client: redis.Redis) -> Lockfence:
 
 @pytest.fixture
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For tests that need every server of a quorum in a round. Otherwise a slow one is left out."""
+    """For tests that need every server of a quorum in each step. Otherwise a slow one is left out."""
     for constant in ("round.GRACE", "messages.CONNECT_GRACE", "terms.SHORT_TIMEOUT"):
         monkeypatch.setattr(f"lockfence.protocol.{constant}", 20)
+    monkeypatch.setitem(gather.__kwdefaults__, "grace", 20)
     monkeypatch.setattr("lockfence.transport.server.REFRESH_TIMEOUT", 20)
 
 

@@ -123,6 +123,9 @@ def test_cancelled_at_any_await(server: Server, name: str) -> None:
                     stage: list[str] = []
                     task = asyncio.create_task(take(locks, stage))
                     for _ in range(turns):
+                        # With this request the server keeps up with the loop, however busy the machine is.
+                        if (admin.execute_command("LOCK.INFO", name) or {}).get("waiters"):
+                            stage.append("queued")
                         await asyncio.sleep(0)
                     task.cancel()
                     await asyncio.wait([task])
@@ -130,11 +133,12 @@ def test_cancelled_at_any_await(server: Server, name: str) -> None:
                         assert info(server, name)["waiters"] == 0
                         await other.release()
                     assert is_free(server, name)
-                    if "released" in stage or (held_by_another and turns > 150):
+                    if ("queued" if held_by_another else "released") in stage:
                         break
                 else:
-                    pytest.fail("it was never released")
+                    pytest.fail("it never got that far")
 
+    admin = server.client(protocol=3, decode_responses=True)
     asyncio.run(main())
 
 

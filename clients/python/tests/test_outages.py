@@ -63,8 +63,9 @@ def test_a_hung_server_holds_up_no_other(start, locks, name):
         with pytest.raises(NoQuorum):
             there.lock(f"lock:{number}").acquire(blocking_timeout=0.5)
 
-    with locks.lock(name, 3) as healthy:
-        with pytest.raises(LockLost, match=f"{hung.port}/0"), there.lock(name, 3) as doomed:
+    # The server is blamed only after a renewal for which this process has woken on time. This TTL leaves several.
+    with locks.lock(name, 6) as healthy:
+        with pytest.raises(LockLost, match=f"{hung.port}/0"), there.lock(name, 6) as doomed:
             hung.pause()
             with ThreadPoolExecutor(100) as threads:
                 list(threads.map(wait, range(100)))

@@ -81,6 +81,7 @@ def test_one_at_a_time(servers: list[Server], name: str) -> None:
     assert len(tokens) == 20 and tokens == sorted(set(tokens))
 
 
+@pytest.mark.usefixtures("patient")
 def test_the_event_loop_ends_at_any_moment(servers: list[Server], name: str) -> None:
     """`asyncio.run` cancels all tasks when it ends, also those that give a lock back."""
 
@@ -94,9 +95,12 @@ def test_the_event_loop_ends_at_any_moment(servers: list[Server], name: str) -> 
             pass
         task = asyncio.create_task(take(locks))
         for _ in range(turns):
+            for client in clients:
+                client.ping()  # the servers keep up with the loop, however busy the machine is
             await asyncio.sleep(0)
         return task.done()
 
+    clients = [server.client() for server in servers]
     for turns in range(500):
         is_done = asyncio.run(main(turns))
         eventually(lambda: all(is_free(server, name) for server in servers))
@@ -211,6 +215,7 @@ def test_a_wrong_clock(locks: Lockfence, name: str, monkeypatch: pytest.MonkeyPa
         assert abs(lock.token / 1e6 - right()) < 600
 
 
+@pytest.mark.usefixtures("patient")
 def test_data_elsewhere(servers: list[Server], locks: Lockfence, server: Server, name: str) -> None:
     client = server.client()
     with pytest.raises(LockLost), locks.lock(name) as late:

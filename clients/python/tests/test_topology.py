@@ -30,7 +30,7 @@ def use(client: Any, name: str) -> None:
         late.write(data(name), 1)
         next = locks.lock(name)
         waiting = threads.submit(next.acquire)
-        time.sleep(0.2)
+        eventually(lambda: locks.info(name).waiters)
         client.execute_command("LOCK.BREAK", name)
         assert waiting.result()
         next.write(data(name), 2)

@@ -64,6 +64,7 @@ def test_a_stalled_waiter_loses_its_place_and_queues_again(
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_waiter_without_a_connection_has_a_place(
     servers: list[Server], name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -109,6 +110,7 @@ def test_a_stray_lease_on_the_queue_server_blocks_no_majority(start: Start, name
     assert info(servers[0], name)["owner"] == "crashed"
 
 
+@pytest.mark.usefixtures("patient")
 def test_the_head_waits_at_the_next_server(start: Start, name: str) -> None:
     """The holder cannot reach the first server."""
     first, *others = servers = in_order([start() for _ in range(3)], name)
