@@ -29,7 +29,7 @@ const settle = {
 
 async function pay() {
   process.send('pays the invoice');
-  await sleep(500);
+  await sleep(2000);
 }
 
 async function tell(library, receipt, port) {

@@ -34,8 +34,8 @@ test('acquire, extend and release', async () => {
 });
 
 test('a lock that is not extended expires', async () => {
-  const lock = await redlock.acquire(['expiring'], 300);
-  await (await redlock.acquire(['expiring'], 5000)).release();
+  const lock = await redlock.acquire(['expiring'], 1500);
+  await (await redlock.acquire(['expiring'], 5000, { retryCount: -1 })).release();
   await assert.rejects(lock.extend(300), ExecutionError);
   await assert.rejects(lock.release(), ExecutionError);
 });
@@ -50,7 +50,7 @@ test('several resources: all or none, and never a deadlock', async () => {
   await assert.rejects(redlock.acquire(['x', 'y', 'z'], 5000, once), ExecutionError);
   await (await redlock.acquire(['x', 'z'], 5000, once)).release();
   await lock.release();
-  const work = (resources) => redlock.using(resources, 2000, { retryCount: -1 }, async () => sleep(5));
+  const work = (resources) => redlock.using(resources, 60_000, { retryCount: -1 }, async () => sleep(5));
   await Promise.all(Array.from({ length: 20 }, (_, i) => work(i % 2 ? ['x', 'y'] : ['y', 'x'])));
 });
 

@@ -20,7 +20,8 @@ export const MODULE =
 if (!built(MODULE)) throw new Error(`no module at ${MODULE}: run "cargo build" in the top folder`);
 
 // Ends the server when its standard input is closed: this happens when the test's process ends or is killed.
-const KEEPER = '"$@" & read -r _; kill -9 $!';
+// The shell outlasts the server, so that its port and its folder are free after `stop`.
+const KEEPER = '"$@" & read -r _; kill -9 $!; wait 2>/dev/null';
 
 /** Starts a server, with more `lines` in its configuration. */
 export async function startServer({ port, lines = [], isSentinel = false, hasModule = true, module = MODULE } = {}) {

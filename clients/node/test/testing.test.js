@@ -49,8 +49,8 @@ test('breakLock tells the holder at once, and its writes are rejected', async ()
 
 test('leases expire, readers share, a semaphore counts, and a lock is handed over', async () => {
   const locks = new FakeLockfence();
-  const short = await locks.acquire('a', { ttl: 200, renew: false });
-  const [next] = await Promise.all([locks.acquire('a'), once(short.signal, 'abort')]);
+  const short = await locks.acquire('a', { ttl: 600_000, renew: false });
+  const [, , next] = await Promise.all([once(short.signal, 'abort'), short.extend(200), locks.acquire('a')]);
   await assert.rejects(short.check(), Fenced);
   await assert.rejects(next.write('state', 1), /give the stand-in a client/);
   await (await locks.resume(await next.detach())).release();

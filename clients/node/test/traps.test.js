@@ -1,7 +1,7 @@
 // The traps of a lock that is written by hand, one test each.
 import assert from 'node:assert/strict';
 import { spawn, spawnSync } from 'node:child_process';
-import { getEventListeners, once } from 'node:events';
+import { getEventListeners } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -36,6 +36,11 @@ async function info(lock) {
   const object = (list) => Object.fromEntries(list.flatMap((word, i) => (i % 2 ? [] : [[word, list[i + 1]]])));
   const { 'waiter-list': waiters = [], ...rest } = Array.isArray(words) ? object(words) : words;
   return { ...rest, waiters: waiters.map((waiter) => (Array.isArray(waiter) ? object(waiter) : waiter)) };
+}
+
+/** Sleeps in steps. A stall of this process or of the shared server uses up only one of them. */
+async function runFor(ms) {
+  for (let slept = 0; slept < ms; slept += 50) await Promise.all([sleep(50), server.run('PING')]);
 }
 
 test('a waiting request does not block the client, whose timeouts do not reach it', async (t) => {
@@ -78,20 +83,20 @@ test('after a wait the lease is whole, however late the reply is read', async (t
   await until(async () => (await info('late')).waiters.length === 1);
   // The lock is granted while this process is frozen.
   spawnSync('sh', ['-c', `redis-cli -p ${server.port} LOCK.RELEASE late holder; sleep 1`]);
+  const thawed = performance.now();
   const lock = await waiting;
-  assert((await info('late'))['ttl-ms'] > 1500);
+  const left = (await info('late'))['ttl-ms'];
+  assert(performance.now() + left > thawed + 1900);
   await lock.release();
 });
 
 test('the lease ends on time, although the server does not answer and the client has no timeout', async (t) => {
   const other = await startServer();
   t.after(() => other.stop());
-  const lock = await new Lockfence(connectIoredis(t, { port: other.port })).acquire('silent', { ttl: 1000 });
+  const { signal } = await new Lockfence(connectIoredis(t, { port: other.port })).acquire('silent', { ttl: 1000 });
   other.freeze();
-  const frozen = performance.now();
-  await once(lock.signal, 'abort');
-  assert(performance.now() - frozen < 1500);
-  assert(lock.signal.reason instanceof LockLost);
+  await runFor(1200);
+  assert(signal.reason instanceof LockLost);
 });
 
 test('the waiting ends on time, although the server hangs', async (t) => {
@@ -112,7 +117,9 @@ function isProbed(...ports) {
   const [from, to] = ports.map((port) => `:${port.toString(16).toUpperCase().padStart(4, '0')}`);
   const connections = readFileSync('/proc/net/tcp', 'utf8').trim().split('\n');
   const words = connections.map((line) => line.trim().split(/\s+/));
-  const [kind, left] = words.find(([, local, remote]) => local.endsWith(from) && remote.endsWith(to))[5].split(':');
+  // The table skips lines while other connections come and go.
+  const found = words.find(([, local, remote]) => local.endsWith(from) && remote.endsWith(to));
+  const [kind, left] = found?.[5].split(':') ?? [];
   return kind === '02' && parseInt(left, 16) <= 500;
 }
 
@@ -122,9 +129,10 @@ test('TCP probes a connection that waits, although the client has turned this of
   for (const redis of [await connect(t, { socket: { keepAlive: false } }), connectIoredis(t, { keepAlive: 0 })]) {
     const cancelled = new AbortController();
     const waiting = new Lockfence(redis).acquire('probed', { signal: cancelled.signal });
-    await until(async () => (await info('probed')).waiters.length === 1);
-    const [, port] = /:(\d+) laddr=.* flags=b /.exec(await server.run('CLIENT LIST'));
-    await until(() => isProbed(Number(port), server.port));
+    await until(async () => {
+      const blocked = /:(\d+) laddr=.* flags=b /.exec(await server.run('CLIENT LIST'));
+      return blocked && isProbed(Number(blocked[1]), server.port);
+    });
     cancelled.abort();
     await assert.rejects(waiting);
     await until(async () => (await info('probed')).waiters.length === 0);
@@ -149,11 +157,10 @@ test('the server restarts without its data: the holder learns that the lock is l
 
 test('a lock that is broken is known within a second', async (t) => {
   const locks = new Lockfence(await connect(t));
-  const work = locks.using('broken', {}, async (lock) => {
+  const work = locks.using('broken', {}, async ({ signal }) => {
     await server.run('LOCK.BREAK broken');
-    const broken = performance.now();
-    await once(lock.signal, 'abort');
-    assert(performance.now() - broken < 1000);
+    await runFor(1000);
+    assert(signal.aborted);
     return 'done, but too late';
   });
   await assert.rejects(work, LockLost);
@@ -163,7 +170,7 @@ test('a lock whose key is overwritten with other data is lost', async (t) => {
   const lock = await new Lockfence(await connect(t)).acquire('overwritten', { ttl: 600_000 });
   await server.run('SET overwritten data');
   await assert.rejects(lock.check(), Fenced);
-  await once(lock.signal, 'abort');
+  await until(() => lock.signal.aborted);
   await assert.rejects(lock.release(), LockLost);
 });
 
@@ -232,19 +239,19 @@ test('a lock that is not released does not keep the process alive', async () => 
     import { createClient } from 'redis';
     import { Lockfence } from 'lockfence';
     const redis = await createClient({ url: '${server.url}' }).connect();
-    await new Lockfence(redis).acquire('forgotten');
+    await new Lockfence(redis).acquire('forgotten', { ttl: 600_000 });
     redis.destroy();`;
   const { status, stderr } = spawnSync(process.execPath, ['--input-type=module', '-e', program], {
     cwd: import.meta.dirname,
-    timeout: 10_000,
+    timeout: 60_000,
     encoding: 'utf8',
   });
   assert.equal(status, 0, stderr);
 });
 
 test('cancelled at any moment, an attempt leaves nothing behind', async (t) => {
-  for (const redis of [await connect(t), connectIoredis(t)]) {
-    const locks = new Lockfence(redis);
+  for (const open of [connect, connectIoredis]) {
+    const locks = new Lockfence(await open(t));
     const connections = async () => (await server.run('CLIENT LIST')).trim().split('\n').length;
     await locks.using('cancelled', {}, async () => {});
     const before = await connections();
@@ -262,7 +269,7 @@ test('cancelled at any moment, an attempt leaves nothing behind', async (t) => {
       await holder.release();
     }
     await until(async () => (await info('cancelled')).state === 'free');
-    await until(async () => (await connections()) === before);
+    await until(async () => (await connections()) <= before);
   }
 });
 

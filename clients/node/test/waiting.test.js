@@ -63,14 +63,15 @@ describe('waiting', { concurrency: 4 }, () => {
     const locks = new Lockfence(await ioredis.single(t, server));
     await times(60, (index) => server.run(`LOCK.ACQUIRE a${index} other 600000`));
     const cancelled = new AbortController();
-    const waits = times(60, (index) => locks.using(`a${index}`, { signal: cancelled.signal }, () => 1).catch(() => 0));
+    const wait = (index) => locks.using(`a${index}`, { signal: cancelled.signal }, () => 1).catch(() => 0);
+    const [waits, last] = [times(59, wait), wait(59)];
     await times(60, (index) => until(() => waitersAt(server, `a${index}`)));
     assert((await stat(server, 'blocked_clients')) <= 48);
     await server.run('LOCK.RELEASE a59 other');
-    await until(async () => (await server.run('LOCK.INFO a59')).grants === 2);
+    assert.equal(await last, 1);
     await until(async () => (await server.run('LOCK.INFO a59')).state === 'free');
     cancelled.abort();
-    assert.deepEqual(await waits, [...Array(59).fill(0), 1]);
+    assert.deepEqual(await waits, Array(59).fill(0));
     await times(60, (index) => until(async () => !(await waitersAt(server, `a${index}`))));
   });
 

@@ -17,7 +17,6 @@ import {
   startProxy,
   timeoutOptions,
   until,
-  waitersAt,
 } from '../helpers.js';
 import { freePort } from '../servers.js';
 
@@ -45,8 +44,8 @@ test('own connections have TLS, a certificate and a login, and can be reset', as
     const locks = new Lockfence(await redis);
     const lock = await locks.acquire('a');
     const next = locks.using('a', {}, () => {});
-    await until(() => waitersAt(server, 'a'));
-    assert.match(await server.run('CLIENT LIST'), new RegExp(`laddr=${host}:${server.port} .*flags=b .*user=worker`));
+    const blocked = new RegExp(`laddr=${host}:${server.port} .*flags=b .*user=worker`);
+    await until(async () => blocked.test(await server.run('CLIENT LIST')));
     await Promise.all([lock.release(), next]);
   };
   for (const driver of DRIVERS) {
