@@ -133,7 +133,10 @@ def test_a_lost_reply(server: Server, proxy: Proxy, name: str) -> None:
         assert info(server, name)["token"] == lock.token and info(server, name)["grants"] == 1
 
 
-def test_a_lost_reply_leaves_nothing_behind(server: Server, proxy: Proxy, name: str) -> None:
+def test_a_lost_reply_leaves_nothing_behind(
+    server: Server, proxy: Proxy, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("lockfence.protocol.attempt.SHORT_TIMEOUT", 20)  # the release needs a new connection
     proxy.harm[b"LOCK.ACQUIRE"] = inf
     with pytest.raises(NoQuorum) as error:
         Lockfence(proxy.client()).lock(name).acquire(blocking=False)
@@ -286,6 +289,7 @@ def test_a_restart_while_waiting(start, name: str) -> None:
 PROGRAM = """
 import signal, sys, redis, lockfence
 signal.signal(signal.SIGINT, signal.default_int_handler)  # Python ignores SIGINT if its parent process does
+lockfence.protocol.attempt.SHORT_TIMEOUT = 20  # after an interrupt, the release needs a new connection
 with lockfence.Lockfence(redis.Redis(port=int(sys.argv[1]))).lock(sys.argv[2], timeout=float(sys.argv[3])):
     print("held", flush=True)
     sys.stdin.read()
