@@ -115,7 +115,8 @@ class Run:
             if self.count("transfers") >= TRANSFERS:
                 self.done.set()
         except Failed as error:
-            assert str(error).startswith(self.bank.rejections), error
+            # A stall of the server can outlast the short lease.
+            assert str(error).startswith((*self.bank.rejections, "NoQuorum")), error
             self.count("rejected")
         if sum(self.bank.balances(ACCOUNTS)) != TOTAL:
             self.count("wrong total")

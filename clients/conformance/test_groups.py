@@ -54,10 +54,12 @@ def test_a_group_that_starts_again_keeps_its_deadline(topology, workers, name):
     def _(me, name):
         broken, busy = names = [name + "1", name + "2"]
         release = topology.occupy(busy)
+        started = time.monotonic()
         me.send("acquire_all", names=names, ttl=HOUR, wait=2500)
         eventually(lambda: topology.take_away(broken) or me.has_result(within=0.2))
-        with raises("^LockHeld"):
+        with raises("^(LockHeld|LockLost)"):  # a loss that is noticed at the deadline leaves no time to start again
             me.result()
+        assert time.monotonic() - started > 2.45
         eventually(lambda: topology.count(broken, "holders") == 0)
         release()
 
