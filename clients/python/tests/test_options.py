@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import suppress
 from datetime import timedelta
 from math import inf, nan
 
@@ -110,6 +111,17 @@ def test_a_minimum_time_outside_of_the_servers_limits(start):
     assert 50 < locks.info("short").ttl <= 100
     with pytest.raises(NoQuorum, match="minimum time"), locks.lock("long", 200, hold_at_least=600):
         pass
+
+
+@pytest.mark.parametrize("hold_at_least", [100, 900])
+def test_a_release_that_keeps_a_minimum_time_is_repeated(start, hold_at_least):
+    client = start().client()
+    locks = Lockfence(client)
+    with suppress(NoQuorum), locks.lock("lock", 500, hold_at_least=hold_at_least):
+        client.config_set("min-replicas-to-write", 1)
+    assert 400 < locks.info("lock").ttl <= 500
+    client.config_set("min-replicas-to-write", 0)
+    eventually(lambda: hold_at_least - 100 < locks.info("lock").ttl <= hold_at_least)
 
 
 def test_replicas(start, name):

@@ -10,10 +10,11 @@ import re
 from collections.abc import Callable, Sized
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import partial
 from math import inf
 
 from .messages import NO_ANSWER, STALL, Cause, Failures, Port, Request, Steps, ask, failures, gather
-from .release import release
+from .release import release, repeat, to_ask_again
 from .terms import DRIFT_FACTOR, DRIFT_SECONDS, Grant, Terms, granted_token, milliseconds
 
 CHECK_INTERVAL = 0.8
@@ -143,15 +144,24 @@ class Hold:
 
     def linger(self, port: Port, until: float) -> Steps[Failures]:
         """In place of a release, lets the lease end at `until`. Returns why no majority did that."""
+        requests = yield from self._end_at(port, until, list(self.may_have_lease))
+        self._note_gone({request.server for request in requests if request.lease_is_gone})
+        if servers := to_ask_again(requests):
+            port.background(partial(self._linger_later, until=until, servers=servers))
+        lasts = until <= self.valid_until or sum(request.reply == 1 for request in requests) >= self.terms.majority
+        return {} if lasts else failures(requests)
+
+    def _linger_later(self, port: Port, until: float, servers: list[int]) -> Steps[None]:
+        yield from repeat(port, self.terms, servers, lambda servers: self._end_at(port, until, servers))
+
+    def _end_at(self, port: Port, until: float, servers: list[int]) -> Steps[list[Request]]:
         terms, ttl_ms = self.terms, milliseconds(until - port.now())
-        requests = yield from ask(port, list(self.may_have_lease), terms.extend(self.owner, ttl_ms), terms.majority)
+        requests = yield from ask(port, servers, terms.extend(self.owner, ttl_ms), terms.majority)
         for index, request in enumerate(requests):
             if request.cause and (least := re.match(r"ERR ttl-ms must be at least (\d+)", request.reply.text)):
                 (requests[index],) = yield from ask(port, [request.server], terms.extend(self.owner, int(least[1])))
             terms.judge_extension(requests[index])
-        self._note_gone({request.server for request in requests if request.lease_is_gone})
-        lasts = until <= self.valid_until or sum(request.reply == 1 for request in requests) >= terms.majority
-        return {} if lasts else failures(requests)
+        return requests
 
     def _confirms(self, request: Request) -> bool:
         lease = self._leases.get(request.server)

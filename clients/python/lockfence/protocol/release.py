@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 
-from .messages import NO_ANSWER, Cause, Port, Steps, ask, pause
+from .messages import NO_ANSWER, Cause, Port, Request, Steps, ask, pause
 from .terms import SHORT_TIMEOUT, Terms
 
 FIRST_PAUSE = SHORT_TIMEOUT / 16
@@ -29,10 +29,19 @@ def release(port: Port, terms: Terms, owner: bytes, servers: Iterable[int], time
 
 
 def release_later(port: Port, terms: Terms, owner: bytes, servers: list[int]) -> Steps[None]:
+    yield from repeat(port, terms, servers, lambda servers: ask(port, servers, terms.release(owner, SHORT_TIMEOUT)))
+
+
+def repeat(
+    port: Port, terms: Terms, servers: list[int], ask_these: Callable[[list[int]], Steps[list[Request]]]
+) -> Steps[None]:
     """Asks each server until it answers, or the lease has expired."""
     end, seconds = port.now() + terms.ttl, FIRST_PAUSE
     while servers and port.now() < end:
         yield from pause(port, seconds)
-        requests = yield from ask(port, servers, terms.release(owner, SHORT_TIMEOUT))
-        servers = [request.server for request in requests if request.cause in (Cause.SILENT, Cause.REFUSED)]
+        servers = to_ask_again((yield from ask_these(servers)))
         seconds = min(2 * seconds, SHORT_TIMEOUT)
+
+
+def to_ask_again(requests: list[Request]) -> list[int]:
+    return [request.server for request in requests if request.cause in (Cause.SILENT, Cause.REFUSED)]
