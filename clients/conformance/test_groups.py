@@ -57,7 +57,7 @@ def test_a_group_that_starts_again_keeps_its_deadline(topology, workers, name):
         started = time.monotonic()
         me.send("acquire_all", names=names, ttl=HOUR, wait=2500)
         eventually(lambda: topology.take_away(broken) or me.has_result(within=0.2))
-        with raises("^(LockHeld|LockLost)"):  # a loss that is noticed at the deadline leaves no time to start again
+        with raises("^LockHeld"):
             me.result()
         assert time.monotonic() - started > 2.45
         eventually(lambda: topology.count(broken, "holders") == 0)

@@ -1,7 +1,9 @@
 // Several locks, transactions, and fences with and without the module.
 import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { Fenced, Lockfence, LockHeld, LockLost, PartlyApplied } from 'lockfence';
 import { SCRIPT } from '../dist/api/script.js';
 import {
@@ -182,6 +184,26 @@ describe('transactions', { concurrency: 4 }, () => {
     await until(() => waitersAt(server, 'b'));
     await Promise.all([server.run('LOCK.BREAK a'), server.run('LOCK.RELEASE b other')]);
     await (await waiting).check();
+  });
+
+  test('a group starts again if an outage keeps it from being confirmed, but not after a refusal', async (t) => {
+    const server = await serve(t);
+    const locks = new Lockfence(await ioredis.single(t, server));
+    // A client's first wait ends with a further request, which would meet the outage instead.
+    await server.run('LOCK.ACQUIRE first other 300');
+    await locks.using('first', {}, () => {});
+    await server.run('LOCK.ACQUIRE b other 600000');
+    const waiting = locks.acquireAll(['a', 'b']);
+    await until(() => stat(server, 'blocked_clients'));
+    // The last lock is granted, and the outage begins, while this process is frozen.
+    const cli = `redis-cli -p ${server.port}`;
+    spawnSync('sh', ['-c', `${cli} LOCK.RELEASE b other; sleep 0.2; ${cli} CONFIG SET min-replicas-to-write 1`]);
+    await Promise.race([waiting, sleep(3000)]);
+    await server.run('CONFIG SET min-replicas-to-write 0');
+    await (await waiting).release();
+
+    await server.run('ACL SETUSER default -lock.extend');
+    await assert.rejects(locks.acquireAll(['a', 'b']), /NOPERM/);
   });
 
   test('if one lock of a group is broken, nothing is written and all are lost', async (t) => {

@@ -40,10 +40,11 @@ export async function acquireAll(quorum: Quorum, names: readonly string[], terms
   if (name !== undefined && names.length === 1) return [await acquire(quorum, { ...terms, name })];
   for (;;) {
     terms.signal?.throwIfAborted();
+    const isLastTry = isTimeUp(limit, now());
     try {
       return await tryAll(quorum, names, terms);
     } catch (error) {
-      if (!(error instanceof LockLost) || isTimeUp(limit, now())) throw error;
+      if (isLastTry || !(error instanceof LockLost)) throw error;
     }
   }
 }
@@ -60,9 +61,7 @@ async function tryAll(quorum: Quorum, names: readonly string[], terms: Terms): P
       renewals.push(renewal);
       renewal.signal.addEventListener('abort', () => waiting.abort(renewal.lost));
     }
-    // An earlier lock may have been broken since its last check.
-    const earlier = renewals.slice(0, -1).map((renewal) => renewal.confirm('acquired'));
-    await Promise.all([...earlier, ...(terms.renew ? [] : renewals.slice(-1).map(makeWhole))]);
+    await confirmAll(renewals, terms);
     for (const renewal of renewals) {
       renewal.checkHeld();
       renewal.beginNow(terms);
@@ -74,6 +73,17 @@ async function tryAll(quorum: Quorum, names: readonly string[], terms: Terms): P
     throw error;
   } finally {
     terms.signal?.removeEventListener('abort', cancel);
+  }
+}
+
+/** An earlier lock may have been broken since its last check. While there is time, an outage counts as such a loss. */
+async function confirmAll(renewals: readonly Renewal[], terms: Terms): Promise<void> {
+  const earlier = renewals.slice(0, -1).map((renewal) => renewal.confirm('acquired'));
+  try {
+    await Promise.all([...earlier, ...(terms.renew ? [] : renewals.slice(-1).map(makeWhole))]);
+  } catch (error) {
+    if (isTimeUp(terms.limit, now()) || renewals.some((renewal) => renewal.isRefused)) throw error;
+    throw new LockLost('the group was not confirmed');
   }
 }
 

@@ -64,6 +64,11 @@ export class Renewal {
     return this.isHeld ? Math.max(Math.min(this.#hold.endsAt, this.#hold.givesUpAt) - now(), 0) : 0;
   }
 
+  /** Whether so many servers refuse its renewal for good that no majority is left. */
+  get isRefused(): boolean {
+    return this.#hold.isRefusedSince([]);
+  }
+
   get signal(): AbortSignal {
     this.#controller ??= new AbortController();
     if (this.lost) this.#controller.abort(this.#lost);
