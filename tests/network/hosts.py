@@ -1,11 +1,13 @@
 """Hosts in network namespaces, and the switch between them, which can drop and delay packets.
 
 The namespaces have no names and no route to anything else. Each ends with its last process.
+In place of /etc/hosts, their processes see a file with the names of the network's hosts.
 """
 
 import logging
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -32,14 +34,15 @@ def kill(process: Process) -> None:
 
 
 class Namespace:
-    def __init__(self) -> None:
+    def __init__(self, names: Path) -> None:
         self._processes: list[Process] = []
+        script = 'mount --no-mtab --bind "$0" /etc/hosts && echo && exec cat'
         self._anchor = subprocess.Popen(
-            ["unshare", "--net", "sh", "-c", "echo && exec cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            ["unshare", "--net", "--mount", "sh", "-c", script, names], stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
         assert self._anchor.stdout.readline(), "cannot make a network namespace"
         self.pid = self._anchor.pid
-        self._enter = ["nsenter", f"--net=/proc/{self.pid}/ns/net"]
+        self._enter = ["nsenter", f"--target={self.pid}", "--net", "--mount", "--wd"]
 
     def spawn(self, command: Sequence[str | Path], **options: Any) -> Process:
         process = subprocess.Popen([*self._enter, *command], process_group=0, **options)
@@ -63,9 +66,9 @@ class Namespace:
 
 
 class Host(Namespace):
-    def __init__(self, address: str) -> None:
-        super().__init__()
-        self.address = address
+    def __init__(self, number: int, names: Path) -> None:
+        super().__init__(names)
+        self.name, self.address = f"host{number}.test", f"192.0.2.{number}"
 
     def __repr__(self) -> str:
         return self.address
@@ -93,7 +96,9 @@ class Network:
         self.folder = folder
         self.hosts: list[Host] = []
         self._adding = threading.Lock()
-        self._switch = Namespace()
+        self._names = folder / "hosts"
+        self._write_names()
+        self._switch = Namespace(self._names)
         self._switch.ip("link add name switch up type bridge")
         self._switch.nft(
             "add table bridge faults", "add chain bridge faults drops { type filter hook forward priority 0; }"
@@ -102,8 +107,9 @@ class Network:
     def add_host(self) -> Host:
         with self._adding:
             number = len(self.hosts) + 1
-            host = Host(f"192.0.2.{number}")
+            host = Host(number, self._names)
             self.hosts.append(host)
+            self._write_names()
         self._switch.ip(f"link add name port{number} master switch up type veth peer name eth0 netns {host.pid}")
         host.ip("link set lo up", f"address add {host.address}/24 dev eth0", "link set eth0 up")
         return host
@@ -122,6 +128,13 @@ class Network:
         process = self._switch.spawn([*cable, str(round_trip / 2), *addresses], stdout=subprocess.PIPE)
         assert process.stdout.readline(), "cannot delay packets"
         return host
+
+    def change_address(self, host: Host) -> None:
+        """The host keeps its name. It can move once."""
+        old, host.address = host.address, f"192.0.2.{254 - self.hosts.index(host)}"
+        logging.info("%s moves from %s to %s", host.name, old, host)
+        host.ip(f"address delete {old}/24 dev eth0", f"address add {host.address}/24 dev eth0")
+        self._write_names()
 
     def close(self) -> None:
         for namespace in [*self.hosts, self._switch]:
@@ -153,6 +166,14 @@ class Network:
         matches = (f"ip protocol tcp @ih,{8 * offset},{8 * len(command)} 0x{command.hex()}" for offset in offsets)
         with self._dropping(*matches):
             yield
+
+    def _write_names(self) -> None:
+        """The file never shrinks, and is not emptied first: a host may be reading it."""
+        lines = [f"127.0.0.1 localhost {socket.gethostname()}\n"]
+        lines += [f"{host.address:15} {host.name}\n" for host in self.hosts]
+        self._names.touch()
+        with self._names.open("r+") as file:
+            file.writelines(lines)
 
     @contextmanager
     def _dropping(self, *matches: str) -> Iterator[None]:

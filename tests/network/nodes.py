@@ -20,7 +20,7 @@ from topologies import PATIENCE, as_map
 
 class Node:
     def __init__(self, host: Host, parent: Path, port: int, settings: list[str], *flags: str) -> None:
-        self.host, self.address = host, f"{host.address}:{port}"
+        self.host, self.port = host, port
         self.is_up = False
         self._folder = folder = Path(tempfile.mkdtemp(dir=parent))
         socket, config = folder / "socket", folder / "config"
@@ -34,6 +34,10 @@ class Node:
 
     def __repr__(self) -> str:
         return self.address
+
+    @property
+    def address(self) -> str:
+        return f"{self.host.address}:{self.port}"
 
     def ask(self, *command: str | int) -> Any:
         return self.redis.execute_command(*command)

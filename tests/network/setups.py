@@ -34,13 +34,17 @@ class Setup:
     kind: str  # as workers call it
     servers: list[Server]
     replica_wait = 0  # seconds: the setting `lockfence.replica-wait-ms`
+    uses_names = False  # as docs/replicas.md advises for servers whose IP address can change
 
     def hosts(self) -> list[Host]:
         return [server.host for server in self.servers]
 
     def addresses(self) -> list[str]:
         """What a client is configured with."""
-        return [server.address for server in self.servers]
+        return [self.address_of(server) for server in self.servers]
+
+    def address_of(self, node: Node) -> str:
+        return f"{self._name_of(node.host)}:{node.port}"
 
     def primaries(self) -> list[Server]:
         """The servers that decide who holds a lock."""
@@ -66,6 +70,9 @@ class Setup:
 
     def await_waiters(self, name: str, count: int) -> None:
         observe(lambda: sum(server.lock_info(name).get("waiters", 0) for server in self.primaries()) >= count)
+
+    def _name_of(self, host: Host) -> str:
+        return host.name if self.uses_names else host.address
 
 
 class Single(Setup):
@@ -120,8 +127,12 @@ class Replicated(Setup, ABC):
         return time.monotonic()
 
     def _add_server(self, network: Network, *settings: str) -> Server:
-        replica_wait = [f"lockfence.replica-wait-ms {1000 * self.replica_wait}"] if self.replica_wait else []
-        return Server(network.add_host(), network.folder, *settings, *replica_wait)
+        host = network.add_host()
+        if self.replica_wait:
+            settings += (f"lockfence.replica-wait-ms {1000 * self.replica_wait}",)
+        if self.uses_names:
+            settings += (f"replica-announce-ip {host.name}", f"cluster-announce-hostname {host.name}")
+        return Server(host, network.folder, *settings)
 
 
 class Sentinel(Replicated):
@@ -131,7 +142,7 @@ class Sentinel(Replicated):
 
     def __init__(self, network: Network) -> None:
         primary = self._add_server(network)
-        place = f"{primary.host.address} {Server.PORT}"
+        place = f"{self._name_of(primary.host)} {Server.PORT}"
         self.servers = [primary, *(self._add_server(network, f"replicaof {place}") for _ in range(2))]
         observe(lambda: primary.has_replicas(2))
         settings = [
@@ -140,16 +151,16 @@ class Sentinel(Replicated):
             f"sentinel failover-timeout main {2 * DETECTION_MS}",
         ]
         hosts = self._hosts_for_sentinels(network)
-        self.sentinels = [Node(host, network.folder, 26379, settings, "--sentinel") for host in hosts]
+        self.sentinels = [self._add_sentinel(network, host, settings) for host in hosts]
         self.await_health()
 
     def addresses(self) -> list[str]:
-        return [sentinel.address for sentinel in self.sentinels]
+        return [self.address_of(sentinel) for sentinel in self.sentinels]
 
     def elected(self) -> Server:
         latest = max(self.sentinels, key=lambda sentinel: int(self._view(sentinel)["config-epoch"]))
         address = ":".join(latest.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main"))
-        return next(server for server in self.servers if server.address == address)
+        return next(server for server in self.servers if self.address_of(server) == address)
 
     def is_healthy(self) -> bool:
         primary = self.elected()
@@ -165,11 +176,17 @@ class Sentinel(Replicated):
     def _hosts_for_sentinels(self, network: Network) -> list[Host]:
         return self.hosts()
 
+    def _add_sentinel(self, network: Network, host: Host, settings: list[str]) -> Node:
+        if self.uses_names:
+            names = ["resolve-hostnames yes", "announce-hostnames yes", f"announce-ip {host.name}"]
+            settings = [*(f"sentinel {line}" for line in names), *settings]
+        return Node(host, network.folder, 26379, settings, "--sentinel")
+
     def _sees_all(self, sentinel: Node, primary: Server) -> bool:
         view = self._view(sentinel)
         replicas, peers = (map(as_map, sentinel.ask("SENTINEL", kind, "main")) for kind in ("REPLICAS", "SENTINELS"))
         return (
-            (view["ip"], view["flags"]) == (primary.host.address, "master")
+            (view["ip"], view["flags"]) == (self._name_of(primary.host), "master")
             and [(replica["flags"], replica["role-reported"]) for replica in replicas] == [("slave", "slave")] * 2
             and [peer["flags"] for peer in peers] == ["sentinel"] * 2
         )
@@ -181,6 +198,10 @@ class Sentinel(Replicated):
 
 class SentinelWithReplicaWait(Sentinel):
     replica_wait = 15
+
+
+class SentinelWithNames(SentinelWithReplicaWait):
+    uses_names = True
 
 
 class SentinelsApart(Sentinel):
@@ -239,6 +260,10 @@ class Cluster(Replicated):
 
 class ClusterWithReplicaWait(Cluster):
     replica_wait = 2 * DETECTION_MS // 1000
+
+
+class ClusterWithNames(ClusterWithReplicaWait):
+    uses_names = True
 
 
 def only(libraries: set[str], setup: type[Setup]) -> object:
