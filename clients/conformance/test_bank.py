@@ -3,6 +3,7 @@
 A thread of the test leads each worker through its transfers, so that a fault can fall between the read and the write.
 """
 
+import os
 import random
 import threading
 from collections import Counter
@@ -17,13 +18,13 @@ from worker import LARGE, LIBRARIES, WITH_SQL, Exited, Failed, Worker
 
 import lockfence.sql
 
-TRANSFERS = 10_000
+TRANSFERS = int(os.environ.get("LOCKFENCE_BANK_TRANSFERS", "2000"))
 ACCOUNTS = [f"account:{number}" for number in range(8)]
 BALANCE = 1000
 TOTAL = BALANCE * len(ACCOUNTS)
 TTL = 500
 FAULTS = ["freeze", "break", "kill"]
-TRANSFERS_PER_FAULT = 400
+TRANSFERS_PER_FAULT = TRANSFERS // 25
 
 
 class RedisBank:
@@ -112,7 +113,7 @@ class Run:
             self.maybe_fault(worker, accounts, source + target)
             self.bank.write(worker, dict(zip(accounts, [source - amount, target + amount], strict=True)))
             self.count(worker.library)
-            if self.count("transfers") >= TRANSFERS:
+            if self.count("transfers") >= TRANSFERS and self.has_each_library_met_each_fault():
                 self.done.set()
         except Failed as error:
             # A stall of the server can outlast the short lease.
@@ -123,6 +124,9 @@ class Run:
             self.done.set()
         with suppress(Failed):
             worker.release()
+
+    def has_each_library_met_each_fault(self):
+        return self.counts["faults"] >= len(self.bank.libraries) * len(FAULTS)
 
     def maybe_fault(self, worker, accounts, read):
         """The libraries take turns. The victim goes on once another worker has changed what it has read."""

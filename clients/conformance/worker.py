@@ -14,6 +14,15 @@ from topologies import PATIENCE
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+JAVA_TARGET = ROOT / "clients/java/target"
+JAVA = f"@{JAVA_TARGET}/worker.args"
+
+
+def class_archive(driver):
+    """share_classes.py makes it."""
+    return JAVA_TARGET / f"{driver}.jsa"
+
+
 LIBRARIES = {
     "threads": [sys.executable, HERE / "workers/worker.py", "threads"],
     "asyncio": [sys.executable, HERE / "workers/worker.py", "asyncio"],
@@ -21,8 +30,8 @@ LIBRARIES = {
     "ioredis": ["node", HERE / "workers/worker.mjs", "ioredis"],
     "rust": [TARGET / "debug/lockfence-conformance"],
     "go": [TARGET / "clients/go-tools/worker"],
-    "lettuce": ["java", f"@{ROOT}/clients/java/target/worker.args", "lettuce"],
-    "jedis": ["java", f"@{ROOT}/clients/java/target/worker.args", "jedis"],
+    "lettuce": ["java", f"-XX:SharedArchiveFile={class_archive('lettuce')}", JAVA, "lettuce"],
+    "jedis": ["java", f"-XX:SharedArchiveFile={class_archive('jedis')}", JAVA, "jedis"],
 }
 PYTHON = ("threads", "asyncio")
 NODE = ("node-redis", "ioredis")
