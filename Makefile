@@ -50,6 +50,13 @@ test-long: ## Test on all servers and in all languages, with faults, partitions,
 	scripts/setup test
 	scripts/test --long $(PARTS)
 
+# What test-long takes longest to compile. .ci/run builds it beside earlier tests.
+.PHONY: build-ahead
+build-ahead:
+	cargo build --release
+	clients/go/run-tests newest -short -run '^$$'
+	clients/go/run-tests worker
+
 .PHONY: test-network
 test-network: ## Test with partitions between hosts in network namespaces (needs root; part of test-long)
 	scripts/setup network

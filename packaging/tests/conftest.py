@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 
-from support import MODULE, ROOT, TARGET, redis_server, sh, untar
+from support import MODULE, ROOT, redis_server, sh, untar
 
 
 def pytest_addoption(parser):
@@ -10,11 +10,13 @@ def pytest_addoption(parser):
 
 
 @pytest.fixture(scope="session")
-def dist(request):
+def dist(request, tmp_path_factory):
     if folder := request.config.getoption("--dist-folder"):
         return folder.resolve()
-    sh("packaging/build", ROOT)
-    return TARGET / "dist"
+    # Not in target/dist, where a package with a debug build of the program could be taken for a release.
+    folder = tmp_path_factory.mktemp("dist")
+    sh("packaging/build", ROOT, LOCKFENCE_DIST=folder)
+    return folder
 
 
 @pytest.fixture(scope="session")

@@ -4,6 +4,8 @@ package lockfence_test
 
 import (
 	"fmt"
+	"go/importer"
+	"go/token"
 	"io"
 	"os"
 	"os/exec"
@@ -74,13 +76,17 @@ func init() {
 
 // It would run writes twice. A user's `replace` line can choose it, although the library asks for a later one.
 func TestAnOlderDriverDoesNotCompile(t *testing.T) {
-	t.Parallel()
-	build := exec.Command("sh", "-ec", `
+	replace := exec.Command("sh", "-ec", `
 		go mod edit -replace github.com/redis/go-redis/v9=github.com/redis/go-redis/v9@v9.18.0
-		go build -mod=mod`)
-	build.Dir = buildOutside(t, codeInReadme(t, "go")[0])
-	output, err := build.CombinedOutput()
-	mentions(t, fmt.Errorf("%v: %s", err, output), "NoRetry undefined")
+		go list -mod=mod -deps`)
+	replace.Dir = buildOutside(t, codeInReadme(t, "go")[0])
+	if output, err := replace.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, output)
+	}
+	// Checking the types is enough. To compile one more go-redis would take a minute.
+	t.Chdir(replace.Dir)
+	_, err := importer.ForCompiler(token.NewFileSet(), "source", nil).Import("lockfence.invalid/lockfence")
+	mentions(t, err, "NoRetry undefined")
 }
 
 func TestAFrozenProgramOutsideTheCheckoutIsFenced(t *testing.T) {
