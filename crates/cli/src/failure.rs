@@ -170,7 +170,7 @@ const HINTS: &[(&str, &str)] = &[
 pub(crate) const USE_A_SHELL: &str = "for a shell command, write -- sh -c 'COMMAND'";
 pub(crate) const RENAMED: &str =
     "the command is renamed or disabled: check this in the server's configuration";
-const CHECK_LOGIN: &str = "check user and password; in a URL @ is %40, and / is %2F";
+const CHECK_LOGIN: &str = "check user and password; in a URL @ is %40, / is %2F, and + is %2B";
 const CHECK_DATES: &str = "renew the server's certificate, or correct this machine's clock";
 const CLOSED: &str =
     "check the server's maxclients and protected-mode; rediss:// uses TLS, redis:// does not";

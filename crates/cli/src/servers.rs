@@ -121,6 +121,10 @@ fn url(node: &str, tls: bool) -> Result<String, Failure> {
     if is_option || (node.starts_with("//") && node.contains([':', '@'])) {
         // The words around it may be a password, which must not be looked up as a host.
         Err(Failure::new(USAGE, OTHER_FORM))
+    } else if node.starts_with(['"', '\'']) {
+        Err(Failure::new(USAGE, "an address is in quotes: remove them"))
+    } else if node.starts_with('#') {
+        Err(Failure::new(USAGE, "a comment cannot follow an address; in a password, write a space as %20"))
     } else if node.contains(":/") {
         Ok(node.to_owned())
     } else if node.starts_with('/') {

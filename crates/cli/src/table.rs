@@ -3,7 +3,7 @@
 use comfy_table::presets;
 use unicode_width::UnicodeWidthStr as _;
 
-use crate::shorten::{self, start};
+use crate::shorten::{self, without_end};
 use crate::terminal::{Terminal, Tone};
 use crate::text::one_line;
 
@@ -62,7 +62,7 @@ impl Table {
         let tones = std::iter::once(Tone::Heading).chain(self.tones.iter().copied());
         let note = note(more_rows, &more_columns, has_cut_names).map(|note| (note, Tone::Aside));
         let lines = self.lines().into_iter().zip(tones).chain(note);
-        lines.map(|(line, tone)| terminal.paint(&start(line.chars(), terminal.width), tone) + "\n").collect()
+        lines.map(|(line, tone)| terminal.paint(&without_end(&line, terminal.width), tone) + "\n").collect()
     }
 
     /// Returns how many rows were dropped.

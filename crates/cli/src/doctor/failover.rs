@@ -9,14 +9,17 @@ use super::setup::{Server, Setup};
 const SENTINEL_WAIT_MS: i64 = 15_000;
 
 pub(super) fn setting(server: &Server, setup: &Setup) -> Result<(), Problem> {
-    const REMEDY: &str =
-        "set lockfence.replica-wait-ms on every server; replicas.md has its value and its conditions";
+    let remedy = if server.info("lockfence_replica_wait_ms").is_ok() {
+        "set lockfence.replica-wait-ms on every server; replicas.md has its value and its conditions"
+    } else {
+        "upgrade the module on every server, and only then set lockfence.replica-wait-ms; see upgrading.md"
+    };
     if server.replica_wait_ms() > 0 || !server.report.has_module || server.report.info.is_err() {
         Ok(())
     } else if setup.waits_for_replicas(server) {
-        finding("it lacks lockfence.replica-wait-ms, which other servers of its setup have", REMEDY)
+        finding("it lacks lockfence.replica-wait-ms, which other servers of its setup have", remedy)
     } else if !server.is_replica() && server.replica_count() > 0 {
-        note("it answers before its replicas have a change, so a failover can lose locks and writes", REMEDY)
+        note("it answers before its replicas have a change, so a failover can lose locks and writes", remedy)
     } else {
         Ok(())
     }

@@ -31,6 +31,10 @@ pub(super) fn about(args: &Run, what: &str) -> String {
 
 pub(super) fn cannot_run(program: &Path, error: &io::Error) -> Failure {
     let name = text::one_line(program.display());
+    if name.contains("://") && !name.contains(' ') {
+        // It may have a password.
+        return Failure::new(NOT_FOUND, "cannot run an address: write --node before each one");
+    }
     let message = format!("cannot run {name}: {error}");
     if error.kind() != ErrorKind::NotFound {
         return Failure::new(NOT_EXECUTABLE, message);

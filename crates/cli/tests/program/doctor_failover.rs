@@ -2,7 +2,9 @@
 
 use std::process::Command;
 
-use lockfence_testkit::{Cluster, Sentinel, Server, ServerBuilder, ServerKind, cmd, wait_until};
+use lockfence_testkit::{
+    Cluster, Sentinel, Server, ServerBuilder, ServerKind, cmd, released_module, wait_until,
+};
 
 use crate::common::*;
 use crate::doctor::{concludes, finds, set, sound};
@@ -33,6 +35,16 @@ fn turn_on(primary: &Server, replicas: &[&Server], ms: &str) {
 
 fn through(sentinel: &Sentinel) -> Command {
     at(&format!("redis+sentinel://localhost:{}/{}", sentinel.server().port(), sentinel.name()))
+}
+
+/// With the setting in its file, a server with that module would not start.
+#[test]
+#[ignore = "long: make test-all"]
+fn an_older_module_must_be_upgraded_before_it_gets_the_setting() {
+    let old = || sound().module(released_module("aafa747"));
+    let primary = old().start();
+    let _replica = replica_of(&primary, old());
+    end(lockfence([&primary]).arg("doctor")).prints("upgrade the module on every server, and only then set");
 }
 
 #[test]

@@ -94,6 +94,27 @@ fn colour_marks_what_needs_attention() {
 }
 
 #[test]
+fn names_that_differ_in_two_places_show_both() {
+    let server = server();
+    for (region, invoice) in [(1, 10001), (1, 10002), (1, 20001), (2, 10001)] {
+        let lock =
+            format!("lock:{{tenant:acme-production:eu-west-{region}:invoice:{invoice}:pdf-render-and-send}}");
+        cmd!(server.connect(), "LOCK.ACQUIRE", lock, format!("{POD}/1"), 600_000).token();
+    }
+    for columns in [70, 80, 100] {
+        let text = shown(&server, "ls", (columns, 24), "1");
+        let parts = ["1:invoice:10001", "1:invoice:10002", "1:invoice:20001", "2:invoice:10001"];
+        assert!(parts.iter().all(|part| text.contains(part)), "{text}");
+    }
+}
+
+#[test]
+fn a_line_that_is_cut_ends_with_a_mark() {
+    let text = shown(&busy_server(), "ls", (20, 10), "1");
+    assert!(text.lines().all(|line| line.ends_with('…')), "{text}");
+}
+
+#[test]
 fn shortened_names_can_be_told_apart_and_the_last_line_says_so() {
     let server = server();
     for tenant in ["0000-3f2b8c1e-77aa-4e0b-9d31", "0000-a90d44e7-1b2c-4f6a-8e55"] {

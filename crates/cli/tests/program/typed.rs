@@ -111,6 +111,39 @@ fn a_password_that_breaks_its_url_gets_the_right_form() {
 }
 
 #[test]
+fn a_password_that_looks_like_a_server_with_options_is_neither_looked_up_nor_printed() {
+    let server = server();
+    // A part that is taken for a host has two dots in a row, so that no name server is asked about it.
+    for login in [":x@hunter..1?hunter=x", "a..b:123?hunter=x", ":x@hunter..1/?a=b&hunter=x"] {
+        for (scheme, path) in [("redis", ""), ("redis", "/2"), ("redis+cluster", "")] {
+            let ended = end(at(&format!("{scheme}://{login}@127.0.0.1:{}{path}", server.port())).arg("ls"));
+            assert!(!ended.code(125).says("%3F").err.contains("hunter"), "{ended:?}");
+        }
+    }
+}
+
+#[test]
+fn an_address_in_place_of_the_command_is_not_repeated() {
+    let server = server();
+    let ended = end(lockfence([&server]).args(["run", "-l", "lock", "redis://:hunter@b", "--", "true"]));
+    assert!(!ended.code(127).says("--node").err.contains("hunter"), "{ended:?}");
+}
+
+#[test]
+fn quotes_and_comments_from_an_env_file_are_named() {
+    let server = server();
+    let url = format!("redis://:hunter@127.0.0.1:{}", server.port());
+    for (typed, cause) in [
+        (format!("\"{url}\""), "quotes"),
+        (format!("'{url}'"), "quotes"),
+        (format!("{url} # prod"), "comment"),
+    ] {
+        let ended = end(at(&typed).arg("ls"));
+        assert!(!ended.code(125).says(cause).err.contains("hunter"), "{ended:?}");
+    }
+}
+
+#[test]
 fn a_shell_command_as_for_flock_gets_the_right_form() {
     let server = server();
     for (before, code) in [("-c", 125), ("--command", 125), ("--", 127)] {

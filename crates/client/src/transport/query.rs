@@ -63,6 +63,7 @@ pub(super) fn apply(
                     "the option {name}= is not supported: with it, other drivers mean another lock"
                 ));
             }
+            _ if ends_a_login(&name, &value) => return Err(NOT_ESCAPED.to_owned()),
             _ => ignored.push(name),
         }
     }
@@ -99,6 +100,15 @@ pub(super) fn has_options(text: &str) -> bool {
     text.split_once([',', ';', '&', '?', ' ']).is_some_and(|(_, rest)| rest.contains('='))
 }
 
+/// Whether an option is really the end of a password and its server, as in `redis://:a@b?c=d@host:6379`.
+fn ends_a_login(name: &str, value: &str) -> bool {
+    let server = value.rsplit_once('@').map_or("", |(_, server)| server);
+    let has_port =
+        server.split(':').skip(1).any(|port| port.starts_with(|first: char| first.is_ascii_digit()));
+    // Clients are often named like `worker@host:80`.
+    has_port && !name.to_ascii_lowercase().ends_with("name")
+}
+
 fn names_password(option: &str) -> bool {
     let (name, _) = option.split_once('=').unwrap_or_default();
     ["password", "pass", "pwd"].iter().any(|word| name.to_ascii_lowercase().ends_with(word))
@@ -117,11 +127,13 @@ fn all_agree(option: &str, has_tls: bool, database: i64) -> Result<bool, &'stati
 fn agrees(option: &str, has_tls: bool, database: i64) -> Result<bool, &'static str> {
     let option = option.to_ascii_lowercase();
     let (name, value) = option.split_once('=').unwrap_or((&option, "true"));
+    // Drivers turn TLS on for any setting below it, also for `tls.rejectUnauthorized=false`.
+    let is_below_tls = ["tls.", "tls[", "ssl.", "ssl["].iter().any(|start| name.starts_with(start));
     let (name, is_off) = (name.replace(['_', '-', '.'], ""), OFF.contains(&value));
     let asks_for_tls = match name.as_str() {
         "" => return Ok(true),
         "db" | "dbindex" | "dbnum" | "database" | "databaseindex" | "defaultdb" | "defaultdatabase"
-        | "select" => {
+        | "redisdb" | "select" | "virtualhost" => {
             // To obey it would move the locks of those who have used this address.
             let agrees = value.is_empty() || value.trim().parse() == Ok(database);
             return if agrees {
@@ -134,9 +146,12 @@ fn agrees(option: &str, has_tls: bool, database: i64) -> Result<bool, &'static s
             return Err("for sentinels, write redis+sentinel://host,host/name");
         }
         "ssl" | "tls" | "usessl" | "usetls" | "secure" if has_tls != is_off => return Ok(true),
-        "scheme" | "connectionclass" => ["ssl", "tls", "rediss"].iter().any(|word| value.contains(word)),
+        "scheme" | "connectionclass" | "transport" => {
+            ["ssl", "tls", "rediss"].iter().any(|word| value.contains(word))
+        }
         "secure" | "sni" | "rejectunauthorized" | "verifypeer" => !is_off && value != "none",
-        name => !is_off && ["ssl", "tls", "cert", "cafile"].iter().any(|word| name.contains(word)),
+        name if is_below_tls && !name.ends_with("enabled") => true,
+        name => !is_off && ["ssl", "tls", "cert", "cafile", "encrypt"].iter().any(|word| name.contains(word)),
     };
     if asks_for_tls && !has_tls {
         return Err(
