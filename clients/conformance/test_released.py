@@ -7,7 +7,7 @@ import sys
 import pytest
 from scenario import HOUR, libraries_for, raises
 from topologies import Quorum, Single, WithReplicaWait, connect
-from worker import LARGE, NODE, ROOT, SMALL
+from worker import JAVA_TARGET, LARGE, NODE, ROOT, SMALL
 
 RELEASE = "aafa747"
 WITHOUT_KEEP = "47dda2c"
@@ -30,7 +30,7 @@ def released_programs(released_tree):
     (node / "node_modules").symlink_to(ROOT / "clients/node/node_modules")
     subprocess.run(["node", "node_modules/typescript/bin/tsc", "--noCheck"], cwd=node, check=True)
     subprocess.run(["go", "build", "-o", "worker", "./internal/worker"], cwd=go, check=True)
-    drivers = (ROOT / "clients/java/target/worker.classpath").read_text()
+    drivers = (JAVA_TARGET / "worker.classpath").read_text()
     classes = java / "src/main/resources"
     sources = [java / "src/main/java", java / "src/test/java"]
     worker = sources[1] / "lockfence/conformance/Worker.java"

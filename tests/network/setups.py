@@ -158,7 +158,7 @@ class Sentinel(Replicated):
         return [self.address_of(sentinel) for sentinel in self.sentinels]
 
     def elected(self) -> Server:
-        latest = max(self.sentinels, key=lambda sentinel: int(self._view(sentinel)["config-epoch"]))
+        latest = max(self.sentinels, key=lambda sentinel: int(self.view(sentinel)["config-epoch"]))
         address = ":".join(latest.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main"))
         return next(server for server in self.servers if self.address_of(server) == address)
 
@@ -173,6 +173,10 @@ class Sentinel(Replicated):
     def plan_failover(self) -> None:
         observe(lambda: succeeds(lambda: self.sentinels[0].ask("SENTINEL", "FAILOVER", "main")))
 
+    @staticmethod
+    def view(sentinel: Node) -> dict[str, str]:
+        return as_map(sentinel.ask("SENTINEL", "MASTER", "main"))
+
     def _hosts_for_sentinels(self, network: Network) -> list[Host]:
         return self.hosts()
 
@@ -183,17 +187,13 @@ class Sentinel(Replicated):
         return Node(host, network.folder, 26379, settings, "--sentinel")
 
     def _sees_all(self, sentinel: Node, primary: Server) -> bool:
-        view = self._view(sentinel)
+        view = self.view(sentinel)
         replicas, peers = (map(as_map, sentinel.ask("SENTINEL", kind, "main")) for kind in ("REPLICAS", "SENTINELS"))
         return (
             (view["ip"], view["flags"]) == (self._name_of(primary.host), "master")
             and [(replica["flags"], replica["role-reported"]) for replica in replicas] == [("slave", "slave")] * 2
             and [peer["flags"] for peer in peers] == ["sentinel"] * 2
         )
-
-    @staticmethod
-    def _view(sentinel: Node) -> dict[str, str]:
-        return as_map(sentinel.ask("SENTINEL", "MASTER", "main"))
 
 
 class SentinelWithReplicaWait(Sentinel):

@@ -9,7 +9,6 @@ from clients import WRITERS, Client, for_each, one_of_each
 from hosts import Network
 from nodes import Node, Server
 from setups import ClusterWithNames, Replicated, Sentinel, SentinelWithNames, SentinelWithReplicaWait, observe, on
-from topologies import as_map
 from worker import Failed
 
 JAVA_FORGETS_ADDRESSES = "-Dsun.net.inetaddr.ttl=1 -Dio.netty.hostsFileRefreshInterval=1000000000"
@@ -36,7 +35,7 @@ def writes(client: Client) -> bool:
 
 
 def known(sentinel: Node, kind: str) -> int:
-    return int(as_map(sentinel.ask("SENTINEL", "MASTER", "main"))[f"num-{kind}"])
+    return int(Sentinel.view(sentinel)[f"num-{kind}"])
 
 
 @on(SentinelWithNames, ClusterWithNames)
