@@ -127,7 +127,7 @@ fn all_agree(option: &str, has_tls: bool, database: i64) -> Result<bool, &'stati
 fn agrees(option: &str, has_tls: bool, database: i64) -> Result<bool, &'static str> {
     let option = option.to_ascii_lowercase();
     let (name, value) = option.split_once('=').unwrap_or((&option, "true"));
-    // Drivers turn TLS on for any setting below it, also for `tls.rejectUnauthorized=false`.
+    // `tls.rejectUnauthorized=false` turns off a part of TLS, so it expects TLS.
     let is_below_tls = ["tls.", "tls[", "ssl.", "ssl["].iter().any(|start| name.starts_with(start));
     let (name, is_off) = (name.replace(['_', '-', '.'], ""), OFF.contains(&value));
     let asks_for_tls = match name.as_str() {
