@@ -14,7 +14,9 @@ import java.util.ArrayList;
 import java.util.Deque;
 import java.util.List;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
@@ -36,15 +38,14 @@ final class LettucePool {
         boolean isUsable() {
             return client instanceof RedisClusterClient ? !isClosed(connection) : connection.isOpen();
         }
-
-        void close() {
-            var unused = closeSoon(connection);
-        }
     }
 
     private final Supplier<AbstractRedisClient> clients;
     private final Consumer<Link> onOpen;
     private final LettuceSentinels sentinels = new LettuceSentinels(this::follow);
+    /** Also those that are borrowed or replaced. The client's shutdown can hang on one that is left open. */
+    private final Set<Link> open = ConcurrentHashMap.newKeySet();
+
     private final Deque<Link> idle = new ArrayDeque<>();
     private CompletableFuture<Link> shared = CompletableFuture.failedFuture(new IllegalStateException("not yet open"));
     private CompletableFuture<Link> successor = shared;
@@ -120,7 +121,7 @@ final class LettucePool {
             shared = CompletableFuture.failedFuture(new IllegalStateException("discarded"));
             generation++;
             announced = null;
-            link.close();
+            close(link);
         }
     }
 
@@ -145,17 +146,20 @@ final class LettucePool {
             idle.push(link);
         } else {
             blocking--;
-            link.close();
+            close(link);
         }
     }
 
     synchronized CompletableFuture<Void> close() {
         isClosed = true;
         List<CompletableFuture<Void>> closing = new ArrayList<>(sentinels.close());
-        idle.forEach(link -> closing.add(closeSoon(link.connection)));
+        open.forEach(link -> closing.add(closeSoon(link.connection)));
         idle.clear();
-        Optional.ofNullable(sharedLink()).ifPresent(link -> closing.add(closeSoon(link.connection)));
         return CompletableFuture.allOf(closing.toArray(CompletableFuture<?>[]::new));
+    }
+
+    private void close(Link link) {
+        var unused = closeSoon(link.connection).whenComplete((closed, failure) -> open.remove(link));
     }
 
     private synchronized void follow(RedisURI primary) {
@@ -186,7 +190,7 @@ final class LettucePool {
         var unused = dial().whenCompleteAsync(
                         (link, failure) -> {
                             if (!settle(result, born, link, failure) && link != null) {
-                                link.close();
+                                close(link);
                             }
                         },
                         Background.THREADS);
@@ -208,7 +212,7 @@ final class LettucePool {
         }
         Link replaced = sharedLink();
         if (replaced != null) {
-            AFTER_LAST_REPLY.execute(replaced::close);
+            AFTER_LAST_REPLY.execute(() -> close(replaced));
             shared = result;
             generation++;
         }
@@ -223,6 +227,7 @@ final class LettucePool {
                     AbstractRedisClient client = clients.get();
                     Link link = new Link(client, connect(client, primary), born);
                     onOpen.accept(link);
+                    open.add(link);
                     return link;
                 },
                 Background.THREADS);

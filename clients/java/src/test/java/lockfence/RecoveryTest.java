@@ -7,10 +7,6 @@ import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import io.lettuce.core.RedisURI;
-import io.lettuce.core.cluster.RedisClusterClient;
-import io.lettuce.core.resource.ClientResources;
-import io.lettuce.core.resource.Delay;
 import java.time.Duration;
 import java.util.List;
 import java.util.Set;
@@ -101,11 +97,7 @@ class RecoveryTest extends Scenario {
         Server server = clusterOfOne();
         Proxy proxy = own(new Proxy(server));
         server.send("CONFIG", "SET", "cluster-announce-port", proxy.port());
-        ClientResources resources =
-                ClientResources.builder().reconnectDelay(Delay.constant(HOUR)).build();
-        own(() -> resources.shutdown().get());
-        var client = own(RedisClusterClient.create(resources, RedisURI.create(Server.HOST, proxy.port())));
-        Lockfence locks = own(LettuceLockfence.create(client));
+        Lockfence locks = own(LettuceLockfence.create(lettuceThatBacksOff(proxy.port())));
         HeldLock held = locks.acquire("a", LONG);
         proxy.setDown(true);
         eventually(() -> !succeeds(held::check));

@@ -1,13 +1,17 @@
 package lockfence;
 
 import static java.util.stream.Collectors.toSet;
+import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.lettuce.core.AbstractRedisClient;
 import io.lettuce.core.RedisChannelHandler;
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.RedisConnectionStateListener;
 import io.lettuce.core.RedisURI;
+import io.lettuce.core.cluster.RedisClusterClient;
+import io.lettuce.core.cluster.api.StatefulRedisClusterConnection;
 import java.net.SocketAddress;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -18,6 +22,7 @@ import java.util.logging.LogManager;
 import lockfence.conformance.Clients;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Programs;
+import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import org.junit.jupiter.api.Test;
@@ -46,6 +51,36 @@ class ShutdownTest extends Scenario {
         Server sentinel = own(Server.sentinelOf(server));
         RedisClient client = own(RedisClient.create(
                 RedisURI.Builder.sentinel(Server.HOST, sentinel.port(), "main").build()));
+        List<RedisChannelHandler<?, ?>> connections = connectionsOf(client);
+        Lockfence locks = own(LettuceLockfence.create(client));
+        locks.acquire("a", LONG).close();
+        awaitSubscriber(sentinel);
+        locks.close();
+        assertAllClosed(connections);
+    }
+
+    /** Lettuce's shutdown can hang for good on a cluster's connection that still has a command for a lost node. */
+    @Test
+    void closingAlsoClosesAClustersConnectionThatWasJustReplaced() throws Exception {
+        Server server = clusterOfOne();
+        Proxy proxy = own(new Proxy(server));
+        server.send("CONFIG", "SET", "cluster-announce-port", proxy.port());
+        RedisClusterClient client = lettuceThatBacksOff(proxy.port());
+        List<RedisChannelHandler<?, ?>> connections = connectionsOf(client);
+        Lockfence locks = own(LettuceLockfence.create(client));
+        HeldLock held = locks.acquire("a", LONG);
+        proxy.setDown(true);
+        eventually(() -> !succeeds(held::check));
+        proxy.setDown(false);
+        locks.acquire("b", LONG).close();
+        locks.close();
+        assertAllClosed(connections.stream()
+                .filter(StatefulRedisClusterConnection.class::isInstance)
+                .limit(1)
+                .toList());
+    }
+
+    private static List<RedisChannelHandler<?, ?>> connectionsOf(AbstractRedisClient client) {
         List<RedisChannelHandler<?, ?>> connections = new CopyOnWriteArrayList<>();
         client.addListener(new RedisConnectionStateListener() {
             @Override
@@ -53,10 +88,10 @@ class ShutdownTest extends Scenario {
                 connections.add(connection);
             }
         });
-        Lockfence locks = own(LettuceLockfence.create(client));
-        locks.acquire("a", LONG).close();
-        awaitSubscriber(sentinel);
-        locks.close();
+        return connections;
+    }
+
+    private static void assertAllClosed(List<RedisChannelHandler<?, ?>> connections) {
         assertEquals(
                 Set.of(true),
                 connections.stream().map(RedisChannelHandler::isClosed).collect(toSet()));

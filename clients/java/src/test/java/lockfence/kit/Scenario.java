@@ -2,6 +2,10 @@ package lockfence.kit;
 
 import static lockfence.kit.Checks.eventually;
 
+import io.lettuce.core.RedisURI;
+import io.lettuce.core.cluster.RedisClusterClient;
+import io.lettuce.core.resource.ClientResources;
+import io.lettuce.core.resource.Delay;
 import java.time.Duration;
 import java.util.Deque;
 import java.util.List;
@@ -62,6 +66,14 @@ public abstract class Scenario {
         node.send("CLUSTER", "ADDSLOTSRANGE", 0, 16383);
         awaitCluster(node);
         return node;
+    }
+
+    /** A cluster's client that does not reconnect within a test. */
+    protected RedisClusterClient lettuceThatBacksOff(int port) {
+        ClientResources resources =
+                ClientResources.builder().reconnectDelay(Delay.constant(HOUR)).build();
+        own(() -> resources.shutdown().get());
+        return own(RedisClusterClient.create(resources, RedisURI.create(Server.HOST, port)));
     }
 
     protected static long takeAndRelease(Lockfence locks, String name) throws InterruptedException {
