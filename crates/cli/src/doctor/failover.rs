@@ -9,10 +9,10 @@ use super::setup::{Server, Setup};
 const SENTINEL_WAIT_MS: i64 = 15_000;
 
 pub(super) fn setting(server: &Server, setup: &Setup) -> Result<(), Problem> {
-    let remedy = if server.info("lockfence_replica_wait_ms").is_ok() {
-        "set lockfence.replica-wait-ms on every server; replicas.md has its value and its conditions"
-    } else {
+    let remedy = if setup.has_module_without_replica_wait(server) {
         "upgrade the module on every server, and only then set lockfence.replica-wait-ms; see upgrading.md"
+    } else {
+        "set lockfence.replica-wait-ms on every server; replicas.md has its value and its conditions"
     };
     if server.replica_wait_ms() > 0 || !server.report.has_module || server.report.info.is_err() {
         Ok(())

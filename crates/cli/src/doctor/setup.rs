@@ -60,6 +60,13 @@ impl<'a> Setup<'a> {
         self.beside(server).any(|other| other.replica_wait_ms() > 0)
     }
 
+    /// Whether any server of this server's node has a module that is older than `lockfence.replica-wait-ms`.
+    pub(super) fn has_module_without_replica_wait(&self, server: &Server) -> bool {
+        self.beside(server)
+            .filter(|other| other.report.has_module && other.report.info.is_ok())
+            .any(|other| other.info("lockfence_replica_wait_ms").is_err())
+    }
+
     /// All servers of this server's node.
     fn beside(&self, server: &Server) -> impl Iterator<Item = &Server<'a>> + use<'_, 'a> {
         let node = server.node;

@@ -42,9 +42,12 @@ fn through(sentinel: &Sentinel) -> Command {
 #[ignore = "long: make test-all"]
 fn an_older_module_must_be_upgraded_before_it_gets_the_setting() {
     let old = || sound().module(released_module("aafa747"));
-    let primary = old().start();
-    let _replica = replica_of(&primary, old());
-    end(lockfence([&primary]).arg("doctor")).prints("upgrade the module on every server, and only then set");
+    for (primary, replica) in [(old(), old()), (sound(), old()), (old(), sound())] {
+        let primary = primary.start();
+        let _replica = replica_of(&primary, replica);
+        let ended = end(lockfence([&primary]).arg("doctor"));
+        ended.prints("upgrade the module on every server, and only then set");
+    }
 }
 
 #[test]
