@@ -1,6 +1,7 @@
 //! From the command line and the environment to a client.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, ToSocketAddrs as _};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 use std::time::Duration;
 use std::{env, fs};
@@ -92,10 +93,10 @@ fn split(typed: &str) -> Vec<String> {
     nodes.iter().map(|node| node.trim_matches(',').to_owned()).filter(|node| !node.is_empty()).collect()
 }
 
-/// Whether a node may be the rest of the password before it, as `b` in `host?password=a,b`. It must not be looked up or printed.
+/// Whether a node may be the rest of the password before it, as `b` in `host?password=a,b`. It must not be printed.
 fn may_split_a_password(nodes: &[String]) -> bool {
     let mut neighbours = nodes.iter().zip(nodes.iter().skip(1));
-    neighbours.any(|(node, next)| ends_with_password(node) && !is_plainly_an_address(next))
+    neighbours.any(|(node, next)| ends_with_password(node) && !is_plainly_an_address(next) && !exists(next))
 }
 
 fn ends_with_password(node: &str) -> bool {
@@ -112,6 +113,16 @@ fn is_plainly_an_address(node: &str) -> bool {
         || host.parse::<Ipv4Addr>().is_ok()
         || (node.starts_with('/') && node.contains(".sock"))
         || ends_with_password(node)
+}
+
+/// Whether the system knows a host or a socket of this name.
+fn exists(node: &str) -> bool {
+    let place = node.split('?').next().unwrap_or_default();
+    if place.starts_with('/') {
+        return fs::metadata(place).is_ok_and(|file| file.file_type().is_socket());
+    }
+    let host = place.split('/').next().unwrap_or_default();
+    format!("{host}:0").to_socket_addrs().is_ok()
 }
 
 /// Completes `host:port` and the path of a socket.
@@ -146,7 +157,9 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::{split, url};
+    use std::os::unix::net::UnixListener;
+
+    use super::{may_split_a_password, split, url};
 
     #[test]
     fn nodes_are_separated_by_commas_or_spaces() {
@@ -158,6 +171,20 @@ mod tests {
         assert_eq!(split("a:1,[::1]:2 c"), ["a:1", "[::1]:2", "c"]);
         assert_eq!(split("redis://:p,,w@a"), ["redis://:p,,w@a"]);
         assert!(split(" , ").is_empty());
+    }
+
+    #[test]
+    fn a_name_after_a_password_is_a_server_if_the_system_knows_it() {
+        for list in ["a?password=x,localhost", "a?password=x localhost/2", "a?password=x,[::1]"] {
+            assert!(!may_split_a_password(&split(list)), "{list}");
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("server");
+        let _listener = UnixListener::bind(&socket).unwrap();
+        assert!(!may_split_a_password(&split(&format!("a?password=x,{}?db=1", socket.display()))));
+        for list in ["a?password=x,two..words", "a?password=x,/"] {
+            assert!(may_split_a_password(&split(list)), "{list}");
+        }
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(super) fn about(args: &Run, what: &str) -> String {
 
 pub(super) fn cannot_run(program: &Path, error: &io::Error) -> Failure {
     let name = text::one_line(program.display());
-    if name.contains("://") && !name.contains(' ') {
+    if name.contains("://") && !name.contains(' ') && !program.exists() {
         // It may have a password.
         return Failure::new(NOT_FOUND, "cannot run an address: write --node before each one");
     }

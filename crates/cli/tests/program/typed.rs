@@ -111,7 +111,7 @@ fn a_password_that_breaks_its_url_gets_the_right_form() {
 }
 
 #[test]
-fn a_password_that_looks_like_a_server_with_options_is_neither_looked_up_nor_printed() {
+fn a_password_that_looks_like_a_server_with_options_is_not_printed() {
     let server = server();
     // A part that is taken for a host has two dots in a row, so that no name server is asked about it.
     for login in [":x@hunter..1?hunter=x", "a..b:123?hunter=x", ":x@hunter..1/?a=b&hunter=x"] {
@@ -120,6 +120,25 @@ fn a_password_that_looks_like_a_server_with_options_is_neither_looked_up_nor_pri
             assert!(!ended.code(125).says("%3F").err.contains("hunter"), "{ended:?}");
         }
     }
+    let ended = end(at("redis+sentinel://:x@a..b?hunter=x@c..d,e..f/main").arg("ls"));
+    assert!(!ended.code(125).err.contains("hunter"), "{ended:?}");
+}
+
+#[test]
+fn an_option_may_end_like_a_server() {
+    let server = Server::builder(ServerKind::System).password("hunter").start();
+    take(&server, "build7/secret");
+    for host in ["127.0.0.1", "localhost"] {
+        let url = format!("redis://:hunter@{host}:{}?owner=me@pod:80", server.port());
+        end(at(&url).arg("ls")).code(0).prints("build7").says("has no effect");
+    }
+}
+
+#[test]
+fn a_wish_to_skip_the_verification_of_tls_is_explained() {
+    let server = server();
+    let ended = end(at(&format!("rediss://127.0.0.1:{}/#insecure", server.port())).arg("ls"));
+    ended.says("remove #insecure");
 }
 
 #[test]
@@ -127,6 +146,9 @@ fn an_address_in_place_of_the_command_is_not_repeated() {
     let server = server();
     let ended = end(lockfence([&server]).args(["run", "-l", "lock", "redis://:hunter@b", "--", "true"]));
     assert!(!ended.code(127).says("--node").err.contains("hunter"), "{ended:?}");
+    // This path names a folder, which exists but cannot be run.
+    fs::create_dir(server.dir().join("a:")).unwrap();
+    end(lockfence([&server]).args(["run", "-l", "lock"]).arg(server.dir().join("a://"))).code(126);
 }
 
 #[test]

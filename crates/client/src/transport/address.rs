@@ -299,6 +299,8 @@ mod tests {
             ("redis://a?password=p;ssl,tls@w&family=0", "a:6379 false - p;ssl,tls@w 0"),
             ("redis://a?clientName=17@pod:80&owner=ann@b.example", "a:6379 false - - 0"),
             ("redis://a?encrypt=false&transport=tcp&virtual_host=0", "a:6379 false - - 0"),
+            ("redis://[::1]?owner=me@pod:80", "::1:6379 false - - 0"),
+            ("unix:///server.sock?owner=me@pod:80", "/server.sock false - - 0"),
             ("unix:///a=b/server.sock", "/a=b/server.sock false - - 0"),
             ("redis://a/2?db=", "a:6379 false - - 2"),
             ("redis://a?username=u&password=p%26", "a:6379 false u p& 0"),

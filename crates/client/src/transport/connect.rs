@@ -197,7 +197,15 @@ pub(crate) fn no_connection(within: Duration) -> Failure {
 
 fn not_sent(error: &RedisError) -> Failure {
     let kind = if is_refused(error) { FailureKind::Fatal } else { FailureKind::NotSent };
-    Failure::new(kind, without_arguments(&error.to_string()))
+    let text = error.to_string();
+    // redis-rs obeys `#insecure` only if the program has turned on this feature.
+    if text.contains("tls-rustls-insecure") {
+        return Failure::new(
+            kind,
+            "this program always verifies certificates: remove #insecure from the address",
+        );
+    }
+    Failure::new(kind, without_arguments(&text))
 }
 
 /// Whether the server will refuse it again: a wrong login, or a database that does not exist or is not allowed. redis-rs

@@ -63,7 +63,10 @@ pub(super) fn apply(
                     "the option {name}= is not supported: with it, other drivers mean another lock"
                 ));
             }
-            _ if ends_a_login(&name, &value) => return Err(NOT_ESCAPED.to_owned()),
+            // If the system knows the host, the address means what it seems to mean.
+            _ if !is_socket && may_end_a_login(&name, &value) && url.socket_addrs(|| Some(0)).is_err() => {
+                return Err(format!("its host is unknown, and may be a part of the password: {NOT_ESCAPED}"));
+            }
             _ => ignored.push(name),
         }
     }
@@ -80,9 +83,10 @@ pub(super) fn apply(
         let has_sign = !value.is_empty() || written.contains(&format!("{name}="));
         let option = if has_sign { format!("{name}={value}") } else { name.to_string() };
         if !all_agree(&option, has_tls, settings.db())? && ignored.contains(&name) {
-            // The first two may be the rest of a password.
+            // The first three may be the rest of a password.
             warnings.push(match value.trim_end_matches('=') {
                 "" => "an option without a value".to_owned(),
+                value if value.contains('@') => "an option with @ in its value".to_owned(),
                 _ if follows_password => "an option after the password".to_owned(),
                 _ => format!("the option {}=", name.escape_debug()),
             });
@@ -100,8 +104,8 @@ pub(super) fn has_options(text: &str) -> bool {
     text.split_once([',', ';', '&', '?', ' ']).is_some_and(|(_, rest)| rest.contains('='))
 }
 
-/// Whether an option is really the end of a password and its server, as in `redis://:a@b?c=d@host:6379`.
-fn ends_a_login(name: &str, value: &str) -> bool {
+/// Whether an option looks like the end of a password and its server, as in `redis://:a@b?c=d@host:6379`.
+fn may_end_a_login(name: &str, value: &str) -> bool {
     let server = value.rsplit_once('@').map_or("", |(_, server)| server);
     let has_port =
         server.split(':').skip(1).any(|port| port.starts_with(|first: char| first.is_ascii_digit()));
