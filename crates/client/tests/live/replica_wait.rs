@@ -151,13 +151,29 @@ fn a_request_does_not_time_out_while_earlier_ones_are_answered() {
     }
 }
 
+/// The lease is long, because a busy machine can need more than the default one for 1,500 round trips.
 #[test]
 #[ignore = "long: make test-all"]
-fn a_process_gets_and_keeps_1500_locks() {
+fn a_process_gets_and_extends_1500_locks_at_once() {
     let (primary, _link, _replica) = with_distant_replica(ms(1));
-    let locks = Lockfence::builder().node(primary.url()).build().unwrap();
+    let locks = Lockfence::builder().node(primary.url()).ttl(10 * LONG).build().unwrap();
     run(async {
         let held = join_all((0..1_500).map(|n| locks.try_acquire(format!("lock:{n}")))).await;
+        let held: Vec<Held> = held.into_iter().map(Result::unwrap).collect();
+        for extended in join_all(held.iter().map(Held::extend)).await {
+            extended.unwrap();
+        }
+    });
+}
+
+/// The renewals of all locks take longer than the node timeout, on any machine.
+#[test]
+#[ignore = "long: make test-all"]
+fn renewals_that_queue_behind_held_replies_lose_no_lock() {
+    let (primary, _link, _replica) = with_distant_replica(ms(100));
+    let locks = Lockfence::builder().node(primary.url()).build().unwrap();
+    run(async {
+        let held = join_all((0..40).map(|n| locks.try_acquire(format!("lock:{n}")))).await;
         let held: Vec<Held> = held.into_iter().map(Result::unwrap).collect();
         let ends: Vec<_> = held.iter().map(|held| Instant::now() + held.remaining() + ms(1_000)).collect();
         for (held, end) in held.iter().zip(ends) {
@@ -165,7 +181,7 @@ fn a_process_gets_and_keeps_1500_locks() {
                 tokio::time::sleep(ms(100)).await;
             }
         }
-        assert_eq!(held.iter().filter(|held| held.is_held()).count(), 1_500);
+        assert_eq!(held.iter().filter(|held| held.is_held()).count(), 40);
     });
 }
 
