@@ -163,14 +163,14 @@ const HINTS: &[(&str, &str)] = &[
     ("end of file", CLOSED),
     (
         "did not parse",
-        "an address is like redis://host:6379, with TLS rediss://host:6379; in a list, repeat redis:// for each server; \
-         in a password, # is %23, / is %2F and ? is %3F",
+        "an address is like redis://host:6379, with TLS rediss://host:6379, or redis+sentinel://host,host/name; \
+         in a list, repeat redis:// for each server; in a password, # is %23, / is %2F and ? is %3F",
     ),
 ];
 pub(crate) const USE_A_SHELL: &str = "for a shell command, write -- sh -c 'COMMAND'";
 pub(crate) const RENAMED: &str =
     "the command is renamed or disabled: check this in the server's configuration";
-const CHECK_LOGIN: &str = "check user and password; in a URL @ is %40, / is %2F, and + is %2B";
+const CHECK_LOGIN: &str = "check user and password; in a password @ is %40, / is %2F, and + is %2B";
 const CHECK_DATES: &str = "renew the server's certificate, or correct this machine's clock";
 const CLOSED: &str =
     "check the server's maxclients and protected-mode; rediss:// uses TLS, redis:// does not";

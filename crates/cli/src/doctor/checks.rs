@@ -97,7 +97,8 @@ fn module(server: &Server, _: &Setup) -> Result<(), Problem> {
 }
 
 fn version(server: &Server, _: &Setup) -> Result<(), Problem> {
-    const REMEDY: &str = "install the same version everywhere, on replicas first";
+    const REMEDY: &str =
+        "install the same version everywhere; upgrading.md says how to restart without losing locks";
     if !server.report.has_module {
         return Ok(());
     }

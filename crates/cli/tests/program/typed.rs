@@ -135,6 +135,29 @@ fn an_option_may_end_like_a_server() {
 }
 
 #[test]
+fn a_user_without_a_password_is_not_ignored_in_silence() {
+    let server = server();
+    let ls = |form: &str, password: &str| {
+        let url = form.replace("PLACE", &format!("127.0.0.1:{}", server.port()));
+        end(at(&url).env("REDISCLI_AUTH", password).arg("ls"))
+    };
+    for form in ["redis://hunter@PLACE", "redis://hunter:@PLACE", "redis://PLACE?username=hunter"] {
+        assert!(!ls(form, "").code(0).says("without a password").err.contains("hunter"), "{form}");
+    }
+    assert_eq!(ls("redis://default@PLACE", "").code(0).err, "");
+    assert_eq!(ls("redis://ann@PLACE", "secret").code(0).err, "");
+}
+
+#[test]
+fn another_drivers_scheme_for_sentinels_gets_the_right_form() {
+    let server = server();
+    for scheme in ["redis-sentinel", "rediss-sentinel", "sentinel"] {
+        let ended = end(at(&format!("{scheme}://127.0.0.1:{}#main", server.port())).arg("ls"));
+        ended.code(125).says("redis+sentinel://host,host/name");
+    }
+}
+
+#[test]
 fn a_wish_to_skip_the_verification_of_tls_is_explained() {
     let server = server();
     let ended = end(at(&format!("rediss://127.0.0.1:{}/#insecure", server.port())).arg("ls"));

@@ -11,6 +11,7 @@ use super::query;
 use super::sentinel::Sentinels;
 use super::server::{Target, Topology};
 use crate::error::ConfigError;
+use crate::warnings::TARGET;
 
 /// The default port of sentinels.
 const SENTINEL_PORT: u16 = 26379;
@@ -18,6 +19,8 @@ const SENTINEL_PORT: u16 = 26379;
 const SENTINEL_USER: &str = "sentinel_user";
 const SENTINEL_PASSWORD: &str = "sentinel_password";
 const SOCKET_LOGIN: &str = "a socket's login follows its path: unix:///path?username=name&password=secret";
+const USER_ALONE: &str =
+    "a user without a password in a server's address has no effect: write user:password@ or :password@";
 
 /// How long a connection is idle before it is probed, and how often. Without an answer it is closed after 30 s.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
@@ -72,6 +75,9 @@ fn target_of(url: &str, access: &Access) -> Result<Target, ConfigError> {
         let endpoint = endpoint(url, &shown(url), &[], access)?;
         return Ok(Target { name: name(&endpoint.info), topology: Topology::Single(endpoint) });
     };
+    if group.repeats_login() {
+        return Err(bad("write the login only once, before the first host"));
+    }
     let db = group.path.get(1).copied().unwrap_or_default();
     let first = group.hosts.first().copied().unwrap_or_default();
     let server = group.endpoint(&format!("{}{first}/{db}?{}", group.login, group.query), access)?;
@@ -146,6 +152,11 @@ impl<'u> Group<'u> {
         Some(Self { url, kind, scheme, login, hosts: hosts.split(',').collect(), path, query })
     }
 
+    /// In `:password@a,:password@b`, the first host would count as a part of the password.
+    fn repeats_login(&self) -> bool {
+        self.login.split_once('@').is_some_and(|(first, rest)| rest.ends_with(&format!(",{first}@")))
+    }
+
     /// `rest` is what follows `scheme://`.
     fn endpoint(&self, rest: &str, access: &Access) -> Result<Endpoint, ConfigError> {
         let also_known: &[&str] = match self.kind {
@@ -210,6 +221,10 @@ fn endpoint(url: &str, shown: &str, also_known: &[&str], access: &Access) -> Res
             .to_owned())
     })?;
     let settings = query::apply(url, info.redis_settings().clone(), also_known).map_err(bad)?;
+    let has_password = settings.password().is_some() || access.fallback_password.is_some();
+    if !has_password && settings.username().is_some_and(|user| user != "default") {
+        tracing::warn!(target: TARGET, "{USER_ALONE}");
+    }
     Endpoint::new(with_settings(info.set_redis_settings(settings)), access).map_err(bad)
 }
 
@@ -228,17 +243,20 @@ pub(crate) fn shown(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| is_scheme(scheme)).unwrap_or(("", url));
     let (login, place) = url.rsplit_once('@').unwrap_or(("", url));
     let place = place.split(['?', '#']).next().unwrap_or_default();
-    let is_port = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    let may_be_login = |host: &str| {
-        host.rsplit_once(':')
-            .is_some_and(|(before, port)| before.is_empty() || !(is_port(port) || port.ends_with(']')))
-    };
-    let hosts = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let after_login = rest.rsplit('@').next().unwrap_or_default();
+    let hosts = after_login.split(['/', '?', '#']).next().unwrap_or_default();
     let may_have_secret = query::has_options(login)
         || login.contains("password=")
-        || place.contains(['=', ' '])
-        || (login.is_empty() && hosts.split(',').any(may_be_login));
+        || place.contains(['=', ' ', '%'])
+        || !hosts.split(',').all(is_host);
     if may_have_secret { format!("{scheme}://…") } else { place.to_owned() }
+}
+
+/// Whether text looks like `host` or `host:port`, and not like a login that has lost its `@`.
+fn is_host(text: &str) -> bool {
+    let (name, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, ""));
+    let is_name = name.starts_with('[') || !(name.contains(':') || text.starts_with(':'));
+    is_name && port.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -354,6 +372,8 @@ mod tests {
             ("redis://u:s@cret@host:1/0?x=y", "host:1/0"),
             ("redis+sentinel://u:s3/cr3t@host,other/name", "host,other/name"),
             ("redis://u:s3cr3t", "redis://…"),
+            ("redis://:123", "redis://…"),
+            ("redis+cluster://:secret@[::1],[::2]:1", "[::1],[::2]:1"),
             ("redis+unix:///path?user=u&pass=secret", "redis+unix:///path"),
             ("redis+unix:///path?user=u&pass=sec@ret", "redis+unix://…"),
             ("redis+unix:///path?pass=sec@r?et&db=1", "redis+unix://…"),

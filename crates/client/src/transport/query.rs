@@ -32,6 +32,11 @@ pub(super) fn apply(
     if has_password_option || is_list || has_options(url.path()) {
         return Err(CONNECTION_STRING.to_owned());
     }
+    if !is_socket && url.host_str().is_some_and(|host| host.contains('%')) {
+        return Err(
+            "its host has a %: escape only the user and the password, not the : and @ around them".to_owned()
+        );
+    }
     // redis-rs resolves `.` and `..`, also if they are percent-encoded. For redis-py, such a path means database 0.
     if !is_socket && before_options.splitn(4, '/').nth(3).is_some_and(|path| path.contains(['.', '%'])) {
         return Err("the path must be a database's number".to_owned());

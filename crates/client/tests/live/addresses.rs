@@ -95,6 +95,31 @@ fn the_forms_of_other_drivers_are_refused_without_their_password() {
     }
 }
 
+#[test]
+fn a_mistyped_login_is_refused_without_its_password() {
+    for scheme in ["redis", "rediss", "redis+sentinel", "redis+cluster"] {
+        for rest in [
+            ":hunter%40a:1",
+            "user:hunter%40a:1",
+            "user:12/hunter%40a:1",
+            "user%3Ahunter%40a:1",
+            "user:hunter:a:1",
+            "user:hunter.a:1",
+            "a:1@user:hunter",
+        ] {
+            let path = if scheme.ends_with("sentinel") { "/main" } else { "" };
+            let refusal = refusal(&format!("{scheme}://{rest}{path}"));
+            assert!(!refusal.contains("hunter"), "{scheme}://{rest}: {refusal}");
+        }
+    }
+    for url in
+        ["redis+sentinel://:hunter@a:1,:hunter@b:1/main", "redis+cluster://u:hunter@a,u:hunter@b,u:hunter@c"]
+    {
+        let refusal = refusal(url);
+        assert!(refusal.contains("only once") && !refusal.contains("hunter"), "{url}: {refusal}");
+    }
+}
+
 server_tests! {
     fn a_user_with_few_rights_and_an_escaped_password_can_log_in(kind: ServerKind) {
         let server = Server::start(kind);
