@@ -25,22 +25,7 @@ pub(super) fn apply(
     let Some(url) = redis::parse_redis_url(written) else { return Ok(settings) };
     let is_socket = url.scheme().ends_with("unix");
     let has_tls = matches!(url.scheme(), "rediss" | "valkeys");
-    let before_options = written.split(['?', '#']).next().unwrap_or_default();
-    // In `host,password=a@b`, the options look like a login.
-    let has_password_option = before_options.split([',', ';', '&', ' ']).skip(1).any(names_password);
-    let is_list = url.host_str().is_some_and(|host| host.contains([',', ';', '&', '=']));
-    if has_password_option || is_list || has_options(url.path()) {
-        return Err(CONNECTION_STRING.to_owned());
-    }
-    if !is_socket && url.host_str().is_some_and(|host| host.contains('%')) {
-        return Err(
-            "its host has a %: escape only the user and the password, not the : and @ around them".to_owned()
-        );
-    }
-    // redis-rs resolves `.` and `..`, also if they are percent-encoded. For redis-py, such a path means database 0.
-    if !is_socket && before_options.splitn(4, '/').nth(3).is_some_and(|path| path.contains(['.', '%'])) {
-        return Err("the path must be a database's number".to_owned());
-    }
+    check_before_options(written, url.host_str().unwrap_or_default(), url.path(), is_socket)?;
     let has_database_in_path = !is_socket && !url.path().trim_matches('/').is_empty();
     let mut database = has_database_in_path.then(|| settings.db());
     let mut ignored = Vec::new();
@@ -102,6 +87,27 @@ pub(super) fn apply(
         tracing::warn!(target: TARGET, "{what} in a server's address has no effect");
     }
     Ok(settings)
+}
+
+/// Refuses a host or a path that holds options or a login, or that other drivers read in another way.
+fn check_before_options(written: &str, host: &str, path: &str, is_socket: bool) -> Result<(), String> {
+    let before_options = written.split(['?', '#']).next().unwrap_or_default();
+    // In `host,password=a@b`, the options look like a login.
+    let has_password_option = before_options.split([',', ';', '&', ' ']).skip(1).any(names_password);
+    let is_list = host.contains([',', ';', '&', '=']);
+    if has_password_option || is_list || has_options(path) {
+        return Err(CONNECTION_STRING.to_owned());
+    }
+    if !is_socket && host.contains('%') {
+        return Err(
+            "its host has a %: escape only the user and the password, not the : and @ around them".to_owned()
+        );
+    }
+    // redis-rs resolves `.` and `..`, also if they are percent-encoded. For redis-py, such a path means database 0.
+    if !is_socket && before_options.splitn(4, '/').nth(3).is_some_and(|path| path.contains(['.', '%'])) {
+        return Err("the path must be a database's number".to_owned());
+    }
+    Ok(())
 }
 
 /// Whether text without a `?` has options all the same, as in `host:port,password=secret`.
