@@ -151,12 +151,12 @@ fn a_request_does_not_time_out_while_earlier_ones_are_answered() {
     }
 }
 
-/// The lease is long, because a busy machine can need more than the default one for 1,500 round trips.
+/// On a busy machine, starting 1,500 requests outlasts the default node timeout, and their round trips outlast the default lease.
 #[test]
 #[ignore = "long: make test-all"]
 fn a_process_gets_and_extends_1500_locks_at_once() {
     let (primary, _link, _replica) = with_distant_replica(ms(1));
-    let locks = Lockfence::builder().node(primary.url()).ttl(10 * LONG).build().unwrap();
+    let locks = Lockfence::builder().node(primary.url()).ttl(10 * LONG).node_timeout(LONG).build().unwrap();
     run(async {
         let held = join_all((0..1_500).map(|n| locks.try_acquire(format!("lock:{n}")))).await;
         let held: Vec<Held> = held.into_iter().map(Result::unwrap).collect();
