@@ -186,27 +186,23 @@ server_tests! {
 
     /// With `INFO` the client notices that two addresses are the same server.
     fn a_quorum_needs_one_more(kind: ServerKind) {
-        let servers = [Server::start(kind), Server::start(kind)];
+        let servers = [Server::start(kind), Server::start(kind), Server::start(kind)];
         servers.iter().for_each(|server| drop(make(server, "worker")));
+        let [first, second, third] = servers.each_ref().map(|server| url(server, "worker"));
+        let with_third = |third: &str| client(&first).node(&second).node(third).build().unwrap();
+        run(work(&with_third(&third))).unwrap();
+
         let proxy = Proxy::to(&servers[0]);
-        let other = proxy.url().replace("://", "://worker:secret@");
-        let locks = || {
-            let nodes = [url(&servers[0], "worker"), url(&servers[1], "worker"), other.clone()];
-            nodes.into_iter().fold(Lockfence::builder(), Builder::node).ttl(TTL).node_timeout(TTL / 4).build().unwrap()
-        };
-        run(async {
-            let locks = locks();
-            // Connects to all nodes. Otherwise the waiter can overtake the holder at the second server.
-            locks.admin().look("lock:any", 0).await;
-            work(&locks).await.unwrap();
-        });
+        let first_again = proxy.url().replace("://", "://worker:secret@");
+        // Only a grant is certain here: if one server gave both votes, a release finds no majority.
+        drop(run(with_third(&first_again).try_acquire(fresh())).unwrap());
         servers.iter().for_each(|server| change(server, "worker", "+info"));
         // The client checks that in the background, so the first locks may still be granted.
         let is_refused = |locks: &Lockfence| {
             let refused = run(locks.try_acquire(fresh()));
             matches!(refused, Err(Error::Config(ConfigError::OneServerTwice { .. })))
         };
-        let locks = locks();
+        let locks = with_third(&first_again);
         wait_until("refused", LONG, || is_refused(&locks), |refused| *refused);
     }
 
