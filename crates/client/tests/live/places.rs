@@ -1,5 +1,6 @@
 //! Waiting when hosts vanish, links fail, leases stay behind, or the module is older than `KEEP`.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::join_all;
@@ -80,6 +81,35 @@ server_tests! {
             assert!(locks.settled(LONG).await);
             assert_eq!(queue(&servers[0]), []);
         });
+    }
+
+    /// With one server down, each round awaits the queue server. Otherwise a newcomer that it answers late may overtake.
+    fn clients_take_strict_turns_on_a_quorum(kind: ServerKind) {
+        const CLIENTS: usize = 8;
+        const TURNS: usize = 5 * CLIENTS;
+        let servers = [Server::start(kind), Server::start(kind)];
+        let down = Proxy::to(&servers[0]);
+        down.refuse();
+        let urls = [servers[0].url(), servers[1].url(), down.url()];
+        let order = Mutex::new(Vec::new());
+        let goes_on = || order.lock().unwrap().len() < TURNS;
+        let others_wait = || servers.iter().any(|server| queue(server).len() == CLIENTS - 1);
+        let work = async |me: usize| {
+            let locks = client_of(urls.iter().map(String::as_str)).build().unwrap();
+            while goes_on() {
+                let held = get(&locks, Options::wait_forever()).await;
+                order.lock().unwrap().push(me);
+                while goes_on() && !others_wait() {
+                    tokio::time::sleep(ms(2)).await;
+                }
+                held.release().await;
+            }
+        };
+        run(join_all((0..CLIENTS).map(work)));
+        let order = order.into_inner().unwrap();
+        let first_round = &order[..CLIENTS];
+        assert!((0..CLIENTS).all(|client| first_round.contains(&client)), "{order:?}");
+        assert_eq!(order[..TURNS], first_round.repeat(TURNS / CLIENTS));
     }
 
     /// Their shares depend on the machine. The simulation checks those.

@@ -1,6 +1,6 @@
 //! Sixteen clients compete for one lock on five real servers that are killed, paused and cut off. Afterwards the
 //! history is checked: tokens are unique and rise in real time, there is one holder at a time, no stale write succeeds,
-//! no write is lost, and every client gets its share until the faults begin.
+//! and no write is lost. The clients' shares depend on the machine, and are only printed: the simulation checks them.
 //!
 //! `LOCKFENCE_LIVE_SECONDS` sets the length (default 4 to 8), `LOCKFENCE_LIVE_SEED` chooses other faults.
 #![allow(
@@ -32,7 +32,7 @@ use worker::{Client, Shared, TTL, Tally, Worker};
 
 const NODES: usize = 5;
 const WORKERS: usize = 16;
-/// Enough turns to compare the shares, and few enough for a slow machine.
+/// Enough turns for a holder to stall, and few enough for a slow machine.
 const CALM_GRANTS: usize = 8 * WORKERS;
 
 /// How long after its deadline a loss may be reported on a busy machine.
@@ -66,7 +66,7 @@ struct Outcome {
     faults: String,
 }
 
-/// The first quarter of the time has no faults, and lasts until the shares can be judged; in the last quarter the faults may
+/// The first quarter of the time has no faults, and lasts for at least [`CALM_GRANTS`]; in the last quarter the faults may
 /// hit all nodes at once.
 fn contend(kind: ServerKind, seconds: u64, seed: u64) -> Outcome {
     let (nodes, proxies) = start_nodes(kind);
@@ -156,9 +156,6 @@ server_tests! {
         assert!(history.grants.len() > calm, "{report}");
         assert!(history.late_writes.iter().any(|write| write.end == End::Fenced), "{report}");
         assert!(tally.lost_late_us < REPORTED_WITHIN.as_micros() as u64, "{report}");
-        // Faults change the order of waiters, and their beginning may have cut off one turn.
-        let one_turn = WORKERS as f64 / calm as f64;
-        assert!(smallest_share(&history.grants[..calm], WORKERS) + one_turn >= 0.8, "{report}");
     }
 
     /// The connections stay open, but nothing arrives any more.
