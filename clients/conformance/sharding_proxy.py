@@ -37,10 +37,12 @@ class ShardingProxy:
         self.shards, self.hides = shards, hides
         self.port = free_port()  # never that of an earlier proxy, for which a worker still has a client
         self.listener = socket.create_server((HOST, self.port))
-        threading.Thread(target=self.accept, daemon=True).start()
+        self.accepting = threading.Thread(target=self.accept, daemon=True)
+        self.accepting.start()
 
     def close(self):
         self.listener.shutdown(socket.SHUT_RDWR)
+        self.accepting.join()
         self.listener.close()
 
     def shard_of(self, key):

@@ -124,12 +124,16 @@ class Proxy:
         self.delay = 0.0  # of every request
         self.socket = socket.create_server(("127.0.0.1", 0))
         self.port: int = self.socket.getsockname()[1]
-        threading.Thread(target=self._accept, daemon=True).start()
+        self._accepting = threading.Thread(target=self._accept, daemon=True)
+        self._accepting.start()
 
     def client(self, **settings: Any) -> redis.Redis:
         return redis.Redis(port=self.port, **settings)
 
     def close(self) -> None:
+        """The thread ends first, or it could accept on the next socket with the same descriptor."""
+        self.socket.shutdown(socket.SHUT_RDWR)
+        self._accepting.join()
         self.socket.close()
 
     def _accept(self) -> None:
