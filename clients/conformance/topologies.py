@@ -121,6 +121,10 @@ class WithReplicaWait(Topology):
             yield
         finally:
             self.replicas[0].resume()
+        # The primary may not have noticed the lag yet, and would do so after its state was read.
+        with connect(self.primaries[0]) as primary:
+            primary.incr("{a}:replicated")
+            eventually(lambda: primary.wait(2, 1000) == 2)
         self.await_replicas()
 
 
