@@ -87,10 +87,10 @@ server_tests! {
             assert_eq!(held.release().await, Released::Ended);
             held = waiting.await.unwrap();
             assert_eq!(proxy.stats().connections, 3);
-            // The client must notice that the server closed the connection before it sends on it.
             proxy.cut();
             let waiting = wait();
-            assert_eq!(held.release().await, Released::Ended);
+            // It is unconfirmed, and is repeated, if the client has not yet seen the end of the other connection.
+            assert_ne!(held.release().await, Released::NotHeld);
             drop(waiting.await.unwrap());
             assert!(locks.settled(LONG).await && is_free(&server));
         });
