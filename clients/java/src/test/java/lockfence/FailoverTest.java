@@ -2,7 +2,6 @@ package lockfence;
 
 import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.lettuce.core.ClientOptions;
 import io.lettuce.core.RedisClient;
@@ -53,10 +52,11 @@ class FailoverTest extends Scenario {
         eventually(() -> former.statistic("connected_slaves:") == 1);
         Server sentinel = own(Server.sentinelOf(former));
         sentinel.send("SENTINEL", "SET", "main", "auth-user", "sentinel", "auth-pass", "secret");
+        // Before the failover, which closes these connections.
+        eventually(() -> replica.send("CLIENT", "LIST").toString().contains(" user=sentinel "));
         eventually(() -> succeeds(() -> sentinel.send("SENTINEL", "FAILOVER", "main")));
         List<String> promoted = List.of(Server.HOST, String.valueOf(replica.port()));
         eventually(() -> promoted.equals(sentinel.send("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main")));
-        assertTrue(replica.send("CLIENT", "LIST").toString().contains(" user=sentinel "));
         assertEquals(List.of(), replica.send("ACL", "LOG"));
     }
 
