@@ -34,6 +34,13 @@ def is_primary(client):
         return False
 
 
+def await_replication(server, replicas):
+    """Waits until so many replicas have all that the server has now."""
+    with connect(server) as primary:
+        primary.incr("{a}:replicated")
+        eventually(lambda: primary.wait(replicas, 1000) >= replicas)
+
+
 class Topology:
     """Workers connect to `entries`. `primaries` have the locks whose names contain `{a}`."""
 
@@ -122,17 +129,13 @@ class WithReplicaWait(Topology):
         finally:
             self.replicas[0].resume()
         # The primary may not have noticed the lag yet, and would do so after its state was read.
-        with connect(self.primaries[0]) as primary:
-            primary.incr("{a}:replicated")
-            eventually(lambda: primary.wait(2, 1000) == 2)
+        await_replication(self.primaries[0], replicas=2)
         self.await_replicas()
 
 
 class Replicated(Topology):
     def await_replica(self):
-        with connect(self.primaries[0]) as primary:
-            primary.incr("{a}:replicated")
-            eventually(lambda: primary.wait(1, 1000))
+        await_replication(self.primaries[0], replicas=1)
 
     def await_holders(self, names):
         """Waits until the holder of each lock renews or checks it at the present primary."""

@@ -10,7 +10,7 @@ use lockfence_testkit::{
     Cluster, Proxy, Sentinel, Server, ServerKind, cmd, key_slot, server_tests, wait_until,
 };
 
-use crate::add_replica;
+use crate::{add_replica, three};
 
 const MANUAL: &str = include_str!("../../../../docs/permissions.md");
 const TTL: Duration = Duration::from_secs(8);
@@ -186,9 +186,9 @@ server_tests! {
 
     /// With `INFO` the client notices that two addresses are the same server.
     fn a_quorum_needs_one_more(kind: ServerKind) {
-        let servers = [Server::start(kind), Server::start(kind), Server::start(kind)];
+        let servers = three(kind);
         servers.iter().for_each(|server| drop(make(server, "worker")));
-        let [first, second, third] = servers.each_ref().map(|server| url(server, "worker"));
+        let [first, second, third] = [0, 1, 2].map(|node| url(&servers[node], "worker"));
         let with_third = |third: &str| client(&first).node(&second).node(third).build().unwrap();
         run(work(&with_third(&third))).unwrap();
 
