@@ -32,7 +32,6 @@ type pool struct {
 
 	prepared   atomic.Bool
 	lacksProbe atomic.Bool // the module is older than FENCE.CHECK's option PROBE
-	hooked     time.Time
 	resetsAll  atomic.Bool
 	joining    sync.Once // a cluster
 }
@@ -56,7 +55,7 @@ func newPool(client *redis.Client) *pool {
 		p.blocking = make(semaphore, size/4)
 	}
 	client.AddHook(p)
-	p.hooked = time.Now()
+	p.resetAfterOlderDials()
 	return p
 }
 
@@ -64,7 +63,7 @@ func newPool(client *redis.Client) *pool {
 
 func (*pool) DialHook(next redis.DialHook) redis.DialHook { return resetNewConnections(next) }
 
-func (*pool) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return countSends(next) }
+func (p *pool) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return followSends(p, next) }
 
 func (*pool) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
 	return next

@@ -14,16 +14,18 @@ var errAbandoned = errors.New("lockfence: the caller was told that this request 
 
 // request is one command about a lock.
 type request struct {
-	lock         string
-	words        []any
-	isScript     bool
-	isRepeatable bool // whether it may run twice
+	lock          string
+	words         []any
+	isScript      bool
+	isRepeatable  bool  // whether it may run twice
+	writesThrough *pool // nil unless it is a write
 }
 
 // command returns a command with words of its own: a user's hook may change them, as with a key prefix.
 // The context names the command, in case a hook passes on a copy.
 func (r request) command(ctx context.Context) (context.Context, *unrepeated) {
 	command := &unrepeated{Cmd: redis.NewCmd(ctx, slices.Clone(r.words)...)}
+	command.writesThrough.Store(r.writesThrough)
 	command.SetFirstKeyPos(1)
 	if r.isScript {
 		command.SetFirstKeyPos(3)
@@ -47,6 +49,8 @@ type unrepeated struct {
 	*redis.Cmd
 	reads atomic.Int32 // of its words, without which it cannot be sent
 	sends atomic.Int32 // that are under way or may have happened; negative once it is abandoned
+
+	writesThrough atomic.Pointer[pool] // nil unless it is a write
 }
 
 func (*unrepeated) NoRetry() bool { return true }
@@ -55,20 +59,29 @@ func (*unrepeated) NoRetry() bool { return true }
 var _ = redis.Cmder.NoRetry
 
 func (c *unrepeated) Args() []any {
-	c.reads.Add(1)
+	c.beforeRead()
 	return c.Cmd.Args()
 }
 
 func (c *unrepeated) Clone() redis.Cmder {
-	c.reads.Add(1)
+	c.beforeRead()
 	return c.Cmd.Clone()
+}
+
+// beforeRead makes sure that a write's connection will be reset. go-redis borrows a connection, and then reads the words.
+// An earlier look could miss one that was still being dialled.
+func (c *unrepeated) beforeRead() {
+	c.reads.Add(1)
+	if p := c.writesThrough.Load(); p != nil {
+		p.resetOlderConnections()
+	}
 }
 
 // abandon reports whether the command was never sent, and then keeps it from being sent later.
 func (c *unrepeated) abandon() bool { return c.sends.CompareAndSwap(0, math.MinInt32) }
 
-// countSends is a hook. It runs inside the hooks from before New, so it does not take a tracer's read for a send.
-func countSends(next redis.ProcessHook) redis.ProcessHook {
+// followSends is a hook. It runs inside the hooks from before New, so it does not take a tracer's read for a send.
+func followSends(p *pool, next redis.ProcessHook) redis.ProcessHook {
 	return func(ctx context.Context, command redis.Cmder) error {
 		own, isOwn := command.(*unrepeated)
 		if !isOwn {
@@ -79,6 +92,9 @@ func countSends(next redis.ProcessHook) redis.ProcessHook {
 		}
 		if own.sends.Add(1) < 0 {
 			return errAbandoned
+		}
+		if own.writesThrough.Load() != nil {
+			own.writesThrough.Store(p) // a cluster may have redirected it
 		}
 		reads := own.reads.Load()
 		err := next(ctx, command)

@@ -6,6 +6,7 @@ import (
 	"net"
 	"reflect"
 	"time"
+	"weak"
 
 	"github.com/redis/go-redis/v9"
 )
@@ -33,12 +34,11 @@ func resetNewConnections(dial redis.DialHook) redis.DialHook {
 }
 
 // resetOlderConnections covers the connections from before the hook. A dial that was under way then adds its connection
-// later, so each call looks again until that dial must have ended.
+// later, so each call looks again until [pool.resetAfterOlderDials] has had the last look.
 func (p *pool) resetOlderConnections() {
 	if p.resetsAll.Load() {
 		return
 	}
-	isFinal := time.Since(p.hooked) > p.client.Options().DialTimeout+time.Second
 	connections, ok := connectionsOf(p.client)
 	for _, connection := range connections {
 		resetOnClose(connection)
@@ -46,10 +46,19 @@ func (p *pool) resetOlderConnections() {
 	if !ok {
 		slog.Warn("lockfence: with this go-redis, a write that times out on a connection from before New can still run later; "+
 			"call New before the client's first command, and leave MinIdleConns at 0", "version", redis.Version())
-	}
-	if isFinal || !ok {
 		p.resetsAll.Store(true)
 	}
+}
+
+// resetAfterOlderDials looks once more when the dials from before the hook must have ended.
+func (p *pool) resetAfterOlderDials() {
+	unlessCollected := weak.Make(p)
+	time.AfterFunc(p.client.Options().DialTimeout+time.Second, func() {
+		if p := unlessCollected.Value(); p != nil {
+			p.resetOlderConnections()
+			p.resetsAll.Store(true)
+		}
+	})
 }
 
 // connectionsOf returns a client's connections, idle or busy, or false if this go-redis keeps them elsewhere.

@@ -84,9 +84,7 @@ func (h *hold) write(ctx context.Context, r request) *redis.Cmd {
 		return redis.NewCmdResult(nil, err)
 	}
 	r.lock = h.renewals[0].name
-	if pool, err := h.server.poolOf(ctx, r.lock); err == nil {
-		pool.resetOlderConnections()
-	}
+	r.writesThrough, _ = h.server.poolOf(ctx, r.lock) // send reports the failure
 	reply := h.server.send(ctx, r)
 	switch err := reply.Err(); {
 	case errors.Is(err, ErrFenced):

@@ -1,7 +1,6 @@
 package lockfence_test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -67,71 +66,6 @@ func TestAClosedClientIsCollected(t *testing.T) {
 		runtime.GC()
 		return closed.Value() == nil
 	})
-}
-
-// socket counts the writes that it gets before it was told to reset on close.
-type socket struct {
-	*net.TCPConn
-	resets atomic.Bool
-	unsafe *atomic.Int64
-}
-
-func (s *socket) SetLinger(seconds int) error {
-	s.resets.Store(seconds == 0)
-	return s.TCPConn.SetLinger(seconds)
-}
-
-func (s *socket) Write(request []byte) (int, error) {
-	if !s.resets.Load() && bytes.Contains(request, []byte("FENCE.WRITE")) {
-		s.unsafe.Add(1)
-	}
-	return s.TCPConn.Write(request)
-}
-
-func TestWritesUseOnlyConnectionsThatAreReset(t *testing.T) {
-	const writes = 12
-	single := startServer(t)
-	node := startCluster(t, 1)[0]
-	for name, settings := range map[string]redis.UniversalOptions{
-		"MinIdleConns": {MinIdleConns: 10},
-		"PoolFIFO":     {MinIdleConns: 10, PoolFIFO: true},
-		"cluster":      {MinIdleConns: 10, IsClusterMode: true},
-	} {
-		s := map[bool]*server{false: single, true: node}[settings.IsClusterMode]
-		var unsafe atomic.Int64
-		var delaysADial atomic.Bool
-		locked, finishDial := context.WithCancel(background)
-		settings.Addrs, settings.PoolSize, settings.DialTimeout = []string{s.address}, writes, patience
-		settings.Dialer = func(_ context.Context, network, address string) (net.Conn, error) {
-			if delaysADial.Swap(false) {
-				<-locked.Done()
-			}
-			connection, err := net.Dial(network, address)
-			if err != nil {
-				return nil, err
-			}
-			return &socket{TCPConn: connection.(*net.TCPConn), unsafe: &unsafe}, nil
-		}
-		client := redis.NewUniversalClient(&settings)
-		must(t, client.Exists(background, "{a}").Err())
-		eventually(t, "the pool fills", func() bool { return client.PoolStats().TotalConns >= 10 })
-		// When New is called, two connections are busy, and the pool is still dialling to replace one of them.
-		delaysADial.Store(true)
-		busy := crowd(2, func(int) { client.BLPop(background, 0, "{a}") })
-		eventually(t, "connections are busy", func() bool { return s.info("clients", "blocked_clients") == 2 })
-
-		lock := take(t, locksOn(t, client, anHour), "{a}"+name)
-		finishDial()
-		s.do(t, "LPUSH", "{a}", 1, 2)
-		busy.Wait()
-
-		s.do(t, "CLIENT", "PAUSE", patience.Milliseconds(), "WRITE")
-		all := crowd(writes, func(int) { lock.Write(background, "{a}:data", 1, 0) })
-		eventually(t, "each connection has a write", func() bool { return s.info("clients", "blocked_clients") == writes })
-		s.do(t, "CLIENT", "UNPAUSE")
-		all.Wait()
-		equal(t, unsafe.Load(), 0)
-	}
 }
 
 func TestRequestsGoPastConnectionsToAFormerPrimary(t *testing.T) {

@@ -161,6 +161,18 @@ func TestClusterFailover(t *testing.T) {
 	followsFailover(t, primary, replica, connect, func() { replica.do(t, "CLUSTER", "FAILOVER", "TAKEOVER") })
 }
 
+// migrate moves a key. Its slot follows when the result is called.
+func migrate(t *testing.T, key string, from, to *server) (end func()) {
+	slot, target := from.do(t, "CLUSTER", "KEYSLOT", key), to.do(t, "CLUSTER", "MYID")
+	to.do(t, "CLUSTER", "SETSLOT", slot, "IMPORTING", from.do(t, "CLUSTER", "MYID"))
+	from.do(t, "CLUSTER", "SETSLOT", slot, "MIGRATING", target)
+	from.do(t, "MIGRATE", "127.0.0.1", to.port, key, 0, patience.Milliseconds())
+	return func() {
+		to.do(t, "CLUSTER", "SETSLOT", slot, "NODE", target)
+		from.do(t, "CLUSTER", "SETSLOT", slot, "NODE", target)
+	}
+}
+
 func TestAWriteFollowsAMovedSlot(t *testing.T) {
 	long(t)
 	t.Parallel()
@@ -168,13 +180,9 @@ func TestAWriteFollowsAMovedSlot(t *testing.T) {
 	from, to := nodes[0], nodes[1]
 	locks := locksOn(t, redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{from.address}}))
 	lock := take(t, locks, "{a}")
-	slot, target := from.do(t, "CLUSTER", "KEYSLOT", "{a}"), to.do(t, "CLUSTER", "MYID")
-	to.do(t, "CLUSTER", "SETSLOT", slot, "IMPORTING", from.do(t, "CLUSTER", "MYID"))
-	from.do(t, "CLUSTER", "SETSLOT", slot, "MIGRATING", target)
-	from.do(t, "MIGRATE", "127.0.0.1", to.port, "{a}", 0, patience.Milliseconds())
+	endMigration := migrate(t, "{a}", from, to)
 	must(t, lock.Renew(background))
-	to.do(t, "CLUSTER", "SETSLOT", slot, "NODE", target)
-	from.do(t, "CLUSTER", "SETSLOT", slot, "NODE", target)
+	endMigration()
 
 	must(t, lock.Write(background, "{a}:data", 1, 0))
 	equal(t, to.do(t, "GET", "{a}:data"), "1")
