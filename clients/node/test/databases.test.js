@@ -70,6 +70,8 @@ describe('databases', { concurrency: 4 }, () => {
       await new Promise((done) => redis.once('connecting', done));
       const restored = assertCopyUses(6);
       await Promise.all([restored, redis.select(7), assertCopyUses(7)]);
+      // ioredis 5 follows up with a SELECT of its own, whose rejection nobody could handle if the server stopped first.
+      await redis.ping();
     });
   }
 });
