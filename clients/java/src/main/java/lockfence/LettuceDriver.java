@@ -167,8 +167,7 @@ final class LettuceDriver implements Driver {
         Node asked = route.node.getNow(Node.UNKNOWN);
         if (!asked.equals(Node.UNKNOWN)) {
             return SlotRefresh.isNeededAfter(failure)
-                    && slots.refreshes.shows(
-                            () -> !asked.equals(LettuceSlots.primaryOf(pool.sharedLink(), request.key())));
+                    && slots.shows(() -> !asked.equals(LettuceSlots.primaryOf(pool.sharedLink(), request.key())));
         }
         // READONLY, also for another request, and a sentinel make the pool replace its connection.
         return !route.link.isCompletedExceptionally()

@@ -13,6 +13,7 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
 import lockfence.LettucePool.Link;
 
@@ -23,8 +24,7 @@ import lockfence.LettucePool.Link;
 final class LettuceSlots {
     private static final int NODES_TO_ASK = 3;
 
-    final SlotRefresh refreshes = new SlotRefresh();
-
+    private final SlotRefresh refreshes = new SlotRefresh();
     private final SlotRefresh questions = new SlotRefresh();
     /** Null unless a node has named a newer primary during the client's refresh. */
     private volatile Partitions interim;
@@ -65,6 +65,15 @@ final class LettuceSlots {
         questions.request(() -> askOtherNodes(link, SlotHash.getSlot(key), onNewMap));
     }
 
+    /** Lettuce shows a map before it routes by it. So this also waits for the end of the refresh, or of {@link #adopt}. */
+    boolean shows(BooleanSupplier hasNewPrimary) {
+        return refreshes.shows(() -> hasNewPrimary.getAsBoolean() && hasAdopted()) || hasNewPrimary.getAsBoolean();
+    }
+
+    private synchronized boolean hasAdopted() {
+        return interim != null;
+    }
+
     private void askOtherNodes(Link link, int slot, Supplier<Link> onNewMap) {
         Partitions known = clusterOf(link).orElseThrow().getPartitions();
         RedisClusterNode failed = known.getMasterBySlot(slot);
@@ -78,7 +87,7 @@ final class LettuceSlots {
         }
     }
 
-    private void adopt(Partitions map, int slot, RedisClusterNode failed, Supplier<Link> onNewMap) {
+    private synchronized void adopt(Partitions map, int slot, RedisClusterNode failed, Supplier<Link> onNewMap) {
         RedisClusterNode named = map.getMasterBySlot(slot);
         boolean isNewer = named != null
                 && !Node.of(named).equals(Node.of(failed))

@@ -7,6 +7,8 @@ import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.lettuce.core.cluster.ClusterClientOptions;
+import io.lettuce.core.cluster.RedisClusterClient;
 import java.time.Duration;
 import java.util.List;
 import java.util.Set;
@@ -53,6 +55,34 @@ class RecoveryTest extends Scenario {
         takeOverSlotOfA(next);
         locks.tryAcquire("{a}", LONG).orElseThrow().write("{a}key", 1);
         assertEquals("1", next.send("GET", "{a}key"));
+    }
+
+    /** Lettuce reads this option after it has shown a new map of slots, and before it routes by it. */
+    private static final class SlowToRoute extends ClusterClientOptions {
+        private static final long serialVersionUID = 1;
+
+        SlowToRoute() {
+            super(ClusterClientOptions.create());
+        }
+
+        @Override
+        public boolean isCloseStaleConnections() {
+            Deadline.after(Duration.ofMillis(100)).sleepUninterruptibly();
+            return true;
+        }
+    }
+
+    @Test
+    void theSecondAttemptWaitsUntilLettuceRoutesByTheNewMap() throws Exception {
+        List<Server> nodes = cluster();
+        RedisClusterClient client = lettuceThatBacksOff(nodes.get(0).port());
+        client.setOptions(new SlowToRoute());
+        Lockfence locks = own(LettuceLockfence.create(client));
+        locks.acquire("{b}").close();
+        nodes.get(0).pause();
+        takeOverSlotOfA(nodes.get(1));
+        locks.tryAcquire("{a}", LONG).orElseThrow().write("{a}key", 1);
+        assertEquals("1", nodes.get(1).send("GET", "{a}key"));
     }
 
     private static void takeOverSlotOfA(Server node) {
