@@ -4,6 +4,7 @@ use lockfence_core::error::Refusal;
 use lockfence_core::queue::{Contention, Grant, Outcome};
 
 use crate::ffi::Ctx;
+use crate::state;
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
@@ -86,6 +87,11 @@ pub(crate) fn map(ctx: Ctx, fields: &[(&str, Field<'_>)]) {
 /// Begins a map with these fields. The caller replies with `more` others.
 pub(crate) fn begin_map(ctx: Ctx, fields: &[(&str, Field<'_>)], more: usize) {
     ctx.reply_map(fields.len() + more);
+    self::fields(ctx, fields);
+}
+
+/// Replies with further fields of a map.
+pub(crate) fn fields(ctx: Ctx, fields: &[(&str, Field<'_>)]) {
     for (name, value) in fields {
         ctx.reply_bytes(name.as_bytes());
         match value {
@@ -94,6 +100,17 @@ pub(crate) fn begin_map(ctx: Ctx, fields: &[(&str, Field<'_>)], more: usize) {
             Field::Text(text) => ctx.reply_bytes(text),
         }
     }
+}
+
+/// The field that ends a map about a lock while replies are held. From it, a library learns that `DEFER` is of use.
+pub(crate) fn defer_field() -> &'static [(&'static str, Field<'static>)] {
+    if state::with(|state| state.replica_wait.is_on) { &[("defer", Field::Number(1))] } else { &[] }
+}
+
+fn info_map(ctx: Ctx, info: &[(&str, Field<'_>)]) {
+    let last = defer_field();
+    begin_map(ctx, info, last.len());
+    fields(ctx, last);
 }
 
 /// Replies how a request for the lock `key` ended.
@@ -113,7 +130,7 @@ pub(crate) fn granted(ctx: Ctx, grant: Grant, with_info: bool) {
         return ctx.reply_number(grant.token.get());
     }
     let (token, renewed) = (grant.token.get(), u64::from(grant.renewed));
-    map(
+    info_map(
         ctx,
         &[
             ("granted", 1.into()),
@@ -129,7 +146,7 @@ pub(crate) fn not_granted(ctx: Ctx, contention: &Contention, with_info: bool) {
     if !with_info {
         return ctx.reply_null();
     }
-    map(
+    info_map(
         ctx,
         &[
             ("granted", 0.into()),

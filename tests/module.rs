@@ -19,6 +19,7 @@ mod clients;
 mod cluster;
 mod commands;
 mod config;
+mod defer;
 mod faults;
 mod fence;
 mod fence_call;

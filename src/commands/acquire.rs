@@ -1,11 +1,11 @@
-//! `LOCK.ACQUIRE lock owner ttl-ms [WAIT timeout-ms] [KEEP keep-ms] [SHARED | LIMIT n] [MINTOKEN t] [WITHINFO]`
+//! `LOCK.ACQUIRE lock owner ttl-ms [WAIT timeout-ms] [KEEP keep-ms] [SHARED | LIMIT n] [MINTOKEN t] [WITHINFO] [DEFER]`
 
 use lockfence_core::error::Refusal;
 use lockfence_core::owner::OwnerName;
 use lockfence_core::replicas::Pause;
-use lockfence_core::request::Acquire;
+use lockfence_core::request::{Acquire, split_defer};
 
-use super::{LOCK, MINTOKEN, OWNER, TTL, entry, require_complete_primary};
+use super::{DEFER, LOCK, MINTOKEN, OWNER, TTL, entry, require_complete_primary};
 use crate::execute::with_lock;
 use crate::ffi::{Arg, CANNOT_BLOCK, Call, Command, Keys};
 use crate::replicas::{self, Admitted};
@@ -28,6 +28,7 @@ pub(super) const COMMAND: Command = Command {
             .optional(),
         MINTOKEN,
         Arg::word(c"withinfo", c"WITHINFO").optional(),
+        DEFER,
     ],
     summary: c"Takes a lock, and can wait for it. Returns a fencing token.",
     complexity: c"O(log(N)) with N waiting clients",
@@ -36,7 +37,11 @@ pub(super) const COMMAND: Command = Command {
 
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let ttl_ms = state::with(|state| state.config.min_ttl_ms..=state.config.max_ttl_ms);
-    let mut request = Acquire::parse(call.args, ttl_ms)?;
+    let (words, defers) = split_defer(call.args);
+    let mut request = Acquire::parse(words, ttl_ms)?;
+    if defers && request.wait.is_some() {
+        return Err(Failure::Line("ERR a request with WAIT cannot have DEFER".to_owned()));
+    }
     require_complete_primary()?;
     if request.wait.is_some() && call.ctx.flags() & CANNOT_BLOCK != 0 {
         request.wait = None;
@@ -45,7 +50,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     let admitted = match replicas::admit(call.ctx) {
         // No lock is granted in a pause, so the reply is never held.
         Err(refusal) if may_queue_instead(call, &request, &refusal)? => Admitted::AtOnce,
-        other => other?,
+        other => other?.deferred_if(defers),
     };
     let answer = with_lock(call.ctx, call.key(), |transaction| {
         let granted = transaction.acquire(&request)?;

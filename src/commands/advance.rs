@@ -3,7 +3,7 @@
 use lockfence_core::codec::{Changes, FenceUpdate};
 use lockfence_core::fence::Fence;
 use lockfence_core::ids::Token;
-use lockfence_core::request::Advance;
+use lockfence_core::request::{Advance, has_deferring_token};
 
 use super::{TOKEN, check_token, entry, require_complete_primary};
 use crate::compat::wait_offset;
@@ -27,7 +27,7 @@ pub(super) const COMMAND: Command = Command {
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let request = Advance::parse(call.args)?;
     require_complete_primary()?;
-    let admitted = replicas::admit(call.ctx)?;
+    let admitted = replicas::admit(call.ctx)?.deferred_if(has_deferring_token(call.args));
     let mut key = Key::to_write(call.ctx, call.key());
     match value(&mut key) {
         Value::Nothing => store_fence(&mut key, Fence::default()),

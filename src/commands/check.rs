@@ -1,6 +1,6 @@
 //! `FENCE.CHECK lock-or-fence token [PROBE | RECEIPT | CONFIRM receipt]`
 
-use lockfence_core::request::{Check, CheckKind};
+use lockfence_core::request::{Check, CheckKind, has_deferring_token};
 
 use super::{LOCK_OR_FENCE, TOKEN, check_token, compare_token, entry, require_complete_primary};
 use crate::ffi::{Arg, Call, Command, Key, Keys};
@@ -37,7 +37,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     let key = || Key::to_read(ctx, call.key());
     match kind {
         CheckKind::Plain => {
-            let admitted = replicas::admit(ctx)?;
+            let admitted = replicas::admit(ctx)?.deferred_if(has_deferring_token(call.args));
             admitted.reply_to_check(ctx, Some(check_token(&mut key(), token)?));
         }
         CheckKind::Probe => ctx.reply_number(compare_token(&mut key(), token, |_| ())?),
@@ -47,7 +47,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
             admitted.reply(ctx, |ctx| {
                 ctx.reply_array(2);
                 ctx.reply_number(highest);
-                replicas::receipt().map_or_else(|| ctx.reply_null(), |receipt| ctx.reply_bytes(&receipt));
+                replicas::reply_receipt(ctx);
             });
         }
         CheckKind::Confirm(receipt) => replicas::confirm(ctx, receipt)?,

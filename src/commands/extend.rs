@@ -1,8 +1,8 @@
-//! `LOCK.EXTEND lock owner ttl-ms [MINTOKEN t]`
+//! `LOCK.EXTEND lock owner ttl-ms [MINTOKEN t] [DEFER]`
 
-use lockfence_core::request::Extend;
+use lockfence_core::request::{Extend, split_defer};
 
-use super::{LOCK, MINTOKEN, OWNER, TTL, entry, require_complete_primary};
+use super::{DEFER, LOCK, MINTOKEN, OWNER, TTL, entry, require_complete_primary};
 use crate::execute::with_lock;
 use crate::ffi::{Call, Command, Keys};
 use crate::reply::Failure;
@@ -14,7 +14,7 @@ pub(super) const COMMAND: Command = Command {
     flags: c"write fast",
     arity: -4,
     keys: Keys::Changes,
-    args: &[LOCK, OWNER, TTL, MINTOKEN],
+    args: &[LOCK, OWNER, TTL, MINTOKEN, DEFER],
     summary: c"Renews a lease: it now ends ttl-ms from now.",
     complexity: c"O(1)",
     categories: "write fast",
@@ -22,9 +22,10 @@ pub(super) const COMMAND: Command = Command {
 
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let ttl_ms = state::with(|state| state.config.min_ttl_ms..=state.config.max_ttl_ms);
-    let request = Extend::parse(call.args, ttl_ms)?;
+    let (words, defers) = split_defer(call.args);
+    let request = Extend::parse(words, ttl_ms)?;
     require_complete_primary()?;
-    let admitted = replicas::admit(call.ctx)?;
+    let admitted = replicas::admit(call.ctx)?.deferred_if(defers);
     let extended = with_lock(call.ctx, call.key(), |transaction| {
         transaction.extend(request.owner, request.ttl, request.min_token)
     })??;

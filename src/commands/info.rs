@@ -38,24 +38,25 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         Value::Nothing => (&none, false),
         Value::Fence(_) | Value::Other => return Err(Failure::WrongType),
     };
-    let now = clock::now().mono;
+    let (now, last) = (clock::now().mono, reply::defer_field());
     state::with(|state| {
         let queue = state.queues.queue(call.ctx.db(), call.key().bytes());
         if !exists && queue.is_none() {
             return call.ctx.reply_null();
         }
         let lists = if request.full.is_some() { 2 } else { 0 };
-        summary(call.ctx, lock, queue, now, lists);
+        summary(call.ctx, lock, queue, now, lists + last.len());
         if let Some(count) = request.full {
             holders(call.ctx, lock, count as usize, now);
             waiters(call.ctx, queue, count as usize, now);
         }
+        reply::fields(call.ctx, last);
     });
     Ok(())
 }
 
-/// `lists` is the number of fields that follow.
-fn summary(ctx: Ctx, lock: &Lock, queue: Option<&Queue<BlockedClient>>, now: Instant, lists: usize) {
+/// `more` is the number of fields that follow.
+fn summary(ctx: Ctx, lock: &Lock, queue: Option<&Queue<BlockedClient>>, now: Instant, more: usize) {
     let (held, first) = (lock.holder_count() - lock.expired_count(now), lock.live(now).next());
     let (owner, mode) = (first.map(|holder| holder.owner.bytes()), first.map(|_| lock.mode()));
     let limit = mode.and_then(|mode| match mode {
@@ -76,7 +77,7 @@ fn summary(ctx: Ctx, lock: &Lock, queue: Option<&Queue<BlockedClient>>, now: Ins
         ("ttl-ms", lock.next_end(now).map_or(0, |ends| ends.left_ms(now)).into()),
         ("held-ms", first.map_or(0, |holder| now.since_ms(holder.since)).into()),
     ];
-    reply::begin_map(ctx, &fields, lists);
+    reply::begin_map(ctx, &fields, more);
 }
 
 fn holders(ctx: Ctx, lock: &Lock, count: usize, now: Instant) {

@@ -46,6 +46,7 @@ const OWNER: Arg = Arg::text(c"owner");
 const TTL: Arg = Arg::number(c"ttl-ms");
 const TOKEN: Arg = Arg::number(c"token");
 const MINTOKEN: Arg = Arg::number(c"t").after(c"MINTOKEN").optional();
+const DEFER: Arg = Arg::word(c"defer", c"DEFER").optional();
 
 /// Registers all commands; the public ones are in the ACL category `@lockfence`, on servers that let a module add one.
 pub(crate) fn register(ctx: Ctx) -> Result<(), String> {

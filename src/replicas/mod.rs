@@ -2,6 +2,7 @@
 //!
 //! A command is [admitted](admit) unless a replica is missing. It runs, and its client is blocked ([`held`]). Before the server
 //! sleeps, [`end_turn`] reads the replicas' offsets ([`server`]), sends the replies that they confirm, and asks them for more.
+//! With `DEFER` the client is not blocked. It gets a receipt, and later waits in [`confirm`] for many commands at once.
 
 #[allow(unsafe_code, reason = "the callback of blocked clients")]
 pub(crate) mod held;
@@ -13,7 +14,8 @@ use lockfence_core::replicas::{Pause, Replicas, Standing};
 use redis_module::raw;
 
 use crate::ffi::{
-    CANNOT_BLOCK, Ctx, Level, REPLAYS, log, must_not_write, random_hex, server_flags, wake_event_loop,
+    CANNOT_BLOCK, CallReply, Ctx, Level, REPLAYS, log, must_not_write, random_hex, server_flags,
+    wake_event_loop,
 };
 use crate::reply::Failure;
 use crate::state::{self, State};
@@ -32,14 +34,32 @@ const FOREIGN_RECEIPT: &str =
 pub(crate) enum Admitted {
     AtOnce,
     Held,
+    /// At once, as a list of the receipt and the reply.
+    Deferred,
 }
 
 impl Admitted {
+    /// With `DEFER`. The reply has one form, also if the setting is off by now.
+    #[inline]
+    pub(crate) const fn deferred_if(self, is_asked: bool) -> Self {
+        if is_asked { Self::Deferred } else { self }
+    }
+
+    /// Sends the reply of the command inside a fenced one. An error has no room for a receipt, so it is never deferred.
+    pub(crate) fn pass_on(self, ctx: Ctx, reply: &CallReply, defers: bool) {
+        self.deferred_if(defers && reply.error().is_none()).reply(ctx, |ctx| reply.pass_on(ctx));
+    }
+
     /// Sends what `write` writes to the context that it gets.
     pub(crate) fn reply(self, ctx: Ctx, write: impl FnOnce(Ctx)) {
         match self {
             Self::AtOnce => write(ctx),
             Self::Held => held::hold(ctx, write),
+            Self::Deferred => {
+                ctx.reply_array(2);
+                reply_receipt(ctx);
+                write(ctx);
+            }
         }
     }
 
@@ -49,6 +69,7 @@ impl Admitted {
         match self {
             Self::AtOnce => held::write_check(ctx, number),
             Self::Held => held::hold_check(ctx, number),
+            Self::Deferred => self.reply(ctx, |ctx| held::write_check(ctx, number)),
         }
     }
 }
@@ -90,9 +111,12 @@ fn renamed_line(command: &str) -> String {
     )
 }
 
-/// With the setting on: the text with which a script's client can have the script confirmed.
-pub(crate) fn receipt() -> Option<Vec<u8>> {
-    state::with(|state| state.replica_wait.is_on.then(|| state.replica_wait.receipt.clone()))
+/// Replies with the receipt for a script or a deferred command; with null if the setting is off.
+pub(crate) fn reply_receipt(ctx: Ctx) {
+    state::with(|state| {
+        let wait = &state.replica_wait;
+        if wait.is_on { ctx.reply_bytes(&wait.receipt) } else { ctx.reply_null() }
+    });
 }
 
 /// Replies OK when the replicas have all that this primary has done since it gave out `receipt`.

@@ -5,7 +5,9 @@ use lockfence_core::clock::Ttl;
 use lockfence_core::error::Refusal;
 use lockfence_core::ids::{Mode, Owner, Token};
 use lockfence_core::limits::{HOLDERS_MAX, INFO_COUNT_DEFAULT, OWNER_BYTES_MAX, TOKEN_MAX, TTL_MS_MAX};
-use lockfence_core::request::{Acquire, Advance, Break, Extend, Info, Release, Wait, split_fenced};
+use lockfence_core::request::{
+    Acquire, Advance, Break, Extend, Info, Release, Wait, has_deferring_token, split_defer, split_fenced,
+};
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::test_runner::{Config, RngSeed};
@@ -246,6 +248,22 @@ fn words_after_a_token_are_not_changed() {
     let words: [&[u8]; 4] = [b"7", b"SET", b"key\0\r\n", b""];
     let (token, rest) = split_fenced("fence.call", &words, 1).unwrap();
     assert_eq!((token.get(), rest), (7, &words[1..]));
+}
+
+#[test]
+fn defer_is_the_last_word_or_follows_the_token_in_any_letter_case() {
+    assert_eq!(split_defer(&[b"me", b"100", b"Defer"]), (&[b"me".as_slice(), b"100"][..], true));
+    for words in [&[b"me".as_slice(), b"DEFER"][..], &[b"me", b"100", b"DEFER", b"SHARED"], &[]] {
+        assert_eq!(split_defer(words), (words, false));
+    }
+    for (word, defers) in [("7", false), ("7:DEFER", true), ("7:defer", true)] {
+        let words = [word.as_bytes(), b"GET", b"key:DEFER"];
+        assert_eq!(has_deferring_token(&words), defers);
+        assert_eq!(split_fenced("fence.call", &words, 1).unwrap().0.get(), 7);
+    }
+    for word in [":DEFER", "7:", "7DEFER", "7:DEFER:DEFER", "0:DEFER"] {
+        assert!(line(Command::Advance.parse_text(word)).unwrap().starts_with("ERR token must be"), "{word}");
+    }
 }
 
 fn owner() -> impl Strategy<Value = Vec<u8>> {

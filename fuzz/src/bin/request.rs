@@ -3,7 +3,10 @@
 
 use lockfence_core::error::Refusal;
 use lockfence_core::limits::TTL_MS_MAX;
-use lockfence_core::request::{Acquire, Advance, Break, Extend, Info, Log, Release, split_fenced};
+use lockfence_core::request::{
+    Acquire, Advance, Break, Check, CheckKind, Extend, Info, Log, Release, has_deferring_token, split_defer,
+    split_fenced,
+};
 
 /// The words after the command and the lock.
 fn arguments(command: &[Vec<u8>]) -> Vec<&[u8]> {
@@ -17,10 +20,11 @@ fn accepted<T>(result: Result<T, Refusal>) -> Option<T> {
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let words: Vec<_> = bytes.split(|byte| *byte == b' ').collect();
-    if let Some(request) = accepted(Acquire::parse(&words, 1..=TTL_MS_MAX)) {
+    let (undeferred, _) = split_defer(&words);
+    if let Some(request) = accepted(Acquire::parse(undeferred, 1..=TTL_MS_MAX)) {
         assert_eq!(Acquire::parse(&arguments(&request.words(b"lock")), 1..=TTL_MS_MAX), Ok(request));
     }
-    if let Some(request) = accepted(Extend::parse(&words, 1..=TTL_MS_MAX)) {
+    if let Some(request) = accepted(Extend::parse(undeferred, 1..=TTL_MS_MAX)) {
         assert_eq!(Extend::parse(&arguments(&request.words(b"lock")), 1..=TTL_MS_MAX), Ok(request));
     }
     if let Some(request) = accepted(Release::parse(&words)) {
@@ -32,5 +36,11 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     accepted(Info::parse(&words));
     accepted(Log::parse(&words));
     accepted(Advance::parse(&words));
-    accepted(split_fenced("fence.write", &words, 2));
+    if let Some(check) = accepted(Check::parse(&words)) {
+        assert!(check.kind == CheckKind::Plain || !has_deferring_token(&words));
+    }
+    if let Some((token, _)) = accepted(split_fenced("fence.write", &words, 2)) {
+        let suffix = if has_deferring_token(&words) { ":DEFER" } else { "" };
+        assert!(words[0].eq_ignore_ascii_case(format!("{}{suffix}", token.get()).as_bytes()));
+    }
 });

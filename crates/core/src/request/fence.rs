@@ -1,5 +1,6 @@
 //! `FENCE.ADVANCE`, `FENCE.CHECK`, and the part that all `FENCE` commands share.
 
+use super::defer::deferrable_token;
 use super::{is, number, option, token};
 use crate::error::Refusal;
 use crate::ids::Token;
@@ -21,7 +22,7 @@ impl Advance {
     /// A refusal that names the offending word.
     pub fn parse(words: &[&[u8]]) -> Result<Self, Refusal> {
         let [first, options @ ..] = words else { return Err(Refusal::WrongArity("fence.advance")) };
-        let token = token("token", first)?;
+        let token = deferrable_token(first)?;
         let px_ms = option(options, "PX", |value| number("PX ms", value, 1, limits::TTL_MS_MAX))?;
         Ok(Self { token, px_ms })
     }
@@ -45,7 +46,7 @@ pub enum CheckKind<'a> {
     Probe,
     /// The same for a script, which also needs a receipt.
     Receipt,
-    /// Whether the replicas have the script that got this receipt.
+    /// Whether the replicas have the script or the deferred commands that got this receipt.
     Confirm(&'a [u8]),
 }
 
@@ -53,10 +54,11 @@ impl<'a> Check<'a> {
     /// Reads the words after the lock's or fence's name.
     ///
     /// # Errors
-    /// A bad token. An unknown option gets the error of modules without options, so clients need only one fallback.
+    /// A bad token, which includes `token:DEFER` with an option.
+    /// An unknown option gets the error of modules without options, so clients need only one fallback.
     pub fn parse(words: &[&'a [u8]]) -> Result<Self, Refusal> {
         let (first, kind) = match words {
-            [first] => (first, CheckKind::Plain),
+            [first] => return Ok(Self { token: deferrable_token(first)?, kind: CheckKind::Plain }),
             [first, word] if is(word, "PROBE") => (first, CheckKind::Probe),
             [first, word] if is(word, "RECEIPT") => (first, CheckKind::Receipt),
             [first, word, receipt] if is(word, "CONFIRM") => (first, CheckKind::Confirm(receipt)),
@@ -79,5 +81,5 @@ pub fn split_fenced<'w, 'a>(
     if rest.len() < least {
         return Err(Refusal::WrongArity(command));
     }
-    Ok((token("token", first)?, rest))
+    Ok((deferrable_token(first)?, rest))
 }

@@ -1,11 +1,13 @@
 //! Requests: the module parses them from bytes and the client crate writes them, both with this code.
 
 mod acquire;
+mod defer;
 mod fence;
 mod number;
 mod simple;
 
 pub use acquire::{Acquire, Wait};
+pub use defer::{has_deferring_token, split_defer};
 pub use fence::{Advance, Check, CheckKind, split_fenced};
 pub use number::{number, token};
 pub use simple::{Break, Extend, Info, Log, Release};

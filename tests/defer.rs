@@ -1,0 +1,151 @@
+//! `DEFER`: with `lockfence.replica-wait-ms`, many requests of one connection share one confirmation.
+
+use crate::common::replicas::{FOREVER_MS, Group, SETTING, wait_state};
+use crate::common::{LONG_MS, SOON, hold, release, stat, waiter_with, words};
+use lockfence_testkit::{Conn, Direction, Reply, Server, ServerKind, args, cmd, send, server_tests};
+
+/// `T` is the token of `lock`, which `me` holds, and `D` is the place of `DEFER`.
+const DEFERRABLE: [&str; 11] = [
+    "LOCK.ACQUIRE new me 600000 D",
+    "LOCK.ACQUIRE readers me 600000 SHARED KEEP 4000 D",
+    "LOCK.EXTEND lock me 600000 D",
+    "LOCK.EXTEND lock me 600000 MINTOKEN 1 D",
+    "FENCE.ADVANCE fence T:D PX 600000",
+    "FENCE.WRITE lock T:D data x",
+    "FENCE.WRITE lock T:D data x NX",
+    "FENCE.CALL lock T:D HSET hash a 1",
+    "FENCE.CALL lock T:D HGETALL hash",
+    "FENCE.CALL lock T:D GET nothing",
+    "FENCE.CHECK lock T:D",
+];
+
+fn deferred(command: &str, token: u64) -> Vec<Vec<u8>> {
+    words(&command.replace(" T:D", &format!(" {token}:DEFER")).replace(" D", " DEFER"))
+}
+
+fn plain(command: &str, token: u64) -> Vec<Vec<u8>> {
+    words(&command.replace(" T:D", &format!(" {token}")).replace(" D", ""))
+}
+
+/// Tokens and times differ between servers.
+fn shape(reply: &Reply) -> String {
+    format!("{reply:?}").replace(|letter: char| letter.is_ascii_digit(), "")
+}
+
+#[track_caller]
+fn receipt_and_result(reply: &Reply) -> (&Reply, &Reply) {
+    let [receipt, result] = reply.items() else { panic!("not a receipt and a result: {reply:?}") };
+    (receipt, result)
+}
+
+/// Every map from which a library can learn that it may defer.
+fn maps_about_a_lock(server: &Server, conn: &mut Conn) -> [Reply; 6] {
+    let granted = cmd!(conn, "LOCK.ACQUIRE", "lock", "me", LONG_MS, "WITHINFO");
+    let refused = cmd!(conn, "LOCK.ACQUIRE", "lock", "other", LONG_MS, "WITHINFO");
+    let timed_out = cmd!(conn, "LOCK.ACQUIRE", "lock", "other", LONG_MS, "WAIT", 1, "WITHINFO");
+    let mut next = waiter_with(server, "lock", "next", "WAIT 0 WITHINFO", 1);
+    let (info, full) = (cmd!(conn, "LOCK.INFO", "lock"), cmd!(conn, "LOCK.INFO", "lock", "FULL"));
+    release(conn, "lock", "me");
+    let handed_over = next.recv(SOON);
+    release(conn, "lock", "next");
+    [granted, refused, timed_out, handed_over, info, full]
+}
+
+server_tests! {
+    fn a_deferred_reply_is_not_held_and_has_a_receipt_and_the_usual_result(kind: ServerKind) {
+        for connect in [Server::connect, Server::connect_resp3] {
+            let (group, without_setting) = (Group::start(kind, 1, FOREVER_MS), Server::start(kind));
+            let (mut conn, mut other) = (connect(&group.primary), connect(&without_setting));
+            let (token, other_token) = (hold(&mut conn, "lock", "me"), hold(&mut other, "lock", "me"));
+            let receipt = cmd!(conn, "FENCE.CHECK", "lock", token, "RECEIPT").items()[1].clone();
+            for command in DEFERRABLE {
+                let reply = conn.cmd(deferred(command, token));
+                let (given, result) = receipt_and_result(&reply);
+                assert_eq!(*given, receipt, "{command}");
+                assert_eq!(shape(result), shape(&other.cmd(plain(command, other_token))), "{command}");
+            }
+            assert_eq!(stat(&group.primary, "replies_held_total"), 2);
+        }
+    }
+
+    fn one_confirmation_covers_all_earlier_replies(kind: ServerKind) {
+        let group = Group::start(kind, 2, FOREVER_MS);
+        let mut conn = group.primary.connect();
+        let token = hold(&mut conn, "lock", "me");
+        group.links[1].delay(Direction::ToClient, std::time::Duration::from_millis(100));
+        let replies = conn.pipeline(&vec![deferred("FENCE.CALL lock T:D INCR count", token); 200]);
+        let (receipt, last) = receipt_and_result(&replies[199]);
+        assert_eq!(last.int(), 200);
+        cmd!(conn, "FENCE.CHECK", "unused", 1, "CONFIRM", receipt.text()).ok();
+        assert_eq!(cmd!(group.replicas[1].connect(), "GET", "count").text(), "200");
+        assert_eq!(stat(&group.primary, "replies_held_total"), 2);
+    }
+
+    fn a_deferred_write_that_a_replica_lacks_is_not_confirmed(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let mut conn = group.primary.connect();
+        let token = hold(&mut conn, "lock", "me");
+        group.at_once(|| conn.send(deferred("FENCE.WRITE lock T:D data x", token)));
+        let reply = conn.recv(SOON);
+        let (receipt, result) = receipt_and_result(&reply);
+        result.ok();
+        cmd!(conn, "FENCE.CHECK", "lock", 1, "CONFIRM", receipt.text()).assert_err_prefix("NOREPLICAS ");
+
+        wait_state(&group.primary, "paused");
+        for command in DEFERRABLE.iter().filter(|command| !command.contains("KEEP")) {
+            conn.cmd(deferred(command, token)).assert_err_prefix("NOREPLICAS ");
+        }
+        cmd!(conn, "LOCK.ACQUIRE", "free", "me", LONG_MS, "KEEP", 4000, "DEFER").nil();
+    }
+
+    fn refusals_have_no_receipt_and_the_error_of_an_inner_command_is_held(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let mut conn = group.primary.connect();
+        let token = hold(&mut conn, "lock", "me");
+        cmd!(conn, "LOCK.ACQUIRE", "lock", "other", LONG_MS, "DEFER").nil();
+        let refusal = cmd!(conn, "LOCK.ACQUIRE", "lock", "other", LONG_MS, "WITHINFO", "DEFER");
+        assert_eq!(refusal.field("granted").int(), 0);
+        assert_eq!(cmd!(conn, "LOCK.EXTEND", "lock", "other", LONG_MS, "DEFER").int(), 0);
+        conn.cmd(deferred("FENCE.WRITE lock T:D data x", token - 1)).assert_err_prefix("FENCED ");
+        assert_eq!(stat(&group.primary, "replies_held_total"), 1);
+
+        cmd!(conn, "SET", "text", "x").ok();
+        conn.cmd(deferred("FENCE.CALL lock T:D LPUSH text x", token)).assert_err_prefix("WRONGTYPE ");
+        assert_eq!(stat(&group.primary, "replies_held_total"), 2);
+    }
+
+    fn without_the_setting_the_receipt_is_null(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        let token = hold(&mut conn, "lock", "me");
+        for command in DEFERRABLE {
+            receipt_and_result(&conn.cmd(deferred(command, token))).0.nil();
+        }
+        let replies = conn.pipeline(&[args!["MULTI"], deferred("FENCE.CALL lock T:D INCR n", token), args!["EXEC"]]);
+        assert_eq!(receipt_and_result(&replies[2].items()[0]).1.int(), 1);
+    }
+
+    fn defer_is_refused_beside_a_wait_or_an_option_of_a_check_and_an_owner_may_have_that_name(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        let refusal = cmd!(conn, "LOCK.ACQUIRE", "lock", "me", LONG_MS, "WAIT", 0, "DEFER");
+        assert_eq!(refusal.err(), "ERR a request with WAIT cannot have DEFER");
+        let token = hold(&mut conn, "lock", "DEFER");
+        conn.cmd(deferred("FENCE.CHECK lock T:D PROBE", token)).assert_err_prefix("ERR token must be ");
+        send!(conn, "FENCE.WRITE", "lock", token, "data", "DEFER");
+        conn.recv(SOON).ok();
+    }
+
+    fn maps_about_a_lock_end_with_the_field_defer_only_while_the_setting_is_on(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let mut conn = group.primary.connect();
+        for map in maps_about_a_lock(&group.primary, &mut conn) {
+            let (name, value) = *map.fields().last().unwrap();
+            assert_eq!((name.text().as_str(), value.int()), ("defer", 1), "{map:?}");
+        }
+        group.primary.config_set(SETTING, "0");
+        for map in maps_about_a_lock(&group.primary, &mut conn) {
+            assert_eq!(map.get("defer"), None);
+        }
+    }
+}
