@@ -296,6 +296,19 @@ server_tests! {
         group.primary.wait_blocked_clients(0);
     }
 
+    fn a_stall_of_the_primary_closes_no_held_client(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let (mut conn, mut slow) = (group.primary.connect(), group.primary.connect());
+        let token = hold(&mut conn, "lock", "me");
+        cmd!(slow, "PING").no_err();
+        group.primary.pause();
+        send!(conn, "FENCE.WRITE", "lock", token, "data", "x");
+        send!(slow, "DEBUG", "SLEEP", "1.2");
+        group.primary.resume();
+        conn.recv(SOON).ok();
+        assert_eq!(stat(&group.primary, "replies_unconfirmed_total"), 0);
+    }
+
     fn a_paused_server_does_not_crash_or_blame_its_replicas(kind: ServerKind) {
         let group = Group::start(kind, 2, FOREVER_MS);
         let (mut conn, mut admin) = (group.primary.connect(), group.primary.connect());

@@ -81,6 +81,20 @@ server_tests! {
         assert!(cluster.node(0).log().contains("locks stop: replica 127.0.0.1:"));
     }
 
+    #[ignore = "long: make test-all"]
+    fn locks_go_on_when_the_only_replica_returns_with_an_empty_disk(kind: ServerKind) {
+        let cluster = start(kind, 2);
+        let mut conn = cluster.node(0).connect();
+        let token = hold(&mut conn, LOCK, "me");
+        let replica = cluster.node(2);
+        replica.kill9();
+        std::fs::remove_file(replica.dir().join("nodes.conf")).unwrap();
+        replica.restart();
+        wait_until("no replica to count", SOON * 3, || stat(cluster.node(0), "replicas_counted"), |count| *count == 0);
+        wait_state(cluster.node(0), "ok");
+        cmd!(conn, "FENCE.WRITE", LOCK, token, COUNT, 1).ok();
+    }
+
     fn slots_move_and_primaries_change_while_replies_are_held(kind: ServerKind) {
         let (cluster, slot) = (start(kind, 2), key_slot(LOCK.as_bytes()));
         count_during(cluster.node(0), cluster.node(1), || cluster.move_slot(slot, 0, 1));
