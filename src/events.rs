@@ -7,7 +7,7 @@ use std::ffi::c_void;
 use lockfence_core::queue::Outcome;
 use redis_module::raw;
 
-use crate::compat::{aof_permissions, first_release, outbox, slot_export, stalled_pipeline};
+use crate::compat::{aof_permissions, first_release, outbox, slot_export, stalled_pipeline, torn_aof};
 use crate::ffi::{Ctx, EventHandler, guard, has_redis_slot_migration, slot_of};
 use crate::{before_sleep, clock, incomplete, periodic, replicas, state, waiters, warnings};
 
@@ -77,6 +77,7 @@ unsafe extern "C" fn loading(
         let ctx = unsafe { Ctx::new(ctx) };
         if step == raw::REDISMODULE_SUBEVENT_LOADING_AOF_START {
             aof_permissions::begin_load(ctx);
+            torn_aof::begin_load(ctx);
         } else if step == raw::REDISMODULE_SUBEVENT_LOADING_RDB_START {
             incomplete::before_rdb_file(ctx);
         }
@@ -89,8 +90,8 @@ unsafe extern "C" fn loading(
         if step != raw::REDISMODULE_SUBEVENT_LOADING_ENDED {
             return;
         }
-        if let Some(skipped) = aof_permissions::end_load(ctx) {
-            incomplete::enter(ctx, &skipped);
+        for fault in [aof_permissions::end_load(ctx), torn_aof::end_load()].into_iter().flatten() {
+            incomplete::enter(ctx, &fault);
         }
         if is_complete_copy {
             incomplete::leave("a full sync");

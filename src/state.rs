@@ -227,7 +227,7 @@ pub(crate) struct ServerCommands {
     pub(crate) has_set: bool,
 }
 
-/// See [`crate::compat::aof_permissions`].
+/// See [`crate::compat::aof_permissions`] and [`crate::compat::torn_aof`].
 #[derive(Debug, Default)]
 pub(crate) struct Aof {
     /// Whether this server replays transactions as the user `default`.
@@ -236,6 +236,8 @@ pub(crate) struct Aof {
     pub(crate) is_at_risk: bool,
     /// Set while the AOF is loaded.
     pub(crate) errors_before_load: Option<ErrorCounts>,
+    /// The files to which the server appends, while the AOF is loaded.
+    pub(crate) sizes_before_load: Vec<(u64, PathBuf)>,
 }
 
 /// Error replies, as the server counts them.

@@ -49,6 +49,7 @@ mod slot_export;
 mod time;
 mod tls;
 mod tokens;
+mod torn_aof;
 mod transactions;
 mod version;
 mod wait;

@@ -6,6 +6,7 @@
 //! | [`outbox`] | Redis 7.0 and 7.2, Valkey 7.2 | `CLIENT UNBLOCK` can swallow an answer, or crash the server |
 //! | [`key_checks`] | Redis 8 with I/O threads, Valkey 8 and 9 in a cluster, untested versions | the question for a command's keys crashes them |
 //! | [`aof_permissions`] | Redis before 8.4.4; Valkey before 8.1.10, 9.0.6 and 9.1.2 | they skip parts of their AOF |
+//! | [`torn_aof`] | all tested servers | they leave a torn transaction open in their AOF |
 //! | [`slot_export`] | Valkey 9.0 before 9.0.6, 9.1 before 9.1.2 | a slot migration can lose writes |
 //! | [`stalled_pipeline`] | the same | a pipeline stalls behind a blocked command |
 //! | [`wait_offset`] | Redis from 7.2, Valkey | `WAIT` ignores a command that replicated nothing |
@@ -24,3 +25,4 @@ pub(crate) mod aof_permissions;
 pub(crate) mod slot_export;
 #[allow(unsafe_code, reason = "functions of the server outside its module API")]
 pub(crate) mod stalled_pipeline;
+pub(crate) mod torn_aof;

@@ -1,0 +1,74 @@
+//! A power loss tears the end of the AOF. The server starts by itself, and must keep all that it acknowledges afterwards.
+
+use std::fs;
+use std::path::PathBuf;
+
+use crate::common::{crash, hold, owner, with_aof};
+use lockfence_testkit::{Conn, Server, ServerKind, args, cmd, server_tests};
+
+/// A value that must not be taken for the end of its transaction, or for the beginning of one.
+const LOOKALIKE: &str = "\r\n*1\r\n$4\r\nEXEC\r\n*1\r\n$5\r\nMULTI\r\n*1\r\n$4\r\nEXEC\r\n";
+const EXEC: &str = "*1\r\n$4\r\nEXEC\r\n";
+
+fn appended_file(server: &Server, folder: &str) -> PathBuf {
+    let mut files = fs::read_dir(server.dir().join(folder)).unwrap().map(|file| file.unwrap().path());
+    files.find(|path| path.to_string_lossy().ends_with(".incr.aof")).unwrap()
+}
+
+fn write_both(conn: &mut Conn, token: u64, value: &str) {
+    let write = |key| args!["FENCE.WRITE", "first", token, key, value];
+    let replies = conn.pipeline(&[args!["MULTI"], write("a"), write("b"), args!["EXEC"]]);
+    replies[3].items().iter().for_each(|reply| reply.ok());
+}
+
+/// Returns a connection to the restarted server.
+fn lose_power(server: &Server, folder: &str, lost_bytes: usize) -> Conn {
+    server.kill9();
+    let file = appended_file(server, folder);
+    let bytes = fs::read(&file).unwrap();
+    fs::write(&file, &bytes[..bytes.len() - lost_bytes]).unwrap();
+    server.restart();
+    server.connect()
+}
+
+server_tests! {
+    fn grants_after_a_torn_transaction_outlast_the_next_restart(kind: ServerKind) {
+        let server = with_aof(kind).arg("aof-timestamp-enabled", "yes").start();
+        let token = hold(&mut server.connect(), "first", "ann");
+        write_both(&mut server.connect(), token, "whole");
+        for lost_bytes in [1, 4, EXEC.len(), EXEC.len() + 4, EXEC.len() + LOOKALIKE.len() + 10] {
+            write_both(&mut server.connect(), token, LOOKALIKE);
+            let lock = format!("after {lost_bytes}");
+            hold(&mut lose_power(&server, "appendonlydir", lost_bytes), &lock, "bob");
+
+            let mut conn = crash(&server);
+            assert_eq!(owner(&mut conn, &lock).as_deref(), Some("bob"), "{}", server.log());
+            assert_eq!(cmd!(conn, "MGET", "a", "b").items().iter().filter(|value| value.text() == "whole").count(), 2);
+        }
+    }
+
+    fn a_later_transaction_does_not_complete_the_torn_one(kind: ServerKind) {
+        let server = with_aof(kind).arg("appenddirname", "logs").arg("appendfilename", "locks.aof").start();
+        let token = hold(&mut server.connect(), "first", "ann");
+        write_both(&mut server.connect(), token, "torn");
+        let mut conn = lose_power(&server, "logs", EXEC.len() + 4);
+        conn.pipeline(&[args!["MULTI"], args!["SET", "c", 1], args!["SET", "d", 1], args!["EXEC"]]);
+
+        let mut conn = crash(&server);
+        assert_eq!(cmd!(conn, "EXISTS", "a", "b").int(), 0);
+        assert_eq!(cmd!(conn, "EXISTS", "c", "d").int(), 2);
+    }
+
+    fn a_torn_command_outside_a_transaction_costs_nothing_else(kind: ServerKind) {
+        let server = with_aof(kind).start();
+        let mut conn = server.connect();
+        let token = hold(&mut conn, "first", "ann");
+        write_both(&mut conn, token, LOOKALIKE);
+        cmd!(conn, "SET", "kept", "*1\r\n$5\r\nMULTI\r\n").ok();
+        cmd!(conn, "SET", "torn", "value").ok();
+        lose_power(&server, "appendonlydir", 4);
+
+        assert_eq!(cmd!(crash(&server), "EXISTS", "first", "a", "b", "kept", "torn").int(), 4);
+        assert!(!server.log().contains("torn transaction"), "{}", server.log());
+    }
+}
