@@ -67,6 +67,13 @@ server_tests! {
         assert_eq!(all, [2000, 700_000, 4000]);
     }
 
+    fn arguments_can_have_any_letter_case(kind: ServerKind) {
+        let args = ["MAX-WAITERS", "5", "Lockfence.Max-Ttl-Ms", "700000", "TOKENS", "Clock"];
+        let server = Server::builder(kind).module_args(args).start();
+        let mut conn = server.connect();
+        assert_eq!((setting(&mut conn, "max-waiters"), setting(&mut conn, "max-ttl-ms")), (5, 700_000));
+    }
+
     fn a_wrong_setting_stops_the_start_with_a_clear_line(kind: ServerKind) {
         for (args, line) in [
             (vec!["no-such", "1"], r#"not loaded: unknown argument "no-such""#),

@@ -56,11 +56,13 @@ const SETTINGS: [Setting; 7] = [
 ];
 
 /// Reads the words of the `loadmodule` line: pairs of a setting's name (with or without `lockfence.`) and its value.
+/// Letter case does not matter, as in the server's own settings.
 pub(crate) fn parse_arguments(words: &[&[u8]]) -> Result<Config, String> {
     let mut config = Config::default();
     let mut rest = words.iter();
     while let Some(word) = rest.next() {
-        let name = word.strip_prefix(b"lockfence.").unwrap_or(word);
+        let lower_case = word.to_ascii_lowercase();
+        let name = lower_case.strip_prefix(b"lockfence.").unwrap_or(&lower_case);
         if name == tokens::NAME.to_bytes() {
             config.dense_tokens = tokens::is_dense(rest.next().copied())?;
             continue;

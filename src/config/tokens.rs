@@ -13,7 +13,7 @@ const DENSE: c_int = 1;
 
 /// Reads the value on the `loadmodule` line.
 pub(super) fn is_dense(value: Option<&[u8]>) -> Result<bool, String> {
-    match value {
+    match value.map(<[u8]>::to_ascii_lowercase).as_deref() {
         Some(b"clock") => Ok(false),
         Some(b"dense") => Ok(true),
         _ => Err("argument tokens must be clock or dense".to_owned()),

@@ -1,4 +1,5 @@
-//! The rolling upgrade of docs/upgrading.md from the latest release, while clients hold locks, wait and write.
+//! The rolling upgrade of docs/upgrading.md from 1.0.0 and from the latest release, and the way back,
+//! while clients hold locks, wait and write.
 
 use std::fs;
 use std::path::Path;
@@ -55,13 +56,12 @@ impl Pair {
         wait_until("more deposits", PATIENCE, || self.deposits.load(SeqCst), |done| *done >= wanted);
     }
 
-    /// Restarts the replica with the new module and fails over to it; then the same for the other server. Then turns
-    /// `lockfence.replica-wait-ms` on.
-    fn upgrade(&self, old_module: &Path) {
+    /// Restarts the replica with the other module and fails over to it; then the same for the other server.
+    fn replace_module(&self, from: &Path, to: &Path) {
         let [first, second] = &self.servers;
         for (primary, replica) in [(first, second), (second, first)] {
             self.wait_for_deposits();
-            restart_with_new_module(replica, old_module);
+            restart_with_module(replica, from, to);
             replica.wait_in_sync(primary);
             self.wait_for_deposits();
             let mut conn = primary.connect();
@@ -72,59 +72,82 @@ impl Pair {
             primary.wait_in_sync(replica);
         }
         self.wait_for_deposits();
+    }
+
+    fn turn_the_setting_on(&self) {
         self.servers.iter().for_each(|server| server.config_set("lockfence.replica-wait-ms", "15000"));
-        let held = || first.info("lockfence")["lockfence_replies_held_total"].clone();
+        let held = || self.servers[0].info("lockfence")["lockfence_replies_held_total"].clone();
         wait_until("a held reply", PATIENCE, held, |held| held != "0");
         self.wait_for_deposits();
     }
 }
 
-fn restart_with_new_module(server: &Server, old_module: &Path) {
+fn restart_with_module(server: &Server, from: &Path, to: &Path) {
     cmd!(server.connect(), "CONFIG", "REWRITE").ok();
     server.shutdown_saving();
-    let (file, new_module) = (server.dir().join("redis.conf"), module());
-    let [old, new] = [old_module, &new_module].map(|path| path.to_str().unwrap());
+    let file = server.dir().join("redis.conf");
+    let [old, new] = [from, to].map(|path| path.to_str().unwrap());
     fs::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
     server.restart();
     let loaded = cmd!(server.connect(), "MODULE", "LIST");
     assert!(loaded.items().iter().any(|module| module.field("path").text() == new), "{loaded:?}");
 }
 
+/// The operator does `work` on servers that start with `old_module`.
+fn assert_nothing_is_lost(kind: ServerKind, old_module: &Path, work: impl FnOnce(&Pair) + Send) {
+    let servers = [(); 2].map(|()| Server::builder(kind).module(old_module).start());
+    servers[1].replicate_from(&servers[0]);
+    servers[1].wait_in_sync(&servers[0]);
+    let pair = &Pair { servers, last_token: 1.into(), deposits: 0.into() };
+    pair.ask(&args!["SET", "balance", 0]).ok();
+    let modes = [("exclusive", Vec::new()), ("shared", args!["SHARED"]), ("limit", args!["LIMIT", 2])];
+    let held = modes.map(|(lock, mode)| {
+        (lock, pair.ask(&[args!["LOCK.ACQUIRE", lock, "holder", LONG_MS], mode].concat()).token())
+    });
+
+    thread::scope(|scope| {
+        let wait = |lock| pair.ask(&args!["LOCK.ACQUIRE", lock, "waiter", LONG_MS, "WAIT", 0]).token();
+        let waiters = held.map(|(lock, _)| scope.spawn(move || wait(lock)));
+        let operator = scope.spawn(|| work(pair));
+        thread::scope(|scope| {
+            let operator = &operator;
+            for owner in 0..WORKERS {
+                scope.spawn(move || {
+                    while !operator.is_finished() {
+                        pair.deposit(owner);
+                    }
+                });
+            }
+        });
+        for ((lock, token), waiter) in held.into_iter().zip(waiters) {
+            assert!(!waiter.is_finished(), "the wait for {lock} has ended");
+            pair.ask(&args!["FENCE.WRITE", lock, token, "data", lock]).ok();
+            assert_eq!(pair.ask(&args!["LOCK.RELEASE", lock, "holder"]).int(), 1);
+            assert!(waiter.join().unwrap() > token);
+        }
+    });
+    let [primary, replica] = &pair.servers;
+    replica.wait_in_sync(primary);
+    assert_eq!(primary.digest(), replica.digest());
+}
+
 server_tests! {
     #[ignore = "long: make test-all"]
     fn a_rolling_upgrade_loses_no_lock_and_no_write(kind: ServerKind) {
-        let old_module = released_module(RELEASES.last().unwrap());
-        let servers = [(); 2].map(|()| Server::builder(kind).module(&old_module).start());
-        servers[1].replicate_from(&servers[0]);
-        servers[1].wait_in_sync(&servers[0]);
-        let pair = &Pair { servers, last_token: 1.into(), deposits: 0.into() };
-        pair.ask(&args!["SET", "balance", 0]).ok();
-        let modes = [("exclusive", Vec::new()), ("shared", args!["SHARED"]), ("limit", args!["LIMIT", 2])];
-        let held = modes.map(|(lock, mode)| (lock, pair.ask(&[args!["LOCK.ACQUIRE", lock, "holder", LONG_MS], mode].concat()).token()));
-
-        thread::scope(|scope| {
-            let wait = |lock| pair.ask(&args!["LOCK.ACQUIRE", lock, "waiter", LONG_MS, "WAIT", 0]).token();
-            let waiters = held.map(|(lock, _)| scope.spawn(move || wait(lock)));
-            let operator = scope.spawn(|| pair.upgrade(&old_module));
-            thread::scope(|scope| {
-                let operator = &operator;
-                for owner in 0..WORKERS {
-                    scope.spawn(move || {
-                        while !operator.is_finished() {
-                            pair.deposit(owner);
-                        }
-                    });
-                }
-            });
-            for ((lock, token), waiter) in held.into_iter().zip(waiters) {
-                assert!(!waiter.is_finished(), "the wait for {lock} has ended");
-                pair.ask(&args!["FENCE.WRITE", lock, token, "data", lock]).ok();
-                assert_eq!(pair.ask(&args!["LOCK.RELEASE", lock, "holder"]).int(), 1);
-                assert!(waiter.join().unwrap() > token);
-            }
+        let before_the_setting = released_module("aafa747");
+        assert_nothing_is_lost(kind, &before_the_setting, |pair| {
+            pair.replace_module(&before_the_setting, &module());
+            pair.turn_the_setting_on();
         });
-        let [primary, replica] = &pair.servers;
-        replica.wait_in_sync(primary);
-        assert_eq!(primary.digest(), replica.digest());
+    }
+
+    #[ignore = "long: make test-all"]
+    fn with_the_setting_on_an_upgrade_and_the_way_back_lose_nothing(kind: ServerKind) {
+        let latest = released_module(RELEASES.last().unwrap());
+        assert_nothing_is_lost(kind, &latest, |pair| {
+            pair.turn_the_setting_on();
+            pair.replace_module(&latest, &module());
+            pair.replace_module(&module(), &latest);
+        });
     }
 }
