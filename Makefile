@@ -50,7 +50,7 @@ test-long: ## Test on all servers and in all languages, with faults, partitions,
 	scripts/setup test
 	scripts/test --long $(PARTS)
 
-# What test-long takes longest to compile. .ci/run builds it beside earlier tests.
+# What test-long takes longest to compile. .ci/run builds it beside the linters.
 .PHONY: build-ahead
 build-ahead:
 	cargo build --release
