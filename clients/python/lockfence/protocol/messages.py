@@ -74,6 +74,7 @@ class Command:
     is_repeatable: bool = True  # whether it may be sent again if its connection breaks
     then: Words | None = None  # follows on the same connection; the reply is then a list of both
     older: Callable[[], Command] | None = None  # for a module that does not know one of the words
+    waits_its_turn: bool = True  # its timeout starts again with each answer to a request before it
 
 
 class Request:
@@ -98,7 +99,7 @@ class Request:
 
     @property
     def due(self) -> float:
-        """It may have until then, because its timeout starts again with each step that opens its connection."""
+        """It may have until then: its timeout starts again with each step of connecting, and each answer before it."""
         return 0.0
 
     @property
@@ -164,7 +165,7 @@ def gather(
 ) -> Steps[None]:
     """Waits for the replies, and closes all requests. After `enough` answers that count, the others get little time.
 
-    A slow connection prolongs the timeout, up to the time `latest`. `goes_on` is asked twice a second.
+    A slow or busy connection prolongs the timeout, up to the time `latest`. `goes_on` is asked twice a second.
     """
     started = now = port.now()
     deadline, was_stalled = started + timeout, False

@@ -11,9 +11,15 @@ from .terms import SHORT_TIMEOUT, Terms
 FIRST_PAUSE = SHORT_TIMEOUT / 16
 
 
-def release(port: Port, terms: Terms, owner: bytes, servers: Iterable[int], timeout: float) -> Steps[set[int]]:
-    """Releases the lease at `servers`. Returns those at which it was gone before."""
-    command, asked = terms.release(owner, timeout), list(servers)
+def release(
+    port: Port, terms: Terms, owner: bytes, servers: Iterable[int], *, is_hurried: bool = False
+) -> Steps[set[int]]:
+    """Releases the lease at `servers`. Returns those at which it was gone before.
+
+    `is_hurried`: the caller's time is up, so a slow or busy server is left to the background.
+    """
+    command, asked = terms.release(owner, SHORT_TIMEOUT if is_hurried else terms.timeout), list(servers)
+    command.waits_its_turn = not is_hurried
     enough = len(asked) - (len(terms.servers) - terms.majority)
     requests = yield from ask(port, asked, command, enough if terms.is_quorum else None)
     unconfirmed = [request for request in requests if request.reply != 1]

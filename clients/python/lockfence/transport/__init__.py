@@ -9,7 +9,8 @@ client were chosen for other commands.
     aio                         the driver for asyncio
     router                      which connection a request takes
     server, sentinel, cluster   one voter, and its address
-    link, resp, tcp             one pipelined connection
+    link, exchange, resp, tcp   one pipelined connection
+    deferral, receipts          many requests on it share a round trip to the replicas
     write, hooks, wire, route   a fenced write on a connection of the user's client
     servers, clients            the user's clients of redis-py or valkey-py
     databases                   the user's SQL connections

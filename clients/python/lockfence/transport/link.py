@@ -6,10 +6,13 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
+from itertools import chain
 from typing import Any, Protocol
 
 from ..protocol.messages import NO_ANSWER, Cause, Failure
 from . import clock, tcp
+from .deferral import Deferral
+from .exchange import Exchange, RequestExchange
 from .resp import Parser, ProtocolError
 from .server import Endpoint
 from .servers import Servers
@@ -21,24 +24,6 @@ FIRST_STEP = 0.5
 RESET_AFTER = 1.0
 """Seconds of silence after which a connection is closed, if all its requests were given up."""
 DISCONNECTED = Failure(Cause.SILENT, "the connection was closed")
-
-
-class Exchange(Protocol):
-    """One or several commands, and the place for their replies."""
-
-    payload: bytes
-    replies_due: int
-    timeout: float
-    is_sent: bool
-    sent: float
-    silent_since: float
-
-    @property
-    def is_wanted(self) -> bool: ...
-
-    def answered(self, replies: list[Any]) -> None: ...
-
-    def failed(self, failure: Failure) -> None: ...
 
 
 class State(Enum):
@@ -58,6 +43,8 @@ class Link(ABC):
         self.silent_since = clock.now()
         self.step_began = self.silent_since + FIRST_STEP  # while it is being opened
         self.pending: deque[Exchange] = deque()
+        self._backlog: deque[RequestExchange] = deque()  # while it is being opened
+        self._deferral: Deferral | None = None
         self._parser = Parser()
         self._replies: list[Any] = []
 
@@ -75,15 +62,25 @@ class Link(ABC):
 
     @property
     def is_needed(self) -> bool:
-        return any(exchange.is_wanted for exchange in self.pending)
+        is_wanted = any(exchange.is_wanted for exchange in chain(self.pending, self._backlog))
+        return is_wanted or (self._deferral is not None and self._deferral.is_needed)
 
-    def submit(self, exchange: Exchange, now: float) -> None:
+    def share(self) -> None:
+        """Many procedures use it at once, so their requests may share a round trip to the replicas."""
+        self._deferral = Deferral(self, self.servers.forbidden[self.endpoint.client])
+
+    def submit(self, request: RequestExchange, now: float) -> None:
+        request.silent_since = self.silent_since
         if self.state is State.OPENING:
-            while self.pending and not self.pending[0].is_wanted:
-                self.pending.popleft()
-            self.pending.append(exchange)
-            exchange.silent_since = self.silent_since
-            return
+            while self._backlog and not self._backlog[0].is_wanted:
+                self._backlog.popleft()
+            self._backlog.append(request)
+        elif self._deferral:
+            self._deferral.submit(request, now)
+        else:
+            self.send(request, now)
+
+    def send(self, exchange: Exchange, now: float) -> None:
         if not self.pending:
             self.silent_since = now
         self.pending.append(exchange)
@@ -131,10 +128,10 @@ class Link(ABC):
         if failure := self.servers.admit(self.endpoint, run_id):
             self.refused(failure)
             return
-        backlog, self.pending, self.state = self.pending, deque(), State.OPEN
-        for exchange in backlog:
-            if exchange.is_wanted:
-                self.submit(exchange, clock.now())
+        backlog, self._backlog, self.state = self._backlog, deque(), State.OPEN
+        for request in backlog:
+            if request.is_wanted:
+                self.submit(request, clock.now())
 
     def refused(self, failure: Failure) -> None:
         self.failure = failure
@@ -154,11 +151,21 @@ class Link(ABC):
             self._replies.append(reply)
             if len(self._replies) == self.pending[0].replies_due:
                 complete, self._replies = self._replies, []
-                self.pending.popleft().answered(complete)
+                if self._deferral:
+                    self._deferral.answered(self.pending.popleft(), complete)
+                else:
+                    self.pending.popleft().answered(complete)
+        if self._deferral:
+            self._deferral.go_on(clock.now())
 
     def close(self, failure: Failure = DISCONNECTED) -> None:
         self.state = State.CLOSED
         self._disconnect()
+        self.pending += self._backlog
+        self._backlog.clear()
+        deferral, self._deferral = self._deferral, None
+        if deferral:
+            deferral.close(failure)
         while self.pending:
             self.pending.popleft().failed(failure)
 

@@ -12,6 +12,7 @@ from typing import Any, Generic, TypeVar
 from ..protocol.messages import NO_ANSWER, Cause, Channel, Command, Failure, Failures, Port, Procedure, Request, Steps
 from . import clock
 from .cluster import ClusterServer
+from .deferral import ACQUIRE
 from .link import Link, Reactor, State, Timer
 from .resp import pack
 from .server import FRESH_FOR, Endpoint, MovingServer
@@ -108,9 +109,9 @@ class Call(Request):
     sent = 0.0
     link: Link | None = None
     moving: MovingServer | None = None  # if one has chosen the link
+    is_asking = False
     _was_repeated = False
     _redirects = 0
-    _is_asking = False
 
     def __init__(self, job: Job[Any], server: int, command: Command) -> None:
         self._job, self.server, self.command = job, server, command
@@ -125,7 +126,7 @@ class Call(Request):
         if command.then:
             self.payload += pack(command.then)
             self.replies_due += 1
-        if self._is_asking:
+        if self.is_asking:
             self.payload = ASKING + self.payload
             self.replies_due += 1
 
@@ -140,7 +141,9 @@ class Call(Request):
     def _step_began(self) -> float:
         if self.link is None:  # it waits for its server's address
             return max(map(Call._step_began, self._job.router.lookups.get(self.server, ())), default=0)
-        return self.link.step_began if self.link.state is State.OPENING else self.sent
+        if self.link.state is State.OPENING:
+            return self.link.step_began
+        return max(self.sent, self.link.silent_since) if self.command.waits_its_turn else self.sent
 
     @property
     def is_in_line(self) -> bool:
@@ -148,7 +151,7 @@ class Call(Request):
         return self.silent_since < heard > clock.now() - IN_LINE_FOR
 
     def answered(self, replies: list[Any]) -> None:
-        replies = replies[1:] if self._is_asking else replies
+        replies = replies[1:] if self.is_asking else replies
         if isinstance(replies[0], Failure):
             self._refused(replies[0])
         else:
@@ -169,6 +172,11 @@ class Call(Request):
         else:
             self.finish(failure)
 
+    def unconfirmed(self, failure: Failure) -> None:
+        """A grant is asked for again. A renewal is not: it could undo a later one, which has another TTL."""
+        self._was_repeated = self._was_repeated or self.command.words[0] != ACQUIRE
+        self.failed(failure)
+
     def finish(self, reply: object) -> None:
         if self.is_open:
             self.close(reply)
@@ -176,7 +184,7 @@ class Call(Request):
 
     def leave_if_replaced(self) -> None:
         """A primary that has vanished closes no connection."""
-        if self.is_wanted and self.moving and self.link and not self._is_asking:
+        if self.is_wanted and self.moving and self.link and not self.is_asking:
             endpoint = self.moving.endpoint(self.command.key)
             if isinstance(endpoint, Endpoint) and endpoint != self.link.endpoint:
                 self.link.close()
@@ -199,7 +207,7 @@ class Call(Request):
             self.finish(failure)
         elif isinstance(moving, ClusterServer) and link and link.endpoint.address:
             self._redirects += 1
-            self._is_asking = failure.code == "ASK"
+            self.is_asking = failure.code == "ASK"
             self._send_again(moving.redirected(failure, link.endpoint.address))
         else:
             self.finish(Failure(Cause.FINAL, f"{failure.text}: this is a cluster, so use a cluster client"))
@@ -306,6 +314,8 @@ class Router:
             links[0].close(NO_ANSWER)
         if not links or (links[0].state is State.CLOSED and not self._has_just_failed(links[0], now)):
             links[:] = [self.reactor.open(self.servers, endpoint)]
+            if not self.background:
+                links[0].share()
         return links[0]
 
     def _has_just_failed(self, link: Link, now: float) -> bool:

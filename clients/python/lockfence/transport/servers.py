@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Sequence
 
 from ..protocol.memory import Memory
@@ -26,6 +27,7 @@ class Servers:
         self.names = tuple(f"{client.place}/{client.database}" for client in self.clients)
         self.memory = Memory()
         self.were_reached = False
+        self.forbidden: defaultdict[Adapter, set[bytes]] = defaultdict(set)  # commands that were refused with NOPERM
         self._identities: dict[Endpoint, str] = {}
         self._warnings = iter([True])  # only one thread gets the item
 

@@ -1,0 +1,258 @@
+"""Many lock requests on one connection share a round trip to the replicas."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import deque
+from collections.abc import Callable
+from contextlib import ExitStack
+from math import inf
+from typing import Any
+
+import pytest
+import redis
+import redis.asyncio
+from servers import ROOT, Server, eventually
+from test_replicas import primary, resume, state  # noqa: F401
+from test_threads import info
+
+import lockfence.asyncio
+from lockfence import Lockfence, NoQuorum
+from lockfence.protocol.messages import Cause, Command, Failure
+from lockfence.protocol.terms import Terms
+from lockfence.transport.deferral import Deferral, defers
+from lockfence.transport.exchange import Exchange
+from lockfence.transport.receipts import Receipts
+from lockfence.transport.resp import Parser, pack
+
+# ruff: noqa: F811
+
+TABLE = json.loads((ROOT / "clients/conformance/shared/decisions.json").read_text())["deferral"]
+TERMS = Terms(b"lock", 30_000, ["server"])
+COMMANDS = {
+    "acquire": TERMS.acquire(b"me", 1),
+    "poll": TERMS.wait(b"me", 0, 1, 0),
+    "wait": TERMS.wait(b"me", 1, 1, 1),
+    "extend": TERMS.extend(b"me"),
+    "release": TERMS.release(b"me", 1),
+    "probe": TERMS.probe(7),
+}
+CROWD = 200
+
+
+class Asked:
+    """A request, and what its caller has got."""
+
+    is_wanted, is_asking, timeout = True, False, 1.0
+    outcome: object = None
+
+    def __init__(self, command: Command) -> None:
+        self.command, self.payload = command, pack(command.words)
+
+    def answered(self, replies: list[Any]) -> None:
+        self.outcome = replies
+
+    def unconfirmed(self, failure: Failure) -> None:
+        assert failure.cause is Cause.SILENT and failure.code is None
+        self.outcome = "in doubt"
+
+
+class Wire:
+    def __init__(self) -> None:
+        self.pending: deque[Exchange] = deque()
+        self.sent: list[list[bytes]] = []
+
+    def send(self, exchange: Exchange, now: float) -> None:
+        self.pending.append(exchange)
+        self.sent += Parser().feed(exchange.payload)
+
+
+@pytest.mark.parametrize("case", [c for c in TABLE["requests"] if c["request"] in COMMANDS], ids=lambda c: c["name"])
+def test_a_decision_to_defer(case: dict[str, Any]) -> None:
+    answer = {"yes": True, "no": False, "none": None}[case["answer"]]
+    assert defers(COMMANDS[case["request"]], answer, case["open"]) == case["defers"]
+
+
+@pytest.mark.parametrize("case", TABLE["confirmations"], ids=lambda case: case["name"])
+def test_a_decision_to_confirm(case: dict[str, Any]) -> None:
+    wire, requests = Wire(), {}
+    receipts = Receipts(wire, set())
+    for step in case["steps"]:
+        if "arrives" in step:
+            request = requests[step["arrives"]] = Asked(COMMANDS["extend"])
+            receipts.add(request, step["receipt"] and step["receipt"].encode(), 1)
+        else:
+            (confirm,) = [each for each in wire.pending if step["answers"].encode() in each.payload]
+            wire.pending.remove(confirm)
+            confirm.answered([b"OK" if step["with"] == "OK" else Failure.from_reply(step["with"])])
+        receipts.confirm(0)
+        assert len(wire.sent) == step["confirms"]
+        for field, outcome in (("confirmed", [1]), ("in_doubt", "in doubt")):
+            assert [name for name, each in requests.items() if each.outcome == outcome] == step.get(field, [])
+
+
+def test_other_keys_confirm_if_a_slot_has_moved() -> None:
+    wire = Wire()
+    receipts = Receipts(wire, set())
+    requests = [Asked(Terms(key, 30_000, ["server"]).extend(b"me")) for key in (b"{a}1", b"{b}", b"{a}2")]
+    for request in requests:
+        receipts.add(request, b"receipt", 1)
+    for reply in (Failure.from_reply("MOVED 15495 127.0.0.1:1"), b"OK"):
+        receipts.confirm(0)
+        wire.pending.popleft().answered([reply])
+    assert [words[1] for words in wire.sent] == [b"{a}1", b"{b}"]
+    assert [request.outcome for request in requests] == ["in doubt", [1], "in doubt"]
+
+
+@pytest.mark.parametrize(
+    ("reply", "questions", "last_word"),
+    [
+        ([b"state", b"held", b"defer", 1], 1, b"DEFER"),
+        ([b"state", b"held"], 1, b"30000"),
+        (Failure.from_reply("NOPERM no"), 1, b"30000"),
+        (None, 3, b"30000"),
+    ],
+)
+def test_a_cold_burst_waits_for_the_answer_in_its_order(reply: object, questions: int, last_word: bytes) -> None:
+    wire = Wire()
+    deferral = Deferral(wire, set())
+    owners = [b"%d" % number for number in range(100)]
+    for owner in owners:
+        deferral.submit(Asked(TERMS.extend(owner)), 0)
+    deferral.submit(Asked(COMMANDS["release"]), 0)
+    for _ in range(questions):
+        assert wire.sent[-1] == [b"LOCK.INFO", b"lock"]
+        while exchange := wire.pending and wire.pending.popleft():
+            deferral.answered(exchange, [1 if isinstance(exchange, Asked) else reply])
+        deferral.go_on(0)
+    assert [words[2] for words in wire.sent if words[0] != b"LOCK.INFO"] == [*owners, b"me"]
+    assert wire.sent[-2][-1] == last_word
+
+
+def held_replies(server: Server) -> int:
+    return server.client().info("lockfence")["lockfence_replies_held_total"]
+
+
+def in_a_crowd(server: Server, work: Callable[[Any], Any], **settings: Any) -> None:
+    async def main() -> None:
+        async with redis.asyncio.Redis(port=server.port, **settings) as client:
+            await work(lockfence.asyncio.Lockfence(client))
+
+    asyncio.run(main())
+
+
+async def take_all(locks: Any, prefix: str = "lock", count: int = CROWD, **options: Any) -> list[Any]:
+    taken = [locks.lock(f"{prefix}:{number}", 600, **options) for number in range(count)]
+    assert all(await asyncio.gather(*(lock.acquire() for lock in taken)))
+    return taken
+
+
+@pytest.mark.parametrize(
+    ("options", "protocol"), [({"blocking": False}, 2), ({}, 3), ({"blocking": False, "min_replicas": 1}, 3)]
+)
+def test_a_crowd_shares_confirmations(primary: Any, options: dict[str, Any], protocol: int) -> None:
+    async def work(locks: Any) -> None:
+        taken = await take_all(locks, **options)
+        assert len(primary.replica.client().keys("lock:*")) == CROWD
+        assert held_replies(primary) < CROWD / 2  # waits have connections of their own, and are held
+        before = held_replies(primary)
+        await asyncio.gather(*(lock.extend() for lock in taken))
+        assert held_replies(primary) - before < CROWD / 4
+        await asyncio.gather(*(lock.release() for lock in taken))
+
+    primary.client().config_resetstat()
+    in_a_crowd(primary, work, protocol=protocol)
+    # Renewals with min_replicas have a connection of their own, on which no acquire can ask.
+    assert ("cmdstat_lock.info" in primary.client().info("commandstats")) == ("min_replicas" in options)
+
+
+def test_the_renewal_thread_learns_that_the_setting_was_turned_on(primary: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr("lockfence.transport.deferral.ASK_AGAIN_AFTER", 0)
+    admin = primary.client()
+    locks = Lockfence(admin)
+    admin.config_set("lockfence.replica-wait-ms", 0)
+    with ExitStack() as stack:
+        held = [stack.enter_context(locks.lock(f"lock:{number}", 600)) for number in range(CROWD)]
+        ends = [lock._acquisition.hold.valid_until for lock in held]
+        admin.config_set("lockfence.replica-wait-ms", 60_000)
+        primary.link.delay = 0.05
+        monkeypatch.setattr("lockfence.protocol.hold.EARLIEST_RENEWAL", 0)
+        eventually(lambda: all(lock._acquisition.hold.valid_until > end for lock, end in zip(held, ends, strict=True)))
+        assert held_replies(primary) < CROWD
+        monkeypatch.undo()
+        primary.link.delay = 0
+
+
+def test_no_result_of_a_crowd_comes_before_the_replica_has_it(primary: Any, monkeypatch: Any) -> None:
+    async def work(locks: Any) -> None:
+        taken = await take_all(locks, count=20, blocking=False)
+        ends = [lock._acquisition.hold.valid_until for lock in taken]
+        monkeypatch.setattr("lockfence.transport.deferral.MOST_HELD", 0)
+        primary.replica.pause()
+        tries = [locks.lock(f"new:{number}", 600).acquire(blocking=False) for number in range(20)]
+        outcomes = await asyncio.gather(*tries, *(lock.extend() for lock in taken), return_exceptions=True)
+        assert {type(outcome) for outcome in outcomes} == {NoQuorum}
+        assert [lock._acquisition.hold.valid_until for lock in taken] == ends
+        assert {info(primary, f"new:{number}")["state"] for number in range(20)} == {"free"}
+        resume(primary)
+        await asyncio.gather(*(lock.extend() for lock in taken))
+
+    in_a_crowd(primary, work)
+
+
+def test_cancelled_callers_strand_no_other(primary: Any) -> None:
+    async def work(locks: Any) -> None:
+        tries = [asyncio.create_task(locks.lock(f"lock:{n}", 600).acquire(blocking=False)) for n in range(CROWD)]
+        await asyncio.wait(tries, return_when=asyncio.FIRST_COMPLETED)
+        cancelled = [number for number in range(0, CROWD, 2) if tries[number].cancel()]
+        outcomes = await asyncio.gather(*tries, return_exceptions=True)
+        assert cancelled and [number for number, outcome in enumerate(outcomes) if outcome is not True] == cancelled
+        for number in cancelled:
+            assert await locks.lock(f"lock:{number}").acquire(blocking_timeout=60)
+
+    primary.link.delay = 0.01
+    in_a_crowd(primary, work)
+
+
+def test_a_user_who_may_not_confirm_gets_held_replies(primary: Any) -> None:
+    primary.client().execute_command("ACL", "SETUSER", "worker", "on", ">secret", "~*", "+@all", "-fence.check")
+    in_a_crowd(primary, lambda locks: take_all(locks, count=40, blocking=False), username="worker", password="secret")
+
+
+def test_without_the_setting_a_crowd_causes_no_error_and_no_command(start: Callable[..., Server]) -> None:
+    server = start()
+
+    async def work(locks: Any) -> None:
+        await take_all(locks, "first", blocking=False)
+        server.client().config_resetstat()
+        await take_all(locks, blocking=False)
+
+    in_a_crowd(server, work, protocol=2)
+    stats = server.client().info("commandstats")
+    assert stats["cmdstat_lock.acquire"]["calls"] == CROWD and "cmdstat_lock.info" not in stats
+    assert not any(each["failed_calls"] for name, each in stats.items() if name.startswith("cmdstat_lock."))
+
+
+def test_a_request_waits_its_turn_if_nothing_is_deferred(primary: Any, monkeypatch: Any) -> None:
+    """The line takes longer than the time limit of one request."""
+    monkeypatch.setattr("lockfence.transport.deferral.MOST_HELD", inf)
+    monkeypatch.setattr("lockfence.protocol.terms.LONG_TIMEOUT", 2)
+    primary.link.delay = 0.05
+    in_a_crowd(primary, lambda locks: take_all(locks, count=50, blocking=False))
+
+
+@pytest.mark.parametrize("wait", [0, 0.2])
+def test_in_a_pause_the_error_names_the_replica(primary: Any, wait: float) -> None:
+    missing = f"replica 127.0.0.1:{primary.replica.port} has left"
+    primary.replica.pause()
+    eventually(lambda: state(primary) == "paused")
+    with pytest.raises(NoQuorum, match=missing), Lockfence(primary.client()).lock("a", blocking_timeout=wait):
+        pass
+
+    async def work(locks: Any) -> None:
+        waits = [locks.lock(f"lock:{number % 60}").acquire(blocking_timeout=wait) for number in range(70)]
+        for outcome in await asyncio.gather(*waits, return_exceptions=True):
+            assert isinstance(outcome, NoQuorum) and missing in str(outcome)
+
+    in_a_crowd(primary, work)
