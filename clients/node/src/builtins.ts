@@ -2,6 +2,8 @@
 //
 // The functions are taken once: a test framework may replace the timers later, which must not stop renewals. A bundle
 // that is an ES module has no `require`, and Node.js before 20.16 has no `getBuiltinModule`.
+export const { AsyncResource }: typeof import('node:async_hooks') =
+  builtin('async_hooks') ?? require('node:async_hooks');
 export const { isUtf8 }: typeof import('node:buffer') = builtin('buffer') ?? require('node:buffer');
 export const { createHash, randomBytes }: typeof import('node:crypto') = builtin('crypto') ?? require('node:crypto');
 export const { lookup }: typeof import('node:dns/promises') = builtin('dns/promises') ?? require('node:dns/promises');

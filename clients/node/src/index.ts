@@ -5,7 +5,7 @@
 //   api/        what users call. local-queue.ts gets a lock, renewal.ts keeps it, guard.ts writes under its token, and
 //               runner.ts drives the protocol over the transport.
 //   transport/  the user's clients behind one interface (driver.ts), the way to a server through partitions (router.ts),
-//               connections for waiting, and failovers.
+//               replies that wait for replicas (deferral.ts), connections for waiting, and failovers.
 //   protocol/   the rule of docs/quorum.md, as state machines without clock or socket. attempt.ts gets a lock.
 //
 // Beside them, fake/ is a server in memory for testing.ts.

@@ -56,6 +56,17 @@ export async function serve(t, options) {
   return server;
 }
 
+/** A primary that holds its replies until its replica has the change. */
+export async function startReplicated(t, options) {
+  const primary = await serve(t, { ...options, lines: ['repl-diskless-sync-delay 0'] });
+  const replica = await serve(t, { ...options, lines: [`replicaof ${host} ${primary.port}`] });
+  await until(async () => /master_link_status:up/.test(await replica.run('INFO replication')));
+  await primary.run('CONFIG SET lockfence.replica-wait-ms 15000');
+  const isIn = async (state) => (await primary.run('INFO lockfence')).includes(`replica_wait_state:${state}`);
+  await until(() => isIn('ok'));
+  return { primary, replica, isIn };
+}
+
 export async function waitersAt(servers, name) {
   const infos = await Promise.all([servers].flat().map((server) => server.run(`LOCK.INFO ${name}`)));
   return infos.reduce((sum, info) => sum + (info?.waiters ?? 0), 0);
@@ -63,7 +74,7 @@ export async function waitersAt(servers, name) {
 
 /** A number in INFO. Of a command's statistics, its calls. */
 export async function stat(server, field) {
-  return Number(new RegExp(`^${field}:(?:calls=)?(\\d+)`, 'mi').exec(await server.run('INFO all'))?.[1] ?? 0);
+  return Number(new RegExp(`^${field}:(?:calls=)?(\\d+)`, 'mi').exec(await server.run('INFO everything'))?.[1] ?? 0);
 }
 
 const addresses = (servers) => servers.map(({ port }) => ({ host, port }));

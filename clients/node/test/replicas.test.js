@@ -5,9 +5,8 @@ import { Lockfence } from 'lockfence';
 import {
   ALL_DRIVERS,
   DRIVERS,
-  host,
   ioredis,
-  serve,
+  startReplicated,
   stat,
   timeoutOptions,
   times,
@@ -16,16 +15,6 @@ import {
 } from './helpers.js';
 
 const IN_DOUBT = /may or may not have run/;
-
-async function startReplicated(t) {
-  const primary = await serve(t, { lines: ['repl-diskless-sync-delay 0'] });
-  const replica = await serve(t, { lines: [`replicaof ${host} ${primary.port}`] });
-  await until(async () => /master_link_status:up/.test(await replica.run('INFO replication')));
-  await primary.run('CONFIG SET lockfence.replica-wait-ms 15000');
-  const isIn = async (state) => (await primary.run('INFO lockfence')).includes(`replica_wait_state:${state}`);
-  await until(() => isIn('ok'));
-  return { primary, replica, isIn };
-}
 
 describe('a primary that waits for its replicas', { concurrency: true }, () => {
   test('transactions are confirmed, and their receipts are not shown', async (t) => {

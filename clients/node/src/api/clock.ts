@@ -1,4 +1,5 @@
 import { clearTimeout, performance, setImmediate, setTimeout } from '../builtins.js';
+import { Context } from '../context.js';
 
 /** Node.js fires a longer timer at once. */
 const TIMER_MAX_MS = 2 ** 31 - 1;
@@ -22,14 +23,16 @@ export class Alarm {
   static #batch?: Batch;
 
   readonly #ring: () => void;
+  readonly #context: Context;
   #due?: number;
   #keepsAlive = true;
   /** When its batch or its timer is due. */
   #wakesAt?: number;
   #timer?: NodeJS.Timeout;
 
-  constructor(ring: () => void) {
+  constructor(ring: () => void, context = new Context()) {
     this.#ring = ring;
+    this.#context = context;
   }
 
   /** `keepsAlive`: whether the process must go on until then. */
@@ -80,7 +83,7 @@ export class Alarm {
       this.#startTimer();
     } else {
       this.clear();
-      this.#ring();
+      this.#context.run(this.#ring);
     }
   }
 }

@@ -79,7 +79,8 @@ export class Guard {
   async #send(command: string, { key, token }: Claim, args: readonly Value[]): Promise<unknown> {
     const kind = command === 'FENCE.WRITE' || command === 'FENCE.CALL' ? 'write' : 'fence';
     try {
-      return warnIfDamaged(await this.server.send(kind, key, [command, key, token, ...args]));
+      const words: Words = [command, key, token, ...args];
+      return warnIfDamaged(await this.server.sendDeferrable(kind, key, words, undefined, this.#kind === 'lock'));
     } catch (error) {
       // WRONGTYPE: the lock's key was overwritten. Writes can also get it because of their data.
       if (command === 'FENCE.CHECK' && codeOf(error) === 'WRONGTYPE') throw fenced(error);

@@ -33,6 +33,7 @@ export async function holdingOf(quorum: Quorum, name: string): Promise<Holding |
   const { answers, failures } = await gather(
     servers.map((server) => ask(server, name)),
     (sofar) => sofar.filter((answer) => !answer).length >= majority,
+    () => quorum.hasBacklog(name),
   );
   if (answers.length < majority) throw noQuorum(quorum, name, 'looked up', failures);
 

@@ -99,7 +99,7 @@ class Waiter {
     this.#alarm = new Alarm(() => {
       this.#leave();
       this.#ask('none');
-    });
+    }, this.#runner.context);
     this.#alarm.set(limit.until);
   }
 
@@ -129,7 +129,11 @@ class Waiter {
     queue.first = next;
     queue.behind?.delete(next);
     next.#alarm?.clear();
-    next.#ask(next.#terms.limit, outcome?.kind === 'won');
+    next.#takeTurn(outcome?.kind === 'won');
+  }
+
+  #takeTurn(isContended: boolean): void {
+    this.#runner.context.run(() => this.#ask(this.#terms.limit, isContended));
   }
 
   /** A signal hides its deadline, so the latest waiter with one counts as having more time than earlier ones. */
@@ -160,9 +164,11 @@ class Waiter {
   }
 
   readonly #cancel = (): void => {
-    if (!this.#attempt) this.#end({ kind: 'cancelled' });
-    this.#attempt?.cancel();
-    this.#runner.step();
+    this.#runner.context.run(() => {
+      if (!this.#attempt) this.#end({ kind: 'cancelled' });
+      this.#attempt?.cancel();
+      this.#runner.step();
+    });
   };
 
   #end(outcome: Outcome): void {
@@ -178,6 +184,10 @@ class Waiter {
     const { name, signal } = this.#terms;
     if (outcome.kind === 'cancelled') return signal?.reason;
     if (outcome.kind === 'noQuorum') return noQuorum(this.#runner.quorum, name, 'acquired', outcome.failures);
+    if (outcome.kind === 'held' && outcome.failures)
+      return new LockHeld(
+        `lock ${quoted(name)} was not granted in time: ${this.#runner.quorum.describe(outcome.failures)}`,
+      );
     return new LockHeld(`lock ${quoted(name)} is held by another client: try later, or wait longer`);
   }
 }

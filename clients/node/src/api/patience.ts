@@ -1,18 +1,21 @@
 // Waiting for servers outside of the protocol's state machines.
 import { NO_ANSWER } from '../protocol/message.js';
 import { majorityOf } from '../protocol/settings.js';
-import { Timeout } from '../protocol/timeout.js';
+import { ANSWER_MS, Timeout } from '../protocol/timeout.js';
 import { errorOf } from '../transport/wire.js';
 import { Alarm, now } from './clock.js';
 
 /** When a majority has answered, slower servers have as long again, and at least this. */
 const GRACE_MS = 100;
 
-/** Resolves when `done` does, or when the servers have had their time. */
-export async function patiently(done: Promise<void>, ms?: number): Promise<void> {
+/** Resolves when `done` does, or when the servers have had their time. That time does not end in a backlog. */
+export async function patiently(done: Promise<void>, ms: number, hasBacklog = () => false): Promise<void> {
   const timeout = new Timeout(now(), ms);
   let giveUp: () => void;
-  const alarm: Alarm = new Alarm(() => (timeout.hasPassed(now()) ? giveUp() : alarm.set(timeout.deadline)));
+  const alarm: Alarm = new Alarm(() => {
+    if (timeout.hasPassed(now()) && !hasBacklog()) giveUp();
+    else alarm.set(timeout.deadline);
+  });
   alarm.set(timeout.deadline);
   await new Promise<void>((resolve) => {
     giveUp = resolve;
@@ -31,6 +34,7 @@ export interface Gathered<T> {
 export async function gather<T>(
   requests: readonly Promise<T>[],
   isEnough: (answers: T[]) => boolean,
+  hasBacklog: () => boolean,
 ): Promise<Gathered<T>> {
   const answers: T[] = [];
   const failures: Gathered<T>['failures'] = requests.map(() => NO_ANSWER);
@@ -50,6 +54,6 @@ export async function gather<T>(
     });
     void Promise.all(settled).then(() => resolve());
   });
-  await patiently(done);
+  await patiently(done, ANSWER_MS, hasBacklog);
   return { answers, failures };
 }

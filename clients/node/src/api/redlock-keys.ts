@@ -96,7 +96,8 @@ export class RedlockKeys {
     const isAgreed = (votes: boolean[], on: boolean) =>
       count(votes, (vote) => vote === on) >= majorityOf(servers.length);
     const isDecided = (votes: boolean[]) => isAgreed(votes, true) || isAgreed(votes, false);
-    const { answers, failures } = await gather(servers.map(change), isDecided);
+    const hasBacklog = () => this.#quorum.hasBacklog(resources[0] ?? '');
+    const { answers, failures } = await gather(servers.map(change), isDecided, hasBacklog);
     if (answers.length < majorityOf(servers.length)) {
       const outage = noQuorum(this.#quorum, resources.join(), kind === 'ask' ? 'acquired' : 'extended', failures);
       this.#outages.add(outage);

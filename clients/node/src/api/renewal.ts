@@ -100,7 +100,8 @@ export class Renewal {
     this.watch(watcher);
     this.#hold.renew(ttl, sentAt);
     this.#runner.step();
-    await patiently(decided, ANSWER_MS + (this.terms.minReplicas > 0 ? ACKNOWLEDGE_MS : 0));
+    const ms = ANSWER_MS + (this.terms.minReplicas > 0 ? ACKNOWLEDGE_MS : 0);
+    await patiently(decided, ms, () => this.quorum.hasBacklog(this.terms.name));
     this.#watchers?.delete(watcher);
     if (!this.isHeld) return false;
     if (isConfirmed()) return true;
@@ -191,7 +192,7 @@ export class Renewal {
 
   #lose(reason: LockLost): LockLost {
     this.#lost ??= reason;
-    this.#controller?.abort(this.#lost);
+    this.#runner.context.run(() => this.#controller?.abort(this.#lost));
     return this.#lost;
   }
 

@@ -1,14 +1,16 @@
 // Drives the state machines of one lock, one after another: gives them replies and the time, and sends their requests.
 import { randomBytes } from '../builtins.js';
-import { type Command, type Effects, type Machine, Owner, type Request } from '../protocol/message.js';
+import { Context } from '../context.js';
+import { Attempt } from '../protocol/attempt.js';
+import { type Command, type Effects, type Machine, Owner, type Reply, type Request } from '../protocol/message.js';
 import { Release } from '../protocol/release.js';
 import type { Quorum } from '../transport/quorum.js';
 import type { Abandon } from '../transport/waiting.js';
 import { Alarm, now } from './clock.js';
 import type { Terms } from './options.js';
 
-/** No request times out while the user's client makes its first connection. The client is looked at this often. */
-const CONNECTING_MS = 250;
+/** No request times out while the user's client makes its first connection, or in a backlog. This is the next look. */
+const LOOK_AGAIN_MS = 250;
 const OWNER_DIGITS = 32;
 /** One call to the system for many owners. */
 const RANDOM_BYTES = 4096;
@@ -19,24 +21,34 @@ const STRAGGLERS_MAX = 256;
 const stragglers = new Set<Release>();
 
 export class Runner implements Effects {
+  /** That of the request which has asked for the lock. */
+  readonly context = new Context();
   /** Resolves when the servers have answered the latest release in the background. */
   released?: Promise<void>;
   /** Whether the program awaits the machine, so that the process must not end. */
   #isAwaited = true;
   readonly #alarm: Alarm = new Alarm(() => {
-    if (this.quorum.only?.driver.isConnecting?.()) return this.#alarm.set(now() + CONNECTING_MS);
+    if (this.quorum.only?.driver.isConnecting?.() || this.#isInBacklog) return this.#alarm.set(now() + LOOK_AGAIN_MS);
     this.#machine?.onTime(now());
     this.step();
-  });
+  }, this.context);
   #machine?: Machine;
   #onStep?: () => void;
   #abandon?: Abandon;
   #lastId = 0;
+  /** The open requests, apart from those that wait in a server's queue. */
+  #unanswered = 0;
 
   constructor(
     readonly quorum: Quorum,
     readonly terms: Terms,
   ) {}
+
+  /** Whether the program awaits a request that is behind others of the library. The user's `wait` applies all the same. */
+  get #isInBacklog(): boolean {
+    const hasUsersLimit = this.#machine instanceof Attempt && typeof this.terms.limit === 'object';
+    return this.#isAwaited && this.#unanswered > 0 && !hasUsersLimit && this.quorum.hasBacklog(this.terms.name);
+  }
 
   /** Replaces the machine. `onStep` is called now, and whenever the machine may have changed. */
   run(machine: Machine, isAwaited: boolean, onStep: () => void): void {
@@ -77,13 +89,18 @@ export class Runner implements Effects {
   send(server: number, owner: Owner, command: Command, sentAt: number): Request {
     const request = { id: ++this.#lastId, server, owner, command, sentAt };
     owner.onSent(request);
-    const abandon = this.quorum.ask(this.terms, request, (reply) => {
-      owner.onReply(request, reply);
-      this.#machine?.onReply(request, reply, now());
-      this.step();
-    });
+    if (command.kind !== 'wait') this.#unanswered++;
+    const onReply = (reply: Reply) => this.context.run(() => this.#onReply(request, reply));
+    const abandon = this.quorum.ask(this.terms, request, onReply);
     if (abandon) this.#abandon = abandon;
     return request;
+  }
+
+  #onReply(request: Request, reply: Reply): void {
+    if (request.command.kind !== 'wait') this.#unanswered--;
+    request.owner.onReply(request, reply);
+    this.#machine?.onReply(request, reply, now());
+    this.step();
   }
 
   abandonWait(): void {

@@ -3,7 +3,7 @@ import { createHash } from '../builtins.js';
 import { slotOf } from '../transport/cluster.js';
 import type { Value, Words } from '../transport/driver.js';
 import type { Server } from '../transport/server.js';
-import { codeOf, isErrorReply, outcomeUnknown } from '../transport/wire.js';
+import { codeOf, isErrorReply } from '../transport/wire.js';
 import { quoted } from './errors.js';
 import { SCRIPT } from './script.js';
 
@@ -106,17 +106,9 @@ export class ScriptRunner {
     const kind = commands.length > 0 ? 'write' : 'fence';
     const replies = (await this.#eval(kind, first, [...args, ...commands.flatMap(counted)])) as unknown[];
     const hasReceipt = mode !== 'keys' && mode !== 'find' && replies.length > commands.length;
-    if (hasReceipt) await this.#confirm(claims[0] as Claim, String(replies.pop()));
+    // A script cannot wait for replicas, so a server that waits for them adds a receipt to its reply.
+    if (hasReceipt) await this.#server.receipts.confirm(first, String(replies.pop()), true);
     return replies;
-  }
-
-  /** A script cannot wait for replicas, so a server that waits for them adds a receipt to its reply. */
-  async #confirm({ key, token }: Claim, receipt: string): Promise<void> {
-    try {
-      await this.#server.send('fence', key, ['FENCE.CHECK', key, token, 'CONFIRM', receipt]);
-    } catch (error) {
-      throw outcomeUnknown(error, 'the replicas have not confirmed the change');
-    }
   }
 
   /** Sends the script's text the first time, so that it takes one round trip, and later commands do not overtake it. */

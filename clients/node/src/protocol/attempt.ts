@@ -29,7 +29,8 @@ const TOO_LATE = failure('unknown', 'the lease ended before the answer was read:
 
 export type Outcome =
   | { readonly kind: 'won'; readonly grant: Grant }
-  | { readonly kind: 'held' }
+  /** With `failures`, the latest round has failed, and only the queue has refused since then: as in a pause. */
+  | { readonly kind: 'held'; readonly failures?: readonly (Failure | undefined)[] }
   | { readonly kind: 'noQuorum'; readonly failures: readonly (Failure | undefined)[] }
   | { readonly kind: 'cancelled' };
 
@@ -60,6 +61,8 @@ export class Attempt extends Procedure<Outcome> {
   #isOutage = false;
   /** Whether a round has found the lock held. */
   #hasTried = false;
+  /** Why the latest round had no majority. */
+  #roundFailures: (Failure | undefined)[] | undefined;
 
   constructor(settings: Settings, effects: Effects, plan: Plan, now: number) {
     super(settings, effects, now);
@@ -145,6 +148,7 @@ export class Attempt extends Procedure<Outcome> {
       this.#failures = verdict === 'late' ? ballots.map(() => TOO_LATE) : ballots.map(failureOf);
       this.#isOutage = false;
       this.#hasTried = hasQuorum;
+      this.#roundFailures = hasQuorum ? undefined : this.#failures;
 
       const atQueue = server === undefined ? 'failed' : ballots[server]?.kind;
       if (server === undefined || atQueue === 'taken' || atQueue === 'failed') {
@@ -255,6 +259,8 @@ export class Attempt extends Procedure<Outcome> {
 
   /** If a majority has answered, the lock is held, regardless of the other servers' errors. */
   #refusal(): Outcome {
-    return this.#leaveNoMajority(Boolean) ? { kind: 'noQuorum', failures: this.#failures ?? [] } : { kind: 'held' };
+    if (this.#leaveNoMajority(Boolean)) return { kind: 'noQuorum', failures: this.#failures ?? [] };
+    const isPause = this.#roundFailures?.some((failed) => failed?.error.message.startsWith('NOREPLICAS'));
+    return isPause ? { kind: 'held', failures: this.#roundFailures } : { kind: 'held' };
   }
 }

@@ -26,16 +26,22 @@ export interface Driver {
   readonly isPool?: boolean;
   /** Whether the client was closed, and will not connect by itself. */
   isClosed(): boolean;
+  /** Whether the client has sent QUIT, and would still send a command behind it. */
+  isQuitting?(): boolean;
   /** Whether the client is making its first connection, which takes many round trips with Sentinel or a cluster. */
   isConnecting?(): boolean;
   /** Sends a command through the user's client, to the primary that has `key`. */
   send(key: string, words: Words, ticket: Ticket): Promise<unknown>;
   /** A value that changes when `send` may reach another server for `key`, as after a failover. */
   route(key: string): unknown;
+  /** A value that changes with each connection of the client for `key`, if `route` does not. */
+  link?(key: string): unknown;
   /** Opens another connection to the primary that has `key`. */
   connect(key: string): Connection;
   /** Calls `listener` when the client is closed. Returns a function that ends this. */
   onClose(listener: () => void): () => void;
+  /** Whether the program has replaced a method through which the library's commands pass. */
+  hasHook?(): boolean;
   /** True if `connect` may reach other keys: it skips the program's hooks, or the client hides its database. */
   hasOwnWays?(): boolean;
   /** Makes a user's arguments into words, for a client that takes more than strings, numbers and Buffers. */

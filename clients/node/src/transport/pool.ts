@@ -1,5 +1,6 @@
 // Connections for commands that block. They are reused, and closed when they are idle or lead to a former primary.
 import { clearInterval, setInterval, setTimeout } from '../builtins.js';
+import { background } from '../context.js';
 import type { Connection, Driver } from './driver.js';
 
 const SWEEP_EVERY_MS = 250;
@@ -80,7 +81,7 @@ export class Pool {
     const pooled = { connection: this.#driver.connect(key), route, key, staleSweeps: 0 };
     if (this.#all.size === 0) {
       const unlisten = this.#driver.onClose(() => this.#sweep());
-      const timer = setInterval(() => this.#sweep(), SWEEP_EVERY_MS).unref();
+      const timer = background.run(() => setInterval(() => this.#sweep(), SWEEP_EVERY_MS).unref());
       this.#stopSweeping = () => {
         clearInterval(timer);
         unlisten();

@@ -3,6 +3,7 @@ import type { Plan } from '../protocol/attempt.js';
 import { Hints } from '../protocol/hints.js';
 import { type Failure, failure, type Reply, type Request } from '../protocol/message.js';
 import { orderOf } from '../protocol/order.js';
+import { count, majorityOf } from '../protocol/settings.js';
 import { warnOnce } from '../warnings.js';
 import { type Redis, Server, type Subject } from './server.js';
 import type { Abandon } from './waiting.js';
@@ -91,6 +92,11 @@ export class Quorum {
       if (learning) void learning.then(vote);
       else vote();
     });
+  }
+
+  /** Whether no majority can answer in time about this lock, only because the library's earlier requests are ahead. */
+  hasBacklog(name: string): boolean {
+    return count(this.servers, (server) => !server.hasBacklog(name)) < majorityOf(this.servers.length);
   }
 
   /** The servers' errors in one line. */

@@ -1,6 +1,7 @@
 // Renewals that replicas must acknowledge: EXTEND, then WAIT on the same connection, because WAIT reports on the writes
 // of its connection. Replicas get all writes in order, so one that has the EXTEND also has the grant before it.
 import { clearTimeout, setTimeout } from '../builtins.js';
+import { Context } from '../context.js';
 import { ANSWER_MS } from '../protocol/timeout.js';
 import type { Driver, Words } from './driver.js';
 import { Pool } from './pool.js';
@@ -12,6 +13,7 @@ interface Renewal {
   readonly key: string;
   readonly words: Words;
   readonly replicas: number;
+  readonly context: Context;
   resolve(answer: unknown): void;
   reject(error: unknown): void;
 }
@@ -31,7 +33,7 @@ export class Replicas {
   renew(key: string, words: Words, replicas: number): Promise<unknown> {
     return new Promise((resolve, reject) => {
       const route = this.#driver.route(key);
-      const renewal = { key, words, replicas, resolve, reject };
+      const renewal = { key, words, replicas, context: new Context(), resolve, reject };
       const gathered = this.#gathered.get(route);
       if (gathered) gathered.push(renewal);
       else void this.#drain(route, [renewal]);
@@ -41,11 +43,13 @@ export class Replicas {
   async #drain(route: unknown, gathered: Renewal[]): Promise<void> {
     this.#gathered.set(route, gathered);
     while (gathered[0]) {
-      const { key } = gathered[0];
+      const { key, context } = gathered[0];
       const batch = gathered.splice(0);
-      await this.#send(key, batch).catch((error) => {
-        for (const { reject } of batch) reject(error);
-      });
+      await context
+        .run(() => this.#send(key, batch))
+        .catch((error) => {
+          for (const { reject } of batch) reject(error);
+        });
     }
     this.#gathered.delete(route);
   }
@@ -56,7 +60,9 @@ export class Replicas {
     const timer = setTimeout(() => this.#pool.close(pooled), ACKNOWLEDGE_MS + ANSWER_MS).unref();
     try {
       const wanted = batch.reduce((most, { replicas }) => Math.max(most, replicas), 0);
-      const answers = batch.map(({ words, reject }) => pooled.connection.send(words).catch(reject));
+      // The time limit counts from the latest answer, because a server may hold each of them.
+      const send = (words: Words) => pooled.connection.send(words).finally(() => timer.refresh());
+      const answers = batch.map(({ words, context, reject }) => context.run(() => send(words)).catch(reject));
       const acknowledged = Number(await pooled.connection.send(['WAIT', wanted, ACKNOWLEDGE_MS]));
       for (const [index, { replicas, resolve, reject }] of batch.entries()) {
         const answer = await answers[index];

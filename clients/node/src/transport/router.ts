@@ -6,7 +6,10 @@
 // Locks go through the client, too. But the library may not close that connection, and after a partition TCP can stay
 // silent for as long again. So while it is silent, locks take a detour. An ACQUIRE or EXTEND that is stuck in the user's
 // connection would later undo what its owner has done since, so that owner's later requests are also put behind it.
+//
+// A connection that answers, but late, has a backlog. Only a renewal overtakes it, and only if it repeats one in there.
 import { clearInterval, clearTimeout, setInterval, setTimeout } from '../builtins.js';
+import { background, Context } from '../context.js';
 import { NO_ANSWER } from '../protocol/message.js';
 import { ANSWER_MS } from '../protocol/timeout.js';
 import { Detour } from './detour.js';
@@ -16,6 +19,8 @@ import { codeOf, inDoubt, isOffline, outcomeUnknown } from './wire.js';
 /** Time is counted in ticks, so that a stall of this process is not blamed on a server. */
 const TICK_MS = 250;
 const SILENT_TICKS = 4;
+/** An answer after this many ticks shows a backlog. */
+const LATE_TICKS = 3;
 const ANSWER_TICKS = ANSWER_MS / TICK_MS + 1;
 /** How long a write waits for a client that is at a former primary. */
 const MISROUTED_TICKS = 40;
@@ -35,6 +40,8 @@ export class Call implements Ticket {
   ticks = 0;
   isSentTwice = false;
   timer: NodeJS.Timeout | undefined;
+  /** Its caller's, if it is held back. */
+  context: Context | undefined;
 
   constructor(
     readonly kind: Kind,
@@ -45,9 +52,16 @@ export class Call implements Ticket {
     readonly resolve: (answer: unknown) => void,
     readonly reject: (error: unknown) => void,
   ) {}
+
+  /** A call for the same request that is not sent yet. */
+  with(words: Words, resolve = this.resolve, reject = this.reject): Call {
+    return new Call(this.kind, this.key, words, this.owner, resolve, reject);
+  }
 }
 
 export class Router {
+  /** Called when the user's connection has fallen silent. */
+  onSilence = ignore;
   readonly #driver: Driver;
   /** In a cluster, the route of this router's server. */
   readonly #node: unknown;
@@ -63,6 +77,8 @@ export class Router {
   #onClient = 0;
   #quietTicks = 0;
   #isSilent = false;
+  /** For how many more ticks the latest late answer counts as a sign of a backlog. */
+  #backlogTicks = 0;
   /** Whether the client's server is a replica by now. Its address may lead a new connection to the primary. */
   #isDemoted = false;
   /** An open request whose answer will show that the user's connection is back. */
@@ -79,25 +95,44 @@ export class Router {
     this.#forData = driver.hasSocketTimeout ? new Detour(driver, this.#flush) : undefined;
   }
 
+  get isSilent(): boolean {
+    return this.#isSilent;
+  }
+
+  /** Whether the server answers, but requests wait long behind the library's earlier ones. */
+  get hasBacklog(): boolean {
+    return this.#backlogTicks > 0 && this.#open.size > 0;
+  }
+
+  /** Whether this renewal only repeats those of its owner in a backlog, which can then undo nothing of it. */
+  mayOvertake(call: Call): boolean {
+    if (call.kind !== 'extend' || !this.hasBacklog || this.#driver.hasOwnWays?.()) return false;
+    const earlier = [...this.#open].filter(({ owner, via }) => owner === call.owner && via === 'client');
+    return earlier.length > 0 && earlier.every(({ words }) => call.words.every((word, at) => word === words[at]));
+  }
+
   /** The call's `resolve` or `reject` follows later, never from within this. */
-  send(call: Call): void {
+  readonly send = (call: Call): void => {
     this.#open.add(call);
     this.#lastKey = call.key;
-    this.#timer ??= setInterval(() => this.#onTick(), TICK_MS).unref();
+    this.#timer ??= background.run(() => setInterval(() => this.#onTick(), TICK_MS).unref());
     if (this.#isSilent) this.putBehindStuck(call);
-    if (!this.#place(call)) this.#held.add(call);
+    if (!this.#place(call)) {
+      call.context = new Context();
+      this.#held.add(call);
+    }
     // The client applies its timeout only to what it has been given.
     const { timeout } = this.#driver;
     if (timeout !== undefined && isForData(call) && call.via !== 'client')
       call.timer = setTimeout(() => this.#timeOut(call), timeout);
-  }
+  };
 
   /** Sends a call, unless it must be held back. */
   #place(call: Call): boolean {
     if (!this.#driver.isClosed()) {
       if (this.#driver.isAtPrimary?.(this.#flush) === false || this.#followsWrite(call)) return false;
       const detour = isForData(call) ? this.#forData : this.#forLocks;
-      if (detour && this.#avoidsClient) {
+      if (detour && (this.#avoidsClient || this.mayOvertake(call))) {
         if (detour.prepare(call.key)) {
           this.#sendOn(detour, call);
           return true;
@@ -132,16 +167,17 @@ export class Router {
   }
 
   readonly #flush = (): void => {
-    for (const call of this.#held) {
-      const { kind, key, words, owner, resolve, reject } = call;
-      if (this.#hasMoved(call)) {
-        this.#end(call);
-        this.#routerOf(key).send(new Call(kind, key, words, owner, resolve, reject));
-      } else if (this.#place(call)) {
-        this.#held.delete(call);
-      }
-    }
+    for (const call of this.#held) call.context?.run(() => this.#placeHeld(call));
   };
+
+  #placeHeld(call: Call): void {
+    if (this.#hasMoved(call)) {
+      this.#end(call);
+      this.#routerOf(call.key).send(call.with(call.words));
+    } else if (this.#place(call)) {
+      this.#held.delete(call);
+    }
+  }
 
   #sendOn(detour: Detour, call: Call): void {
     call.via = detour;
@@ -213,6 +249,7 @@ export class Router {
     if (this.#isSilent) return;
     this.#isSilent = true;
     for (const { via, owner } of this.#open) if (via === 'client' && owner) this.#stuckOwners.add(owner);
+    this.onSilence();
   }
 
   #onClientAnswer(): void {
@@ -239,6 +276,7 @@ export class Router {
 
   #onTick(): void {
     if (this.#driver.isConnecting?.()) return;
+    if (this.#backlogTicks > 0) this.#backlogTicks--;
     if (this.#onClient > 0 && ++this.#quietTicks >= SILENT_TICKS) this.#fallSilent();
     const [oldest] = this.#open;
     const doubted = oldest && oldest.ticks > 0 ? oldest.key : this.#failedKey;
@@ -284,6 +322,7 @@ export class Router {
   }
 
   #succeed(call: Call, answer: unknown): void {
+    if (call.ticks >= LATE_TICKS) this.#backlogTicks = SILENT_TICKS;
     // The other copy may have released the lease.
     if (call.isSentTwice && call.kind === 'release' && Number(answer) === 0) this.#fail(call, NO_ANSWER.error);
     else if (this.#end(call)) call.resolve(answer);

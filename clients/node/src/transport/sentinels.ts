@@ -4,6 +4,7 @@
 // on one sentinel at a time. So while locks are in use, this asks all sentinels, and makes the client move. A connection
 // of the library's own would not do: the holder would go on reading stale data through the client.
 import { clearInterval, clearTimeout, lookup, setInterval, setTimeout } from '../builtins.js';
+import { background } from '../context.js';
 import { warnOnce } from '../warnings.js';
 import { type Connection, ignore } from './driver.js';
 import { codeOf, errorOf, fieldsOf } from './wire.js';
@@ -105,7 +106,7 @@ export class SentinelWatch {
   /** As `Driver.isAtPrimary`. Starts the watch, or keeps it running. */
   isAtPrimary(onceItIs?: () => void): boolean {
     this.#usedAt = this.#tick;
-    if (!this.#stop && !this.#client.isClosed()) this.#start();
+    if (!this.#stop && !this.#client.isClosed()) background.run(() => this.#start());
     if (this.#clientIs === 'atPrimary') return true;
     this.#onceAtPrimary = onceItIs ?? this.#onceAtPrimary;
     return false;

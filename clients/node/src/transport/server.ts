@@ -2,8 +2,10 @@
 import { failure, keepsPlace, type Reply, type Request } from '../protocol/message.js';
 import type { Settings } from '../protocol/settings.js';
 import { driverOf, type Redis } from './clients.js';
+import { Deferral } from './deferral.js';
 import { type Driver, ignore, type Send, type Words } from './driver.js';
 import { Identity } from './identity.js';
+import { Receipts } from './receipts.js';
 import { Replicas } from './replicas.js';
 import { Call, Router } from './router.js';
 import { type Abandon, Waiting } from './waiting.js';
@@ -22,20 +24,28 @@ const RETRY_OPTION_MS = 60_000;
 
 const NO_KEEP = failure('noKeep', 'the module does not know KEEP');
 
+/** The ways to one primary. */
+interface Primary {
+  readonly router: Router;
+  readonly deferral: Deferral;
+}
+
 const servers = new WeakMap<Redis, Server>();
 
 export class Server {
   readonly identity: Identity;
+  readonly receipts: Receipts;
   readonly #waiting: Waiting;
   readonly #replicas: Replicas;
   /** In a cluster one for each primary, by its route. */
-  readonly #routers = new Map<unknown, Router>();
+  readonly #primaries = new Map<unknown, Primary>();
   /** Until when each option is left out. */
   readonly #without = { keep: 0, probe: 0 };
 
   private constructor(readonly driver: Driver) {
     this.identity = new Identity(driver, this.send);
-    this.#waiting = new Waiting(driver, this.send);
+    this.receipts = new Receipts(driver, this.send);
+    this.#waiting = new Waiting(driver, this.sendDeferrable);
     this.#replicas = new Replicas(driver);
   }
 
@@ -71,6 +81,17 @@ export class Server {
   readonly send: Send = (kind, key, words, owner) =>
     new Promise((resolve, reject) => this.#routerOf(key).send(new Call(kind, key, words, owner, resolve, reject)));
 
+  /** As `send`, for a request whose reply a server may hold. `isOfLock`: its key is a lock, and not a fence. */
+  readonly sendDeferrable = (...[kind, key, words, owner, isOfLock = true]: [...Parameters<Send>, boolean?]) =>
+    new Promise((resolve, reject) => {
+      this.#primaryOf(key).deferral.send(new Call(kind, key, words, owner, resolve, reject), isOfLock);
+    });
+
+  /** Whether the server of this lock answers, but late, because the library's earlier requests are ahead. */
+  hasBacklog(name: string): boolean {
+    return this.#routerOf(this.keyOf(name)).hasBacklog;
+  }
+
   /** Calls `onReply` later, also if the driver throws. Only a WAIT can be abandoned. */
   ask(subject: Subject, request: Request, onReply: (reply: Reply) => void): Abandon | undefined {
     const { command, sentAt } = request;
@@ -95,14 +116,18 @@ export class Server {
     const { command, owner, sentAt } = request;
     const words = encode(command, key, owner.text, subject);
     const kind = command.kind === 'extend' || command.kind === 'release' ? command.kind : 'ask';
+    const { router, deferral } = this.#primaryOf(key);
     if (command.kind === 'check') {
+      deferral.refresh(key);
       this.#probe(key, words, sentAt).then(onAnswer, onError);
     } else if (kind === 'extend' && subject.minReplicas > 0) {
-      this.#routerOf(key).putBehindStuck(new Call(kind, key, words, owner.text, ignore, ignore));
-      this.#replicas.renew(key, words, subject.minReplicas).then(onAnswer, onError);
+      router.putBehindStuck(new Call(kind, key, words, owner.text, ignore, ignore));
+      deferral.send(new Call(kind, key, words, owner.text, onAnswer, onError), true, (call) => {
+        this.#replicas.renew(key, call.words, subject.minReplicas).then(call.resolve, call.reject);
+      });
     } else {
       const changed = command.kind === 'holders' ? undefined : owner.text;
-      this.#routerOf(key).send(new Call(kind, key, words, changed, onAnswer, onError));
+      deferral.send(new Call(kind, key, words, changed, onAnswer, onError), true);
     }
   }
 
@@ -117,10 +142,16 @@ export class Server {
     return this.send('ask', key, check);
   }
 
-  readonly #routerOf = (key: string): Router => {
+  readonly #routerOf = (key: string): Router => this.#primaryOf(key).router;
+
+  #primaryOf(key: string): Primary {
     const node = this.driver.isCluster ? this.driver.route(key) : undefined;
-    const router = this.#routers.get(node) ?? new Router(this.driver, node, this.#routerOf);
-    this.#routers.set(node, router);
-    return router;
-  };
+    let primary = this.#primaries.get(node);
+    if (!primary) {
+      const router = new Router(this.driver, node, this.#routerOf);
+      primary = { router, deferral: new Deferral(this.driver, router, this.receipts) };
+      this.#primaries.set(node, primary);
+    }
+    return primary;
+  }
 }

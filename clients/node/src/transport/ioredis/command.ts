@@ -54,15 +54,17 @@ interface Catcher {
 /** By the client's options, which are the same behind a Proxy. */
 const catchers = new WeakMap<object, Catcher>();
 
-export function senderOf(redis: Commander): Pick<Driver, 'send' | 'hasOwnWays'> {
+export function senderOf(redis: Commander): Pick<Driver, 'send' | 'hasHook' | 'hasOwnWays'> {
   const { options, isCluster } = redis;
   const plain = plainMethodsOf(redis);
   const hasSendHook = () => {
     const catcher = catchers.get(options);
     return catcher?.wrapper === redis.sendCommand ? catcher.wrapsHook : redis.sendCommand !== plain?.sendCommand;
   };
+  const hasHook = () => redis.call !== plain?.call || hasSendHook();
   return {
-    hasOwnWays: () => redis.call !== plain?.call || hasSendHook(),
+    hasHook,
+    hasOwnWays: hasHook,
     send(key, words, ticket) {
       const isOrdinary = !isCluster && !options.keyPrefix && !isForData(ticket) && redis.status === 'ready';
       if (isOrdinary || typeof redis.sendCommand !== 'function') return redis.call(...words);

@@ -99,6 +99,7 @@ function basicsOf(redis: Ioredis): Omit<Driver, 'route' | 'connect'> {
     timeout: timeouts.length > 0 ? Math.min(...timeouts) : undefined,
     hasSocketTimeout: typeof socketTimeout === 'number',
     isClosed: () => redis.status === 'end' || (redis.status === 'reconnecting' && redis.manuallyClosing === true),
+    isQuitting: () => redis.manuallyClosing === true,
     onClose: (listener) => listen(redis, 'end', listener),
     convert: (args) =>
       args.flat().map((arg) => (Buffer.isBuffer(arg) || typeof arg === 'number' ? arg : String(arg ?? ''))),
@@ -116,8 +117,13 @@ function serverDriver(redis: Client): Driver {
       if (stream !== route?.stream || database !== route?.database) route = { stream, database };
       return route;
     },
+    link: () => linkOf(redis),
     connect: () => connect(redis),
   };
+}
+
+function linkOf(redis: Client | undefined): unknown {
+  return redis?.status === 'ready' ? redis.stream : undefined;
 }
 
 /** The database in which the client's next command will run. */
@@ -187,6 +193,10 @@ function sentinelDriver(redis: Client, name: string, sentinels: readonly Address
 
 function clusterDriver(redis: Cluster): Driver {
   const route = (key: string) => redis.slots[slotOf(key)]?.[0];
+  const nodeOf = (key: string) => {
+    const address = route(key);
+    return redis.nodes().find(({ options }) => `${options.host}:${options.port}` === address);
+  };
   let unanswered = 0;
   const onMap = (error?: Error) => {
     if (!error) unanswered = 0;
@@ -194,6 +204,7 @@ function clusterDriver(redis: Cluster): Driver {
   return {
     ...basicsOf(redis),
     route,
+    link: (key) => linkOf(nodeOf(key)),
     refresh() {
       if (redis.status !== 'ready') return;
       if (++unanswered > UNANSWERED_REFRESHES) askStartupNode(redis, unanswered, onMap).catch(onMap);
@@ -201,8 +212,7 @@ function clusterDriver(redis: Cluster): Driver {
       if (!redis.isRefreshing) redis.refreshSlotsCache(onMap);
     },
     connect(key) {
-      const address = route(key);
-      const node = redis.nodes().find(({ options }) => `${options.host}:${options.port}` === address);
+      const node = nodeOf(key);
       if (!node) throw new Error('the client knows no server for this key');
       return connect(node);
     },

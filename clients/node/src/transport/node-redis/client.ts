@@ -45,7 +45,7 @@ export interface Client extends Base {
 
 /** The options are those of the client's connections and commands. */
 export function basicsOf(
-  redis: Base,
+  redis: Base & Sender,
   socket: ClientOptions['socket'],
   { timeout, rejectInFlight }: CommandOptions = redis._commandOptions ?? {},
 ): Omit<Driver, 'name' | 'send' | 'route' | 'connect'> {
@@ -57,6 +57,7 @@ export function basicsOf(
     timeout: timeouts.length > 0 ? Math.min(...timeouts) : undefined,
     hasSocketTimeout: Boolean(socket?.socketTimeout),
     hasCache: Boolean(redis.clientSideCache),
+    hasHook: () => isWrapped(redis),
     isClosed: () => redis.isOpen === false,
     onClose: (listener) => listen(redis, 'end', listener),
   };
@@ -65,6 +66,16 @@ export function basicsOf(
 /** Whether the program has replaced `sendCommand`, on the client or by a Proxy. A tracer patches the class instead. */
 export function isWrapped(redis: Sender): boolean {
   return redis.sendCommand !== (redis._self ?? redis).sendCommand;
+}
+
+const links = new WeakMap<Client, { readonly epoch: number }>();
+
+/** As `Driver.link`. */
+export function linkOf(redis: Client | undefined): unknown {
+  if (!redis?.isReady) return undefined;
+  if (!links.has(redis) || links.get(redis)?.epoch !== redis.socketEpoch)
+    links.set(redis, { epoch: redis.socketEpoch });
+  return links.get(redis);
 }
 
 /** A command's options that keep the client from sending it once its ticket is aborted. */

@@ -1,7 +1,16 @@
 // The adapter for node-redis 5 and later.
 import { slotOf } from '../cluster.js';
 import { type Args, argsOf, type Driver, ignore, nameOf } from '../driver.js';
-import { type Base, basicsOf, type Client, type ClientOptions, isWrapped, ON_PRIMARY, optionsOf } from './client.js';
+import {
+  type Base,
+  basicsOf,
+  type Client,
+  type ClientOptions,
+  isWrapped,
+  linkOf,
+  ON_PRIMARY,
+  optionsOf,
+} from './client.js';
 import { Copy } from './copy.js';
 import { SelectedDatabase } from './database.js';
 import { type Sentinel, sentinelDriver } from './sentinel.js';
@@ -48,6 +57,7 @@ function serverDriver(redis: Client): Driver {
       return redis.sendCommand(argsOf(words), redis.isReady ? undefined : optionsOf(ticket, commandOptions));
     },
     route: () => `${redis.socketEpoch}/${selected.number}`,
+    link: () => linkOf(redis),
     hasOwnWays: () => selected.isHidden || isWrapped(redis),
     connect: () =>
       new Copy(selected.learn().then((database) => ({ client: redis, overrides: { database, commandOptions } }))),
@@ -82,6 +92,7 @@ function clusterDriver(redis: Cluster): Driver {
     send: (key, words, ticket) =>
       redis.sendCommand(key, ON_PRIMARY, argsOf(words), optionsOf(ticket, redis._commandOptions)),
     route: (key) => primaryOf(key)?.address,
+    link: (key) => linkOf(primaryOf(key)?.client),
     refresh: (key) => void refresh(redis, primaryOf(key)).catch(ignore),
     connect(key) {
       const primary = primaryOf(key);

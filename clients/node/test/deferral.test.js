@@ -1,0 +1,182 @@
+// The decisions on deferred replies, with a scripted server. The shared table's `format` explains its cases.
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { test } from 'node:test';
+import { setImmediate as turn } from 'node:timers/promises';
+import { Owner } from '../dist/protocol/message.js';
+import { Server } from '../dist/transport/server.js';
+import { until } from './helpers.js';
+
+const { deferral } = JSON.parse(readFileSync(new URL('../../conformance/shared/decisions.json', import.meta.url)));
+
+const SUBJECT = { name: 'lock', servers: 1, ttl: 10_000, mode: 'exclusive', minReplicas: 0 };
+const COMMANDS = {
+  acquire: { kind: 'acquire', ttl: 10_000 },
+  poll: { kind: 'poll', ttl: 10_000, keeps: true },
+  wait: { kind: 'wait', ttl: 10_000, timeout: 1000, keeps: true },
+  extend: { kind: 'extend', ttl: 10_000 },
+  release: { kind: 'release' },
+  probe: { kind: 'check', token: 7 },
+};
+const FOREIGN = 'NOREPLICAS this receipt is from another primary, so its transaction may or may not have been kept';
+
+const defers = ({ words }) => words.some((word) => /(^|:)DEFER$/.test(word));
+
+/** The library's way to a server whose requests stay open until the test answers them. */
+async function scripted(t, answer, open, driver = {}) {
+  const sent = [];
+  const send = (words) => new Promise((resolve, reject) => sent.push({ words, resolve, reject }));
+  const client = {};
+  Server.register(client, {
+    prefix: '',
+    hasHook: () => false,
+    isClosed: () => false,
+    onClose: () => () => {},
+    route: () => 'primary',
+    send: (_, words) => send(words),
+    connect: () => ({ send, isClosed: () => false, close() {} }),
+    ...driver,
+  });
+  const server = Server.of(client);
+  let owners = 0;
+  const request = (name, { key = 'lock', owner = `owner ${owners++}` } = {}) => {
+    if (name === 'write') return server.sendDeferrable('write', key, ['FENCE.WRITE', key, 7, 'key', 'value']);
+    if (name === 'check') return server.sendDeferrable('fence', key, ['FENCE.CHECK', key, 7]);
+    const words = { owner: new Owner(owner, 1), command: COMMANDS[name], sentAt: 1 };
+    return new Promise((resolve) => server.ask(SUBJECT, words, resolve));
+  };
+  if (answer !== 'none') {
+    const granted = request('acquire');
+    sent.pop().resolve({ granted: 1, token: 7, ...(answer === 'yes' && { defer: 1 }) });
+    await granted;
+  }
+  for (let index = 0; index < open; index++) request('write').catch(() => {});
+  const earlier = sent.splice(0);
+  t.after(() => {
+    for (const { reject } of [...earlier, ...sent]) reject(new Error('ERR the test has ended'));
+  });
+  const confirms = () => sent.filter(({ words }) => words[3] === 'CONFIRM');
+  return { sent, earlier, request, confirms };
+}
+
+/** Two turns of the event loop. */
+const settled = () => turn().then(() => turn());
+
+test('the table has cases', () => assert(deferral.requests.length > 0 && deferral.confirmations.length > 0));
+
+for (const given of deferral.requests) {
+  test(given.name, async (t) => {
+    const { sent, request } = await scripted(t, given.answer, given.open);
+    request(given.request).catch(() => {});
+    assert.equal(defers(sent.at(-1)), given.defers);
+  });
+}
+
+for (const { name, steps } of deferral.confirmations) {
+  test(name, async (t) => {
+    const { sent, request, confirms } = await scripted(t, 'yes', 8);
+    const results = { confirmed: [], in_doubt: [] };
+    for (const step of steps) {
+      if (step.arrives) {
+        request('write').then(
+          (reply) => results.confirmed.push(reply),
+          ({ message }) => results.in_doubt.push(/^the .* may or may not have run$/.test(message) && step.arrives),
+        );
+        sent.at(-1).resolve([step.receipt, step.arrives]);
+      } else {
+        const { resolve, reject } = confirms().findLast(({ words }) => words[4] === step.answers);
+        if (step.with === 'OK') resolve('OK');
+        else reject(new Error(step.with));
+      }
+      await settled();
+      const { confirmed = [], in_doubt = [] } = step;
+      assert.deepEqual([confirms().length, results], [step.confirms, { confirmed, in_doubt }]);
+    }
+  });
+}
+
+test('the result of a held write does not overtake that of a deferred one', async (t) => {
+  const { sent, earlier, request, confirms } = await scripted(t, 'yes', 8);
+  const results = [];
+  const first = request('write').then((reply) => results.push(reply));
+  for (const { resolve } of earlier) resolve('OK');
+  sent.at(-1).resolve(['r1', 'first']);
+  await settled();
+  const second = request('write').then((reply) => results.push(reply));
+  assert(!defers(sent.at(-1)));
+  sent.at(-1).resolve('second');
+  await settled();
+  confirms()[0].resolve('OK');
+  await Promise.all([first, second]);
+  assert.deepEqual(results, ['first', 'second']);
+});
+
+test('lock requests wait for the answer, and a release waits behind its owner', async (t) => {
+  const { sent, request } = await scripted(t, 'none', 8);
+  for (const name of ['extend', 'acquire', 'release']) request(name, { owner: name === 'extend' ? 'a' : 'b' });
+  assert.deepEqual(
+    sent.map(({ words }) => words),
+    [['LOCK.INFO', 'lock']],
+  );
+  sent.pop().resolve({ state: 'held', defer: 1 });
+  await settled();
+  assert.deepEqual(
+    sent.map(({ words }) => `${words[0]} ${words.at(-1)}`),
+    ['LOCK.EXTEND DEFER', 'LOCK.ACQUIRE DEFER', 'LOCK.RELEASE b'],
+  );
+});
+
+test('a refused LOCK.INFO is not sent again', async (t) => {
+  const { sent, request } = await scripted(t, 'none', 8);
+  request('extend');
+  sent.pop().reject(new Error('NOPERM no permission'));
+  await settled();
+  request('extend');
+  assert.deepEqual(
+    sent.map(({ words }) => `${words[0]} ${words.at(-1)}`),
+    ['LOCK.EXTEND 10000', 'LOCK.EXTEND 10000'],
+  );
+});
+
+test('a reconnect forgets a yes, and the next request asks again', async (t) => {
+  let link = 1;
+  const { sent, request } = await scripted(t, 'yes', 8, { link: () => link });
+  link++;
+  request('probe');
+  assert.equal(sent[0].words[0], 'LOCK.INFO');
+  request('write').catch(() => {});
+  assert(!defers(sent.at(-1)));
+});
+
+test('if an older module refuses DEFER, a renewal is sent again, and a write is not', async (t) => {
+  const { sent, request } = await scripted(t, 'yes', 8);
+  const refused = assert.rejects(request('write'), /older module.*nothing was changed/);
+  const renewed = request('extend');
+  sent.shift().reject(new Error('ERR token must be a decimal number'));
+  sent.shift().reject(new Error('ERR unexpected argument "DEFER"'));
+  await refused;
+  await settled();
+  assert.deepEqual(sent.map(defers), [false]);
+  sent[0].resolve(1);
+  assert.deepEqual(await renewed, { kind: 'confirmed' });
+});
+
+test("in a cluster, another key confirms a receipt if one key's slot has moved", async (t) => {
+  const { sent, request, confirms } = await scripted(t, 'yes', 8, { isCluster: true });
+  const writes = Promise.all(['stays', 'moves'].map((key) => request('write', { key })));
+  for (const { resolve } of sent) resolve(['r1', 'OK']);
+  await settled();
+  confirms()[0].reject(new Error(FOREIGN));
+  await settled();
+  assert.equal(confirms()[1].words[1], 'stays');
+  confirms()[1].resolve('OK');
+  assert.deepEqual(await writes, ['OK', 'OK']);
+});
+
+test("the user's timeout applies to a confirmation", async (t) => {
+  const { sent, request, confirms } = await scripted(t, 'yes', 8, { timeout: 20 });
+  const failed = assert.rejects(request('write'), /may or may not have run/);
+  sent.at(-1).resolve(['r1', 'OK']);
+  await until(() => confirms().length > 0);
+  await failed;
+});
