@@ -3,29 +3,34 @@
 mod checks;
 mod durability;
 mod failover;
+mod hosts;
+mod moved;
 mod remark;
+mod replicas;
 mod risk;
 mod setup;
 
 use std::collections::BTreeSet;
 
-use lockfence_client::admin::{Admin, Inspected};
+use lockfence_client::admin::Admin;
 use serde_json::{Value, json};
 
 use self::checks::VERSION;
 use self::remark::{Remark, Verdict};
-use self::setup::Setup;
+use self::setup::{Server, Setup};
 use crate::failure::{FINDINGS, Failure};
+use crate::json;
 use crate::terminal::{Terminal, Tone};
 use crate::text::{self, one_line};
-use crate::{json, locks};
 
 pub(crate) async fn run(admin: &Admin, as_json: bool) -> Result<u8, Failure> {
     let nodes = admin.inspect().await;
-    let asked = || locks::answered(&nodes).flatten().filter(|server| server.report.is_ok());
-    let servers: Vec<&str> = asked().map(|server| server.address.as_str()).collect();
-    let modules = Vec::from_iter(asked().filter_map(module_version).collect::<BTreeSet<_>>());
     let mut setup = Setup::of(&nodes);
+    // Several nodes may lead to one server.
+    let mut seen = BTreeSet::new();
+    let addresses = setup.servers.iter().map(|server| server.address);
+    let servers: Vec<&str> = addresses.filter(|address| seen.insert(*address)).collect();
+    let modules = Vec::from_iter(setup.servers.iter().filter_map(module_version).collect::<BTreeSet<_>>());
     // This scans all keys, so it is done only if a check depends on it.
     if setup.servers.iter().any(|server| durability::vote_depends_on_quarantine(server, &setup)) {
         setup.locks = admin.list("*", 0).await;
@@ -57,8 +62,8 @@ pub(crate) async fn run(admin: &Admin, as_json: bool) -> Result<u8, Failure> {
     Ok(if findings.is_empty() { 0 } else { FINDINGS })
 }
 
-fn module_version(server: &Inspected) -> Option<&str> {
-    Some(server.report.as_ref().ok()?.info.as_ref().ok()?.get("lockfence_version")?)
+fn module_version<'a>(server: &Server<'a>) -> Option<&'a str> {
+    Some(server.report.info.as_ref().ok()?.get("lockfence_version")?)
 }
 
 fn fields(Remark { server, check, problem }: &&Remark) -> Value {

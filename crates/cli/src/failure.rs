@@ -128,7 +128,7 @@ const HINTS: &[(&str, &str)] = &[
     ("NOPERM", "allow the command and the key with ACL SETUSER"),
     ("READONLY", "name the primary, or its sentinels: redis+sentinel://host,host/name"),
     ("WRONGTYPE", "this key holds other data: choose another name for the lock"),
-    ("MOVED", "a cluster counts as one server: write redis+cluster://host,host"),
+    ("MOVED", ONE_CLUSTER),
     ("onnection refused", "check the port, and that the server runs"),
     ("lookup address", "check the host name"),
     ("InvalidContentType", "this server has no TLS: use redis://"),
@@ -167,6 +167,9 @@ const HINTS: &[(&str, &str)] = &[
          in a list, repeat redis:// for each server; in a password, # is %23, / is %2F and ? is %3F",
     ),
 ];
+pub(crate) const ONE_CLUSTER: &str = "a cluster counts as one server: write redis+cluster://host,host";
+pub(crate) const NAME_SENTINELS: &str =
+    "name the sentinels and their primary: redis+sentinel://host,host/name";
 pub(crate) const USE_A_SHELL: &str = "for a shell command, write -- sh -c 'COMMAND'";
 pub(crate) const RENAMED: &str =
     "the command is renamed or disabled: check this in the server's configuration";

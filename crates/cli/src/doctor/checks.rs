@@ -7,7 +7,7 @@ use lockfence_client::admin::{AtNode, Inspected, NoAnswer};
 
 use super::remark::{Problem, Remark, Verdict, finding, note, shown};
 use super::setup::{Server, Setup};
-use super::{durability, failover};
+use super::{durability, failover, moved, replicas};
 use crate::failure;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -26,6 +26,7 @@ pub(super) const CONNECTION: &str = "connection";
 pub(super) const DURABILITY: &str = "durability";
 pub(super) const FAILOVER: &str = "failover";
 pub(super) const MODULE: &str = "module";
+pub(super) const REPLICAS: &str = "replicas";
 pub(super) const ROLE: &str = "role";
 const PAUSE: &str = "pause";
 /// The check that is about an address, not about its server.
@@ -37,7 +38,10 @@ const CHECKS: &[(&str, Check)] = &[
     (MODULE, module),
     ("version", version),
     (ROLE, role),
-    ("replicas", replicas),
+    (REPLICAS, replicas::absent),
+    (REPLICAS, replicas::behind),
+    (REPLICAS, replicas::unlisted),
+    (REPLICAS, replicas::others_down),
     ("eviction", eviction),
     (DURABILITY, durability::restart),
     (DURABILITY, durability::held_leases),
@@ -52,13 +56,17 @@ const CHECKS: &[(&str, Check)] = &[
     (FAILOVER, failover::known_replicas),
     (FAILOVER, failover::sentinels),
     (FAILOVER, failover::priority),
+    (FAILOVER, moved::replica),
     (PAUSE, failover::commands),
     (PAUSE, failover::pause),
 ];
 
+/// A sentinel in place of a server fails most checks, and their remedies would mislead.
+const OF_SENTINEL: &[(&str, Check)] = &[(MODULE, sentinel)];
+
 pub(super) fn all<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) -> Vec<Remark<'a>> {
-    let mut remarks = Vec::new();
-    for at in nodes {
+    let mut remarks = of_addresses(nodes, setup);
+    for at in nodes.iter().filter(|at| setup.repeated.iter().all(|(node, _)| *node != at.node)) {
         remarks.extend(at.answer.as_ref().err().map(|why| silent(&at.node, why, Verdict::Finding)));
         for Inspected { address, replica, report, .. } in at.answer.iter().flatten() {
             // A replica may be in another network, or have other users.
@@ -69,7 +77,8 @@ pub(super) fn all<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) ->
     // Several nodes may lead to one server, and several checks of one name may lack the same permission.
     let mut seen = BTreeSet::new();
     for server in &setup.servers {
-        for &(check, run) in CHECKS {
+        let checks = if server.is_sentinel() { OF_SENTINEL } else { CHECKS };
+        for &(check, run) in checks {
             let subject = server.info("run_id").ok().filter(|_| check != DUPLICATE).unwrap_or(server.address);
             if let Err(problem) = run(server, setup)
                 && seen.insert((subject, check, problem.remedy))
@@ -81,9 +90,35 @@ pub(super) fn all<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) ->
     remarks
 }
 
+/// What is wrong with the list of addresses itself.
+fn of_addresses<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) -> Vec<Remark<'a>> {
+    let mut remarks = Vec::new();
+    for &(server, earlier) in &setup.repeated {
+        let problem = Problem {
+            verdict: Verdict::Finding,
+            message: format!("this address leads to the same cluster as {earlier}"),
+            remedy: failure::ONE_CLUSTER,
+        };
+        remarks.push(Remark { server, check: DUPLICATE, problem });
+    }
+    if let Some(first) = nodes.first().filter(|_| setup.votes == 2) {
+        let problem = Problem {
+            verdict: Verdict::Note,
+            message: "a quorum of two servers needs both, so locks stop when either fails".to_owned(),
+            remedy: "use three or five independent servers, or only one",
+        };
+        remarks.push(Remark { server: &first.node, check: "quorum", problem });
+    }
+    remarks
+}
+
 fn silent<'a>(server: &'a str, why: &NoAnswer, verdict: Verdict) -> Remark<'a> {
     let remedy = failure::hint(&why.cause).unwrap_or("check the address, and that the server runs");
     Remark { server, check: CONNECTION, problem: Problem { verdict, message: why.cause.clone(), remedy } }
+}
+
+fn sentinel(_: &Server, _: &Setup) -> Result<(), Problem> {
+    finding("this is a sentinel, and keeps no locks", failure::NAME_SENTINELS)
 }
 
 fn module(server: &Server, _: &Setup) -> Result<(), Problem> {
@@ -116,11 +151,6 @@ fn role(server: &Server, _: &Setup) -> Result<(), Problem> {
         "this is a replica, and grants no locks",
         "name its primary; a quorum needs independent primaries",
     )
-}
-
-/// Without INFO, the replicas are not found.
-fn replicas(server: &Server, _: &Setup) -> Result<(), Problem> {
-    server.info("connected_slaves").map(drop)
 }
 
 fn eviction(server: &Server, _: &Setup) -> Result<(), Problem> {

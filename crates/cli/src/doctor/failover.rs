@@ -1,7 +1,6 @@
 //! The checks of `lockfence.replica-wait-ms`: the conditions under which a failover loses nothing, and what stops locks.
 
-use std::net::{IpAddr, ToSocketAddrs as _};
-
+use super::hosts::is_same_host;
 use super::remark::{Problem, finding, not_checked, note, refused};
 use super::setup::{Server, Setup};
 
@@ -9,11 +8,10 @@ use super::setup::{Server, Setup};
 const SENTINEL_WAIT_MS: i64 = 15_000;
 
 pub(super) fn setting(server: &Server, setup: &Setup) -> Result<(), Problem> {
-    let remedy = if setup.has_module_without_replica_wait(server) {
-        "upgrade the module on every server, and only then set lockfence.replica-wait-ms; see upgrading.md"
-    } else {
-        "set lockfence.replica-wait-ms on every server; replicas.md has its value and its conditions"
-    };
+    let remedy = advice(
+        setup,
+        "set lockfence.replica-wait-ms on every server; replicas.md has its value and its conditions",
+    );
     if server.replica_wait_ms() > 0 || !server.report.has_module || server.report.info.is_err() {
         Ok(())
     } else if setup.waits_for_replicas(server) {
@@ -43,8 +41,19 @@ pub(super) fn time(server: &Server, setup: &Setup) -> Result<(), Problem> {
         format!(
             "lockfence.replica-wait-ms is {wait}, but a failover can lose writes below {least} ({reason})"
         ),
-        "raise lockfence.replica-wait-ms on every server",
+        advice(setup, "raise lockfence.replica-wait-ms on every server"),
     )
+}
+
+/// With the setting in its file, a server that does not know the setting would not start.
+fn advice(setup: &Setup, if_all_know_it: &'static str) -> &'static str {
+    if setup.has_server_without_replica_wait() {
+        "upgrade the module on every server, and only then set lockfence.replica-wait-ms; see upgrading.md"
+    } else if setup.has_unseen_server() {
+        "check that every server has the module 1.1 or later, and only then set lockfence.replica-wait-ms; replicas.md has its value"
+    } else {
+        if_all_know_it
+    }
 }
 
 pub(super) fn three_servers(server: &Server, setup: &Setup) -> Result<(), Problem> {
@@ -171,9 +180,7 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
     if server.info("lockfence_replica_wait_state")? != "paused" {
         return Ok(());
     }
-    let replicas = (0..).map_while(|index| server.info(&format!("lockfence_replica{index}")).ok());
-    let missing: Vec<&str> =
-        replicas.filter_map(|line| line.strip_prefix("addr=")?.strip_suffix(",state=missing")).collect();
+    let missing: Vec<&str> = server.replicas_in_state("missing").collect();
     let cause = if missing.is_empty() { "its replicas".to_owned() } else { missing.join(" and ") };
     finding(
         format!("it grants no locks now, because it waits for {cause}"),
@@ -183,17 +190,4 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
 
 fn waits_under_sentinel(server: &Server, setup: &Setup) -> bool {
     !server.is_replica() && server.has_sentinel() && setup.waits_for_replicas(server)
-}
-
-/// Sentinels and replicas may announce a host by its name or by its address.
-fn is_same_host(one: &str, other: &str) -> bool {
-    let [one, other] = [one, other].map(|address| address.rsplit_once(':').map_or(address, |(host, _)| host));
-    let resolved = |host: &str| -> Vec<IpAddr> {
-        (host, 0).to_socket_addrs().into_iter().flatten().map(|address| address.ip()).collect()
-    };
-    if one.eq_ignore_ascii_case(other) {
-        return true;
-    }
-    let others = resolved(other);
-    resolved(one).iter().any(|ip| others.contains(ip))
 }

@@ -1,6 +1,6 @@
 //! The last sentence of `doctor`: what a crash or a failover can cost.
 
-use super::checks::{AOF, CLOCK, CONNECTION, DUPLICATE, DURABILITY, FAILOVER, MODULE, ROLE};
+use super::checks::{AOF, CLOCK, CONNECTION, DUPLICATE, DURABILITY, FAILOVER, MODULE, REPLICAS, ROLE};
 use super::remark::{Remark, Verdict, shown};
 use super::setup::{Server, Setup};
 
@@ -25,6 +25,13 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
     }
     let is_blind = setup.servers.iter().any(|server| server.report.info.is_err() || server.syncs().is_err());
     if is_blind || has(Verdict::Finding, &[CONNECTION]) {
+        return UNKNOWN.to_owned();
+    }
+    if has(Verdict::Note, &[REPLICAS]) {
+        return "Until all servers are up and have caught up, a crash or a failover can lose locks and writes, or stop locks."
+            .to_owned();
+    }
+    if has(Verdict::NotChecked, &[REPLICAS]) {
         return UNKNOWN.to_owned();
     }
     if setup.is_quorum {
@@ -70,9 +77,11 @@ fn of_quorum(setup: &Setup) -> String {
     let condition = shortest_quarantine_ms(setup.servers.iter().filter(|server| forgets(server)))
         .map(|ms| format!(" if no TTL is longer than {}", shown(ms)))
         .unwrap_or_default();
-    format!(
-        "A crash gives no lock a second holder{condition}, and locks work while a majority of the servers is up."
-    )
+    let availability = match setup.votes {
+        2 => "but locks stop while either server is down",
+        _ => "and locks work while a majority of the servers is up",
+    };
+    format!("A crash gives no lock a second holder{condition}, {availability}.")
 }
 
 fn of_confirmed_replicas(setup: &Setup) -> String {

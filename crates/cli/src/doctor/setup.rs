@@ -2,14 +2,20 @@
 
 use std::ops::RangeInclusive;
 
-use lockfence_client::admin::{AtNode, Inspected, LockState, NoAnswer, Report, SentinelReport};
+use lockfence_client::admin::{
+    AtNode, ClusterReport, Inspected, LockState, NoAnswer, Report, SentinelReport,
+};
 
 use super::remark::{Problem, not_checked, refused};
 use crate::durations;
 
 pub(super) struct Setup<'a> {
     pub(super) servers: Vec<Server<'a>>,
+    /// How many votes the nodes have.
+    pub(super) votes: usize,
     pub(super) is_quorum: bool,
+    /// Each node that leads to the cluster of an earlier node, and that earlier node. Its servers are listed only once.
+    pub(super) repeated: Vec<(&'a str, &'a str)>,
     /// The locks at each node. Empty unless a check needs them.
     pub(super) locks: Vec<AtNode<Vec<LockState>>>,
 }
@@ -23,28 +29,39 @@ pub(super) struct Server<'a> {
     pub(super) replicas: Vec<&'a str>,
     /// Set if the user has named its sentinels.
     pub(super) sentinels: Option<&'a Result<SentinelReport, NoAnswer>>,
+    /// Set for a primary of a cluster.
+    pub(super) cluster: Option<&'a Result<ClusterReport, NoAnswer>>,
+    /// The replicas that its cluster lists, and that run without being connected to it.
+    pub(super) unconnected: Vec<Self>,
     replica_of: Option<&'a str>,
 }
 
 impl<'a> Setup<'a> {
     pub(super) fn of(nodes: &'a [AtNode<Vec<Inspected>>]) -> Self {
-        let mut servers = Vec::new();
+        let (mut servers, mut repeated) = (Vec::new(), Vec::new());
         for (node, at) in nodes.iter().enumerate() {
+            if let Some(earlier) = nodes.iter().take(node).find(|earlier| is_same_cluster(earlier, at)) {
+                repeated.push((at.node.as_str(), earlier.node.as_str()));
+                continue;
+            }
             let found = || at.answer.iter().flatten();
-            for Inspected { address, report, replica_of, sentinels, .. } in found() {
+            for Inspected { address, report, replica_of, sentinels, cluster, unconnected, .. } in found() {
                 let Ok(report) = report else { continue };
                 let replicas = found().filter(|other| other.replica_of.as_ref() == Some(address));
+                let unconnected =
+                    unconnected.iter().map(|(address, report)| Server::new(node, address, report));
                 servers.push(Server {
-                    node,
-                    address,
-                    report,
                     replicas: replicas.map(|replica| replica.address.as_str()).collect(),
                     sentinels: sentinels.as_ref(),
+                    cluster: cluster.as_ref(),
+                    unconnected: unconnected.collect(),
                     replica_of: replica_of.as_deref(),
+                    ..Server::new(node, address, report)
                 });
             }
         }
-        Self { servers, is_quorum: nodes.len() > 1, locks: Vec::new() }
+        let votes = nodes.len() - repeated.len();
+        Self { servers, votes, is_quorum: votes > 1, repeated, locks: Vec::new() }
     }
 
     pub(super) fn primaries(&self) -> impl Iterator<Item = &Server<'a>> {
@@ -55,16 +72,38 @@ impl<'a> Setup<'a> {
         self.beside(replica).find(|other| Some(other.address) == replica.replica_of)
     }
 
+    /// The connected replicas that have answered.
+    pub(super) fn replicas_of(
+        &self,
+        primary: &Server<'a>,
+    ) -> impl Iterator<Item = &Server<'a>> + use<'_, 'a> {
+        let address = primary.address;
+        self.beside(primary).filter(move |other| other.replica_of == Some(address))
+    }
+
+    pub(super) fn is_first_of_its_node(&self, server: &Server) -> bool {
+        self.beside(server).next().is_some_and(|first| first.address == server.address)
+    }
+
     /// Whether any server of this server's node has `lockfence.replica-wait-ms`. Then all of them need it.
     pub(super) fn waits_for_replicas(&self, server: &Server) -> bool {
         self.beside(server).any(|other| other.replica_wait_ms() > 0)
     }
 
-    /// Whether any server of this server's node has a module that is older than `lockfence.replica-wait-ms`.
-    pub(super) fn has_module_without_replica_wait(&self, server: &Server) -> bool {
-        self.beside(server)
-            .filter(|other| other.report.has_module && other.report.info.is_ok())
-            .any(|other| other.info("lockfence_replica_wait_ms").is_err())
+    /// Whether any server lacks the module, or has one that is older than `lockfence.replica-wait-ms`.
+    pub(super) fn has_server_without_replica_wait(&self) -> bool {
+        let mut all = self.servers.iter().flat_map(|server| server.unconnected.iter().chain([server]));
+        all.any(|server| server.report.info.is_ok() && server.info("lockfence_replica_wait_ms").is_err())
+    }
+
+    /// Whether a server that is known to exist has not shown its `INFO`.
+    pub(super) fn has_unseen_server(&self) -> bool {
+        self.servers.iter().any(|server| {
+            let listed =
+                server.cluster.and_then(|table| table.as_ref().ok()).map_or(0, |table| table.replicas.len());
+            let seen = self.replicas_of(server).count() + server.unconnected.len();
+            server.report.info.is_err() || seen < server.replica_count().max(listed)
+        })
     }
 
     /// All servers of this server's node.
@@ -74,15 +113,68 @@ impl<'a> Setup<'a> {
     }
 }
 
-impl Server<'_> {
+fn is_same_cluster(one: &AtNode<Vec<Inspected>>, other: &AtNode<Vec<Inspected>>) -> bool {
+    let [one, other] = [one, other].map(|at| {
+        let primaries = at.answer.iter().flatten().filter(|server| server.cluster.is_some());
+        Vec::from_iter(
+            primaries.filter_map(|server| server.report.as_ref().ok()?.info.as_ref().ok()?.get("run_id")),
+        )
+    });
+    one.iter().any(|id| other.contains(id))
+}
+
+impl<'a> Server<'a> {
+    fn new(node: usize, address: &'a str, report: &'a Report) -> Self {
+        let (replicas, unconnected) = (Vec::new(), Vec::new());
+        Self {
+            node,
+            address,
+            report,
+            replicas,
+            sentinels: None,
+            cluster: None,
+            unconnected,
+            replica_of: None,
+        }
+    }
+
     /// Whether it was found as the replica of another server.
     pub(super) const fn is_replica(&self) -> bool {
         self.replica_of.is_some()
     }
 
     pub(super) fn is_in_cluster(&self) -> bool {
-        // Valkey has renamed the field.
-        ["redis_mode", "server_mode"].iter().any(|name| self.info(name).is_ok_and(|mode| mode == "cluster"))
+        self.report.mode() == Some("cluster")
+    }
+
+    pub(super) fn is_sentinel(&self) -> bool {
+        self.report.mode() == Some("sentinel")
+    }
+
+    /// Whether it is a replica that does not follow its primary now, as during a full sync.
+    pub(super) fn has_lost_its_primary(&self) -> bool {
+        self.info("master_link_status").is_ok_and(|status| status != "up")
+    }
+
+    /// The address of each connected replica, as `INFO replication` has it. Backup tools have port 0, and are left out.
+    pub(super) fn links(&self) -> Vec<String> {
+        let address = |line: &str| {
+            let part = |name| line.split(',').find_map(|part| part.strip_prefix(name));
+            Some(format!("{}:{}", part("ip=")?, part("port=").filter(|port| *port != "0")?))
+        };
+        self.numbered("slave").filter_map(address).collect()
+    }
+
+    /// The addresses of the replicas that are `counted`, `missing` or `syncing` for the module.
+    pub(super) fn replicas_in_state(&self, wanted: &str) -> impl Iterator<Item = &str> {
+        let lines = self.numbered("lockfence_replica");
+        let replicas = lines.filter_map(|line| line.strip_prefix("addr=")?.split_once(",state="));
+        replicas.filter(move |(_, state)| *state == wanted).map(|(address, _)| address)
+    }
+
+    /// The fields `name0`, `name1` … of `INFO`.
+    fn numbered(&self, name: &str) -> impl Iterator<Item = &str> {
+        (0..).map_while(move |index| self.info(&format!("{name}{index}")).ok())
     }
 
     pub(super) fn has_sentinel(&self) -> bool {

@@ -209,3 +209,9 @@ fn what_the_user_may_not_see_is_not_checked() {
             .prints(remedy);
     }
 }
+
+#[test]
+fn a_quorum_of_two_gets_a_note() {
+    let servers = [sound().start(), sound().start()];
+    concludes(&finds(lockfence(&servers), &[]), "locks stop while either server is down", &["quorum"]);
+}

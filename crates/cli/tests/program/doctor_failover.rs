@@ -9,11 +9,11 @@ use lockfence_testkit::{
 use crate::common::*;
 use crate::doctor::{concludes, finds, set, sound};
 
-const WAIT: &str = "lockfence.replica-wait-ms";
-const NOTHING: &str = "A crash or a failover loses no lock and no fenced write.";
-const NOT_YET: &str = "Until the findings are fixed";
+pub(crate) const WAIT: &str = "lockfence.replica-wait-ms";
+pub(crate) const NOTHING: &str = "A crash or a failover loses no lock and no fenced write.";
+pub(crate) const NOT_YET: &str = "Until the findings are fixed";
 
-fn replica_of(primary: &Server, builder: ServerBuilder) -> Server {
+pub(crate) fn replica_of(primary: &Server, builder: ServerBuilder) -> Server {
     let replica = builder.start();
     replica.replicate_from(primary);
     replica.wait_in_sync(primary);
@@ -21,19 +21,19 @@ fn replica_of(primary: &Server, builder: ServerBuilder) -> Server {
 }
 
 #[track_caller]
-fn wait_state(primary: &Server, line: &str) {
+pub(crate) fn wait_state(primary: &Server, line: &str) {
     let mut conn = primary.connect();
     wait_until(line, LONG, || cmd!(conn, "INFO", "lockfence").text(), |info| info.contains(line));
 }
 
 #[track_caller]
-fn turn_on(primary: &Server, replicas: &[&Server], ms: &str) {
+pub(crate) fn turn_on(primary: &Server, replicas: &[&Server], ms: &str) {
     replicas.iter().chain([&primary]).for_each(|server| set(server, WAIT, ms));
     wait_state(primary, &format!("replicas_counted:{}", replicas.len()));
     wait_state(primary, "replica_wait_state:ok");
 }
 
-fn through(sentinel: &Sentinel) -> Command {
+pub(crate) fn through(sentinel: &Sentinel) -> Command {
     at(&format!("redis+sentinel://localhost:{}/{}", sentinel.server().port(), sentinel.name()))
 }
 
@@ -48,6 +48,20 @@ fn an_older_module_must_be_upgraded_before_it_gets_the_setting() {
         let ended = end(lockfence([&primary]).arg("doctor"));
         ended.prints("upgrade the module on every server, and only then set");
     }
+}
+
+#[test]
+fn the_advice_on_the_setting_depends_on_all_servers() {
+    let (primary, other) = (sound().start(), sound().start());
+    let replica = replica_of(&primary, sound());
+    let bare = sound().without_module().start();
+    let doctor = |servers: &[&Server]| end(lockfence(servers.iter().copied()).arg("doctor"));
+    doctor(&[&primary]).prints("remedy: set lockfence.replica-wait-ms on every server");
+    doctor(&[&primary, &other, &bare]).prints("upgrade the module on every server, and only then set");
+    let mut conn = replica.connect();
+    cmd!(conn, "CONFIG", "SET", "requirepass", "other").ok();
+    doctor(&[&primary]).prints("check that every server has the module 1.1 or later");
+    cmd!(conn, "CONFIG", "SET", "requirepass", "").ok();
 }
 
 #[test]

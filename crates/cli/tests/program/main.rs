@@ -12,6 +12,7 @@ mod common;
 mod cron;
 mod doctor;
 mod doctor_failover;
+mod doctor_replicas;
 mod errors;
 mod interrupted;
 mod log;

@@ -6,6 +6,7 @@ use lockfence_testkit::{Cluster, Direction, Proxy, Sentinel, Server, ServerKind,
 use nix::sys::signal::Signal;
 
 use crate::common::*;
+use crate::doctor::finds;
 
 #[test]
 fn the_address_of_one_server_leads_to_its_whole_cluster() {
@@ -25,6 +26,10 @@ fn the_address_of_one_server_leads_to_its_whole_cluster() {
     for args in ["ls", "run -l a true"] {
         end(lockfence(cluster.nodes()).args(args.split(' '))).code(125).says("redis+cluster://");
     }
+    let listed = [("duplicate", cluster.node(1).port()), ("duplicate", cluster.node(2).port())];
+    let report = finds(lockfence(cluster.nodes()), &listed);
+    assert_eq!(report["servers"].as_array().unwrap().len(), 3, "{report:#}");
+    assert!(report["findings"][0]["remedy"].as_str().unwrap().contains("redis+cluster://"), "{report:#}");
     // Without the list of servers, `ls` would show a part as if it were all.
     cmd!(cluster.node(0).connect(), "ACL", "SETUSER", "default", "-cluster|slots").ok();
     end(lockfence([cluster.node(0)]).arg("ls")).code(125).says("cluster|slots");

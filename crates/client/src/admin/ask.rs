@@ -1,11 +1,11 @@
 //! Asks one node and parses its answers. After the first timeout, the node gets no further requests.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redis::{FromRedisValue as _, Value};
+use redis::{FromRedisValue, Value};
 
 use super::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::transport::pool::Pool;
@@ -15,6 +15,8 @@ use crate::transport::wire::{self, Answer, bytes, field, mode, number};
 
 /// The COUNT of SCAN.
 const SCAN_COUNT: u64 = 1000;
+
+pub(super) type Fields = BTreeMap<String, String>;
 
 /// The names of all locks that match: at the one server, or at all that a cluster has.
 pub(super) async fn names(
@@ -97,6 +99,20 @@ pub(super) async fn states(
 /// Whether the error concerns only this key: the user may not read it, or it is no longer a lock.
 pub(super) fn is_of_that_key(no: &NoAnswer) -> bool {
     no.cause.starts_with("WRONGTYPE") || (no.cause.starts_with("NOPERM") && no.cause.contains("key"))
+}
+
+/// The outer error means that the server cannot be asked at all, the inner one that it refuses this command.
+pub(super) async fn ask<T: FromRedisValue>(
+    pool: &Pool,
+    command: &str,
+    within: Duration,
+) -> Result<Result<T, NoAnswer>, NoAnswer> {
+    let answer = pool.send(&Request::plain(command.split(' '), within)).await?;
+    match answered(Ok(answer)) {
+        Ok(value) => Ok(T::from_redis_value(value).map_err(|error| NoAnswer::passing(&error.to_string()))),
+        Err(refusal) if ["NOAUTH", "BUSY"].iter().any(|code| refusal.cause.starts_with(code)) => Err(refusal),
+        Err(refusal) => Ok(Err(refusal)),
+    }
 }
 
 pub(super) fn answered(answer: Answer) -> Result<Value, NoAnswer> {

@@ -6,21 +6,21 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use redis::{ConnectionAddr, FromRedisValue, Value};
+use redis::{ConnectionAddr, Value};
 
-use super::ask::{answered, primaries};
+use super::ask::{Fields, ask, primaries};
+use super::members::{self, ClusterReport, SentinelReport};
 use super::state::NoAnswer;
 use crate::transport::connect::Endpoint;
 use crate::transport::pool::{Checks, Pool};
-use crate::transport::request::Request;
 use crate::transport::server::{Server, Topology};
 
 /// How far to follow replicas of replicas.
 const GENERATIONS: usize = 4;
 /// The server's commands that `lockfence.replica-wait-ms` may need.
 const COMMANDS: &str = "ROLE WAIT REPLCONF CLUSTER";
-
-type Fields = BTreeMap<String, String>;
+const SETTINGS: &str =
+    "*append* replica-priority cluster-node-timeout cluster-replica-* repl-ping-replica-period lockfence.*";
 
 /// A server that a node leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,16 +36,10 @@ pub struct Inspected {
     pub report: Result<Report, NoAnswer>,
     /// For the primary of a Sentinel address: what its sentinels know.
     pub sentinels: Option<Result<SentinelReport, NoAnswer>>,
-}
-
-/// What the sentinels know about a primary. They also remember replicas and sentinels that are down.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct SentinelReport {
-    /// The `host:port` of each sentinel.
-    pub addresses: Vec<String>,
-    /// How many replicas the primary has.
-    pub replicas: usize,
+    /// For a primary of a cluster: what its table of nodes says.
+    pub cluster: Option<Result<ClusterReport, NoAnswer>>,
+    /// For a primary of a cluster: the replicas in that table that are not connected to it, but answer.
+    pub unconnected: Vec<(String, Report)>,
 }
 
 /// What a server says about itself. A part is an error if the server refuses it.
@@ -66,13 +60,25 @@ pub struct Report {
     pub has_sentinel: Result<bool, NoAnswer>,
 }
 
+impl Report {
+    /// `standalone`, `cluster` or `sentinel`. `None` if the server refuses `INFO`.
+    #[must_use]
+    pub fn mode(&self) -> Option<&str> {
+        let info = self.info.as_ref().ok()?;
+        // Valkey has renamed the field.
+        info.get("redis_mode").or_else(|| info.get("server_mode")).map(String::as_str)
+    }
+}
+
 pub(super) async fn all(server: &Server, within: Duration) -> Result<Vec<Inspected>, NoAnswer> {
     // The node itself refuses to connect to a server that another node leads to.
     let server = Server::new(server.target().clone(), None);
     let mut endpoints: Vec<(Endpoint, Option<String>)> =
         primaries(&server, within).await?.iter().map(|pool| (pool.endpoint().clone(), None)).collect();
     let mut sentinels = match &server.target().topology {
-        Topology::Sentinel(group) => Some(ask_sentinels(&group.sentinels, &group.primary, within).await),
+        Topology::Sentinel(group) => {
+            Some(members::of_sentinels(&group.sentinels, &group.primary, within).await)
+        }
         Topology::Single(_) | Topology::Cluster(_) => None,
     };
     let mut found = Vec::new();
@@ -80,21 +86,46 @@ pub(super) async fn all(server: &Server, within: Duration) -> Result<Vec<Inspect
         let reports = join_all(endpoints.iter().map(|(endpoint, _)| report(endpoint, within))).await;
         for ((endpoint, replica_of), report) in std::mem::take(&mut endpoints).into_iter().zip(reports) {
             let address = endpoint.addr().to_string();
-            if let Ok(Report { info: Ok(info), .. }) = &report {
-                let lines = (0..info.len()).filter_map(|index| info.get(&format!("slave{index}")));
-                let replicas = lines.filter_map(|line| replica(&endpoint, line));
-                endpoints.extend(replicas.map(|replica| (replica, Some(address.clone()))));
+            let info = report.as_ref().ok().and_then(|report| report.info.as_ref().ok());
+            let connected = info.map(|info| replicas(&endpoint, info)).unwrap_or_default();
+            let (mut cluster, mut unconnected) = (None, Vec::new());
+            if generation == 0 && report.as_ref().is_ok_and(|report| report.mode() == Some("cluster")) {
+                cluster = Some(members::of_cluster(&endpoint, within).await);
             }
+            if let Some(Ok(table)) = &cluster {
+                unconnected = ask_unconnected(&endpoint, table, &connected, within).await;
+            }
+            endpoints.extend(connected.into_iter().map(|replica| (replica, Some(address.clone()))));
             found.push(Inspected {
                 address,
                 replica: generation > 0,
                 replica_of,
                 report,
                 sentinels: sentinels.take(),
+                cluster,
+                unconnected,
             });
         }
     }
     Ok(found)
+}
+
+async fn ask_unconnected(
+    primary: &Endpoint,
+    table: &ClusterReport,
+    connected: &[Endpoint],
+    within: Duration,
+) -> Vec<(String, Report)> {
+    if table.replicas.len() <= connected.len() {
+        return Vec::new();
+    }
+    let endpoints = table.replicas.iter().filter(|replica| !replica.is_down).filter_map(|replica| {
+        let (host, port) = replica.address.rsplit_once(':')?;
+        Some(primary.at(host, port.parse().ok()?))
+    });
+    let others = endpoints.filter(|one| connected.iter().all(|other| other.addr() != one.addr()));
+    let ask = |one: Endpoint| async move { Some((one.addr().to_string(), report(&one, within).await.ok()?)) };
+    join_all(others.map(ask)).await.into_iter().flatten().collect()
 }
 
 async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswer> {
@@ -105,8 +136,7 @@ async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswe
     let before = SystemTime::now();
     let info = ask::<String>(&pool, "INFO server memory replication lockfence", within).await?;
     let asked = before..=SystemTime::now();
-    let question = "CONFIG GET *append* replica-priority cluster-node-timeout lockfence.*";
-    let settings = ask(&pool, question, within).await?;
+    let settings = ask(&pool, &format!("CONFIG GET {SETTINGS}"), within).await?;
     let known = ask::<Vec<Value>>(&pool, &format!("COMMAND INFO {COMMANDS}"), within).await?;
     let renamed = known.map(|known| {
         let unknown = COMMANDS.split(' ').zip(known).filter(|(_, details)| *details == Value::Nil);
@@ -117,60 +147,14 @@ async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswe
     Ok(Report { has_module, info: info.map(|text| fields(&text)), asked, settings, renamed, has_sentinel })
 }
 
-/// A sentinel lists only the others. So its own address, as the servers' network sees it, comes from a second one.
-async fn ask_sentinels(
-    named: &[Endpoint],
-    primary: &str,
-    within: Duration,
-) -> Result<SentinelReport, NoAnswer> {
-    let (first, replicas) = first_list(named, "REPLICAS", primary, within).await?;
-    let (_, others) = first_list(std::slice::from_ref(first), "SENTINELS", primary, within).await?;
-    let endpoint = |other: &Fields| Some(first.at(other.get("ip")?, other.get("port")?.parse().ok()?));
-    let mut all: Vec<Endpoint> = others.iter().filter_map(endpoint).collect();
-    let second =
-        first_list(&all, "SENTINELS", primary, within).await.map(|(_, list)| list).unwrap_or_default();
-    let own = second.iter().find(|one| others.iter().all(|other| other.get("runid") != one.get("runid")));
-    all.push(own.and_then(endpoint).unwrap_or_else(|| first.clone()));
-    let addresses = all.iter().map(|sentinel| sentinel.addr().to_string()).collect();
-    Ok(SentinelReport { addresses, replicas: replicas.len() })
-}
-
-/// The first sentinel that answers `SENTINEL <what> <primary>`, and its answer.
-async fn first_list<'e>(
-    sentinels: &'e [Endpoint],
-    what: &str,
-    primary: &str,
-    within: Duration,
-) -> Result<(&'e Endpoint, Vec<Fields>), NoAnswer> {
-    let question = format!("SENTINEL {what} {primary}");
-    let mut answer = Err(NoAnswer::passing("there is no sentinel"));
-    for sentinel in sentinels {
-        let pool = Pool::new(sentinel.clone(), Checks::default());
-        answer = ask(&pool, &question, within).await.flatten().map(|list| (sentinel, list));
-        if answer.is_ok() {
-            break;
-        }
-    }
-    answer
-}
-
-/// The outer error means that the server cannot be asked at all, the inner one that it refuses this command.
-async fn ask<T: FromRedisValue>(
-    pool: &Pool,
-    command: &str,
-    within: Duration,
-) -> Result<Result<T, NoAnswer>, NoAnswer> {
-    let answer = pool.send(&Request::plain(command.split(' '), within)).await?;
-    match answered(Ok(answer)) {
-        Ok(value) => Ok(T::from_redis_value(value).map_err(|error| NoAnswer::passing(&error.to_string()))),
-        Err(refusal) if ["NOAUTH", "BUSY"].iter().any(|code| refusal.cause.starts_with(code)) => Err(refusal),
-        Err(refusal) => Ok(Err(refusal)),
-    }
-}
-
 fn fields(info: &str) -> Fields {
     let pairs = info.lines().filter_map(|line| line.split_once(':'));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+fn replicas(primary: &Endpoint, info: &Fields) -> Vec<Endpoint> {
+    let lines = (0..info.len()).filter_map(|index| info.get(&format!("slave{index}")));
+    lines.filter_map(|line| replica(primary, line)).collect()
 }
 
 /// From `ip=10.0.0.2,port=6379,state=online,…`.

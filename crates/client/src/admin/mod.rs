@@ -20,6 +20,7 @@
 mod ask;
 mod inspect;
 mod log;
+mod members;
 mod state;
 
 use std::time::Duration;
@@ -30,8 +31,9 @@ use lockfence_core::ids::Token;
 use lockfence_core::request::Break;
 
 use self::ask::{answered, is_of_that_key, names, states};
-pub use self::inspect::{Inspected, Report, SentinelReport};
+pub use self::inspect::{Inspected, Report};
 pub use self::log::LogEntry;
+pub use self::members::{ClusterReport, Listed, SentinelReport};
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::client::Lockfence;
 use crate::transport::request::Request;

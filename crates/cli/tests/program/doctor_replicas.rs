@@ -1,0 +1,143 @@
+//! `lockfence doctor` and replicas that are dead, still sync, or come from another shard.
+
+use lockfence_testkit::{
+    Cluster, Sentinel, Server, ServerBuilder, ServerKind, cmd, server_tests, wait_until,
+};
+use serde_json::Value;
+
+use crate::common::*;
+use crate::doctor::{concludes, finds, set, sound};
+use crate::doctor_failover::{NOT_YET, NOTHING, WAIT, replica_of, through, turn_on, wait_state};
+
+const NOT_ALL: &str = "Until all servers are up and have caught up";
+
+#[track_caller]
+fn wait_reply(server: &Server, command: &str, is_right: impl Fn(&str) -> bool) {
+    let mut conn = server.connect();
+    wait_until(
+        command,
+        LONG,
+        || conn.cmd(Vec::from_iter(command.split(' '))).text(),
+        |reply| is_right(reply),
+    );
+}
+
+#[track_caller]
+fn notes(report: &Value, text: &str) {
+    assert!(report["notes"].to_string().contains(text), "expected {text:?} in {report:#}");
+}
+
+/// A full sync does not begin before the test ends.
+fn delay_syncs(primary: &Server) {
+    set(primary, "repl-diskless-sync", "yes");
+    set(primary, "repl-diskless-sync-delay", "600");
+}
+
+fn durable_cluster(kind: ServerKind, primaries: usize) -> Cluster {
+    let node = |node: ServerBuilder| {
+        let durable = node.arg("appendonly", "yes").arg("appendfsync", "always");
+        durable.arg("cluster-allow-replica-migration", "no").may_die()
+    };
+    let cluster = Cluster::builder(kind).primaries(primaries).replicas(1).nodes(node).start();
+    (0..primaries).for_each(|index| turn_on(cluster.node(index), &cluster.replicas_of(index), "30000"));
+    cluster
+}
+
+#[test]
+fn a_replica_that_still_syncs() {
+    let primary = sound().start();
+    let first = replica_of(&primary, sound());
+    turn_on(&primary, &[&first], "15000");
+    concludes(&finds(lockfence([&primary]), &[]), "loses no lock", &[]);
+    delay_syncs(&primary);
+    let second = sound().start();
+    set(&second, WAIT, "15000");
+    second.replicate_from(&primary);
+    wait_reply(&primary, "INFO replication", |info| info.contains("slave1:"));
+    let report = finds(lockfence([&primary]), &[]);
+    concludes(&report, NOT_ALL, &["replicas"]);
+    notes(&report, &format!("127.0.0.1:{} is connected, but has not caught up", second.port()));
+}
+
+/// A host is replaced. `doctor` asks the new sentinel first, which has never known that host.
+#[test]
+#[ignore = "long: make test-all"]
+fn servers_that_only_some_sentinels_remember() {
+    let primary = sound().start();
+    let (kept, dead) = (replica_of(&primary, sound()), replica_of(&primary, sound().may_die()));
+    let watch = || Sentinel::of(&primary).quorum(9).down_after_ms(600_000).start();
+    let old = [watch(), watch()];
+    let dead_sentinel = watch();
+    old.iter().for_each(|sentinel| sentinel.wait_known(2, 2));
+    let dead_sentinel_port = dead_sentinel.server().port();
+    drop(dead_sentinel);
+    dead.kill9();
+    let new_replica = replica_of(&primary, sound());
+    turn_on(&primary, &[&kept, &new_replica], "15000");
+    let new = watch();
+    new.wait_known(2, 2);
+    old.iter().for_each(|sentinel| sentinel.wait_known(3, 3));
+    let report = finds(through(&new), &[]);
+    concludes(&report, NOT_ALL, &["replicas", "replicas"]);
+    notes(&report, "SENTINEL RESET");
+    notes(&report, &format!("127.0.0.1:{}, which is not connected", dead.port()));
+    notes(&report, &format!("the sentinel 127.0.0.1:{dead_sentinel_port} is down"));
+
+    for sentinel in &old {
+        cmd!(sentinel.connect(), "SENTINEL", "RESET", sentinel.name()).int();
+        sentinel.wait_known(2, 2);
+    }
+    concludes(&finds(through(&new), &[]), NOTHING, &[]);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_clusters_replica_that_is_dead_and_left_out() {
+    let cluster = durable_cluster(ServerKind::System, 2);
+    let (primary, replica) = (cluster.node(0), cluster.node(2));
+    concludes(&finds(lockfence([primary]), &[]), NOTHING, &[]);
+    cmd!(primary.connect(), "ACL", "SETUSER", "default", "-cluster|nodes").ok();
+    concludes(&finds(lockfence([primary]), &[]), "unknown", &[]);
+    cmd!(primary.connect(), "ACL", "SETUSER", "default", "+cluster|nodes").ok();
+    cluster.kill(2);
+    wait_state(primary, "replicas_counted:0");
+    // Under the short timeout of `kill`, a node that stalls would count as dead too.
+    [0, 1, 3].iter().for_each(|index| set(cluster.node(*index), "cluster-node-timeout", "15000"));
+    let report = finds(lockfence([primary]), &[]);
+    concludes(&report, NOT_ALL, &["replicas"]);
+    notes(&report, &format!("127.0.0.1:{}, which is down", replica.port()));
+}
+
+server_tests! {
+    fn a_moved_replica_that_can_be_elected(kind: ServerKind) {
+        let cluster = durable_cluster(kind, 2);
+        let (primary, old_primary, moved) = (cluster.node(0), cluster.node(1), cluster.node(3));
+        delay_syncs(primary);
+        cmd!(moved.connect(), "CLUSTER", "REPLICATE", cluster.id(0)).ok();
+        wait_reply(primary, "INFO replication", |info| info.contains("slave1:"));
+        wait_reply(primary, "CLUSTER NODES", |table| table.matches(&format!("slave {}", cluster.id(0))).count() == 2);
+        wait_state(old_primary, "replicas_counted:0");
+        let fails = || {
+            let report = finds(lockfence([primary]), &[("failover", primary.port())]);
+            assert!(report["risk"].as_str().unwrap().contains(NOT_YET), "{report:#}");
+            assert!(report["findings"].to_string().contains(&format!(":{} was moved", moved.port())), "{report:#}");
+        };
+        fails();
+
+        // The replica needs no link to its new primary to be elected.
+        set(moved, "masterauth", "wrong");
+        set(moved, "masteruser", "nobody");
+        let mut conn = primary.connect();
+        let links = cmd!(conn, "CLIENT", "LIST", "TYPE", "replica").text();
+        // The first link is that of the shard's own replica.
+        for id in links.lines().skip(1).filter_map(|line| line.strip_prefix("id=")?.split(' ').next()) {
+            cmd!(conn, "CLIENT", "KILL", "ID", id).int();
+        }
+        wait_reply(primary, "INFO replication", |info| !info.contains("slave1:"));
+        fails();
+
+        set(moved, "cluster-replica-no-failover", "yes");
+        let report = finds(lockfence([primary]), &[]);
+        assert!(report["risk"].as_str().unwrap().contains(NOT_ALL), "{report:#}");
+    }
+}

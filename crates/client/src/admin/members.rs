@@ -1,0 +1,170 @@
+//! The servers that sentinels and clusters list. They also remember servers that are down.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::ask::{Fields, ask};
+use super::state::NoAnswer;
+use crate::transport::connect::Endpoint;
+use crate::transport::pool::{Checks, Pool};
+
+/// A replica in the list of a sentinel or a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Listed {
+    /// `host:port`, as it is listed.
+    pub address: String,
+    /// Whether it is marked as down.
+    pub is_down: bool,
+    /// Whether the server that lists it has no connection to it. That comes before the mark, but also when it is new.
+    pub is_unreached: bool,
+}
+
+/// What the sentinels know about a primary. They also remember replicas and sentinels that are down.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SentinelReport {
+    /// The `host:port` of each sentinel.
+    pub addresses: Vec<String>,
+    /// How many replicas the primary has.
+    pub replicas: usize,
+    /// The address of each sentinel that has answered, and the replicas that it lists.
+    pub lists: Vec<(String, Vec<Listed>)>,
+    /// The sentinels that do not answer, and that another sentinel has lost too.
+    pub down: Vec<String>,
+}
+
+/// What a primary's table of nodes says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterReport {
+    /// The replicas of that primary.
+    pub replicas: Vec<Listed>,
+    /// The primaries that are down. A primary that was replaced stays in this list until it returns as a replica.
+    pub down: Vec<String>,
+}
+
+/// A sentinel lists only the others. So its own address, as the servers' network sees it, comes from a second one.
+pub(super) async fn of_sentinels(
+    named: &[Endpoint],
+    primary: &str,
+    within: Duration,
+) -> Result<SentinelReport, NoAnswer> {
+    let (first, view) = first_view(named, primary, within).await?;
+    let endpoint = |other: &Fields| Some(first.at(other.get("ip")?, other.get("port")?.parse().ok()?));
+    let others: Vec<Endpoint> = view.sentinels.iter().filter_map(endpoint).collect();
+    let answers = join_all(others.iter().map(|other| View::of(other, primary, within))).await;
+    let mut addresses: Vec<String> = others.iter().map(|other| other.addr().to_string()).collect();
+    let answered =
+        addresses.iter().zip(answers).filter_map(|(address, view)| Some((address.clone(), view.ok()?)));
+    let mut views: Vec<(String, View)> = answered.collect();
+
+    let is_first = |one: &&Fields| view.sentinels.iter().all(|other| other.get("runid") != one.get("runid"));
+    let candidates = views.iter().flat_map(|(_, view)| &view.sentinels).filter(is_first);
+    // The others may also remember a dead sentinel that the first one has never known.
+    let named = first.addr().to_string();
+    let may_be_first =
+        |one: &&Fields| !is_lost(one) || address(one).rsplit(':').next() == named.rsplit(':').next();
+    let own =
+        candidates.filter(may_be_first).min_by_key(|one| is_lost(one)).map_or_else(|| named.clone(), address);
+    let replicas = view.replicas.len();
+    addresses.push(own.clone());
+    views.push((own, view));
+
+    let lost = views.iter().flat_map(|(_, view)| &view.sentinels).filter(|one| is_lost(one)).map(address);
+    let down: BTreeSet<String> =
+        lost.filter(|lost| views.iter().all(|(address, _)| address != lost)).collect();
+    let lists = views.into_iter().map(|(address, view)| (address, view.replicas)).collect();
+    Ok(SentinelReport { addresses, replicas, lists, down: down.into_iter().collect() })
+}
+
+/// What one sentinel lists.
+struct View {
+    replicas: Vec<Listed>,
+    sentinels: Vec<Fields>,
+}
+
+impl View {
+    async fn of(sentinel: &Endpoint, primary: &str, within: Duration) -> Result<Self, NoAnswer> {
+        let pool = Pool::new(sentinel.clone(), Checks::default());
+        let replicas: Vec<Fields> = ask(&pool, &format!("SENTINEL REPLICAS {primary}"), within).await??;
+        let sentinels = ask(&pool, &format!("SENTINEL SENTINELS {primary}"), within).await??;
+        let listed = |replica: &Fields| Listed {
+            address: address(replica),
+            is_down: has_flag(replica, "s_down"),
+            is_unreached: is_lost(replica),
+        };
+        Ok(Self { replicas: replicas.iter().map(listed).collect(), sentinels })
+    }
+}
+
+/// The first sentinel that answers, and its answer.
+async fn first_view<'e>(
+    sentinels: &'e [Endpoint],
+    primary: &str,
+    within: Duration,
+) -> Result<(&'e Endpoint, View), NoAnswer> {
+    let mut answer = Err(NoAnswer::passing("there is no sentinel"));
+    for sentinel in sentinels {
+        answer = View::of(sentinel, primary, within).await.map(|view| (sentinel, view));
+        if answer.is_ok() {
+            break;
+        }
+    }
+    answer
+}
+
+fn address(entry: &Fields) -> String {
+    let [host, port] = ["ip", "port"].map(|name| entry.get(name).map_or("", String::as_str));
+    format!("{host}:{port}")
+}
+
+fn is_lost(entry: &Fields) -> bool {
+    has_flag(entry, "s_down") || has_flag(entry, "disconnected")
+}
+
+fn has_flag(entry: &Fields, flag: &str) -> bool {
+    entry.get("flags").is_some_and(|flags| flags.split(',').any(|one| one == flag))
+}
+
+pub(super) async fn of_cluster(primary: &Endpoint, within: Duration) -> Result<ClusterReport, NoAnswer> {
+    let pool = Pool::new(primary.clone(), Checks::default());
+    let table: String = ask(&pool, "CLUSTER NODES", within).await??;
+    let nodes: Vec<Node> = table.lines().filter_map(Node::parse).collect();
+    let own = nodes.iter().find(|node| node.flags.contains(&"myself")).map(|node| node.id);
+    let replicas = nodes.iter().filter(|node| Some(node.primary) == own).map(Node::listed).collect();
+    let primaries = nodes.iter().filter(|node| node.flags.contains(&"master")).map(Node::listed);
+    let down = primaries.filter(|node| node.is_down).map(|node| node.address).collect();
+    Ok(ClusterReport { replicas, down })
+}
+
+/// A line of `CLUSTER NODES`: `id host:port@bus-port flag,flag primary ping pong epoch link …`.
+struct Node<'t> {
+    id: &'t str,
+    address: &'t str,
+    flags: Vec<&'t str>,
+    primary: &'t str,
+    link: &'t str,
+}
+
+impl<'t> Node<'t> {
+    fn parse(line: &'t str) -> Option<Self> {
+        let mut words = line.split(' ');
+        Some(Self {
+            id: words.next()?,
+            address: words.next()?.split('@').next()?,
+            flags: words.next()?.split(',').collect(),
+            primary: words.next()?,
+            link: words.nth(3)?,
+        })
+    }
+
+    /// A node that has lost its address is named by its id.
+    fn listed(&self) -> Listed {
+        let address = if self.flags.contains(&"noaddr") { self.id } else { self.address };
+        let is_down = ["fail", "fail?", "noaddr"].iter().any(|flag| self.flags.contains(flag));
+        Listed { address: address.to_owned(), is_down, is_unreached: self.link != "connected" }
+    }
+}
