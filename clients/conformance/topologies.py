@@ -1,14 +1,20 @@
 """The ways to run servers for locks, and the faults of each."""
 
+import subprocess
 import time
 from contextlib import contextmanager
 
 import redis
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS
-from servers import Server, eventually, free_port
+from servers import ROOT, Server, eventually, free_port
 
 HOST = "127.0.0.1"
 PATIENCE = 60  # seconds, for a result that must come
+
+
+def installed_server(name: str) -> str:
+    """The program of a server of `scripts/servers`, for the variable `REDIS_SERVER`."""
+    return subprocess.check_output([ROOT / "scripts/servers", name], text=True).split(maxsplit=2)[2].strip()
 
 
 def connect(server):

@@ -63,6 +63,16 @@ class Client:
     def write(self, key: str, value: int) -> None:
         self._ask("write", key=key, value=str(value))
 
+    def call(self, *words: str) -> Any:
+        return self._ask("call", words=words)
+
+    def get(self, key: str) -> str | None:
+        """A plain read, which bypasses the fence."""
+        return self._ask("get", key=key)
+
+    def burst(self, names: list[str], **options: int) -> list[dict[str, Any]]:
+        return self._ask("burst", names=names, **options)
+
     def transaction(self, *commands: list[str]) -> list[int]:
         return self._ask("transaction", commands=commands)
 
@@ -87,7 +97,7 @@ class Client:
         return self._process.returncode is None
 
     def _send(self, request: str, arguments: dict[str, Any]) -> None:
-        logging.info("%s: %s %s", self, request, arguments)
+        logging.info("%s: %s %.300s", self, request, arguments)
         os.write(self._process.stdin.fileno(), json.dumps([request, arguments]).encode() + b"\n")
 
     def _ask(self, request: str, **arguments: Any) -> Any:
@@ -97,7 +107,7 @@ class Client:
         if not line:
             raise Exited(self)
         reply = json.loads(line)
-        logging.info("%s: %s gave %s", self, request, reply)
+        logging.info("%s: %s gave %.300s", self, request, reply)
         if "error" in reply:
             raise Failed(f"{reply['error']} ({self})")
         return reply.get("result")

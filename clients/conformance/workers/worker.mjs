@@ -9,9 +9,10 @@ const require = createRequire(new URL('../../node/package.json', import.meta.url
 const { Lockfence } = require('lockfence');
 
 const [library, kind, ...lockServers] = process.argv.slice(2);
-const { DEFAULT_HOLDER, KEY_PREFIX: keyPrefix, MIN_REPLICAS = 0 } = process.env;
+const { CLIENT_CACHE, DEFAULT_HOLDER, KEY_PREFIX: keyPrefix, MIN_REPLICAS = 0 } = process.env;
 const driver = require(library === 'ioredis' ? 'ioredis' : 'redis');
 const ignore = () => {};
+const cache = CLIENT_CACHE && { RESP: 3, clientSideCache: { maxEntries: 100 } };
 
 const factories = {
   ioredis: {
@@ -21,7 +22,7 @@ const factories = {
     cluster: (nodes) => new driver.Cluster(nodes, { slotsRefreshTimeout: 2000 }),
   },
   'node-redis': {
-    single: ([socket], database) => driver.createClient({ socket, database, keyPrefix }),
+    single: ([socket], database) => driver.createClient({ socket, database, keyPrefix, ...cache }),
     sentinel: (nodes) => driver.createSentinel({ name: 'main', sentinelRootNodes: nodes }),
     cluster: (nodes) => driver.createCluster({ rootNodes: nodes.map((socket) => ({ socket })) }),
   },
@@ -42,8 +43,8 @@ async function connect(topology, servers) {
 
 const clients = {};
 
-async function clientOf(topology, servers) {
-  clients[servers] ??= await connect(topology, servers);
+function clientOf(topology, servers) {
+  clients[servers] ??= connect(topology, servers);
   return clients[servers];
 }
 
@@ -94,19 +95,44 @@ class User {
     return refused;
   }
 
-  async rush({ name, times, every, wait, hold }) {
+  async rush({ name, times, every, wait, cancel, hold }) {
     let grants = 0;
     const use = async (turn) => {
       await sleep(turn * every);
+      const caller = new AbortController();
+      if (cancel) setTimeout(() => caller.abort(), cancel);
       try {
-        await this.#locks.using(name, { wait }, () => sleep(hold));
+        await this.#locks.using(name, cancel ? { signal: caller.signal } : { wait }, () => sleep(hold));
         grants++;
       } catch (error) {
-        if (error.name !== 'LockHeld') throw error;
+        if (error.name !== (cancel ? 'AbortError' : 'LockHeld')) throw error;
       }
     };
     await Promise.all(Array.from({ length: times }, (_, turn) => use(turn)));
     return grants;
+  }
+
+  burst({ names, port, ...options }) {
+    const once = async (name) => {
+      const [user, outcome] = [new User(this.#locks), {}];
+      try {
+        outcome.token = await user.acquire({ name, ...options });
+        try {
+          if (port) await user.fence({ port });
+          outcome.count = await user.call({ words: ['INCR', `${name}:count`] });
+        } finally {
+          await user.release();
+        }
+      } catch (error) {
+        outcome.error = `${error.name}: ${error.message}`;
+      }
+      return outcome;
+    };
+    return Promise.all(names.map(once));
+  }
+
+  get({ key }) {
+    return usersClient.get(key);
   }
 
   command({ words }) {
@@ -152,6 +178,10 @@ class User {
 
   write({ key, value }) {
     return this.#writer.write(key, value);
+  }
+
+  call({ words }) {
+    return this.#writer.call(...words);
   }
 
   transaction({ commands }) {

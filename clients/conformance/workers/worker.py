@@ -16,6 +16,7 @@ from functools import cache
 
 import redis
 import redis.asyncio
+from redis.cache import CacheConfig
 
 import lockfence
 import lockfence.asyncio
@@ -26,6 +27,7 @@ library, topology, *servers = sys.argv[1:]
 is_async = library == "asyncio"
 driver = redis.asyncio if is_async else redis
 holder = None if os.environ.get("DEFAULT_HOLDER") else library
+settings = {"protocol": 3, "cache_config": CacheConfig()} if os.environ.get("CLIENT_CACHE") else {}
 
 
 def address(server):
@@ -43,7 +45,7 @@ def connect(topology, *servers):
     host, port = address(server)
     if topology == "cluster":
         return driver.RedisCluster(host=host, port=port)
-    return driver.Redis(host=host, port=port, db=int(database or 0))
+    return driver.Redis(host=host, port=port, db=int(database or 0), **settings)
 
 
 async def done(result):
@@ -53,6 +55,19 @@ async def done(result):
 
 def seconds(ms):
     return None if ms is None else ms / 1000
+
+
+def describe(error):
+    name = "LockLost" if isinstance(error, lockfence.LockLost) else type(error).__name__
+    return f"{name}: {error}"
+
+
+async def concurrently(action, values):
+    """Runs the action for each value, in a task or a thread of its own."""
+    if is_async:
+        return await asyncio.gather(*map(action, values))
+    with ThreadPoolExecutor(len(values)) as threads:
+        return list(threads.map(lambda value: asyncio.run(action(value)), values))
 
 
 class Worker:
@@ -84,19 +99,44 @@ class Worker:
                 refused += 1
         return refused
 
-    async def rush(self, name, times, every, wait, hold):
-        async def once(number, sleep):
+    async def rush(self, name, times, every, hold, wait=None, cancel=None):
+        sleep = asyncio.sleep if is_async else time.sleep
+
+        async def take(lock):
+            try:
+                return await asyncio.wait_for(done(lock.acquire()), seconds(cancel))
+            except TimeoutError:
+                return False
+
+        async def once(number):
             await done(sleep(seconds(number * every)))
             lock = self.locks.lock(name, blocking_timeout=seconds(wait))
-            if is_granted := await done(lock.acquire()):
+            if is_granted := await take(lock):
                 await done(sleep(seconds(hold)))
                 await done(lock.release())
             return is_granted
 
-        if is_async:
-            return sum(await asyncio.gather(*(once(number, asyncio.sleep) for number in range(times))))
-        with ThreadPoolExecutor(times) as threads:
-            return sum(threads.map(lambda number: asyncio.run(once(number, time.sleep)), range(times)))
+        return sum(await concurrently(once, range(times)))
+
+    async def burst(self, names, port=None, **options):
+        async def once(name):
+            user, outcome = Worker(self.locks), {}
+            try:
+                outcome["token"] = await user.acquire(name, **options)
+                try:
+                    if port:
+                        await user.fence(port)
+                    outcome["count"] = await done(user.call(["INCR", f"{name}:count"]))
+                finally:
+                    await done(user.release())
+            except Exception as error:
+                outcome["error"] = describe(error)
+            return outcome
+
+        return await concurrently(once, names)
+
+    def get(self, key):
+        return connect(topology, *servers).get(key)
 
     def command(self, words):
         return connect("single", *servers).execute_command(*words)
@@ -146,6 +186,9 @@ class Worker:
     def write(self, key, value):
         return self.writer.write(key, value)
 
+    def call(self, words):
+        return self.writer.call(*words)
+
     async def transaction(self, commands):
         if is_async:
             async with self.writer.transaction() as tx:
@@ -182,14 +225,12 @@ class Worker:
         try:
             return {"result": await done(getattr(self, request)(**arguments))}
         except Exception as error:
-            name = type(error).__name__
-            if isinstance(error, lockfence.LockLost):
-                name = "LockLost"
+            text = describe(error)
             if self.sql:
-                name = "SessionEnded" if self.sql.broken else name
+                text = f"SessionEnded: {error}" if self.sql.broken else text
                 await done(self.sql.close())
                 self.sql = None
-            return {"error": f"{name}: {error}"}
+            return {"error": text}
 
 
 async def converse(locks, requests, replies):

@@ -6,10 +6,10 @@ use std::time::Duration;
 use std::{env, io};
 
 use lockfence_client::{DataServer, Error, Fenced, Group, Held, Lockfence, Options, Transaction};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use tokio::time::{interval, sleep};
+use tokio::time::{interval, sleep, timeout};
 use tracing_subscriber::filter::LevelFilter;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -28,9 +28,11 @@ struct Arguments {
     renew: Option<bool>,
     times: u32,
     every: u64,
+    cancel: Option<u64>,
     hold: u64,
     key: String,
     value: String,
+    words: Vec<String>,
     commands: Vec<Vec<String>>,
     port: u16,
     topology: String,
@@ -97,6 +99,7 @@ impl Worker {
             }
             "retake" => self.retake(&with.name, with.times).await,
             "rush" => self.rush(&with).await,
+            "burst" => self.burst(&with).await,
             "break_in_block" => {
                 let body = async |_: &Held| self.break_lock(&with.name);
                 self.locks.with_lock(&with.name, with.options(), body).await??;
@@ -119,6 +122,10 @@ impl Worker {
                 Ok(Value::Null)
             }
             "write" => Ok(json!(self.fence.as_ref().ok_or("no fence")?.write(with.key, with.value).await?)),
+            "call" => {
+                let fence = self.fence.as_ref().ok_or("no fence")?;
+                Ok(as_json(fence.call(redis::Cmd::new().arg(&with.words)).await?))
+            }
             "transaction" => commit(self.transaction()?, &with.commands).await,
             "holder" => Ok(json!(self.locks.info(&with.name).await?.map(|info| info.holder.to_string()))),
             _ => Err(format!("unknown request {request}").into()),
@@ -145,21 +152,36 @@ impl Worker {
             arrivals.tick().await;
             let (locks, name, options) = (self.locks.clone(), with.name.clone(), with.options());
             let hold = Duration::from_millis(with.hold);
+            let patience = with.cancel.map_or(Duration::MAX, Duration::from_millis);
             requests.spawn(async move {
-                let held = locks.acquire(name, options).await?;
+                let Ok(held) = timeout(patience, locks.acquire(name, options)).await else { return Ok(None) };
+                let held = held?;
                 sleep(hold).await;
-                Ok(held.release().await)
+                Ok(Some(held.release().await))
             });
         }
         let mut grants = 0;
         for result in requests.join_all().await {
             match result {
-                Ok(_) => grants += 1,
-                Err(Error::TimedOut { .. }) => {}
+                Ok(Some(_)) => grants += 1,
+                Ok(None) | Err(Error::TimedOut { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(json!(grants))
+    }
+
+    async fn burst(&mut self, with: &Arguments) -> Result<Value> {
+        let data = (with.port != 0).then(|| self.data_server(with)).transpose()?;
+        let start = |name: &String| {
+            tokio::spawn(count_once(self.locks.clone(), name.clone(), with.options(), data.clone()))
+        };
+        let requests: Vec<_> = with.names.iter().map(start).collect();
+        let mut outcomes = Vec::new();
+        for request in requests {
+            outcomes.push(request.await?);
+        }
+        Ok(json!(outcomes))
     }
 
     fn break_lock(&self, name: &str) -> Result<()> {
@@ -206,15 +228,49 @@ impl Worker {
     }
 }
 
+/// What a request of a burst was told.
+#[derive(Default, Serialize)]
+struct Outcome {
+    token: Value,
+    count: Value,
+    error: Option<String>,
+}
+
+async fn count_once(locks: Lockfence, name: String, options: Options, data: Option<DataServer>) -> Outcome {
+    let mut outcome = Outcome::default();
+    let request = async {
+        let held = locks.acquire(&name, options).await?;
+        outcome.token = json!(held.token());
+        let fence = match data {
+            Some(data) => held.fence(data).await?,
+            None => held.fence_here().ok_or("no fence")?,
+        };
+        outcome.count = as_json(fence.call(redis::cmd("INCR").arg(format!("{name}:count"))).await?);
+        held.release().await;
+        Result::Ok(())
+    };
+    outcome.error = request.await.err().map(|error| describe(&*error));
+    outcome
+}
+
 async fn commit(mut transaction: Transaction, commands: &[Vec<String>]) -> Result<Value> {
     for words in commands {
         transaction = transaction.call(redis::Cmd::new().arg(words));
     }
-    let as_json = |reply| match reply {
-        redis::Value::Int(number) => json!(number),
-        other => json!(format!("{other:?}")),
-    };
     Ok(transaction.commit().await?.into_iter().map(as_json).collect())
+}
+
+fn as_json(reply: redis::Value) -> Value {
+    match reply {
+        redis::Value::Nil => Value::Null,
+        redis::Value::Int(number) => json!(number),
+        redis::Value::BulkString(bytes) => json!(String::from_utf8_lossy(&bytes)),
+        other => json!(format!("{other:?}")),
+    }
+}
+
+fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    format!("{}: {error}", name_of(error.downcast_ref()))
 }
 
 /// The name that the other libraries have for the error.
@@ -257,7 +313,7 @@ async fn main() -> Result<()> {
         let (request, arguments): (String, Arguments) = serde_json::from_str(&line?)?;
         let reply = match worker.serve(&request, arguments).await {
             Ok(result) => json!({ "result": result }),
-            Err(error) => json!({ "error": format!("{}: {error}", name_of(error.downcast_ref())) }),
+            Err(error) => json!({ "error": describe(&*error) }),
         };
         println!("{reply}");
     }

@@ -25,11 +25,13 @@ type arguments struct {
 	Name, Key, Value, URL  string
 	Names                  []string
 	TTL, Wait, Every, Hold *float64
+	Cancel                 *float64
 	HoldAtLeast            *float64 `json:"hold_at_least"`
 	MaxHold                *float64 `json:"max_hold"`
 	Limit                  *int
 	Times                  int
 	Shared, Fenced         bool
+	Words                  []any
 	Commands, Balances     [][]any
 }
 
@@ -41,12 +43,20 @@ type held interface {
 	FenceSQL(context.Context, *sql.Tx) error
 }
 
+// outcome is what a request of a burst was told.
+type outcome struct {
+	Token int64  `json:"token,omitempty"`
+	Count int64  `json:"count,omitempty"`
+	Error string `json:"error,omitempty"`
+}
+
 type worker struct {
-	locks *lockfence.Lockfence
-	held  held
-	url   string
-	db    *sql.DB
-	tx    *sql.Tx
+	client redis.UniversalClient
+	locks  *lockfence.Lockfence
+	held   held
+	url    string
+	db     *sql.DB
+	tx     *sql.Tx
 }
 
 var errSessionEnded = errors.New("the SQL session has ended")
@@ -56,11 +66,12 @@ func main() {
 	if os.Getenv("DEFAULT_HOLDER") == "" {
 		options = append(options, lockfence.Holder("go"))
 	}
-	locks, err := lockfence.New(connect(os.Args[1], os.Args[2:]), options...)
+	client := connect(os.Args[1], os.Args[2:])
+	locks, err := lockfence.New(client, options...)
 	if err != nil {
 		log.Fatal(err)
 	}
-	w := worker{locks: locks}
+	w := worker{client: client, locks: locks}
 	requests, replies := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
 	for {
 		var request string
@@ -73,8 +84,7 @@ func main() {
 		result, err := w.serve(context.Background(), request, given)
 		reply := map[string]any{"result": result}
 		if err != nil {
-			err = w.rollBack(err)
-			reply = map[string]any{"error": nameOf(err) + ": " + err.Error()}
+			reply = map[string]any{"error": describe(w.rollBack(err))}
 		}
 		if err := replies.Encode(reply); err != nil {
 			log.Fatal(err)
@@ -90,13 +100,21 @@ func connect(topology string, servers []string) redis.UniversalClient {
 	}
 	switch topology {
 	case "single":
-		return redis.NewClient(&redis.Options{Addr: servers[0]})
+		options := redis.Options{Addr: servers[0]}
+		if os.Getenv("CLIENT_CACHE") != "" {
+			options.ClientSideCacheConfig = &redis.ClientSideCacheConfig{MaxEntries: 100}
+		}
+		return redis.NewClient(&options)
 	case "sentinel":
 		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "main", SentinelAddrs: servers})
 	case "cluster":
 		return redis.NewClusterClient(&redis.ClusterOptions{Addrs: servers})
 	}
 	return nil
+}
+
+func describe(err error) string {
+	return nameOf(err) + ": " + err.Error()
 }
 
 func nameOf(err error) string {
@@ -136,6 +154,10 @@ func (w *worker) serve(ctx context.Context, request string, given arguments) (an
 		return w.retake(ctx, given.Name, given.Times)
 	case "rush":
 		return w.rush(ctx, given)
+	case "burst":
+		return w.burst(ctx, given), nil
+	case "get":
+		return w.client.Get(ctx, given.Key).Result()
 	case "holder":
 		info, err := w.locks.Info(ctx, given.Name)
 		if info == nil {
@@ -165,6 +187,16 @@ func (w *worker) serveHolder(ctx context.Context, request string, given argument
 			return nil, lock.Write(ctx, given.Key, given.Value, 0)
 		}
 		return w.held.Transaction(ctx, []any{"SET", given.Key, given.Value})
+	case "call":
+		lock, ok := w.held.(*lockfence.Lock)
+		if !ok {
+			return nil, errors.New("a group has no Call")
+		}
+		reply, err := lock.Call(ctx, given.Words...).Result()
+		if errors.Is(err, redis.Nil) {
+			return nil, nil
+		}
+		return reply, err
 	case "transaction":
 		return w.held.Transaction(ctx, given.Commands...)
 	case "begin":
@@ -235,17 +267,42 @@ func (w *worker) rush(ctx context.Context, given arguments) (int64, error) {
 	for i := range failures {
 		all.Go(func() {
 			time.Sleep(time.Duration(i) * duration(given.Every))
-			lock, err := acquire(ctx, given.Name, given, w.locks.Acquire, w.locks.TryAcquire)
+			caller, hangUp := context.WithCancel(ctx)
+			defer hangUp()
+			if given.Cancel != nil {
+				time.AfterFunc(duration(given.Cancel), hangUp)
+			}
+			lock, err := acquire(caller, given.Name, given, w.locks.Acquire, w.locks.TryAcquire)
 			if err == nil {
 				grants.Add(1)
 				time.Sleep(duration(given.Hold))
 				err = lock.Release(ctx)
 			}
-			if !errors.Is(err, context.DeadlineExceeded) {
+			if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) {
 				failures[i] = err
 			}
 		})
 	}
 	all.Wait()
 	return grants.Load(), errors.Join(failures...)
+}
+
+func (w *worker) burst(ctx context.Context, given arguments) []outcome {
+	outcomes := make([]outcome, len(given.Names))
+	var all sync.WaitGroup
+	for i, name := range given.Names {
+		all.Go(func() {
+			lock, err := acquire(ctx, name, given, w.locks.Acquire, w.locks.TryAcquire)
+			if err == nil {
+				outcomes[i].Token = lock.Token()
+				outcomes[i].Count, err = lock.Call(ctx, "INCR", name+":count").Int64()
+				err = errors.Join(err, lock.Release(ctx))
+			}
+			if err != nil {
+				outcomes[i].Error = describe(err)
+			}
+		})
+	}
+	all.Wait()
+	return outcomes
 }

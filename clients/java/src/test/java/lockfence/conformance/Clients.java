@@ -9,10 +9,12 @@ import java.util.Set;
 import lockfence.JedisLockfence;
 import lockfence.LettuceLockfence;
 import lockfence.Lockfence;
+import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.RedisClient;
 import redis.clients.jedis.RedisClusterClient;
 import redis.clients.jedis.RedisSentinelClient;
+import redis.clients.jedis.csc.CacheConfig;
 
 /** A Lockfence on a driver's default settings. Closing it also closes the driver's client. */
 public record Clients(Lockfence locks, Runnable closeClient) implements AutoCloseable {
@@ -20,10 +22,20 @@ public record Clients(Lockfence locks, Runnable closeClient) implements AutoClos
 
     /** A server is {@code port} or {@code host:port}. */
     public static Clients connect(String driver, String topology, List<String> servers) {
-        List<HostAndPort> addresses = servers.stream()
-                .map(server -> HostAndPort.from(server.contains(":") ? server : "127.0.0.1:" + server))
-                .toList();
+        List<HostAndPort> addresses = servers.stream().map(Clients::address).toList();
         return driver.equals("lettuce") ? lettuce(topology, addresses) : jedis(topology, addresses);
+    }
+
+    static RedisClient jedisWithCache(String server) {
+        return RedisClient.builder()
+                .hostAndPort(address(server))
+                .clientConfig(DefaultJedisClientConfig.builder().resp3().build())
+                .cacheConfig(CacheConfig.builder().build())
+                .build();
+    }
+
+    private static HostAndPort address(String server) {
+        return HostAndPort.from(server.contains(":") ? server : "127.0.0.1:" + server);
     }
 
     private static Clients lettuce(String topology, List<HostAndPort> addresses) {

@@ -20,29 +20,38 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import lockfence.HeldLock;
+import lockfence.JedisLockfence;
 import lockfence.LockHeldException;
 import lockfence.LockInfo;
 import lockfence.LockOptions;
 import lockfence.Lockfence;
 import lockfence.SqlFence;
 import lockfence.UnavailableException;
+import redis.clients.jedis.RedisClient;
 
 /** Uses the library as a test in clients/conformance tells it. Arguments: lettuce|jedis topology server… */
 public final class Worker {
     private static final Gson JSON = new GsonBuilder().serializeNulls().create();
 
     private final Lockfence locks;
+    /** The user's client if it has a cache, or null. */
+    private final RedisClient cached;
+
     private final LockOptions defaults;
     private HeldLock lock;
     private Connection sql;
 
-    private Worker(Lockfence locks, LockOptions defaults) {
+    private Worker(Lockfence locks, RedisClient cached, LockOptions defaults) {
         this.locks = locks;
+        this.cached = cached;
         this.defaults = defaults;
     }
 
@@ -50,8 +59,10 @@ public final class Worker {
         String driver = arguments[0];
         List<String> servers = List.of(arguments).subList(2, arguments.length);
         LockOptions options = LockOptions.defaults();
+        RedisClient cached = System.getenv("CLIENT_CACHE") == null ? null : Clients.jedisWithCache(servers.get(0));
         Worker worker = new Worker(
-                Clients.connect(driver, arguments[1], servers).locks(),
+                cached == null ? Clients.connect(driver, arguments[1], servers).locks() : JedisLockfence.create(cached),
+                cached,
                 System.getenv("DEFAULT_HOLDER") == null ? options.holder(driver) : options);
 
         BufferedReader requests = new BufferedReader(new InputStreamReader(System.in, UTF_8));
@@ -68,11 +79,14 @@ public final class Worker {
         try {
             return Collections.singletonMap("result", run(request, arguments));
         } catch (RuntimeException | InterruptedException | SQLException error) {
-            String name = error instanceof UnavailableException
-                    ? "NoQuorum"
-                    : error.getClass().getSimpleName().replaceFirst("Exception$", "");
-            return Map.of("error", (closeSql() ? "SessionEnded" : name) + ": " + error.getMessage());
+            return Map.of("error", (closeSql() ? "SessionEnded" : nameOf(error)) + ": " + error.getMessage());
         }
+    }
+
+    private static String nameOf(Exception error) {
+        return error instanceof UnavailableException
+                ? "NoQuorum"
+                : error.getClass().getSimpleName().replaceFirst("Exception$", "");
     }
 
     private Object run(String request, JsonObject arguments) throws InterruptedException, SQLException {
@@ -88,6 +102,16 @@ public final class Worker {
             }
             case "rush" -> {
                 return rush(arguments);
+            }
+            case "burst" -> {
+                return burst(texts(arguments.get("names")), optionsOf(arguments));
+            }
+            case "get" -> {
+                return cached.get(text(arguments, "key"));
+            }
+            case "call" -> {
+                List<String> words = texts(arguments.get("words"));
+                return lock.call(words.get(0), words.subList(1, words.size()).toArray());
             }
             case "lost" -> {
                 return !lock.isHeld();
@@ -151,12 +175,40 @@ public final class Worker {
             });
             thread.start();
             threads.add(thread);
+            millis(arguments, "cancel").ifPresent(patience -> interruptAfter(patience, thread));
             Thread.sleep(arguments.get("every").getAsLong());
         }
         for (Thread thread : threads) {
             thread.join();
         }
         return grants.get();
+    }
+
+    private static void interruptAfter(Duration time, Thread thread) {
+        CompletableFuture.delayedExecutor(time.toMillis(), TimeUnit.MILLISECONDS, Runnable::run)
+                .execute(thread::interrupt);
+    }
+
+    private List<Map<String, Object>> burst(List<String> names, LockOptions options) {
+        List<CompletableFuture<Map<String, Object>>> requests = names.stream()
+                .map(name -> CompletableFuture.supplyAsync(() -> countOnce(name, options), Worker::startThread))
+                .toList();
+        return requests.stream().map(CompletableFuture::join).toList();
+    }
+
+    private static void startThread(Runnable task) {
+        new Thread(task).start();
+    }
+
+    private Map<String, Object> countOnce(String name, LockOptions options) {
+        Map<String, Object> outcome = new HashMap<>();
+        try (HeldLock held = locks.acquire(name, options)) {
+            outcome.put("token", held.token());
+            outcome.put("count", held.call("INCR", name + ":count"));
+        } catch (RuntimeException | InterruptedException error) {
+            outcome.put("error", nameOf(error) + ": " + error.getMessage());
+        }
+        return outcome;
     }
 
     private List<Object> transaction(JsonArray commands) {
