@@ -3,20 +3,24 @@ package lockfence;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import java.util.function.Consumer;
+import java.util.function.Function;
 
 /** Takes one or more locks, in order and under one deadline: all or none. */
 final class Group {
     private Group() {}
 
-    /** Empty if one of the locks is still held at the deadline. */
-    static Optional<HeldLock> acquire(Session session, List<String> names, LockOptions options)
+    /** Empty if one of the locks is still held at the deadline. {@code onRefusal} is that of a {@link Waiter}. */
+    static Optional<HeldLock> acquire(
+            Session session, List<String> names, LockOptions options, Consumer<String> onRefusal)
             throws InterruptedException {
         Deadline deadline = session.after(options.maxWait);
+        Function<String, Waiter> waiterFor = name -> new Waiter(session, name, options, deadline, onRefusal);
         while (true) {
             List<Renewal> leases = new ArrayList<>(names.size());
             boolean isWhole = false;
             try {
-                isWhole = takeAll(session, names, options, deadline, leases) && confirmEarlier(leases, options);
+                isWhole = takeAll(names, waiterFor, leases) && confirmEarlier(leases, options);
                 if (isWhole) {
                     return Optional.of(new HeldLock(session, leases, options));
                 }
@@ -36,12 +40,11 @@ final class Group {
     }
 
     /** Stops early if one of the locks that it has taken is lost. */
-    private static boolean takeAll(
-            Session session, List<String> names, LockOptions options, Deadline deadline, List<Renewal> leases)
+    private static boolean takeAll(List<String> names, Function<String, Waiter> waiterFor, List<Renewal> leases)
             throws InterruptedException {
         for (String name : names) {
-            Optional<Renewal> lease = new Waiter(session, name, options, deadline)
-                    .acquire(() -> leases.stream().allMatch(Renewal::isHeld));
+            Optional<Renewal> lease =
+                    waiterFor.apply(name).acquire(() -> leases.stream().allMatch(Renewal::isHeld));
             if (lease.isEmpty()) {
                 return false;
             }

@@ -212,18 +212,12 @@ public final class HeldLock implements AutoCloseable {
             } catch (FencedException rejection) {
                 throw fenced(rejection);
             } catch (UnavailableException refusal) {
-                if (!isSlotMoving(refusal) || deadline.hasPassed()) {
+                if (!ServerErrors.isSlotMoving(refusal) || deadline.hasPassed()) {
                     throw refusal;
                 }
                 session.after(MIGRATION_PAUSE).sleepUninterruptibly();
             }
         }
-    }
-
-    private static boolean isSlotMoving(UnavailableException refusal) {
-        return ServerErrors.hasCode(refusal, "TRYAGAIN")
-                || ServerErrors.hasCode(refusal, "MOVED")
-                || ServerErrors.hasCode(refusal, "ASK");
     }
 
     private FencedException fenced(FencedException rejection) {

@@ -17,6 +17,8 @@ import java.util.concurrent.CompletableFuture;
 /**
  * A command that runs at most once, and not after we gave it up. Lettuce sends unanswered commands again after it
  * reconnects, and in a cluster even cancelled ones. It then gets a PING to send.
+ *
+ * <p>Only the server sees the command's {@link Form}. A tracer sees the request and its usual reply.
  */
 final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
     private static final byte[] PING = "*1\r\n$4\r\nPING\r\n".getBytes(US_ASCII);
@@ -26,7 +28,12 @@ final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
     /** Fails with a {@link LockfenceException}. */
     final CompletableFuture<Object> reply = new CompletableFuture<>();
 
-    private boolean isSent;
+    private final Request forServer;
+    private final boolean isPlain;
+
+    /** Null until it is sent. */
+    private volatile Deadline sentAt;
+
     private boolean isHeldBack;
 
     private record Keyword(String word) implements ProtocolKeyword {
@@ -49,7 +56,13 @@ final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
     }
 
     LettuceCommand(Request request) {
-        super(new Command<>(new Keyword(request.command()), new LettuceReply(), argumentsOf(request)));
+        this(request, Form.PLAIN);
+    }
+
+    LettuceCommand(Request request, Form form) {
+        super(new Command<>(new Keyword(request.command()), new LettuceReply(form), argumentsOf(request)));
+        this.forServer = form.of(request);
+        this.isPlain = form == Form.PLAIN;
     }
 
     private static CommandArgs<byte[], byte[]> argumentsOf(Request request) {
@@ -64,10 +77,15 @@ final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
         return arguments;
     }
 
+    /** The first time, if a cluster has redirected it. */
+    Optional<Deadline> sentAt() {
+        return Optional.ofNullable(sentAt);
+    }
+
     /** Says whether the command has been sent already. It may then still be on its way. */
     synchronized boolean holdBack() {
         isHeldBack = true;
-        return isSent;
+        return sentAt != null;
     }
 
     void giveUp(Throwable cause) {
@@ -77,20 +95,24 @@ final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
 
     @Override
     public void encode(ByteBuf buffer) {
-        if (maySend()) {
-            super.encode(buffer);
-        } else {
+        if (!maySend()) {
             buffer.writeBytes(PING);
             giveUp(new IOException("the connection broke"));
+        } else if (isPlain) {
+            super.encode(buffer);
+        } else {
+            new Command<>(getType(), getOutput(), argumentsOf(forServer)).encode(buffer);
         }
     }
 
     private synchronized boolean maySend() {
-        boolean isFirstRun = ((LettuceReply) getOutput()).takeRedirection() || !isSent;
+        boolean isFirstRun = ((LettuceReply) getOutput()).takeRedirection() || sentAt == null;
         if (isHeldBack || !isFirstRun) {
             return false;
         }
-        isSent = true;
+        if (sentAt == null) {
+            sentAt = Deadline.now();
+        }
         return true;
     }
 
@@ -104,15 +126,14 @@ final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
         if (getOutput().hasError()) {
             reply.completeExceptionally(ServerErrors.toException(getError()));
         } else {
-            reply.complete(getOutput().get());
+            reply.complete(((LettuceReply) getOutput()).asReceived());
         }
     }
 
     @Override
     public boolean completeExceptionally(Throwable failure) {
         if (failure instanceof RedisCommandTimeoutException) {
-            // The library has its own timeout. A tracer or a cluster now drops the result, but the output still gets
-            // it.
+            // The library has its own timeout. A tracer or a cluster drops the result, but the output still gets it.
             var unused = ((LettuceReply) getOutput()).whole.thenRun(this::takeReply);
             return false;
         }

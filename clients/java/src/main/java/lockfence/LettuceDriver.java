@@ -1,15 +1,21 @@
 package lockfence;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
 import io.lettuce.core.AbstractRedisClient;
 import io.lettuce.core.TimeoutOptions;
+import io.lettuce.core.api.StatefulConnection;
 import io.lettuce.core.cluster.RedisClusterClient;
+import io.lettuce.core.cluster.SlotHash;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ConcurrentMap;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import lockfence.LettucePool.Link;
@@ -22,15 +28,24 @@ final class LettuceDriver implements Driver {
     /** The first connection also starts Netty, which is slow on a small machine. */
     private static final Duration FIRST_CONNECT_TIMEOUT = Duration.ofSeconds(15);
 
-    private static final int MAX_ASKING = 32;
-    /** A server that waits for replicas answers a connection's renewals one by one. The last must not time out. */
+    // A server that waits for replicas answers a connection's requests one by one, unless they are deferred. These
+    // limits keep the rest of a crowd in the library, where it delays no request of another kind.
+    private static final int MAX_ASKING = 128;
+    private static final int MAX_WRITING = 256;
     private static final int MAX_RENEWING = 128;
 
     private final LettuceSlots slots = new LettuceSlots();
     private final LettucePool pool;
     private final Turnstile asking = new Turnstile(MAX_ASKING);
+    private final Turnstile writing = new Turnstile(MAX_WRITING);
     private final Turnstile renewing = new Turnstile(MAX_RENEWING);
-    /** No monitor of the library is held in a call of Lettuce, and Lettuce's threads wait for none of a lease. */
+    private final Receipts receipts = new Receipts(this::routeAndDeliver, SlotHash::getSlot);
+    private final AtomicBoolean mayAskForInfo = new AtomicBoolean(true);
+    private final ConcurrentMap<Node, LettucePrimary> primaries = new ConcurrentHashMap<>();
+    /**
+     * Sends the requests of the background, and passes on their replies. A lease sends under its monitor, and takes that
+     * monitor for the reply. If either step ran inside of Lettuce, that monitor and Lettuce's locks could deadlock.
+     */
     private final Executor courier = Background.oneThread("lockfence-courier");
 
     /** Null until a request has found its server. */
@@ -45,27 +60,30 @@ final class LettuceDriver implements Driver {
 
     @Override
     public Object call(Request request) {
-        return deliver(request, awaitRoute(request), true);
+        if (request.isConfirmation()) {
+            return primaryAt(nodeOf(request)).deferral.awaitConfirmation(request);
+        }
+        return request.isDeferrable()
+                ? writing.passUninterruptibly(nodeOf(request), () -> routeAndDeliver(request))
+                : routeAndDeliver(request);
     }
 
     @Override
     public Object write(Request request) {
-        return deliver(request, awaitRoute(request), false);
+        return writing.passUninterruptibly(nodeOf(request), () -> deliver(request, awaitRoute(request), false));
     }
 
     @Override
     public Object ask(Request request, Optional<Deadline> waitEnds) throws InterruptedException {
         Route route = route(request);
         return connectDeadline().await(route.link) && !route.link.isCompletedExceptionally()
-                ? asking.pass(route.node.join(), waitEnds, () -> call(request))
+                ? asking.pass(route.node.join(), waitEnds, () -> routeAndDeliver(request))
                 : deliver(request, route, true);
     }
 
     @Override
     public CompletableFuture<Object> send(Request request) {
-        return request.isCheck()
-                ? start(request)
-                : renewing.passLater(LettuceSlots.primaryOf(pool.sharedLink(), request.key()), () -> start(request));
+        return request.isCheck() ? start(request) : renewing.passLater(nodeOf(request), () -> start(request));
     }
 
     @Override
@@ -77,7 +95,7 @@ final class LettuceDriver implements Driver {
         }
         return pool.borrow().map(link -> {
             LettuceCommand command = new LettuceCommand(request.with("WAIT", waitMs));
-            abandonAfter(BLOCKING_TIMEOUT, link, command);
+            abandonAfter(BLOCKING_TIMEOUT, () -> Duration.ZERO, link, command);
             return dispatch(CompletableFuture.completedFuture(link), command, request)
                     .whenComplete((reply, failure) -> pool.giveBack(link, failure == null));
         });
@@ -114,6 +132,18 @@ final class LettuceDriver implements Driver {
                         .toMillis(options.getSource().getTimeout(new LettuceCommand(request)));
     }
 
+    private Node nodeOf(Request request) {
+        return LettuceSlots.primaryOf(pool.sharedLink(), request.key());
+    }
+
+    private LettucePrimary primaryAt(Node node) {
+        return primaries.computeIfAbsent(node, key -> new LettucePrimary(new Deferral(receipts, mayAskForInfo)));
+    }
+
+    private LettucePrimary primaryOf(Route route) {
+        return primaryAt(route.node.getNow(Node.UNKNOWN));
+    }
+
     private Route awaitRoute(Request request) {
         Route route = route(request);
         connectDeadline().awaitUninterruptibly(route.link);
@@ -126,18 +156,23 @@ final class LettuceDriver implements Driver {
             Node node = LettuceSlots.primaryOf(link, request.key());
             primary.complete(node);
             if (node.equals(Node.UNKNOWN)) {
-                return CompletableFuture.completedFuture(link);
+                return reached(link, node, link.connection());
             }
             return then(
                     LettuceSlots.connect(link, node),
-                    found -> found.isOpen() ? CompletableFuture.completedFuture(link) : reconnect(link, node));
+                    found -> found.isOpen() ? reached(link, node, found) : reconnect(link, node));
         }));
     }
 
     private CompletableFuture<Link> reconnect(Link broken, Node node) {
         return then(
                 pool.successorOf(broken),
-                link -> LettuceSlots.connect(link, node).thenApply(found -> link));
+                link -> LettuceSlots.connect(link, node).thenCompose(found -> reached(link, node, found)));
+    }
+
+    private CompletableFuture<Link> reached(Link link, Node node, StatefulConnection<?, ?> connection) {
+        primaryAt(node).isReachedBy(connection);
+        return CompletableFuture.completedFuture(link);
     }
 
     /** Never runs the next step on the thread that completes the first. */
@@ -145,10 +180,14 @@ final class LettuceDriver implements Driver {
         return first.isDone() ? first.thenCompose(next) : first.thenComposeAsync(next, courier);
     }
 
+    private Object routeAndDeliver(Request request) {
+        return deliver(request, awaitRoute(request), true);
+    }
+
     /** An idle client learns of a new primary only from a failure. The request then gets a second attempt there. */
     private Object deliver(Request request, Route route, boolean mayRunTwice) {
         try {
-            return exchange(request, route.link);
+            return exchange(request, route);
         } catch (UnavailableException failure) {
             if ((failure.mayHaveRun() && !mayRunTwice) || !findsNewPrimary(request, route, failure)) {
                 throw failure;
@@ -156,7 +195,7 @@ final class LettuceDriver implements Driver {
             Attempts attempts = new Attempts(request);
             attempts.failed(failure);
             try {
-                return attempts.replied(exchange(request, awaitRoute(request).link));
+                return attempts.replied(exchange(request, awaitRoute(request)));
             } catch (UnavailableException second) {
                 throw attempts.failed(second);
             }
@@ -166,40 +205,74 @@ final class LettuceDriver implements Driver {
     private boolean findsNewPrimary(Request request, Route route, UnavailableException failure) {
         Node asked = route.node.getNow(Node.UNKNOWN);
         if (!asked.equals(Node.UNKNOWN)) {
-            return SlotRefresh.isNeededAfter(failure)
-                    && slots.shows(() -> !asked.equals(LettuceSlots.primaryOf(pool.sharedLink(), request.key())));
+            return SlotRefresh.isNeededAfter(failure) && slots.shows(() -> !asked.equals(nodeOf(request)));
         }
         // READONLY, also for another request, and a sentinel make the pool replace its connection.
         return !route.link.isCompletedExceptionally()
-                && !(failure.getCause() instanceof TimeoutException)
+                && !UnavailableException.isOfSilence(failure)
                 && !route.link.join().equals(pool.sharedLink());
     }
 
-    /** The caller's thread keeps the time, so a request needs no timer. */
-    private Object exchange(Request request, CompletableFuture<Link> route) {
-        LettuceCommand command = new LettuceCommand(request);
-        if (!route.isDone()) {
-            route.completeExceptionally(new TimeoutException("no connection in time"));
+    private Object exchange(Request request, Route route) {
+        if (!route.link.isDone()) {
+            route.link.completeExceptionally(new TimeoutException("no connection in time"));
         }
-        CompletableFuture<Object> reply = dispatch(route, command, request);
-        if (!Deadline.after(TIMEOUT).awaitUninterruptibly(reply)) {
-            abandon(route.join(), command);
+        Function<Form, CompletableFuture<Object>> transmit = form -> transmitAndWait(request, form, route);
+        // A confirmation that comes here is the one that Receipts sends for many open requests.
+        if (route.link.isCompletedExceptionally() || request.isConfirmation()) {
+            return Background.join(transmit.apply(Form.PLAIN));
         }
-        return Background.join(reply);
+        Background.join(prepare(request, route));
+        return Background.join(primaryOf(route).deferral.send(request, transmit));
     }
 
     private CompletableFuture<Object> start(Request request) {
-        LettuceCommand command = new LettuceCommand(request);
-        courier.execute(() -> {
-            CompletableFuture<Link> route = route(request).link.orTimeout(TIMEOUT.toMillis(), MILLISECONDS);
-            var unused = route.whenCompleteAsync(
-                    (link, failure) -> {
-                        var unusedReply = dispatch(route, command, request);
-                        abandonAfter(TIMEOUT, link, command);
-                    },
-                    courier);
-        });
-        return command.reply.whenCompleteAsync((reply, failure) -> {}, courier);
+        return CompletableFuture.supplyAsync(() -> route(request), courier)
+                .thenCompose(route ->
+                        route.link.orTimeout(TIMEOUT.toMillis(), MILLISECONDS).handle((link, failure) -> route))
+                .thenComposeAsync(route -> start(request, route), courier);
+    }
+
+    /** The route is done. */
+    private CompletableFuture<Object> start(Request request, Route route) {
+        Function<Form, CompletableFuture<Object>> transmit = form -> transmit(request, form, route);
+        if (route.link.isCompletedExceptionally()) {
+            return transmit.apply(Form.PLAIN);
+        }
+        return then(prepare(request, route), ready -> primaryOf(route).deferral.send(request, transmit));
+    }
+
+    private CompletableFuture<Void> prepare(Request request, Route route) {
+        return primaryOf(route).deferral.prepare(request, question -> transmit(question, Form.PLAIN, route));
+    }
+
+    /** The caller's thread keeps the time, so a request needs no timer. */
+    private CompletableFuture<Object> transmitAndWait(Request request, Form form, Route route) {
+        LettuceCommand command = new LettuceCommand(request, form);
+        LettucePrimary primary = primaryOf(route);
+        primary.watch(command);
+        CompletableFuture<Object> reply = dispatch(route.link, command, request);
+        Duration timeLeft = TIMEOUT;
+        while (!timeLeft.isZero() && !Deadline.after(timeLeft).awaitUninterruptibly(reply)) {
+            timeLeft = primary.timeLeft(command, TIMEOUT);
+        }
+        if (timeLeft.isZero() && !command.reply.isDone()) {
+            abandon(route.link.join(), command);
+        }
+        // What follows the reply then runs on this thread, and not on one of Lettuce.
+        Deadline.after(Deadline.FOREVER).awaitUninterruptibly(reply);
+        return reply;
+    }
+
+    private CompletableFuture<Object> transmit(Request request, Form form, Route route) {
+        LettuceCommand command = new LettuceCommand(request, form);
+        LettucePrimary primary = primaryOf(route);
+        primary.watch(command);
+        CompletableFuture<Object> reply = dispatch(route.link, command, request);
+        if (!reply.isDone()) {
+            abandonAfter(TIMEOUT, () -> primary.timeLeft(command, TIMEOUT), route.link.join(), command);
+        }
+        return reply.whenCompleteAsync((result, failure) -> {}, courier);
     }
 
     /** The route is done. The result is the command's reply, after a failure has begun the search for a new primary. */
@@ -220,12 +293,19 @@ final class LettuceDriver implements Driver {
         return reply;
     }
 
-    private void abandonAfter(Duration timeout, Link link, LettuceCommand command) {
+    /** At the end of the timeout, {@code extension} says how much longer the command may take. */
+    private void abandonAfter(Duration timeout, Supplier<Duration> extension, Link link, LettuceCommand command) {
         var unused = command.reply
                 .handle((reply, failure) -> false)
-                .completeOnTimeout(true, timeout.toMillis(), MILLISECONDS)
+                .completeOnTimeout(true, timeout.toNanos(), NANOSECONDS)
                 .thenAccept(isLate -> {
-                    if (isLate) {
+                    if (!isLate) {
+                        return;
+                    }
+                    Duration timeLeft = extension.get();
+                    if (!timeLeft.isZero()) {
+                        abandonAfter(timeLeft, extension, link, command);
+                    } else if (!command.reply.isDone()) {
                         abandon(link, command);
                     }
                 });

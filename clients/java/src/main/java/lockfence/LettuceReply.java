@@ -16,11 +16,23 @@ final class LettuceReply extends CommandOutput<byte[], byte[], Object> {
     /** Completes when the reply has been read, unless it is a redirection. */
     final CompletableFuture<Void> whole = new CompletableFuture<>();
 
+    private final Form form;
     private final Deque<OpenList> open = new ArrayDeque<>();
     private volatile boolean isRedirected;
 
-    LettuceReply() {
+    LettuceReply(Form form) {
         super(ByteArrayCodec.INSTANCE, null);
+        this.form = form;
+    }
+
+    /** What a tracer sees. */
+    @Override
+    public Object get() {
+        return form.usualReply(output);
+    }
+
+    Object asReceived() {
+        return output;
     }
 
     /** Whether a node has sent the command elsewhere without running it, since the last call. */

@@ -3,8 +3,6 @@ package lockfence;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.time.Duration;
-import java.util.HashMap;
-import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 
@@ -20,12 +18,7 @@ import java.util.Optional;
  */
 public record LockInfo(String holder, long token, Duration ttl, String mode, long holders, long waiters) {
     static Optional<LockInfo> parse(Object reply) {
-        Map<Object, Object> fields = new HashMap<>();
-        if (reply instanceof List<?> words) {
-            for (int at = 0; at < words.size(); at += 2) {
-                fields.put(words.get(at), words.get(at + 1));
-            }
-        }
+        Map<Object, Object> fields = Replies.toMap(reply);
         Object found = fields.get("owner") instanceof byte[] bytes ? new String(bytes, UTF_8) : fields.get("owner");
         if (!(found instanceof String owner)) {
             return Optional.empty();

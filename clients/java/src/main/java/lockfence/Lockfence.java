@@ -6,6 +6,7 @@ import java.time.Duration;
 import java.util.Collection;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.atomic.AtomicReference;
 
 /**
  * Takes locks through your Redis client. Make one with {@link LettuceLockfence}, {@link JedisLockfence} or
@@ -37,7 +38,8 @@ public final class Lockfence implements AutoCloseable {
     /**
      * Waits for the lock. It is not reentrant: see {@link #getLock}.
      *
-     * @throws LockHeldException if another client still holds it at the end of the wait
+     * @throws LockHeldException if another client still holds it at the end of the wait, or if the server has kept
+     *     this client in its queue because a replica is missing. The message tells which
      * @throws UnavailableException if the server is unavailable at the end of the wait
      */
     public HeldLock acquire(String name, LockOptions options) throws InterruptedException {
@@ -104,15 +106,20 @@ public final class Lockfence implements AutoCloseable {
     }
 
     Optional<HeldLock> await(String name, LockOptions options) throws InterruptedException {
-        return Group.acquire(session, List.of(Names.checked(name)), options);
+        return Group.acquire(session, List.of(Names.checked(name)), options, refusal -> {});
     }
 
     private HeldLock acquireSorted(List<String> names, LockOptions options) throws InterruptedException {
         if (Thread.interrupted()) {
             throw new InterruptedException();
         }
-        return Group.acquire(session, names, options)
-                .orElseThrow(() -> new LockHeldException("another client holds the lock "
-                        + names.stream().map(Names::quoted).collect(joining(" or "))));
+        AtomicReference<String> refusal = new AtomicReference<>();
+        return Group.acquire(session, names, options, refusal::set)
+                .orElseThrow(() -> new LockHeldException(refusal.get() != null ? refusal.get() : heldByAnother(names)));
+    }
+
+    private static String heldByAnother(List<String> names) {
+        return "another client holds the lock "
+                + names.stream().map(Names::quoted).collect(joining(" or "));
     }
 }

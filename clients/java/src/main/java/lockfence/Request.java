@@ -13,6 +13,11 @@ record Request(String command, List<byte[]> arguments, int keyIndex) {
         return new Request(command, encode(arguments), 0);
     }
 
+    /** The key only routes it. */
+    static Request confirmation(Object key, long token, Object receipt) {
+        return of("FENCE.CHECK", key, token, "CONFIRM", receipt);
+    }
+
     Request with(Object... more) {
         List<byte[]> all = new ArrayList<>(arguments);
         all.addAll(encode(more));
@@ -23,12 +28,57 @@ record Request(String command, List<byte[]> arguments, int keyIndex) {
         return command.equals("FENCE.CHECK");
     }
 
+    boolean isProbe() {
+        return isCheck() && wordIs(2, "PROBE");
+    }
+
+    boolean isConfirmation() {
+        return isCheck() && wordIs(2, "CONFIRM");
+    }
+
+    /** Of a confirmation. */
+    String receipt() {
+        return word(3);
+    }
+
+    /** In contrast to the commands of the fence. */
+    boolean isOfLock() {
+        return command.startsWith("LOCK.");
+    }
+
+    boolean isAcquire() {
+        return command.equals("LOCK.ACQUIRE");
+    }
+
+    /** Whether a server that waits for replicas holds the reply, unless the request has {@code DEFER}. */
+    boolean isDeferrable() {
+        return switch (command) {
+            case "LOCK.ACQUIRE" -> !wordIs(arguments.size() - 2, "WAIT");
+            case "LOCK.EXTEND", "FENCE.WRITE", "FENCE.CALL" -> true;
+            case "FENCE.CHECK" -> arguments.size() == 2;
+            default -> false;
+        };
+    }
+
+    /** Whether the key is a lock that this process has been granted. */
+    boolean isOfHolder() {
+        return !isAcquire() && !isRelease() && !command.equals("LOCK.INFO");
+    }
+
     boolean isRelease() {
         return command.equals("LOCK.RELEASE");
     }
 
     byte[] key() {
         return arguments.get(keyIndex);
+    }
+
+    private boolean wordIs(int index, String expected) {
+        return index < arguments.size() && word(index).equals(expected);
+    }
+
+    private String word(int index) {
+        return new String(arguments.get(index), UTF_8);
     }
 
     static List<byte[]> encode(Object... words) {

@@ -27,6 +27,8 @@ final class ServerErrors {
     private static final Pattern PARTIAL = Pattern.compile("PARTIAL (\\d{1,9}) (.*)", Pattern.DOTALL);
     private static final Pattern NO_MODULE =
             Pattern.compile("ERR unknown command .(LOCK|FENCE)\\.", Pattern.CASE_INSENSITIVE);
+    private static final Pattern NO_DEFER =
+            Pattern.compile("ERR (unexpected argument \"DEFER\"|token must be a decimal)");
 
     private ServerErrors() {}
 
@@ -50,6 +52,20 @@ final class ServerErrors {
             return new LockfenceException("the server's lockfence module is too old: this library needs one with KEEP");
         }
         return new LockfenceException(error);
+    }
+
+    static boolean isSlotMoving(Throwable error) {
+        return hasCode(error, "TRYAGAIN") || hasCode(error, "MOVED") || hasCode(error, "ASK");
+    }
+
+    static boolean isForeignReceipt(Throwable error) {
+        return hasCode(error, "NOREPLICAS this receipt is from another");
+    }
+
+    /** What a module before version 1.2 answers. */
+    static boolean isRefusalOfDefer(Throwable error) {
+        return error instanceof LockfenceException
+                && NO_DEFER.matcher(error.getMessage()).lookingAt();
     }
 
     static boolean hasCode(Throwable error, String code) {

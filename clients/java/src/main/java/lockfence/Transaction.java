@@ -52,14 +52,9 @@ public final class Transaction {
         if (replies.size() > commands) {
             Renewal first = leases.get(0);
             try {
-                var unused = call.apply(
-                        Request.of("FENCE.CHECK", first.name, first.token, "CONFIRM", replies.remove(commands)));
+                var unused = call.apply(Request.confirmation(first.name, first.token, replies.remove(commands)));
             } catch (RuntimeException failure) {
-                throw new UnavailableException(
-                        "the replicas did not confirm the transaction, so it may or may not have run: "
-                                + failure.getMessage(),
-                        failure,
-                        true);
+                throw UnavailableException.unconfirmed("transaction", failure);
             }
         }
         return replies;

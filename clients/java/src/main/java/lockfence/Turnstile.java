@@ -31,12 +31,20 @@ final class Turnstile {
         Line line = lineOf(node);
         CompletableFuture<Long> turn = line.enter();
         if (!turn.isDone()) {
-            Deadline latest = Deadline.after(PATIENCE);
             line.await(
                     turn,
-                    waitEnds.map(end -> end.plus(PATIENCE_AFTER_A_WAIT).orEarlier(latest))
-                            .orElse(latest));
+                    waitEnds.map(end -> end.plus(PATIENCE_AFTER_A_WAIT)).orElse(Deadline.after(Deadline.FOREVER)));
         }
+        return run(line, turn, request);
+    }
+
+    /** As {@link #pass}, but only the timeouts of the requests ahead end the wait for a turn. */
+    Object passUninterruptibly(Object node, Supplier<Object> request) {
+        Line line = lineOf(node);
+        return run(line, line.enter(), request);
+    }
+
+    private static Object run(Line line, CompletableFuture<Long> turn, Supplier<Object> request) {
         long answersBefore = Background.join(turn);
         Throwable failure = null;
         try {
@@ -66,6 +74,7 @@ final class Turnstile {
         private final Deque<CompletableFuture<Long>> turns = new ArrayDeque<>();
         private int running;
         private long answers;
+        private volatile Deadline answeredAt = Deadline.now();
 
         synchronized CompletableFuture<Long> enter() {
             if (running < width) {
@@ -76,9 +85,14 @@ final class Turnstile {
             return turns.getLast();
         }
 
+        /** The patience lasts for as long as the requests ahead get answers. */
         void await(CompletableFuture<Long> turn, Deadline latest) throws InterruptedException {
             try {
-                if (!latest.await(turn) && withdraw(turn)) {
+                Deadline end = Deadline.after(PATIENCE).orEarlier(latest);
+                while (!end.hasPassed() && !end.await(turn)) {
+                    end = answeredAt.plus(PATIENCE).orEarlier(latest);
+                }
+                if (!turn.isDone() && withdraw(turn)) {
                     throw UnavailableException.unsent(
                             new TimeoutException("earlier requests still wait for their replies"));
                 }
@@ -101,6 +115,7 @@ final class Turnstile {
         private synchronized List<CompletableFuture<Long>> record(long answersBefore, Throwable failure) {
             if (!UnavailableException.isOfConnection(failure)) {
                 answers++;
+                answeredAt = Deadline.now();
             } else if (answers == answersBefore) {
                 List<CompletableFuture<Long>> all = List.copyOf(turns);
                 turns.clear();

@@ -1,5 +1,7 @@
 package lockfence;
 
+import java.util.concurrent.TimeoutException;
+
 /** The server did not answer, or cannot serve the request now. */
 public final class UnavailableException extends LockfenceException {
     private static final long serialVersionUID = 1;
@@ -28,9 +30,22 @@ public final class UnavailableException extends LockfenceException {
                 "the server did not answer, so the request may or may not have run: " + cause, cause, true);
     }
 
+    /** The cause can be a {@code NOREPLICAS}, which alone would say that nothing has changed. */
+    static UnavailableException unconfirmed(String what, Throwable cause) {
+        return new UnavailableException(
+                "the replicas did not confirm the " + what + ", so it may or may not have run: " + cause.getMessage(),
+                cause,
+                true);
+    }
+
     /** Whether the connection failed, in contrast to a refusal by the server. */
     static boolean isOfConnection(Throwable failure) {
         return failure instanceof UnavailableException && failure.getCause() != null;
+    }
+
+    /** Whether one of the library's own time limits has run out. */
+    static boolean isOfSilence(Throwable failure) {
+        return Causes.find(failure, TimeoutException.class).isPresent();
     }
 
     /** Whether the request may have had its effect. If so, read the data before you repeat a write. */

@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.BooleanSupplier;
+import java.util.function.Consumer;
 
 /** One attempt to take one lock. All its requests have the same owner, so each of them is safe to repeat. */
 final class Waiter {
@@ -20,6 +21,7 @@ final class Waiter {
     private final Deadline deadline;
     private final String owner;
     private final Request request;
+    private final Consumer<String> onRefusal;
 
     /** Whether the server may have a place or a lease for this owner. */
     private boolean mayBeKnown;
@@ -27,7 +29,9 @@ final class Waiter {
     private boolean isUnavailable;
     private CompletableFuture<Object> blocked = CompletableFuture.completedFuture(null);
 
-    Waiter(Session session, String name, LockOptions options, Deadline deadline) {
+    /** {@code onRefusal} hears why the server granted nothing at the deadline, unless another holder is the reason. */
+    Waiter(Session session, String name, LockOptions options, Deadline deadline, Consumer<String> onRefusal) {
+        this.onRefusal = onRefusal;
         this.deadline = deadline;
         this.session = session;
         this.name = name;
@@ -72,7 +76,11 @@ final class Waiter {
                 }
                 try {
                     granted = waitOneSlice(ticket);
-                    if (granted.isPresent() || deadline.hasPassed()) {
+                    if (granted.isPresent()) {
+                        return granted;
+                    }
+                    if (deadline.hasPassed()) {
+                        granted = askWithoutQueueing();
                         return granted;
                     }
                 } catch (UnavailableException outage) {
@@ -106,6 +114,20 @@ final class Waiter {
         blocked = reply.get();
         session.after(Deadline.FOREVER).await(blocked);
         return accept(Background.join(blocked), sent, keeping);
+    }
+
+    /** A server that misses a replica lets waiters queue, as if the lock were held. Only a try gets the reason. */
+    private Optional<Renewal> askWithoutQueueing() throws InterruptedException {
+        try {
+            return ask(request);
+        } catch (UnavailableException failure) {
+            isUnavailable = UnavailableException.isOfConnection(failure);
+            if (!isUnavailable) {
+                onRefusal.accept("the server did not grant the lock " + Names.quoted(name) + " in time: "
+                        + failure.getMessage());
+            }
+            return Optional.empty();
+        }
     }
 
     private void pauseAfter(UnavailableException outage, LocalQueues.Ticket ticket) throws InterruptedException {

@@ -12,6 +12,7 @@
  *       back. They share a {@code Session}, and take their times from its {@code Clock}.
  *   <li>Transport: {@code Driver}, with the classes whose names begin with Lettuce or Jedis. A {@code Turnstile}
  *       limits the requests at each node, and {@code Attempts} keeps the doubt about a request that is repeated.
+ *       On Lettuce, {@code Deferral} gives a request its {@code Form}, and {@code Receipts} confirms many replies at once.
  * </ul>
  */
 package lockfence;

@@ -10,8 +10,8 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.TimeUnit;
 import lockfence.kit.EachDriver;
-import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
@@ -26,11 +26,8 @@ class ReplicasTest extends Scenario {
     private Server replica;
 
     private void start(Duration distance) throws Exception {
-        primary = server("--repl-diskless-sync-delay", "0");
-        Proxy link = own(new Proxy(primary, distance));
-        replica = server("--replicaof", Server.HOST, String.valueOf(link.port()));
-        primary.send("CONFIG", "SET", "lockfence.replica-wait-ms", 15_000);
-        awaitState("ok");
+        primary = server();
+        replica = replicate(primary, distance);
     }
 
     private void awaitState(String state) throws Exception {
@@ -93,6 +90,22 @@ class ReplicasTest extends Scenario {
         unconfirmed.result();
         assertEquals(1, primary.count("free", "grants"));
         eventually(() -> held.remaining().toSeconds() > 8);
+    }
+
+    @EachDriver
+    void aWaitThatEndsInAPauseNamesTheReplica(String driver) throws Exception {
+        start(Duration.ZERO);
+        Lockfence locks = connect(driver, primary);
+        LockOptions briefly = LONG.maxWait(Duration.ofSeconds(1));
+        primary.occupy("busy");
+        assertContains("another client", assertThrows(LockHeldException.class, () -> locks.acquire("busy", briefly)));
+        replica.kill();
+        awaitState("paused");
+        var failure = assertThrows(LockHeldException.class, () -> locks.acquire("free", briefly));
+        assertContains("NOREPLICAS", failure);
+        assertContains(String.valueOf(replica.port()), failure);
+        assertFalse(locks.getLock("free").tryLock(1, TimeUnit.SECONDS));
+        eventually(() -> primary.count("free", "waiters") == 0);
     }
 
     @EachDriver

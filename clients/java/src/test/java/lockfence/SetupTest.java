@@ -37,8 +37,7 @@ class SetupTest extends Scenario {
 
     @Test
     void aModuleWithoutKeep() throws Exception {
-        String output = Programs.run(Programs.ROOT, List.of("scripts/released", "47dda2c"));
-        Server old = own(Server.start("--loadmodule", output.substring(output.lastIndexOf('\n') + 1)));
+        Server old = releasedServer("47dda2c");
         for (String driver : List.of("lettuce", "jedis")) {
             assertNames("too old", () -> connect(driver, old));
         }
@@ -46,8 +45,7 @@ class SetupTest extends Scenario {
 
     @Test
     void aModuleWithoutProbeGetsPlainChecks() throws Exception {
-        String output = Programs.run(Programs.ROOT, List.of("scripts/released", "47dda2c"));
-        Server old = own(Server.start("--loadmodule", output.substring(output.lastIndexOf('\n') + 1)));
+        Server old = releasedServer("47dda2c");
         for (String driver : List.of("lettuce", "jedis")) {
             Lockfence locks = own(Clients.connect(driver, "single", List.of(String.valueOf(old.port()))))
                     .locks();

@@ -35,6 +35,26 @@ public abstract class Scenario {
         return own(Server.withModule(options));
     }
 
+    /** With the module of a released commit. */
+    protected Server releasedServer(String commit) throws Exception {
+        String output = Programs.run(Programs.ROOT, List.of("scripts/released", commit));
+        return own(Server.start("--loadmodule", output.substring(output.lastIndexOf('\n') + 1)));
+    }
+
+    /** Starts a replica at this distance, and makes the primary wait for it. */
+    protected Server replicate(Server primary, Duration distance) throws Exception {
+        primary.send("CONFIG", "SET", "repl-diskless-sync-delay", 0);
+        Proxy link = own(new Proxy(primary, distance));
+        Server replica = server("--replicaof", Server.HOST, String.valueOf(link.port()));
+        waitForReplicas(primary);
+        return replica;
+    }
+
+    protected static void waitForReplicas(Server primary) throws Exception {
+        primary.send("CONFIG", "SET", "lockfence.replica-wait-ms", 15_000);
+        eventually(() -> primary.send("INFO", "lockfence").toString().contains("replica_wait_state:ok"));
+    }
+
     protected Lockfence connect(String driver, Server server) throws InterruptedException {
         return connect(driver, "single", server.port());
     }

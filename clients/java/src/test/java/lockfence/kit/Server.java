@@ -109,7 +109,7 @@ public final class Server implements AutoCloseable {
     /** The number that follows a text in INFO, or 0. */
     public long statistic(String prefix) {
         var found = Pattern.compile(Pattern.quote(prefix) + "(\\d+)", Pattern.CASE_INSENSITIVE)
-                .matcher((String) send("INFO", "ALL"));
+                .matcher((String) send("INFO", "EVERYTHING"));
         return found.find() ? Long.parseLong(found.group(1)) : 0;
     }
 

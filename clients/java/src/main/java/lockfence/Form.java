@@ -1,0 +1,41 @@
+package lockfence;
+
+import static java.nio.charset.StandardCharsets.US_ASCII;
+
+import java.util.ArrayList;
+import java.util.List;
+
+/** How {@link Deferral} words a request for the server, and how the usual reply is found in the server's. */
+enum Form {
+    PLAIN,
+    /** A request for a lock whose reply is a map, which also says whether the server defers. */
+    WITH_INFO,
+    /** The server reports success at once, as a pair of a receipt and the usual reply. */
+    DEFERRED;
+
+    Request of(Request request) {
+        return switch (this) {
+            case PLAIN -> request;
+            case WITH_INFO -> request.with("WITHINFO");
+            case DEFERRED -> request.isOfLock() ? request.with("DEFER") : withMarkedToken(request);
+        };
+    }
+
+    /** A refusal of a deferred request is null or 0, and no pair. */
+    Object usualReply(Object reply) {
+        return switch (this) {
+            case PLAIN -> reply;
+            case WITH_INFO -> {
+                var fields = Replies.toMap(reply);
+                yield Long.valueOf(1).equals(fields.get("granted")) ? fields.get("token") : null;
+            }
+            case DEFERRED -> reply instanceof List<?> pair ? pair.get(1) : reply;
+        };
+    }
+
+    private static Request withMarkedToken(Request request) {
+        List<byte[]> arguments = new ArrayList<>(request.arguments());
+        arguments.set(1, (new String(arguments.get(1), US_ASCII) + ":DEFER").getBytes(US_ASCII));
+        return new Request(request.command(), arguments, request.keyIndex());
+    }
+}

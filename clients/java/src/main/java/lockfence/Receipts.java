@@ -1,0 +1,103 @@
+package lockfence;
+
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.function.Function;
+import java.util.function.ToIntFunction;
+
+/**
+ * Results that wait until the replicas have them. Each receipt has one {@code CONFIRM} under way. It covers only the
+ * results that had arrived before it was sent, so later results gather for the next one.
+ */
+final class Receipts {
+    private static final int SLOTS_TO_TRY = 3;
+
+    private final Function<Request, Object> call;
+    private final ToIntFunction<byte[]> slotOf;
+    /** Has an entry for each receipt whose {@code CONFIRM} is under way. */
+    private final Map<String, List<Result>> gathered = new HashMap<>();
+
+    private record Result(Request confirmation, CompletableFuture<Object> outcome) {}
+
+    /** {@code call} waits for the reply. */
+    Receipts(Function<Request, Object> call, ToIntFunction<byte[]> slotOf) {
+        this.call = call;
+        this.slotOf = slotOf;
+    }
+
+    /**
+     * Completes as a {@code CONFIRM} of this receipt does that is sent from now on.
+     *
+     * @param sender sends it if none is under way. A caller that waits anyway can lend its own thread
+     */
+    CompletableFuture<Object> confirm(Request confirmation, Executor sender) {
+        String receipt = confirmation.receipt();
+        Result result = new Result(confirmation, new CompletableFuture<>());
+        if (gather(receipt, result)) {
+            sender.execute(() -> confirmGathered(receipt));
+        }
+        return result.outcome;
+    }
+
+    /** Says whether no {@code CONFIRM} was under way. */
+    private synchronized boolean gather(String receipt, Result result) {
+        boolean isFirst = !gathered.containsKey(receipt);
+        gathered.computeIfAbsent(receipt, key -> new ArrayList<>()).add(result);
+        return isFirst;
+    }
+
+    private synchronized List<Result> takeGathered(String receipt) {
+        return gathered.put(receipt, new ArrayList<>());
+    }
+
+    private synchronized boolean endIfNoneGathered(String receipt) {
+        return gathered.remove(receipt, List.of());
+    }
+
+    private void confirmGathered(String receipt) {
+        List<Result> batch = takeGathered(receipt);
+        // The future catches whatever is thrown, so that no result is left waiting.
+        CompletableFuture<Object> outcome =
+                CompletableFuture.completedFuture(batch).thenApply(this::confirmByAnyKey);
+        var unused = outcome.whenComplete((reply, failure) -> {
+            if (UnavailableException.isOfSilence(failure)) {
+                batch.addAll(takeGathered(receipt)); // they would wait for a second timeout
+            }
+            if (!endIfNoneGathered(receipt)) {
+                Background.THREADS.execute(() -> confirmGathered(receipt));
+            }
+            for (Result result : batch) {
+                if (failure == null) {
+                    result.outcome.complete(reply);
+                } else {
+                    result.outcome.completeExceptionally(failure);
+                }
+            }
+        });
+    }
+
+    /** A key only routes the request. If its slot has moved, another key may still lead to the receipt's server. */
+    private Object confirmByAnyKey(List<Result> batch) {
+        Set<Integer> tried = new HashSet<>();
+        UnavailableException refusal = null;
+        for (Result result : batch) {
+            if (tried.size() < SLOTS_TO_TRY && tried.add(slotOf.applyAsInt(result.confirmation.key()))) {
+                try {
+                    return call.apply(result.confirmation);
+                } catch (UnavailableException failure) {
+                    if (!ServerErrors.isSlotMoving(failure) && !ServerErrors.isForeignReceipt(failure)) {
+                        throw failure;
+                    }
+                    refusal = failure;
+                }
+            }
+        }
+        throw refusal;
+    }
+}

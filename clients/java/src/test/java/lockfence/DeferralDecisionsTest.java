@@ -1,0 +1,279 @@
+package lockfence;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.concurrent.CompletableFuture.completedFuture;
+import static java.util.concurrent.CompletableFuture.failedFuture;
+import static lockfence.kit.Checks.eventually;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import com.google.gson.Gson;
+import com.google.gson.annotations.SerializedName;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.TreeMap;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Predicate;
+import lockfence.kit.Programs;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.MethodSource;
+
+/** The section {@code deferral} of the table that all libraries run, and how a connection learns that it may defer. */
+class DeferralDecisionsTest {
+    private static final int MANY = 8;
+    private static final Request ACQUIRE = Request.of("LOCK.ACQUIRE", "a", "owner", 1000);
+    private static final Request WRITE = Request.of("FENCE.WRITE", "a", 7, "key", 1);
+    private static final List<Object> YES = List.of("granted", 0L, "defer", 1L);
+    private static final List<Object> NO = List.of("granted", 0L);
+    private static final Map<String, Request> REQUESTS = Map.of(
+            "acquire", ACQUIRE,
+            "poll", ACQUIRE.with("KEEP", 4000),
+            "wait", ACQUIRE.with("KEEP", 4000, "WAIT", 1000),
+            "extend", Request.of("LOCK.EXTEND", "a", "owner", 1000),
+            "release", Request.of("LOCK.RELEASE", "a", "owner"),
+            "write", WRITE,
+            "check", Request.of("FENCE.CHECK", "a", 7),
+            "probe", Request.of("FENCE.CHECK", "a", 7, "PROBE"));
+
+    record Table(Section deferral) {}
+
+    record Section(List<Choice> requests, List<Course> confirmations) {}
+
+    record Choice(String name, String answer, int open, String request, boolean defers) {}
+
+    record Course(String name, List<Step> steps) {}
+
+    record Step(
+            String arrives,
+            String receipt,
+            String answers,
+            String with,
+            int confirms,
+            List<String> confirmed,
+            @SerializedName("in_doubt") List<String> inDoubt) {}
+
+    private record Confirm(Request request, CompletableFuture<Object> reply) {}
+
+    private final List<Confirm> confirms = new CopyOnWriteArrayList<>();
+    private final Deferral deferral =
+            new Deferral(new Receipts(this::awaitAnswer, Arrays::hashCode), new AtomicBoolean(true));
+
+    private static Section section() throws IOException {
+        String text = Files.readString(Programs.ROOT.resolve("clients/conformance/shared/decisions.json"));
+        return new Gson().fromJson(text, Table.class).deferral;
+    }
+
+    static List<Choice> requests() throws IOException {
+        return section().requests;
+    }
+
+    static List<Course> confirmations() throws IOException {
+        return section().confirmations;
+    }
+
+    @ParameterizedTest
+    @MethodSource("requests")
+    void aRequest(Choice choice) {
+        connect(choice.answer, choice.open);
+        assertEquals(choice.defers, formOf(REQUESTS.get(choice.request)) == Form.DEFERRED, choice.name);
+    }
+
+    @ParameterizedTest
+    @MethodSource("confirmations")
+    void aConfirmation(Course course) throws Exception {
+        connect("yes", MANY);
+        Map<String, CompletableFuture<Object>> results = new TreeMap<>();
+        for (Step step : course.steps) {
+            if (step.arrives != null) {
+                results.put(step.arrives, arrive("a", step.receipt));
+            } else {
+                answer(step.answers, step.with);
+            }
+            List<String> confirmed = Objects.requireNonNullElse(step.confirmed, List.of());
+            List<String> inDoubt = Objects.requireNonNullElse(step.inDoubt, List.of());
+            eventually(() -> confirms.size() >= step.confirms
+                    && namesOf(results, CompletableFuture::isDone).size() >= confirmed.size() + inDoubt.size());
+            assertEquals(step.confirms, confirms.size(), course.name);
+            assertEquals(confirmed, namesOf(results, result -> result.isDone() && !result.isCompletedExceptionally()));
+            assertEquals(inDoubt, namesOf(results, CompletableFuture::isCompletedExceptionally));
+            confirmed.forEach(name -> assertEquals("OK", results.get(name).join()));
+            inDoubt.forEach(name -> assertInDoubt(results.get(name)));
+        }
+    }
+
+    @Test
+    void aConfirmationWhoseSlotHasMovedTriesAnotherKey() throws Exception {
+        connect("yes", MANY);
+        var unused = arrive("first", "r1");
+        eventually(() -> confirms.size() == 1);
+        var moved = List.of(arrive("moved", "r1"), arrive("moved", "r1"));
+        var stayed = arrive("stayed", "r1");
+        answer("r1", "OK");
+        eventually(() -> confirms.size() == 2);
+        answer(
+                "r1",
+                "NOREPLICAS this receipt is from another primary, so its transaction may or may not have been kept");
+        eventually(() -> confirms.size() == 3);
+        assertEquals("stayed", new String(confirms.get(2).request.key(), UTF_8));
+        answer("r1", "OK");
+        assertEquals("OK", stayed.get());
+        moved.forEach(result -> assertEquals("OK", result.join()));
+    }
+
+    @Test
+    void aSilentServerCostsAllResultsOneTimeout() throws Exception {
+        connect("yes", MANY);
+        var first = arrive("a", "r1");
+        eventually(() -> confirms.size() == 1);
+        var gathered = arrive("a", "r1");
+        confirms.get(0).reply.completeExceptionally(UnavailableException.unanswered(new TimeoutException()));
+        assertInDoubt(first);
+        assertInDoubt(gathered);
+        assertEquals(1, confirms.size());
+    }
+
+    @Test
+    void aRequestThatAnOlderModuleRefusesIsSentAgainAsUsual() {
+        connect("yes", MANY);
+        var refusal = ServerErrors.toException("ERR token must be a decimal integer from 1 to 9007199254740991");
+        var result = deferral.send(WRITE, form -> form == Form.PLAIN ? completedFuture("OK") : failedFuture(refusal));
+        assertEquals("OK", result.join());
+        assertEquals(Form.PLAIN, formOf(WRITE));
+    }
+
+    @Test
+    void aReplyWithoutAReceiptEndsDeferring() {
+        connect("yes", MANY);
+        assertEquals("OK", arrive("a", null).join());
+        assertEquals(Form.PLAIN, formOf(WRITE));
+    }
+
+    @Test
+    void onlyAHolderAmongManyAsksAndOnlyOnce() {
+        connect("none", MANY - 1);
+        assertFalse(asks(WRITE, completedFuture(YES)));
+        var unused = formOf(WRITE);
+        assertFalse(asks(ACQUIRE, completedFuture(YES)));
+        assertTrue(asks(WRITE, completedFuture(null)));
+        CompletableFuture<Object> info = new CompletableFuture<>();
+        assertTrue(asks(WRITE, info));
+        assertFalse(asks(WRITE, info));
+        info.complete(NO);
+        assertFalse(asks(WRITE, info));
+        assertEquals(Form.PLAIN, formOf(ACQUIRE));
+    }
+
+    @Test
+    void aBurstOfRenewalsWaitsForTheAnswerAndSharesItsFailure() {
+        connect("none", MANY);
+        CompletableFuture<Object> silent = new CompletableFuture<>();
+        var failed = deferral.prepare(REQUESTS.get("extend"), question -> silent);
+        assertTrue(deferral.prepare(WRITE, question -> silent).isDone());
+        silent.completeExceptionally(UnavailableException.unanswered(new TimeoutException()));
+        assertFalse(assertThrows(UnavailableException.class, () -> Background.join(failed))
+                .mayHaveRun());
+
+        CompletableFuture<Object> info = new CompletableFuture<>();
+        var ready = deferral.prepare(REQUESTS.get("extend"), question -> info);
+        assertFalse(ready.isDone());
+        info.complete(YES);
+        ready.join();
+        assertEquals(Form.DEFERRED, formOf(REQUESTS.get("extend")));
+    }
+
+    @Test
+    void aReconnectForgetsAYesAndAsksAtOnce() {
+        connect("yes", 0);
+        deferral.reconnected(true);
+        CompletableFuture<Object> late = new CompletableFuture<>();
+        assertTrue(asks(REQUESTS.get("probe"), late));
+        deferral.reconnected(true);
+        late.complete(YES);
+        assertEquals(Form.WITH_INFO, formOf(ACQUIRE));
+    }
+
+    @Test
+    void aForbiddenQuestionIsNotRepeated() {
+        connect("none", MANY);
+        assertTrue(asks(WRITE, failedFuture(ServerErrors.toException("NOPERM this user has no permissions"))));
+        deferral.reconnected(true);
+        assertFalse(asks(WRITE, completedFuture(YES)));
+    }
+
+    private void connect(String answer, int open) {
+        deferral.reconnected(true);
+        if (!answer.equals("none")) {
+            deferral.send(ACQUIRE, form -> completedFuture(answer.equals("yes") ? YES : NO))
+                    .join();
+        }
+        for (int number = 0; number < open; number++) {
+            var unused = formOf(WRITE);
+        }
+    }
+
+    /** The request stays open. */
+    private Form formOf(Request request) {
+        List<Form> forms = new ArrayList<>();
+        var unused = deferral.send(request, form -> {
+            forms.add(form);
+            return new CompletableFuture<>();
+        });
+        return forms.get(0);
+    }
+
+    private boolean asks(Request request, CompletableFuture<Object> reply) {
+        AtomicBoolean hasAsked = new AtomicBoolean();
+        var unused = deferral.prepare(request, question -> {
+            hasAsked.set(true);
+            return reply;
+        });
+        return hasAsked.get();
+    }
+
+    private CompletableFuture<Object> arrive(String lock, String receipt) {
+        return deferral.send(
+                Request.of("FENCE.WRITE", lock, 7, "key", 1), form -> completedFuture(Arrays.asList(receipt, "OK")));
+    }
+
+    private Object awaitAnswer(Request request) {
+        Confirm confirm = new Confirm(request, new CompletableFuture<>());
+        confirms.add(confirm);
+        return Background.join(confirm.reply);
+    }
+
+    private void answer(String receipt, String reply) {
+        Confirm open = confirms.stream()
+                .filter(confirm -> confirm.request.receipt().equals(receipt) && !confirm.reply.isDone())
+                .findFirst()
+                .orElseThrow();
+        if (reply.equals("OK")) {
+            open.reply.complete(reply);
+        } else {
+            open.reply.completeExceptionally(ServerErrors.toException(reply));
+        }
+    }
+
+    private static List<String> namesOf(
+            Map<String, CompletableFuture<Object>> results, Predicate<CompletableFuture<Object>> condition) {
+        return results.keySet().stream()
+                .filter(name -> condition.test(results.get(name)))
+                .toList();
+    }
+
+    private static void assertInDoubt(CompletableFuture<Object> result) {
+        var failure = assertThrows(UnavailableException.class, () -> Background.join(result));
+        assertTrue(failure.mayHaveRun());
+        assertFalse(ServerErrors.hasCode(failure, "NOREPLICAS"));
+    }
+}
