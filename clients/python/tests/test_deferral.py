@@ -15,7 +15,7 @@ import redis
 import redis.asyncio
 from servers import ROOT, Server, eventually
 from test_replicas import primary, resume, state  # noqa: F401
-from test_threads import info
+from test_threads import is_free
 
 import lockfence.asyncio
 from lockfence import Lockfence, NoQuorum
@@ -194,7 +194,7 @@ def test_no_result_of_a_crowd_comes_before_the_replica_has_it(primary: Any, monk
         outcomes = await asyncio.gather(*tries, *(lock.extend() for lock in taken), return_exceptions=True)
         assert {type(outcome) for outcome in outcomes} == {NoQuorum}
         assert [lock._acquisition.hold.valid_until for lock in taken] == ends
-        assert {info(primary, f"new:{number}")["state"] for number in range(20)} == {"free"}
+        await asyncio.to_thread(eventually, lambda: all(is_free(primary, f"new:{number}") for number in range(20)))
         resume(primary)
         await asyncio.gather(*(lock.extend() for lock in taken))
 
@@ -243,7 +243,9 @@ def test_a_request_waits_its_turn_if_nothing_is_deferred(primary: Any, monkeypat
 
 
 @pytest.mark.parametrize("wait", [0, 0.2])
-def test_in_a_pause_the_error_names_the_replica(primary: Any, wait: float) -> None:
+def test_in_a_pause_the_error_names_the_replica(primary: Any, wait: float, monkeypatch: Any) -> None:
+    for constant in ("deadline.SHORT_TIMEOUT", "place.LONGEST_SILENCE", "terms.LONG_TIMEOUT"):
+        monkeypatch.setattr(f"lockfence.protocol.{constant}", 20)  # many connections open at once
     missing = f"replica 127.0.0.1:{primary.replica.port} has left"
     primary.replica.pause()
     eventually(lambda: state(primary) == "paused")

@@ -9,7 +9,7 @@ from .messages import Cause, Failure, Failures, Port, Steps, ask, failures, jitt
 from .place import WAIT_SLICE, Place
 from .release import release
 from .round import Round
-from .terms import OWNER_RANDOM_BYTES, Grant, Terms, granted_token, owner_of
+from .terms import OWNER_RANDOM_BYTES, SHORT_TIMEOUT, Grant, Terms, granted_token, owner_of
 
 SHORT_WAIT = 0.1
 """A lease counts from its request. If that has waited for more than this part of the TTL, the lease is renewed."""
@@ -57,7 +57,7 @@ class Attempt:
         """Releases the leases and the place that it may have, also if `run` was interrupted at any point."""
         self._place = None
         if self.may_have_lease:
-            yield from release(port, self.terms, self._owner, self.may_have_lease, is_hurried=True)
+            yield from release(port, self.terms, self._owner, self.may_have_lease, SHORT_TIMEOUT, is_hurried=True)
             self.may_have_lease = set()
 
     def _on_one_server(self, port: Port, may_block: bool) -> Steps[Grant | None]:

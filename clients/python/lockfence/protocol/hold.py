@@ -142,7 +142,7 @@ class Hold:
         return failed
 
     def release(self, port: Port) -> Steps[None]:
-        self._note_gone((yield from release(port, self.terms, self.owner, self.may_have_lease)))
+        self._note_gone((yield from release(port, self.terms, self.owner, self.may_have_lease, self.terms.timeout)))
 
     def linger(self, port: Port, until: float) -> Steps[Failures]:
         """In place of a release, lets the lease end at `until`. Returns why no majority did that."""

@@ -12,13 +12,13 @@ FIRST_PAUSE = SHORT_TIMEOUT / 16
 
 
 def release(
-    port: Port, terms: Terms, owner: bytes, servers: Iterable[int], *, is_hurried: bool = False
+    port: Port, terms: Terms, owner: bytes, servers: Iterable[int], timeout: float, *, is_hurried: bool = False
 ) -> Steps[set[int]]:
     """Releases the lease at `servers`. Returns those at which it was gone before.
 
-    `is_hurried`: the caller's time is up, so a slow or busy server is left to the background.
+    `is_hurried`: the caller's time is up, so it does not wait for a long line of earlier requests.
     """
-    command, asked = terms.release(owner, SHORT_TIMEOUT if is_hurried else terms.timeout), list(servers)
+    command, asked = terms.release(owner, timeout), list(servers)
     command.waits_its_turn = not is_hurried
     enough = len(asked) - (len(terms.servers) - terms.majority)
     requests = yield from ask(port, asked, command, enough if terms.is_quorum else None)
