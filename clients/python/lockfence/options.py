@@ -27,6 +27,16 @@ DEFAULT_TIMEOUT = 30
 SHORTEST_TIME = 0.001
 MAX_HOLDER_BYTES = 512 - len("/") - 2 * OWNER_RANDOM_BYTES
 UNAMBIGUOUS_TEXTS = ("", "1", "true", "yes", "on")
+NAMES_ELSEWHERE = {
+    "timeout, which is the TTL in seconds": (
+        "ttl", "ttl_ms", "expire", "expires", "expiry", "lease", "lease_time", "auto_release_time", "lock_timeout",
+    ),
+    "blocking_timeout, which limits the wait in seconds": (
+        "wait", "wait_ms", "wait_time", "wait_timeout", "acquire_timeout", "context_manager_timeout",
+    ),
+    "renew, which is on by default": ("auto_renewal", "auto_renew", "auto_extend"),
+}  # fmt: skip
+"""By our option: what other libraries call it."""
 
 log = logging.getLogger("lockfence")
 
@@ -57,8 +67,7 @@ class Options:
         if not given:
             return self
         if unknown := given.keys() - LockOptions.__optional_keys__:
-            known = ", ".join(LockOptions.__annotations__)
-            raise TypeError(f"unexpected keyword argument {min(unknown)!r}; the options of a lock include {known}")
+            raise TypeError(f"unexpected keyword argument {min(unknown)!r}; {_hint(min(unknown))}")
         holder = given.get("holder") or self.holder
         if holder is not None and (not isinstance(holder, str) or len(holder.encode()) > MAX_HOLDER_BYTES):
             raise LockError(f"the holder's name must be a string of at most {MAX_HOLDER_BYTES} bytes")
@@ -109,6 +118,13 @@ def deadline_of(blocking: bool, timeout: Duration | None) -> Deadline:
 def new_owner() -> str:
     """A new, unique name. `lockfence ls` shows the part before the slash."""
     return owner_of(_process_name(os.getpid()), os.urandom(OWNER_RANDOM_BYTES)).decode()
+
+
+def _hint(unknown: str) -> str:
+    for ours, others in NAMES_ELSEWHERE.items():
+        if unknown in others:
+            return f"use {ours}"
+    return f"the options of a lock include {', '.join(LockOptions.__annotations__)}"
 
 
 def _flag(what: str, value: object) -> bool:

@@ -196,3 +196,19 @@ def test_errors_name_their_cause(start):
     with pytest.raises(NoQuorum, match="module is not loaded") as error:
         Lockfence(start(plain=True).client()).lock("a").acquire()
     assert repr(error.value) == f"NoQuorum({str(error.value)!r})"
+
+
+@pytest.mark.parametrize(
+    ("theirs", "hint"),
+    [
+        ("ttl", "use timeout, "),
+        ("auto_release_time", "use timeout, "),
+        ("wait", "use blocking_timeout, "),
+        ("auto_renewal", "use renew, "),
+        ("colour", "the options of a lock include shared, "),
+    ],
+)
+def test_a_name_from_another_library_points_to_ours(locks: Lockfence, theirs: str, hint: str) -> None:
+    for make, names in ((locks.lock, "a"), (locks.lock_all, ["a"])):
+        with pytest.raises(TypeError, match=f"'{theirs}'; {hint}"):
+            make(names, **{theirs: 1})
