@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Self
 
 from redis.crc import key_slot
@@ -34,11 +35,11 @@ class Writer:
 
     def write(self, key: Name, value: Value, **options: Any) -> Any:
         """`redis.set(key, value, …)` with its options, such as `ex=60` or `nx=True`."""
-        return self._result(self._write(key, value, *_set_options(options)))
+        return self._in_order(key, partial(self._write, key, value, *_set_options(options)))
 
     def call(self, command: str, *arguments: Value) -> Any:
-        """Any other command that changes data: `call("HSET", key, field, value)`."""
-        return self._result(self._call(*command.split(), *arguments))
+        """Any other command: `call("HSET", key, field, value)`. Read with it too, if you write what you have read."""
+        return self._in_order(arguments[0] if arguments else "", partial(self._call, *command.split(), *arguments))
 
     def check(self) -> Any:
         """Raises `Fenced` if a write would. It passes on an expired lease: before an email, use `extend`."""
@@ -47,7 +48,7 @@ class Writer:
     def transaction(self) -> Transaction:
         """For `with … as tx: tx.call(…)`: checks every token and runs the commands in one step, or changes nothing."""
         self._store()  # fails now if there is none
-        return Transaction(self._commit, self._is_async)
+        return Transaction(self._commit_in_order if self._is_async else self._commit, self._is_async)
 
     def _tokens(self) -> Mapping[str, int]:
         raise NotImplementedError
@@ -58,6 +59,19 @@ class Writer:
 
     def _result(self, work: Coroutine[Any, Any, Any]) -> Any:
         return work if self._is_async else complete(work)
+
+    def _in_order(self, key: Value, write: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+        return self._after_earlier_writes(key, write) if self._is_async else complete(write())
+
+    async def _after_earlier_writes(self, key: Value, write: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+        """Each write takes another connection of the pool, so concurrent ones could overtake each other."""
+        if self.redis is None:
+            return await write()  # which says why it cannot
+        return await self._store().in_order((*self._tokens().items(), as_text(key)), write)
+
+    async def _commit_in_order(self, commands: Commands) -> Any:
+        key = commands[0][1] if commands and len(commands[0]) > 1 else ""
+        return await self._after_earlier_writes(key, partial(self._commit, commands))
 
     def _store(self) -> Store:
         redis, store = self._known_store
@@ -136,7 +150,11 @@ class Fence(Writer):
         return await super()._check_tokens() if reply is NotImplemented else reply
 
     async def _send(self, command: str, *arguments: Value) -> Any:
-        """Sends one of the module's commands. NotImplemented: this takes the script."""
+        """Sends one of the module's commands, and returns its reply.
+
+        It returns `NotImplemented` if the caller must use the script instead: the fence is a plain key, it has two
+        keys, or its server lacks the module.
+        """
         store = self._store()
         if self._is_plain or self._former_name or (store.lacks_module and self._check is not Check.LOCK):
             return NotImplemented

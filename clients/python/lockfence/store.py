@@ -5,7 +5,7 @@ A transaction takes a connection of the library if the client cannot send it: if
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from random import SystemRandom
@@ -14,15 +14,27 @@ from typing import Any, Protocol
 from .errors import Fenced, partly_applied
 from .protocol.messages import NO_ANSWER, Channel, Command, Failure, deliver
 from .script import Check, Commands, Script
-from .transport import clock
+from .transport import clock, hooks
 from .transport.aio import AsyncDrivers
 from .transport.blocking import BlockingDrivers
-from .transport.clients import Value, can_connect_like, code_of, is_for_asyncio, is_pool_full, mock_name
+from .transport.clients import (
+    Value,
+    can_connect_like,
+    code_of,
+    has_single_connection,
+    is_for_asyncio,
+    is_pool_full,
+    mock_name,
+    pool_or_cluster,
+)
 from .transport.coroutines import resolved
 from .transport.driver import Drivers
+from .transport.local_queue import LocalQueues
 from .transport.route import Route
 from .transport.server import MovingServer
 from .transport.servers import Servers
+from .transport.tenancy import tenancy_of
+from .transport.turns import Turns, turns_of
 from .transport.write import Detour, Write
 
 # In seconds.
@@ -51,6 +63,9 @@ class Store(Protocol):
 
     async def note_missing_module(self) -> None: ...
 
+    async def in_order(self, key: Hashable, write: Callable[[], Awaitable[Any]]) -> Any:
+        """For asyncio: begins `write` when the earlier ones with the same `key` have ended."""
+
 
 STAND_INS: dict[str, Callable[[object], Store]] = {}
 """By the package of a client without a server. `lockfence.testing` fills it."""
@@ -75,15 +90,44 @@ class DataServer:
         key, seconds = self.client.encode(key), self._script_timeout if is_script else self._timeout
         route = Route(self._drivers, self._server, key) if isinstance(self._server, MovingServer) else None
         write = Write(self.client, words, seconds, route, is_script=is_script, is_repeatable=is_repeatable)
-        started, pause, repeats = clock.now(), FIRST_PAUSE, max(self.client.retries, 1)
+        turns = self.turns_of(redis)
+        if turns is None:
+            return await self._repeat(redis, key, write, clock.now(), None)
+        started, node = clock.now(), route.known_address() if route and self.client.is_cluster else None
+        try:
+            if not turns.room.enter(write, node):
+                await self.wait(turns, turns.room, write, node)
+            reply = await self._repeat(redis, key, write, started, turns)
+            turns.answered = clock.now()
+            turns.room.leave(write, node)
+        except BaseException as error:  # not `finally`, which a signal handler could interrupt
+            turns.room.leave(write, node)
+            if self.client.is_reply(error):
+                turns.answered = clock.now()
+            raise
+        return reply
+
+    def turns_of(self, redis: object | None) -> Turns | None:
+        """A single connection keeps the order of all its commands. A write within a hook would wait for itself."""
+        if redis is None or hooks.supervisor.get() or has_single_connection(redis):
+            return None
+        return turns_of(pool_or_cluster(redis), self.client.pool_size, self.client.is_async)
+
+    async def wait(self, turns: Turns, queues: LocalQueues, waiter: object, key: Hashable) -> None:
+        if not await turns.wait(queues, waiter, key, max(self._timeout, self._script_timeout) + POOL_PATIENCE):
+            raise self.client.errors.TimeoutError("earlier writes got no answer in time: the write has not run")
+
+    async def _repeat(self, redis: object | None, key: bytes, write: Write, started: float, turns: Turns | None) -> Any:
+        pause, repeats = FIRST_PAUSE, max(self.client.retries, 1)
+        started = max(started, turns.answered) if turns else started
         while True:
             try:
                 return await self._try(redis, key, write)
             except Exception as error:
-                if write.is_unsent and is_pool_full(error):  # a burst of writes soon frees the pool again
-                    patience = POOL_PATIENCE
+                if write.is_unsent and is_pool_full(error):  # a burst of commands soon frees the pool again
+                    patience, started = POOL_PATIENCE, max(started, turns.answered if turns else 0)
                 elif write.may_repeat and repeats:
-                    patience, repeats = max(seconds, LEAST_TIMEOUT), repeats - 1
+                    patience, repeats = max(write.seconds, LEAST_TIMEOUT), repeats - 1
                 else:
                     raise
                 if clock.now() + pause >= started + patience:
@@ -102,7 +146,7 @@ class DataServer:
 
     async def _try(self, redis: object | None, key: bytes, write: Write) -> Any:
         write.may_repeat = False
-        if redis is not None and self.client.leads_to_primary:
+        if redis is not None and self.client.leads_to_primary and self._can_use(redis):
             with suppress(Detour):
                 return await write.execute(redis)
         words = tuple(map(self.client.encode, write.words))
@@ -115,6 +159,11 @@ class DataServer:
         if request.cause:
             raise write.refused(request)
         return self.client.decode(request.reply)
+
+    def _can_use(self, redis: object) -> bool:
+        """Not while an event loop on another thread has its connections, unless no other connection will do."""
+        client = self.client
+        return not client.is_async or tenancy_of(pool_or_cluster(redis)).claim(redis) or client.has_own_ways(redis)
 
 
 class ClientStore:
@@ -174,6 +223,17 @@ class ClientStore:
         server = self._server
         await server.script.look_for_proxy(partial(server.send, self._redis if self._is_client else None))
         server.lacks_module = True
+
+    async def in_order(self, key: Hashable, write: Callable[[], Awaitable[Any]]) -> Any:
+        turns = self._server.turns_of(self._redis) if self._is_client and self._server.client.is_async else None
+        if turns is None:
+            return await write()
+        try:
+            if not turns.order.enter(write, key):
+                await self._server.wait(turns, turns.order, write, key)
+            return await write()
+        finally:
+            turns.order.leave(write, key)
 
     def _explain(self, error: Exception) -> None:
         """Raises a better error if there is one."""

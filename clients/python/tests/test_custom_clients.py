@@ -17,6 +17,7 @@ from test_threads import data
 
 import lockfence.asyncio
 from lockfence import Fence, Lockfence
+from lockfence.transport import private
 from lockfence.transport.coroutines import resolved
 
 Kinds = pytest.mark.parametrize("kind", [redis.Redis, redis.asyncio.Redis, valkey.Valkey, valkey.asyncio.Valkey])
@@ -226,3 +227,26 @@ def test_clients_of_one_pool_keep_their_own_ways(server: Server, client: redis.R
         Fence(single, name, 2).advance()
         assert (Fence(client, name, 1).check(), Fence(single, name, 2).check()) == (1, 2)
         single.select(0)
+
+
+def test_a_write_that_passes_no_hook_is_reported_once(server: Server, name: str, caplog: Any) -> None:
+    class Packing(redis.Redis):
+        """As a later driver might send."""
+
+        def _send_command_parse_response(self, connection: Any, command: str, *words: Any, **options: Any) -> Any:
+            connection.send_packed_command(connection.pack_command(*words))
+            return self.parse_response(connection, command, **options)
+
+    private.warn_once.cache_clear()
+    with Lockfence(Packing(port=server.port)).lock(name) as lock:
+        assert [lock.call("INCR", data(name)) for _ in range(2)] == [1, 2]
+    assert ["can run twice" in record.message for record in caplog.records] == [True]
+
+
+def test_a_missing_private_name_is_reported_once(caplog: Any) -> None:
+    private.warn_once.cache_clear()
+    client = redis.Sentinel([("127.0.0.1", 1)]).master_for("main")
+    del client.connection_pool.sentinel_manager._force_master_ip
+    for _ in range(2):
+        Lockfence(client)
+    assert ["has no _force_master_ip" in record.message for record in caplog.records] == [True]

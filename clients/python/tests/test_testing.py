@@ -7,7 +7,7 @@ import queue
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import Mock, patch
+from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import fakeredis
 import pytest
@@ -19,6 +19,7 @@ from servers import eventually
 import lockfence.asyncio
 from lockfence import Fence, Fenced, Lockfence, LockHeld, LockLost, PartlyApplied
 from lockfence.testing import AsyncFakeLockfence, FakeLockfence
+from lockfence.transport.coroutines import resolved
 
 
 @pytest.fixture
@@ -227,3 +228,23 @@ def test_too_old_a_driver_is_refused_by_name() -> None:
     program = "import redis; redis.__version__ = '5.2.1'; import lockfence"
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert "needs redis-py 6 or later, not 5.2.1" in result.stderr
+
+
+@pytest.mark.parametrize("kind", [Mock, MagicMock, AsyncMock])
+def test_a_fence_on_a_mock(kind: type[Mock]) -> None:
+    client = kind()
+    locks = FakeLockfence(client)
+
+    async def main() -> None:
+        fences = []
+        for _ in range(2):
+            lock = locks.lock("a")
+            await resolved(lock.acquire())
+            fences.append(await resolved(lock.fence(client)))
+            await resolved(lock.release())
+        await resolved(fences[1].write("k", 1))
+        with pytest.raises(Fenced):
+            await resolved(fences[0].write("k", 2))
+
+    asyncio.run(main())
+    client.execute_command.assert_called_once_with("SET", "k", 1)

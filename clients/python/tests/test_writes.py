@@ -118,8 +118,9 @@ def test_a_cancelled_write_affects_no_other(start: Start) -> None:
     admin = server.client()
 
     async def work(lock: Any) -> None:
+        fences = [await lock.fence(lock.redis, f"fence:{number}") for number in range(5)]
         admin.client_pause(60_000, all=False)
-        writes = [asyncio.create_task(lock.call("INCR", "k")) for _ in range(5)]
+        writes = [asyncio.create_task(fence.call("INCR", "k")) for fence in fences]
         await asyncio.to_thread(eventually, lambda: admin.info("clients")["blocked_clients"] >= 5)
         writes[0].cancel()
         await asyncio.to_thread(eventually, lambda: admin.info("clients")["blocked_clients"] == 4)
@@ -247,6 +248,38 @@ def nodes(start: Start) -> list[Server]:
     for node in nodes:
         eventually(lambda node=node: b"cluster_state:ok" in node.client().execute_command("CLUSTER", "INFO"))
     return nodes
+
+
+@pytest.mark.parametrize(
+    "kind", [redis.RedisCluster, redis.asyncio.RedisCluster, valkey.ValkeyCluster, valkey.asyncio.ValkeyCluster]
+)
+def test_a_write_that_is_moved_to_a_new_node_is_not_sent_again(start: Start, kind: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr("lockfence.transport.router.FRESH_FOR", 600)  # only the MOVED tells of the new node
+    old, bus = cluster_of_one(start), free_port()
+    new = start("cluster-enabled yes", f"cluster-port {bus}")
+    proxy = Proxy(new)
+    new.client().config_set("cluster-announce-port", proxy.port, "cluster-announce-bus-port", bus)
+
+    def cluster(server: Server, *words: Any) -> Any:
+        return server.client(protocol=2).execute_command("CLUSTER", *words)
+
+    async def work(lock: Any) -> None:
+        await resolved(lock.check())
+        cluster(old, "MEET", "127.0.0.1", new.port, bus)
+        eventually(lambda: f":{proxy.port}@{bus}".encode() in cluster(old, "NODES"))
+        eventually(lambda: b"cluster_state:ok" in cluster(new, "INFO"))
+        for server in (new, old):
+            cluster(server, "SETSLOT", cluster(old, "KEYSLOT", "b"), "NODE", cluster(new, "MYID"))
+        Fence(new.client(), "{b}", 1).advance()
+        fence = Fence(lock.redis, "{b}", 1)
+        fence._known_store = lock._known_store
+        proxy.harm[b"\nINCR\r"] = inf
+        with pytest.raises(Exception, match="may or may not have run"):
+            await resolved(fence.call("INCR", "{b}k"))
+
+    run(kind("127.0.0.1", old.port), "{a}", work)
+    proxy.close()
+    assert new.client().get("{b}k") == b"1" and "errorstat_MOVED" in old.client().info("errorstats")
 
 
 @pytest.mark.usefixtures("patient")

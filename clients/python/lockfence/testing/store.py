@@ -6,10 +6,12 @@ Locks are in the table. A fence is a key in the client's database, as on a serve
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
+from math import inf
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from redis.exceptions import LockError, ResponseError
 
@@ -19,6 +21,7 @@ from ..script import Check, Commands
 from ..transport.clients import Value, is_cluster, is_error, mock_name
 from ..transport.coroutines import resolved
 from ..transport.driver import Drivers
+from ..transport.turns import turns_of
 from .router import POLL_INTERVAL
 from .table import Table
 
@@ -33,6 +36,8 @@ REFUSED = re.compile(
     rb"|save|bgsave|bgrewriteaof|replicaof|slaveof|failover|role|p?sync|replconf"
 )
 
+_fences_of_mocks: WeakKeyDictionary[object, dict[bytes, str]] = WeakKeyDictionary()  # a mock stores nothing
+
 
 class TableStore:
     """`has_locks`: the client leads to the database in which a server would keep the table's locks."""
@@ -41,7 +46,8 @@ class TableStore:
 
     def __init__(self, table: Table, drivers: Drivers, redis: Any, has_locks: bool) -> None:
         self._table, self._drivers, self._redis, self._has_locks = table, drivers, redis, has_locks
-        self._can_read = redis is not None and "mock" not in (mock_name(redis) or "")
+        self._is_mock = "mock" in (mock_name(redis) or "")
+        self._can_read = redis is not None and not self._is_mock
         self._encode = drivers.servers.clients[0].encode
 
     async def send(self, command: str, fence: str, token: int, *arguments: Value) -> Any:
@@ -66,7 +72,7 @@ class TableStore:
             self._refuse(commands)
             if any(len(words) > MOST_WORDS for words in commands):
                 raise ResponseError(f"a command must have 1 to {MOST_WORDS} words; nothing was changed")
-            if len(commands) > 1 and not is_cluster(self._redis):
+            if len(commands) > 1 and not (self._is_mock or is_cluster(self._redis)):
                 await self._find_mistakes(commands)
             replies: list[Any] = []
             for number, words in enumerate(commands, 1):
@@ -80,6 +86,14 @@ class TableStore:
 
     async def note_missing_module(self) -> None:
         """It has all of the module's commands."""
+
+    async def in_order(self, key: Hashable, write: Callable[[], Awaitable[Any]]) -> Any:
+        turns = turns_of(self._table, pool_size=1, is_async=True)
+        try:
+            await turns.wait(turns.order, write, key, inf)
+            return await write()
+        finally:
+            turns.order.leave(write, key)
 
     async def refuse_data_at(self, name: str) -> None:
         """A server locks no key that holds data. A test that only locks may have given a client without a server."""
@@ -102,7 +116,7 @@ class TableStore:
 
     async def _advance(self, name: str, token: int, expiry: Sequence[Value], creates: bool) -> int:
         """Without words for the `expiry`, it only checks."""
-        value = await self._run(("GET", name))
+        value = await self._read_fence(name)
         fence = FENCE.fullmatch(self._encode(value)) if isinstance(value, str | bytes) else None
         if fence is None and isinstance(value, str | bytes):
             raise ResponseError("WRONGTYPE Operation against a key holding the wrong kind of value")
@@ -114,8 +128,19 @@ class TableStore:
         if not expiry:
             return highest
         if creates or token > highest:
-            await self._run(("SET", name, f"lockfence:{token}", *expiry))
+            await self._write_fence(name, f"lockfence:{token}", expiry)
         return token
+
+    async def _read_fence(self, name: str) -> Any:
+        if self._is_mock:
+            return _fences_of_mocks.get(self._redis, {}).get(self._encode(name))
+        return await self._run(("GET", name))
+
+    async def _write_fence(self, name: str, value: str, expiry: Sequence[Value]) -> None:
+        if self._is_mock:
+            _fences_of_mocks.setdefault(self._redis, {})[self._encode(name)] = value
+        else:
+            await self._run(("SET", name, value, *expiry))
 
     @asynccontextmanager
     async def _alone(self) -> AsyncIterator[None]:

@@ -12,7 +12,8 @@ client were chosen for other commands.
     link, exchange, resp, tcp   one pipelined connection
     deferral, receipts          many requests on it share a round trip to the replicas
     write, hooks, wire, route   a fenced write on a connection of the user's client
-    servers, clients            the user's clients of redis-py or valkey-py
+    turns, tenancy              when a write may use the user's pool
+    servers, clients, private   the user's clients of redis-py or valkey-py
     databases                   the user's SQL connections
 """
 

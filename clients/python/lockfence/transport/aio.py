@@ -8,8 +8,8 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from math import inf
-from typing import TypeVar
-from weakref import WeakKeyDictionary
+from typing import Protocol, TypeVar
+from weakref import WeakKeyDictionary, WeakSet
 
 from ..protocol.messages import Procedure
 from . import clock, host, tcp
@@ -27,6 +27,11 @@ WAITING_CONNECTIONS = 48
 _reactors: dict[asyncio.AbstractEventLoop, AsyncReactor] = {}
 
 
+class Tenant(Protocol):
+    def leave(self) -> None:
+        """The event loop ends."""
+
+
 class AsyncReactor:
     """All that locks have in one event loop. It ends with that loop."""
 
@@ -35,6 +40,7 @@ class AsyncReactor:
         self.drivers: WeakKeyDictionary[Drivers, AsyncDriver] = WeakKeyDictionary()
         self.links: set[StreamLink] = set()
         self.connecting: set[asyncio.Task[None]] = set()
+        self.tenants: WeakSet[Tenant] = WeakSet()
         self.is_closed = False
         # A loop closes its generators after its last task has ended. There is no other hook for that moment.
         self._life = self._live()
@@ -59,6 +65,8 @@ class AsyncReactor:
             _reactors.pop(self.loop, None)
             for link in list(self.links):
                 link.close()
+            for tenant in list(self.tenants):
+                tenant.leave()
             await asyncio.gather(*self.connecting, return_exceptions=True)
 
     def open(self, servers: Servers, endpoint: Endpoint) -> Link:

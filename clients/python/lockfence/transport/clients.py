@@ -1,7 +1,7 @@
 """The adapter for redis-py and for valkey-py, which is a fork of it with the same layout.
 
 The driver opens each connection, with the class and the settings of the user's client: address, TLS, login, database.
-Then the transport uses its socket. Only this file, `hooks` and `wire` touch the drivers' private attributes.
+Then the transport uses its socket. Only this file, `hooks`, `wire` and `tenancy` touch the drivers' private attributes.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from inspect import iscoroutinefunction
 from typing import Any, Protocol
 
 from ..protocol.messages import Cause, Failure
-from . import tcp
+from . import private, tcp
 from .coroutines import resolved
 from .resp import Map
 
@@ -91,14 +91,18 @@ class Adapter:
             self._pool = client.connection_pool
         if manager := getattr(self._pool, "sentinel_manager", None):
             sentinels = [Adapter(sentinel, is_async) for sentinel in manager.sentinels]
-            forced_host = getattr(manager, "_force_master_ip", None)
-            self.topology = Sentinels(self._pool.service_name, sentinels, manager.min_other_sentinels, forced_host)
+            service, forced_host = self._pool.service_name, None
+            if self._package == "redis":  # valkey-py has no such option
+                forced_host = private.attribute(manager, "_force_master_ip", None, "locks ignore force_master_ip")
+            self.topology = Sentinels(service, sentinels, manager.min_other_sentinels, forced_host)
         self.is_cluster = isinstance(self.topology, Cluster)
         self.leads_to_primary: bool = getattr(self._pool, "is_master", True)
         settings = self._pool.connection_kwargs
         self.database = int(settings.get("db") or 0)
         self.timeout: float | None = settings.get("socket_timeout")
-        retries = getattr(getattr(client, "retry", None) or settings.get("retry"), "_retries", 0)
+        self.pool_size: int = getattr(self._pool, "max_connections", None) or settings.get("max_connections") or 2**31
+        retry = getattr(client, "retry", None) or settings.get("retry")
+        retries = private.attribute(retry, "_retries", 0, "a fenced write waits for one timeout only") if retry else 0
         self.retries: int = max(MOST_RETRIES if retries < 0 else retries, FAILOVER_RETRIES if self.topology else 0)
 
     def refer_weakly(self) -> None:
@@ -124,6 +128,12 @@ class Adapter:
     def pool_of(self, node: object) -> Any:
         """For threads."""
         return getattr(self._client, f"get_{self._package}_connection")(node).connection_pool
+
+    def has_own_ways(self, client: Any) -> bool:
+        """Whether a command may mean something else on another connection: after a hook, or a `select`."""
+        is_replaced = "execute_command" in client.__dict__
+        package = client.__class__.execute_command.__module__.partition(".")[0]
+        return is_replaced or package != self._package or has_single_connection(client)
 
     @property
     def place(self) -> str:
@@ -236,6 +246,16 @@ def is_cluster(client: object) -> bool:
     return hasattr(client, "nodes_manager")
 
 
+def pool_or_cluster(client: Any) -> Any:
+    """What all clients with the same connections share."""
+    pool = getattr(client, "connection_pool", None)
+    return client.get_encoder.__self__ if pool is None else pool  # behind a framework's proxy
+
+
+def has_single_connection(client: object) -> bool:
+    return bool(getattr(client, "connection", None) or getattr(client, "single_connection_client", False))
+
+
 def is_error(error: BaseException, name: str) -> bool:
     """Whether it is the exception of that name in either driver."""
     modules = [sys.modules.get(f"{package}.exceptions") for package in CLASS_NAMES]
@@ -251,9 +271,12 @@ def code_of(error: Exception) -> str | None:
 
 def is_exhausted(pool: Any) -> bool:
     """Whether the pool would refuse another command, or block it."""
+    if not hasattr(pool, "get_connection") or private.is_mock(pool):  # a cluster's node for asyncio refuses at once
+        return False
     if hasattr(pool, "pool"):  # the blocking pool for threads
         return bool(pool.pool.empty())
-    return len(getattr(pool, "_in_use_connections", ())) >= getattr(pool, "max_connections", 1)
+    in_use = private.attribute(pool, "_in_use_connections", (), "a transaction may wait for a full pool")
+    return bool(len(in_use) >= pool.max_connections)
 
 
 def is_pool_full(error: Exception) -> bool:

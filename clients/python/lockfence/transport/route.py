@@ -27,6 +27,9 @@ class Route:
         """As last known. It never waits: a lookup that is due runs in the background."""
         if not self.is_fresh:
             self._drivers.current().background.look_up(0, self._server)
+        return self.known_address()
+
+    def known_address(self) -> Address | None:
         endpoint = self._server.endpoint(self._key)
         return endpoint.address if isinstance(endpoint, Endpoint) else None
 

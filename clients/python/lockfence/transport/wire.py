@@ -47,12 +47,14 @@ class SocketWire:
         return self._socket is not None
 
     def begin(self, seconds: float, check: Check) -> None:
-        self._check, self._timeout = check, self._socket.gettimeout()
+        self._seconds, self._check, self._timeout = seconds, check, self._socket.gettimeout()
         tcp.prepare(self._socket)
         self._socket.settimeout(seconds)
 
     def wait(self) -> None:
-        seconds = min(self._socket.gettimeout(), CHECK_INTERVAL)
+        if self._socket.gettimeout() != self._seconds:  # a client's cache restores the client's timeout while it sends
+            self._socket.settimeout(self._seconds)
+        seconds = min(self._seconds, CHECK_INTERVAL)
         while not host.ready([self._socket.fileno()], [], seconds):
             seconds = self._check()
 

@@ -7,20 +7,24 @@ primary. So the write supervises the connection that it gets, through `hooks`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NoReturn
 
 from ..protocol.messages import NO_ANSWER, Cause, Request
 from . import clock, hooks
 from .clients import Adapter, Address, Sentinels, Value, is_exhausted, is_pool_full
 from .coroutines import resolved
+from .private import is_mock, warn_once
 from .route import Route
 from .wire import CHECK_INTERVAL, SocketWire, StreamWire, innermost, is_connected
 
-Call = Callable[[], Any]
+Call = partial[Any]
+"""The driver's own method, with its arguments."""
 
 NOT_NOW = ("LOADING", "TRYAGAIN", "CLUSTERDOWN", "MASTERDOWN", "READONLY")
 """With these errors a server refuses a request before it runs."""
 REPLACED = "a failover has replaced the server"
+UNSEEN = "your client has sent a fenced write in a way that lockfence cannot watch, so a write can run twice or late"
 
 
 class Detour(Exception):
@@ -66,14 +70,17 @@ class Write:
 
     async def execute(self, redis: Any) -> Any:
         self._failure = None if self.is_repeatable else self._failure
-        outer = hooks.supervisor.get()
+        outer, supervising = hooks.supervisor.get(), [self]
         try:
             if self._route and not (self._route.is_fresh and self._route.address()):
                 await self._ping(self._route)
             self._redis, self._address = redis, self._primary()
             options = await self._hook(redis)
-            hooks.supervisor.set(self)
-            return await resolved(redis.execute_command(*self.words, **options))
+            hooks.supervisor.set(supervising)
+            reply = await resolved(redis.execute_command(*self.words, **options))
+            if not self._is_done and not is_mock(redis.execute_command):
+                warn_once(UNSEEN)
+            return reply
         except (Stopped, self._errors.ConnectionError, self._errors.TimeoutError) as raised:
             error: Exception = self._failure or (raised.args[0] if isinstance(raised, Stopped) else raised)
             if self._may_detour and is_pool_full(error):
@@ -86,6 +93,7 @@ class Write:
                 raise Detour from None  # too many redirections: some drivers send ASKING on another connection
             raise
         finally:
+            supervising.clear()
             hooks.supervisor.set(outer)
             if self._wire:  # a signal handler has raised within the driver
                 self._wire.reset()
@@ -189,7 +197,8 @@ class Write:
             self._wire, self._end, self.may_repeat = wire, clock.now() + self.seconds, False
             wire.begin(self.seconds, self._check)
             await resolved(send())
-            wire.wait()
+            if not (is_mock(send.func) or is_mock(innermost(connection).send_command)):  # else no reply comes
+                wire.wait()
         except (self._errors.DataError, UnicodeEncodeError):  # nothing was sent
             self._wire = None
             wire.end()
@@ -226,7 +235,7 @@ class Write:
         await self._connect(connection.check_health)
         return kind(connection)
 
-    async def _connect(self, connect: Call) -> Any:
+    async def _connect(self, connect: Callable[[], Any]) -> Any:
         try:
             return await resolved(connect())
         except (self._errors.ConnectionError, self._errors.TimeoutError) as error:
@@ -277,6 +286,8 @@ class Write:
         if client.is_read_only(error):
             await self._client.disconnect(connection)  # the same host name may lead to the new primary
         if is_redirection:
+            if isinstance(error, errors.MovedError):
+                await client.node_at((error.host, error.port))  # the driver would add a new node without hooks
             for node in self._redis.get_nodes():  # the driver follows it
                 self._hook_node(node)
         elif client.is_cluster and not isinstance(error, errors.TryAgainError):
