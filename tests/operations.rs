@@ -1,12 +1,14 @@
 //! Runs the checklists of docs/operations.md, docs/server-faults.md and docs/upgrading.md as an operator would, on servers in the
-//! state that each one is for. Only addresses and paths are put in.
+//! state that each one is for. Only addresses and paths are put in. It also runs the blocks of docs/maintenance.md that need
+//! no host of their own. tests/network runs the others.
 
 use std::fs;
 use std::path::Path;
+use std::thread;
 
 use lockfence_testkit::{
-    Conn, Sentinel, Server, ServerKind, WallClock, cmd, module, released_module, send, server_tests,
-    wait_for, wait_until,
+    Cluster, Conn, Sentinel, Server, ServerKind, WallClock, cmd, module, released_module, send, server_tests,
+    wait_until,
 };
 
 use crate::common::replicas::{FOREVER_MS, Group, SETTING, wait_state};
@@ -22,6 +24,7 @@ const PAGE: &str = concat!(
     include_str!("../docs/server-faults.md"),
     include_str!("../docs/upgrading.md")
 );
+const MAINTENANCE: &str = include_str!("../docs/maintenance.md");
 const LOCK: &str = "lock:{report}";
 
 server_tests! {
@@ -141,12 +144,27 @@ server_tests! {
         replica.wait_in_sync(&primary);
         cmd!(primary.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
         wait_until("the log", SOON, || replica.log(), |log| log.contains("unknown command 'LF.LOG'"));
+        assert!(replica.log().contains("This replica is sending an error"), "{}", replica.log());
         replica.shutdown_clean();
         let _ = fs::remove_file(replica.dir().join("dump.rdb"));
         load(&module(), &replica);
         replica.replicate_from(&primary);
         replica.wait_in_sync(&primary);
         assert_eq!(cmd!(replica.connect(), "EXISTS", LOCK).int(), 1);
+    }
+
+    fn a_primary_that_lacks_its_loadmodule_line_is_told_to_add_it(kind: ServerKind) {
+        for builder in [Server::builder(kind), with_aof(kind)] {
+            let server = builder.may_die().start();
+            hold(&mut server.connect(), LOCK, "me/1");
+            server.shutdown_saving();
+            configure(&server, "");
+            assert!(server.try_restart().is_err());
+            let remedies = remedies_for(&server.log());
+            assert!(matches!(remedies[..], [remedy] if remedy.contains("Add [the `loadmodule` line]")), "{remedies:?}");
+            load(&module(), &server);
+            release(&mut server.connect(), LOCK, "me/1");
+        }
     }
 
     fn at_the_memory_limit_locks_can_be_released(kind: ServerKind) {
@@ -313,43 +331,51 @@ server_tests! {
         let (primary, replica) = pair(kind);
         let old = cmd!(primary.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
         let sentinel = Sentinel::of(&primary).name("mymaster").down_after_ms(LONG_MS).start();
-        sentinel.wait_known(1, 0);
-        let [fail_over, show_primary] = scripts("Fail over with Sentinel")
-            .map(|script: String| script.replace("26379", &sentinel.server().port().to_string()));
-        wait_for("a replica that the sentinel finds good enough", SOON, || {
-            let printed = run(&fail_over, &primary, &replica);
-            if printed.starts_with("OK") { Ok(()) } else { Err(printed) }
-        });
-        sentinel.wait_primary(&replica);
-        assert!(run(&show_primary, &primary, &replica).contains(&replica.port().to_string()));
+        let printed = maintain(Some(&sentinel), &procedure("Fail over with Sentinel"));
+        assert!(printed.ends_with(&format!("done: the primary is {}\n", address(&replica))), "{printed}");
         let mut conn = replica.connect();
-        wait_until("the new primary", SOON, || cmd!(conn, "LOCK.BREAK", LOCK), |reply| !reply.is_err());
+        assert_eq!(cmd!(conn, "LOCK.BREAK", LOCK).int(), 1);
         assert!(cmd!(conn, "LOCK.ACQUIRE", LOCK, "next/2", LONG_MS).token() > old);
     }
 
-    /// The steps under "Without `lockfence.replica-wait-ms`".
     fn a_pause_makes_a_planned_failover_lose_nothing(kind: ServerKind) {
-        for replicas in [1, 2] {
-            let group = Group::start(kind, replicas, 0);
-            let sentinel = Sentinel::of(&group.primary).down_after_ms(LONG_MS).start();
-            sentinel.wait_known(replicas as u64, 0);
-            let (mut operator, mut client) = (group.primary.connect(), group.primary.connect());
+        for count in [1, 2] {
+            let primary = Server::start(kind);
+            let replicas: Vec<_> = (0..count).map(|_| replica_of(&primary)).collect();
+            let sentinel = Sentinel::of(&primary).name("mymaster").down_after_ms(LONG_MS).start();
+            let mut client = primary.connect();
             hold(&mut client, "before", "me");
-            assert_eq!(cmd!(client, "WAIT", replicas, 30_000).token(), replicas as u64);
 
-            cmd!(operator, "CLIENT", "PAUSE", 60_000, "WRITE").ok();
-            sentinel.failover();
-            let has_moved = |port: &u16| *port != group.primary.port();
-            let port = wait_until("the new primary", SOON, || sentinel.primary_port(), has_moved);
-            send!(client, "LOCK.ACQUIRE", "during", "me", LONG_MS);
-            assert!(client.try_recv_within(100).is_none());
-            cmd!(operator, "REPLICAOF", "127.0.0.1", port).no_err();
-            cmd!(operator, "CLIENT", "UNPAUSE").ok();
+            // The block asks Sentinel only after a request has come during the pause.
+            let gate = primary.dir().join("gate");
+            let block = procedure("Fail over with Sentinel").replace("pause_ms=10000", "pause_ms=600000").replace(
+                "    offset=",
+                &format!("    touch {0}\n    within 60 test ! -e {0}\n    offset=", gate.display()),
+            );
+            thread::scope(|scope| {
+                scope.spawn(|| maintain(Some(&sentinel), &block));
+                wait_until("the pause", SOON * 3, || gate.exists(), |exists| *exists);
+                send!(client, "LOCK.ACQUIRE", "during", "me", LONG_MS);
+                assert!(client.try_recv_within(100).is_none());
+                fs::remove_file(&gate).unwrap();
+            });
 
             client.recv(SOON).assert_err_prefix("READONLY ");
-            let successor = group.replicas.iter().find(|replica| replica.port() == port).unwrap();
+            let successor = replicas.iter().find(|replica| replica.port() == sentinel.primary_port()).unwrap();
             cmd!(successor.connect(), "LOCK.ACQUIRE", "before", "other", LONG_MS).nil();
         }
+    }
+
+    fn a_failover_by_hand_moves_both_replicas(kind: ServerKind) {
+        let (old, new) = pair(kind);
+        let other = replica_of(&old);
+        let token = hold(&mut old.connect(), LOCK, "me/1");
+        for server in [&old, &new, &other] {
+            server.config_set(SETTING, "15000");
+        }
+        maintain(None, &procedure("Fail over by hand").replace("10.0.0.2:6379", &address(&new)));
+        assert_eq!(new.info("replication")["connected_slaves"], "2");
+        assert_eq!(cmd!(new.connect(), "FENCE.CHECK", LOCK, token).token(), token);
     }
 
     fn tokens_keep_rising_after_a_backup_is_restored(kind: ServerKind) {
@@ -386,14 +412,15 @@ server_tests! {
         cmd!(replica.connect(), "CONFIG", "REWRITE").ok(); // a replica has its role in its redis.conf
         cmd!(conn, "SET", "data", "kept").ok();
         replica.wait_in_sync(&primary);
-        let [delete, write_aof, write_rdb] = scripts("Remove the module");
+        let [delete, write_rdb] = scripts("Remove the module");
+        let on_replica = run(&format!("set +e\n{delete}\necho $?"), &replica, &replica);
+        assert!(on_replica.ends_with("2501 locks and fences are left in database 0\n1\n"), "{on_replica}");
         run(&delete, &primary, &primary);
         assert_eq!(cmd!(conn, "DBSIZE").int(), 1);
-        run(&write_aof, &primary, &primary);
+        replica.shutdown_saving();
         configure(&primary, "appendonly yes");
         primary.restart();
         assert_eq!(cmd!(primary.connect(), "GET", "data").text(), "kept");
-        replica.shutdown_saving();
         configure(&replica, "");
         fs::remove_file(replica.dir().join("dump.rdb")).unwrap();
         replica.restart();
@@ -405,6 +432,29 @@ server_tests! {
         replica.wait_in_sync(&primary);
         assert_eq!(cmd!(replica.connect(), "GET", "data").text(), "newer");
     }
+
+    fn the_module_is_removed_from_a_cluster_with_a_password(kind: ServerKind) {
+        let cluster = Cluster::builder(kind).nodes(|node| node.password("secret")).start();
+        for number in 0..30 {
+            let name = format!("it's \"odd\"\n\0é {number}");
+            hold(&mut cluster.connect_for(&name), &name, "me/1");
+            let fence = format!("fence:{number}");
+            cmd!(cluster.connect_for(&fence), "FENCE.ADVANCE", fence, 1).int();
+        }
+        cmd!(cluster.connect_for("data"), "SET", "data", "kept").ok();
+        let [delete, _] = scripts("Remove the module");
+        for node in cluster.nodes() {
+            assert!(!run(&format!("set +e\n{delete}\ntrue"), node, node).contains("done"));
+            assert!(run(&format!("export REDISCLI_AUTH=secret\n{delete}"), node, node).ends_with("done\n"));
+        }
+        for node in cluster.nodes() {
+            configure(node, "appendonly yes");
+            node.restart();
+        }
+        cluster.wait_ok();
+        assert_eq!(cmd!(cluster.connect_for("data"), "GET", "data").text(), "kept");
+        assert_eq!(cluster.nodes().iter().map(|node| cmd!(node.connect(), "DBSIZE").int()).sum::<i64>(), 1);
+    }
 }
 
 /// Each section with commands has its test here.
@@ -415,13 +465,55 @@ fn every_checklist_is_run() {
         let heading = section.lines().next().unwrap();
         assert!(tests.contains(&format!("scripts({heading:?})")), "{heading}");
     }
+    let tests = [tests, include_str!("network/test_year.py")].concat();
+    for section in MAINTENANCE.split("\n## ").filter(|section| !blocks(section, "sh").is_empty()) {
+        let heading = section.lines().next().unwrap();
+        assert!(tests.contains(&format!("({heading:?}")), "{heading}");
+    }
 }
 
 /// The scripts in a section of the page.
 fn scripts<const N: usize>(heading: &str) -> [String; N] {
-    let rest = PAGE.split_once(&format!("\n## {heading}\n")).expect("the heading").1;
-    let section = rest.split("\n## ").next().unwrap();
-    blocks(section, "sh").try_into().expect("the number of scripts in this section")
+    blocks(section(PAGE, heading), "sh").try_into().expect("the number of scripts in this section")
+}
+
+/// A block of docs/maintenance.md.
+fn procedure(heading: &str) -> String {
+    blocks(section(MAINTENANCE, heading), "sh").concat()
+}
+
+fn section(page: &'static str, heading: &str) -> &'static str {
+    let rest = page.split_once(&format!("\n## {heading}\n")).expect("the heading").1;
+    rest.split("\n## ").next().unwrap()
+}
+
+/// The rows of "A server does not start" that quote this log, in any letter case.
+fn remedies_for(log: &str) -> Vec<&'static str> {
+    let log = log.to_lowercase();
+    let quotes_log = |row: &&str| {
+        let cell = row.split('|').nth(1).unwrap_or_default().to_lowercase();
+        cell.split('`').skip(1).step_by(2).any(|quote| log.contains(quote))
+    };
+    section(PAGE, "A server does not start").lines().filter(quotes_log).collect()
+}
+
+/// Runs a block of docs/maintenance.md in a shell that is prepared as that page says.
+fn maintain(sentinel: Option<&Sentinel>, block: &str) -> String {
+    let sentinels = sentinel.map(|sentinel| address(sentinel.server())).unwrap_or_default();
+    // A block waits without a limit, and a test must not.
+    let limit = r#"await() { within 60 "$@"; }"#;
+    run_shell(&format!("{}\nsentinels=({sentinels})\n{limit}\n{block}", procedure("Prepare your shell")))
+}
+
+fn replica_of(primary: &Server) -> Server {
+    let replica = Server::start(primary.kind());
+    replica.replicate_from(primary);
+    replica.wait_in_sync(primary);
+    replica
+}
+
+fn address(server: &Server) -> String {
+    format!("127.0.0.1:{}", server.port())
 }
 
 /// Runs a script on the primary's machine.
@@ -429,24 +521,38 @@ fn run(script: &str, primary: &Server, replica: &Server) -> String {
     let script = script
         .replace("redis-cli ", &format!("redis-cli -p {} ", primary.port()))
         .replace("-h primary ", "")
-        .replace("-h replica ", &format!("-p {} ", replica.port()))
-        .replace("TO replica 6379", &format!("TO 127.0.0.1 {}", replica.port()));
+        .replace("-h replica ", &format!("-p {} ", replica.port()));
     let [address] = scripts("Before you start");
     run_shell(&format!("{}\n{script}", address.replace("6379", &primary.port().to_string())))
 }
 
 /// Takes the steps of "Add the module to a live server". The replica becomes the primary.
 fn load_everywhere(module: &Path, primary: &Server, replica: &Server) {
-    let ([save_role, check, _], [fail_over]) =
-        (scripts("Add the module to a live server"), scripts("Fail over by hand"));
+    let [save_role, check, _] = scripts("Add the module to a live server");
     run(&save_role, primary, replica);
-    load(module, replica);
-    replica.wait_in_sync(primary);
+    restart_with(module, replica);
     run(&check, primary, replica);
-    run(&fail_over, primary, replica);
-    load(module, primary);
-    primary.wait_in_sync(replica);
+    maintain(None, &procedure("Fail over by hand").replace("10.0.0.2:6379", &address(replica)));
+    restart_with(module, primary);
     run(&check, replica, primary);
+}
+
+/// Runs the block of "Restart the servers". The test stands in for systemd: it removes a file when it has done what the file names.
+fn restart_with(module: &Path, server: &Server) {
+    configure(server, &format!("loadmodule {}", module.display()));
+    let folder = server.dir().display();
+    let on =
+        format!(r#"on() {{ set -- ${{*:2}}; touch "{folder}/$2"; within 60 test ! -e "{folder}/$2"; }}"#);
+    let block = procedure("Restart the servers").replace("10.0.0.2:6379", &address(server));
+    thread::scope(|scope| {
+        scope.spawn(|| maintain(None, &format!("{on}\n{block}")));
+        for (verb, action) in [("stop", Server::shutdown_clean as fn(&Server)), ("start", Server::restart)] {
+            let request = server.dir().join(verb);
+            wait_until(verb, SOON * 3, || request.exists(), |exists| *exists);
+            action(server);
+            fs::remove_file(request).unwrap();
+        }
+    });
 }
 
 /// Names the module in a server's redis.conf, and restarts the server.

@@ -27,9 +27,9 @@ class Node:
         lines = [f"port {port}", "protected-mode no", f"dir {folder}", f"unixsocket {socket}", *settings]
         config.write_text("\n".join(lines) + "\n")
         self._command = [os.environ.get("REDIS_SERVER", "redis-server"), config, *flags]
-        self.redis = redis.Redis(
-            unix_socket_path=str(socket), protocol=2, decode_responses=True, socket_timeout=PATIENCE, retry=None
-        )
+        password = next((line.split()[1] for line in settings if line.startswith("requirepass ")), None)
+        options = {"protocol": 2, "decode_responses": True, "socket_timeout": PATIENCE, "retry": None}
+        self.redis = redis.Redis(unix_socket_path=str(socket), password=password, **options)
         self._start()
 
     def __repr__(self) -> str:

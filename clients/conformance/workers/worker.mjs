@@ -9,7 +9,13 @@ const require = createRequire(new URL('../../node/package.json', import.meta.url
 const { Lockfence } = require('lockfence');
 
 const [library, kind, ...lockServers] = process.argv.slice(2);
-const { CLIENT_CACHE, DEFAULT_HOLDER, KEY_PREFIX: keyPrefix, MIN_REPLICAS = 0 } = process.env;
+const {
+  CLIENT_CACHE,
+  DEFAULT_HOLDER,
+  KEY_PREFIX: keyPrefix,
+  MIN_REPLICAS = 0,
+  SERVER_PASSWORD: password,
+} = process.env;
 const driver = require(library === 'ioredis' ? 'ioredis' : 'redis');
 const ignore = () => {};
 const cache = CLIENT_CACHE && { RESP: 3, clientSideCache: { maxEntries: 100 } };
@@ -17,9 +23,9 @@ const cache = CLIENT_CACHE && { RESP: 3, clientSideCache: { maxEntries: 100 } };
 const factories = {
   ioredis: {
     single: ([node], db) => new driver.Redis({ ...node, db, keyPrefix }),
-    sentinel: (nodes) => new driver.Redis({ name: 'main', sentinels: nodes }),
+    sentinel: (nodes) => new driver.Redis({ name: 'main', sentinels: nodes, password }),
     // With its default of 1 s, ioredis itself never connects to a cluster that is 400 ms away: it needs three round trips.
-    cluster: (nodes) => new driver.Cluster(nodes, { slotsRefreshTimeout: 2000 }),
+    cluster: (nodes) => new driver.Cluster(nodes, { slotsRefreshTimeout: 2000, redisOptions: { password } }),
   },
   'node-redis': {
     single: ([socket], database) => driver.createClient({ socket, database, keyPrefix, ...cache }),

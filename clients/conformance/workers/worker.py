@@ -27,6 +27,7 @@ library, topology, *servers = sys.argv[1:]
 is_async = library == "asyncio"
 driver = redis.asyncio if is_async else redis
 holder = None if os.environ.get("DEFAULT_HOLDER") else library
+password = os.environ.get("SERVER_PASSWORD")
 settings = {"protocol": 3, "cache_config": CacheConfig()} if os.environ.get("CLIENT_CACHE") else {}
 
 
@@ -40,11 +41,12 @@ def connect(topology, *servers):
     if topology == "quorum":
         return [connect("single", server) for server in servers]
     if topology == "sentinel":
-        return driver.Sentinel([address(server) for server in servers], socket_timeout=5).master_for("main")
+        sentinels = driver.Sentinel([address(server) for server in servers], socket_timeout=5)
+        return sentinels.master_for("main", password=password)
     server, _, database = str(servers[0]).partition("/")
     host, port = address(server)
     if topology == "cluster":
-        return driver.RedisCluster(host=host, port=port)
+        return driver.RedisCluster(host=host, port=port, password=password)
     return driver.Redis(host=host, port=port, db=int(database or 0), **settings)
 
 

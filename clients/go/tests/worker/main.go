@@ -98,6 +98,7 @@ func connect(topology string, servers []string) redis.UniversalClient {
 			servers[i] = "127.0.0.1:" + server
 		}
 	}
+	password := os.Getenv("SERVER_PASSWORD")
 	switch topology {
 	case "single":
 		options := redis.Options{Addr: servers[0]}
@@ -106,9 +107,9 @@ func connect(topology string, servers []string) redis.UniversalClient {
 		}
 		return redis.NewClient(&options)
 	case "sentinel":
-		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "main", SentinelAddrs: servers})
+		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "main", SentinelAddrs: servers, Password: password})
 	case "cluster":
-		return redis.NewClusterClient(&redis.ClusterOptions{Addrs: servers})
+		return redis.NewClusterClient(&redis.ClusterOptions{Addrs: servers, Password: password})
 	}
 	return nil
 }
