@@ -25,9 +25,10 @@ var errReplaced = errors.New("the lock has a new primary, and the former one is 
 // cluster follows a lock to its new primary. Alone, go-redis dials a silent address for 25 s: for a request, and again for
 // each such address that it asks for the slots.
 type cluster struct {
-	client    *redis.ClusterClient
-	searched  atomic.Pointer[time.Time]
-	surveying sync.Once
+	client        *redis.ClusterClient
+	searched      atomic.Pointer[time.Time]
+	adoptingOlder sync.Once
+	surveying     sync.Once
 }
 
 func newCluster(client *redis.ClusterClient) *cluster {
@@ -38,8 +39,25 @@ func newCluster(client *redis.ClusterClient) *cluster {
 
 func (c *cluster) adopt(node *redis.Client) *pool {
 	p := sharedBy(node, newPool)
-	p.joining.Do(func() { node.AddHook(&nodeHook{cluster: c, node: node}) })
+	p.nodeHookOnce.Do(func() { node.AddHook(&nodeHook{cluster: c, node: node}) })
 	return p
+}
+
+// adoptOlderNodes adopts the nodes that OnNewNode misses. New calls it, because before 9.22 go-redis's AddHook races with a
+// node's commands. A later go-redis may hide its nodes from nodesOf, but then poolOf can safely adopt them.
+func (c *cluster) adoptOlderNodes() {
+	for _, node := range nodesOf(c.client) {
+		c.adopt(node)
+	}
+}
+
+// nodesOf needs an unexported field, because the public ForEachShard sends a request, and New must not.
+func nodesOf(client any) (nodes []*redis.Client) {
+	defer func() { _ = recover() }() // reflect panics if a name or a type has changed
+	for _, node := range unexportedField(client, "nodes").MethodByName("All").Call(nil)[0].Seq2() {
+		nodes = append(nodes, node.Elem().FieldByName("Client").Interface().(*redis.Client))
+	}
+	return nodes
 }
 
 func (c *cluster) poolOf(ctx context.Context, name string) (*pool, error) {
@@ -48,7 +66,7 @@ func (c *cluster) poolOf(ctx context.Context, name string) (*pool, error) {
 		return nil, err
 	}
 	p := c.adopt(node)
-	// OnNewNode misses the nodes from before New.
+	// A redirected request must also find the older connections of the other nodes reset.
 	c.surveying.Do(func() {
 		go c.client.ForEachShard(context.WithoutCancel(ctx), func(_ context.Context, node *redis.Client) error {
 			c.adopt(node).resetOlderConnections()

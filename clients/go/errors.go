@@ -18,6 +18,7 @@ import (
 // Test for these errors with [errors.Is].
 var (
 	// ErrHeld means that another client has the lock. Try later, or wait longer.
+	// A wait that ends while the server waits for a replica also matches it, and its message names that replica.
 	ErrHeld = errors.New("lockfence: another client holds the lock")
 	// ErrLost means that the lock is lost. Stop working: another client may have begun. [LostError] has the reason.
 	ErrLost = errors.New("lockfence: the lock is lost")

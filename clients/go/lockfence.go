@@ -8,6 +8,7 @@
 package lockfence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,8 @@ type Lockfence struct {
 }
 
 // New uses a client for one server, Sentinel or a cluster. The options are the defaults of its locks. New sends nothing.
+//
+// New adds hooks to the client. With go-redis before 9.22, that is safe only while no other goroutine uses the client.
 //
 // New makes the client reset the connections that it closes, so that the kernel does not deliver a request after its timeout.
 // That does not cover a Dialer that hides the socket, a copy from WithTimeout, or a request that has already reached a proxy or
@@ -127,6 +130,15 @@ func (l *Lockfence) take(ctx context.Context, name string, chosen options, how p
 			return granted, err
 		}
 	}
+	granted, err := l.waitInLine(ctx, name, chosen)
+	if errors.Is(err, ErrHeld) {
+		err = cmp.Or(l.server.explainPause(ctx, name, chosen), err)
+	}
+	return granted, err
+}
+
+// waitInLine waits in the local queue, and then in the server's.
+func (l *Lockfence) waitInLine(ctx context.Context, name string, chosen options) (lease, error) {
 	queue, waiter := l.queues.join(ctx, name)
 	attempt := newAttempt(l.server, name, chosen, &queue.lastAnswer)
 	if waiter.awaitTurn() {

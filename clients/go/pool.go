@@ -30,10 +30,11 @@ type pool struct {
 	pollers   atomic.Int64
 	waitSlice time.Duration
 
-	prepared   atomic.Bool
-	lacksProbe atomic.Bool // the module is older than FENCE.CHECK's option PROBE
-	resetsAll  atomic.Bool
-	joining    sync.Once // a cluster
+	prepared      atomic.Bool // the server's module was checked
+	lacksProbe    atomic.Bool // the module is older than FENCE.CHECK's option PROBE
+	resetsAll     atomic.Bool // no connection from before New is left to look for
+	nodeHookOnce  sync.Once   // adds the nodeHook if the client is a node of a cluster
+	pauseQuestion sharedQuestion
 }
 
 // semaphore is acquired by sending to it.

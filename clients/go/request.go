@@ -45,10 +45,11 @@ func (r request) needsOtherConnection(err error) bool {
 // unrepeated is a command that go-redis does not send again when its reply is lost. It still follows a cluster's redirections.
 //
 // It also knows whether it may have been sent. An error alone cannot tell: a circuit breaker or a hook may return any.
+// But go-redis must read the command's words to send it, so a command whose words were never read was never sent.
 type unrepeated struct {
 	*redis.Cmd
-	reads atomic.Int32 // of its words, without which it cannot be sent
-	sends atomic.Int32 // that are under way or may have happened; negative once it is abandoned
+	reads atomic.Int32 // counts the calls of Args and Clone, which hand out the words
+	sends atomic.Int32 // counts the sends that are under way or may have happened; negative once it is abandoned
 
 	writesThrough atomic.Pointer[pool] // nil unless it is a write
 }

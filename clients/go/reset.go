@@ -67,8 +67,7 @@ func (p *pool) resetAfterOlderDials() {
 // that refills itself puts new ones before the old.
 func connectionsOf(client any) (connections []net.Conn, ok bool) {
 	defer func() { _ = recover() }() // reflect panics if a name or a type has changed
-	field := reflect.ValueOf(client).Elem().FieldByName("connPool")
-	filter := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Elem().MethodByName("Filter")
+	filter := unexportedField(client, "connPool").Elem().MethodByName("Filter")
 	// Filter must not panic, because its pool would stay locked.
 	shouldClose := filter.Type().In(0)
 	if !shouldClose.In(0).Implements(reflect.TypeFor[pooledConnection]()) ||
@@ -83,3 +82,9 @@ func connectionsOf(client any) (connections []net.Conn, ok bool) {
 }
 
 type pooledConnection interface{ GetNetConn() net.Conn }
+
+// unexportedField returns a field of a client in a form whose methods can be called. It panics if there is no such field.
+func unexportedField(client any, name string) reflect.Value {
+	field := reflect.ValueOf(client).Elem().FieldByName(name)
+	return reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
+}

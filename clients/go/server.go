@@ -37,7 +37,9 @@ func newServer(client redis.UniversalClient) (*server, error) {
 	case *redis.Client:
 		return &server{client: client, single: sharedBy(client, newPool)}, nil
 	case *redis.ClusterClient:
-		return &server{client: client, cluster: sharedBy(client, newCluster)}, nil
+		cluster := sharedBy(client, newCluster)
+		cluster.adoptingOlder.Do(cluster.adoptOlderNodes)
+		return &server{client: client, cluster: cluster}, nil
 	case *redis.Ring:
 		return nil, errors.New("lockfence: a *redis.Ring moves keys when a shard fails, so a lock could have two holders")
 	}

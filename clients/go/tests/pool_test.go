@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 	"weak"
 
 	"github.com/redis/go-redis/v9"
@@ -31,6 +32,28 @@ func TestEachNewKeepsTheConnectionsOfItsClient(t *testing.T) {
 		}
 		equal(t, [2]int{s.calls("lock.acquire"), s.calls("ping")}, [2]int{10, 0})
 	}
+}
+
+// Before 9.22, go-redis's AddHook races with the client's commands. The race detector judges this test.
+func TestTheFirstLockDoesNotRaceWithOtherCommands(t *testing.T) {
+	t.Parallel()
+	primary, replica := startShard(t)
+	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{primary.address}, RouteRandomly: true})
+	must(t, client.Ping(background).Err()) // its nodes are older than New
+	locks := locksOn(t, client)
+
+	busy, stop := context.WithCancel(within(t, patience))
+	traffic := crowd(2, func(int) {
+		for ; busy.Err() == nil; time.Sleep(time.Millisecond) {
+			client.Get(background, "data")
+		}
+	})
+	eventually(t, "both nodes are busy", func() bool { return primary.calls("get") > 0 && replica.calls("get") > 0 })
+	lock := take(t, locks, "a")
+	eventually(t, "the holder checks", func() bool { return primary.calls("fence.check")+replica.calls("fence.check") > 0 })
+	must(t, lock.Release(background))
+	stop()
+	traffic.Wait()
 }
 
 func TestWaitersOfSeveralLockfencesShareAQuarterOfThePool(t *testing.T) {

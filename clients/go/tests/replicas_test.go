@@ -107,6 +107,42 @@ func TestATryThatNoReplicaConfirmsLeavesNoLock(t *testing.T) {
 	primary.await(t, "a", "holders", 0)
 }
 
+func TestAWaitThatEndsInAPauseNamesTheReplica(t *testing.T) {
+	single, replicaOfSingle := startWaitingPrimary(t)
+	node, replicaOfNode := startShard(t)
+	waitForReplicas(t, node)
+	for _, shard := range []struct{ primary, replica *server }{{single, replicaOfSingle}, {node, replicaOfNode}} {
+		primary := shard.primary
+		settings := &redis.UniversalOptions{Addrs: []string{primary.address}, IsClusterMode: primary == node}
+		locks := locksOn(t, redis.NewUniversalClient(settings), anHour)
+		take(t, locks, "{a}held")
+		giveUp := func(name string, options ...lockfence.Option) func() error {
+			ctx, cancel := context.WithCancel(background)
+			result := later(func() (*lockfence.Lock, error) { return locks.Acquire(ctx, name, options...) })
+			primary.await(t, name, "waiters", 1)
+			return func() error {
+				cancel()
+				_, err := result()
+				return err
+			}
+		}
+		mentions(t, giveUp("{a}held")(), "another client holds")
+
+		shard.replica.kill()
+		awaitState(t, primary, "paused")
+		head := giveUp("{a}free")
+		_, behindHead := locks.Acquire(within(t, 100*time.Millisecond), "{a}free")
+		failsWith(t, behindHead, lockfence.ErrHeld, context.DeadlineExceeded)
+		for _, err := range []error{behindHead, head(), giveUp("{a}read", lockfence.Shared())()} {
+			failsWith(t, err, lockfence.ErrHeld)
+			mentions(t, err, "replica "+shard.replica.address)
+			equal(t, strings.Contains(err.Error(), "another client"), false)
+		}
+		primary.await(t, "{a}free", "waiters", 0)
+		equal(t, primary.info("lockfence", "lockfence_fenced_total"), 0)
+	}
+}
+
 // distantPort leads to a server, and delays the bytes of each direction.
 func distantPort(t *testing.T, s *server, delay time.Duration) int {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -164,6 +200,95 @@ func TestManyLocksAreKeptWithADistantReplica(t *testing.T) {
 	for _, lock := range held {
 		must(t, lock.Release(background))
 	}
+}
+
+// startDistantReplicas returns a primary that waits for two replicas, and one of them. Its tests make much load, so they run alone.
+func startDistantReplicas(t *testing.T, wait time.Duration) (primary, replica *server) {
+	primary = startBare(t, withModule(), "repl-diskless-sync-delay 0", fmt.Sprint("lockfence.replica-wait-ms ", wait.Milliseconds()))
+	for range 2 {
+		replica = startBare(t, withModule(), fmt.Sprint("replicaof 127.0.0.1 ", distantPort(t, primary, time.Millisecond)))
+	}
+	eventually(t, "the replicas count", func() bool { return primary.info("lockfence", "lockfence_replicas_counted") == 2 })
+	return primary, replica
+}
+
+func TestManyLocksOutlastAPause(t *testing.T) {
+	long(t)
+	const pause, ttl = 6 * time.Second, 20 * time.Second // each lock's renewal is due in the pause
+	primary, replica := startDistantReplicas(t, pause)
+	locks := primary.locks(t, lockfence.TTL(ttl))
+	held, failures := make([]*lockfence.Lock, 2000), make([]error, 2000)
+	crowd(20, func(worker int) {
+		for i := worker; i < len(held); i += 20 {
+			held[i], failures[i] = locks.Acquire(background, fmt.Sprint(i))
+		}
+	}).Wait()
+	must(t, errors.Join(failures...))
+
+	replica.kill()
+	awaitState(t, primary, "paused")
+	awaitState(t, primary, "ok")
+	resumed := time.Now()
+	equal(t, strings.Contains(primary.admin.Info(background, "errorstats").Val(), "NOREPLICAS"), true)
+	for _, lock := range held {
+		eventually(t, "the lease is renewed after the pause", func() bool {
+			must(t, lock.Err())
+			return primary.count(lock.Name(), "ttl-ms") > (ttl - pause/2 - time.Since(resumed)).Milliseconds()
+		})
+	}
+	crowd(len(held), func(i int) { failures[i] = held[i].Release(background) }).Wait()
+	must(t, errors.Join(failures...))
+}
+
+// One connection would need longer for this batch than the lease has left. But no request waits beyond PoolTimeout.
+func TestABatchOfWritesCostsNoOtherLock(t *testing.T) {
+	long(t)
+	const ttl = 12 * time.Second
+	primary, _ := startDistantReplicas(t, 15*time.Second)
+	locks := locksOn(t, redis.NewClient(&redis.Options{Addr: primary.address, PoolSize: 1, PoolTimeout: ttl / 3}))
+	leader, batch := take(t, locks, "leader", lockfence.TTL(ttl)), take(t, locks, "batch")
+	failures := make([]error, 6000)
+	crowd(len(failures), func(i int) { failures[i] = batch.Call(background, "INCR", "count").Err() }).Wait()
+
+	written, inDoubt := 0, 0
+	for _, err := range failures {
+		if err == nil {
+			written++
+			continue
+		}
+		failsWith(t, err, lockfence.ErrUnavailable)
+		if !errors.Is(err, lockfence.ErrNotRun) {
+			inDoubt++ // on a busy machine, a replica can lag
+		}
+	}
+	count, _ := primary.admin.Get(background, "count").Int()
+	equal(t, written > 0 && written <= count && count <= written+inDoubt, true)
+	eventually(t, "the leader renews", func() bool {
+		must(t, leader.Err())
+		return leader.Renew(background) == nil
+	})
+}
+
+// The former primary does not know that it was replaced, and the client still has a connection to it.
+func TestAReadThroughTheFenceNeverSeesAFormerPrimary(t *testing.T) {
+	former, primary := startWaitingPrimary(t)
+	var address atomic.Value
+	address.Store(former.address)
+	client := redis.NewClient(&redis.Options{Dialer: func(_ context.Context, network, _ string) (net.Conn, error) {
+		return net.Dial(network, address.Load().(string))
+	}})
+	lock := take(t, locksOn(t, client, anHour), "a")
+	must(t, lock.Write(background, "balance", 10, 0))
+	primary.do(t, "REPLICAOF", "NO", "ONE")
+	primary.do(t, "FENCE.WRITE", "a", lock.Token(), "balance", 20)
+
+	equal(t, client.Get(background, "balance").Val(), "10")
+	failsWith(t, lock.Call(background, "GET", "balance").Err(), lockfence.ErrUnavailable)
+
+	address.Store(primary.address)
+	former.kill()
+	eventually(t, "the holder follows", func() bool { return lock.Renew(background) == nil })
+	equal(t, lock.Call(background, "GET", "balance").Val(), "20")
 }
 
 func TestAClientThatReadsFromReplicasConfirmsAtThePrimary(t *testing.T) {
