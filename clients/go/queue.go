@@ -20,7 +20,10 @@ type localQueues struct {
 // one connection however many goroutines wait for it.
 type localQueue struct {
 	lastAnswer
-	waiters []*waiter // guarded by localQueues.mutex; the first is the head
+
+	// These are guarded by localQueues.mutex.
+	waiters   []*waiter // the first is the head
+	turnBegan time.Time // of the head
 }
 
 type waiter struct {
@@ -35,7 +38,7 @@ func (q *localQueues) join(ctx context.Context, name string) (*localQueue, *wait
 	defer q.mutex.Unlock()
 	queue := q.byName[name]
 	if queue == nil {
-		queue = new(localQueue)
+		queue = &localQueue{turnBegan: w.joined}
 		q.byName[name] = queue
 	} else {
 		w.turn = make(chan struct{})
@@ -53,32 +56,56 @@ func (q *localQueues) leave(name string, queue *localQueue, w *waiter) {
 	case len(queue.waiters) == 0:
 		delete(q.byName, name)
 	case place == 0:
-		if errors.Is(w.ctx.Err(), context.DeadlineExceeded) {
-			queue.advanceOneWith(time.Since(w.joined))
-		}
-		close(queue.waiters[0].turn)
+		queue.advance(queue.successorOf(w))
 	}
 }
 
-// advanceOneWith makes the first waiter that has so much time left the head, or else the one with the most. A new head starts
-// at the back of the server's queue: in a backlog, the oldest waiter would always time out before its turn.
-func (q *localQueue) advanceOneWith(needed time.Duration) {
+// successorOf returns the place of the next head. A new head starts at the back of the server's queue, so in a backlog the
+// oldest waiter would always give up before its turn.
+func (q *localQueue) successorOf(head *waiter) int {
+	switch err := head.ctx.Err(); {
+	case errors.Is(err, context.DeadlineExceeded):
+		return q.firstWith(time.Since(head.joined))
+	case err != nil && time.Since(q.turnBegan) < q.turnBegan.Sub(head.joined):
+		// The head spent most of its wait in line, which shows a backlog. No context tells when it will be cancelled.
+		return q.mostPatient()
+	}
+	return 0
+}
+
+// advance makes the waiter at this place the head.
+func (q *localQueue) advance(place int) {
+	head := q.waiters[place]
+	copy(q.waiters[1:], q.waiters[:place])
+	q.waiters[0], q.turnBegan = head, time.Now()
+	close(head.turn)
+}
+
+// firstWith returns the place of the first waiter that has so much time left, or else of the one with the most.
+func (q *localQueue) firstWith(needed time.Duration) int {
 	enough := time.Now().Add(needed)
+	for place, w := range q.waiters {
+		if deadline, hasDeadline := w.ctx.Deadline(); !hasDeadline || deadline.After(enough) {
+			return place
+		}
+	}
+	return q.mostPatient()
+}
+
+// mostPatient returns the place of the waiter with the latest deadline, or with none. Of equals, it takes the newest.
+func (q *localQueue) mostPatient() int {
 	var best int
 	var latest time.Time
-	for place, w := range q.waiters {
+	for place, w := range slices.Backward(q.waiters) {
 		deadline, hasDeadline := w.ctx.Deadline()
-		if !hasDeadline || deadline.After(enough) {
-			best = place
-			break
+		if !hasDeadline {
+			return place
 		}
 		if deadline.After(latest) {
 			best, latest = place, deadline
 		}
 	}
-	head := q.waiters[best]
-	copy(q.waiters[1:], q.waiters[:best])
-	q.waiters[0] = head
+	return best
 }
 
 // awaitTurn returns false if the waiter's context ends first.
