@@ -37,6 +37,10 @@ OPTIONS = {
 WITHOUT_CACHE = {"redis.asyncio"}
 if find_spec("hiredis") and redis.__version__.startswith("6.0."):  # its own commands then fail with a cache
     WITHOUT_CACHE.add("redis")
+if find_spec("libvalkey"):  # that parser cannot receive invalidations
+    WITHOUT_CACHE |= {"valkey", "valkey.asyncio"}
+if WITHOUT_CACHE.issuperset(OPTIONS["driver"]):
+    OPTIONS["cache"] = [False]
 PREFIX = "app:"
 TEXT = "café"
 STUB = [b"stub"]
