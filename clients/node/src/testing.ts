@@ -7,60 +7,66 @@ import { observers, type Renewal } from './api/renewal.js';
 import { MemoryServer } from './fake/server.js';
 import { Redlock, type Settings } from './redlock.js';
 import { Quorum } from './transport/quorum.js';
+import type { Redis } from './transport/server.js';
 
 /** A `Lockfence` without a server. Stand-ins with the same client share their locks. */
 export class FakeLockfence extends Lockfence {
-  readonly #server: MemoryServer;
+  readonly #servers: readonly MemoryServer[];
 
-  /** Fenced writes go to `client`, such as one of ioredis-mock. Of a list, the first is used. */
+  /** Fenced writes go to `client`, such as one of ioredis-mock. A list stands for a quorum. */
   constructor(client?: object | object[], defaults?: Defaults) {
-    const server = serverFor(Array.isArray(client) ? client[0] : client);
-    super(server.asClient, defaults);
-    this.#server = server;
+    const servers = serversFor(Array.isArray(client) ? client : [client]);
+    super(clientsOf(servers), defaults);
+    this.#servers = servers;
   }
 
   /** Takes a lock away from its holders: their signals abort, and their writes are rejected. False if it was free. */
   breakLock(name: string): boolean {
     checkName(name);
-    return breakLock(this.#server, name);
+    return breakLock(this.#servers, name);
   }
 }
 
 /** The `Redlock` of `lockfence/redlock` without a server. */
 export class FakeRedlock extends Redlock {
-  readonly #server: MemoryServer;
+  readonly #servers: readonly MemoryServer[];
 
-  /** Fenced writes go to the first client. */
+  /** Fenced writes go to the only client. Several stand for a quorum. */
   constructor(clients: Iterable<object> = [], settings: Partial<Settings> = {}) {
-    const [client] = clients;
-    const server = serverFor(client);
-    super([server.asClient], { ...settings, redlockKeys: false });
-    this.#server = server;
+    const servers = serversFor([...clients]);
+    super(clientsOf(servers), { ...settings, redlockKeys: false });
+    this.#servers = servers;
   }
 
   /** As `FakeLockfence.breakLock`. */
   breakLock(resource: string): boolean {
-    return breakLock(this.#server, lockNameOf(resource));
+    return breakLock(this.#servers, lockNameOf(resource));
   }
 }
 
 const holders = new WeakMap<MemoryServer, Set<Renewal>>();
 
-function serverFor(client: object | undefined): MemoryServer {
-  const server = MemoryServer.of(client);
-  const renewals = holders.get(server) ?? new Set();
-  holders.set(server, renewals);
-  observers.set(Quorum.of([server.asClient]), (granted) => {
+/** One server for each client, and at least one. */
+function serversFor(clients: readonly (object | undefined)[]): MemoryServer[] {
+  const first = MemoryServer.of(clients[0]);
+  const servers = first.quorumOf(Math.max(clients.length, 1));
+  const renewals = holders.get(first) ?? new Set();
+  for (const server of servers) holders.set(server, renewals);
+  observers.set(Quorum.of(clientsOf(servers)), (granted) => {
     for (const renewal of renewals) if (!renewal.isHeld) renewals.delete(renewal);
     renewals.add(granted);
   });
-  return server;
+  return servers;
+}
+
+function clientsOf(servers: readonly MemoryServer[]): Redis[] {
+  return servers.map((server) => server.asClient);
 }
 
 /** Tells the holders at once. A test should not have to wait for their next check. */
-function breakLock(server: MemoryServer, name: string): boolean {
-  const wasHeld = server.breakLock(name);
-  for (const renewal of holders.get(server) ?? []) {
+function breakLock(servers: readonly MemoryServer[], name: string): boolean {
+  const wasHeld = servers.map((server) => server.breakLock(name)).includes(true);
+  for (const renewal of holders.get(servers[0] as MemoryServer) ?? []) {
     if (renewal.terms.name === name) renewal.forfeit(lockLost(name, 'it was broken'));
   }
   return wasHeld;

@@ -9,3 +9,8 @@ export function warnOnce(text: string): void {
   given.add(text);
   process.emitWarning(text, 'LockfenceWarning');
 }
+
+/** The library relies on a private name of a driver, and this version has changed it. */
+export function warnOfDriver(driver: 'ioredis' | 'node-redis', name: string, consequence: string): void {
+  warnOnce(`lockfence cannot use "${name}" in this version of ${driver}: ${consequence}. Update lockfence`);
+}

@@ -141,3 +141,28 @@ test('the stand-in for redlock', async () => {
   assert.equal(client.data.get('state'), 'first');
   await redlock.quit();
 });
+
+test('a list of clients stands for a quorum', async () => {
+  const [client, data] = [mockClient(), mockClient()];
+  const locks = new FakeLockfence([client, client, client]);
+  await assert.rejects(locks.acquire('a', { limit: 2 }), /limit needs one server/);
+  const first = await locks.acquire('a');
+  await assert.rejects(first.write('state', 1), /quorum hold no data/);
+  const early = await first.fence(data);
+  const next = locks.using('a', async (lock) => (await lock.fence(data)).write('state', 'next'));
+  await assert.rejects(new FakeLockfence([client, client, client]).acquire('a', { wait: 0 }), LockHeld);
+  assert(locks.breakLock('a') && first.signal.aborted);
+  await next;
+  await assert.rejects(early.write('state', 'late'), Fenced);
+  assert.equal(data.data.get('state'), 'next');
+});
+
+test('instances of ioredis-mock with the same data share their fences, and convert values as ioredis does', async () => {
+  const context = {};
+  const [one, other] = [0, 1].map(() => ({ ...mockClient(), customCommands: {}, context }));
+  const locks = new FakeLockfence();
+  const early = await locks.using('a', (lock) => lock.fence(one));
+  await locks.using('a', async (lock) => (await lock.fence(other)).write('flag', true));
+  await assert.rejects(early.write('flag', false), Fenced);
+  assert.equal(other.data.get('flag'), 'true');
+});

@@ -92,6 +92,24 @@ describe('waiting', { concurrency: 4 }, () => {
     });
   }
 
+  test('after a waiter is cancelled that has mostly stood in line, the latest one goes next', async (t) => {
+    const locks = new Lockfence(await ioredis.single(t, await serve(t)));
+    const lock = await locks.acquire('a');
+    const callers = await times(5, () => new AbortController());
+    const order = [];
+    const waits = callers.map(({ signal }, index) => locks.using('a', { signal }, () => order.push(index)));
+    // The first caller has never stood in line, so the second goes next. It hangs up as soon as it has its turn.
+    await sleep(500);
+    for (const index of [0, 1]) {
+      callers[index].abort();
+      waits[index].catch(() => {});
+      await new Promise((resolve) => process.nextTick(resolve));
+    }
+    await lock.release();
+    await Promise.allSettled(waits);
+    assert.deepEqual(order, [4, 2, 3]);
+  });
+
   test('a wait that times out leaves no place behind', async (t) => {
     const server = await serve(t);
     await server.run('LOCK.ACQUIRE a other 600000');

@@ -15,6 +15,7 @@ import {
   serve,
   socketTimeoutOptions,
   startProxy,
+  stat,
   timeoutOptions,
   until,
   warningsOf,
@@ -126,6 +127,49 @@ describe('writes', { concurrency: 4 }, () => {
       assert.equal(await redis.get(`${name}:count`), '2');
     });
   }
+
+  test('of two equal writes that a hook swaps, neither is sent twice', async (t) => {
+    const proxy = await startProxy(t, server);
+    const redis = await ioredis.single(t, proxy);
+    const call = redis.call.bind(redis);
+    const gates = [];
+    redis.call = async (...words) => {
+      if (words[0] === 'FENCE.CALL') await new Promise((open) => gates.push(open));
+      return call(...words);
+    };
+    await new Lockfence(redis).using('twins', async (lock) => {
+      const [first, second] = [0, 1].map(() => lock.call('INCR', 'twins:count'));
+      gates[1]();
+      assert.equal(await second, 1);
+      proxy.cutAfter = /FENCE.CALL/;
+      gates[0]();
+      await assert.rejects(first, IN_DOUBT);
+    });
+    assert.equal(await redis.get('twins:count'), '2');
+  });
+
+  test('a client with a key prefix or a cache reads through the fence, as the README says', async (t) => {
+    for (const { name, single } of DRIVERS) {
+      const prefixed = await single(t, server, { keyPrefix: 'app:' });
+      const plain = prefixed.duplicate({ keyPrefix: '', lazyConnect: true });
+      await plain.connect();
+      t.after(() => plain.disconnect());
+      await prefixed.set(`${name}:visits`, 1);
+      await new Lockfence(plain).using(`app:read:${name}`, async (lock) => {
+        await assert.rejects(new Lockfence(prefixed).acquire(`read:${name}`, { wait: 0 }), { name: 'LockHeld' });
+        await lock.write(`app:${name}:visits`, Number(await lock.call('GET', `app:${name}:visits`)) + 1);
+      });
+      assert.equal(await prefixed.get(`${name}:visits`), '2');
+    }
+    const own = await serve(t);
+    const cached = await nodeRedis.single(t, own, { RESP: 3, clientSideCache: {} });
+    await cached.set('data', 'value');
+    await new Lockfence(cached).using('a', async (lock) => {
+      for (let round = 0; round < 3; round++)
+        assert.deepEqual([await cached.get('data'), await lock.call('GET', 'data')], ['value', 'value']);
+    });
+    assert.equal(await stat(own, 'cmdstat_fence.call'), 3);
+  });
 
   for (const { name, sentinel } of NODE_REDIS) {
     test(`${name}: the hook of a Sentinel client sees a write, which is not sent twice`, async (t) => {

@@ -27,7 +27,7 @@ export class Writer {
   }
 
   /**
-   * Any other command that changes data: `call('HSET', 'invoice', 'state', 'paid')`.
+   * Any other command: `call('HSET', 'invoice', 'state', 'paid')`, or a read on which a write depends.
    *
    * If the connection breaks, it rejects, and may or may not have run. No write is sent twice.
    */
@@ -107,5 +107,7 @@ export function guardOfLocks(renewals: readonly Renewal[]): Guard {
 /** Only the server knows which words of a command are keys. */
 function checkNoPrefix({ driver }: Server): void {
   if (driver.prefix)
-    throw new Error('call() does not work with a client that has a keyPrefix: use a client without one');
+    throw new Error(
+      'call() does not work with a client that has a keyPrefix: use a client without one, and put the prefix before names and keys',
+    );
 }

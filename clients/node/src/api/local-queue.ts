@@ -57,6 +57,9 @@ class Waiter {
   #attempt?: Attempt;
   /** Rings if its time runs out behind others. */
   #alarm?: Alarm;
+  /** If it has stood behind others: since when, and when its turn came. */
+  #joinedAt = 0;
+  #turnAt = 0;
 
   constructor(runner: Runner, resolve: (renewal: Renewal) => void, reject: (reason: unknown) => void) {
     this.#runner = runner;
@@ -94,6 +97,7 @@ class Waiter {
     }
     queue.behind ??= new Set();
     queue.behind.add(this);
+    this.#joinedAt = now();
     if (typeof limit !== 'object') return;
     // One try tells whether the lock is held or the servers fail.
     this.#alarm = new Alarm(() => {
@@ -124,15 +128,21 @@ class Waiter {
       return;
     }
     // In a backlog, the next in line would also time out just before its turn, and so would each one after it.
-    const hasTimedOut = outcome?.kind === 'held' || this.#terms.signal?.reason?.name === 'TimeoutError';
-    if (hasTimedOut) next = Waiter.#withMostTime([...(queue.behind ?? [])]);
+    if (this.#showsBacklog(outcome)) next = Waiter.#withMostTime([...(queue.behind ?? [])]);
     queue.first = next;
     queue.behind?.delete(next);
     next.#alarm?.clear();
     next.#takeTurn(outcome?.kind === 'won');
   }
 
+  /** A signal hides why it was aborted. If most of the wait was spent behind others, that was a backlog, too. */
+  #showsBacklog(outcome: Outcome | undefined): boolean {
+    if (outcome?.kind === 'held' || this.#terms.signal?.reason?.name === 'TimeoutError') return true;
+    return outcome?.kind === 'cancelled' && now() - this.#turnAt < this.#turnAt - this.#joinedAt;
+  }
+
   #takeTurn(isContended: boolean): void {
+    this.#turnAt = now();
     this.#runner.context.run(() => this.#ask(this.#terms.limit, isContended));
   }
 

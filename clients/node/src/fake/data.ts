@@ -1,7 +1,7 @@
 // The client that gets a stand-in's fenced writes.
 import { SCRIPT } from '../api/script.js';
 import { describeUnsupported } from '../transport/clients.js';
-import type { Driver, Value, Words } from '../transport/driver.js';
+import { type Driver, flattened, type Value, type Words } from '../transport/driver.js';
 import { type Redis, Server } from '../transport/server.js';
 import { errorOf } from '../transport/wire.js';
 
@@ -29,6 +29,13 @@ export function dataOf(client: object | undefined): Data {
 /** What a client has in common with its duplicates: those of ioredis-mock share `data`, which includes the prefix. */
 export function identityOf(client: object): object {
   return ('customCommands' in client && Reflect.get(client, 'data')) || client;
+}
+
+/** What all clients with the same data have in common: a server's address, or ioredis-mock's `context`. */
+export function placeOf(client: object): unknown {
+  if ('customCommands' in client) return Reflect.get(client, 'context');
+  const name = describeUnsupported(client) === undefined ? Server.of(client as Redis).driver.name : '';
+  return name.includes('/') ? name : undefined;
 }
 
 function dataOfServer(client: Redis): Data {
@@ -65,7 +72,7 @@ function dataOfMock(mock: object): Data {
   };
   return {
     prefix,
-    convert: (args) => args.flat() as Value[],
+    convert: 'customCommands' in mock ? flattened : (args) => args.flat() as Value[],
     has: async (key) => identityOf(mock) !== mock && Reflect.get(mock, 'data').has(key.slice(prefix.length)),
     run,
     async transact(_, commands) {

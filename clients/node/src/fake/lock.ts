@@ -16,7 +16,7 @@ interface Waiter extends Wanted {
 interface Holder {
   readonly owner: string;
   readonly mode: Mode;
-  readonly token: number;
+  token: number;
   endsAt: number;
 }
 
@@ -66,6 +66,16 @@ export class MemoryLock {
     holder.endsAt = performance.now() + ttl;
     this.#update();
     return holder.token;
+  }
+
+  /** For MINTOKEN. The owner's token; undefined if it has no lease. */
+  raise(owner: string, minToken: number): number | undefined {
+    const holder = this.#holders.find((each) => each.owner === owner);
+    if (holder && holder.token < minToken) {
+      holder.token = this.#latest = minToken;
+      lastToken = Math.max(lastToken, minToken);
+    }
+    return holder?.token;
   }
 
   release(owner: string): boolean {

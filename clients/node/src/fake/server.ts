@@ -3,24 +3,33 @@ import { performance } from '../builtins.js';
 import type { Mode } from '../protocol/settings.js';
 import { type Connection, type Driver, ignore, type Value, type Words } from '../transport/driver.js';
 import { type Redis, Server } from '../transport/server.js';
-import { type Data, dataOf, identityOf } from './data.js';
+import { type Data, dataOf, identityOf, placeOf } from './data.js';
 import { MemoryLock, type Wanted } from './lock.js';
 
 const WRONG_TYPE = 'WRONGTYPE Operation against a key holding the wrong kind of value';
 
+type Fences = Map<string, { readonly token: number; readonly endsAt: number }>;
+
 const servers = new WeakMap<object, MemoryServer>();
+/** A fence guards its data against all clients. A later test is not disturbed, because its tokens are higher. */
+const fencesByPlace = new Map<unknown, Fences>();
 
 export class MemoryServer {
   readonly #data: Data;
   readonly #client: object | undefined;
   readonly #locks = new Map<string, MemoryLock>();
-  readonly #fences = new Map<string, { readonly token: number; readonly endsAt: number }>();
+  readonly #fences: Fences;
+  /** The other servers of the quorums that begin with this one. */
+  readonly #voters: MemoryServer[] = [];
   /** Requests run one at a time, as on a server, although writes to the client take a while. */
   #latest: Promise<unknown> = Promise.resolve();
 
   private constructor(client: object | undefined) {
     this.#client = client;
     this.#data = dataOf(client);
+    const place = client && placeOf(client);
+    this.#fences = fencesByPlace.get(place) ?? new Map();
+    if (place) fencesByPlace.set(place, this.#fences);
     Server.register(this.asClient, this.#driver());
   }
 
@@ -31,6 +40,12 @@ export class MemoryServer {
     const server = servers.get(identityOf(client)) ?? new MemoryServer(client);
     servers.set(identityOf(client), server);
     return server;
+  }
+
+  /** This server and further ones. They are distinct, also if a test's mocks are not. */
+  quorumOf(size: number): MemoryServer[] {
+    while (this.#voters.length < size - 1) this.#voters.push(new MemoryServer(undefined));
+    return [this, ...this.#voters.slice(0, size - 1)];
   }
 
   get asClient(): Redis {
@@ -81,9 +96,11 @@ export class MemoryServer {
     switch (command) {
       case 'LOCK.ACQUIRE':
         if (this.#fenceAt(String(key)) || (await this.#data.has(String(key)))) throw new Error(WRONG_TYPE);
-        return this.#lockAt(key).acquire(wantedOf(args)) ?? null;
+        this.#lockAt(key).acquire(wantedOf(args));
+        return this.#lockAt(key).raise(String(first), optionOf(args, 'MINTOKEN')) ?? null;
       case 'LOCK.EXTEND':
-        return Number(this.#lockAt(key).extend(String(first), Number(second)) !== undefined);
+        this.#lockAt(key).extend(String(first), Number(second));
+        return Number(this.#lockAt(key).raise(String(first), optionOf(args, 'MINTOKEN')) !== undefined);
       case 'LOCK.RELEASE':
         return Number(this.#lockAt(key).release(String(first)));
       case 'LOCK.INFO':

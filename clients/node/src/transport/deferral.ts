@@ -62,7 +62,7 @@ export class Deferral {
     this.#driver = driver;
     this.#router = router;
     this.#receipts = receipts;
-    router.onSilence = () => this.#endWaiting();
+    router.onDelay = () => this.#endWaiting();
   }
 
   /** `isOfLock`: the call's key is a lock, and not a fence. `dispatch` sends it, if the router is not to. */
@@ -90,7 +90,7 @@ export class Deferral {
     if (words[0] === 'LOCK.ACQUIRE' && (!isAmongMany || this.#questions === 0)) return 'question';
     if (isOfLock && (isAmongMany || this.#answer?.mayDefer)) this.#askInfo(key);
     // Writes never wait here: they keep their order with the client's own commands.
-    const isAnswerNear = this.#questions > 0 && !this.#router.isSilent;
+    const isAnswerNear = this.#questions > 0 && !this.#router.isDelayed;
     return isAmongMany && isAnswerNear && !isForData(call) ? 'later' : 'held';
   }
 
@@ -164,6 +164,7 @@ export class Deferral {
   }
 
   #endWaiting(): void {
+    if (this.#waiting.length === 0) return;
     const waiting = this.#waiting;
     this.#waiting = [];
     this.#waitingOwners.clear();

@@ -103,6 +103,11 @@ export function intercept<Args extends unknown[], Result>(
   Object.defineProperty(client, name, { value, writable: true, configurable: true });
 }
 
+/** As `Driver.convert`, by the rules of ioredis. */
+export function flattened(args: readonly unknown[]): Value[] {
+  return args.flat().map((arg) => (Buffer.isBuffer(arg) || typeof arg === 'number' ? arg : String(arg ?? '')));
+}
+
 export interface Emitter {
   on(event: string, listener: (value?: unknown) => void): unknown;
   off(event: string, listener: (value?: unknown) => void): unknown;

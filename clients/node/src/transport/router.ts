@@ -60,8 +60,8 @@ export class Call implements Ticket {
 }
 
 export class Router {
-  /** Called when the user's connection has fallen silent. */
-  onSilence = ignore;
+  /** Called when it turns out that a request may have to wait long: see `isDelayed`. */
+  onDelay = ignore;
   readonly #driver: Driver;
   /** In a cluster, the route of this router's server. */
   readonly #node: unknown;
@@ -95,8 +95,8 @@ export class Router {
     this.#forData = driver.hasSocketTimeout ? new Detour(driver, this.#flush) : undefined;
   }
 
-  get isSilent(): boolean {
-    return this.#isSilent;
+  get isDelayed(): boolean {
+    return this.#isSilent || this.hasBacklog;
   }
 
   /** Whether the server answers, but requests wait long behind the library's earlier ones. */
@@ -249,7 +249,7 @@ export class Router {
     if (this.#isSilent) return;
     this.#isSilent = true;
     for (const { via, owner } of this.#open) if (via === 'client' && owner) this.#stuckOwners.add(owner);
-    this.onSilence();
+    this.onDelay();
   }
 
   #onClientAnswer(): void {
@@ -258,6 +258,11 @@ export class Router {
     this.#isSilent = false;
     this.#stuckOwners.clear();
     this.#flush();
+  }
+
+  #onLateAnswer(): void {
+    this.#backlogTicks = SILENT_TICKS;
+    this.onDelay();
   }
 
   #sound(key: string): void {
@@ -322,10 +327,11 @@ export class Router {
   }
 
   #succeed(call: Call, answer: unknown): void {
-    if (call.ticks >= LATE_TICKS) this.#backlogTicks = SILENT_TICKS;
     // The other copy may have released the lease.
     if (call.isSentTwice && call.kind === 'release' && Number(answer) === 0) this.#fail(call, NO_ANSWER.error);
     else if (this.#end(call)) call.resolve(answer);
+    // Only now: this answer may be the one for which other requests wait.
+    if (call.ticks >= LATE_TICKS) this.#onLateAnswer();
   }
 
   #fail(call: Call, error: unknown): void {

@@ -17,6 +17,7 @@ import {
   until,
   waitersAt,
 } from '../helpers.js';
+import { assertParity } from '../parity.js';
 import { startCluster, startSentinel } from '../servers.js';
 
 /** Waits, writes and hands over. */
@@ -34,7 +35,8 @@ async function use(redis, servers) {
 }
 
 test('old drivers', async (t) => {
-  const project = projectWith(t, ['ioredis@5.0.0', 'redis@5.0.0', 'redis-4@npm:redis@4.7.0']);
+  const older = ['redis-4@npm:redis@4.7.0', 'ioredis-4@npm:ioredis@4.31.0'];
+  const project = projectWith(t, ['ioredis@5.0.0', 'redis@5.0.0', ...older]);
   const load = createRequire(join(project, 'package.json'));
   const [server, cluster, [primary, sentinel]] = await Promise.all([serve(t), startCluster(), startSentinel()]);
   t.after(() => Promise.all([...cluster, primary, sentinel].map((each) => each.stop())));
@@ -54,6 +56,23 @@ test('old drivers', async (t) => {
       deliver();
     });
   }
+
+  await t.test('ioredis 5.0.0, all pairs of options', (t) => assertParity(t, 'ioredis', { Redis }, 5));
+
+  await t.test('ioredis 4 does not send a write twice', async (t) => {
+    const proxy = await startProxy(t, server);
+    for (const enableAutoPipelining of [false, true]) {
+      const redis = await ofIoredis('ioredis-4', { Redis: load('ioredis-4') }).single(t, proxy, {
+        enableAutoPipelining,
+      });
+      await redis.del('count');
+      await new Lockfence(redis).using('once', async (lock) => {
+        proxy.cutAfter = /FENCE.CALL/i;
+        await assert.rejects(lock.call('INCR', 'count'), /may or may not have run/);
+      });
+      assert.equal(await redis.get('count'), '1');
+    }
+  });
 
   await t.test('node-redis 4 is refused', () => {
     const { createClient, createCluster } = load('redis-4');

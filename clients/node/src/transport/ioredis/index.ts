@@ -1,8 +1,18 @@
 // The adapter for ioredis 5 and later.
 import type { Socket } from 'node:net';
 import { performance } from '../../builtins.js';
+import { warnOfDriver } from '../../warnings.js';
 import { slotOf } from '../cluster.js';
-import { type Address, type Connection, type Driver, type Emitter, KEEP_ALIVE_MS, listen, nameOf } from '../driver.js';
+import {
+  type Address,
+  type Connection,
+  type Driver,
+  type Emitter,
+  flattened,
+  KEEP_ALIVE_MS,
+  listen,
+  nameOf,
+} from '../driver.js';
 import { type HostAndPort, SentinelWatch, textOf } from '../sentinels.js';
 import { openTcp, reset } from '../socket.js';
 import { codeOf } from '../wire.js';
@@ -13,6 +23,7 @@ const SENTINEL_PORT = 26_379;
 const FIRST_CONNECTION_MS = 10_000;
 /** After this many, a cluster's startup nodes are asked, too. */
 const UNANSWERED_REFRESHES = 3;
+const SLOW_FAILOVER = 'the client may take long to follow a failover';
 
 interface Options extends Address {
   readonly db?: number;
@@ -101,8 +112,7 @@ function basicsOf(redis: Ioredis): Omit<Driver, 'route' | 'connect'> {
     isClosed: () => redis.status === 'end' || (redis.status === 'reconnecting' && redis.manuallyClosing === true),
     isQuitting: () => redis.manuallyClosing === true,
     onClose: (listener) => listen(redis, 'end', listener),
-    convert: (args) =>
-      args.flat().map((arg) => (Buffer.isBuffer(arg) || typeof arg === 'number' ? arg : String(arg ?? ''))),
+    convert: flattened,
   };
 }
 
@@ -169,6 +179,7 @@ function sentinelDriver(redis: Client, name: string, sentinels: readonly Address
     move: () => reset(redis.stream),
     prefer(advice) {
       const iterator = redis.connector?.sentinelIterator;
+      if (!iterator && !options.Connector) warnOfDriver('ioredis', 'sentinelIterator', SLOW_FAILOVER);
       if (!advice || !iterator || redis.status === 'connecting') return;
       const wanted = textOf(reachable(advice.sentinel));
       const index = iterator.sentinels.findIndex(({ host, port = SENTINEL_PORT }) => `${host}:${port}` === wanted);
@@ -221,6 +232,8 @@ function clusterDriver(redis: Cluster): Driver {
 
 /** ioredis asks only the addresses that it has learned. After a rolling restart, only the user's names may be right. */
 async function askStartupNode(redis: Cluster, turn: number, onEnd: (error?: Error) => void): Promise<void> {
+  const missing = ['startupNodes', 'resolveStartupNodeHostnames', 'getInfoFromNode'].find((name) => !(name in redis));
+  if (missing) return warnOfDriver('ioredis', missing, SLOW_FAILOVER);
   // One at a time: while a server restarts, its name may not resolve.
   const value = [redis.startupNodes[turn % redis.startupNodes.length]];
   const [address] = await Object.create(redis, { startupNodes: { value } }).resolveStartupNodeHostnames();
@@ -255,6 +268,8 @@ function connect(redis: Client, overrides: Options & Record<string, unknown> = {
     // ioredis would go on in database 0.
     if (Object(error).command?.name === 'select') refusedSelect = error;
   });
+  if (!copy.commandQueue) warnOfDriver('ioredis', 'commandQueue', 'a request that has timed out may run much later');
+  if (!copy.offlineQueue) warnOfDriver('ioredis', 'offlineQueue', 'locks may miss a `select` while it reconnects');
   copy.on('connect', () => copy.stream?.unref());
   const explain = (error: unknown) => Promise.reject(codeOf(error) === undefined ? (failure ?? error) : error);
   return {

@@ -1,11 +1,15 @@
 // What the adapters for node-redis share. Members with an underscore are not public: node-redis has no others for them.
+import { warnOfDriver } from '../../warnings.js';
 import { type Address, type Args, type Driver, type Emitter, listen, type Ticket } from '../driver.js';
 import { outcomeUnknown } from '../wire.js';
 
 /** The value of `isReadonly` that selects the primary. */
 export const ON_PRIMARY = false;
 
+export const SLOW_FAILOVER = 'the client may take long to follow a failover';
+
 export interface ClientOptions {
+  readonly keyPrefix?: string | Buffer;
   readonly socket?: Address & { readonly tls?: boolean; readonly socketTimeout?: number };
   readonly database?: number;
   readonly commandOptions?: CommandOptions;
@@ -61,6 +65,13 @@ export function basicsOf(
     isClosed: () => redis.isOpen === false,
     onClose: (listener) => listen(redis, 'end', listener),
   };
+}
+
+/** Warns if the private members do not show what the client was made with. */
+export function checkMembers(redis: Base & Sender, options: ClientOptions | undefined): void {
+  if (!redis._self) warnOfDriver('node-redis', '_self', 'a replaced sendCommand is not noticed');
+  if (options?.keyPrefix?.length && !redis._keyPrefix)
+    warnOfDriver('node-redis', '_keyPrefix', 'locks and fenced writes get no keyPrefix');
 }
 
 /** Whether the program has replaced `sendCommand`, on the client or by a Proxy. A tracer patches the class instead. */

@@ -1,5 +1,6 @@
 // Another connection with the settings of a node-redis client.
 import type { Socket } from 'node:net';
+import { warnOfDriver } from '../../warnings.js';
 import { argsOf, type Connection, ignore, KEEP_ALIVE_MS, type Words } from '../driver.js';
 import { openTcp, reset } from '../socket.js';
 import type { Client, ClientOptions } from './client.js';
@@ -73,6 +74,7 @@ export class Copy implements Connection {
     client.on('error', ignore); // The command fails, too.
     client.unref();
     await client.connect();
+    if (!this.#socket) warnOfDriver('node-redis', 'socket', 'a request that has timed out may run much later');
     return client;
   }
 

@@ -1,5 +1,6 @@
 // Which database a node-redis client uses. It shows this nowhere, and has no event for a change. So the server is asked
 // once for each connection, and the client's methods that can select another database are wrapped.
+import { warnOfDriver } from '../../warnings.js';
 import { intercept } from '../driver.js';
 import { codeOf } from '../wire.js';
 import type { Client } from './client.js';
@@ -79,7 +80,10 @@ export class SelectedDatabase {
 
   /** `databaseOf` finds the database that a call selects, if any. */
   #watch(name: string, databaseOf: (args: unknown[]) => unknown): void {
-    if (!(name in this.#redis)) return;
+    if (!(name in this.#redis)) {
+      warnOfDriver('node-redis', name, 'locks may not follow a change of the database');
+      return;
+    }
     intercept(this.#redis, name, (args, proceed: () => Promise<unknown>) => {
       const result = proceed();
       const database = databaseOf(args);

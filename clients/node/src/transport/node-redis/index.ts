@@ -1,4 +1,5 @@
 // The adapter for node-redis 5 and later.
+import { warnOfDriver } from '../../warnings.js';
 import { slotOf } from '../cluster.js';
 import { type Args, argsOf, type Driver, ignore, nameOf } from '../driver.js';
 import {
@@ -6,10 +7,12 @@ import {
   basicsOf,
   type Client,
   type ClientOptions,
+  checkMembers,
   isWrapped,
   linkOf,
   ON_PRIMARY,
   optionsOf,
+  SLOW_FAILOVER,
 } from './client.js';
 import { Copy } from './copy.js';
 import { SelectedDatabase } from './database.js';
@@ -26,7 +29,7 @@ interface ClusterNode {
 }
 
 interface Cluster extends Base {
-  readonly _options?: { readonly defaults?: ClientOptions };
+  readonly _options?: ClientOptions & { readonly defaults?: ClientOptions };
   readonly slots: readonly { readonly master: ClusterNode }[];
   readonly masters: readonly ClusterNode[];
   readonly replicas: readonly ClusterNode[];
@@ -45,6 +48,7 @@ export function nodeRedisDriver(redis: NodeRedis): Driver {
 
 function serverDriver(redis: Client): Driver {
   const { socket = {}, database: configured = 0 } = redis.options ?? {};
+  checkMembers(redis, redis.options);
   const selected = SelectedDatabase.of(redis);
   const commandOptions = redis._commandOptions;
   return {
@@ -65,6 +69,7 @@ function serverDriver(redis: Client): Driver {
 }
 
 function poolDriver(redis: Pool): Driver {
+  checkMembers(redis, undefined);
   let member: Client | undefined;
   const original = async () => {
     member ??= await redis.execute((client) => client);
@@ -82,6 +87,10 @@ function poolDriver(redis: Pool): Driver {
 }
 
 function clusterDriver(redis: Cluster): Driver {
+  checkMembers(redis, redis._options);
+  // node-redis 5.0 has neither member.
+  if (!redis._options && '_keyPrefix' in redis)
+    warnOfDriver('node-redis', '_options', "the client's socketTimeout is not noticed");
   const primaryOf = (key: string) => redis.slots[slotOf(key)]?.master;
   const commandOptions = redis._commandOptions;
   return {
@@ -106,6 +115,7 @@ function clusterDriver(redis: Cluster): Driver {
 /** Only one discovery runs at a time, so it must not begin at a server that hangs. */
 async function refresh(redis: Cluster, suspect: ClusterNode | undefined): Promise<void> {
   if (!redis.isOpen) return;
+  if (!redis._slots?.rediscover) return warnOfDriver('node-redis', '_slots.rediscover', SLOW_FAILOVER);
   const others = [...redis.masters, ...redis.replicas].filter(({ address }) => address !== suspect?.address);
   const other = others[Math.floor(Math.random() * others.length)];
   if (other && other.client?.isReady !== false) {

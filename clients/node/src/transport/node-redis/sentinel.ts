@@ -8,6 +8,7 @@ import {
   type Client,
   type ClientOptions,
   type CommandOptions,
+  checkMembers,
   isWrapped,
   ON_PRIMARY,
   optionsOf,
@@ -25,7 +26,7 @@ export interface Sentinel extends Base, Steered {
   _execute<T>(isReadonly: boolean, task: (client: Client) => T): Promise<Awaited<T>>;
 }
 
-interface SentinelOptions {
+interface SentinelOptions extends Pick<ClientOptions, 'keyPrefix'> {
   readonly name: string;
   readonly sentinelRootNodes: readonly HostAndPort[];
   readonly nodeClientOptions?: ClientOptions;
@@ -38,6 +39,7 @@ const NO_DATA = { database: 0, commandOptions: undefined };
 
 export function sentinelDriver(redis: Sentinel): Driver {
   const options = optionsOfClient(redis);
+  checkMembers(redis, options);
   const { commandOptions } = redis;
   const basics = basicsOf(redis, options?.nodeClientOptions?.socket, commandOptions);
 

@@ -3,11 +3,12 @@
 // The client believes the first sentinel on its list, even one that is cut off from the others, and has no option to
 // change that. So this wraps two methods of the client's inner object: `observe` asks a sentinel, and `transform` then
 // connects. Both create their connections before their first `await`. This is tested with node-redis 5.0 to 6.4. If a
-// later version differs, the client stays where it is, and the watch still keeps locks and writes from the old primary.
+// later version differs, it warns. The client stays where it is, and the watch still keeps locks and writes from the old primary.
 import { EventEmitter } from '../../builtins.js';
+import { warnOfDriver } from '../../warnings.js';
 import { ignore, intercept } from '../driver.js';
 import type { Advice } from '../sentinels.js';
-import type { Client, ClientOptions } from './client.js';
+import { type Client, type ClientOptions, SLOW_FAILOVER } from './client.js';
 
 export interface Steered {
   readonly _self: Steered;
@@ -34,6 +35,7 @@ export class Steering {
 
   private constructor(redis: Steered, client: Client) {
     this.#inner = innerOf(redis);
+    for (const name of ['observe', 'transform']) if (!(name in this.#inner)) throw new Error(`there is no ${name}`);
     this.#PrimaryClass = Object(client.constructor);
     let Class = Object(client.constructor);
     while (!Object.hasOwn(Class, 'create')) Class = Object.getPrototypeOf(Class);
@@ -50,9 +52,14 @@ export class Steering {
 
   /** `client` is a connection of `redis` to its primary. All views of a client share one steering. */
   static of({ _self: redis }: Steered, client: Client): Steering {
-    const steering = steerings.get(redis) ?? new Steering(redis, client);
-    steerings.set(redis, steering);
-    return steering;
+    try {
+      const steering = steerings.get(redis) ?? new Steering(redis, client);
+      steerings.set(redis, steering);
+      return steering;
+    } catch (error) {
+      warnOfDriver('node-redis', 'RedisSentinelInternal', SLOW_FAILOVER);
+      throw error;
+    }
   }
 
   prefer(advice: Advice | undefined): void {
