@@ -9,6 +9,7 @@ use clap_complete::Shell;
 use lockfence_client::Wait;
 
 use crate::failure::CONFLICT;
+use crate::numbers::{parse_limit, within};
 use crate::{durations, help};
 
 /// Run commands under a distributed lock, and look at locks
@@ -133,7 +134,7 @@ pub(crate) struct Info {
     pub(crate) lock: OsString,
 
     /// How many holders and waiters to list; 0 lists all. By default 100, or as many as fit into the terminal
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = within(0..=u64::MAX))]
     pub(crate) count: Option<u64>,
 
     /// Print JSON
@@ -165,7 +166,7 @@ pub(crate) struct Watch {
     pub(crate) interval: Duration,
 
     /// End after N updates, with the exit code of the last one
-    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, short, value_name = "N", allow_negative_numbers = true, value_parser = within(1..=u64::MAX))]
     pub(crate) count: Option<u64>,
 }
 
@@ -175,7 +176,7 @@ pub(crate) struct Log {
     pub(crate) pattern: Option<OsString>,
 
     /// How many entries to show, the newest first; 0 shows all. By default 20, or as many as fit into the terminal
-    #[arg(long, short, short_alias = 'n', value_name = "N")]
+    #[arg(long, short, short_alias = 'n', value_name = "N", allow_negative_numbers = true, value_parser = within(0..=u16::MAX))]
     pub(crate) count: Option<u16>,
 
     /// Print JSON
@@ -227,9 +228,10 @@ pub(crate) struct Run {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = durations::parse)]
     pub(crate) ttl: Duration,
 
-    /// When lockfence stops the command: how long it may take to end after TERM, before it gets KILL
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = durations::parse)]
-    pub(crate) grace: Duration,
+    /// When lockfence stops the command: how long it may take to end after TERM, before it gets KILL. By default 5s, or less
+    /// if the lease would end first
+    #[arg(long, value_name = "DURATION", value_parser = durations::parse)]
+    pub(crate) grace: Option<Duration>,
 
     /// Leave the lock taken for at least this long, even if the command ends sooner: for cron on several machines
     #[arg(long, value_name = "DURATION", value_parser = durations::parse)]
@@ -244,11 +246,11 @@ pub(crate) struct Run {
     pub(crate) shared: bool,
 
     /// Let N clients hold the lock at once; they must all use the same N. Not with a quorum
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = parse_limit)]
     pub(crate) limit: Option<u32>,
 
     /// Begin only when N replicas have the lock, so that a failover does not lose it. Waits 5 s for them. Not with a quorum
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = within(0..=u32::MAX))]
     pub(crate) min_replicas: Option<u32>,
 
     /// Begin only when the lock is on the server's disk, so that a crash does not lose it. Not with a quorum
@@ -261,9 +263,10 @@ pub(crate) struct Run {
 
     /// The exit code if another client holds the lock
     #[arg(long, short = 'E', value_name = "CODE", default_value_t = CONFLICT)]
+    #[arg(allow_negative_numbers = true, value_parser = within(0..=u8::MAX))]
     pub(crate) conflict_exit_code: u8,
 
-    /// Do not say that another client holds the lock
+    /// Do not say that another client holds the lock, and do not warn about options
     #[arg(long, short)]
     pub(crate) quiet: bool,
 

@@ -8,13 +8,14 @@ use lockfence_client::admin::{Admin, AtNode};
 use crate::args::Break;
 use crate::failure::{Failure, NOT_HELD, USAGE, need_majority};
 use crate::locks::{self, LISTED, State};
-use crate::{durations, json, text};
+use crate::{durations, json, misplaced, text};
 
 pub(crate) async fn run(admin: &Admin, args: &Break) -> Result<u8, Failure> {
-    let name = text::one_line(args.lock.display());
+    let name = misplaced::shown(&args.lock);
     let seen = admin.look(args.lock.as_bytes(), LISTED).await;
     let lock = locks::one(args.lock.as_bytes(), &seen);
     let Some(holder) = lock.held_by().filter(|_| lock.state != State::Unknown).map(text::one_line) else {
+        misplaced::warn(&args.lock);
         let untouched = seen.into_iter().map(|at| AtNode { node: at.node, answer: at.answer.map(|_| 0) });
         report(args, &untouched.collect::<Vec<_>>())?;
         return Err(Failure::new(NOT_HELD, format!("nobody holds \"{name}\"")));
@@ -44,7 +45,7 @@ pub(crate) async fn run(admin: &Admin, args: &Break) -> Result<u8, Failure> {
 fn report(args: &Break, answers: &[AtNode<u64>]) -> Result<u64, Failure> {
     let ended = locks::answered(answers).copied().max().unwrap_or_default();
     if args.json {
-        json::print(&json::broken(args.lock.as_bytes(), ended, answers))?;
+        json::print(&json::broken(misplaced::printed(&args.lock, ended > 0), ended, answers))?;
     }
     need_majority(answers)?;
     Ok(ended)

@@ -44,6 +44,10 @@ pub(crate) fn shown(time: Duration) -> String {
     humantime::format_duration(rounded).to_string()
 }
 
+pub(crate) fn exact(time: Duration) -> String {
+    humantime::format_duration(time).to_string()
+}
+
 pub(crate) fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

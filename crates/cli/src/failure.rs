@@ -19,6 +19,20 @@ pub(crate) const USAGE: u8 = 125;
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
 pub(crate) const NOT_FOUND: u8 = 127;
 
+/// The errors with which a server that runs refuses locks for a while.
+const FOR_NOW: [&str; 10] = [
+    "NOREPLICAS",
+    "QUARANTINE",
+    "READONLY",
+    "LOADING",
+    "CLUSTERDOWN",
+    "MASTERDOWN",
+    "BUSY",
+    "MISCONF",
+    "INCOMPLETE",
+    "OOM",
+];
+
 /// Why lockfence ends early: an exit code, and a message unless it is empty.
 #[derive(Debug)]
 pub(crate) struct Failure {
@@ -31,6 +45,11 @@ impl Failure {
         Self { code, message: message.into() }
     }
 
+    /// The same exit code with another message.
+    pub(crate) fn saying(self, message: String) -> Self {
+        Self { message, ..self }
+    }
+
     /// Prints the message and returns the exit code.
     pub(crate) fn report(self) -> u8 {
         if !self.message.is_empty() {
@@ -41,7 +60,13 @@ impl Failure {
 
     /// Servers gave no answer, or refused. If they refuse, trying again does not help.
     fn of_servers(code: u8, errors: &[NodeError]) -> Self {
-        let what = if code == USAGE { "the servers refused the request" } else { "too few servers answered" };
+        let what = if code == USAGE {
+            "the servers refused the request"
+        } else if errors.iter().any(|error| FOR_NOW.iter().any(|code| error.cause.contains(code))) {
+            "the servers are down, or refuse for now"
+        } else {
+            "too few servers answered"
+        };
         let each = errors.iter().map(|error| format!("\n  {}", of_server(error)));
         Self::new(code, format!("{what}:{}", each.collect::<String>()))
     }
@@ -113,13 +138,20 @@ pub(crate) fn hint(error: &str) -> Option<&'static str> {
     HINTS.iter().find(|(part, _)| error.contains(part)).map(|(_, hint)| *hint)
 }
 
+pub(crate) fn is_closed_connection(error: &str) -> bool {
+    hint(error) == Some(CLOSED)
+}
+
 /// Part of an error, and what to do. The first match counts.
 const HINTS: &[(&str, &str)] = &[
     ("'SENTINEL'", "this server is not a sentinel: sentinels usually listen on port 26379"),
     ("WAITAOF", "--fsync needs Redis 7.2 or Valkey, and appendonly yes"),
     ("unknown command 'LOCK.LOG'", "load the lockfence module into this server, or upgrade it"),
     ("unknown command 'SCAN'", RENAMED),
-    ("unknown command 'SELECT'", RENAMED),
+    (
+        "unknown command 'SELECT'",
+        "the command is renamed or disabled, or this is a sentinel: write redis+sentinel://host,host/name/1",
+    ),
     ("unknown command", "load the lockfence module into this server"),
     ("is not UTF-8", "load the lockfence module into this server, or allow the key with ACL SETUSER"),
     ("NOAUTH", "put user and password into the URL: redis://user:password@host; or set REDISCLI_AUTH"),
@@ -130,7 +162,7 @@ const HINTS: &[(&str, &str)] = &[
     ("WRONGTYPE", "this key holds other data: choose another name for the lock"),
     ("MOVED", ONE_CLUSTER),
     ("onnection refused", "check the port, and that the server runs"),
-    ("lookup address", "check the host name"),
+    ("lookup address", "check the host name; a password goes before its host: redis://:password@host"),
     ("InvalidContentType", "this server has no TLS: use redis://"),
     ("not valid for any names", "give the server's certificate its host as an alternative name"),
     ("not valid for name", "use a name that the certificate has: in the URL, or with --tls-name"),
@@ -164,7 +196,7 @@ const HINTS: &[(&str, &str)] = &[
     (
         "did not parse",
         "an address is like redis://host:6379, with TLS rediss://host:6379, or redis+sentinel://host,host/name; \
-         in a list, repeat redis:// for each server; in a password, # is %23, / is %2F and ? is %3F",
+         in a list, repeat redis:// for each server; percent-encode the password: # is %23, / is %2F and ? is %3F",
     ),
 ];
 pub(crate) const ONE_CLUSTER: &str = "a cluster counts as one server: write redis+cluster://host,host";
@@ -173,7 +205,7 @@ pub(crate) const NAME_SENTINELS: &str =
 pub(crate) const USE_A_SHELL: &str = "for a shell command, write -- sh -c 'COMMAND'";
 pub(crate) const RENAMED: &str =
     "the command is renamed or disabled: check this in the server's configuration";
-const CHECK_LOGIN: &str = "check user and password; in a password @ is %40, / is %2F, and + is %2B";
+const CHECK_LOGIN: &str = "check user and password, and percent-encode the password";
 const CHECK_DATES: &str = "renew the server's certificate, or correct this machine's clock";
 const CLOSED: &str =
     "check the server's maxclients and protected-mode; rediss:// uses TLS, redis:// does not";

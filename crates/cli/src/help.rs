@@ -3,7 +3,7 @@
 const OF_RUN: &str = "  \
   117      another client holds the lock
   118      the lock was lost before the command ended, or --max-hold elapsed
-  119      too few servers answered; trying again may help
+  119      the servers are down, or refuse for now; trying again may help
   125      wrong usage or configuration, or the servers refuse the request
   126      the command cannot be executed
   127      the command was not found
@@ -15,7 +15,7 @@ Other commands end with 0, 119 or 125; info and break end with 1 if the lock
 is free, and doctor if it has findings.";
 
 const OF_SERVERS: &str = "  \
-  119  too few servers answered; trying again may help
+  119  the servers are down, or refuse for now; trying again may help
   125  wrong usage or configuration, or the servers refuse the request";
 
 /// The end of a command's long help.

@@ -1,4 +1,7 @@
 //! Locks as JSON. Scripts read these fields: add new ones, and change none.
+//!
+//! In the fields `name` and `holders` of `ls` and `info`, a byte that is not UTF-8 becomes U+FFFD. The other `name` and `owner`
+//! fields escape it.
 
 use std::io;
 use std::time::SystemTime;

@@ -70,6 +70,6 @@ impl Drop for Keyboard {
 }
 
 /// A background job is stopped if it uses its terminal. A terminal that does not control this process has no such rule.
-fn is_ours() -> bool {
+pub(crate) fn is_ours() -> bool {
     tcgetpgrp(io::stdin()).ok().is_none_or(|foreground| foreground == getpgrp())
 }

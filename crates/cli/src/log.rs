@@ -12,7 +12,7 @@ use crate::table::Narrow::{Goes, IsCut, Stays};
 use crate::table::Table;
 use crate::terminal::{Terminal, Tone};
 use crate::text::{self, or_dash};
-use crate::{durations, json, pattern};
+use crate::{durations, json, misplaced, pattern};
 
 const DEFAULT_COUNT: u16 = 20;
 const ALL: u16 = u16::MAX;
@@ -33,6 +33,9 @@ pub(crate) async fn run(admin: &Admin, args: &Log) -> Result<u8, Failure> {
     }
     if let Some(pattern) = &args.pattern {
         entries.retain(|(_, entry)| pattern::matches(pattern.as_bytes(), &entry.lock));
+        if entries.is_empty() {
+            misplaced::warn(pattern);
+        }
     }
     entries.sort_by_key(|(_, entry)| Reverse(entry.last));
     entries.truncate(count.into());

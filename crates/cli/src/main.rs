@@ -16,8 +16,11 @@ mod keyboard;
 mod locks;
 mod log;
 mod manual;
+mod misplaced;
+mod numbers;
 mod pattern;
 mod run;
+mod secrets;
 mod servers;
 mod shorten;
 mod show;
@@ -31,9 +34,10 @@ mod warnings;
 use std::process;
 
 use clap::Parser as _;
+use lockfence_client::admin::Admin;
 use signal_hook::consts::SIGINT;
 
-use crate::args::{Cli, Command};
+use crate::args::{Cli, Command, Servers};
 use crate::failure::Failure;
 
 #[tokio::main(worker_threads = 1)]
@@ -52,16 +56,24 @@ async fn start() -> Result<u8, Failure> {
         Ok(cli) => cli,
         Err(error) => return usage::explain(&error),
     };
-    warnings::print_from_now_on();
+    warnings::print_from_now_on(matches!(&command, Command::Run(args) if args.quiet));
     match command {
         Command::Run(args) => run::run(&servers, &args).await,
-        Command::Ls(args) => show::ls(&servers.admin()?, &args).await,
+        Command::Ls(args) => with_admin(&servers, async |admin| show::ls(admin, &args).await).await,
         Command::Watch(args) => show::watch(&servers.admin()?, &args).await,
-        Command::Info(args) => show::info(&servers.admin()?, &args).await,
-        Command::Break(args) => break_lock::run(&servers.admin()?, &args).await,
-        Command::Log(args) => log::run(&servers.admin()?, &args).await,
+        Command::Info(args) => with_admin(&servers, async |admin| show::info(admin, &args).await).await,
+        Command::Break(args) => with_admin(&servers, async |admin| break_lock::run(admin, &args).await).await,
+        Command::Log(args) => with_admin(&servers, async |admin| log::run(admin, &args).await).await,
         Command::Doctor { json } => doctor::run(&servers.admin()?, json).await,
         Command::Completions { shell } => manual::completions(shell),
         Command::Man(args) => manual::man(&args),
     }
+}
+
+async fn with_admin(
+    servers: &Servers,
+    command: impl AsyncFnOnce(&Admin) -> Result<u8, Failure>,
+) -> Result<u8, Failure> {
+    let admin = servers.admin()?;
+    misplaced::explain_sentinels(command(&admin).await, &admin).await
 }

@@ -1,9 +1,12 @@
 //! `lockfence run`
 
 mod acquire;
+mod grace;
 mod messages;
+mod parent;
 mod processes;
 mod release;
+mod screen;
 mod work;
 
 use std::convert::Infallible;
@@ -11,18 +14,19 @@ use std::ffi::OsString;
 use std::future;
 use std::time::Duration;
 
-use lockfence_client::{Held, Released};
+use lockfence_client::{Held, Released, Wait};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use self::acquire::{acquire, client, not_acquired};
+use self::acquire::{LAST_ANSWER, acquire, client, not_acquired};
+use self::grace::margin;
 use self::messages::{SILENCE, about, detail, lost};
-use self::release::{release, report, withdraw};
+use self::release::{release, report, withdraw, withdraw_quickly};
 use self::work::Work;
 use crate::args::{Run, Servers};
 use crate::failure::Failure;
 use crate::signals::{self, Signals};
-use crate::{durations, text};
+use crate::{durations, misplaced, text};
 
 /// How often to compare the lease with the clock. Timers stop while the machine is suspended, leases do not.
 const CHECK: Duration = Duration::from_secs(1);
@@ -30,17 +34,26 @@ const CHECK: Duration = Duration::from_secs(1);
 pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     let mut signals = Signals::listen()?;
     let client = client(servers, args)?;
+    let admin = client.admin().within(servers.node_timeout.unwrap_or(LAST_ANSWER));
+    grace::warn_if_too_long(args);
+    if !args.quiet && misplaced::has_login(&args.lock) {
+        misplaced::warn(&args.lock);
+    }
     detail(args, "is requested");
     let asked = tokio::select! {
         biased;
         received = signals.next() => Err(received.signal),
-        asked = acquire(&client, args) => Ok(asked),
+        asked = acquire(&client, args, &admin) => Ok(asked),
     };
     let held = match asked {
         Ok(Ok(held)) => held,
         Ok(Err(error)) => {
-            withdraw(&client).await;
-            return not_acquired(error, args);
+            if matches!(args.wait, Wait::UpTo(_)) {
+                withdraw_quickly(&client).await;
+            } else {
+                withdraw(&client).await;
+            }
+            return misplaced::explain_sentinels(not_acquired(error, args), &admin).await;
         }
         Err(signal) => {
             withdraw(&client).await;
@@ -59,7 +72,7 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     let released = release(held, Held::release, &client).await;
     let code = outcome?;
     if !was_held || released == Released::NotHeld {
-        work.stop(args.grace).await;
+        work.stop(grace::full(args)).await;
         let why = loss.map_or_else(String::new, |why| format!(": {why}"));
         return Err(lost(args, &format!("was lost before the command ended{why}")));
     }
@@ -87,7 +100,7 @@ async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signa
         code = ended(work, args, signals) => return Ok(code),
         () = losing(held, margin(args, args.ttl)) => {
             let why = timeout(held.remaining().saturating_add(CHECK), held.lost());
-            let (why, ()) = tokio::join!(why, work.stop(args.grace));
+            let (why, ()) = tokio::join!(why, work.stop(grace::at_loss(args, held)));
             let why = why.map_or_else(|_| "it could not be renewed".to_owned(), |why| why.to_string());
             format!("was lost, and the command was stopped: {why}")
         }
@@ -118,11 +131,6 @@ async fn ended(work: &mut Work, args: &Run, signals: &mut Signals) -> u8 {
         work.rest_ended(signals).await;
     }
     code
-}
-
-/// How long before the end of `time` the command gets TERM, so that it has ended by then.
-fn margin(args: &Run, time: Duration) -> Duration {
-    args.grace.min(time / 3)
 }
 
 /// The margin shortens the lease. With these renewals, the command still outlasts a pause of the servers of half the ttl.

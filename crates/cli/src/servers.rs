@@ -11,7 +11,7 @@ use lockfence_client::{Builder, Lockfence};
 
 use crate::args::Servers;
 use crate::failure::{Failure, USAGE};
-use crate::text;
+use crate::{secrets, warnings};
 
 /// How long a server may take to answer `ls` and the like.
 pub(crate) const ANSWER: Duration = Duration::from_secs(1);
@@ -52,6 +52,12 @@ impl Servers {
             self.nodes.clone()
         };
         let lists: Vec<Vec<String>> = typed.iter().map(|list| split(list)).collect();
+        let nodes = lists.iter().flatten().map(String::as_str);
+        let last_words = nodes
+            .clone()
+            .filter_map(|node| Some(node.rsplit_once(',')?.1))
+            .filter(|word| !word.contains('@'));
+        secrets::suspect(nodes.skip(1).chain(last_words).filter(|word| !is_plainly_an_address(word)));
         let tls = self.tls_ca.is_some() || self.tls_cert.is_some() || self.tls_name.is_some();
         let urls: Vec<String> =
             lists.iter().flatten().map(|node| url(node, tls)).collect::<Result<_, _>>()?;
@@ -65,7 +71,7 @@ impl Servers {
         let has_tls =
             |url: &String| ["rediss", "valkeys"].iter().any(|tls| url.to_lowercase().starts_with(tls));
         if tls && !urls.iter().any(has_tls) {
-            text::say("warning: the TLS options have no effect: only rediss:// uses TLS");
+            tracing::warn!(target: warnings::TARGET, "the TLS options have no effect: only rediss:// uses TLS");
         }
         Ok(urls)
     }

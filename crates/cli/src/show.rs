@@ -8,13 +8,13 @@ use lockfence_client::admin::{Admin, AtNode, LockState, Mode};
 use crate::args::{Info, List, Watch};
 use crate::durations::shown;
 use crate::failure::{Failure, NOT_HELD, need_majority};
-use crate::json;
 use crate::keyboard::Keyboard;
 use crate::locks::{self, LISTED, Lock, State};
 use crate::table::Narrow::{Goes, IsCut, Stays};
 use crate::table::Table;
 use crate::terminal::{Terminal, Tone};
 use crate::text::{self, or_dash, print};
+use crate::{json, misplaced};
 
 /// Moves to the top left corner and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
@@ -29,6 +29,7 @@ pub(crate) async fn ls(admin: &Admin, args: &List) -> Result<u8, Failure> {
     } else {
         print(&as_table(&locks, &answers, room(&answers)))?;
     }
+    warn_of_address(&answers, args);
     need_majority(&answers)?;
     Ok(0)
 }
@@ -56,8 +57,13 @@ async fn update_repeatedly(admin: &Admin, args: &Watch) -> Result<u8, Failure> {
             let clear = if terminal.is_some() { CLEAR } else { "" };
             print(&format!("{clear}{}", as_table(&locks, &answers, terminal)))?;
         }
+        // A terminal is cleared for each update.
+        if updates == 0 || Terminal::of_output().is_some() {
+            warn_of_address(&answers, &args.list);
+        }
         // Servers may come back.
-        let code = need_majority(&answers).map_or_else(Failure::report, |()| 0);
+        let answered = need_majority(&answers).map(|()| 0);
+        let code = misplaced::explain_sentinels(answered, admin).await.unwrap_or_else(Failure::report);
         updates += 1;
         if args.count == Some(updates) {
             return Ok(code);
@@ -68,7 +74,11 @@ async fn update_repeatedly(admin: &Admin, args: &Watch) -> Result<u8, Failure> {
 
 pub(crate) async fn info(admin: &Admin, args: &Info) -> Result<u8, Failure> {
     let answers = admin.look(args.lock.as_bytes(), args.count.unwrap_or(LISTED)).await;
-    let lock = locks::one(args.lock.as_bytes(), &answers);
+    let exists = locks::answered(&answers).any(Option::is_some);
+    if !exists {
+        misplaced::warn(&args.lock);
+    }
+    let lock = locks::one(misplaced::printed(&args.lock, exists), &answers);
     if args.json {
         json::print(&json::info(&lock, &answers))?;
     } else {
@@ -79,6 +89,12 @@ pub(crate) async fn info(admin: &Admin, args: &Info) -> Result<u8, Failure> {
     }
     need_majority(&answers)?;
     Ok(if lock.state == State::Free { NOT_HELD } else { 0 })
+}
+
+fn warn_of_address(answers: &[AtNode<Vec<LockState>>], args: &List) {
+    if locks::answered(answers).all(Vec::is_empty) {
+        misplaced::warn(&args.pattern);
+    }
 }
 
 fn chosen<'a>(answers: &'a [AtNode<Vec<LockState>>], args: &List) -> Vec<Lock<'a>> {

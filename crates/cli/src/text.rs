@@ -5,14 +5,17 @@ use std::io::{self, Write as _};
 use lockfence_client::Owner;
 use lockfence_client::admin::Mode;
 
+use crate::secrets;
+
 /// Prints data. A closed pipe is an error, not a panic.
 pub(crate) fn print(text: &str) -> io::Result<()> {
-    io::stdout().lock().write_all(text.as_bytes())
+    io::stdout().lock().write_all(secrets::hide(text).as_bytes())
 }
 
 /// Prints a message for people.
 pub(crate) fn say(message: &str) {
-    let _ = io::stderr().lock().write_all(format!("lockfence: {}\n", readable(message)).as_bytes());
+    let line = format!("lockfence: {}\n", readable(&secrets::hide(message)));
+    let _ = io::stderr().lock().write_all(line.as_bytes());
 }
 
 /// Text that cannot control a terminal.

@@ -1,19 +1,34 @@
 //! What to say about a command line that asks for help, or is wrong.
 
 use std::env;
+use std::ffi::OsStr;
 
 use clap::CommandFactory as _;
 use clap::error::{ContextKind, ErrorKind};
 
 use crate::args::Cli;
 use crate::failure::{Failure, USAGE, USE_A_SHELL};
-use crate::text;
+use crate::{misplaced, text};
 
 /// Options by which redis-cli and similar programs name a server.
 const OF_OTHER_PROGRAMS: [&str; 11] =
     ["-p", "-a", "-u", "-s", "--host", "--port", "--url", "--user", "--pass", "--password", "--tls"];
 /// Options by which flock takes a shell command.
 const SHELL_OF_FLOCK: [&str; 2] = ["-c", "--command"];
+/// For each command, options of flock, timeout, Consul and lock libraries, and what means the same here.
+const SAME_MEANING: &[(&str, &[&str], &str)] = &[
+    (
+        "run",
+        &["--timeout", "--blocking-timeout", "--acquire-timeout", "--try"],
+        "to limit the wait, write --wait",
+    ),
+    ("run", &["--nonblock", "--nonblocking", "--non-blocking", "--nb"], "write --no-wait"),
+    ("run", &["-x", "-e", "--exclusive"], "a lock is exclusive unless you add --shared or --limit"),
+    ("run", &["--lease", "--lease-time", "--expire", "--expiry"], "write --ttl"),
+    ("run", &["-k", "--kill-after"], "write --grace"),
+    ("run", &["--permits", "--semaphore"], "write --limit"),
+    ("break", &["-f", "--force"], "write --yes"),
+];
 const RIGHT_FORM: &str =
     "name the server like this: --node redis://[user:password@]host:port (rediss:// for TLS)";
 
@@ -26,7 +41,15 @@ pub(crate) fn explain(error: &clap::Error) -> Result<u8, Failure> {
         text::print(&rendered)?;
         return Ok(0);
     }
-    let message = match error.get(ContextKind::InvalidArg).map(ToString::to_string) {
+    let wrong = error.get(ContextKind::InvalidArg).or_else(|| error.get(ContextKind::InvalidSubcommand));
+    let wrong = wrong.map(ToString::to_string);
+    if let Some(hint) = wrong.as_deref().and_then(|option| same_meaning(option, &rendered)) {
+        return Err(Failure::new(USAGE, hint));
+    }
+    let message = match wrong {
+        Some(option) if option == "-s" && rendered.contains("lockfence run") => {
+            format!("there is no option -s; for a shared lock, write --shared; for a socket, {RIGHT_FORM}")
+        }
         Some(option) if OF_OTHER_PROGRAMS.contains(&option.as_str()) => {
             format!("there is no option {option}; {RIGHT_FORM}")
         }
@@ -36,9 +59,33 @@ pub(crate) fn explain(error: &clap::Error) -> Result<u8, Failure> {
         Some(word) if word.parse::<i64>().is_ok_and(i64::is_negative) => {
             "a time or number cannot be negative".to_owned()
         }
+        Some(word) if misplaced::is_address(OsStr::new(&word)) => {
+            format!("an address cannot stand here; {}", misplaced::USE_NODE)
+        }
+        Some(word) if follows_an_address(&word) => {
+            without_urls(&rendered.replace(&format!("'{word}'"), "'…'"))
+        }
         _ => without_urls(&rendered),
     };
     Err(Failure::new(USAGE, message))
+}
+
+fn same_meaning(option: &str, error: &str) -> Option<String> {
+    let mut rows =
+        SAME_MEANING.iter().filter(|(command, ..)| error.contains(&format!("lockfence {command}")));
+    let (.., hint) = rows.find(|(_, options, _)| options.contains(&option))?;
+    Some(format!("there is no option {option}; {hint}"))
+}
+
+/// Whether it stands after the value of `--node`, where it may be a password.
+fn follows_an_address(word: &str) -> bool {
+    let words: Vec<String> = env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let follows = |before: &[String]| match before {
+        [.., option, _] if option == "--node" => true,
+        [.., last] => last.starts_with("--node="),
+        [] => false,
+    };
+    !word.starts_with('-') && words.split(|other| other == word).any(follows)
 }
 
 /// Whether `-h` has a value. Help and the exit code 0 would hide from a script that its job did not run.

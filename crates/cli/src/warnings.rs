@@ -8,14 +8,19 @@ use tracing::{Event, Metadata, Subscriber};
 
 use crate::text;
 
-const TARGET: &str = "lockfence_client::warnings";
+pub(crate) const TARGET: &str = "lockfence_client::warnings";
+/// A part of each warning about an option without effect.
+const NO_EFFECT: &str = " no effect";
 
-pub(crate) fn print_from_now_on() {
+/// `quiet` leaves out the warnings about options without effect: cron would mail them for each job.
+pub(crate) fn print_from_now_on(quiet: bool) {
     // This fails only if there is a subscriber already.
-    let _ = tracing::subscriber::set_global_default(Printer);
+    let _ = tracing::subscriber::set_global_default(Printer { quiet });
 }
 
-struct Printer;
+struct Printer {
+    quiet: bool,
+}
 
 impl Subscriber for Printer {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
@@ -23,7 +28,12 @@ impl Subscriber for Printer {
     }
 
     fn event(&self, event: &Event<'_>) {
-        event.record(&mut |_: &Field, message: &dyn fmt::Debug| text::say(&format!("warning: {message:?}")));
+        event.record(&mut |_: &Field, message: &dyn fmt::Debug| {
+            let warning = format!("warning: {message:?}");
+            if !(self.quiet && warning.contains(NO_EFFECT)) {
+                text::say(&warning);
+            }
+        });
     }
 
     // The target has no spans.

@@ -1,15 +1,26 @@
 //! Asks for the lock.
 
+use std::future;
 use std::os::unix::ffi::OsStrExt as _;
 use std::pin::pin;
+use std::time::Duration;
 
-use lockfence_client::{Error, Held, Lockfence, Options, Owner, Wait};
-use tokio::time::{Instant, timeout};
+use lockfence_client::admin::Admin;
+use lockfence_client::{Error, Held, Lockfence, NodeError, Options, Owner, Wait};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::messages::{SILENCE, say};
+use super::parent;
 use crate::args::{Run, Servers};
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::text;
+
+/// A server that has closed a connection because a replica lags calls that replica missing within this time.
+const PAUSE_BEGINS: Duration = Duration::from_millis(200);
+/// How long after the end of a wait lockfence asks whether the servers answer at all.
+const OVERDUE: Duration = Duration::from_millis(50);
+/// How long they may take for each round trip then, unless the user has chosen a timeout.
+pub(super) const LAST_ANSWER: Duration = Duration::from_millis(500);
 
 pub(super) fn client(servers: &Servers, args: &Run) -> Result<Lockfence, Failure> {
     let mut builder = servers.builder()?.ttl(args.ttl);
@@ -43,31 +54,68 @@ fn options(args: &Run, wait: Wait) -> Options {
 }
 
 /// Asks once without waiting first. That answer says why lockfence waits, and stands if the wait is too short for another.
-pub(super) async fn acquire(client: &Lockfence, args: &Run) -> Result<Held, Error> {
-    let ask = |wait| client.acquire(args.lock.as_bytes(), options(args, wait));
+pub(super) async fn acquire(client: &Lockfence, args: &Run, admin: &Admin) -> Result<Held, Error> {
     let begin = Instant::now();
-    let first = match ask(Wait::No).await {
-        Err(error @ (Error::Held { .. } | Error::NoQuorum(_) | Error::Indeterminate(_))) if !args.no_wait => {
-            error
-        }
+    let first = match try_once(client, args).await {
+        Err(error) if !args.no_wait && (is_outage(&error) || matches!(error, Error::Held { .. })) => error,
         decided => return decided,
     };
     let rest = match args.wait {
         Wait::UpTo(time) => Wait::UpTo(time.checked_sub(begin.elapsed()).ok_or_else(|| first.clone())?),
         unlimited => unlimited,
     };
-    let mut waiting = pin!(ask(rest));
+    let mut waiting = pin!(async {
+        tokio::select! {
+            biased;
+            decided = client.acquire(args.lock.as_bytes(), options(args, rest)) => decided,
+            outage = silence_after(rest, admin, args) => Err(outage),
+            never = parent::say_if_it_holds(&first, admin, args) => match never {},
+        }
+    });
     match timeout(SILENCE, &mut waiting).await {
-        Ok(Err(Error::NoQuorum(_) | Error::Indeterminate(_))) => return Err(first),
+        Ok(Err(error)) if is_outage(&error) => return Err(first.clone()),
         Ok(decided) => return decided,
         Err(_still_waiting) => {}
     }
-    match first {
+    match &first {
         _ if args.quiet => {}
         Error::Held { by, .. } => say(args, &format!("{}: waiting", held_by(by.as_ref()))),
-        outage => say(args, &format!("is not available yet: {}", Failure::from(outage))),
+        outage => say(args, &format!("is not available yet: {}", Failure::from(outage.clone()))),
     }
     waiting.await
+}
+
+/// When a pause begins, the server closes the connection without a reason. Only the next request learns the reason.
+async fn try_once(client: &Lockfence, args: &Run) -> Result<Held, Error> {
+    let ask = || client.acquire(args.lock.as_bytes(), options(args, Wait::No));
+    let closed = match ask().await {
+        Err(Error::Indeterminate(cause)) if failure::is_closed_connection(&cause) => {
+            Error::Indeterminate(cause)
+        }
+        answer => return answer,
+    };
+    sleep(PAUSE_BEGINS).await;
+    // The holder may be the first request, which is still being released.
+    ask().await.map_err(|error| if matches!(error, Error::NoQuorum(_)) { error } else { closed })
+}
+
+/// Returns if the wait has ended and the servers do not answer. The client would give them several timeouts more.
+async fn silence_after(wait: Wait, admin: &Admin, args: &Run) -> Error {
+    let Wait::UpTo(time) = wait else { return future::pending().await };
+    sleep(time.saturating_add(OVERDUE)).await;
+    let silent = admin.look(args.lock.as_bytes(), 1).await.into_iter().filter_map(|at| {
+        let no = at.answer.err().filter(|no| !no.lasting)?;
+        Some(NodeError { node: at.node, cause: no.cause })
+    });
+    let silent: Vec<NodeError> = silent.collect();
+    if admin.nodes().len() - silent.len() >= admin.majority() {
+        return future::pending().await;
+    }
+    Error::NoQuorum(silent)
+}
+
+const fn is_outage(error: &Error) -> bool {
+    matches!(error, Error::NoQuorum(_) | Error::Indeterminate(_))
 }
 
 pub(super) fn not_acquired(error: Error, args: &Run) -> Result<u8, Failure> {

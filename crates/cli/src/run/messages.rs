@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::args::Run;
 use crate::failure::{Failure, LOST, NOT_EXECUTABLE, NOT_FOUND, USE_A_SHELL};
-use crate::text;
+use crate::{misplaced, text};
 
 /// After this time a person wants to know why nothing happens.
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ pub(super) fn say(args: &Run, what: &str) {
 }
 
 pub(super) fn about(args: &Run, what: &str) -> String {
-    format!("lock \"{}\" {what}", text::one_line(args.lock.display()))
+    format!("lock \"{}\" {what}", misplaced::shown(&args.lock))
 }
 
 pub(super) fn cannot_run(program: &Path, error: &io::Error) -> Failure {

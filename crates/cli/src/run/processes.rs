@@ -1,7 +1,7 @@
-//! The processes below lockfence, read from /proc.
+//! The processes below and above lockfence, read from /proc.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, iter};
 
 use nix::unistd::Pid;
 
@@ -31,6 +31,15 @@ pub(crate) fn descendants(except: &[Pid]) -> Vec<Pid> {
         }
     }
     found
+}
+
+/// The variables of each process above this one, as `name=value`. Those of another user's process cannot be read.
+pub(crate) fn environments_above() -> impl Iterator<Item = Vec<Vec<u8>>> {
+    let parent = |child: &Entry| entry(Path::new(&format!("/proc/{}", child.parent)));
+    iter::successors(entry(Path::new("/proc/self")), parent).skip(1).map(|process| {
+        let bytes = fs::read(format!("/proc/{}/environ", process.number)).unwrap_or_default();
+        bytes.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect()
+    })
 }
 
 /// From `PID (NAME) STATE PARENT …`. A name may contain any bytes.

@@ -14,6 +14,8 @@ use crate::servers::ANSWER;
 const LAST_SERVERS: Duration = Duration::from_millis(50);
 /// How long to wait for them if the lock was not acquired, or is lost. The client may have to connect to a distant server.
 const WITHDRAWN: Duration = Duration::from_secs(2);
+/// The same after a limited wait, which must end on time. The client has connected by then, so its releases are under way.
+const WITHDRAWN_LATE: Duration = Duration::from_millis(200);
 /// How long to stay while the client repeats a release that has failed, and how often to look whether it has succeeded.
 const REPEATED: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
@@ -37,6 +39,11 @@ pub(super) async fn release(
 /// Lets the client release what single servers have granted.
 pub(super) async fn withdraw(client: &Lockfence) {
     client.settled(WITHDRAWN).await;
+}
+
+/// As [`withdraw`], after `--wait` has ended.
+pub(super) async fn withdraw_quickly(client: &Lockfence) {
+    client.settled(WITHDRAWN_LATE).await;
 }
 
 pub(super) fn report(released: Released, args: &Run) {

@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::messages::cannot_run;
 use super::processes;
+use super::screen::Screen;
 use crate::failure::{Failure, USAGE};
 use crate::signals::{self, Received, Signals};
 
@@ -42,6 +43,7 @@ pub(crate) struct Work {
     /// Children from before a shell became lockfence by `exec`, such as a logger.
     inherited: Vec<Pid>,
     child_ended: unix::Signal,
+    screen: Option<Screen>,
 }
 
 impl Work {
@@ -62,9 +64,10 @@ impl Work {
         unsafe {
             command.pre_exec(|| Ok(prctl::set_pdeathsig(Signal::SIGKILL)?));
         }
+        let screen = Screen::save();
         let child = command.spawn().map_err(|error| cannot_run(Path::new(program), &error))?;
         let command = Pid::from_raw(child.id().cast_signed());
-        Ok(Self { command, code: None, interrupted: BTreeSet::new(), inherited, child_ended })
+        Ok(Self { command, code: None, interrupted: BTreeSet::new(), inherited, child_ended, screen })
     }
 
     /// Passes signals on until the command has ended, and returns its exit code.
@@ -167,6 +170,15 @@ impl Work {
                     self.interrupted.extend(getsid(None));
                 }
             }
+        }
+    }
+}
+
+impl Drop for Work {
+    /// A command that ends by itself may have changed the terminal on purpose.
+    fn drop(&mut self) {
+        if let Some(screen) = self.screen.as_ref().filter(|_| !self.interrupted.is_empty()) {
+            screen.restore();
         }
     }
 }

@@ -68,3 +68,28 @@ fn a_loss_that_shows_at_the_release_stops_background_jobs() {
     let script = format!("sleep 600 & echo $!; {PROGRAM} break --yes lock >/dev/null");
     wait_gone(end(&mut run_sh([&server], "", &script)).code(118).out.trim());
 }
+
+#[test]
+#[ignore = "long: make test-all"]
+fn the_default_grace_ends_before_a_short_lease() {
+    let server = server();
+    let proxy = Proxy::to(&server);
+    let run = start(
+        at(&proxy.url()).args("run -l lock --ttl 9s -- sh -c".split(' ')).arg(format!("exec {STUBBORN}")),
+    );
+    let command = run.line();
+    proxy.black_hole();
+    end(&mut run_sh([&server], "", &format!("test ! -e /proc/{command}"))).code(0);
+    assert!(!run.end().code(118).err.contains("warning"));
+}
+
+#[test]
+fn a_grace_that_outlasts_the_lease_gets_a_warning() {
+    let server = server();
+    end(&mut run_sh([&server], "--grace 11s", "true"))
+        .code(0)
+        .says("--grace 11s is longer than a third of --ttl 30s");
+    for options in ["--grace 11s --quiet", "--grace 10s", "--ttl 14s"] {
+        assert_eq!(end(&mut run_sh([&server], options, "true")).code(0).err, "", "{options}");
+    }
+}

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::process::Child;
 use std::sync::{Arc, Mutex};
 
-use lockfence_testkit::{Server, send, wait_until};
+use lockfence_testkit::{Server, cmd, send, wait_until};
 use nix::pty::openpty;
 
 use crate::common::*;
@@ -172,4 +172,22 @@ fn q_ends_watch_and_the_terminal_gets_its_settings_back() {
     shell.keys(CTRL_Z, "Stopped");
     shell.keys("fg\n", "WAITERS");
     shell.keys("q", "prompt> ");
+}
+
+#[test]
+fn a_command_that_is_killed_leaves_the_terminal_as_it_was() {
+    let server = server();
+    let shell = Shell::open(&server);
+    // The second command takes the terminal for a process group of its own.
+    for (command, ready) in [
+        ("sh -c 'stty raw -echo; echo re\"\"ady; exec sleep 600'", "ready"),
+        ("env PS1=in''ner bash --norc", "inner"),
+    ] {
+        let check = "[ $a = $(stty -g) ] && echo same-$c";
+        shell.keys(&format!("a=$(stty -g); $RUN --grace 100ms -- {command}; c=$?; {check}\n"), ready);
+        cmd!(server.connect(), "LOCK.BREAK", "lock").int();
+        shell.see("same-118");
+        shell.see("prompt> ");
+    }
+    shell.keys("$RUN -- stty -echoctl; stty -a | grep -c -e -echoctl | sed s/^/kept-/\n", "kept-1");
 }

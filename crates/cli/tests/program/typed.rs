@@ -10,7 +10,7 @@ use crate::common::*;
 fn durations_that_may_be_a_mistake_are_named() {
     let server = server();
     end(&mut run_sh([&server], "--ttl 5M", "true")).code(125).says("ambiguous");
-    assert_eq!(end(&mut run_sh([&server], "--ttl 30S --wait 1H --grace 30", "true")).code(0).err, "");
+    assert_eq!(end(&mut run_sh([&server], "--ttl 90S --wait 1H --grace 30", "true")).code(0).err, "");
     let ended = end(&mut run_sh([&server], "--ttl 30000", &format!("{PROGRAM} ls")));
     ended.code(0).says("30000 means seconds (8h 20m)").prints(" 8h ");
 }

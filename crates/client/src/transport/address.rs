@@ -313,6 +313,8 @@ mod tests {
             ("redis://a?DB=2&db=2", "a:6379 false - - 2"),
             ("redis://a?Database=0&ssl=False&tls=&use_ssl=0&verifyPeer=NONE", "a:6379 false - - 0"),
             ("REDISS://a?ssl=true&ssl_cert_reqs=none&skip_verify=true", "a:6379 true - - 0"),
+            ("redis://a?ssl_cert_reqs=none", "a:6379 false - - 0"),
+            ("redis://a?ssl_ca_certs=/ca.pem&ssl=False&ssl_cert_reqs=required", "a:6379 false - - 0"),
             ("rediss://a?ssl=false", "a:6379 true - - 0"),
             ("redis://a?password=p;ssl,tls@w&family=0", "a:6379 false - p;ssl,tls@w 0"),
             ("redis://a?clientName=17@pod:80&owner=ann@b.example", "a:6379 false - - 0"),

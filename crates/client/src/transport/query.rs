@@ -3,6 +3,8 @@
 //! One `REDIS_URL` is read by many drivers. If they saw different databases in it, a lock would have two holders. Any part
 //! may belong to a password that was not escaped, so no message repeats a value.
 
+use std::borrow::Cow;
+
 use redis::RedisConnectionInfo;
 
 use crate::warnings::TARGET;
@@ -14,7 +16,16 @@ const OTHER_SEPARATORS: [char; 3] = [';', ',', '?'];
 const OFF: [&str; 9] = ["", "0", "f", "false", "n", "no", "off", "disable", "disabled"];
 
 const CONNECTION_STRING: &str = "this is not one server's URL: write redis://user:password@host:port for each server, or rediss:// for TLS";
-const NOT_ESCAPED: &str = "in a password, write # as %23, & as %26 and ? as %3F";
+const NOT_ESCAPED: &str = "percent-encode the password: # is %23, & is %26 and ? is %3F";
+
+/// What an address means, to compare its options with.
+#[derive(Clone, Copy)]
+struct Meaning {
+    has_tls: bool,
+    /// Whether it says `ssl=false`. Other drivers then ignore the details of TLS, such as a certificate.
+    declines_tls: bool,
+    database: i64,
+}
 
 /// Adds the database and the login in a URL's options to `settings`. The caller reads the options that are `also_known`.
 pub(super) fn apply(
@@ -64,16 +75,22 @@ pub(super) fn apply(
     if fragment.is_some_and(|text| text.contains('@')) || ignored.iter().any(|name| name.contains('@')) {
         return Err(NOT_ESCAPED.to_owned());
     }
+    let is_ssl_off = |(name, value): (Cow<str>, Cow<str>)| {
+        name.eq_ignore_ascii_case("ssl") && !value.is_empty() && OFF.contains(&&*value.to_ascii_lowercase())
+    };
+    let meaning =
+        Meaning { has_tls, declines_tls: url.query_pairs().any(is_ssl_off), database: settings.db() };
     let (mut warnings, mut follows_password) = (Vec::new(), false);
     if let Some(fragment) = fragment {
-        fragment.split('&').try_for_each(|option| all_agree(option, has_tls, settings.db()).map(drop))?;
+        fragment.split('&').try_for_each(|option| all_agree(option, meaning).map(drop))?;
         warnings.push("the text after #".to_owned());
     }
     for (name, value) in url.query_pairs() {
         let has_sign = !value.is_empty() || written.contains(&format!("{name}="));
         let option = if has_sign { format!("{name}={value}") } else { name.to_string() };
-        if !all_agree(&option, has_tls, settings.db())? && ignored.contains(&name) {
-            // The first three may be the rest of a password.
+        if !all_agree(&option, meaning)? && ignored.contains(&name) {
+            // An & in a password makes the password's rest look like an option. So a name is printed only if it has a
+            // value, that value has no @ that could end a login, and no password stands before it.
             warnings.push(match value.trim_end_matches('=') {
                 "" => "an option without a value".to_owned(),
                 value if value.contains('@') => "an option with @ in its value".to_owned(),
@@ -130,16 +147,15 @@ fn names_password(option: &str) -> bool {
 }
 
 /// As [`agrees`], for an option whose value may hide further options.
-fn all_agree(option: &str, has_tls: bool, database: i64) -> Result<bool, &'static str> {
+fn all_agree(option: &str, meaning: Meaning) -> Result<bool, &'static str> {
     let mut parts = option.split(OTHER_SEPARATORS);
-    let first = agrees(parts.next().unwrap_or_default(), has_tls, database)?;
-    parts
-        .filter(|part| part.contains('='))
-        .try_fold(first, |all, part| Ok(agrees(part, has_tls, database)? && all))
+    let first = agrees(parts.next().unwrap_or_default(), meaning)?;
+    parts.filter(|part| part.contains('=')).try_fold(first, |all, part| Ok(agrees(part, meaning)? && all))
 }
 
 /// Whether `name=value` asks for what the address means without it. An error if ignoring it would be unsafe.
-fn agrees(option: &str, has_tls: bool, database: i64) -> Result<bool, &'static str> {
+fn agrees(option: &str, meaning: Meaning) -> Result<bool, &'static str> {
+    let Meaning { has_tls, declines_tls, database } = meaning;
     let option = option.to_ascii_lowercase();
     let (name, value) = option.split_once('=').unwrap_or((&option, "true"));
     // `tls.rejectUnauthorized=false` turns off a part of TLS, so it expects TLS.
@@ -161,6 +177,8 @@ fn agrees(option: &str, has_tls: bool, database: i64) -> Result<bool, &'static s
             return Err("for sentinels, write redis+sentinel://host,host/name");
         }
         "ssl" | "tls" | "usessl" | "usetls" | "secure" if has_tls != is_off => return Ok(true),
+        // Settings for redis-py often have this value whether or not they use TLS.
+        "sslcertreqs" if !has_tls && ["none", "cert_none"].contains(&value) => return Ok(true),
         "scheme" | "connectionclass" | "transport" => {
             ["ssl", "tls", "rediss"].iter().any(|word| value.contains(word))
         }
@@ -169,9 +187,19 @@ fn agrees(option: &str, has_tls: bool, database: i64) -> Result<bool, &'static s
         name => !is_off && ["ssl", "tls", "cert", "cafile", "encrypt"].iter().any(|word| name.contains(word)),
     };
     if asks_for_tls && !has_tls {
+        if declines_tls && !turns_tls_on(&name) {
+            return Ok(true);
+        }
         return Err(
             "an option asks for TLS, which this address lacks: write rediss://, rediss+sentinel:// or rediss+cluster://",
         );
     }
     Ok(name == "sslcertreqs" && value.ends_with("required"))
+}
+
+/// Whether an option is a switch for TLS, and not one of its details. `name` is in lower case, and has no separators.
+fn turns_tls_on(name: &str) -> bool {
+    let switches = ["ssl", "tls", "secure", "scheme", "connectionclass", "transport", "sslmode", "tlsmode"];
+    switches.contains(&name)
+        || ["enable", "encrypt", "use", "start", "force"].iter().any(|word| name.contains(word))
 }

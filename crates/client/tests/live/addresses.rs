@@ -53,10 +53,11 @@ fn refusal(url: &str) -> String {
 #[test]
 fn an_option_that_asks_for_tls_never_gets_plain_text() {
     let options = "ssl=true SSL=True tls=1 TLS=yes tls tls={} %73sl=on useSsl=true ssl=false&tls=true secure=true \
-                   sslmode=require ssl_cert_reqs=required ssl_cert_reqs=none ssl_ca_certs=/ca.pem cacert=/ca.pem \
+                   sslmode=require ssl_cert_reqs=required ssl_cert_reqs=optional ssl_ca_certs=/ca.pem cacert=/ca.pem \
                    tls.servername=a ssl[verify_peer]=1 verifyPeer=FULL startTls=true scheme=tls \
                    tls.rejectUnauthorized=false ssl[verify_peer]=0 transport=TLS encrypt=true encryption=on \
-                   timeout=5s;ssl=true abortConnect=False,ssl=True a=b?tls=true password=p;ssl=true a=b#ssl=true";
+                   timeout=5s;ssl=true abortConnect=False,ssl=True a=b?tls=true password=p;ssl=true a=b#ssl=true \
+                   ssl=false&ssl=true ssl=false&sslmode=require ssl=false&tls.enabled=true ssl=&ssl_ca_certs=/ca.pem";
     for option in options.split(' ') {
         for address in
             ["redis://:hunter@a", "valkey+cluster://:hunter@a,b", "redis+sentinel://:hunter@a/main"]

@@ -2,6 +2,9 @@
 //!
 //! rustls follows the rules of the public web, which certificates from a few `openssl` commands break. So OpenSSL verifies
 //! the chain here, as it does for `redis-cli`. Only the host's name is checked in addition: `redis-cli` ignores it.
+//!
+//! Three things that `redis-cli` accepts are still refused: a `TRUSTED CERTIFICATE` block, an RSA-PSS key, and a server's
+//! certificate whose extension `certificatePolicies` is critical. The program has a hint for each.
 
 use std::sync::Arc;
 use std::{fmt, slice};

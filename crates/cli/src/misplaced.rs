@@ -1,0 +1,70 @@
+//! Addresses in the wrong place: where a lock's name belongs, or a sentinel's where a server's belongs.
+
+use std::ffi::OsStr;
+use std::net::IpAddr;
+use std::os::unix::ffi::OsStrExt as _;
+
+use lockfence_client::admin::{Admin, AtNode, Inspected};
+
+use crate::failure::{Failure, NAME_SENTINELS};
+use crate::text;
+
+pub(crate) const USE_NODE: &str = "to name a server, write --node before its address";
+
+/// A lock may have any name. So this is only a guess, which must not change an exit code.
+pub(crate) fn is_address(name: &OsStr) -> bool {
+    let name = name.to_string_lossy().to_lowercase();
+    if let Some((scheme, _)) = name.split_once("://") {
+        let first = scheme.split(['+', '-']).next().unwrap_or_default();
+        return ["redis", "rediss", "valkey", "valkeys", "unix"].contains(&first);
+    }
+    let place = name.rsplit('@').next().unwrap_or_default().split(['/', '?', ',']).next().unwrap_or_default();
+    let Some((host, port)) = place.rsplit_once(':') else {
+        return name.starts_with('/') && name.ends_with(".sock");
+    };
+    let is_host = host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    ["6379", "26379"].contains(&port) || (is_host && port.parse::<u16>().is_ok())
+}
+
+/// Whether it is an address that may have a password.
+pub(crate) fn has_login(name: &OsStr) -> bool {
+    let text = name.to_string_lossy();
+    is_address(name) && (text.contains(['@', '=']) || text.contains("://:"))
+}
+
+/// A name as messages show it.
+pub(crate) fn shown(name: &OsStr) -> String {
+    if has_login(name) { "…".to_owned() } else { text::one_line(name.display()) }
+}
+
+/// A name as tables and JSON show it: in full if a lock really has that name.
+pub(crate) fn printed(name: &OsStr, exists: bool) -> &[u8] {
+    if !exists && has_login(name) { "…".as_bytes() } else { name.as_bytes() }
+}
+
+/// For a name or a pattern that matches no lock.
+pub(crate) fn warn(name: &OsStr) {
+    if is_address(name) {
+        text::say(&format!(
+            "warning: \"{}\" looks like an address, but is used as a lock's name; {USE_NODE}",
+            shown(name)
+        ));
+    }
+}
+
+/// A sentinel refuses the module's commands with the same words as a server without the module.
+pub(crate) async fn explain_sentinels(result: Result<u8, Failure>, admin: &Admin) -> Result<u8, Failure> {
+    let failure = match result {
+        Err(failure) if failure.to_string().contains("unknown command 'LOCK.") => failure,
+        other => return other,
+    };
+    let is_sentinel =
+        |server: &Inspected| server.report.as_ref().is_ok_and(|report| report.mode() == Some("sentinel"));
+    let leads_to_one = |at: &AtNode<Vec<Inspected>>| at.answer.iter().flatten().any(is_sentinel);
+    Err(match admin.inspect().await.into_iter().find(leads_to_one) {
+        Some(at) => {
+            failure.saying(format!("{} is a sentinel, and keeps no locks; {NAME_SENTINELS}", at.node))
+        }
+        None => failure,
+    })
+}

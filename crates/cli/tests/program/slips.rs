@@ -1,0 +1,154 @@
+//! Ordinary slips: the program works or names the cure, and prints no password.
+
+use std::time::{Duration, Instant};
+
+use lockfence_testkit::{Proxy, Sentinel, cmd};
+use nix::sys::signal::Signal;
+
+use crate::common::*;
+
+#[test]
+fn an_address_in_place_of_a_name() {
+    const ADDRESS: &str = "redis://:hunter@127.0.0.1:1";
+    let server = server();
+    let with = |args: &str, name: &str| end(lockfence([&server]).args(args.replace("NAME", name).split(' ')));
+    for (args, code) in [
+        ("ls NAME", 0),
+        ("watch -c 1 NAME", 0),
+        ("log NAME", 0),
+        ("info NAME", 1),
+        ("info --json NAME", 1),
+        ("break -y --json NAME", 1),
+        ("doctor NAME", 125),
+        ("NAME ls", 125),
+        ("run -v -l NAME true", 0),
+    ] {
+        let ended = with(args, ADDRESS);
+        assert!(!format!("{:?}", ended.code(code).says("--node")).contains("hunter"), "{ended:?}");
+    }
+    with("ls NAME", "10.0.0.1:7000").code(0).says("--node");
+    for name in ["job:42", "https://example.org/feed", "mail:ann@example.org"] {
+        assert_eq!(with("info NAME", name).code(1).prints(name).err, "");
+    }
+    cmd!(server.connect(), "LOCK.ACQUIRE", ADDRESS, "build7/secret", 600_000).token();
+    for args in ["ls NAME", "info NAME", "break -y --json NAME", "log NAME"] {
+        assert_eq!(with(args, ADDRESS).code(0).prints(ADDRESS).err, "");
+    }
+}
+
+#[test]
+fn a_password_after_an_address() {
+    let servers = [server(), server()];
+    let [a, b] = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port()));
+    // Each password has two dots in a row, so that no name server is asked about it.
+    for password in ["Hunter..2", "Hunter..2!", "Hunter..2/x", "Hunter..2#x"] {
+        for list in [
+            format!("{a} {password}"),
+            format!("redis://{a},{password}"),
+            format!("redis+cluster://{a},{password}"),
+        ] {
+            for args in ["ls --json", "doctor", "run -n -l lock true"] {
+                let ended = end(at(&list).args(args.split(' ')));
+                assert!(!format!("{ended:?}").to_lowercase().contains("hunter"), "{list}: {ended:?}");
+            }
+        }
+    }
+    end(at(&format!("{a} Hunter..2")).arg("ls")).code(119).says("redis://:password@host");
+    end(at(&format!("{a} {b} Hunter..2")).args("run -l lock echo ran".split(' '))).code(0).prints("ran");
+    assert!(!end(at("").args(["--node", &a, "hunter", "ls"])).code(125).err.contains("hunter"));
+    end(at("first..host").arg("ls")).code(119).says("first..host");
+}
+
+#[test]
+fn the_plain_address_of_a_sentinel() {
+    let server = server();
+    let sentinel = Sentinel::of(&server).down_after_ms(600_000).start();
+    for (args, code) in [
+        ("run -l lock true", 125),
+        ("ls", 125),
+        ("watch -c 1", 125),
+        ("info a", 125),
+        ("log", 125),
+        ("doctor", 1),
+    ] {
+        let ended = end(lockfence([sentinel.server()]).args(args.split(' ')));
+        let all = format!("{:?}", ended.code(code));
+        assert!(
+            all.contains("is a sentinel") && all.contains("redis+sentinel://") && !all.contains("load"),
+            "{all}"
+        );
+    }
+}
+
+#[test]
+fn a_run_that_waits_for_its_own_parent() {
+    let server = server();
+    for between in [String::new(), format!("{PROGRAM} run -l other --")] {
+        let run = start(&mut run_sh([&server], "", &format!("{between} {PROGRAM} run -q -l lock echo ran")));
+        assert!(run.message().contains("waiting for its own parent"));
+        wait_waiters(&server, 1);
+        run.signal(Signal::SIGTERM);
+        run.end().code(143);
+    }
+    take(&server, "build7/secret");
+    let mut orphan = run_sh([&server], "", "true");
+    let run = start(orphan.env("LOCKFENCE_LOCK", "lock").env("LOCKFENCE_TOKEN", "1"));
+    assert_eq!(run.message(), "lockfence: lock \"lock\" is held by build7: waiting");
+}
+
+#[test]
+fn quiet_silences_options_without_effect() {
+    let server = server();
+    let run = |options: &str, args: &str| {
+        let url = format!("{}?{options}", server.url());
+        end(at(&url).args(args.split(' ')).args(["-l", "lock", "true"]))
+    };
+    for options in ["ssl_cert_reqs=none", "ssl=false&ssl_cert_reqs=required"] {
+        assert_eq!(run(options, "run").code(0).err, "");
+    }
+    for (options, args) in
+        [("socket_timeout=5", "run"), ("username=ann", "run"), ("db=0", "run --tls-name a")]
+    {
+        run(options, args).code(0).says("no effect");
+        assert_eq!(run(options, &format!("{args} -q")).code(0).err, "");
+    }
+    run("ssl_cert_reqs=required", "run -q").code(125).says("rediss://");
+}
+
+/// The clock starts when the wait has begun, so that a slow start of the program does not count.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_wait_ends_although_the_server_hangs() {
+    let server = server();
+    let proxy = Proxy::to(&server);
+    take(&server, "build7/secret");
+    let run = start(at(&proxy.url()).args("run -l lock --wait 5s true".split(' ')));
+    assert!(run.message().contains("waiting"));
+    let second_has_passed = Instant::now();
+    proxy.black_hole();
+    run.end().code(119);
+    let over = second_has_passed.elapsed().saturating_sub(Duration::from_secs(4));
+    assert!(over < Duration::from_millis(1800), "{over:?}");
+}
+
+#[test]
+fn names_of_other_tools_and_numbers_out_of_range() {
+    for (args, hint) in [
+        ("run -l a --timeout 5 true", "write --wait"),
+        ("run -l a --timeout=5 true", "write --wait"),
+        ("run -l a --nonblock true", "write --no-wait"),
+        ("run -l a -x true", "exclusive unless"),
+        ("run -l a -s true", "--shared"),
+        ("run -l a --expire 5 true", "write --ttl"),
+        ("break a --force", "write --yes"),
+        ("ls --timeout 5", "--node-timeout"),
+        ("run -l a -E 300 true", "from 0 to 255"),
+        ("run -l a -E -1 true", "from 0 to 255"),
+        ("run -l a --limit 5000000000 true", "from 1 to 1000000"),
+        ("log --count 70000", "from 0 to 65535"),
+        ("watch --count 0", "from 1 to "),
+    ] {
+        end(at("127.0.0.1:1").args(args.split(' '))).code(125).says(hint);
+    }
+    end(&mut run_sh([&server()], "--limit 1000000", "true")).code(0);
+}
