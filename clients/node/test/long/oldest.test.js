@@ -59,6 +59,13 @@ test('old drivers', async (t) => {
 
   await t.test('ioredis 5.0.0, all pairs of options', (t) => assertParity(t, 'ioredis', { Redis }, 5));
 
+  await t.test('node-redis 5.0.0, all pairs of options', (t) => {
+    // Its pool turns each error reply into an unhandled rejection, also that of a plain command.
+    // It has no socketTimeout. With that option, writes get the type mapping that its own sendCommand ignores.
+    const supports = ({ pool, timeout, replies }) => !pool && !(timeout === 'socket' && replies === 'buffers');
+    return assertParity(t, 'node-redis', load('@redis/client'), 5, supports);
+  });
+
   await t.test('ioredis 4 does not send a write twice', async (t) => {
     const proxy = await startProxy(t, server);
     for (const enableAutoPipelining of [false, true]) {
