@@ -16,7 +16,7 @@ import java.util.concurrent.ConcurrentMap;
 final class LocalQueues {
     private static final long MIN_POLL_MS = 10;
     private static final long MAX_POLL_MS = 1000;
-    /** Waiters with more time left than this keep their order. */
+    /** After a timeout, waiters with more time left than this keep their order. */
     private static final long AMPLE_MS = Duration.ofHours(1).toMillis();
 
     /** A queue is used only inside the map's atomic operations. */
@@ -49,12 +49,18 @@ final class LocalQueues {
     final class Ticket {
         private final String name;
         private final Deadline deadline;
+        private final long joinedAt;
+        /** When this ticket became the first. It is used only inside the map's atomic operations. */
+        private long turnBeganAt;
+
         private volatile CompletableFuture<Void> wakeup = new CompletableFuture<>();
         private volatile boolean first;
 
         private Ticket(String name, Deadline deadline) {
             this.name = name;
             this.deadline = deadline;
+            this.joinedAt = deadline.clock().nanoTime();
+            this.turnBeganAt = joinedAt;
         }
 
         boolean isFirst() {
@@ -72,14 +78,33 @@ final class LocalQueues {
         void leave(boolean wasGranted) {
             queues.computeIfPresent(name, (key, queue) -> {
                 if (queue.remove(this) && first && !queue.isEmpty()) {
-                    if (!wasGranted && deadline.hasPassed()) {
-                        preferMostTimeLeft(queue);
-                    }
-                    queue.getFirst().first = true;
-                    queue.getFirst().wake();
+                    Ticket next = wasGranted ? queue.getFirst() : successorIn(queue);
+                    queue.remove(next);
+                    queue.addFirst(next);
+                    next.beginTurn();
                 }
                 return queue.isEmpty() ? null : queue;
             });
+        }
+
+        /**
+         * Who follows a waiter that gave up. The next one starts at the back of the server's queue. In a backlog the oldest
+         * would give up there too, and so would each after it: the process would never get the lock.
+         */
+        private Ticket successorIn(Deque<Ticket> queue) {
+            if (deadline.hasPassed()) {
+                return Collections.max(
+                        queue, Comparator.comparingLong(ticket -> Math.min(ticket.deadline.millisLeft(), AMPLE_MS)));
+            }
+            // No deadline tells when an interrupt will come. But a wait that was mostly spent in line shows a backlog.
+            boolean showsBacklog = deadline.clock().nanoTime() - turnBeganAt < turnBeganAt - joinedAt;
+            return showsBacklog ? lastToEnd(queue) : queue.getFirst();
+        }
+
+        private void beginTurn() {
+            turnBeganAt = deadline.clock().nanoTime();
+            first = true;
+            wake();
         }
 
         private void wake() {
@@ -87,14 +112,10 @@ final class LocalQueues {
         }
     }
 
-    /**
-     * The next waiter starts at the back of the server's queue. In a backlog the oldest one would time out there too, and
-     * so would each after it: the process would never get the lock.
-     */
-    private static void preferMostTimeLeft(Deque<Ticket> queue) {
-        Ticket next = Collections.max(
-                queue, Comparator.comparingLong(ticket -> Math.min(ticket.deadline.millisLeft(), AMPLE_MS)));
-        queue.remove(next);
-        queue.addFirst(next);
+    /** Of waiters with the same limit, or with none, this is the newest. */
+    private static Ticket lastToEnd(Deque<Ticket> queue) {
+        return queue.stream()
+                .reduce((older, newer) -> newer.deadline.isBefore(older.deadline) ? older : newer)
+                .orElseThrow();
     }
 }
