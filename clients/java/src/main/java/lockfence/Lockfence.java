@@ -61,14 +61,20 @@ public final class Lockfence implements AutoCloseable {
         return tryAcquire(name, LockOptions.defaults());
     }
 
-    /** Tries once, and ignores the options' {@code maxWait}. Empty if another client holds the lock. */
+    /**
+     * Tries once, and ignores the options' {@code maxWait}. Empty if another client holds the lock. An interrupt does not
+     * end the try, and the thread keeps its flag.
+     */
     public Optional<HeldLock> tryAcquire(String name, LockOptions options) {
         boolean interrupted = Thread.interrupted();
         try {
-            return await(name, options.maxWait(Duration.ZERO));
-        } catch (InterruptedException interrupt) {
-            interrupted = true;
-            throw UnavailableException.unsent(interrupt);
+            while (true) {
+                try {
+                    return await(name, options.maxWait(Duration.ZERO));
+                } catch (InterruptedException later) {
+                    interrupted = true; // it ended the wait for a connection, and left no lock behind
+                }
+            }
         } finally {
             if (interrupted) {
                 Thread.currentThread().interrupt();

@@ -117,6 +117,36 @@ class WaitingTest extends Scenario {
         assertEquals(0, server.count("a", "holders"));
     }
 
+    @Test
+    void aTryThatIsInterruptedWhileLettuceConnectsGetsTheLockAndKeepsTheFlag() throws Exception {
+        Proxy proxy = own(new Proxy(server()));
+        CountDownLatch connecting = proxy.delay("HELLO");
+        Lockfence locks =
+                own(new Tuned("lettuce", "single").connect(proxy.port())).locks();
+        Task<Boolean> attempt = Task.start(() -> locks.getLock("a").tryLock() && Thread.interrupted());
+        connecting.await();
+        attempt.thread().interrupt();
+        eventually(() -> attempt.future().isDone() || !attempt.thread().isInterrupted());
+        proxy.endDelay();
+        assertTrue(attempt.result());
+    }
+
+    @Test
+    void aTryThatIsInterruptedBehindAnotherGetsTheLockAndKeepsTheFlag() throws Exception {
+        Proxy proxy = own(new Proxy(server()));
+        CountDownLatch asking = proxy.delay("LOCK.ACQUIRE");
+        Lockfence locks = own(new Tuned("jedis", "single", Tuned.Option.POOL_OF_2).connect(proxy.port()))
+                .locks();
+        Task.start(() -> locks.tryAcquire("ahead"));
+        asking.await();
+        Task<Boolean> attempt = Task.start(() -> locks.getLock("a").tryLock() && Thread.interrupted());
+        eventually(() -> attempt.thread().getState() == Thread.State.TIMED_WAITING);
+        attempt.thread().interrupt();
+        eventually(() -> attempt.future().isDone() || !attempt.thread().isInterrupted());
+        proxy.endDelay();
+        assertTrue(attempt.result());
+    }
+
     /** On Jedis the try is repeated: see {@link ClosedConnectionsTest}. */
     @Test
     void aTryWhoseReplyIsLostLeavesNoLock() throws Exception {
