@@ -48,7 +48,10 @@ server_tests! {
                 let expected = other.cmd(with_token(command, other_token));
                 // Tokens and times differ.
                 let shape = |raw: &[u8]| raw.iter().filter(|byte| !byte.is_ascii_digit()).copied().collect::<Vec<_>>();
-                assert_eq!(shape(conn.last_raw()), shape(other.last_raw()), "{command}: {reply:?}, {expected:?}");
+                // The map of WITHINFO also tells libraries that they may defer.
+                let more: &[u8] = if command.ends_with("WITHINFO") { b"$\r\ndefer\r\n:\r\n" } else { b"" };
+                let expected_shape = [&shape(other.last_raw()), more].concat();
+                assert_eq!(shape(conn.last_raw()), expected_shape, "{command}: {reply:?}, {expected:?}");
             }
         }
         assert_eq!(stat(&group.primary, "replies_held_total"), 2 * (HELD.len() as u64 + 1));
