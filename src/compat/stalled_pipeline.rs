@@ -4,14 +4,20 @@
 //! (valkey#4531). So every pipeline of over 16 kB would stall. The module API cannot make the server parse again, but the server's
 //! own queue of unblocked clients can.
 
-use crate::ffi::{ClientQueue, Ctx, server_version, wake_event_loop};
+use crate::ffi::{ClientQueue, Ctx, Level, log, server_version, wake_event_loop};
 use crate::{before_sleep, state};
+
+const CANNOT_HELP: &str = "this build of Valkey does not export the functions that keep a pipeline going behind a held reply. \
+    With lockfence.replica-wait-ms, a long pipeline can stall until its client sends more. Upgrade to Valkey 9.0.6 or 9.1.2";
 
 /// At the start.
 pub(crate) fn prepare(ctx: Ctx) {
     if ctx.is_valkey() && matches!(server_version(), [9, 0, ..6] | [9, 1, ..2]) {
         // SAFETY: the version was just checked.
         let queue = unsafe { ClientQueue::find() };
+        if queue.is_none() {
+            log(Level::Warning, CANNOT_HELP);
+        }
         state::with(|state| state.replica_wait.client_queue = queue);
     }
 }
