@@ -63,6 +63,11 @@ test-network: ## Test with partitions between hosts in network namespaces (needs
 	cargo build --workspace
 	tests/network/run-tests
 
+.PHONY: test-drivers
+test-drivers: ## Test the libraries with the newest published drivers
+	scripts/setup test
+	scripts/test --long drivers
+
 .PHONY: test-all
 test-all: test test-long ## Both
 
