@@ -10,8 +10,9 @@ import (
 // Never change these programs: the folder names the release that they were written against.
 func TestAProgramOfARelease(t *testing.T) {
 	long(t)
-	s := startServer(t)
-	printed, err := exec.Command("go", "run", "./released/aafa747", s.address).CombinedOutput()
-	equal(t, string(printed), "done\n")
-	must(t, err)
+	for _, release := range []string{"aafa747", "931e33a"} {
+		printed, err := exec.Command("go", "run", "./released/"+release, startServer(t).address).CombinedOutput()
+		equal(t, string(printed), "done\n")
+		must(t, err)
+	}
 }

@@ -16,7 +16,8 @@ test('programs for earlier releases compile, run and end by themselves', async (
   t.after(() => Promise.all(servers.map((server) => server.stop())));
   run('../node_modules/.bin/tsc', '-p', 'released');
   const ports = servers.map(({ port }) => port);
-  for (const program of ['2c75dc3/locks', '2c75dc3/redlock', '47dda2c/locks', '47dda2c/redlock', 'aafa747/locks']) {
+  const early = ['2c75dc3/locks', '2c75dc3/redlock', '47dda2c/locks', '47dda2c/redlock'];
+  for (const program of [...early, 'aafa747/locks', '931e33a/locks']) {
     for (const server of servers) await server.run('FLUSHALL');
     assert.equal(run(process.execPath, `../build/released/${program}.mjs`, ...ports), 'done\n');
   }

@@ -156,6 +156,20 @@ fn command_lines_of_aafa747() {
 }
 
 #[test]
+fn command_lines_of_931e33a() {
+    check(&[
+        (0, "crash", "lockfence doctor | tail -1"),
+        (0, "\"risk\"", "lockfence doctor --json"),
+        (0, "\"notes\"", "lockfence doctor --json"),
+        (0, "socket_timeout", "lockfence ls --node \"$LOCKFENCE_NODES?socket_timeout=5\""),
+        (125, "rediss://", "lockfence ls --node \"$LOCKFENCE_NODES?ssl=true\""),
+        (125, "db=", "lockfence ls --node \"$LOCKFENCE_NODES?DB=2\""),
+        (0, "ran", "lockfence run -l deploy --ttl 3s --grace 5s -- echo ran"),
+        (0, "EXAMPLES", "lockfence man run"),
+    ]);
+}
+
+#[test]
 fn json_of_aafa747() {
     let server = server();
     let doctor = |code| end(lockfence([&server]).args(["doctor", "--json"])).code(code).json();

@@ -4,6 +4,7 @@
 mod at_2c75dc3;
 mod at_47dda2c;
 mod at_7f1f49c;
+mod at_931e33a;
 mod at_aafa747;
 
 use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, server_tests};
@@ -39,5 +40,12 @@ server_tests! {
         run(at_aafa747::queue(&server.url())).unwrap();
         at_aafa747::without_async(&server.url(), &data.url()).unwrap();
         at_aafa747::protocol();
+    }
+
+    fn programs_of_version_1_1_work(kind: ServerKind) {
+        let server = Server::start(kind);
+        let sentinel = Sentinel::watch(&server);
+        let address = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
+        run(at_931e33a::inspection(&address));
     }
 }

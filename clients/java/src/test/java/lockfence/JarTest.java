@@ -83,6 +83,12 @@ class JarTest extends Scenario {
         assertTrue(Programs.run(folder, command).contains("all as in 1.0.0"));
     }
 
+    @Test
+    void aProgramForVersion110Works() throws Exception {
+        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version110.java", "" + server().port());
+        assertTrue(Programs.run(folder, command).contains("all as in 1.1.0"));
+    }
+
     private static List<String> blocksOfReadme(String language) throws Exception {
         return Pattern.compile("```" + language + "\n(.*?)```", Pattern.DOTALL)
                 .matcher(Files.readString(Path.of("README.md")))
