@@ -53,7 +53,7 @@ def test_all_languages_share_one_queue(topology, workers, name, monkeypatch):
 
 @on(Single, Quorum)
 def test_a_busy_process_gets_its_turns(topology, workers, name):
-    """A process with a backlog of waiters gets at least half of an equal share of the turns."""
+    """With a backlog of waiters, a process gets at least half of an equal share of turns, also if callers cancel."""
     rivals, hold = 3, 50
 
     def take_turns(name, is_wanted):

@@ -98,7 +98,7 @@ def test_the_small_libraries_refuse_a_module_without_keep(module_without_keep, s
 
 @pytest.mark.parametrize("kind", [Single, Quorum])
 def test_released_libraries_share_a_queue_with_new_ones(released, launch, kind):
-    """The last release's libraries share queues and fences with these."""
+    """The libraries of 1.0.0 share queues and fences with these."""
     with kind() as topology:
         new = [
             launch(library, topology)
@@ -112,7 +112,7 @@ def test_released_libraries_share_a_queue_with_new_ones(released, launch, kind):
 @pytest.mark.parametrize("data", ["plain", "with_module"])
 @pytest.mark.parametrize("prefix", ["", "app:"])
 def test_released_libraries_and_new_ones_fence_each_other(request, single, released, launch, data, prefix):
-    """The last release's libraries share queues and fences with these."""
+    """The libraries of 1.0.0 share queues and fences with these."""
     port = request.getfixturevalue(data).port
     python, node = released(single, KEY_PREFIX=prefix)
     old = [node] if prefix else [python, node]
@@ -131,7 +131,7 @@ def test_released_libraries_and_new_ones_fence_each_other(request, single, relea
 
 
 def test_released_libraries_stay_safe_with_replica_wait(released, released_programs):
-    """With `replica-wait-ms`, the last release's libraries report an unconfirmed write, but confirm no transaction."""
+    """With `replica-wait-ms`, the libraries of 1.0.0 report an unconfirmed write, but confirm no transaction."""
     with WithReplicaWait() as topology:
         primary = topology.clients[topology.primaries[0]]
         for worker in released(topology, released_programs):
