@@ -117,11 +117,12 @@ impl Builder {
         self
     }
 
-    /// How long a command of [`Fenced`](crate::Fenced) may take, connecting included: 5 s by default. A command without an
-    /// answer is [`Error::Indeterminate`](crate::Error::Indeterminate).
+    /// How long a command of [`Fenced`](crate::Fenced) may take, connecting included. By default it has 5 s, which count
+    /// from the last answer to an earlier command of this client if that is later: a large batch does not time out while the
+    /// server works through it. A command without an answer is [`Error::Indeterminate`](crate::Error::Indeterminate).
     #[must_use]
     pub const fn fence_timeout(mut self, timeout: Duration) -> Self {
-        self.config.fence_timeout = timeout;
+        self.config.fence_timeout = Some(timeout);
         self
     }
 
@@ -194,7 +195,7 @@ impl Builder {
 fn check(config: &Config, nodes: usize) -> Result<(), ConfigError> {
     check_ttl(config.ttl)?;
     check_time("the node timeout", config.node_timeout, config.ttl / 4)?;
-    check_time("the time for a fenced command", Some(config.fence_timeout), MAX_TIME)?;
+    check_time("the time for a fenced command", config.fence_timeout, MAX_TIME)?;
     if let Some(timeout) =
         config.durability.timeout.filter(|time| !(MIN_TIME..=config.ttl / 6).contains(time))
     {

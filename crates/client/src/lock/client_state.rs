@@ -29,7 +29,7 @@ pub(crate) struct Config {
     pub(crate) ttl: Duration,
     pub(crate) node_timeout: Option<Duration>,
     pub(crate) wait_slice: Option<Duration>,
-    pub(crate) fence_timeout: Duration,
+    pub(crate) fence_timeout: Option<Duration>,
     pub(crate) durability: Durability,
     pub(crate) name: String,
 }
@@ -40,7 +40,7 @@ impl Default for Config {
             ttl: Duration::from_secs(30),
             node_timeout: None,
             wait_slice: None,
-            fence_timeout: Duration::from_secs(5),
+            fence_timeout: None,
             durability: Durability::default(),
             name: host_and_process(),
         }
@@ -111,7 +111,7 @@ impl ClientState {
     /// The connections for data on the locks' own server.
     pub(crate) fn data(&self) -> Result<Arc<DataState>, ConfigError> {
         match self.servers.as_slice() {
-            [node] => Ok(self.data.get_or_init(|| DataState::new(node.target().clone())).clone()),
+            [node] => Ok(self.data.get_or_init(|| DataState::new(node.beside())).clone()),
             nodes => Err(ConfigError::DataOnQuorum { nodes: nodes.len() }),
         }
     }

@@ -40,7 +40,7 @@ impl From<&redis::Client> for DataServer {
     fn from(client: &redis::Client) -> Self {
         let info = client.get_connection_info().clone();
         let target = Target { name: info.addr().to_string(), topology: Topology::Single(info.into()) };
-        Self { state: Ok(DataState::new(target)), expiry: None }
+        Self { state: Ok(DataState::new(Server::new(target, None))), expiry: None }
     }
 }
 
@@ -55,9 +55,9 @@ pub(crate) struct DataState {
 }
 
 impl DataState {
-    pub(super) fn new(target: Target) -> Arc<Self> {
+    pub(super) fn new(server: Server) -> Arc<Self> {
         Arc::new(Self {
-            server: Server::new(target, None),
+            server,
             lacks_module: false.into(),
             has_script: false.into(),
             is_proxy: OnceLock::new(),

@@ -11,8 +11,8 @@ use crate::error::Error;
 use crate::quorum::FailureKind;
 use crate::transport::wire::line;
 
-/// A handle for fenced writes. Cheap to clone. It connects when it is first used, and again if its connection broke. Every
-/// command ends within the client's [`fence_timeout`](crate::Builder::fence_timeout), connecting included.
+/// A handle for fenced writes. Cheap to clone. It connects when it is first used, and again if its connection broke. The
+/// client's [`fence_timeout`](crate::Builder::fence_timeout) limits every command, connecting included.
 ///
 /// If the fence's key is deleted, commands return [`Error::Fenced`]. If you still hold the lock, call
 /// [`Held::fence`](crate::Held::fence) again.
@@ -38,7 +38,7 @@ impl Fenced {
         if !guard.data.lacks_module.load(Ordering::Relaxed) {
             let mut cmd = with_token("FENCE.ADVANCE", &guard);
             cmd.arg(expiry.map(|expiry| ("PX", expiry.as_millis().to_string())));
-            match guard.send(cmd).await {
+            match guard.send_fenced(cmd).await {
                 Ok(Value::ServerError(error)) if line(&error).starts_with("ERR unknown command") => {
                     guard.detect_proxy().await?;
                     guard.data.lacks_module.store(true, Ordering::Relaxed);
@@ -104,7 +104,7 @@ impl Fenced {
     }
 
     async fn send(&self, cmd: Cmd) -> Result<Value, Error> {
-        self.guard.data.result(self.guard.send(cmd).await)
+        self.guard.data.result(self.guard.send_fenced(cmd).await)
     }
 }
 

@@ -11,11 +11,14 @@ use sha1_smol::Sha1;
 use super::data::{DataState, unconfirmed};
 use super::lease::Lease;
 use crate::error::Error;
-use crate::transport::request::{Kind, Request, deadline};
+use crate::transport::request::{Kind, Limit, Request, Role};
 use crate::transport::wire::{self, Answer, command_of, refusal};
 
 const SCRIPT: &str = include_str!("transaction.lua");
 static SCRIPT_SHA: LazyLock<String> = LazyLock::new(|| Sha1::from(SCRIPT).digest().to_string());
+
+/// How long the server may be silent, unless the client has a `fence_timeout`.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// What the script does with its keys.
 #[derive(Clone, Copy, Debug)]
@@ -39,9 +42,11 @@ pub(super) struct Guard {
     pub(super) check: Check,
     /// Each lock or fence with its token.
     pub(super) tokens: Vec<(Vec<u8>, u64)>,
+    /// The lock of the first token, if it is known to be on the same primary.
+    pub(super) lock: Option<Arc<[u8]>>,
     /// A group's leases: once one is lost, nothing is sent.
     pub(super) leases: Vec<Arc<Lease>>,
-    pub(super) within: Duration,
+    pub(super) timeout: Option<Duration>,
 }
 
 /// One call of the script.
@@ -53,10 +58,17 @@ struct Call<'c> {
 }
 
 impl Guard {
+    /// Sends a `FENCE` command.
+    pub(super) async fn send_fenced(&self, cmd: Cmd) -> Answer {
+        self.send(cmd, Role::Fenced { lock: self.lock.clone() }).await
+    }
+
     /// Sends `cmd` to the server that has the keys.
-    pub(super) async fn send(&self, cmd: Cmd) -> Answer {
+    async fn send(&self, cmd: Cmd, role: Role) -> Answer {
         let key = self.tokens.first().map(|(key, _)| key.as_slice()).unwrap_or_default();
-        let request = Request::new(vec![cmd], Kind::Write(deadline(self.within)), self.within);
+        let limit = self.timeout.map_or_else(|| Limit::patient(SILENCE_MAX), Limit::strict);
+        let request =
+            Request::new(vec![cmd], Kind::Write(limit), self.timeout.unwrap_or(SILENCE_MAX)).with_role(role);
         self.data.server.send(request, key).await
     }
 
@@ -70,27 +82,12 @@ impl Guard {
                 let answer = self.eval(Call { data_keys: &second_words(commands), ..call }).await?;
                 // Otherwise nothing has run, and a second word may be no key.
                 if !is_refused_with(&answer, &["NOPERM", "CROSSSLOT"]) {
-                    return self.confirmed(answer, commands).await;
+                    return self.replies(answer);
                 }
             }
             self.check_shards(commands).await?;
         }
-        self.confirmed(self.eval(call).await?, commands).await
-    }
-
-    /// The replies to `commands`. A script cannot wait for replicas, so a server that does adds a receipt to wait with.
-    async fn confirmed(&self, answer: Answer, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
-        let mut replies = self.replies(answer)?;
-        let Some(receipt) = replies.drain(commands.len().min(replies.len())..).next() else {
-            return Ok(replies);
-        };
-        let mut confirm = redis::cmd("FENCE.CHECK");
-        confirm.arg(self.tokens.first()).arg("CONFIRM").arg(wire::bytes(&receipt));
-        match self.send(confirm).await {
-            Ok(Value::ServerError(error)) => Err(unconfirmed(&wire::line(&error))),
-            Ok(_) => Ok(replies),
-            Err(failure) => Err(unconfirmed(&failure.text)),
-        }
+        self.replies(self.eval(call).await?)
     }
 
     /// Finds out, once, whether the server is a proxy: that cannot route a script without keys.
@@ -98,7 +95,7 @@ impl Guard {
         if self.data.is_proxy.get().is_some() || self.data.server.is_cluster() {
             return Ok(());
         }
-        let answer = self.send(command_of(["EVAL", "return 1", "0"])).await;
+        let answer = self.send(command_of(["EVAL", "return 1", "0"]), Role::Other).await;
         let is_proxy = refusal(&answer).is_some_and(|error| error.code() != "NOPERM");
         answer.map_err(|failure| self.data.not_carried_out(&failure))?;
         self.data.is_proxy.get_or_init(|| is_proxy);
@@ -136,13 +133,19 @@ impl Guard {
     }
 
     async fn eval(&self, call: Call<'_>) -> Result<Answer, Error> {
+        let role = match call.check {
+            Check::Keys | Check::Find => Role::Other,
+            Check::Locks | Check::Fences | Check::Advance { .. } => {
+                Role::Script { commands: call.commands.len() }
+            }
+        };
         if self.data.has_script.swap(true, Ordering::Relaxed) {
-            let answer = self.send(self.command("EVALSHA", &SCRIPT_SHA, call)?).await;
+            let answer = self.send(self.command("EVALSHA", &SCRIPT_SHA, call)?, role.clone()).await;
             if !is_refused_with(&answer, &["NOSCRIPT"]) {
                 return Ok(answer);
             }
         }
-        Ok(self.send(self.command("EVAL", SCRIPT, call)?).await)
+        Ok(self.send(self.command("EVAL", SCRIPT, call)?, role).await)
     }
 
     fn command(&self, eval: &str, script: &str, call: Call<'_>) -> Result<Cmd, Error> {

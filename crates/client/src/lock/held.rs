@@ -247,7 +247,10 @@ impl Held {
     }
 
     fn guard(&self, data: Arc<DataState>, check: Check, key: Vec<u8>) -> Guard {
-        let within = self.acquisition.client.config.fence_timeout;
-        Guard { data, check, tokens: vec![(key, self.token)], leases: Vec::new(), within }
+        let client = &self.acquisition.client;
+        let is_beside =
+            client.servers.iter().any(|node| node.has_key_beside(self.name(), &data.server, &key));
+        let (lock, timeout) = (is_beside.then(|| self.name().into()), client.config.fence_timeout);
+        Guard { data, check, tokens: vec![(key, self.token)], lock, leases: Vec::new(), timeout }
     }
 }

@@ -10,7 +10,7 @@ use super::learned::Feature;
 use crate::clock::{self, micros};
 use crate::error::{Error, Lost};
 use crate::quorum::{Command, Failure, FailureKind, KEEP_MS, NodeId, OwnerId, Reply, WAIT_FOREVER_MS};
-use crate::transport::request::{Kind, Request, deadline};
+use crate::transport::request::{Kind, Request, Role, deadline};
 use crate::transport::wire::{self, Answer, LockRequest};
 
 impl Acquisition {
@@ -21,15 +21,18 @@ impl Acquisition {
             Command::Acquire { wait_ms: Some(_), .. } => self.send_waiting(node, cmd, answer_by).await,
             Command::Extend { .. } => return self.extend(node, command, cmd).await,
             Command::Check { .. } if learned.lack(node, Feature::Probe).is_none() => {
-                match wire::reply(command, self.send(node, cmd.clone().arg("PROBE").take()).await) {
+                match wire::reply(
+                    command,
+                    self.send(node, Role::of(command), cmd.clone().arg("PROBE").take()).await,
+                ) {
                     Reply::Failed(failure) if failure.text.starts_with("ERR wrong number of arguments") => {
                         learned.note_lack(node, Feature::Probe, &failure);
-                        self.send(node, cmd).await
+                        self.send(node, Role::of(command), cmd).await
                     }
                     reply => return reply,
                 }
             }
-            _ => self.send(node, cmd).await,
+            _ => self.send(node, Role::of(command), cmd).await,
         };
         wire::reply(command, answer)
     }
@@ -50,7 +53,8 @@ impl Acquisition {
             (Err(failure), Command::Acquire { owner, min_token, .. })
                 if failure.kind == FailureKind::Refused =>
             {
-                self.send(node, keeping(Command::Acquire { owner, min_token, wait_ms: None })).await
+                let poll = Command::Acquire { owner, min_token, wait_ms: None };
+                self.send(node, Role::of(poll), keeping(poll)).await
             }
             (answer, _) => answer,
         };
@@ -65,7 +69,8 @@ impl Acquisition {
 
     /// Asks who holds the lock at `node`.
     pub(super) async fn look(&self, node: NodeId) -> Reply {
-        wire::sole_holder(self.send(node, wire::command_of([b"LOCK.INFO", &*self.request.lock])).await)
+        let cmd = wire::command_of([b"LOCK.INFO", &*self.request.lock]);
+        wire::sole_holder(self.send(node, Role::Other, cmd).await)
     }
 
     /// Releases the lease at `node`, or lets it end at `stays_until` if that is later.
@@ -98,7 +103,7 @@ impl Acquisition {
     /// A renewal succeeds only if replicas and disk acknowledge it, if they must.
     async fn extend(&self, node: NodeId, command: Command, cmd: Cmd) -> Reply {
         if !self.client.config.durability.is_asked() {
-            return wire::reply(command, self.send(node, cmd).await);
+            return wire::reply(command, self.send(node, Role::of(command), cmd).await);
         }
         let refused = |error: Error| Reply::Failed(Failure::new(FailureKind::Refused, error.to_string()));
         self.extend_durably(command, cmd).await.unwrap_or_else(refused)
@@ -124,20 +129,22 @@ impl Acquisition {
         let within = durability.within(Duration::from_millis(self.request.ttl_ms));
         let cmds = [cmd].into_iter().chain(durability.waits(within)).collect();
         let until = deadline(self.node_timeout().saturating_add(within.saturating_mul(2)));
-        durability.reply(command, self.send_as(Kind::Durable(until), NodeId(0), cmds).await)
+        durability
+            .reply(command, self.send_as(Kind::Durable(until), Role::of(command), NodeId(0), cmds).await)
     }
 
-    async fn send(&self, node: NodeId, cmd: Cmd) -> Answer {
-        self.send_as(Kind::Plain(self.held_for), node, vec![cmd]).await
+    async fn send(&self, node: NodeId, role: Role, cmd: Cmd) -> Answer {
+        self.send_as(Kind::Plain(self.held_for), role, node, vec![cmd]).await
     }
 
     async fn send_waiting(&self, node: NodeId, cmd: Cmd, answer_by: Option<Instant>) -> Answer {
         let within = answer_by.map_or(Duration::MAX, clock::until).max(self.held_for);
-        self.send_as(Kind::Waiting(within), node, vec![cmd]).await
+        self.send_as(Kind::Waiting(within), Role::Other, node, vec![cmd]).await
     }
 
-    async fn send_as(&self, kind: Kind, node: NodeId, cmds: Vec<Cmd>) -> Answer {
-        self.server(node).send(Request::new(cmds, kind, self.node_timeout()), &self.request.lock).await
+    async fn send_as(&self, kind: Kind, role: Role, node: NodeId, cmds: Vec<Cmd>) -> Answer {
+        let request = Request::new(cmds, kind, self.node_timeout()).with_role(role);
+        self.server(node).send(request, &self.request.lock).await
     }
 
     /// Shortens a wait to the client's slice.

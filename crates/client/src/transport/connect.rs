@@ -13,6 +13,7 @@ use redis::{
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 #[cfg(feature = "tls")]
@@ -92,6 +93,12 @@ impl Endpoint {
         self.info.addr()
     }
 
+    /// Whether both lead to the same database, as the same user.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|endpoint| endpoint.info.redis_settings());
+        self.addr() == other.addr() && own.db() == others.db() && own.username() == others.username()
+    }
+
     /// A connection, ready for requests. Each round trip may take `within`.
     pub(super) async fn open(&self, within: Duration) -> Result<Connection, Failure> {
         // Boxed, or every request's future would have the size of a handshake.
@@ -146,7 +153,7 @@ impl Endpoint {
         let tcp = self.info.tcp_settings().clone().set_linger_time(Duration::ZERO);
         let client = Client::open(self.info.clone().set_redis_settings(login.clone()).set_tcp_settings(tcp))?;
         let requests =
-            step(within, client.get_multiplexed_async_connection_with_config(&without_timeouts())).await?;
+            step(within, client.get_multiplexed_async_connection_with_config(&without_limits())).await?;
         Ok(Connection { requests, _driver: None })
     }
 
@@ -174,13 +181,17 @@ async fn start(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     login: &RedisConnectionInfo,
 ) -> RedisResult<Connection> {
-    let (requests, drive) = MultiplexedConnection::new_with_config(login, stream, without_timeouts()).await?;
+    let (requests, drive) = MultiplexedConnection::new_with_config(login, stream, without_limits()).await?;
     Ok(Connection { requests, _driver: Some(Arc::new(JoinSet::from_iter([drive]))) })
 }
 
-/// redis-rs has one response timeout for a connection, but each request has its own.
-fn without_timeouts() -> AsyncConnectionConfig {
-    AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None)
+/// redis-rs has one response timeout for a connection, but each request has its own. And requests that wait for room in its
+/// queue can overtake each other.
+fn without_limits() -> AsyncConnectionConfig {
+    AsyncConnectionConfig::new()
+        .set_connection_timeout(None)
+        .set_response_timeout(None)
+        .set_pipeline_buffer_size(Semaphore::MAX_PERMITS)
 }
 
 async fn step<T, E: From<io::Error>>(

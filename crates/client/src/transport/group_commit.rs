@@ -39,20 +39,23 @@ impl GroupCommit {
         answer
     }
 
-    /// Sends the next group, and answers each write as if it had been sent alone.
-    pub(super) async fn flush<Sent: Future<Output = Answer>>(&self, send: impl FnOnce(Request) -> Sent) {
+    /// Sends the next group, and answers each write as if it had been sent alone. `send` also gets the number of writes.
+    pub(super) async fn flush<Sent: Future<Output = Answer>>(
+        &self,
+        send: impl FnOnce(Request, usize) -> Sent,
+    ) {
         let _connection = self.connections.acquire().await;
         let mut group = self.next_group();
         let Some(first) = group.first() else { return };
         let cmds = group.iter().map(|write| &write.cmd).chain(&first.waits.cmds).cloned().collect();
-        let request = Request { cmds, ..first.waits };
+        let (request, writes) =
+            (Request { cmds, role: first.waits.role.clone(), ..first.waits }, group.len());
         let answer = tokio::select! {
             biased;
             // This closes the connection, so that a renewal that was given up does not arrive later.
             _ = join_all(group.iter_mut().map(|write| write.tell.closed())) => return,
-            answer = send(request) => answer,
+            answer = send(request, writes) => answer,
         };
-        let writes = group.len();
         for (index, write) in group.into_iter().enumerate() {
             let own = match &answer {
                 Ok(Value::Array(all)) => Ok(Value::Array(

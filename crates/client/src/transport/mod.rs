@@ -10,8 +10,10 @@ pub(crate) mod tls;
 pub(crate) mod wire;
 
 mod cluster;
+mod deferral;
 mod group_commit;
 mod query;
+mod receipts;
 mod sentinel;
 mod shared;
 mod slots;

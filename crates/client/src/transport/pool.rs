@@ -25,9 +25,11 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connect::{Connection, Endpoint, no_connection};
+use super::deferral::{HELD_MAX, OpenRequests, Read, Traffic, deferred};
 use super::group_commit::GroupCommit;
 use super::identity::Identity;
-use super::request::{Kind, Request, deadline, no_answer};
+use super::receipts::{Route, in_doubt};
+use super::request::{Request, deadline, no_answer};
 use super::shared::{Exchange, SharedConnection};
 use super::wire::{Answer, bytes, line, refusal};
 use crate::mutex::Mutex;
@@ -42,13 +44,14 @@ const IDLE_FOR: Duration = Duration::from_secs(60);
 /// A connection that was used this recently is not checked.
 const SURELY_OPEN: Duration = Duration::from_millis(10);
 
-/// What a new shared connection must confirm before its first request.
+/// What a new shared connection must confirm before its first request, and the traffic that it joins.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Checks {
     /// For the nodes of a quorum: no other node leads to this server.
     pub(crate) identity: Option<Identity>,
     /// The server is a primary.
     pub(crate) is_primary: bool,
+    pub(super) traffic: Arc<Traffic>,
 }
 
 impl Checks {
@@ -88,6 +91,7 @@ impl<T> Epoch<T> {
 pub(crate) struct Pool {
     endpoint: Endpoint,
     checks: Checks,
+    open: Arc<OpenRequests>,
     waiting: Semaphore,
     commits: GroupCommit,
     /// Rises when the connections are given up.
@@ -100,6 +104,7 @@ pub(crate) struct Pool {
 impl Pool {
     pub(crate) fn new(endpoint: Endpoint, checks: Checks) -> Self {
         Self {
+            open: checks.traffic.open_at(endpoint.addr().to_string()),
             endpoint,
             checks,
             waiting: Semaphore::new(WAITING_MAX),
@@ -119,33 +124,77 @@ impl Pool {
         Self::new(endpoint, self.checks.clone())
     }
 
-    /// Sends `request` on the shared connection.
+    /// Sends `request` on the shared connection. It is not deferred.
     pub(crate) async fn send(&self, request: &Request) -> Answer {
-        let within = match request.kind {
-            Kind::Plain(held_for) => request.within.max(held_for),
-            _ => request.within,
-        };
-        let (epoch, answer) = loop {
+        self.exchange(request, false).await?.1.without_receipt()
+    }
+
+    /// Sends `request`, which is about `key`, on the shared connection. If its reply has a receipt, it is returned only when the
+    /// replicas have confirmed that.
+    pub(super) async fn send_confirmed(self: &Arc<Self>, request: &Request, key: &[u8]) -> Answer {
+        let counted = self.open.count();
+        match self.exchange(request, counted.is_among_many).await? {
+            (shared, Read::Unconfirmed { reply, receipt }) => {
+                // In a box, so that the futures of all other requests stay small.
+                Box::pin(self.confirm(&shared, receipt, request, key)).await.map(|()| reply)
+            }
+            (_, read) => read.without_receipt(),
+        }
+    }
+
+    async fn exchange(
+        &self,
+        request: &Request,
+        mut may_defer: bool,
+    ) -> Result<(Arc<SharedConnection>, Read), Failure> {
+        loop {
             let (epoch, shared) = self.connected(request).await?;
-            match shared.exchange(request, within).await {
-                Exchange::Ended(answer) => break (epoch, answer),
-                Exchange::NotSent => {}
+            let read = match shared.exchange(request, may_defer).await {
+                Exchange::Ended(Read::TooOld) => {
+                    may_defer = false;
+                    continue;
+                }
+                Exchange::Ended(read) => read,
+                Exchange::NotSent => continue,
                 // While the connection stays in use, no later request can overtake this one.
                 Exchange::TimedOut
                     if request.write_expires().is_none()
                         && epoch == self.epoch()
-                        && shared.is_worth_keeping(within) =>
+                        && shared.is_worth_keeping(request.patience()) =>
                 {
-                    return Err(no_answer(within));
+                    return Err(no_answer(request.patience()));
                 }
                 Exchange::TimedOut => {
                     shared.reset();
-                    break (epoch, Err(no_answer(within)));
+                    Read::Final(Err(no_answer(request.patience())))
                 }
+            };
+            if let Read::Final(answer) = &read {
+                self.give_up_if_broken(answer, epoch);
             }
-        };
-        self.give_up_if_broken(&answer, epoch);
-        answer
+            return Ok((shared, read));
+        }
+    }
+
+    /// Waits until the replicas have the reply to `request`, which has just come with `receipt`.
+    async fn confirm(
+        self: &Arc<Self>,
+        shared: &SharedConnection,
+        receipt: Vec<u8>,
+        request: &Request,
+        key: &[u8],
+    ) -> Result<(), Failure> {
+        let route = Route { key: key.to_vec(), asking: request.asking, within: request.patience() };
+        let pool = self.clone();
+        let confirmed = shared.receipts.confirm(receipt, route, move |confirm| {
+            let pool = pool.clone();
+            async move { pool.send(&confirm).await }
+        });
+        tokio::select! {
+            biased;
+            confirmed = confirmed => confirmed.unwrap_or_else(|_| Err(in_doubt("the runtime ended"))),
+            () = shared.reaches(request.confirmation_limit()) => Err(in_doubt(&no_answer(request.patience()).text)),
+        }
     }
 
     /// The shared connection for `request`, and its epoch.
@@ -163,16 +212,42 @@ impl Pool {
         self.send_alone(request, within).await
     }
 
-    /// Sends a write, followed by commands that wait until replicas or the disk have it.
-    pub(super) async fn send_durable(self: &Arc<Self>, request: &Request, within: Duration) -> Answer {
-        let (answer, pool) = (self.commits.add(request.clone()), self.clone());
+    /// Sends a renewal of the lock `key`, followed by commands that wait until replicas or the disk have it.
+    pub(super) async fn send_durable(self: &Arc<Self>, request: &Request, key: &[u8]) -> Answer {
+        let (answer, pool, within) = (self.commits.add(request.clone()), self.clone(), request.patience());
         // In a task of its own: it sends the writes of others, too.
         tokio::spawn(async move {
-            let pool = &pool;
-            pool.commits.flush(|group| async move { pool.send_alone(&group, within).await }).await;
+            pool.commits.flush(|group, writes| pool.send_group(group, writes, within)).await
         });
         let answer = timeout(within, answer).await;
-        answer.ok().and_then(Result::ok).unwrap_or_else(|| Err(no_answer(within)))
+        let mut answer = answer.ok().and_then(Result::ok).unwrap_or_else(|| Err(no_answer(within)))?;
+        // Only a deferred renewal has an array as its reply.
+        if let Value::Array(answers) = &mut answer
+            && let Some(renewed @ Value::Array(_)) = answers.first_mut()
+        {
+            *renewed = match Read::of_deferred(&request.role, Ok(renewed.clone())) {
+                Read::Unconfirmed { reply, receipt } => {
+                    let (_, shared) =
+                        self.connected(request).await.map_err(|failure| in_doubt(&failure.text))?;
+                    Box::pin(self.confirm(&shared, receipt, request, key)).await.map(|()| reply)?
+                }
+                read => read.without_receipt()?,
+            };
+        }
+        Ok(answer)
+    }
+
+    /// Sends a group that begins with that many renewals. The shared connection knows whether they can be deferred.
+    async fn send_group(&self, mut group: Request, renewals: usize, within: Duration) -> Answer {
+        if renewals > HELD_MAX
+            && let Ok((_, shared)) = self.connected(&group).await
+            && shared.would_defer(&group).await
+        {
+            for renewal in group.cmds.iter_mut().take(renewals) {
+                *renewal = deferred(&group.role, renewal);
+            }
+        }
+        self.send_alone(&group, within).await
     }
 
     /// Sends `request` on a connection of its own, which closes if this future is dropped.
@@ -234,7 +309,7 @@ impl Pool {
             {
                 identity.unreachable();
             }
-            opened.map(SharedConnection::new)
+            opened.map(|connection| SharedConnection::new(connection, checks.traffic))
         });
         let connected = async {
             connecting.await.unwrap_or_else(|_| Err(Failure::new(FailureKind::NotSent, "the runtime ended")))

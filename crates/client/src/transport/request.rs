@@ -1,14 +1,15 @@
 //! A request, and its exchange on one connection.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
-use redis::{Cmd, ErrorKind, Pipeline, RedisResult, ToRedisArgs, Value};
+use redis::{Arg, Cmd, ErrorKind, Pipeline, RedisResult, ToRedisArgs, Value};
 use tokio::time::Instant;
 
 use super::wire::{Answer, UNREADABLE_ERROR, command_of};
 use crate::clock;
-use crate::quorum::{Failure, FailureKind};
+use crate::quorum::{Command, Failure, FailureKind};
 
 /// How many round trips a request waits for a connection, which a more patient request may have begun to open.
 const CONNECTING_ROUND_TRIPS_MAX: u32 = 8;
@@ -18,12 +19,65 @@ const CONNECTING_ROUND_TRIPS_MAX: u32 = 8;
 pub(crate) enum Kind {
     /// On the shared connection. The server may hold its answer back for this long, even if a round trip is shorter.
     Plain(Duration),
-    /// On the shared connection. It may change data, so it must not run after this time, which includes connecting.
-    Write(Instant),
+    /// On the shared connection. It may change data, so it must not run after its limit, which includes connecting.
+    Write(Limit),
     /// It waits in a lock's queue for up to this long, on a connection that closes if its future is dropped.
     Waiting(Duration),
     /// A write, followed by commands that wait until replicas or the disk have it, at the longest until then.
     Durable(Instant),
+}
+
+/// When a request on the shared connection times out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limit {
+    pub(super) expires: Instant,
+    /// If it is set, the server must also have been silent for this long: the answers to earlier requests come first.
+    pub(super) silence: Option<Duration>,
+}
+
+impl Limit {
+    /// That time from now, whatever happens.
+    pub(crate) fn strict(within: Duration) -> Self {
+        Self { expires: deadline(within), silence: None }
+    }
+
+    /// That time from now, or from the last answer to an earlier request.
+    pub(crate) fn patient(within: Duration) -> Self {
+        Self { expires: deadline(within), silence: Some(within) }
+    }
+}
+
+/// What a request has to do with replies that wait for replicas.
+#[derive(Clone, Debug)]
+pub(crate) enum Role {
+    /// `LOCK.ACQUIRE … WITHINFO` without `WAIT`.
+    Acquire,
+    /// `LOCK.EXTEND`.
+    Renewal,
+    /// A `FENCE` command of the program. `lock` is its lock, if that is known to be on the same server.
+    Fenced { lock: Option<Arc<[u8]>> },
+    /// A transaction. A receipt may follow the replies to its commands.
+    Script { commands: usize },
+    /// `LOCK.INFO`, which asks whether the server can defer.
+    Info,
+    /// `FENCE.CHECK … CONFIRM`.
+    Confirm,
+    /// Nothing.
+    Other,
+}
+
+impl Role {
+    pub(crate) const fn of(command: Command) -> Self {
+        match command {
+            Command::Acquire { wait_ms: None, .. } => Self::Acquire,
+            Command::Extend { .. } => Self::Renewal,
+            Command::Acquire { .. } | Command::Release { .. } | Command::Check { .. } => Self::Other,
+        }
+    }
+
+    pub(super) const fn can_be_deferred(&self) -> bool {
+        matches!(self, Self::Acquire | Self::Renewal | Self::Fenced { .. })
+    }
 }
 
 /// Commands that are sent together. The answer to several is an array.
@@ -33,13 +87,18 @@ pub(crate) struct Request {
     /// Whether to send ASKING first: the key is being moved to this server.
     pub(super) asking: bool,
     pub(super) kind: Kind,
+    pub(super) role: Role,
     /// How long a round trip may take, also each of connecting.
     pub(super) within: Duration,
 }
 
 impl Request {
     pub(crate) const fn new(cmds: Vec<Cmd>, kind: Kind, within: Duration) -> Self {
-        Self { cmds, asking: false, kind, within }
+        Self { cmds, asking: false, kind, role: Role::Other, within }
+    }
+
+    pub(crate) fn with_role(self, role: Role) -> Self {
+        Self { role, ..self }
     }
 
     /// One command that the server answers at once.
@@ -48,7 +107,39 @@ impl Request {
     }
 
     pub(super) const fn write_expires(&self) -> Option<Instant> {
-        if let Kind::Write(expires) = self.kind { Some(expires) } else { None }
+        if let Kind::Write(limit) = self.kind { Some(limit.expires) } else { None }
+    }
+
+    /// How long the server may be silent.
+    pub(super) fn patience(&self) -> Duration {
+        match self.kind {
+            Kind::Plain(held_for) => self.within.max(held_for),
+            Kind::Durable(until) => left(until),
+            Kind::Write(_) | Kind::Waiting(_) => self.within,
+        }
+    }
+
+    /// Its limit, if it is sent now.
+    pub(super) fn limit(&self) -> Limit {
+        if let Kind::Write(limit) = self.kind { limit } else { Limit::patient(self.patience()) }
+    }
+
+    /// The limit of its confirmation, if its reply has just arrived.
+    pub(super) fn confirmation_limit(&self) -> Limit {
+        match (self.kind, &self.role) {
+            (Kind::Write(Limit { silence: None, .. }), Role::Script { .. }) => Limit::strict(self.within),
+            (Kind::Write(limit @ Limit { silence: None, .. }), _) => limit,
+            _ => Limit::patient(self.patience()),
+        }
+    }
+
+    /// A lock of this process on the server that gets this request.
+    pub(super) fn held_lock(&self) -> Option<&[u8]> {
+        match (&self.role, self.cmds.first()?.args_iter().nth(1)?) {
+            (Role::Renewal, Arg::Simple(lock)) => Some(lock),
+            (Role::Fenced { lock }, _) => lock.as_deref(),
+            _ => None,
+        }
     }
 
     /// Until when it waits for a connection.

@@ -7,9 +7,10 @@ use redis::Value;
 
 use super::cluster::Cluster;
 use super::connect::Endpoint;
+use super::deferral::Traffic;
 use super::identity::Identity;
 use super::pool::{Checks, Pool};
-use super::request::{Kind, Request, deadline, left};
+use super::request::{Kind, Limit, Request, deadline, left};
 use super::sentinel::{Primary, Sentinels};
 use super::slots::slot;
 use super::wire::{Answer, line, refusal};
@@ -54,6 +55,7 @@ enum Router {
 pub(crate) struct Server {
     target: Target,
     router: Router,
+    traffic: Arc<Traffic>,
 }
 
 /// What to do about an answer that is not final.
@@ -69,7 +71,16 @@ enum Next {
 impl Server {
     /// `identity` is set for the nodes of a quorum.
     pub(crate) fn new(target: Target, identity: Option<Identity>) -> Self {
-        let checks = Checks { identity, is_primary: false };
+        Self::with_traffic(target, identity, Arc::default())
+    }
+
+    /// The same server, with connections of its own.
+    pub(crate) fn beside(&self) -> Self {
+        Self::with_traffic(self.target.clone(), None, self.traffic.clone())
+    }
+
+    fn with_traffic(target: Target, identity: Option<Identity>, traffic: Arc<Traffic>) -> Self {
+        let checks = Checks { identity, is_primary: false, traffic: traffic.clone() };
         let router = match &target.topology {
             // Redirects could lead several nodes of a quorum to one server.
             Topology::Single(endpoint) if checks.identity.is_some() => {
@@ -82,7 +93,7 @@ impl Server {
             Topology::Cluster(seeds) => Router::Cluster(Cluster::new(seeds, &checks).into()),
             Topology::Sentinel(sentinels) => Router::Sentinel(Arc::new(Primary::new(sentinels, checks))),
         };
-        Self { target, router }
+        Self { target, router, traffic }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -100,6 +111,16 @@ impl Server {
             (Router::Cluster(cluster), _) => cluster.has_several_servers(),
             _ => false,
         }
+    }
+
+    /// Whether the primary that has `key` here is known to be the one that has `other_key` at `other`.
+    pub(crate) fn has_key_beside(&self, key: &[u8], other: &Self, other_key: &[u8]) -> bool {
+        let is_same_server = match (&self.target.topology, &other.target.topology) {
+            _ if Arc::ptr_eq(&self.traffic, &other.traffic) => true,
+            (Topology::Single(own), Topology::Single(others)) => own.is_like(others),
+            _ => false,
+        };
+        is_same_server && (!(self.is_cluster() || other.is_cluster()) || slot(key) == slot(other_key))
     }
 
     /// All primaries: one, or those of a cluster, which is asked for them.
@@ -128,13 +149,17 @@ impl Server {
     /// Sends `request`, which is about `key`, and follows redirects.
     pub(crate) async fn send(&self, mut request: Request, key: &[u8]) -> Answer {
         // After `until`, it tries no other server.
-        let (slot, until) = (slot(key), deadline(request.within));
+        let (slot, mut until) = (slot(key), deadline(request.within));
         let mut pool = self.pool(&request, slot).await?;
-        let mut answer = self.send_to(&pool, &request, slot).await;
+        let mut answer = self.send_to(&pool, &request, key, slot).await;
         for hop in 0..HOPS_MAX {
             // A redirect is a step of connecting, and so has its own time.
             let is_redirect = answer.is_ok() && request.write_expires().is_none();
             let Some(next) = self.next(&answer, &pool, &request, slot) else { break };
+            // The answers to earlier requests may have used up its time.
+            if let (Ok(_), Kind::Write(Limit { silence: Some(within), .. })) = (&answer, request.kind) {
+                (request.kind, until) = (Kind::Write(Limit::patient(within)), deadline(within));
+            }
             (pool, request.asking) = match next {
                 Next::AskAnother(to) if hop == 0 && !left(until).is_zero() => (to, false),
                 Next::Redirect { to, asking } if is_redirect || !left(until).is_zero() => (to, asking),
@@ -144,7 +169,7 @@ impl Server {
                 }
                 _ => break,
             };
-            answer = self.send_to(&pool, &request, slot).await;
+            answer = self.send_to(&pool, &request, key, slot).await;
         }
         if let (Router::Cluster(cluster), Ok(_)) = (&self.router, &answer)
             && self.is_cluster()
@@ -164,16 +189,16 @@ impl Server {
         }
     }
 
-    async fn send_to(&self, pool: &Arc<Pool>, request: &Request, slot: u16) -> Answer {
+    async fn send_to(&self, pool: &Arc<Pool>, request: &Request, key: &[u8], slot: u16) -> Answer {
         // In boxes, so that the futures of all other requests stay small.
         let answer = match request.kind {
             Kind::Write(_) if self.can_fail_over() => {
                 let connected = Box::pin(self.watch(pool.connected(request), pool, request, slot));
                 connected.await.ok_or_else(|| taken_over(FailureKind::NotSent))??;
-                Box::pin(self.watch(pool.send(request), pool, request, slot)).await
+                Box::pin(self.watch(pool.send_confirmed(request, key), pool, request, slot)).await
             }
-            Kind::Plain(_) | Kind::Write(_) => Some(pool.send(request).await),
-            Kind::Durable(until) => Some(pool.send_durable(request, left(until)).await),
+            Kind::Plain(_) | Kind::Write(_) => Some(pool.send_confirmed(request, key).await),
+            Kind::Durable(_) => Some(Box::pin(pool.send_durable(request, key)).await),
             Kind::Waiting(time) => {
                 Box::pin(self.watch(pool.send_waiting(request, time), pool, request, slot)).await
             }

@@ -14,6 +14,7 @@ mod cancel;
 mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
+mod deferral;
 mod distance;
 mod durable;
 mod endings;

@@ -1,18 +1,19 @@
 //! A primary that holds its replies until its replicas have the change: `lockfence.replica-wait-ms`.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use lockfence_client::{Error, Held, Lockfence, Lost, Options, Released};
 use lockfence_testkit::{
-    Direction, Proxy, Server, ServerKind, cmd, released_module, server_tests, wait_until,
+    Direction, Proxy, Server, ServerKind, cmd, module, released_module, server_tests, wait_until,
 };
 use redis::Value;
 
 use crate::{LONG, add_replica, client_of, get, ms, run};
 
 /// With one replica, a pause lasts until that replica is back.
-fn replicated(kind: ServerKind) -> (Server, Server) {
+pub(crate) fn replicated(kind: ServerKind) -> (Server, Server) {
     let start = || Server::builder(kind).arg("repl-diskless-sync-delay", 0).start();
     let (primary, replica) = (start(), start());
     add_replica(&primary, &replica);
@@ -21,15 +22,15 @@ fn replicated(kind: ServerKind) -> (Server, Server) {
     (primary, replica)
 }
 
-fn wait_for_state(primary: &Server, state: &str) {
+pub(crate) fn wait_for_state(primary: &Server, state: &str) {
     wait_until(state, LONG, || field(primary, "replica_wait_state"), |now| now == state);
 }
 
-fn field(server: &Server, name: &str) -> String {
+pub(crate) fn field(server: &Server, name: &str) -> String {
     server.info("lockfence")[&format!("lockfence_{name}")].clone()
 }
 
-fn patient(server: &Server) -> Lockfence {
+pub(crate) fn patient(server: &Server) -> Lockfence {
     client_of([server.url().as_str()]).ttl(LONG).fence_timeout(LONG).build().unwrap()
 }
 
@@ -102,6 +103,19 @@ server_tests! {
         });
     }
 
+    fn in_a_pause_a_try_and_a_wait_name_the_missing_replica(kind: ServerKind) {
+        let (primary, replica) = replicated(kind);
+        let locks = patient(&primary);
+        replica.kill9();
+        wait_for_state(&primary, "paused");
+        let options = [Options::try_once(), Options::wait_up_to(ms(300)), Options::wait_up_to(ms(1_200))];
+        for refused in run(join_all(options.map(|options| locks.acquire("lock", options)))) {
+            let error = refused.unwrap_err();
+            assert!(matches!(error, Error::NoQuorum(_)), "{error:?}");
+            assert!(error.to_string().contains(&format!("replica 127.0.0.1:{}", replica.port())), "{error}");
+        }
+    }
+
     fn a_background_check_is_no_fenced_write(kind: ServerKind) {
         let server = Server::start(kind);
         run(async {
@@ -129,8 +143,13 @@ fn by_default_an_answer_may_take_longer_than_a_round_trip() {
 }
 
 /// A primary, the link to its replica, and the replica.
-fn with_distant_replica(delay: Duration) -> (Server, Proxy, Server) {
-    let start = || Server::builder(ServerKind::System).arg("repl-diskless-sync-delay", 0).start();
+pub(crate) fn with_distant_replica(delay: Duration) -> (Server, Proxy, Server) {
+    with_module_and_distant_replica(&module(), delay)
+}
+
+pub(crate) fn with_module_and_distant_replica(module: &Path, delay: Duration) -> (Server, Proxy, Server) {
+    let start =
+        || Server::builder(ServerKind::System).module(module).arg("repl-diskless-sync-delay", 0).start();
     let (primary, replica) = (start(), start());
     let link = Proxy::to(&primary);
     cmd!(replica.connect(), "REPLICAOF", "127.0.0.1", link.port()).ok();

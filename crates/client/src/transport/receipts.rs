@@ -1,0 +1,240 @@
+//! Replies that wait until the replicas have their change.
+//!
+//! Each receipt has one `CONFIRM` under way. That covers only the replies that arrived before it was sent, so later ones
+//! gather for the next.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::Value;
+use tokio::sync::oneshot;
+
+use super::request::{Kind, Request, Role};
+use super::slots::slot;
+use super::wire::{Answer, command_of, line, not_understood, refusal};
+use crate::mutex::Mutex;
+use crate::quorum::{Failure, FailureKind};
+
+/// How many slots one confirmation tries, while they turn out to have moved.
+const SLOTS_TRIED: usize = 4;
+
+/// How a reply was reached. A key only routes the `CONFIRM`, so it may be that of a lock that has been released.
+#[derive(Debug)]
+pub(super) struct Route {
+    pub(super) key: Vec<u8>,
+    pub(super) asking: bool,
+    /// How long the server may be silent.
+    pub(super) within: Duration,
+}
+
+#[derive(Debug)]
+struct Unconfirmed {
+    route: Route,
+    tell: oneshot::Sender<Result<(), Failure>>,
+}
+
+/// The replies that wait for the next `CONFIRM`, for each receipt that has one under way.
+#[derive(Debug, Default)]
+pub(super) struct Receipts(Mutex<HashMap<Vec<u8>, Vec<Unconfirmed>>>);
+
+impl Receipts {
+    /// Tells whether the replicas have a reply that has just arrived. `send` reaches the server that gave the receipt.
+    pub(super) fn confirm<Sent: Future<Output = Answer> + Send>(
+        self: &Arc<Self>,
+        receipt: Vec<u8>,
+        route: Route,
+        send: impl Fn(Request) -> Sent + Send + Sync + 'static,
+    ) -> oneshot::Receiver<Result<(), Failure>> {
+        let (tell, confirmed) = oneshot::channel();
+        let mut all = self.0.lock();
+        if let Some(gathered) = all.get_mut(&receipt) {
+            gathered.push(Unconfirmed { route, tell });
+            return confirmed;
+        }
+        all.insert(receipt.clone(), vec![Unconfirmed { route, tell }]);
+        drop(all);
+        // In a task of its own: it confirms the replies of others, too.
+        let receipts = self.clone();
+        tokio::spawn(async move {
+            while let Some(batch) = receipts.next_batch(&receipt).await {
+                let result = confirm_batch(&receipt, &batch, &send).await;
+                for reply in batch {
+                    // Its caller may have gone.
+                    let _ = reply.tell.send(result.clone());
+                }
+            }
+        });
+        confirmed
+    }
+
+    async fn next_batch(&self, receipt: &[u8]) -> Option<Vec<Unconfirmed>> {
+        // Lets the other replies of the same packet join.
+        tokio::task::yield_now().await;
+        let mut all = self.0.lock();
+        let mut batch = std::mem::take(all.get_mut(receipt)?);
+        batch.retain(|reply| !reply.tell.is_closed());
+        if batch.is_empty() {
+            all.remove(receipt);
+            return None;
+        }
+        Some(batch)
+    }
+}
+
+/// A redirect is not followed, because no other server knows the receipt. The key of another slot may still lead here.
+async fn confirm_batch<Sent: Future<Output = Answer>>(
+    receipt: &[u8],
+    batch: &[Unconfirmed],
+    send: &impl Fn(Request) -> Sent,
+) -> Result<(), Failure> {
+    let within = batch.iter().map(|reply| reply.route.within).max().unwrap_or_default();
+    let (mut moved, mut answer) = (Vec::new(), Ok(Value::Nil));
+    for Unconfirmed { route, .. } in batch.iter().rev() {
+        if moved.contains(&slot(&route.key)) {
+            continue;
+        }
+        // The server ignores the token.
+        let cmd = command_of([b"FENCE.CHECK".as_slice(), &route.key, b"1", b"CONFIRM", receipt]);
+        let request = Request::new(vec![cmd], Kind::Plain(Duration::ZERO), within).with_role(Role::Confirm);
+        answer = send(Request { asking: route.asking, ..request }).await;
+        moved.push(slot(&route.key));
+        let has_moved = refusal(&answer).is_some_and(|error| matches!(error.code(), "MOVED" | "ASK"));
+        if !has_moved || moved.len() == SLOTS_TRIED {
+            break;
+        }
+    }
+    match answer {
+        Ok(Value::Okay) => Ok(()),
+        Ok(Value::ServerError(error)) => Err(in_doubt(&line(&error))),
+        Ok(other) => Err(in_doubt(&not_understood(&other).text)),
+        Err(failure) => Err(in_doubt(&failure.text)),
+    }
+}
+
+/// The request has run on the primary, whatever its confirmation was refused with.
+pub(super) fn in_doubt(why: &str) -> Failure {
+    Failure::new(FailureKind::Unknown, format!("the replicas have not confirmed it: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use redis::Arg;
+
+    use super::*;
+
+    /// The words of each `CONFIRM` so far, and the channel for its answer while it is open.
+    type Confirms = Arc<Mutex<Vec<(Vec<String>, Option<oneshot::Sender<Answer>>)>>>;
+
+    #[derive(Default)]
+    struct World {
+        receipts: Arc<Receipts>,
+        confirms: Confirms,
+        waiting: Vec<(String, oneshot::Receiver<Result<(), Failure>>)>,
+        confirmed: Vec<String>,
+        in_doubt: Vec<String>,
+    }
+
+    impl World {
+        fn arrive(&mut self, key: &str, receipt: &str) {
+            let confirms = self.confirms.clone();
+            let send = move |request: Request| {
+                let words = request.cmds[0].args_iter().map(|word| match word {
+                    Arg::Simple(word) => String::from_utf8_lossy(word).into_owned(),
+                    _ => panic!("not a word"),
+                });
+                let (tell, answer) = oneshot::channel();
+                confirms.lock().push((words.collect(), Some(tell)));
+                async { answer.await.unwrap() }
+            };
+            let route = Route { key: key.into(), asking: false, within: Duration::ZERO };
+            self.waiting.push((key.to_owned(), self.receipts.confirm(receipt.into(), route, send)));
+        }
+
+        fn answer(&self, receipt: &str, line: &str) {
+            let mut confirms = self.confirms.lock();
+            let mut own = confirms.iter_mut().filter(|(words, _)| words[4] == receipt);
+            let resp = format!("{}{line}\r\n", if line == "OK" { '+' } else { '-' });
+            let answer = redis::parse_redis_value(resp.as_bytes()).unwrap();
+            own.find_map(|(_, tell)| tell.take()).unwrap().send(Ok(answer)).unwrap();
+        }
+
+        /// The runtime has one thread, so a few turns let all tasks do what they can.
+        async fn settle(&mut self) {
+            for _ in 0..10 {
+                tokio::task::yield_now().await;
+            }
+            for (key, result) in &mut self.waiting {
+                match result.try_recv() {
+                    Ok(Ok(())) => self.confirmed.push(key.clone()),
+                    Ok(Err(failure)) if failure.kind == FailureKind::Unknown => {
+                        self.in_doubt.push(key.clone())
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn replies_are_confirmed_as_the_shared_table_says() {
+        use crate::transport::deferral::Read;
+
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/conformance/shared/decisions.json");
+        let table: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+        for case in table["deferral"]["confirmations"].as_array().unwrap() {
+            let mut world = World::default();
+            for step in case["steps"].as_array().unwrap() {
+                let text = |field: &str| step[field].as_str();
+                if let Some(key) = text("arrives") {
+                    let receipt = text("receipt").map_or(Value::Nil, |it| Value::BulkString(it.into()));
+                    match Read::of_deferred(&Role::Renewal, Ok(Value::Array(vec![receipt, Value::Int(1)]))) {
+                        Read::Unconfirmed { receipt, .. } => {
+                            world.arrive(key, str::from_utf8(&receipt).unwrap())
+                        }
+                        Read::SettingIsOff(_) => world.confirmed.push(key.to_owned()),
+                        other => panic!("{other:?}"),
+                    }
+                } else {
+                    world.answer(text("answers").unwrap(), text("with").unwrap());
+                }
+                world.settle().await;
+                let listed = |field: &str| step[field].as_array().cloned().unwrap_or_default();
+                assert_eq!(world.confirms.lock().len(), step["confirms"], "{step}");
+                assert_eq!(listed("confirmed"), world.confirmed, "{step}");
+                assert_eq!(listed("in_doubt"), world.in_doubt, "{step}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_key_of_another_slot_routes_the_confirmation_if_one_has_moved() {
+        let mut world = World::default();
+        for key in ["stays", "{moves}:1", "{moves}:2"] {
+            world.arrive(key, "r");
+        }
+        for answer in ["MOVED 1 other:1", "OK"] {
+            world.settle().await;
+            world.answer("r", answer);
+        }
+        world.settle().await;
+        let keys: Vec<String> = world.confirms.lock().iter().map(|(words, _)| words[1].clone()).collect();
+        assert_eq!(keys, ["{moves}:2", "stays"]);
+        assert_eq!(world.confirmed.len(), 3);
+    }
+
+    #[tokio::test]
+    async fn a_caller_that_has_gone_strands_no_other() {
+        let mut world = World::default();
+        for key in ["first", "second"] {
+            world.arrive(key, "r");
+            world.settle().await;
+        }
+        world.waiting.remove(0);
+        for _ in 0..2 {
+            world.answer("r", "OK");
+            world.settle().await;
+        }
+        assert_eq!(world.confirmed, ["second"]);
+    }
+}
