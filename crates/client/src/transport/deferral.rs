@@ -158,6 +158,13 @@ impl Deferral {
     fn learn(&mut self, role: &Role, read: &Read) {
         let can_defer = match (role, read) {
             (_, Read::SettingIsOff(_) | Read::TooOld) => false,
+            // The next request may be for a slot that is here.
+            (Role::Info, Read::Final(Ok(Value::ServerError(error))))
+                if matches!(error.code(), "MOVED" | "ASK") =>
+            {
+                self.info_sent_at = None;
+                return;
+            }
             (_, Read::Final(Ok(Value::ServerError(error)))) => {
                 return self.traffic.note_refusal(role, error.code());
             }
@@ -313,6 +320,16 @@ mod tests {
         assert_eq!(deferral.next(&request("extend"), false), Step::Send { defers: false });
         assert_eq!(deferral.next(&request("extend"), true), Step::AskAndWait(b"lock".to_vec()));
         assert_eq!(deferral.next(&request("write"), true), Step::Wait);
+    }
+
+    #[test]
+    fn a_question_that_was_redirected_does_not_delay_the_next() {
+        let mut deferral = Deferral::new(Arc::default());
+        for redirect in ["MOVED 1 other:1", "ASK 1 other:1", "MOVED 1 other:1"] {
+            assert_eq!(deferral.next(&request("write"), true), Step::AskAndWait(b"lock".to_vec()));
+            deferral.read(&Role::Info, false, error(redirect));
+            deferral.question_ended();
+        }
     }
 
     #[test]

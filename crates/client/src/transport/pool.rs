@@ -204,6 +204,13 @@ impl Pool {
         Ok((epoch, shared.map_err(|_| no_connection(request.within))??))
     }
 
+    /// Whether a shared connection has had an answer in the last `time`.
+    pub(super) fn has_answered_within(&self, time: Duration) -> bool {
+        let shared = self.shared.lock();
+        let mut open = shared.iter().filter_map(|shared| shared.connection.peek()?.as_ref().ok());
+        open.any(|open| open.until_silent_for(time).is_some())
+    }
+
     /// Sends a request that waits in a lock's queue.
     pub(super) async fn send_waiting(&self, request: &Request, within: Duration) -> Answer {
         let Ok(_permit) = timeout(WAITING_PATIENCE, self.waiting.acquire()).await else {

@@ -218,16 +218,18 @@ impl Server {
         request: &Request,
         slot: u16,
     ) -> Option<T> {
-        let mut waiting = std::pin::pin!(answer);
+        let (mut waiting, is_write) = (std::pin::pin!(answer), request.write_expires().is_some());
         loop {
             if let Ok(answer) = tokio::time::timeout(WATCH_EVERY, &mut waiting).await {
                 return Some(answer);
             }
             let current = match &self.router {
                 Router::Sentinel(_) => self.pool(request, slot).await.ok(),
+                // It works through earlier writes. If the slot is elsewhere, it will redirect this one too.
+                Router::Cluster(_) if is_write && pool.has_answered_within(WATCH_EVERY) => None,
                 Router::Cluster(cluster) if !request.asking => {
                     // Waiting is no sign of a server that hangs.
-                    if request.write_expires().is_some() {
+                    if is_write {
                         cluster.look_beyond(pool, slot);
                     }
                     cluster.owner(slot)

@@ -129,7 +129,7 @@ impl SharedConnection {
         }
     }
 
-    fn until_silent_for(&self, time: Duration) -> Option<Duration> {
+    pub(super) fn until_silent_for(&self, time: Duration) -> Option<Duration> {
         time.checked_sub(self.state.lock().answered_at?.elapsed())
     }
 
@@ -239,10 +239,10 @@ async fn send(request: &Request, defers: bool, connection: &mut MultiplexedConne
     Request { cmds, role: request.role.clone(), ..*request }.exchange(connection).await
 }
 
-/// Asks whether the server can defer, and is as patient as `request`.
+/// Asks whether the server can defer, by the same route as `request` and as patiently.
 fn question(lock: &[u8], request: &Request) -> Request {
     let cmds = vec![command_of([b"LOCK.INFO", lock])];
-    Request::new(cmds, Kind::Plain(request.patience()), request.within).with_role(Role::Info)
+    Request { cmds, kind: Kind::Plain(request.patience()), role: Role::Info, ..*request }
 }
 
 /// Counts a request, and ensures that a write does not run after its limit, even if its future is dropped.

@@ -77,7 +77,11 @@ async fn all_kinds_share(locks: &Lockfence, primary: &Server) {
 
 #[track_caller]
 fn assert_no_error_replies(server: &Server) {
-    assert_eq!(server.info("errorstats"), [].into());
+    for (command, stats) in server.info("commandstats") {
+        if command.starts_with("cmdstat_lock.") || command.starts_with("cmdstat_fence.") {
+            assert!(stats.contains("rejected_calls=0,failed_calls=0"), "{command}: {stats}");
+        }
+    }
 }
 
 server_tests! {
@@ -126,7 +130,7 @@ server_tests! {
     }
 }
 
-/// Transactions are never held, so all of them run although the replica hears nothing.
+/// Deferred writes run at the primary although the replica hears nothing, until the pause begins.
 #[test]
 fn no_result_reaches_its_caller_unless_the_replica_has_it() {
     let (primary, link, _replica) = with_distant_replica(Duration::ZERO);
@@ -135,7 +139,7 @@ fn no_result_reaches_its_caller_unless_the_replica_has_it() {
         let held = acquire(&locks, 20).await;
         let fenced = held[0].fence_here().unwrap();
         assert_counted(increment(&fenced, "count", 20).await, 1);
-        // Releases that the proxy would hold back are not needed: these requests keep eight open at the primary.
+        // These stay open, so the writes are among many.
         let crowd = held.iter().take(8).map(Held::extend);
         link.hold(Direction::ToClient);
         let grants = join_all((0..20).map(|n| locks.try_acquire(format!("new:{n}"))));
@@ -171,6 +175,35 @@ fn callers_that_cancel_strand_no_other_write() {
         };
         for written in join_all((0..200).map(write)).await.into_iter().skip(1).step_by(2) {
             written.unwrap().unwrap();
+        }
+    });
+}
+
+/// As in a web server. Its requests move between the connections for locks and for data, so each of those is often idle.
+#[test]
+fn requests_with_a_lock_and_a_write_each_share_their_confirmations() {
+    let (primary, _link, _replica) = with_distant_replica(ms(2));
+    let locks = patient(&primary);
+    let serve = async |n: usize| {
+        for _ in 0..3 {
+            let held = locks.try_acquire(format!("lock:{n}")).await.unwrap();
+            held.fence_here().unwrap().write("data", n).await.unwrap();
+            held.release().await;
+        }
+    };
+    run(sharing(&[&primary], "grants and writes", join_all((0..MANY / 3).map(serve))));
+}
+
+/// The first ones are held, the next ones wait to learn whether they can be deferred, and the last ones are deferred at once.
+#[test]
+fn writes_on_an_open_connection_keep_the_order_of_their_first_poll() {
+    let (primary, _replica) = replicated(ServerKind::System);
+    run(async {
+        let held = get(&patient(&primary), Options::try_once()).await;
+        let fenced = held.fence_here().unwrap();
+        fenced.check().await.unwrap();
+        for (reply, number) in increment(&fenced, "count", 3_000).await.into_iter().zip(1..) {
+            assert_eq!(reply.unwrap(), Value::Int(number));
         }
     });
 }
@@ -347,12 +380,7 @@ fn released_modules_send_no_error_reply() {
             extend(&held).await;
             assert_counted(increment(&held[0].fence_here().unwrap(), "count", 30).await, 1);
         });
-        for command in ["lock.acquire", "lock.extend", "lock.info", "fence.call"] {
-            assert_eq!(
-                count(&server, command, "failed_calls") + count(&server, command, "rejected_calls"),
-                0
-            );
-        }
+        assert_no_error_replies(&server);
     }
 }
 
