@@ -38,7 +38,8 @@ impl Lockfence {
     /// Acquires the lock `name`, waiting as the options say. If you drop the future, the attempt is cancelled, and the lock is
     /// released in the background if it was granted.
     ///
-    /// The waiters of one client and its clones are served in order. Different clients take turns.
+    /// The waiters of one client and its clones are served in order. But if the first one gives up in a backlog, the one with the
+    /// most time left goes next. Different clients take turns.
     ///
     /// # Errors
     /// [`Error::Held`], [`Error::TimedOut`], [`Error::NoQuorum`], [`Error::RefusedByNodes`], [`Error::Indeterminate`],

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
+use lockfence_core::clock::Instant;
 use tokio::sync::oneshot;
 
 use crate::clock;
@@ -13,6 +14,8 @@ use crate::quorum::WaitLimit;
 #[derive(Debug, Default)]
 struct Queue {
     arrivals: u64,
+    /// When the first waiter got its turn, unless it had it from the start.
+    turn_began: Option<Instant>,
     behind: BTreeMap<u64, (WaitLimit, oneshot::Sender<()>)>,
 }
 
@@ -26,6 +29,9 @@ pub(super) struct Waiter<'q> {
     lock: &'q [u8],
     limit: WaitLimit,
     arrival: u64,
+    joined_at: Instant,
+    /// Set this when it has got the lock.
+    pub(super) is_served: bool,
 }
 
 impl LocalQueues {
@@ -40,7 +46,14 @@ impl LocalQueues {
         if queue.arrivals > 0 {
             queue.behind.insert(queue.arrivals, (limit, tell));
         }
-        let waiter = Waiter { queues: self, lock, limit, arrival: queue.arrivals };
+        let waiter = Waiter {
+            queues: self,
+            lock,
+            limit,
+            arrival: queue.arrivals,
+            joined_at: clock::mono(),
+            is_served: false,
+        };
         queue.arrivals += 1;
         (waiter, turn)
     }
@@ -54,13 +67,18 @@ impl LocalQueues {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let (mut queues, now) = (self.queues.0.lock(), clock::mono());
-        let Some(Queue { behind, .. }) = queues.get_mut(self.lock) else { return };
+        let Some(Queue { behind, turn_began, .. }) = queues.get_mut(self.lock) else { return };
         if behind.remove(&self.arrival).is_some() {
             return;
         }
-        // The next one starts at the back of the server's queue. In a backlog, the oldest would always time out there too.
+        // A caller that cancels hides its deadline. If it spent most of its wait behind the others, there is a backlog.
+        let began = turn_began.replace(now).unwrap_or(self.joined_at);
+        let gave_up_in_backlog = !self.is_served && now.since_us(began) < began.since_us(self.joined_at);
+        // The next one starts at the back of the server's queue. In a backlog, the oldest would always give up there too.
         let next = match self.limit.left_us(now) {
             0 => behind.iter().min_by_key(|(_, (limit, _))| Reverse(limit.left_us(now))),
+            // Of several with the same time left, this is the newest.
+            _ if gave_up_in_backlog => behind.iter().max_by_key(|(_, (limit, _))| limit.left_us(now)),
             _ => behind.first_key_value(),
         };
         match next.map(|(arrival, _)| *arrival) {

@@ -29,7 +29,7 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
         return task.attempt(limit).await;
     }
     let acquisition = task.acquisition.clone();
-    let (waiter, turn) = acquisition.client.queues.join(&acquisition.request.lock, limit);
+    let (mut waiter, turn) = acquisition.client.queues.join(&acquisition.request.lock, limit);
     let is_first = tokio::select! {
         biased;
         () = task.tell.closed() => return Err(abandoned()),
@@ -43,7 +43,10 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
             Err(Error::Indeterminate(_) | Error::NoQuorum(_)) if is_too_short_to_blame_nodes => {}
             // A request that queues does not learn why a free lock is not granted, as in a quarantine.
             Err(Error::TimedOut { by: None }) if !task.tell.is_closed() => {}
-            result => return result,
+            result => {
+                waiter.is_served = result.is_ok();
+                return result;
+            }
         }
     }
     drop(waiter);

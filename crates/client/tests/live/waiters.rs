@@ -103,6 +103,30 @@ fn after_a_timeout_the_waiter_with_the_most_time_left_goes_next() {
     }
 }
 
+/// A caller that cancels, as `tokio::time::timeout` does, hides its deadline. The newest waiter has probably the most time left.
+#[test]
+fn after_a_waiter_cancels_in_a_backlog_the_newest_goes_next() {
+    let servers = [Server::start(ServerKind::System)];
+    let (locks, other) = (crate::client(&servers), crate::client(&servers));
+    let served = AtomicU64::new(0);
+    // On one thread, the locks' tasks begin in the order in which they were spawned.
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let held = get(&other, Options::try_once()).await;
+        let cancelled = async {
+            // The second one spends all its wait behind the first.
+            let both = join_all([(); 2].map(|()| locks.acquire("lock", Options::wait_forever())));
+            tokio::time::timeout(ms(500), both).await.unwrap_err();
+            held.release().await;
+        };
+        let turn = async |()| {
+            let _held = get(&locks, Options::wait_forever()).await;
+            served.fetch_add(1, Ordering::Relaxed)
+        };
+        let ((), turns) = tokio::join!(biased; cancelled, join_all([(); 3].map(turn)));
+        assert_eq!(turns, [1, 2, 0]);
+    });
+}
+
 server_tests! {
     fn waiters_share_connections(kind: ServerKind) {
         let server = Server::start(kind);
