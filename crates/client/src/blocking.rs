@@ -18,9 +18,11 @@
 //! ```
 
 use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use redis::{Cmd, ToRedisArgs, Value};
 use tokio::runtime::{Handle, Runtime};
 
@@ -33,13 +35,14 @@ use crate::options::Options;
 use crate::quorum::Released;
 use crate::stats::Stats;
 
-/// How long dropping the last handle waits for locks that are still being released.
+/// How long dropping a lock, or the last handle, waits for locks that are still being released.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// A client that blocks. A thread of its own renews locks. Cheap to clone. Inside a tokio runtime, call it from
 /// `spawn_blocking`; you can drop it anywhere.
 ///
-/// Dropping the last handle, locks included, waits up to a second for locks that are still being released.
+/// Dropping a lock waits up to a second for its release, unless the last such wait was in vain. Dropping the last handle, locks
+/// included, waits as long for all locks that are still being released.
 #[derive(Clone, Debug)]
 pub struct Lockfence(Arc<Inner>);
 
@@ -49,12 +52,24 @@ struct Inner {
     handle: Handle,
     /// `None` only while this is dropped.
     runtime: Option<Runtime>,
+    /// Whether the release of the last dropped lock got no answer. The next drop then does not wait.
+    release_has_failed: Arc<AtomicBool>,
+}
+
+/// Waits for the release of locks that were dropped just before it. A client in a `static` is never dropped, so nothing else
+/// would wait for that when `main` returns.
+#[derive(Debug)]
+struct Linger {
+    locks: Vec<Vec<u8>>,
+    inner: Arc<Inner>,
 }
 
 /// A lock that is held, with the methods of [`crate::Held`]. Released when dropped.
 #[derive(Debug)]
 pub struct Held {
     held: crate::Held,
+    /// Fields are dropped in this order.
+    _linger: Linger,
     inner: Arc<Inner>,
 }
 
@@ -69,6 +84,8 @@ pub struct Fenced {
 #[derive(Debug)]
 pub struct Group {
     group: crate::Group,
+    /// Fields are dropped in this order.
+    _linger: Linger,
     inner: Arc<Inner>,
 }
 
@@ -97,6 +114,28 @@ impl Drop for Inner {
     }
 }
 
+impl Drop for Linger {
+    fn drop(&mut self) {
+        let Inner { client, handle, release_has_failed, .. } = &*self.inner;
+        self.locks.retain(|lock| client.0.endings.has(lock));
+        if self.locks.is_empty() {
+            return;
+        }
+        let blocks = !release_has_failed.load(Ordering::Relaxed);
+        let (locks, endings) = (std::mem::take(&mut self.locks), client.0.endings.clone());
+        let (has_failed, (tell, ended)) = (release_has_failed.clone(), mpsc::channel());
+        // `block_on` would panic on a thread of another runtime.
+        handle.spawn(async move {
+            let have_ended = join_all(locks.iter().map(|lock| endings.wait(lock, LINGER))).await;
+            has_failed.store(have_ended.contains(&false), Ordering::Relaxed);
+            tell.send(())
+        });
+        if blocks && ended.recv_timeout(LINGER).is_err() {
+            release_has_failed.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
 impl Lockfence {
     /// Makes a blocking client from a [`Builder`].
     ///
@@ -105,13 +144,14 @@ impl Lockfence {
     pub fn new(builder: Builder) -> Result<Self, Error> {
         let client = builder.build()?;
         let runtime = own_runtime().map_err(|error| Error::Refused(error.to_string()))?;
-        Ok(Self(Arc::new(Inner { client, handle: runtime.handle().clone(), runtime: Some(runtime) })))
+        let (handle, release_has_failed) = (runtime.handle().clone(), Arc::default());
+        Ok(Self(Arc::new(Inner { client, handle, runtime: Some(runtime), release_has_failed })))
     }
 
     /// As [`crate::Lockfence::acquire`].
     pub fn acquire(&self, name: impl AsRef<[u8]>, options: Options) -> Result<Held, Error> {
         let held = self.0.run(self.0.client.acquire(name, options))?;
-        Ok(Held { held, inner: self.0.clone() })
+        Ok(self.holding(held))
     }
 
     /// As [`crate::Lockfence::acquire_all`].
@@ -121,13 +161,13 @@ impl Lockfence {
         options: Options,
     ) -> Result<Group, Error> {
         let group = self.0.run(self.0.client.acquire_all(names, options))?;
-        Ok(Group { group, inner: self.0.clone() })
+        Ok(Group { _linger: self.linger(group.locks()), group, inner: self.0.clone() })
     }
 
     /// As [`crate::Lockfence::resume`].
     pub fn resume(&self, detached: &str) -> Result<Held, Error> {
         let held = self.0.run(self.0.client.resume(detached))?;
-        Ok(Held { held, inner: self.0.clone() })
+        Ok(self.holding(held))
     }
 
     /// As [`crate::Lockfence::info`].
@@ -166,6 +206,14 @@ impl Lockfence {
     #[must_use]
     pub fn settled(&self, within: Duration) -> bool {
         self.0.run(self.0.client.settled(within))
+    }
+
+    fn holding(&self, held: crate::Held) -> Held {
+        Held { _linger: self.linger([&held]), held, inner: self.0.clone() }
+    }
+
+    fn linger<'h>(&self, locks: impl IntoIterator<Item = &'h crate::Held>) -> Linger {
+        Linger { locks: locks.into_iter().map(|held| held.name().to_vec()).collect(), inner: self.0.clone() }
     }
 }
 

@@ -72,7 +72,7 @@ pub(crate) struct ClientState {
     pub(super) held: AtomicU64,
     pub(crate) stats: Mutex<Stats>,
     pub(super) queues: LocalQueues,
-    pub(super) endings: Endings,
+    pub(crate) endings: Endings,
     /// Whether the last release outside its lock's runtime got no answer. The next one then does not delay the program's end.
     pub(super) late_release_has_failed: AtomicBool,
     pub(crate) odd_names: OddNames,

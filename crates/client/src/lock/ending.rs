@@ -15,7 +15,7 @@ type ByLock = HashMap<Vec<u8>, Vec<watch::Receiver<()>>>;
 
 /// The endings of one client.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Endings(Arc<Mutex<ByLock>>);
+pub(crate) struct Endings(Arc<Mutex<ByLock>>);
 
 /// One release that is under way until this is dropped.
 pub(super) struct Ending {
@@ -33,16 +33,22 @@ impl Endings {
         Ending { all: self.clone(), lock: lock.to_vec(), channel, fallback: None }
     }
 
-    /// Waits for the releases of `lock` that have begun by now. It waits at most `within`: their runtime may not be running.
-    pub(super) async fn wait(&self, lock: &[u8], within: Duration) {
-        let Some(endings) = self.0.lock().get(lock).cloned() else { return };
+    /// Whether a release of `lock` is under way.
+    pub(crate) fn has(&self, lock: &[u8]) -> bool {
+        self.0.lock().contains_key(lock)
+    }
+
+    /// Waits for the releases of `lock` that have begun by now, and returns whether they have ended. It waits at most `within`:
+    /// their runtime may not be running.
+    pub(crate) async fn wait(&self, lock: &[u8], within: Duration) -> bool {
+        let Some(endings) = self.0.lock().get(lock).cloned() else { return true };
         let ended = async {
             for mut ending in endings {
                 // Nothing is ever sent: this returns when the channel closes.
                 let _ = ending.changed().await;
             }
         };
-        let _ = tokio::time::timeout(within, ended).await;
+        tokio::time::timeout(within, ended).await.is_ok()
     }
 }
 

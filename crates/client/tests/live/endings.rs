@@ -105,6 +105,32 @@ fn locks_are_released_without_their_runtime_also_after_an_outage() {
     wait_until("the release", LONG, || is_free(&servers[0]), |free| *free);
 }
 
+/// A client in a `static` outlives its locks, and the program may end right after the drop.
+#[test]
+fn a_blocking_lock_is_free_when_its_drop_returns() {
+    let servers = server();
+    let (proxy, mut conn) = (Proxy::to(&servers[0]), servers[0].connect());
+    let locks = blocking::Lockfence::new(client_of([proxy.url().as_str()]).ttl(10 * LONG)).unwrap();
+    proxy.delay(Direction::ToServer, ms(50));
+    let mut state = || cmd!(conn, "LOCK.INFO", "lock").field("state").text();
+    drop(locks.try_acquire("lock").unwrap());
+    assert_eq!(state(), "free");
+    drop(locks.acquire_all(["lock", "other"], Options::try_once()).unwrap());
+    assert_eq!(state(), "free");
+}
+
+/// A second for each lock would exceed the limit.
+#[test]
+fn in_an_outage_only_the_first_drop_of_a_blocking_lock_waits() {
+    let servers = server();
+    let locks = blocking_client(&servers[0]);
+    let held: Vec<_> = (0..2 * LONG.as_secs()).map(|n| locks.try_acquire(n.to_string()).unwrap()).collect();
+    servers[0].pause();
+    let dropping = std::thread::spawn(|| drop(held));
+    wait_until("all drops", LONG, || dropping.is_finished(), |is_finished| *is_finished);
+    servers[0].resume();
+}
+
 #[test]
 fn a_blocking_client_that_is_dropped_on_a_thread_of_tokio_releases() {
     let servers = server();
