@@ -38,12 +38,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     // `call` runs any other data command.
     by_bob.call(redis::cmd("INCRBY").arg("balance").arg(50)).await?;
-    let balance: i64 = redis::cmd("GET").arg("balance").query_async(&mut connection(&data).await?).await?;
+    // Read through the fence, too: after a failover, a plain GET can still read the old primary.
+    let balance: i64 = redis::from_redis_value(by_bob.call(redis::cmd("GET").arg("balance")).await?)?;
     println!("balance {balance}");
     bob.release().await;
     Ok(())
-}
-
-async fn connection(data: &redis::Client) -> redis::RedisResult<redis::aio::MultiplexedConnection> {
-    data.get_multiplexed_async_connection().await
 }

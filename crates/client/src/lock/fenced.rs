@@ -76,6 +76,8 @@ impl Fenced {
 
     /// Any data command with a key, unless the fence has seen a higher token. Returns the command's own answer.
     ///
+    /// Also read with this whatever you write back: after a failover, a plain `GET` can still read the old primary.
+    ///
     /// # Errors
     /// As [`Self::write`].
     pub async fn call(&self, command: &Cmd) -> Result<Value, Error> {

@@ -41,6 +41,35 @@ fn waiters(server: &Server) -> Option<i64> {
     }
 }
 
+/// The old primary goes on answering with its old data.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_read_through_the_fence_sees_the_writes_at_the_new_primary() {
+    let Watched { primary, replica, sentinel, locks } = watched(ServerKind::System);
+    run(async {
+        let held = get(&locks, Options::try_once().ttl(10 * LONG)).await;
+        let fenced = held.fence_here().unwrap();
+        fenced.write("count", 0).await.unwrap();
+        replica.wait_in_sync(&primary);
+        cmd!(primary.connect(), "ACL", "SETUSER", "default", "-slaveof", "-replicaof", "-client|kill").ok();
+        sentinel.failover();
+        sentinel.wait_primary(&replica);
+        while cmd!(replica.connect(), "EXISTS", "followed").int() == 0 {
+            // The failover closes connections, so a write may fail.
+            let _ = fenced.write("followed", 1).await;
+            tokio::time::sleep(ms(20)).await;
+        }
+        for _ in 0..5 {
+            let count = fenced.call(redis::cmd("GET").arg("count")).await.unwrap();
+            fenced.write("count", redis::from_redis_value::<u64>(count).unwrap() + 1).await.unwrap();
+        }
+        assert_eq!(
+            [&primary, &replica].map(|server| cmd!(server.connect(), "GET", "count").text()),
+            ["0", "5"]
+        );
+    });
+}
+
 #[test]
 fn a_lock_that_was_replicated_stays_held_after_a_failover() {
     let Watched { primary, replica, sentinel, locks } = watched(ServerKind::System);
