@@ -160,9 +160,11 @@ final class JedisDriver implements Driver {
         throw outage;
     }
 
+    /** Whether the request met a connection that the server had closed. Another one of the pool may work. */
     private static boolean foundClosed(Request request, UnavailableException failure) {
-        boolean mayBeSent = failure.mayHaveRun() || request.arguments().size() == 1; // a key does not show it
-        // Only its message tells a connection that Jedis could not open.
+        // JedisCommand notices that it is sent by the arguments beside its key, so it cannot tell for a key alone.
+        boolean mayBeSent = failure.mayHaveRun() || request.arguments().size() == 1;
+        // Jedis throws the same class if it cannot open a connection. The message then begins with "Failed to".
         return mayBeSent
                 && Causes.find(failure, JedisConnectionException.class)
                         .filter(error -> !String.valueOf(error.getMessage()).startsWith("Failed to "))

@@ -3,6 +3,7 @@ package lockfence;
 import java.io.Closeable;
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.lang.System.Logger.Level;
 import java.lang.reflect.Constructor;
 import java.lang.reflect.Field;
 import java.lang.reflect.InvocationTargetException;
@@ -23,10 +24,14 @@ import redis.clients.jedis.util.Pool;
 /** What differs between Jedis 5 and 8, and what its client shows only to reflection. Without the fields, locks still work. */
 final class JedisInternals {
     private static final int DEFAULT_ATTEMPTS = 5;
-    private static final Optional<Field> PROVIDER = find(UnifiedJedis.class, "provider");
-    private static final Optional<Field> EXECUTOR = find(UnifiedJedis.class, "executor");
-    private static final Optional<Field> ATTEMPTS = find(ClusterCommandExecutor.class, "maxAttempts");
-    private static final Optional<Field> SENTINELS_POOL = find(SentineledConnectionProvider.class, "pool");
+    private static final Optional<Field> PROVIDER =
+            find(UnifiedJedis.class, "provider", "the library may be slow to find a new primary");
+    private static final Optional<Field> EXECUTOR =
+            find(UnifiedJedis.class, "executor", "a cluster's retries can delay renewals");
+    private static final Optional<Field> ATTEMPTS =
+            find(ClusterCommandExecutor.class, "maxAttempts", "a cluster's raised maxAttempts does not apply to locks");
+    private static final Optional<Field> SENTINELS_POOL =
+            find(SentineledConnectionProvider.class, "pool", "connections to a former primary may stay in use");
     /** Before Jedis 8, a cluster's client accepts only arguments of this class. Other clients accept them too. */
     private static final Optional<Constructor<?>> CLUSTER_ARGUMENTS = findClusterArguments();
 
@@ -114,12 +119,13 @@ final class JedisInternals {
         }
     }
 
-    private static Optional<Field> find(Class<?> type, String name) {
+    private static Optional<Field> find(Class<?> type, String name, String otherwise) {
         try {
             Field field = type.getDeclaredField(name);
             field.setAccessible(true);
             return Optional.of(field);
         } catch (NoSuchFieldException | RuntimeException hidden) {
+            Background.LOG.log(Level.WARNING, "cannot read Jedis's field " + name + ", so " + otherwise, hidden);
             return Optional.empty();
         }
     }
