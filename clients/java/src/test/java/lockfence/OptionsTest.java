@@ -18,14 +18,15 @@ import lockfence.kit.Tuned.Option;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 
-/** Each driver, on each topology, with the options that services use. */
+/** Each driver, on each topology, with the options that affect a wait. {@link PlainCommandsTest} has the others. */
 class OptionsTest extends Scenario {
     static List<Tuned> clients() {
         List<Tuned> clients = new ArrayList<>();
         for (String driver : List.of("lettuce", "jedis")) {
             for (String topology : List.of("single", "sentinel", "cluster")) {
                 clients.add(new Tuned(driver, topology));
-                Stream.of(Option.values()).forEach(option -> clients.add(new Tuned(driver, topology, option)));
+                Stream.of(Option.TIMEOUT_500_MS, Option.POOL_OF_2, Option.TRACING)
+                        .forEach(option -> clients.add(new Tuned(driver, topology, option)));
             }
         }
         clients.add(new Tuned("lettuce", "single", Option.TIMEOUT_500_MS, Option.TRACING));

@@ -135,7 +135,8 @@ class WaitingTest extends Scenario {
     void aTryThatIsInterruptedBehindAnotherGetsTheLockAndKeepsTheFlag() throws Exception {
         Proxy proxy = own(new Proxy(server()));
         CountDownLatch asking = proxy.delay("LOCK.ACQUIRE");
-        Lockfence locks = own(new Tuned("jedis", "single", Tuned.Option.POOL_OF_2).connect(proxy.port()))
+        Lockfence locks = own(new Tuned("jedis", "single", Tuned.Option.POOL_OF_2, Tuned.Option.NO_TIMEOUT)
+                        .connect(proxy.port()))
                 .locks();
         Task.start(() -> locks.tryAcquire("ahead"));
         asking.await();

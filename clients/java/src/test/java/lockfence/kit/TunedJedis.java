@@ -1,0 +1,145 @@
+package lockfence.kit;
+
+import java.lang.reflect.Field;
+import java.util.Set;
+import lockfence.JedisLockfence;
+import lockfence.conformance.Clients;
+import lockfence.kit.Tuned.Option;
+import lockfence.kit.Tuned.Plain;
+import lockfence.kit.Tuned.Program;
+import redis.clients.jedis.CommandArguments;
+import redis.clients.jedis.CommandObject;
+import redis.clients.jedis.Connection;
+import redis.clients.jedis.ConnectionPoolConfig;
+import redis.clients.jedis.DefaultJedisClientConfig;
+import redis.clients.jedis.HostAndPort;
+import redis.clients.jedis.JedisClientConfig;
+import redis.clients.jedis.RedisClient;
+import redis.clients.jedis.RedisClusterClient;
+import redis.clients.jedis.RedisProtocol;
+import redis.clients.jedis.RedisSentinelClient;
+import redis.clients.jedis.UnifiedJedis;
+import redis.clients.jedis.builders.AbstractClientBuilder;
+import redis.clients.jedis.csc.DefaultCache;
+import redis.clients.jedis.executors.CommandExecutor;
+import redis.clients.jedis.providers.ConnectionProvider;
+import redis.clients.jedis.providers.PooledConnectionProvider;
+import redis.clients.jedis.util.PrefixedKeyArgumentPreProcessor;
+
+/** Builds the Jedis client that a {@link Tuned} describes. */
+record TunedJedis(Tuned tuned) {
+    Program start(int port) {
+        var builder = builder(new HostAndPort(Server.HOST, port));
+        boolean hasOwnExecutor = tuned.has(Option.TRACING) || tuned.has(Option.DELAYING_HOOK);
+        UnifiedJedis client = tuned.spyIfWanted(hasOwnExecutor ? traced(builder) : builder.build());
+        return new Program(new Clients(JedisLockfence.create(client), client::close), () -> plainOf(client));
+    }
+
+    @SuppressWarnings("deprecation") // programs still set keyPreProcessor on the builder
+    private AbstractClientBuilder<?, ? extends UnifiedJedis> builder(HostAndPort address) {
+        AbstractClientBuilder<?, ? extends UnifiedJedis> builder = switch (tuned.topology()) {
+            case "cluster" -> RedisClusterClient.builder().nodes(Set.of(address));
+            case "sentinel" -> RedisSentinelClient.builder().masterName("main").sentinels(Set.of(address));
+            default -> RedisClient.builder().hostAndPort(address);
+        };
+        builder.clientConfig(config());
+        if (tuned.has(Option.POOL_OF_1) || tuned.has(Option.POOL_OF_2)) {
+            ConnectionPoolConfig pool = new ConnectionPoolConfig();
+            pool.setMaxTotal(tuned.has(Option.POOL_OF_1) ? 1 : 2);
+            builder.poolConfig(pool);
+        }
+        if (tuned.has(Option.KEY_PREFIX)) {
+            builder.keyPreProcessor(new PrefixedKeyArgumentPreProcessor(Tuned.PREFIX));
+        }
+        if (tuned.has(Option.CACHE)) {
+            builder.cache(new DefaultCache(100) {
+                @Override
+                public boolean compatibilityMode() {
+                    return true; // for servers before 7.4
+                }
+            });
+        }
+        if (tuned.has(Option.REFUSING_HOOK)) {
+            builder.connectionProvider(guardedProvider(address));
+        }
+        return builder;
+    }
+
+    private JedisClientConfig config() {
+        var config = DefaultJedisClientConfig.builder();
+        if (tuned.has(Option.RESP2)) {
+            config.protocol(RedisProtocol.RESP2);
+        }
+        if (tuned.has(Option.CACHE)) {
+            config.resp3();
+        }
+        if (tuned.has(Option.NO_TIMEOUT)) {
+            config.socketTimeoutMillis(0);
+        }
+        if (tuned.has(Option.TIMEOUT_500_MS)) {
+            config.socketTimeoutMillis(500);
+        }
+        return config.build();
+    }
+
+    private ConnectionProvider guardedProvider(HostAndPort address) {
+        return new PooledConnectionProvider(address, config()) {
+            @Override
+            public Connection getConnection() {
+                tuned.intercept();
+                return super.getConnection();
+            }
+
+            @Override
+            public Connection getConnection(CommandArguments arguments) {
+                return getConnection();
+            }
+        };
+    }
+
+    private static Plain plainOf(UnifiedJedis client) {
+        return new Plain() {
+            @Override
+            public String set(String key, String value) {
+                return client.set(key, value);
+            }
+
+            @Override
+            public String get(String key) {
+                return client.get(key);
+            }
+
+            @Override
+            public long incr(String key) {
+                return client.incr(key);
+            }
+        };
+    }
+
+    /** The client's executor reads each command's arguments, as a tracer does. */
+    private UnifiedJedis traced(AbstractClientBuilder<?, ? extends UnifiedJedis> builder) {
+        UnifiedJedis inner = builder.build();
+        CommandExecutor tracer = new CommandExecutor() {
+            @Override
+            public <T> T executeCommand(CommandObject<T> command) {
+                command.getArguments().forEach(argument -> tuned.traced().addAndGet(argument.getRaw().length));
+                tuned.intercept();
+                return inner.executeCommand(command);
+            }
+
+            @Override
+            public void close() {
+                inner.close();
+            }
+        };
+        try {
+            Field provider = UnifiedJedis.class.getDeclaredField("provider");
+            provider.setAccessible(true);
+            return builder.connectionProvider((ConnectionProvider) provider.get(inner))
+                    .commandExecutor(tracer)
+                    .build();
+        } catch (ReflectiveOperationException hidden) {
+            throw new LinkageError("the test cannot wrap this version of Jedis", hidden);
+        }
+    }
+}
