@@ -17,6 +17,21 @@ import {
 const IN_DOUBT = /may or may not have run/;
 
 describe('a primary that waits for its replicas', { concurrency: true }, () => {
+  test('a wait that began before a pause names the missing replica', async (t) => {
+    const { primary, replica } = await startReplicated(t);
+    const locks = new Lockfence(await ioredis.single(t, primary));
+    const names = ['a', 'b', 'c'];
+    for (const name of names) await primary.run(`LOCK.ACQUIRE ${name} other 600000`);
+    await assert.rejects(locks.acquire('a', { wait: 0 }), /held by another client/);
+    await assert.rejects(locks.acquire('a', { wait: 50 }), /held by another client/);
+    const waits = names.map((name, at) => locks.acquire(name, { wait: 3000 + at * 1000 }).catch((error) => error));
+    await until(() => waitersAt(primary, 'c'));
+    await replica.run('REPLICAOF NO ONE');
+    // On a slow machine, a wait may end before the pause, or without the server's explanation.
+    const messages = (await Promise.all(waits)).map(String).join('\n');
+    assert.match(messages, new RegExp(`LockHeld.*NOREPLICAS.*:${replica.port}`));
+  });
+
   test('transactions are confirmed, and their receipts are not shown', async (t) => {
     const { primary, replica } = await startReplicated(t);
     for (const { name, single } of ALL_DRIVERS) {

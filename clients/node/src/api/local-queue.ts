@@ -8,6 +8,7 @@ import { Alarm, now } from './clock.js';
 import { LockHeld, noQuorum, quoted } from './errors.js';
 import type { Terms } from './options.js';
 import { patiently } from './patience.js';
+import { askForPause } from './pause.js';
 import { Renewal } from './renewal.js';
 import { Runner } from './runner.js';
 
@@ -185,9 +186,23 @@ class Waiter {
     const { released } = this.#runner;
     this.#terms.signal?.removeEventListener('abort', this.#cancel);
     if (outcome.kind === 'won') this.#resolve(new Renewal(this.#runner, outcome.grant));
+    else if (this.#mayHidePause(outcome)) void this.#rejectWithPause();
     else if (released) void patiently(released, RELEASE_MS).then(() => this.#reject(this.#reasonOf(outcome)));
     else this.#reject(this.#reasonOf(outcome));
     this.#leave(outcome);
+  }
+
+  #mayHidePause(outcome: Outcome): boolean {
+    const { name, limit } = this.#terms;
+    if (outcome.kind !== 'held' || outcome.failures || limit === 'none') return false;
+    return this.#runner.quorum.only?.canPause(name) ?? false;
+  }
+
+  async #rejectWithPause(): Promise<void> {
+    const { released } = this.#runner;
+    const [error] = await Promise.all([askForPause(this.#runner), released && patiently(released, RELEASE_MS)]);
+    const failures = error && [{ kind: 'failed', cause: 'temporary', error } as const];
+    this.#reject(this.#reasonOf(failures ? { kind: 'held', failures } : { kind: 'held' }));
   }
 
   #reasonOf(outcome: Outcome): unknown {

@@ -65,6 +65,11 @@ export class Deferral {
     router.onDelay = () => this.#endWaiting();
   }
 
+  /** Whether the server held its replies for its replicas when it was last asked. */
+  get waitsForReplicas(): boolean {
+    return this.#answer?.mayDefer === true;
+  }
+
   /** `isOfLock`: the call's key is a lock, and not a fence. `dispatch` sends it, if the router is not to. */
   send(call: Call, isOfLock: boolean, dispatch: Dispatch = this.#router.send): void {
     const way = this.#wayOf(call, isOfLock, this.#open++ >= HELD_MAX);
