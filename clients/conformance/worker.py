@@ -37,6 +37,8 @@ PYTHON = ("threads", "asyncio")
 NODE = ("node-redis", "ioredis")
 LARGE = (*PYTHON, *NODE, "rust")  # they have a quorum, detach, and fences on another Redis
 SMALL = ("go", "lettuce", "jedis")
+DEFER_WRITES = (*NODE, "rust", "lettuce")  # with replica-wait-ms, when many requests are open
+DEFER_GRANTS = (*DEFER_WRITES, "asyncio")
 WITH_SQL = tuple(library for library in LIBRARIES if library != "rust")
 
 

@@ -1,0 +1,44 @@
+"""Puts relay.py between a host and a server, so that a fault can begin just before chosen requests arrive."""
+
+import json
+import logging
+import os
+import select
+import subprocess
+import sys
+from pathlib import Path
+
+from hosts import Host
+from nodes import Server
+from topologies import PATIENCE
+
+
+class Gate:
+    PORT = 6380
+
+    def __init__(self, clients: Host, server: Server, skips_confirmations: bool) -> None:
+        """With `skips_confirmations`, each `CONFIRM` gets `OK` at once, as if a library did not send it."""
+        command = [sys.executable, Path(__file__).with_name("relay.py"), str(self.PORT), str(server.port)]
+        command += ["skip-confirmations"] * skips_confirmations
+        self._relay = server.host.spawn(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert self._relay.stdout.readline(), "the relay does not start"
+        server.host.nft(
+            "add table ip gate",
+            "add chain ip gate arrivals { type nat hook prerouting priority -100; }",
+            f"add rule ip gate arrivals ip saddr {clients.address} tcp dport {server.port} redirect to :{self.PORT}",
+        )
+
+    def close(self, patterns: list[str]) -> None:
+        """Returns when for each pattern a request waits at the gate, with all that follow it on its connection."""
+        if not patterns:
+            return
+        self._set(patterns)
+        assert select.select([self._relay.stdout], [], [], PATIENCE)[0], f"not all of these were sent: {patterns}"
+        assert self._relay.stdout.readline(), "the relay has ended"
+
+    def open(self) -> None:
+        self._set([])
+
+    def _set(self, patterns: list[str]) -> None:
+        logging.info("the gate stops %s", patterns or "nothing")
+        os.write(self._relay.stdin.fileno(), json.dumps(patterns).encode() + b"\n")
