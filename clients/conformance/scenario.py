@@ -25,6 +25,13 @@ def raises(error):
     return pytest.raises(Failed, match=error)
 
 
+def assert_bursts_work(worker, **arguments):
+    """100 concurrent requests, each with a lock and a write. The second burst finds the library's connections open."""
+    for burst in range(2):
+        outcomes = worker.burst(names=[f"{{{worker}:{burst}:{n}}}" for n in range(100)], wait=HOUR, **arguments)
+        assert [outcome.get("error") or outcome["count"] for outcome in outcomes] == [1] * 100, worker
+
+
 def at_once(workers, name):
     """A decorator that runs `scenario(me, name)` now, for all workers in parallel, each with a name of its own."""
 

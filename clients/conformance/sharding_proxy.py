@@ -35,6 +35,7 @@ class ShardingProxy:
 
     def __init__(self, shards, hides=False):
         self.shards, self.hides = shards, hides
+        self.refused = set()  # the commands that it could not route
         self.port = free_port()  # never that of an earlier proxy, for which a worker still has a client
         self.listener = socket.create_server((HOST, self.port))
         self.accepting = threading.Thread(target=self.accept, daemon=True)
@@ -63,7 +64,9 @@ class ShardingProxy:
             while True:
                 request, words = read_value(requests)
                 reply = b"-ERR unknown command '%s', with args beginning with: \r\n" % words[0]
-                for shard in self.route(words):
+                if not (shards := self.route(words)):
+                    self.refused.add(words[0].upper())
+                for shard in shards:
                     streams[shard].write(request)
                     streams[shard].flush()
                     reply, _ = read_value(streams[shard])

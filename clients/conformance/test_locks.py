@@ -8,7 +8,7 @@ from scenario import EVERYWHERE, WITH_DATA, at_once, on, raises
 from servers import eventually
 from stand_ins import STAND_INS, AsyncioStandIn, ThreadsStandIn
 from topologies import PATIENCE, Quorum, Single, connect
-from worker import LARGE
+from worker import LARGE, LIBRARIES
 
 import lockfence
 
@@ -54,6 +54,16 @@ def test_all_languages_share_one_queue(topology, workers, name, monkeypatch):
 @on(Single, Quorum)
 def test_a_busy_process_gets_its_turns(topology, workers, name):
     """With a backlog of waiters, a process gets at least half of an equal share of turns, also if callers cancel."""
+    assert_a_backlog_gets_turns(topology, workers, name, wait=1000)
+
+
+@on(Single, Quorum, only=[library for library in LIBRARIES if library != "threads"])  # nothing cancels Python's threads
+def test_a_busy_process_gets_its_turns_if_callers_cancel(topology, workers, name):
+    """With a backlog of waiters, a process gets at least half of an equal share of turns, also if callers cancel."""
+    assert_a_backlog_gets_turns(topology, workers, name, cancel=1000)
+
+
+def assert_a_backlog_gets_turns(topology, workers, name, **end_of_waits):
     rivals, hold = 3, 50
 
     def take_turns(name, is_wanted):
@@ -68,8 +78,8 @@ def test_a_busy_process_gets_its_turns(topology, workers, name):
 
     @at_once(workers, name)
     def _(me, name):
-        # Waiters come five times as fast as the process can get turns, so most of them time out.
-        me.send("rush", name=name, times=200, every=40, wait=1000, hold=hold)
+        # Waiters come five times as fast as the process can get turns, so most of them give up.
+        me.send("rush", name=name, times=200, every=40, hold=hold, **end_of_waits)
         with ThreadPoolExecutor(rivals) as threads:
             end = time.monotonic() + PATIENCE
             runs = [

@@ -1,20 +1,12 @@
 """The table in docs/permissions.md is enough for every library."""
 
-import re
-
 import pytest
+from releases import listed_permissions
 from scenario import EVERYWHERE, HOUR, at_once, libraries_for, raises
 from topologies import Quorum, Sentinel, connect
-from worker import ROOT
 
-ROWS = dict(re.findall(r"^\| (.*?) \| `(\+.*?)`", (ROOT / "docs/permissions.md").read_text(), re.MULTILINE))
 # The sentinels are the default user too. Without this, they report the primary as disconnected after some seconds.
 SENTINELS_CHANNEL = ["+publish", "+subscribe", "resetchannels", "&__sentinel__:hello"]
-
-
-def permissions(*purposes):
-    rows = [next(row for purpose, row in ROWS.items() if wanted in purpose) for wanted in purposes]
-    return " ".join(rows).replace("\\", "").split()
 
 
 @pytest.mark.parametrize("kind", EVERYWHERE)
@@ -23,9 +15,10 @@ def test_the_listed_permissions_are_enough(kind, launch):
     with kind() as topology:
         for server in topology.servers:
             if kind is Sentinel and server in topology.entries:
-                allowed = permissions("sentinels")
+                allowed = listed_permissions("sentinels")
             else:
-                allowed = [*permissions("connecting", "locks", "fenced writes", "transactions"), "+incrby"]
+                allowed = listed_permissions("connecting", "locks", "fenced writes", "FENCE.CALL", "transactions")
+                allowed += ["+incrby", "+get"]
                 allowed += SENTINELS_CHANNEL if kind is Sentinel else []
             connect(server).execute_command("ACL", "SETUSER", "default", "-@all", *allowed)
         workers = {library: launch(library, topology) for library in libraries_for(kind)}
@@ -40,6 +33,7 @@ def test_the_listed_permissions_are_enough(kind, launch):
             assert me.holder(name=name) == me.library
             if kind is not Quorum:
                 me.write(key=f"{name}:value", value="written")
+                assert me.call(words=["GET", f"{name}:value"]) == "written"
                 assert me.transaction(commands=[["INCRBY", f"{name}:count", "2"]]) == [2]
                 with raises("NOPERM|may not run|no permissions"):
                     me.transaction(commands=[["DEL", f"{name}:value"]])

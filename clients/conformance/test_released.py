@@ -1,64 +1,33 @@
-"""Today's libraries beside a module without `KEEP`, and beside the libraries of the last release."""
+"""Today's libraries beside a module without `KEEP`, and beside the libraries of releases."""
 
 import itertools
-import subprocess
-import sys
 
 import pytest
-from scenario import HOUR, libraries_for, raises
+from releases import V1_0, V1_1, WITHOUT_KEEP, build_workers, released_module
+from scenario import HOUR, assert_bursts_work, libraries_for, raises
 from topologies import Quorum, Single, WithReplicaWait, connect
-from worker import JAVA_TARGET, LARGE, NODE, ROOT, SMALL
+from worker import LARGE, NODE, SMALL
 
-RELEASE = "aafa747"
-WITHOUT_KEEP = "47dda2c"
-
-pytestmark = pytest.mark.xdist_group("released")  # one process builds the release
+pytestmark = pytest.mark.xdist_group("released")  # one process builds the releases
 
 
 @pytest.fixture(scope="module")
-def released_tree(tmp_path_factory):
-    tree = tmp_path_factory.mktemp(RELEASE)
-    archive = subprocess.check_output(["git", "archive", RELEASE, "clients"], cwd=ROOT)
-    subprocess.run(["tar", "--extract"], input=archive, cwd=tree, check=True)
-    return tree / "clients"
-
-
-@pytest.fixture(scope="module")
-def released_programs(released_tree):
-    """The release's own workers. Those for Node.js and Java get today's drivers."""
-    node, go, java, workers = (released_tree / each for each in ("node", "go", "java", "conformance/workers"))
-    (node / "node_modules").symlink_to(ROOT / "clients/node/node_modules")
-    subprocess.run(["node", "node_modules/typescript/bin/tsc", "--noCheck"], cwd=node, check=True)
-    subprocess.run(["go", "build", "-o", "worker", "./internal/worker"], cwd=go, check=True)
-    drivers = (JAVA_TARGET / "worker.classpath").read_text()
-    classes = java / "src/main/resources"
-    sources = [java / "src/main/java", java / "src/test/java"]
-    worker = sources[1] / "lockfence/conformance/Worker.java"
-    options = ["-cp", drivers, "-sourcepath", ":".join(map(str, sources)), "-d", classes]
-    subprocess.run(["javac", "-J-XX:TieredStopAtLevel=1", "-proc:none", *options, worker], check=True)
-    jvm = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{classes}:{drivers}", "lockfence.conformance.Worker"]
-    return {
-        "threads": [sys.executable, workers / "worker.py", "threads"],
-        "ioredis": ["node", workers / "worker.mjs", "ioredis"],
-        "go": [go / "worker"],
-        "lettuce": [*jvm, "lettuce"],
-    }
+def programs_of_1_0(tmp_path_factory):
+    return build_workers(V1_0, tmp_path_factory.mktemp(V1_0))
 
 
 @pytest.fixture
-def released(released_tree, released_programs, launch):
-    """Starts workers with released libraries, by default those for Python and Node.js."""
-    path = {"PYTHONPATH": str(released_tree / "python")}
+def released(programs_of_1_0, launch):
+    """Starts workers with the libraries of 1.0.0, by default those for Python and Node.js."""
     return lambda topology, libraries=("threads", "ioredis"), **environment: [
-        launch(f"released {library}", topology, program=released_programs[library], environment=path | environment)
+        launch(f"released {library}", topology, program=programs_of_1_0[library], environment=environment)
         for library in libraries
     ]
 
 
 @pytest.fixture
 def module_without_keep(monkeypatch):
-    path = subprocess.check_output([ROOT / "scripts/released", WITHOUT_KEEP], text=True).strip()
-    monkeypatch.setenv("LOCKFENCE_MODULE", path)
+    monkeypatch.setenv("LOCKFENCE_MODULE", released_module(WITHOUT_KEEP))
 
 
 def take_turns(topology, queue):
@@ -130,11 +99,11 @@ def test_released_libraries_and_new_ones_fence_each_other(request, single, relea
             later.release()
 
 
-def test_released_libraries_stay_safe_with_replica_wait(released, released_programs):
+def test_released_libraries_stay_safe_with_replica_wait(released):
     """With `replica-wait-ms`, the libraries of 1.0.0 report an unconfirmed write, but confirm no transaction."""
     with WithReplicaWait() as topology:
         primary = topology.clients[topology.primaries[0]]
-        for worker in released(topology, released_programs):
+        for worker in released(topology, ("threads", "ioredis", "go", "lettuce")):
             key = f"data:{worker}"
             worker.acquire(name=f"lock:{worker}", ttl=HOUR)
             assert worker.transaction(commands=[["INCR", key]]) == [1]
@@ -146,4 +115,18 @@ def test_released_libraries_stay_safe_with_replica_wait(released, released_progr
             assert primary.info("commandstats")["cmdstat_fence.write"]["calls"] == 1
             with topology.hung_replica():
                 assert worker.transaction(commands=[["DEL", key]]) == [1]
+            worker.release()
+
+
+def test_the_libraries_of_1_1_work_with_replica_wait(tmp_path, launch):
+    """With `replica-wait-ms`, the libraries of 1.1.0 take many locks at once, and confirm their transactions."""
+    with WithReplicaWait() as topology:
+        for library, program in build_workers(V1_1, tmp_path).items():
+            worker, key = launch(f"released {library}", topology, program=program), f"data:{library}"
+            assert_bursts_work(worker)
+            worker.acquire(name=f"lock:{library}", ttl=HOUR)
+            assert worker.transaction(commands=[["INCR", key]]) == [1]
+            with topology.hung_replica(), raises("may or may not have run"):
+                worker.transaction(commands=[["INCR", key]])
+            assert worker.call(words=["GET", key]) == "2"
             worker.release()

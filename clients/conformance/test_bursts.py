@@ -1,0 +1,80 @@
+"""Many requests at once, which a library may defer. tests/network takes them through a failover."""
+
+from collections import Counter
+from contextlib import ExitStack, closing
+
+import pytest
+from releases import V1_0, V1_1, listed_permissions, released_module
+from scenario import assert_bursts_work, on, raises
+from servers import Server, eventually
+from sharding_proxy import ShardingProxy
+from topologies import Single, WithReplicaWait
+from worker import LARGE, LIBRARIES, SMALL
+
+
+def errors_of_bursts(topology, worker):
+    """The number of error replies to each of the module's commands. Drivers try commands of their own, too."""
+    server = topology.clients[topology.primaries[0]]
+    server.config_resetstat()
+    errors = Counter()
+    if worker.library in SMALL:  # before their first lock, they check the module with one request that it must refuse
+        worker.acquire(name="first")
+        worker.release()
+        errors["lock.acquire"] -= 1
+    assert_bursts_work(worker)
+    assert set(server.info("errorstats")) <= {"errorstat_ERR", "errorstat_NOPERM"}
+    for name, stats in server.info("commandstats").items():
+        if name.startswith(("cmdstat_lock.", "cmdstat_fence.")):
+            errors[name.removeprefix("cmdstat_")] += stats["failed_calls"] + stats["rejected_calls"]
+    return +errors
+
+
+@pytest.mark.parametrize(("release", "kind"), [(V1_0, Single), (V1_1, Single), (V1_1, WithReplicaWait)])
+def test_bursts_get_no_error_from_a_released_module(monkeypatch, launch, release, kind):
+    """Concurrency causes no error reply: not on modules from 1.0.0 on, and not with the permissions of 1.0.0."""
+    monkeypatch.setenv("LOCKFENCE_MODULE", released_module(release))
+    # A lock that is held for a second gets a background check, whose PROBE this module does not know.
+    excused = {"fence.check"} if release == V1_0 else set()
+    with kind() as topology:
+        for library in LIBRARIES:
+            errors = errors_of_bursts(topology, launch(library, topology))
+            assert set(errors) <= excused, (library, errors)
+
+
+@pytest.mark.parametrize("kind", [Single, WithReplicaWait])
+def test_bursts_need_no_new_permission(launch, kind):
+    """Concurrency causes no error reply: not on modules from 1.0.0 on, and not with the permissions of 1.0.0."""
+    allowed = [*listed_permissions("connecting", "locks", "FENCE.CALL", release=V1_0), "+incr"]
+    for_replicas_and_test = ["+replconf", "+psync", "+acl|log", "+config|resetstat"]
+    with kind() as topology:
+        server = topology.clients[topology.primaries[0]]
+        server.execute_command("ACL", "SETUSER", "default", "-@all", *allowed, *for_replicas_and_test)
+        for library in LIBRARIES:
+            assert not errors_of_bursts(topology, launch(library, topology)), library
+            refused = {entry["object"] for entry in server.acl_log()}
+            assert all(command.startswith("client|") for command in refused), (library, refused)
+
+
+@on(WithReplicaWait, only=LARGE)
+def test_nothing_is_deferred_behind_a_proxy(topology, me):
+    """Many concurrent writes work behind a proxy, which gets no question about deferring."""
+    with ExitStack() as stack:
+        shards = [stack.enter_context(closing(Server(plain=True))) for _ in range(2)]
+        proxy = stack.enter_context(closing(ShardingProxy(shards)))
+        assert_bursts_work(me, port=proxy.port)
+    # The last two show a library that there is no module, and that this is a proxy.
+    assert proxy.refused <= {b"COMMAND", b"FENCE.ADVANCE", b"EVAL"}
+
+
+@on(WithReplicaWait)
+def test_the_error_in_a_pause_names_the_replica(topology, workers, name):
+    """While locks pause for a missing replica, the error names that replica."""
+    primary = topology.clients[topology.primaries[0]]
+    with topology.hung_replica():
+        eventually(lambda: primary.info("lockfence")["lockfence_replica_wait_state"] == "paused")
+        for wait in (0, 1000):
+            for worker in workers.values():
+                worker.send("acquire", name=f"{name} {worker}", wait=wait)
+            for worker in workers.values():
+                with raises(f"replica.*:{topology.replicas[0].port}"):
+                    worker.result()
