@@ -11,8 +11,10 @@ import (
 func TestAProgramOfARelease(t *testing.T) {
 	long(t)
 	for _, release := range []string{"aafa747", "931e33a"} {
-		printed, err := exec.Command("go", "run", "./released/"+release, startServer(t).address).CombinedOutput()
-		equal(t, string(printed), "done\n")
-		must(t, err)
+		t.Run(release, func(t *testing.T) {
+			printed, err := exec.Command("go", "run", "./released/"+release, startServer(t).address).CombinedOutput()
+			equal(t, string(printed), "done\n")
+			must(t, err)
+		})
 	}
 }

@@ -42,7 +42,7 @@ public class Version110 {
     static void shedLock(Lockfence locks) {
         var job = new LockConfiguration(Instant.now(), "job", Duration.ofHours(1), Duration.ZERO);
         for (LockProvider provider : List.<LockProvider>of(
-                new LockfenceLockProvider(locks, "app:"), LockfenceLockProvider.renewing(locks, "app:"))) {
+                new LockfenceLockProvider(locks, "app"), LockfenceLockProvider.renewing(locks, "app"))) {
             SimpleLock lock = provider.lock(job).orElseThrow();
             expect(locks.info("app:job").isPresent());
             lock.unlock();
