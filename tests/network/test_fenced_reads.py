@@ -19,10 +19,6 @@ def fenced_read(client: Client) -> str:
     return client.call("GET", client.key)
 
 
-def plain_read(client: Client) -> str:
-    return client.get(client.key)
-
-
 def add_one(client: Client, read: Read) -> None:
     """Reads again after an error, as a program may while its client moves. A write that fails ends the test."""
 
@@ -67,6 +63,15 @@ def test_a_fenced_read_loses_no_update(network: Network, setup: Replicated, libr
 @on(SentinelWithReplicaWait)
 @pytest.mark.libraries(PYTHON)
 def test_a_plain_read_loses_updates(network: Network, setup: Replicated, libraries: list[str]) -> None:
-    """The control. redis-py stays with the old primary for as long as its connection lasts."""
-    clients = one_of_each(libraries, network.add_host(), setup)
+    """The control. redis-py stays with the old primary for as long as its connection lasts.
+
+    A client that also takes locks leaves when a lock request notices the failover, so the reads have one of their own.
+    """
+    host = network.add_host()
+    clients = one_of_each(libraries, host, setup)
+    readers = dict(zip(clients, one_of_each(libraries, host, setup), strict=True))
+
+    def plain_read(client: Client) -> str:
+        return readers[client].get(client.key)
+
     assert lost_updates(setup, clients, plain_read) == dict.fromkeys(clients, ELSEWHERE)
