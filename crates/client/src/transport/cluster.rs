@@ -42,6 +42,8 @@ pub(crate) struct Cluster {
 struct Map {
     owners: HashMap<u16, Arc<Pool>>,
     pools: Vec<Arc<Pool>>,
+    /// Those of the latest answer to `CLUSTER SLOTS`.
+    primaries: Vec<Arc<Pool>>,
     /// The index of the server to ask about an unknown slot.
     turn: usize,
     explored_at: Option<Instant>,
@@ -80,6 +82,11 @@ impl Cluster {
     /// The owner of that slot, if it is known.
     pub(crate) fn owner(&self, slot: u16) -> Option<Arc<Pool>> {
         self.map.lock().owners.get(&slot).cloned()
+    }
+
+    /// Whether the cluster named `pool` as a primary when it was last asked.
+    pub(crate) fn is_primary(&self, pool: &Arc<Pool>) -> bool {
+        self.map.lock().primaries.iter().any(|primary| Arc::ptr_eq(primary, pool))
     }
 
     /// Notes that `pool` has served a request for that slot.
@@ -165,7 +172,9 @@ impl Cluster {
         let addresses = shards.iter().flat_map(|shard| shard.replicas.iter().chain([&shard.primary]));
         let named = addresses.filter_map(|address| self.pool_to(address, from));
         let mut kept: HashSet<_> = named.map(|pool| Arc::as_ptr(&pool)).collect();
+        let primaries = shards.iter().filter_map(|shard| self.pool_to(&shard.primary, from)).collect();
         let mut map = self.map.lock();
+        map.primaries = primaries;
         kept.extend(map.owners.values().chain([from]).map(Arc::as_ptr));
         kept.extend(map.pools.iter().take(self.seeds).map(Arc::as_ptr));
         map.pools.retain(|pool| kept.contains(&Arc::as_ptr(pool)));

@@ -232,7 +232,8 @@ impl Server {
                     if is_write {
                         cluster.look_beyond(pool, slot);
                     }
-                    cluster.owner(slot)
+                    // A primary that has only lost this slot will redirect the write.
+                    cluster.owner(slot).filter(|_| !(is_write && cluster.is_primary(pool)))
                 }
                 Router::Fixed(_) | Router::Cluster(_) => None,
             };

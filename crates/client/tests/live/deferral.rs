@@ -330,6 +330,36 @@ fn requests_share_their_confirmations_in_a_cluster_also_while_a_slot_moves() {
     });
 }
 
+/// The other servers name the slot's new owner before the old one redirects.
+#[test]
+#[ignore = "long: make test-all"]
+fn writes_wait_for_the_redirect_of_a_slow_server_that_has_lost_their_slot() {
+    let cluster = Cluster::builder(ServerKind::System).start();
+    let url = format!("redis+cluster://127.0.0.1:{}", cluster.nodes()[0].port());
+    let locks = client_of([url.as_str()]).ttl(10 * LONG).node_timeout(LONG).fence_timeout(LONG);
+    let locks = locks.build().unwrap();
+    run(async {
+        let held = acquire(&locks, 10).await;
+        // Their redirects show the client all servers.
+        for held in &held {
+            held.fence_here().unwrap().check().await.unwrap();
+        }
+        let (fenced, key) = (held[0].fence_here().unwrap(), "{0}:count");
+        let (slot, from) = (key_slot(key.as_bytes()), cluster.owner_index(key));
+        let to = (from + 1) % 3;
+        cluster.begin_move(slot, from, to);
+        cluster.move_keys(slot, from, to);
+        cluster.finish_move(slot, from, to);
+        cluster.node(from).pause();
+        let resume = async {
+            tokio::time::sleep(ms(800)).await;
+            cluster.node(from).resume();
+        };
+        let (replies, ()) = tokio::join!(increment(&fenced, key, 20), resume);
+        assert_counted(replies, 1);
+    });
+}
+
 #[test]
 #[ignore = "long: make test-all"]
 fn a_batch_of_15000_writes_succeeds_and_loses_no_other_lock() {
