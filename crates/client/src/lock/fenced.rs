@@ -76,7 +76,7 @@ impl Fenced {
 
     /// Any data command with a key, unless the fence has seen a higher token. Returns the command's own answer.
     ///
-    /// Also read with this whatever you write back: after a failover, a plain `GET` can still read the old primary.
+    /// Use it also to read a value that a write depends on: after a failover, a plain `GET` can still read the old primary.
     ///
     /// # Errors
     /// As [`Self::write`].

@@ -112,7 +112,7 @@ async fn confirm_batch<Sent: Future<Output = Answer>>(
     }
 }
 
-/// The request has run on the primary, whatever its confirmation was refused with.
+/// The request has run on the primary, even though its confirmation failed.
 pub(super) fn in_doubt(why: &str) -> Failure {
     Failure::new(FailureKind::Unknown, format!("the replicas have not confirmed it: {why}"))
 }

@@ -36,7 +36,7 @@ pub(crate) struct Limit {
 }
 
 impl Limit {
-    /// That time from now, whatever happens.
+    /// Expires after `within`, even if the server is still answering earlier requests.
     pub(crate) fn strict(within: Duration) -> Self {
         Self { expires: deadline(within), silence: None }
     }
