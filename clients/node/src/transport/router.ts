@@ -14,6 +14,7 @@ import { NO_ANSWER } from '../protocol/message.js';
 import { ANSWER_MS } from '../protocol/timeout.js';
 import { Detour } from './detour.js';
 import { type Driver, ignore, isForData, type Kind, type Ticket, type Words } from './driver.js';
+import { Multimap } from './multimap.js';
 import { codeOf, inDoubt, isOffline, outcomeUnknown } from './wire.js';
 
 /** Time is counted in ticks, so that a stall of this process is not blamed on a server. */
@@ -67,9 +68,14 @@ export class Router {
   readonly #node: unknown;
   readonly #routerOf: (key: string) => Router;
   readonly #forLocks: Detour;
+  /** For renewals that overtake a backlog. The requests of other owners do not wait for them. */
+  readonly #forOvertaking: Detour;
   /** Only with a socket timeout. It is reset when a write times out, and the locks' detour sooner. */
   readonly #forData: Detour | undefined;
   readonly #open = new Set<Call>();
+  /** Some of the open calls again. A look at all of them for each request would stall a process with many locks. */
+  readonly #byOwner = new Multimap<Call>();
+  readonly #writesByKey = new Multimap<Call>();
   /** The open calls that are not sent yet, in order. */
   readonly #held = new Set<Call>();
   /** The owners with requests that may be stuck in the user's connection. */
@@ -92,6 +98,7 @@ export class Router {
     this.#node = node;
     this.#routerOf = routerOf;
     this.#forLocks = new Detour(driver, this.#flush);
+    this.#forOvertaking = new Detour(driver, this.#flush);
     this.#forData = driver.hasSocketTimeout ? new Detour(driver, this.#flush) : undefined;
   }
 
@@ -106,14 +113,16 @@ export class Router {
 
   /** Whether this renewal only repeats those of its owner in a backlog, which can then undo nothing of it. */
   mayOvertake(call: Call): boolean {
-    if (call.kind !== 'extend' || !this.hasBacklog || this.#driver.hasOwnWays?.()) return false;
-    const earlier = [...this.#open].filter(({ owner, via }) => owner === call.owner && via === 'client');
+    if (call.kind !== 'extend' || !call.owner || !this.hasBacklog || this.#driver.hasOwnWays?.()) return false;
+    const earlier = this.#byOwner.get(call.owner).filter(({ via }) => via === 'client');
     return earlier.length > 0 && earlier.every(({ words }) => call.words.every((word, at) => word === words[at]));
   }
 
   /** The call's `resolve` or `reject` follows later, never from within this. */
   readonly send = (call: Call): void => {
     this.#open.add(call);
+    if (call.owner) this.#byOwner.add(call.owner, call);
+    if (call.kind === 'write') this.#writesByKey.add(call.key, call);
     this.#lastKey = call.key;
     this.#timer ??= background.run(() => setInterval(() => this.#onTick(), TICK_MS).unref());
     if (this.#isSilent) this.putBehindStuck(call);
@@ -130,9 +139,10 @@ export class Router {
   /** Sends a call, unless it must be held back. */
   #place(call: Call): boolean {
     if (!this.#driver.isClosed()) {
-      if (this.#driver.isAtPrimary?.(this.#flush) === false || this.#followsWrite(call)) return false;
-      const detour = isForData(call) ? this.#forData : this.#forLocks;
-      if (detour && (this.#avoidsClient || this.mayOvertake(call))) {
+      if (this.#driver.isAtPrimary?.(this.#flush) === false) return false;
+      if (this.#followsWrite(call) || this.#followsOvertaking(call)) return false;
+      const detour = this.#detourFor(call);
+      if (detour && (this.#avoidsClient || detour === this.#forOvertaking)) {
         if (detour.prepare(call.key)) {
           this.#sendOn(detour, call);
           return true;
@@ -143,6 +153,13 @@ export class Router {
     }
     this.#sendOnClient(call);
     return true;
+  }
+
+  #detourFor(call: Call): Detour | undefined {
+    if (isForData(call)) return this.#forData;
+    return !this.#avoidsClient && !this.#forLocks.isBusy && this.mayOvertake(call)
+      ? this.#forOvertaking
+      : this.#forLocks;
   }
 
   get #avoidsClient(): boolean {
@@ -159,7 +176,12 @@ export class Router {
   /** A release must not overtake a write that the program has not awaited, unless that write is stuck. */
   #followsWrite({ kind, key }: Call): boolean {
     if (kind !== 'release' || (!this.#avoidsClient && this.#held.size === 0)) return false;
-    return [...this.#open].some((call) => call.kind === 'write' && call.key === key && !this.#isStuck(call));
+    return this.#writesByKey.get(key).some((call) => !this.#isStuck(call));
+  }
+
+  #followsOvertaking({ owner }: Call): boolean {
+    if (!owner || !this.#forOvertaking.isBusy) return false;
+    return this.#byOwner.get(owner).some(({ via }) => via === this.#forOvertaking);
   }
 
   #isStuck({ via }: Call): boolean {
@@ -290,11 +312,14 @@ export class Router {
     if (this.#isSilent) this.#sound(this.#lastKey);
 
     for (const call of [...this.#open]) this.#age(call);
-    this.#forLocks.tick();
+    const forLeases = [this.#forLocks, this.#forOvertaking];
+    for (const detour of forLeases) {
+      detour.tick();
+      if (detour.silentTicks >= ANSWER_TICKS) detour.close();
+    }
     this.#forData?.tick();
-    if (this.#forLocks.silentTicks >= ANSWER_TICKS) this.#forLocks.close();
     this.#flush();
-    if (this.#open.size > 0 || this.#forLocks.isInUse || this.#forData?.isInUse) return;
+    if (this.#open.size > 0 || forLeases.some(({ isInUse }) => isInUse) || this.#forData?.isInUse) return;
     clearInterval(this.#timer);
     this.#timer = undefined;
   }
@@ -345,6 +370,8 @@ export class Router {
   /** False if it had ended before. */
   #end(call: Call): boolean {
     if (!this.#open.delete(call)) return false;
+    if (call.owner) this.#byOwner.delete(call.owner, call);
+    if (call.kind === 'write') this.#writesByKey.delete(call.key, call);
     call.aborted = true;
     if (call.timer) clearTimeout(call.timer);
     if (call.via === 'nothing') this.#held.delete(call);

@@ -1,4 +1,4 @@
-// Ten thousand waiters and holders in one process.
+// Ten thousand waiters and holders in one process. That needs most of a core, so no other test file runs beside it.
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Lockfence } from 'lockfence';
