@@ -288,3 +288,19 @@ fn after_the_highest_token_there_is_none() {
     assert_eq!(issuer.next(TOKEN_MAX - 1, None, now(BEGAN)).map(Token::get), Ok(TOKEN_MAX));
     assert_eq!(issuer.next(TOKEN_MAX, None, now(BEGAN)), Err(Refusal::Exhausted));
 }
+
+#[test]
+fn a_removed_record_raises_the_floor_but_not_that_of_the_start() {
+    let mut issuer = Issuer::default();
+    issuer.start(now(BEGAN));
+    issuer.record_removed(BEGAN + 35 * SECOND);
+    assert_eq!(issuer.floor(), BEGAN + 35 * SECOND + 1);
+    assert_eq!(issuer.floor_at_start(), BEGAN + 30 * SECOND);
+    assert_eq!(issuer.ahead_us(now(BEGAN + 5 * SECOND)), 30 * SECOND + 1);
+}
+
+#[test]
+fn a_record_can_be_forgotten_once_the_clock_has_passed_its_counter() {
+    let can_forget = |counter| Issuer::default().can_forget(counter, now(BEGAN));
+    assert_eq!([BEGAN - 1, BEGAN, BEGAN + 1].map(can_forget), [true, false, false]);
+}
