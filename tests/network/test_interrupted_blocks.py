@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 import pytest
 import redis
 
-from fleet import ClusterFleet, SentinelFleet, Unit
+from fleet import PASSWORD, ClusterFleet, SentinelFleet, Unit
 from hosts import Network
 from setups import observe
 from terminal import Stopped, Terminal
@@ -41,6 +41,21 @@ def test_a_failover_ends_its_pause(network: Network, wait_ms: int) -> None:
         assert "replicaof" in old.config()
         observe(lambda: fleet.primary() is not old)
         assert observe(lambda: try_lock(fleet.primary(), "me/1")) == token
+
+
+def test_a_failover_checks_its_logins_and_files_first(network: Network) -> None:
+    fleet = SentinelFleet(network, f"user operator on >{PASSWORD} ~* &* +@all", sentinel_password="other")
+    with closing(Terminal(fleet, sentinel_password="other")) as terminal:
+        old, replica = fleet.primary(), fleet.replicas()[0]
+        terminal.paste("user=operator sentinel_user=operator")
+        with pytest.raises(Stopped, match="check the users and passwords"):
+            terminal.follow(RESTART, server=replica)
+
+        terminal.paste("sentinel_user=default")
+        replica.ask("ACL", "SETUSER", "operator", "-config|rewrite")
+        with pytest.raises(Stopped, match=f"{replica} cannot save a new role"):
+            terminal.follow(FAILOVER)
+        assert fleet.primary() is old
 
 
 def try_lock(server: Unit, owner: str) -> int | None:
