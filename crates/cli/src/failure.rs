@@ -135,6 +135,9 @@ fn with_hint(error: &str) -> String {
 }
 
 pub(crate) fn hint(error: &str) -> Option<&'static str> {
+    if error.contains("no primary \"") && error.contains("uthentication") {
+        return Some(SENTINEL_LOGIN);
+    }
     HINTS.iter().find(|(part, _)| error.contains(part)).map(|(_, hint)| *hint)
 }
 
@@ -206,6 +209,8 @@ pub(crate) const USE_A_SHELL: &str = "for a shell command, write -- sh -c 'COMMA
 pub(crate) const RENAMED: &str =
     "the command is renamed or disabled: check this in the server's configuration";
 const CHECK_LOGIN: &str = "check user and password, and percent-encode the password";
+const SENTINEL_LOGIN: &str = "the sentinels have a login of their own: end the address with \
+     ?sentinel_password=password, or ?sentinel_user=user&sentinel_password=password";
 const CHECK_DATES: &str = "renew the server's certificate, or correct this machine's clock";
 const CLOSED: &str =
     "check the server's maxclients and protected-mode; rediss:// uses TLS, redis:// does not";

@@ -56,6 +56,7 @@ const CHECKS: &[(&str, Check)] = &[
     (FAILOVER, failover::known_replicas),
     (FAILOVER, failover::sentinels),
     (FAILOVER, failover::priority),
+    (FAILOVER, failover::promotable),
     (FAILOVER, moved::replica),
     (PAUSE, failover::commands),
     (PAUSE, failover::pause),

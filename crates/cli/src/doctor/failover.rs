@@ -140,6 +140,17 @@ pub(super) fn priority(server: &Server, setup: &Setup) -> Result<(), Problem> {
     )
 }
 
+pub(super) fn promotable(server: &Server, setup: &Setup) -> Result<(), Problem> {
+    let is_watched = setup.primary_of(server).is_some_and(|primary| waits_under_sentinel(primary, setup));
+    if !is_watched || !server.setting("replica-priority").is_ok_and(|priority| priority == "0") {
+        return Ok(());
+    }
+    note(
+        "its replica-priority is 0, so Sentinel never promotes it",
+        "give all three servers the same replica-priority, such as 100",
+    )
+}
+
 pub(super) fn commands(server: &Server, setup: &Setup) -> Result<(), Problem> {
     if !setup.waits_for_replicas(server) {
         return Ok(());

@@ -10,8 +10,7 @@ use super::hosts::is_same_server;
 use super::remark::{Problem, note, refused};
 use super::setup::{Server, Setup};
 
-const AT_SENTINELS: &str =
-    "start that replica; if it is gone for good, send SENTINEL RESET to each sentinel, one after another";
+const AT_SENTINELS: &str = "start that replica, and check that it follows this primary; if it is gone for good, send SENTINEL RESET to each sentinel, one after another";
 const IN_CLUSTER: &str = "start that replica; if it is gone for good, send CLUSTER FORGET to each node";
 
 /// Replicas that are listed, but are not connected or are marked as down.

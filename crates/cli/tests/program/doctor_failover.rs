@@ -91,6 +91,10 @@ fn each_condition_of_sentinel() {
         }
         set(&one, name, right);
     }
+    let set_priority = |value| [&primary, &one, &other].map(|server| set(server, "replica-priority", value));
+    set_priority("0");
+    concludes(&finds(through(&sentinels[0]), &[]), NOTHING, &["failover", "failover"]);
+    set_priority("100");
     set(&one, "appendfsync", "everysec");
     concludes(&finds(through(&sentinels[0]), &[]), "if no primary restarts", &["durability"]);
 

@@ -80,13 +80,25 @@ fn each_command_works_with_its_row_of_permissions() {
 }
 
 #[test]
+fn one_server_does_without_the_row_for_connecting() {
+    let server = Server::builder(ServerKind::System).arg("maxmemory-policy", "allkeys-lru").start();
+    let url = format!("redis://limited:secret@127.0.0.1:{}", server.port());
+    add_user(&server, "limited", &["lockfence run"]);
+    end(at(&url).args(["run", "--lock", "lock", "--", "echo", "ran"])).code(0).prints("ran");
+    add_user(&server, "limited", &["lockfence doctor"]);
+    end(at(&url).arg("doctor")).code(1).prints("allkeys-lru");
+}
+
+#[test]
 fn the_sentinels_have_their_own_user() {
     let primary = server();
     let sentinel = Sentinel::of(&primary).name("mymaster").start();
     add_user(sentinel.server(), "watcher", &["sentinels"]);
     cmd!(sentinel.server().connect(), "ACL", "SETUSER", "default", "off").ok();
     let url = format!("redis+sentinel://127.0.0.1:{}/mymaster", sentinel.server().port());
-    end(at(&url).arg("ls")).says("NOAUTH");
+    end(at(&url).arg("ls")).says("NOAUTH").says("?sentinel_password=");
+    end(at(&format!("{url}?sentinel_user=watcher&sentinel_password=wrong")).arg("ls"))
+        .says("login of their own");
     let url = format!("{url}?sentinel_user=watcher&sentinel_password=secret");
     end(at(&url).args(["run", "--lock", "lock", "--", "echo", "ran"])).code(0).prints("ran");
 }

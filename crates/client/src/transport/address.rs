@@ -248,8 +248,20 @@ pub(crate) fn shown(url: &str) -> String {
     let may_have_secret = query::has_options(login)
         || login.contains("password=")
         || place.contains(['=', ' ', '%'])
-        || !hosts.split(',').all(is_host);
+        || !hosts.split(',').all(is_host)
+        || has_text_as_database(scheme, after_login);
     if may_have_secret { format!("{scheme}://…") } else { place.to_owned() }
+}
+
+/// Whether something other than a number stands in the place of the database. `place` begins with the hosts.
+fn has_text_as_database(scheme: &str, place: &str) -> bool {
+    let scheme = scheme.to_ascii_lowercase();
+    if scheme.is_empty() || scheme.contains("unix") {
+        return false;
+    }
+    let before_database = if scheme.contains("sentinel") { 2 } else { 1 };
+    let mut database = place.split(['?', '#']).next().unwrap_or_default().split('/').skip(before_database);
+    database.any(|part| !part.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// Whether text looks like `host` or `host:port`, and not like a login that has lost its `@`.
@@ -375,6 +387,9 @@ mod tests {
             ("redis+sentinel://u:s3/cr3t@host,other/name", "host,other/name"),
             ("redis://u:s3cr3t", "redis://…"),
             ("redis://:123", "redis://…"),
+            ("redis://host:1/s3cr3t", "redis://…"),
+            ("redis+sentinel://host/name/2", "redis+sentinel://host/name/2"),
+            ("redis+sentinel://host/name/s3cr3t", "redis+sentinel://…"),
             ("redis+cluster://:secret@[::1],[::2]:1", "[::1],[::2]:1"),
             ("redis+unix:///path?user=u&pass=secret", "redis+unix:///path"),
             ("redis+unix:///path?user=u&pass=sec@ret", "redis+unix://…"),
