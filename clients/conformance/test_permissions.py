@@ -2,8 +2,9 @@
 
 import pytest
 from releases import listed_permissions
-from scenario import EVERYWHERE, HOUR, at_once, libraries_for, raises
-from topologies import Quorum, Sentinel, connect
+from scenario import EVERYWHERE, HOUR, at_once, libraries_for, on, raises
+from topologies import Quorum, Sentinel, Single, connect
+from worker import LARGE
 
 # The sentinels are the default user too. Without this, they report the primary as disconnected after some seconds.
 SENTINELS_CHANNEL = ["+publish", "+subscribe", "resetchannels", "&__sentinel__:hello"]
@@ -38,3 +39,14 @@ def test_the_listed_permissions_are_enough(kind, launch):
                 with raises("NOPERM|may not run|no permissions"):
                     me.transaction(commands=[["DEL", f"{name}:value"]])
             me.release()
+
+
+@on(Single, only=LARGE)
+def test_the_listed_permissions_are_enough_without_the_module(topology, me, name, plain):
+    """Libraries need only the [listed permissions](permissions.md)."""
+    allowed = listed_permissions("connecting", "transactions", "fences without the module")
+    connect(plain).execute_command("ACL", "SETUSER", "default", "-@all", *allowed)
+    me.acquire(name=name)
+    me.fence(port=plain.port)
+    me.write(key=f"{name}:value", value="written")
+    assert me.call(words=["GET", f"{name}:value"]) == "written"
