@@ -30,12 +30,13 @@ from .transport.clients import (
 from .transport.coroutines import resolved
 from .transport.driver import Drivers
 from .transport.local_queue import LocalQueues
+from .transport.private import warn_once
 from .transport.route import Route
 from .transport.server import MovingServer
 from .transport.servers import Servers
 from .transport.tenancy import tenancy_of
 from .transport.turns import Turns, turns_of
-from .transport.write import Detour, Write
+from .transport.write import UNSEEN, Detour, Write
 
 # In seconds.
 LEAST_TIMEOUT = 5.0
@@ -184,6 +185,8 @@ class ClientStore:
     async def send(self, command: str, fence: str, token: int, *arguments: Value) -> Any:
         words = (command, fence, token, *arguments)
         if not self._is_client:
+            if command not in REPEATABLE and not hasattr(self._redis, "execute") and not mock_name(self._redis):
+                warn_once(UNSEEN)
             return await resolved(self._redis.execute_command(*words))
         try:
             repeats = command in REPEATABLE

@@ -243,6 +243,24 @@ def test_a_write_that_passes_no_hook_is_reported_once(server: Server, name: str,
     assert ["can run twice" in record.message for record in caplog.records] == [True]
 
 
+def test_a_write_through_an_unknown_client_is_reported_once(client: redis.Redis, name: str, caplog: Any) -> None:
+    class Router:
+        """As redis-py's `MultiDBClient`, which repeats a command whose reply is lost."""
+
+        def execute_command(self, *words: Any) -> Any:
+            return client.execute_command(*words)
+
+    private.warn_once.cache_clear()
+    Fence(client, name, 1).advance()
+    with client.pipeline() as pipeline:
+        Fence(pipeline, name, 1).call("INCR", data(name))
+        pipeline.execute()
+    Fence(Router(), name, 1).check()
+    assert not caplog.records
+    assert [Fence(Router(), name, 1).call("INCR", data(name)) for _ in range(2)] == [2, 3]
+    assert ["can run twice" in record.message for record in caplog.records] == [True]
+
+
 def test_a_missing_private_name_is_reported_once(caplog: Any) -> None:
     private.warn_once.cache_clear()
     client = redis.Sentinel([("127.0.0.1", 1)]).master_for("main")
