@@ -146,3 +146,13 @@ describe('a burst', { concurrency: 3 }, () => {
     });
   });
 });
+
+test("a confirmation does not need room in node-redis's queue", async (t) => {
+  const { primary } = await startReplicated(t);
+  const redis = await nodeRedis.single(t, primary, { commandsQueueMaxLength: MANY });
+  const lock = await new Lockfence(redis, LONG).acquire('a');
+  const writes = times(MANY / 2, () => lock.call('INCR', 'count'));
+  await redis.ping();
+  const [counts] = await Promise.all([writes, times(MANY, () => redis.get('other').catch(() => {}))]);
+  assert.equal(counts.at(-1), MANY / 2);
+});

@@ -291,4 +291,22 @@ describe('writes', { concurrency: 4 }, () => {
     for (const { single } of DRIVERS) assert.deepEqual(await popWith(await single(t, server)), ['\ufffd\0', 'text']);
     await until(() => warnings.some((text) => text.includes('binary')));
   });
+
+  for (const { name, single } of IOREDIS) {
+    test(`${name}: reconnectOnError sends a write again that a replica has refused`, async (t) => {
+      const server = await serve(t);
+      const reconnectOnError = () => {
+        void server.run('REPLICAOF NO ONE');
+        return 2;
+      };
+      const lock = await new Lockfence(await single(t, server, { reconnectOnError })).acquire('a', { ttl: 600_000 });
+      // This primary does not send its data before the test ends.
+      const primary = await serve(t, { lines: ['repl-diskless-sync-delay 600'] });
+
+      await server.run(`REPLICAOF ${host} ${primary.port}`);
+      assert.equal(await lock.call('INCR', 'count'), 1);
+      await server.run(`REPLICAOF ${host} ${primary.port}`);
+      assert.deepEqual(await lock.transaction((tx) => tx.call('INCR', 'count')), [2]);
+    });
+  }
 });

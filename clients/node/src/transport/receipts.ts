@@ -6,7 +6,7 @@ import { NO_ANSWER } from '../protocol/message.js';
 import { ANSWER_MS } from '../protocol/timeout.js';
 import { slotOf } from './cluster.js';
 import type { Driver, Send, Words } from './driver.js';
-import { errorOf, isErrorReply, outcomeUnknown } from './wire.js';
+import { errorOf, isErrorReply, isQueueFull, outcomeUnknown } from './wire.js';
 
 /** CONFIRM ignores the token. */
 const ANY_TOKEN = 1;
@@ -98,13 +98,13 @@ export class Receipts {
     try {
       return await this.#send('ask', key, words);
     } catch (error) {
-      if (!isErrorReply(error) && this.#driver.isClosed()) return this.#askApart(key, words);
+      if (isQueueFull(error) || (!isErrorReply(error) && this.#driver.isClosed())) return this.#askApart(key, words);
       if (error !== NO_ANSWER.error) throw error;
       return this.#send('ask', key, words);
     }
   }
 
-  /** A program may quit its client right behind its writes, and still expect their replies. */
+  /** A program may quit its client right behind its writes, or fill its queue, and still expect their replies. */
   async #askApart(key: string, words: Words): Promise<unknown> {
     const connection = this.#driver.connect(key);
     const timer = setTimeout(() => connection.close(), ANSWER_MS);

@@ -93,6 +93,11 @@ export function isOffline(thrown: unknown): boolean {
   return OFFLINE.test(errorOf(thrown).message);
 }
 
+/** Whether node-redis has refused a command because of its `commandsQueueMaxLength`. */
+export function isQueueFull(thrown: unknown): boolean {
+  return errorOf(thrown).message === 'The queue is full';
+}
+
 export function isUnknownCommand(thrown: unknown): boolean {
   return /^(ERR )?(unknown|unsupported) command/i.test(errorOf(thrown).message);
 }

@@ -6,6 +6,7 @@ import { type Driver, isForData, type Value } from '../driver.js';
 import { codeOf, outcomeUnknown } from '../wire.js';
 import { Catcher, type Command as Caught, firstKeyOf, isOwn, type Request } from './catcher.js';
 import { exclude, mustAvoidPipelines, type Pipelining, sendAutoPipelines } from './pipelines.js';
+import { onRefusal, type Reconnecting } from './refusals.js';
 
 const PING = '*1\r\n$4\r\nPING\r\n';
 const UNKNOWN_SOCKET = { destroyed: false };
@@ -21,10 +22,11 @@ interface Command extends Caught {
 export interface Commander extends Pipelining {
   readonly status: string;
   readonly stream?: Socket;
-  readonly options: Pipelining['options'] & {
-    readonly keyPrefix?: string;
-    readonly autoResendUnfulfilledCommands?: boolean;
-  };
+  readonly options: Pipelining['options'] &
+    Reconnecting & {
+      readonly keyPrefix?: string;
+      readonly autoResendUnfulfilledCommands?: boolean;
+    };
   call(command: string, ...args: (Value | Value[])[]): Promise<unknown>;
   sendCommand(command: Command): Promise<unknown>;
 }
@@ -119,12 +121,17 @@ function control(redis: Commander, command: Command, { ticket }: Request, send: 
       return transformReply.call(named, reply);
     };
   }
+  const forgetWrite = () => {
+    isWritten = false;
+    ticket.socket = null;
+  };
   const answer = send();
+  if (isSentOnce) onRefusal(redis.options, command.args, forgetWrite);
   // A cluster has replaced `reject` by now, to follow redirections. A command that was redirected has not run.
   const { reject } = command;
   command.reject = (error) => {
     const code = codeOf(error);
-    if (code !== undefined && code !== 'PARTIAL') [isWritten, ticket.socket] = [false, null];
+    if (code !== undefined && code !== 'PARTIAL') forgetWrite();
     reject.call(command, error);
   };
   return answer;

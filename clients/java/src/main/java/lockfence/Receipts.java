@@ -1,5 +1,6 @@
 package lockfence;
 
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -17,6 +18,8 @@ import java.util.function.ToIntFunction;
  */
 final class Receipts {
     private static final int SLOTS_TO_TRY = 3;
+    private static final Duration WAIT_FOR_ROOM = Duration.ofSeconds(5);
+    private static final Duration LOOK_FOR_ROOM = Duration.ofMillis(1);
 
     private final Function<Request, Object> call;
     private final ToIntFunction<byte[]> slotOf;
@@ -89,7 +92,7 @@ final class Receipts {
         for (Result result : batch) {
             if (tried.size() < SLOTS_TO_TRY && tried.add(slotOf.applyAsInt(result.confirmation.key()))) {
                 try {
-                    return call.apply(result.confirmation);
+                    return callWhenThereIsRoom(result.confirmation);
                 } catch (UnavailableException failure) {
                     if (!ServerErrors.isSlotMoving(failure) && !ServerErrors.isForeignReceipt(failure)) {
                         throw failure;
@@ -99,5 +102,20 @@ final class Receipts {
             }
         }
         throw refusal;
+    }
+
+    /** The requests have run, so a driver's full queue must not leave them in doubt. */
+    private Object callWhenThereIsRoom(Request confirmation) {
+        Deadline end = Deadline.after(WAIT_FOR_ROOM);
+        while (true) {
+            try {
+                return call.apply(confirmation);
+            } catch (UnavailableException failure) {
+                if (!UnavailableException.isOfFullQueue(failure) || end.hasPassed()) {
+                    throw failure;
+                }
+            }
+            Deadline.after(LOOK_FOR_ROOM).sleepUninterruptibly();
+        }
     }
 }

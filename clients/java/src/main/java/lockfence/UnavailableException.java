@@ -48,6 +48,11 @@ public final class UnavailableException extends LockfenceException {
         return Causes.find(failure, TimeoutException.class).isPresent();
     }
 
+    /** Whether Lettuce has refused a command because of its {@code requestQueueSize}. Only the text tells that. */
+    static boolean isOfFullQueue(Throwable failure) {
+        return isOfConnection(failure) && failure.getMessage().contains(" size exceeded: ");
+    }
+
     /** Whether the request may have had its effect. If so, read the data before you repeat a write. */
     public boolean mayHaveRun() {
         return mayHaveRun;

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.lettuce.core.ClientOptions;
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.event.command.CommandListener;
@@ -90,6 +91,29 @@ class DeferralTest extends Scenario {
         assertBatchSucceeds(locks.acquire("a", LONG), 1500);
         assertTrue(bystander.isHeld());
         assertHeldFewerThan(1500 / 2, primary);
+    }
+
+    @Test
+    void aConfirmationWaitsForRoomInLettucesQueue() throws Exception {
+        Server primary = server();
+        replicate(primary, FAR);
+        RedisClient client = own(RedisClient.create(RedisURI.create(Server.HOST, primary.port())));
+        client.setOptions(ClientOptions.builder().requestQueueSize(20).build());
+        HeldLock lock = own(LettuceLockfence.create(client)).acquire("a", LONG);
+        AtomicLong done = new AtomicLong();
+        together(80, number -> {
+            for (int tries = 0; tries < 100_000 && done.get() < 500; tries++) {
+                try {
+                    lock.call("INCR", "n");
+                    done.incrementAndGet();
+                } catch (UnavailableException refused) {
+                    assertFalse(refused.mayHaveRun(), refused.getMessage());
+                    Thread.sleep(5);
+                }
+            }
+            return null;
+        });
+        assertEquals("" + done.get(), primary.send("GET", "n"));
     }
 
     /** The writes that are sent together take longer than the library's time limit. */
