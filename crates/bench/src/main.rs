@@ -37,7 +37,7 @@ use crate::results::{Figures, Machine, Measured, Part, Results};
 use crate::rounds::{DEFAULT_ROUNDS, Effort};
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
-const LAST_RELEASE: &str = "aafa747";
+const LAST_RELEASE: &str = "931e33a";
 
 /// Measures lockfence, and writes performance.json and performance.svg into target/bench
 #[derive(Parser)]
@@ -114,6 +114,7 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
             Part::Acquire => server::on_each(&servers, |kind| server::acquire::measure(kind, effort)),
             Part::Fenced => server::on_each(&servers, |kind| server::fenced::measure(kind, effort)),
             Part::Confirmed => Figures::Columns(arena.confirmed(&servers)?),
+            Part::Load => Figures::Columns(arena.load()?),
             Part::Handover => server::on_each(&servers, |kind| server::handover::measure(kind, effort)),
             Part::Others => server::on_each(&servers, |kind| server::others::measure(kind, effort)),
             Part::Memory => server::on_each(&servers, server::memory::measure),

@@ -29,6 +29,8 @@ pub(crate) enum Part {
     Fenced,
     /// A write with lockfence.replica-wait-ms, beside WAIT and etcd
     Confirmed,
+    /// Each library with 200 concurrent requests, with lockfence.replica-wait-ms and without
+    Load,
     /// Handing a lock to a waiter, beside BLPOP
     Handover,
     /// Other commands, with the module and without

@@ -3,6 +3,7 @@
 mod confirmed;
 mod etcd;
 pub(crate) mod lineup;
+mod load;
 mod programs;
 mod team;
 

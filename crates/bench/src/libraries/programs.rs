@@ -39,10 +39,24 @@ impl Programs {
             Language::Node => vec!["node".into(), self.file(&name, "worker.js")?],
             Language::Rust => vec![self.file(&name, "release/worker")?],
             Language::Go => vec![self.file(&name, "worker")?],
-            Language::Java => {
-                vec!["java".into(), format!("@{}", self.file(&name, "worker.args")?.display()).into()]
-            }
+            Language::Java => self.java("Worker")?,
         })
+    }
+
+    /// The worker that `load.rs` describes.
+    pub(super) fn load_worker(&mut self, language: Language) -> io::Result<Vec<PathBuf>> {
+        Ok(match language {
+            Language::Python => vec![self.file("python", "bin/python")?, self.file("python", "load.py")?],
+            Language::Node => vec!["node".into(), self.file("node", "load.js")?],
+            Language::Rust => vec![env::current_exe()?.with_file_name("lockfence-bench-load")],
+            Language::Go => vec![self.file("go", "load")?],
+            Language::Java => self.java("Load")?,
+        })
+    }
+
+    fn java(&mut self, class: &str) -> io::Result<Vec<PathBuf>> {
+        let arguments = format!("@{}", self.file("java", "java.args")?.display());
+        Ok(vec!["java".into(), arguments.into(), class.into()])
     }
 
     pub(super) fn etcd(&mut self) -> io::Result<PathBuf> {

@@ -77,7 +77,7 @@ impl Team {
         let workers = &mut self.workers[..workload.workers];
         workers.iter_mut().for_each(|worker| worker.begin(&lock, workload, setting));
         let (grants, waits): (Vec<f64>, Vec<f64>) = workers.iter_mut().map(Worker::finish).unzip();
-        self.await_rest();
+        await_rest(&self.workers);
 
         let all: f64 = grants.iter().sum();
         let fewest = grants.iter().copied().fold(all, f64::min);
@@ -91,22 +91,21 @@ impl Team {
                 .map(|(server, before)| requests(server) / (granted(server) - before)),
         }
     }
+}
 
-    /// A JIT compiler goes on after a round, and would slow the next team.
-    fn await_rest(&self) {
-        const WINDOW: Duration = Duration::from_millis(20);
-        let used =
-            || self.workers.iter().map(|worker| cpu::all_threads_ns(worker.process.0.id())).sum::<u64>();
-        let began = Instant::now();
-        while began.elapsed() < PATIENCE {
-            let before = used();
-            thread::sleep(WINDOW);
-            if Duration::from_nanos(used().saturating_sub(before)) < WINDOW / 4 {
-                return;
-            }
+/// A JIT compiler goes on after a round, and would slow the next team.
+pub(super) fn await_rest(workers: &[Worker]) {
+    const WINDOW: Duration = Duration::from_millis(20);
+    let used = || workers.iter().map(|worker| cpu::all_threads_ns(worker.process.0.id())).sum::<u64>();
+    let began = Instant::now();
+    while began.elapsed() < PATIENCE {
+        let before = used();
+        thread::sleep(WINDOW);
+        if Duration::from_nanos(used().saturating_sub(before)) < WINDOW / 4 {
+            return;
         }
-        panic!("the workers of {} do not come to rest", self.workers[0].library);
     }
+    panic!("the workers of {} do not come to rest", workers[0].library);
 }
 
 fn granted(server: &Server) -> f64 {
@@ -122,7 +121,7 @@ fn requests(server: &Server) -> f64 {
     commands.values().filter_map(calls).sum()
 }
 
-struct Worker {
+pub(super) struct Worker {
     library: String,
     process: Running,
     /// Its standard input and output. Unlike a pipe, a socket has a timeout.
@@ -130,7 +129,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(program: &[PathBuf], library: &str, ports: &[u16]) -> io::Result<Self> {
+    pub(super) fn start(program: &[PathBuf], library: &str, ports: &[u16]) -> io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
         ours.set_read_timeout(Some(PATIENCE))?;
         let child = Command::new(&program[0])
@@ -143,14 +142,21 @@ impl Worker {
         Ok(Self { library: library.to_owned(), process: Running(child), socket: BufReader::new(ours) })
     }
 
-    fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         format!("worker:{}", self.process.0.id())
     }
 
     fn begin(&mut self, lock: &str, workload: Workload, setting: Setting) {
-        let line =
-            format!("{lock} {} {} {}\n", workload.hold_ms, workload.length.as_millis(), setting.word());
-        self.socket.get_mut().write_all(line.as_bytes()).expect("the worker reads");
+        self.write(&format!(
+            "{lock} {} {} {}",
+            workload.hold_ms,
+            workload.length.as_millis(),
+            setting.word()
+        ));
+    }
+
+    pub(super) fn write(&mut self, line: &str) {
+        self.socket.get_mut().write_all(format!("{line}\n").as_bytes()).expect("the worker reads");
     }
 
     fn finish(&mut self) -> (f64, f64) {
@@ -159,7 +165,7 @@ impl Worker {
         (grants.parse().expect("a count"), longest.parse().expect("a time"))
     }
 
-    fn read(&mut self) -> String {
+    pub(super) fn read(&mut self) -> String {
         let mut line = String::new();
         let read = self.socket.read_line(&mut line);
         assert!(read.is_ok(), "a worker of {} does not answer: {read:?}", self.library);

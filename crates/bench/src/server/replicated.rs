@@ -6,7 +6,7 @@ use lockfence_testkit::{Server, ServerKind, cmd, wait_for};
 
 use super::wire::{OWNER, TTL_MS, Wire, encode};
 
-const REPLICAS: usize = 2;
+pub(crate) const REPLICAS: usize = 2;
 const START: Duration = Duration::from_secs(60);
 
 /// How the client learns that the replicas have its write.
@@ -73,7 +73,7 @@ impl Replicated {
     }
 }
 
-fn hold_replies(primary: &Server) {
+pub(crate) fn hold_replies(primary: &Server) {
     cmd!(primary.connect(), "CONFIG", "SET", "lockfence.replica-wait-ms", 15_000).ok();
     wait_for("the replicas to count", START, || {
         let info = primary.info("lockfence");
