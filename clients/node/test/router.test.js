@@ -30,7 +30,7 @@ function callOf(kind, key) {
   return new Call(kind, key, [kind, key], kind === 'write' ? undefined : `owner of ${key}`, ignore, ignore);
 }
 
-/** Sends calls for other locks. The result counts how often the router looks at one of them afterwards. */
+/** Sends calls for other locks. The result counts how often the router looks at one of them. */
 function sendOthers(router, kind) {
   const looks = { count: 0 };
   const get = (call, name) => {
@@ -38,27 +38,28 @@ function sendOthers(router, kind) {
     return call[name];
   };
   for (let index = 0; index < MANY; index++) router.send(new Proxy(callOf(kind, `other ${index}`), { get }));
-  looks.count = 0;
   return looks;
 }
 
-test('in a backlog, a renewal looks only at the requests of its owner', async (t) => {
+test('in a backlog, a further renewal looks only at the requests of its owner', async (t) => {
   const { router } = await routerInBacklog(t);
   const looks = sendOthers(router, 'extend');
   assert(router.hasBacklog);
 
   assert.equal(router.mayOvertake(callOf('extend', 'lock')), false);
+  looks.count = 0;
   router.send(callOf('extend', 'lock'));
   assert.equal(router.mayOvertake(callOf('extend', 'lock')), true);
   assert.equal(looks.count, 0);
 });
 
-test('a release that avoids the client looks only at the writes under its lock', (t) => {
+test('a further release that avoids the client looks only at the writes under its lock', (t) => {
   const { router } = openRouter(t, { isPool: true });
   const looks = sendOthers(router, 'write');
-  const release = callOf('release', 'lock');
+  router.send(callOf('release', 'first'));
 
-  router.send(release);
+  looks.count = 0;
+  router.send(callOf('release', 'second'));
   assert.equal(looks.count, 0);
 });
 

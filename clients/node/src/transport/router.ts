@@ -14,7 +14,7 @@ import { NO_ANSWER } from '../protocol/message.js';
 import { ANSWER_MS } from '../protocol/timeout.js';
 import { Detour } from './detour.js';
 import { type Driver, ignore, isForData, type Kind, type Ticket, type Words } from './driver.js';
-import { Multimap } from './multimap.js';
+import { Lookup } from './lookup.js';
 import { codeOf, inDoubt, isOffline, outcomeUnknown } from './wire.js';
 
 /** Time is counted in ticks, so that a stall of this process is not blamed on a server. */
@@ -73,9 +73,9 @@ export class Router {
   /** Only with a socket timeout. It is reset when a write times out, and the locks' detour sooner. */
   readonly #forData: Detour | undefined;
   readonly #open = new Set<Call>();
-  /** Some of the open calls again. A look at all of them for each request would stall a process with many locks. */
-  readonly #byOwner = new Multimap<Call>();
-  readonly #writesByKey = new Multimap<Call>();
+  /** A look at all open calls for each request would stall a process with many locks. */
+  readonly #byOwner = new Lookup(this.#open, ({ owner }) => owner);
+  readonly #writesByKey = new Lookup(this.#open, ({ kind, key }) => (kind === 'write' ? key : undefined));
   /** The open calls that are not sent yet, in order. */
   readonly #held = new Set<Call>();
   /** The owners with requests that may be stuck in the user's connection. */
@@ -114,15 +114,15 @@ export class Router {
   /** Whether this renewal only repeats those of its owner in a backlog, which can then undo nothing of it. */
   mayOvertake(call: Call): boolean {
     if (call.kind !== 'extend' || !call.owner || !this.hasBacklog || this.#driver.hasOwnWays?.()) return false;
-    const earlier = this.#byOwner.get(call.owner).filter(({ via }) => via === 'client');
+    const earlier = this.#byOwner.find(call.owner).filter(({ via }) => via === 'client');
     return earlier.length > 0 && earlier.every(({ words }) => call.words.every((word, at) => word === words[at]));
   }
 
   /** The call's `resolve` or `reject` follows later, never from within this. */
   readonly send = (call: Call): void => {
     this.#open.add(call);
-    if (call.owner) this.#byOwner.add(call.owner, call);
-    if (call.kind === 'write') this.#writesByKey.add(call.key, call);
+    this.#byOwner.onAdded(call);
+    this.#writesByKey.onAdded(call);
     this.#lastKey = call.key;
     this.#timer ??= background.run(() => setInterval(() => this.#onTick(), TICK_MS).unref());
     if (this.#isSilent) this.putBehindStuck(call);
@@ -176,12 +176,12 @@ export class Router {
   /** A release must not overtake a write that the program has not awaited, unless that write is stuck. */
   #followsWrite({ kind, key }: Call): boolean {
     if (kind !== 'release' || (!this.#avoidsClient && this.#held.size === 0)) return false;
-    return this.#writesByKey.get(key).some((call) => !this.#isStuck(call));
+    return this.#writesByKey.find(key).some((call) => !this.#isStuck(call));
   }
 
   #followsOvertaking({ owner }: Call): boolean {
     if (!owner || !this.#forOvertaking.isBusy) return false;
-    return this.#byOwner.get(owner).some(({ via }) => via === this.#forOvertaking);
+    return this.#byOwner.find(owner).some(({ via }) => via === this.#forOvertaking);
   }
 
   #isStuck({ via }: Call): boolean {
@@ -370,8 +370,8 @@ export class Router {
   /** False if it had ended before. */
   #end(call: Call): boolean {
     if (!this.#open.delete(call)) return false;
-    if (call.owner) this.#byOwner.delete(call.owner, call);
-    if (call.kind === 'write') this.#writesByKey.delete(call.key, call);
+    this.#byOwner.onDeleted(call);
+    this.#writesByKey.onDeleted(call);
     call.aborted = true;
     if (call.timer) clearTimeout(call.timer);
     if (call.via === 'nothing') this.#held.delete(call);
