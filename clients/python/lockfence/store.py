@@ -24,6 +24,7 @@ from .transport.clients import (
     has_single_connection,
     is_for_asyncio,
     is_pool_full,
+    is_unknown_client,
     mock_name,
     pool_or_cluster,
 )
@@ -185,7 +186,7 @@ class ClientStore:
     async def send(self, command: str, fence: str, token: int, *arguments: Value) -> Any:
         words = (command, fence, token, *arguments)
         if not self._is_client:
-            if command not in REPEATABLE and not hasattr(self._redis, "execute") and not mock_name(self._redis):
+            if command not in REPEATABLE and is_unknown_client(self._redis):
                 warn_once(UNSEEN)
             return await resolved(self._redis.execute_command(*words))
         try:

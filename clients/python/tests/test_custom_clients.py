@@ -247,6 +247,8 @@ def test_a_write_through_an_unknown_client_is_reported_once(client: redis.Redis,
     class Router:
         """As redis-py's `MultiDBClient`, which repeats a command whose reply is lost."""
 
+        __module__ = "redis.multidb.client"
+
         def execute_command(self, *words: Any) -> Any:
             return client.execute_command(*words)
 

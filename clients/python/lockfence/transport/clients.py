@@ -288,6 +288,12 @@ def can_connect_like(client: object) -> bool:
     return not hasattr(client, "execute") and not mock_name(client) and bool(_driver_of(client, is_for_asyncio(client)))
 
 
+def is_unknown_client(client: object) -> bool:
+    """Whether it is a driver's own kind of client that lockfence cannot watch. A program's own wrapper is none."""
+    is_of_driver = any(kind.__module__.startswith(("redis.", "valkey.")) for kind in type(client).__mro__)
+    return is_of_driver and not hasattr(client, "execute") and not mock_name(client) and not can_connect_like(client)
+
+
 def _package_of(client: object, is_async: bool) -> str:
     suffix = ".asyncio" if is_async else ""
     if mock := mock_name(client):
