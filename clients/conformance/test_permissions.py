@@ -44,7 +44,7 @@ def test_the_listed_permissions_are_enough(kind, launch):
 @on(Single, only=LARGE)
 def test_the_listed_permissions_are_enough_without_the_module(topology, me, name, plain):
     """Libraries need only the [listed permissions](permissions.md)."""
-    allowed = listed_permissions("connecting", "transactions", "fences without the module")
+    allowed = listed_permissions("connecting", "fences without the module")
     connect(plain).execute_command("ACL", "SETUSER", "default", "-@all", *allowed)
     me.acquire(name=name)
     me.fence(port=plain.port)
