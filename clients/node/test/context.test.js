@@ -39,11 +39,11 @@ test('renewals, loss listeners, queued and cancelled waiters keep their own cont
   await until(() => has('LOCK.EXTEND', 'request 1'));
   cancel.abort();
   await asRequest(0, () => first.release());
-  await Promise.all([once(second.signal, 'abort'), server.run('FLUSHALL')]);
   assert.deepEqual(
     (await waits).map(({ value }) => value),
     [undefined, 'request 3', 'request 4'],
   );
+  await Promise.all([once(second.signal, 'abort'), server.run('FLUSHALL')]);
   assert.deepEqual([foreign(), listenersRequest], [[], 'request 1']);
 });
 
