@@ -204,7 +204,9 @@ def test_a_fenced_read_never_comes_from_the_cache(server: Server, name: str, dri
     async def work(lock: Any) -> None:
         admin.set(key, "old")
         assert await resolved(client.get(key)) == await resolved(lock.call("GET", key)) == b"old"
-        await resolved(client.execute_command("CLIENT", "TRACKING", "OFF"))  # as a replaced primary, it stays silent
+        # As a replaced primary, the server stays silent. redis-py 8.2 refuses this command unless it is packed.
+        client.connection.send_packed_command([b"CLIENT TRACKING OFF\r\n"])
+        client.connection.read_response()
         admin.set(key, "new")
         assert (await resolved(client.get(key)), await resolved(lock.call("GET", key))) == (b"old", b"new")
 
