@@ -93,6 +93,12 @@ class Fleet(Setup, ABC):
                     for unit in units.values():
                         action(unit)
                 return 255
+            case ["apt-get", "update", "&&", "apt-get", "-y", "upgrade", "&&", *then]:
+                # Debian's packages restart their services, and so also start those that are stopped.
+                for unit in units.values():
+                    unit.stop()
+                    unit.start()
+                return self.ssh(address, then)
             case ["systemctl", "stop", *names] | ["systemctl", "disable", "--now", *names]:
                 for name in names:
                     units[name].stop()

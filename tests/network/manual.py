@@ -18,3 +18,9 @@ def procedure(heading: str, **values: object) -> str:
         block, count = re.subn(rf"^( *{name}=).*", rf"\g<1>{value}", block, count=1, flags=re.MULTILINE)
         assert count, f"{heading} has no variable {name}"
     return block
+
+
+def host_command(purpose: str) -> str:
+    """A command from the table in "Restart the servers", in quotes."""
+    (command,) = re.findall(rf"^\| {purpose} \| `(.*)` \|$", (ROOT / "docs/maintenance.md").read_text(), re.MULTILINE)
+    return f'"{command}"'

@@ -17,6 +17,7 @@ from business import Business, longest_gap
 from clients import PROGRAM
 from fleet import PASSWORD, ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Network
+from manual import host_command
 from setups import observe
 from terminal import Stopped, Terminal
 
@@ -24,7 +25,8 @@ IS_FULL = os.environ.get("LOCKFENCE_YEAR") == "full"
 LIBRARIES = ["threads", "ioredis", "go", PROGRAM]  # their workers take a password
 SHORT_TTL = 14  # below the setting, so that a leader does not outlast a pause for a missing replica
 PAUSE = 3  # seconds: the longest that planned work may stop locks
-REBOOT = "'systemctl reboot'"
+PATCH = host_command("install the system's patches")
+REBOOT = host_command("reboot the host")
 
 pytestmark = pytest.mark.timeout(3600 if IS_FULL else 900)
 
@@ -103,7 +105,7 @@ def test_a_year_under_sentinel(network: Network, bounds: Bounds) -> None:
         year.restart(second, command=REBOOT)
         year.planned("Fail over with Sentinel", 0, pause_ms=min(10_000, 450 * year.ttl))
         assert fleet.primary() is not old
-        year.restart(old, command=REBOOT)
+        year.restart(old, command=PATCH)
 
         year.planned("Replace a host under Sentinel", 1, **install_successor(old))
         assert not old.is_up
@@ -127,7 +129,7 @@ def test_a_year_in_a_cluster(network: Network, bounds: Bounds) -> None:
         year.restart(first, command=REBOOT)
         year.planned("Fail over in a cluster", 0, new=first)
         assert fleet.primary() is first
-        year.restart(old)
+        year.restart(old, command=PATCH)
 
         other_shard, third = fleet.other_primaries[0], fleet.start_node()
         year.business.probe(third)
