@@ -1,4 +1,5 @@
-//! What `lockfence.replica-wait-ms` costs a busy process: its rate with the setting on, beside that with it off.
+//! What the safe setup costs a busy process: its rate with `lockfence.replica-wait-ms`, and with that setting and fsync,
+//! beside its rate with neither.
 //!
 //! A worker gets the driver's name and the primary's port as arguments. It reads a line for each round:
 //! `<lock> <requests> <round ms>`. That many requests run concurrently. Each takes its own lock, writes once and releases
@@ -22,7 +23,7 @@ const ROUND: Duration = Duration::from_millis(800);
 /// In each direction. With the proxy's own time, a round trip takes 1.5 to 2 ms.
 const DELAY: Duration = Duration::from_micros(750);
 
-const DRIVERS: [(Language, &str); 8] = [
+const DRIVERS: [(Language, &str); 9] = [
     (Python, "threads"),
     (Python, "asyncio"),
     (Node, "ioredis"),
@@ -31,30 +32,45 @@ const DRIVERS: [(Language, &str); 8] = [
     (Go, "go-redis"),
     (Java, "lettuce"),
     (Java, "jedis"),
+    (Java, "jedis with a pool of 64"),
 ];
 
 impl Arena {
     pub(crate) fn load(&mut self) -> io::Result<Vec<Column>> {
-        let sides = [FarReplicas::start(self.kind), FarReplicas::start(self.kind)];
-        hold_replies(&sides[0].primary);
-        let rows = DRIVERS.iter().map(|&(language, driver)| self.on_and_off(language, driver, &sides));
-        let rows = rows.collect::<io::Result<_>>()?;
-        Ok(vec![Column { title: title(self.kind), rows }])
+        let [confirmed, durable, plain] =
+            [false, true, false].map(|fsync| FarReplicas::start(self.kind, fsync));
+        hold_replies(&confirmed.primary);
+        hold_replies(&durable.primary);
+        let column = |setup| Column { title: format!("{}, {setup}", title(self.kind)), rows: Vec::new() };
+        let (mut alone, mut with_fsync) = (column("the setting"), column("the setting and fsync"));
+        for (language, driver) in DRIVERS {
+            let rates = self.rates(language, driver, &[&confirmed, &durable, &plain])?;
+            let row = |side: usize| {
+                Row::of_rounds(&format!("{language:?}, {driver}"), "/s", &rates[side], &rates[2])
+            };
+            alone.rows.push(row(0).goal(Goal::AtLeast(0.33)));
+            with_fsync.rows.push(row(1));
+        }
+        Ok(vec![alone, with_fsync])
     }
 
-    fn on_and_off(&mut self, language: Language, driver: &str, sides: &[FarReplicas; 2]) -> io::Result<Row> {
+    /// For each side, the rate in each round.
+    fn rates(
+        &mut self,
+        language: Language,
+        driver: &str,
+        sides: &[&FarReplicas],
+    ) -> io::Result<Vec<Vec<f64>>> {
         let program = self.programs.load_worker(language)?;
-        let start = |side: &FarReplicas| Worker::start(&program, driver, &[side.primary.port()]);
-        let mut workers = [start(&sides[0])?, start(&sides[1])?];
+        let workers = sides.iter().map(|side| Worker::start(&program, driver, &[side.primary.port()]));
+        let mut workers = workers.collect::<io::Result<Vec<_>>>()?;
         for worker in &mut workers {
             rate(worker, 1, Duration::from_millis(10)); // connects
             rate(worker, REQUESTS, self.effort.length(warm_up(language)));
         }
-        let rates = in_turns(workers.len(), self.effort.times(FEW_ROUNDS), |side| {
+        Ok(in_turns(workers.len(), self.effort.times(FEW_ROUNDS), |side| {
             rate(&mut workers[side], REQUESTS, self.effort.length(ROUND))
-        });
-        let row = Row::of_rounds(&format!("{language:?}, {driver}"), "/s", &rates[0], &rates[1]);
-        Ok(row.goal(Goal::AtLeast(0.33)))
+        }))
     }
 }
 
@@ -81,12 +97,14 @@ struct FarReplicas {
 }
 
 impl FarReplicas {
-    fn start(kind: ServerKind) -> Self {
-        let primary = Server::builder(kind).start();
+    fn start(kind: ServerKind, fsync: bool) -> Self {
+        let aof = if fsync { "yes" } else { "no" };
+        let start = || Server::builder(kind).arg("appendonly", aof).arg("appendfsync", "always").start();
+        let primary = start();
         let cable = Proxy::to(&primary);
         cable.delay(Direction::ToServer, DELAY);
         cable.delay(Direction::ToClient, DELAY);
-        let replicas: Vec<Server> = (0..REPLICAS).map(|_| Server::builder(kind).start()).collect();
+        let replicas: Vec<Server> = (0..REPLICAS).map(|_| start()).collect();
         for replica in &replicas {
             cmd!(replica.connect(), "REPLICAOF", "127.0.0.1", cable.port()).ok();
         }

@@ -79,8 +79,7 @@ fn sections(results: &Results) -> Vec<(String, Option<String>)> {
 
 fn machines(results: &Results) -> String {
     let machines = results.0.values().map(|part| &part.machine);
-    let lines: BTreeSet<String> = machines
-        .map(|machine| format!("The machine has {} cores ({}).\n", machine.cores, machine.processor))
-        .collect();
-    lines.into_iter().collect()
+    let kinds: BTreeSet<String> =
+        machines.map(|machine| format!("{} cores ({})", machine.cores, machine.processor)).collect();
+    format!("Each table comes from one machine, which has {}.\n", Vec::from_iter(kinds).join(" or "))
 }

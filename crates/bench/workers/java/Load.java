@@ -13,6 +13,8 @@ import lockfence.HeldLock;
 import lockfence.JedisLockfence;
 import lockfence.LettuceLockfence;
 import lockfence.Lockfence;
+import redis.clients.jedis.ConnectionPoolConfig;
+import redis.clients.jedis.RedisClient;
 
 /** Many concurrent requests with the Java library; src/libraries/load.rs describes the input and output. */
 @SuppressWarnings("DefaultPackage") // a program of one file
@@ -23,17 +25,33 @@ public final class Load {
     private Load() {}
 
     public static void main(String[] arguments) throws Exception {
-        String url = "redis://127.0.0.1:" + arguments[1];
-        Lockfence locks = arguments[0].equals("jedis")
-                ? JedisLockfence.create(redis.clients.jedis.RedisClient.create(url))
-                : LettuceLockfence.create(io.lettuce.core.RedisClient.create(url));
-
+        Lockfence locks = connect(arguments[0], Integer.parseInt(arguments[1]));
         BufferedReader rounds = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         for (String line = rounds.readLine(); line != null; line = rounds.readLine()) {
             String[] words = line.split(" ", -1);
             System.out.println(rate(locks, words[0], Integer.parseInt(words[1]), Long.parseLong(words[2])));
         }
         System.exit(0);
+    }
+
+    private static Lockfence connect(String driver, int port) {
+        String url = "redis://127.0.0.1:" + port;
+        return switch (driver) {
+            case "lettuce" -> LettuceLockfence.create(io.lettuce.core.RedisClient.create(url));
+            case "jedis" -> JedisLockfence.create(RedisClient.create(url));
+            case "jedis with a pool of 64" -> JedisLockfence.create(jedisWithPoolOf(64, port));
+            default -> throw new IllegalArgumentException("no such driver: " + driver);
+        };
+    }
+
+    private static RedisClient jedisWithPoolOf(int connections, int port) {
+        ConnectionPoolConfig pool = new ConnectionPoolConfig();
+        pool.setMaxTotal(connections);
+        pool.setMaxIdle(connections);
+        return RedisClient.builder()
+                .hostAndPort("127.0.0.1", port)
+                .poolConfig(pool)
+                .build();
     }
 
     private static double rate(Lockfence locks, String name, int requests, long roundMs)
