@@ -18,8 +18,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "libraries(names): the clients that a test applies to; by default all")
+    config.addinivalue_line("markers", "longest: starts first, so that the run does not end with it alone")
     if unknown := set(config.option.libraries.split(",")) - set(COMMANDS):
         raise pytest.UsageError(f"no library is called {', '.join(unknown)}; there are: {', '.join(COMMANDS)}")
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    items.sort(key=lambda item: item.get_closest_marker("longest") is None)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -45,7 +45,7 @@ def go_through(faults: dict[str, Fault], workload: Workload, bounds: Bounds) -> 
     return workload.history()
 
 
-@on(SentinelWithReplicaWait, ClusterWithReplicaWait, Quorum, Single)
+@on(pytest.param(SentinelWithReplicaWait, marks=pytest.mark.longest), ClusterWithReplicaWait, Quorum, Single)
 def test_a_history_is_that_of_a_fenced_mutex(
     network: Network, setup: Setup, libraries: list[str], seed: int, bounds: Bounds
 ) -> None:
@@ -58,7 +58,7 @@ def test_a_history_is_that_of_a_fenced_mutex(
     assert verdict == "Ok", f"see {picture}"
 
 
-@on(Sentinel, Cluster)
+@on(pytest.param(Sentinel, marks=pytest.mark.longest), Cluster)
 def test_a_history_without_replica_wait_loses_only_in_failovers(
     network: Network, setup: Setup, libraries: list[str], seed: int, bounds: Bounds
 ) -> None:

@@ -28,7 +28,7 @@ PAUSE = 3  # seconds: the longest that planned work may stop locks
 PATCH = host_command("install the system's patches")
 REBOOT = host_command("reboot the host")
 
-pytestmark = pytest.mark.timeout(3600 if IS_FULL else 900)
+pytestmark = [pytest.mark.longest, pytest.mark.timeout(3600 if IS_FULL else 900)]
 
 
 class Year:

@@ -34,6 +34,15 @@ async function use(redis, servers) {
   await assert.rejects(first.write('{a}1', 3), Fenced);
 }
 
+/** ioredis 5.0.0 does not clear the timer of a command that fails, which would keep this process alive for a minute. */
+function letProcessEnd(command) {
+  const start = command.setTimeout;
+  command.setTimeout = function (ms) {
+    start.call(this, ms);
+    this._commandTimeoutTimer?.unref();
+  };
+}
+
 test('old drivers', async (t) => {
   const older = ['redis-4@npm:redis@4.7.0', 'ioredis-4@npm:ioredis@4.31.0'];
   const project = projectWith(t, ['ioredis@5.0.0', 'redis@5.0.0', ...older]);
@@ -41,6 +50,7 @@ test('old drivers', async (t) => {
   const [server, cluster, [primary, sentinel]] = await Promise.all([serve(t), startCluster(), startSentinel()]);
   t.after(() => Promise.all([...cluster, primary, sentinel].map((each) => each.stop())));
   const Redis = load('ioredis');
+  letProcessEnd(Redis.Command.prototype);
 
   for (const driver of [ofIoredis('ioredis', { Redis, Cluster: Redis.Cluster }), ofNodeRedis('redis', load('redis'))]) {
     await t.test(`${driver.name} 5.0.0 works, also past a silent connection`, async (t) => {
