@@ -128,7 +128,7 @@ fn of_server(error: &NodeError) -> String {
 }
 
 /// Adds what to do about the errors that new users meet.
-fn with_hint(error: &str) -> String {
+pub(crate) fn with_hint(error: &str) -> String {
     hint(error)
         .filter(|hint| !error.contains(hint))
         .map_or_else(|| error.to_owned(), |hint| format!("{error} ({hint})"))

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use lockfence_client::admin::{Admin, AtNode, Inspected};
 
-use crate::failure::{Failure, NAME_SENTINELS};
+use crate::failure::{Failure, NAME_SENTINELS, with_hint};
 use crate::text;
 
 pub(crate) const USE_NODE: &str = "to name a server, write --node before its address";
@@ -58,13 +58,23 @@ pub(crate) async fn explain_sentinels(result: Result<u8, Failure>, admin: &Admin
         Err(failure) if failure.to_string().contains("unknown command 'LOCK.") => failure,
         other => return other,
     };
-    let is_sentinel =
-        |server: &Inspected| server.report.as_ref().is_ok_and(|report| report.mode() == Some("sentinel"));
-    let leads_to_one = |at: &AtNode<Vec<Inspected>>| at.answer.iter().flatten().any(is_sentinel);
-    Err(match admin.inspect().await.into_iter().find(leads_to_one) {
-        Some(at) => {
-            failure.saying(format!("{} is a sentinel, and keeps no locks; {NAME_SENTINELS}", at.node))
-        }
+    let message = failure.to_string();
+    let inspected = admin.inspect().await;
+    let mut refusing = inspected.iter().filter(|at| message.contains(&format!("{}: ERR unknown", at.node)));
+    Err(match refusing.find_map(other_cause) {
+        Some(cause) => failure.saying(cause),
         None => failure,
     })
+}
+
+fn other_cause(at: &AtNode<Vec<Inspected>>) -> Option<String> {
+    /// These refusals hide whether it is a sentinel.
+    const FIRST_TO_CURE: [&str; 2] = ["NOAUTH", "names no servers"];
+    let reports = || at.answer.iter().flatten().map(|server| &server.report);
+    if reports().flatten().any(|report| report.mode() == Some("sentinel")) {
+        return Some(format!("{} is a sentinel, and keeps no locks; {NAME_SENTINELS}", at.node));
+    }
+    let mut refusals = reports().filter_map(|report| report.as_ref().err()).chain(at.answer.as_ref().err());
+    let refusal = refusals.find(|refusal| FIRST_TO_CURE.iter().any(|part| refusal.cause.contains(part)))?;
+    Some(with_hint(&format!("{}: {}", at.node, refusal.cause)))
 }

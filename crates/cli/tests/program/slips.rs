@@ -80,6 +80,32 @@ fn the_plain_address_of_a_sentinel() {
     }
 }
 
+/// A server says that it lacks a command before it asks for a login.
+#[test]
+fn the_plain_address_of_a_sentinel_that_wants_a_password() {
+    let server = server();
+    let sentinel = Sentinel::of(&server).down_after_ms(600_000).start();
+    cmd!(sentinel.server().connect(), "ACL", "SETUSER", "default", ">hunter").ok();
+    let place = format!("127.0.0.1:{}", sentinel.server().port());
+    for args in ["run -l lock true", "ls", "info a"] {
+        let with = |address: &str| end(at(address).args(args.split(' ')));
+        let ended = with(&place);
+        assert!(!ended.code(125).says("password").err.contains("load"), "{ended:?}");
+        with(&format!("redis://:hunter@{place}")).code(125).says("is a sentinel");
+    }
+}
+
+#[test]
+fn the_address_of_a_sentinel_as_a_cluster() {
+    let server = server();
+    let sentinel = Sentinel::of(&server).down_after_ms(600_000).start();
+    let url = format!("redis+cluster://127.0.0.1:{}", sentinel.server().port());
+    for args in ["run -l lock true", "ls", "info a"] {
+        let ended = end(at(&url).args(args.split(' ')));
+        assert!(!ended.code(125).says("use redis://").err.contains("load"), "{ended:?}");
+    }
+}
+
 #[test]
 fn a_run_that_waits_for_its_own_parent() {
     let server = server();
