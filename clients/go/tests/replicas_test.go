@@ -16,9 +16,12 @@ import (
 	"lockfence.invalid/lockfence"
 )
 
+// After a diskless sync, a replica can get no changes for a second, which would begin a pause.
+const syncFromDisk = "repl-diskless-sync no"
+
 // startWaitingPrimary has one replica, so a pause lasts until that replica is back.
 func startWaitingPrimary(t *testing.T) (primary, replica *server) {
-	primary = startServer(t, "repl-diskless-sync-delay 0")
+	primary = startServer(t, syncFromDisk)
 	replica = startReplica(t, primary)
 	waitForReplicas(t, primary)
 	return primary, replica
@@ -204,7 +207,7 @@ func TestManyLocksAreKeptWithADistantReplica(t *testing.T) {
 
 // startDistantReplicas returns a primary that waits for two replicas, and one of them. Its tests make much load, so they run alone.
 func startDistantReplicas(t *testing.T, wait time.Duration) (primary, replica *server) {
-	primary = startBare(t, withModule(), "repl-diskless-sync-delay 0", fmt.Sprint("lockfence.replica-wait-ms ", wait.Milliseconds()))
+	primary = startBare(t, withModule(), syncFromDisk, fmt.Sprint("lockfence.replica-wait-ms ", wait.Milliseconds()))
 	for range 2 {
 		replica = startBare(t, withModule(), fmt.Sprint("replicaof 127.0.0.1 ", distantPort(t, primary, time.Millisecond)))
 	}

@@ -56,9 +56,12 @@ export async function serve(t, options) {
   return server;
 }
 
+/** After a diskless sync, a replica can get no changes for a second, which would begin a pause. */
+export const SYNC_FROM_DISK = 'repl-diskless-sync no';
+
 /** A primary that holds its replies until its replica has the change. */
 export async function startReplicated(t, options) {
-  const primary = await serve(t, { ...options, lines: ['repl-diskless-sync-delay 0'] });
+  const primary = await serve(t, { ...options, lines: [SYNC_FROM_DISK] });
   const replica = await serve(t, { ...options, lines: [`replicaof ${host} ${primary.port}`] });
   await until(async () => /master_link_status:up/.test(await replica.run('INFO replication')));
   await primary.run('CONFIG SET lockfence.replica-wait-ms 15000');

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { Worker } from 'node:worker_threads';
 import { Lockfence } from 'lockfence';
-import { DRIVERS, defer, host, serve, times, until } from '../helpers.js';
+import { DRIVERS, defer, host, SYNC_FROM_DISK, serve, times, until } from '../helpers.js';
 
 const TTL = 8000;
 const ROUND_TRIP_MS = 25;
@@ -16,7 +16,7 @@ const WRITES = 400;
 test("behind a backlog of writes, no lock is lost, and no time limit of the library's runs out", async (t) => {
   const script = join(import.meta.dirname, '../../../../scripts/released');
   const module = String(execFileSync(script, ['931e33a'])).trim();
-  const primary = await serve(t, { module, lines: ['repl-diskless-sync-delay 0'] });
+  const primary = await serve(t, { module, lines: [SYNC_FROM_DISK] });
   const workerData = { host, port: primary.port, delay: ROUND_TRIP_MS };
   const link = new Worker(new URL('slow-link.js', import.meta.url), { workerData });
   defer(t, () => link.terminate());

@@ -99,9 +99,13 @@ pub(crate) fn wait_released(servers: &[Server]) {
     wait_until("free at all nodes", ms(5_000), || servers.iter().all(is_free), |free| *free);
 }
 
-/// Makes `replica` follow `primary`, and waits until it acknowledges writes. That can be a second after it is in sync.
 pub(crate) fn add_replica(primary: &Server, replica: &Server) {
     replica.replicate_from(primary);
+    wait_for_replica(primary, replica);
+}
+
+/// Waits until `replica` acknowledges writes. That can be a second after it is in sync.
+pub(crate) fn wait_for_replica(primary: &Server, replica: &Server) {
     replica.wait_in_sync(primary);
     let mut conn = primary.connect();
     cmd!(conn, "SET", "acknowledged", 1).ok();

@@ -10,7 +10,7 @@ use lockfence_testkit::{
 };
 use redis::Value;
 
-use crate::{LONG, add_replica, client_of, get, ms, run};
+use crate::{LONG, add_replica, client_of, get, ms, run, wait_for_replica};
 
 /// With one replica, a pause lasts until that replica is back.
 pub(crate) fn replicated(kind: ServerKind) -> (Server, Server) {
@@ -153,7 +153,7 @@ pub(crate) fn with_module_and_distant_replica(module: &Path, delay: Duration) ->
     let (primary, replica) = (start(), start());
     let link = Proxy::to(&primary);
     cmd!(replica.connect(), "REPLICAOF", "127.0.0.1", link.port()).ok();
-    replica.wait_in_sync(&primary);
+    wait_for_replica(&primary, &replica);
     link.delay(Direction::ToClient, delay);
     primary.config_set("lockfence.replica-wait-ms", "15000");
     wait_for_state(&primary, "ok");
