@@ -123,12 +123,12 @@ pub(crate) fn need_majority<T>(answers: &[AtNode<T>]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn of_server(error: &NodeError) -> String {
+pub(crate) fn of_server(error: &NodeError) -> String {
     with_hint(&format!("{}: {}", error.node, error.cause))
 }
 
 /// Adds what to do about the errors that new users meet.
-pub(crate) fn with_hint(error: &str) -> String {
+fn with_hint(error: &str) -> String {
     hint(error)
         .filter(|hint| !error.contains(hint))
         .map_or_else(|| error.to_owned(), |hint| format!("{error} ({hint})"))

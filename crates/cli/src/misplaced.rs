@@ -4,9 +4,10 @@ use std::ffi::OsStr;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt as _;
 
+use lockfence_client::NodeError;
 use lockfence_client::admin::{Admin, AtNode, Inspected};
 
-use crate::failure::{Failure, NAME_SENTINELS, with_hint};
+use crate::failure::{Failure, NAME_SENTINELS, of_server};
 use crate::text;
 
 pub(crate) const USE_NODE: &str = "to name a server, write --node before its address";
@@ -76,5 +77,5 @@ fn other_cause(at: &AtNode<Vec<Inspected>>) -> Option<String> {
     }
     let mut refusals = reports().filter_map(|report| report.as_ref().err()).chain(at.answer.as_ref().err());
     let refusal = refusals.find(|refusal| FIRST_TO_CURE.iter().any(|part| refusal.cause.contains(part)))?;
-    Some(with_hint(&format!("{}: {}", at.node, refusal.cause)))
+    Some(of_server(&NodeError { node: at.node.clone(), cause: refusal.cause.clone() }))
 }
