@@ -176,7 +176,7 @@ func distantPort(t *testing.T, s *server, delay time.Duration) int {
 func TestManyLocksAreKeptWithADistantReplica(t *testing.T) {
 	long(t)
 	const distance = time.Millisecond
-	primary := startServer(t, "repl-diskless-sync-delay 0")
+	primary := startServer(t, syncFromDisk)
 	startBare(t, withModule(), fmt.Sprint("replicaof 127.0.0.1 ", distantPort(t, primary, distance)))
 	waitForReplicas(t, primary)
 	locks := primary.locks(t)
