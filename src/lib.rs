@@ -1,7 +1,7 @@
 //! lockfence: distributed locks with fencing tokens, enforced by the server. A module for Redis and Valkey.
 //!
 //! The rules of locks are in `lockfence-core`. This package connects them to the server: keys, replies, replication,
-//! timers. Each module here imports only those above it in this list. docs/architecture.md has the map.
+//! timers. Each module here imports only those above it in this list. docs/internals/architecture.md has the map.
 #![deny(unsafe_code)]
 
 #[allow(unsafe_code, reason = "the module API")]

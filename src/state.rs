@@ -298,7 +298,7 @@ struct MainThread(RefCell<State>);
 
 // SAFETY: the server calls the module on its main thread, or while that thread is stopped (the global lock). Exceptions: the
 // `free` callback of the data types does not use the state; a forked child has one thread and its own copy, and the server
-// never forks inside a borrow. docs/architecture.md lists the thread of each entry point.
+// never forks inside a borrow. docs/internals/architecture.md lists the thread of each entry point.
 #[allow(unsafe_code, reason = "a static must be Sync; see above")]
 unsafe impl Sync for MainThread {}
 // SAFETY: as above.

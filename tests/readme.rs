@@ -117,6 +117,7 @@ fn pages() -> Vec<PathBuf> {
         "",
         "docs",
         "docs/clients",
+        "docs/internals",
         "clients/go",
         "clients/java",
         "clients/node",

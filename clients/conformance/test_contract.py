@@ -1,4 +1,4 @@
-"""Each rule in docs/libraries.md is the docstring of a scenario, and each scenario has a rule."""
+"""Each rule in docs/internals/libraries.md is the docstring of a scenario, and each scenario has a rule."""
 
 import ast
 import re
@@ -9,7 +9,7 @@ NOT_SCENARIOS = {"test_bank.py", "test_contract.py", "test_recipes.py", "test_sc
 
 
 def test_the_rules_are_the_scenarios():
-    page = (ROOT / "docs/libraries.md").read_text()
+    page = (ROOT / "docs/internals/libraries.md").read_text()
     rules = re.findall(r"^\* (.*)", page[: page.index("## The differences")], re.MULTILINE)
     files = [file for file in HERE.glob("test_*.py") if file.name not in NOT_SCENARIOS]
     functions = [node for file in files for node in ast.parse(file.read_text()).body if type(node) is ast.FunctionDef]

@@ -6,7 +6,7 @@
 //               runner.ts drives the protocol over the transport.
 //   transport/  the user's clients behind one interface (driver.ts), the way to a server through partitions (router.ts),
 //               replies that wait for replicas (deferral.ts), connections for waiting, and failovers.
-//   protocol/   the rule of docs/quorum.md, as state machines without clock or socket. attempt.ts gets a lock.
+//   protocol/   the rule of docs/internals/quorum.md, as state machines without clock or socket. attempt.ts gets a lock.
 //
 // Beside them, fake/ is a server in memory for testing.ts.
 //

@@ -331,7 +331,7 @@ test('the pause after a failed renewal is at most a quarter of the lease that is
   assert.equal(open[0]?.command.kind, 'extend');
 });
 
-test('the order of servers is that of docs/quorum.md', () => {
+test('the order of servers is that of docs/internals/quorum.md', () => {
   const orders = ['a', 'b', 'c', 'lock:{42}', 'zäh'].map((lock) => orderOf(lock, ['a:1/0', 'b:2/0', 'c:3/0']).join(''));
   assert.deepEqual(orders, ['102', '021', '120', '012', '021']);
 });

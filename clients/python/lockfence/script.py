@@ -1,4 +1,4 @@
-"""Calls of transaction.lua, which checks tokens and runs commands in one step. docs/libraries.md describes it."""
+"""Calls of transaction.lua, which checks tokens and runs commands in one step. docs/internals/libraries.md describes it."""
 
 from __future__ import annotations
 

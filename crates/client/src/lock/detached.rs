@@ -1,4 +1,4 @@
-//! The string of a detached lock. It is the same in all libraries: see docs/libraries.md.
+//! The string of a detached lock. It is the same in all libraries: see docs/internals/libraries.md.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

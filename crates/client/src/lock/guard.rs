@@ -1,4 +1,4 @@
-//! Tokens and their server, and the calls of the script that all libraries share: see docs/libraries.md.
+//! Tokens and their server, and the calls of the script that all libraries share: see docs/internals/libraries.md.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
