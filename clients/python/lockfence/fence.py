@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from redis.crc import key_slot
 from redis.exceptions import LockError
 
 from .errors import Fenced, LockHeld, LockLost, NoQuorum
-from .names import as_text
+from .names import as_text, hashable
 from .options import Duration, lease_ms
-from .script import Check, Commands
+from .script import Check, Commands, Tokens
 from .store import Store, store_of
-from .transaction import Transaction
+from .transaction import Commit, Transaction
 from .transport.clients import Name, Value, is_cluster, is_error, is_for_asyncio
 from .transport.coroutines import complete
 
@@ -24,6 +24,10 @@ __all__ = ["Fence", "Fenced", "Fences", "LockHeld", "LockLost", "NoQuorum", "Wri
 
 # The last is from the pipeline of a cluster client, which knows the server's commands.
 UNKNOWN_COMMAND = re.compile(r"(unknown|unsupported) command .FENCE\.|FENCE\.\w+ command doesn't exist", re.IGNORECASE)
+
+W = TypeVar("W")
+Send = Callable[[W, Tokens], Coroutine[Any, Any, Any]]
+"""Gets the tokens that were read when the work began: by now, the lock object may have been taken again."""
 
 
 class Writer:
@@ -35,11 +39,11 @@ class Writer:
 
     def write(self, key: Name, value: Value, **options: Any) -> Any:
         """`redis.set(key, value, …)` with its options, such as `ex=60` or `nx=True`."""
-        return self._in_order(key, partial(self._write, key, value, *_set_options(options)))
+        return self._in_order(key, self._write, (key, value, *_set_options(options)))
 
     def call(self, command: str, *arguments: Value) -> Any:
         """Any other command: `call("HSET", key, field, value)`. Read with it too, if you write what you have read."""
-        return self._in_order(arguments[0] if arguments else "", partial(self._call, *command.split(), *arguments))
+        return self._in_order(arguments[0] if arguments else "", self._call, (*command.split(), *arguments))
 
     def check(self) -> Any:
         """Raises `Fenced` if a write would. It passes on an expired lease: before an email, use `extend`."""
@@ -48,10 +52,14 @@ class Writer:
     def transaction(self) -> Transaction:
         """For `with … as tx: tx.call(…)`: checks every token and runs the commands in one step, or changes nothing."""
         self._store()  # fails now if there is none
-        return Transaction(self._commit_in_order if self._is_async else self._commit, self._is_async)
+        return Transaction(self._commit_in_order, self._is_async, self._commit_of_hold)
 
     def _tokens(self) -> Mapping[str, int]:
         raise NotImplementedError
+
+    def _commit_of_hold(self) -> Commit | None:
+        """Commits under the tokens of the current hold, also after its end. None if there is no hold."""
+        return None
 
     @property
     def _is_async(self) -> bool:
@@ -60,18 +68,23 @@ class Writer:
     def _result(self, work: Coroutine[Any, Any, Any]) -> Any:
         return work if self._is_async else complete(work)
 
-    def _in_order(self, key: Value, write: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
-        return self._after_earlier_writes(key, write) if self._is_async else complete(write())
+    def _in_order(self, key: Value, send: Send[W], words: W) -> Any:
+        if self._is_async:
+            return self._after_earlier_writes(key, send, words)
+        return complete(send(words, self._tokens()))
 
-    async def _after_earlier_writes(self, key: Value, write: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+    async def _after_earlier_writes(self, key: Value, send: Send[W], words: W, tokens: Tokens | None = None) -> Any:
         """Each write takes another connection of the pool, so concurrent ones could overtake each other."""
+        tokens = tokens or self._tokens()
         if self.redis is None:
-            return await write()  # which says why it cannot
-        return await self._store().in_order((*self._tokens().items(), as_text(key)), write)
+            return await send(words, tokens)  # which says why it cannot
+        return await self._store().in_order((*tokens.items(), as_text(key)), partial(send, words, tokens))
 
-    async def _commit_in_order(self, commands: Commands) -> Any:
+    async def _commit_in_order(self, commands: Commands, tokens: Tokens | None = None) -> Any:
+        if not self._is_async:
+            return await self._commit(commands, tokens)
         key = commands[0][1] if commands and len(commands[0]) > 1 else ""
-        return await self._after_earlier_writes(key, partial(self._commit, commands))
+        return await self._after_earlier_writes(key, self._commit, commands, tokens)
 
     def _store(self) -> Store:
         redis, store = self._known_store
@@ -83,18 +96,21 @@ class Writer:
             self._known_store = (self.redis, store)
         return store
 
-    async def _commit(self, commands: Commands) -> list[Any]:
-        return await self._store().run_script(self._check, self._tokens(), commands)
+    async def _commit(self, commands: Commands, tokens: Tokens | None = None) -> list[Any]:
+        return await self._store().run_script(self._check, tokens or self._tokens(), commands)
 
-    async def _write(self, *arguments: Value) -> Any:
-        return (await self._commit([("SET", *arguments)]))[0]
+    async def _write(self, arguments: Sequence[Value], tokens: Tokens) -> Any:
+        return (await self._commit([("SET", *arguments)], tokens))[0]
 
-    async def _call(self, *words: Value) -> Any:
-        return (await self._commit([words]))[0]
+    async def _call(self, words: Sequence[Value], tokens: Tokens) -> Any:
+        return (await self._commit([words], tokens))[0]
 
     async def _check_tokens(self) -> Any:
-        await self._commit([])
-        return max(self._tokens().values())
+        return await self._check_by_script(self._tokens())
+
+    async def _check_by_script(self, tokens: Tokens) -> int:
+        await self._commit([], tokens)
+        return max(tokens.values())
 
 
 class Fence(Writer):
@@ -121,35 +137,39 @@ class Fence(Writer):
         return fence
 
     def _tokens(self) -> Mapping[str, int]:
-        return dict.fromkeys([self.name, self._former_name or self.name], self.token)
+        if self._former_name:
+            return dict.fromkeys([self.name, self._former_name], self.token)
+        return {hashable(self.name): self.token}
 
     async def _advance(self, expiry: Duration | None) -> Any:
+        token, tokens = self.token, self._tokens()
         if self._former_name:
-            for name in self._tokens():  # one by one: the script would create strings, which `FENCE.*` rejects
-                one = Fence(self.redis, name, self.token)
+            for name in tokens:  # one by one: the script would create strings, which `FENCE.*` rejects
+                one = Fence(self.redis, name, token)
                 one._known_store = self._known_store
                 await one._advance(expiry)
-            return self.token
+            return token
         expiry_ms = None if expiry is None else lease_ms("expiry", expiry)
-        reply = await self._send("FENCE.ADVANCE", *(("PX", expiry_ms) if expiry_ms else ()))
+        reply = await self._send("FENCE.ADVANCE", tokens, *(("PX", expiry_ms) if expiry_ms else ()))
         if reply is not NotImplemented:
             return reply
-        await self._store().run_script(Check.ADVANCE, self._tokens(), [], expiry_ms)
-        return self.token
+        await self._store().run_script(Check.ADVANCE, tokens, [], expiry_ms)
+        return token
 
-    async def _write(self, *arguments: Value) -> Any:
-        reply = await self._send("FENCE.WRITE", *arguments)
-        return await super()._write(*arguments) if reply is NotImplemented else reply
+    async def _write(self, arguments: Sequence[Value], tokens: Tokens) -> Any:
+        reply = await self._send("FENCE.WRITE", tokens, *arguments)
+        return await super()._write(arguments, tokens) if reply is NotImplemented else reply
 
-    async def _call(self, *words: Value) -> Any:
-        reply = await self._send("FENCE.CALL", *words)
-        return await super()._call(*words) if reply is NotImplemented else reply
+    async def _call(self, words: Sequence[Value], tokens: Tokens) -> Any:
+        reply = await self._send("FENCE.CALL", tokens, *words)
+        return await super()._call(words, tokens) if reply is NotImplemented else reply
 
     async def _check_tokens(self) -> Any:
-        reply = await self._send("FENCE.CHECK")
-        return await super()._check_tokens() if reply is NotImplemented else reply
+        tokens = self._tokens()
+        reply = await self._send("FENCE.CHECK", tokens)
+        return await self._check_by_script(tokens) if reply is NotImplemented else reply
 
-    async def _send(self, command: str, *arguments: Value) -> Any:
+    async def _send(self, command: str, tokens: Tokens, *arguments: Value) -> Any:
         """Sends one of the module's commands, and returns its reply.
 
         It returns `NotImplemented` if the caller must use the script instead: the fence is a plain key, it has two
@@ -158,8 +178,9 @@ class Fence(Writer):
         store = self._store()
         if self._is_plain or self._former_name or (store.lacks_module and self._check is not Check.LOCK):
             return NotImplemented
+        ((name, token),) = tokens.items()
         try:
-            return await store.send(command, self.name, self.token, *arguments)
+            return await store.send(command, name, token, *arguments)
         except Exception as error:
             # WRONGTYPE: the lock's key was overwritten. Writes can also get it because of their data.
             codes = ("FENCED", "WRONGTYPE") if command == "FENCE.CHECK" else "FENCED"
@@ -186,7 +207,7 @@ class Fences(Writer):
         self.redis, self.tokens = redis, tokens
 
     def _tokens(self) -> Mapping[str, int]:
-        return self.tokens
+        return dict(self.tokens)
 
 
 def _set_options(options: dict[str, Any]) -> list[Value]:

@@ -18,13 +18,14 @@ from .backend import Backend
 from .errors import LockHeld, LockLost, LostAndFenced, NoQuorum, no_quorum
 from .fence import Fence, Fences, Writer
 from .group import take_all
-from .names import about, as_text, warn_if_odd
+from .names import about, as_text, hashable, warn_if_odd
 from .options import Duration, OnLost, Options, deadline_of, lease_ms, seconds
 from .protocol.detached import Detached
 from .protocol.info import LockInfo, read_info
 from .protocol.terms import EXCLUSIVE, Terms
-from .script import Check, Commands
+from .script import Check, Commands, Tokens
 from .sql import advance_all
+from .transaction import Commit
 from .transport.clients import is_for_asyncio
 from .transport.coroutines import resolved
 from .use import Use
@@ -123,8 +124,21 @@ class Lockable(Writer):
         return all([member._acquisition is not None and await member._acquisition.owned() for member in self._members])
 
     async def _fence_sql(self, connection: object, may_await: bool) -> None:
+        tokens = {as_text(member.name): member.token for member in self._members}
         self._require_fence()
-        await advance_all(connection, {as_text(member.name): member.token for member in self._members}, may_await)
+        await advance_all(connection, tokens, may_await)
+
+    def _commit_of_hold(self) -> Commit | None:
+        tokens = self._tokens()
+        is_held = all(each and each.is_held for each in self._acquisitions())
+        return partial(self._commit_in_order, tokens=tokens) if is_held else None
+
+    def _acquisitions(self) -> list[Acquisition | None]:
+        return [member._acquisition for member in self._members]
+
+    def _require_same(self, acquisitions: list[Acquisition | None]) -> None:
+        if acquisitions != self._acquisitions():
+            raise LostAndFenced(f"{about(self.name)} was taken again meanwhile. Stop working.", self.name)
 
     def _require_valid(self) -> None:
         for member in self._members:
@@ -205,14 +219,16 @@ class BaseLock(Lockable, Fence):
         return found
 
     async def _fence(self, kind: type[F], redis: object, name: str | None, expiry: Duration | None) -> F:
+        acquisitions, token = self._acquisitions(), self.token
         self._require_fence()
         if is_for_asyncio(redis) and not self._is_async:
             raise TypeError("a client for asyncio needs the locks of lockfence.asyncio")
-        fence = kind(redis, name, self.token) if name else kind._of_lock(redis, self.name, self.token)
+        fence = kind(redis, name, token) if name else kind._of_lock(redis, self.name, token)
         fence._known_store = (redis, self._backend.store_of(redis))
         await fence._advance(expiry)
         if expiry is not None:
             self._require_valid()  # the process may have stalled for longer than a later holder's fence lasted
+            self._require_same(acquisitions)
         return fence
 
 
@@ -234,15 +250,17 @@ class BaseLockGroup(Lockable, Generic[L]):
         return self.locks
 
     def _tokens(self) -> Mapping[str, int]:
-        return {lock.name: lock.token for lock in self.locks}
+        return {hashable(lock.name): lock.token for lock in self.locks}
 
-    async def _commit(self, commands: Commands) -> list[Any]:
+    async def _commit(self, commands: Commands, tokens: Tokens | None = None) -> list[Any]:
         self._require_valid()
-        return await super()._commit(commands)
+        return await super()._commit(commands, tokens)
 
     async def _fences(self, kind: type[G], redis: object, expiry: Duration | None) -> G:
+        acquisitions = self._acquisitions()
         self._require_fence()
         each = [await lock._fence(Fence, redis, None, expiry) for lock in self.locks]
+        self._require_same(acquisitions)
         fences = kind(redis, {key: fence.token for fence in each for key in fence._tokens()})
         fences._known_store = each[0]._known_store
         return fences

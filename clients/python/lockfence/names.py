@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+from typing import Any
 
 ODD = re.compile(r"^[\s\ufeff]|\s$|[\x00-\x1f\x7f-\x9f]")  # a file from Windows may begin with U+FEFF
 MOST_WARNINGS = 100
@@ -16,6 +17,10 @@ def as_text(name: object) -> str:
     if isinstance(name, bytes | bytearray | memoryview):
         return bytes(name).decode(errors="backslashreplace")
     return str.__str__(name) if isinstance(name, str) else str(name)  # of an enum, redis-py sends the value
+
+
+def hashable(name: object) -> Any:
+    return bytes(name) if isinstance(name, (bytearray, memoryview)) else name
 
 
 def about(name: object) -> str:

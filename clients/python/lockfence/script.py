@@ -1,4 +1,4 @@
-"""Calls of transaction.lua, which checks tokens and runs commands in one step. docs/internals/libraries.md describes it."""
+"""Calls of transaction.lua, which checks tokens and runs commands in one step. See docs/internals/libraries.md."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from .transport.clients import Value, code_of
 
 Commands = Sequence[Sequence[Value]]
+Tokens = Mapping[str, int]
 
 SOURCE = files("lockfence.protocol").joinpath("transaction.lua").read_bytes()
 DIGEST = sha1(SOURCE, usedforsecurity=False).hexdigest()

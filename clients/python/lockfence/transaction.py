@@ -11,12 +11,17 @@ from .script import Commands
 from .transport.clients import Value
 from .transport.coroutines import complete
 
+Commit = Callable[[Commands], Coroutine[Any, Any, list[Any]]]
+
 
 class Transaction:
     """Collects commands. When its block ends without an error, the server checks every token and runs them all."""
 
-    def __init__(self, commit: Callable[[Commands], Coroutine[Any, Any, list[Any]]], is_async: bool) -> None:
-        self._commit, self._is_async = commit, is_async
+    def __init__(
+        self, commit: Commit, is_async: bool, commit_of_hold: Callable[[], Commit | None] = lambda: None
+    ) -> None:
+        self._commit, self._is_async, self._commit_of_hold = commit, is_async, commit_of_hold
+        self._bound: Commit | None = None  # to the first hold that the block meets: it may begin before `acquire`
         self._commands: list[Sequence[Value]] | None = None  # while the block runs
         self._results: list[Any] | None = None
 
@@ -31,6 +36,7 @@ class Transaction:
         """Adds a command. With asyncio too, there is nothing to await."""
         if self._commands is None:
             raise LockError("a transaction takes commands only inside its `with` block")
+        self._bound = self._bound or self._commit_of_hold()
         self._commands.append((*command.split(), *arguments))
 
     def __enter__(self) -> Self:
@@ -45,12 +51,12 @@ class Transaction:
     async def __aexit__(self, kind: object, error: object, trace: object) -> None:
         commands, self._commands = self._commands, None
         if kind is None:
-            self._results = await self._commit(commands or [])
+            self._results = await (self._bound or self._commit)(commands or [])
 
     def _begin(self, is_async: bool) -> Self:
         if is_async != self._is_async:
             raise TypeError(f"this transaction needs `{'async with' if self._is_async else 'with'}`")
         if self._commands is not None:
             raise LockError("this transaction has begun already")
-        self._commands, self._results = [], None
+        self._commands, self._results, self._bound = [], None, self._commit_of_hold()
         return self

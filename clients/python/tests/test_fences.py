@@ -8,11 +8,14 @@ from enum import Enum
 
 import pytest
 import redis
+import redis.asyncio
 from redis.exceptions import LockError
 from test_asyncio import connect
+from test_custom_clients import add, run
 from test_settings import cluster_of_one
 
 from lockfence import Fence, Fenced, LockLost, sql
+from lockfence.transport.coroutines import resolved
 
 Names = Enum("Names", {"JOB": "job"}, type=str)
 
@@ -155,3 +158,17 @@ def test_a_lock_for_threads_refuses_a_client_for_asyncio(server, locks, name):
     for holder in (locks.lock(name), locks.lock_all([name])):
         with holder, pytest.raises(TypeError, match=r"lockfence\.asyncio"):
             holder.fence(redis.asyncio.Redis(port=server.port))
+
+
+@pytest.mark.parametrize("kind", [redis.Redis, redis.asyncio.Redis])
+def test_a_name_that_cannot_be_hashed(store, server, name, kind):
+    async def work(lock):
+        client = kind(port=store.port)
+        fence = Fence(client, bytearray(b"fence"), 1)
+        await resolved(fence.advance())
+        for writer in (lock, fence):
+            assert await resolved(writer.call("INCR", name + "data")) == 1
+            assert await add(writer, name + "data") == [2]
+        await resolved(client.connection_pool.disconnect())
+
+    run(kind(port=server.port), bytearray(name.encode()), work)

@@ -1,4 +1,4 @@
-"""What to send, and when a lock is held or lost. docs/internals/quorum.md states the rule; one server is a quorum of one.
+"""What to send, and when a lock is held or lost, by docs/internals/quorum.md. One server is a quorum of one.
 
 There is no clock and no socket here. Each procedure is a generator that gets both from a `messages.Port`.
 
