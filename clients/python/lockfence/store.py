@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from .errors import Fenced, partly_applied
 from .protocol.messages import NO_ANSWER, Channel, Command, Failure, deliver
-from .script import Check, Commands, Script
+from .script import Check, Commands, Script, Send
 from .transport import clock, hooks
 from .transport.aio import AsyncDrivers
 from .transport.blocking import BlockingDrivers
@@ -28,10 +28,12 @@ from .transport.clients import (
     mock_name,
     pool_or_cluster,
 )
+from .transport.cluster import ClusterServer
 from .transport.coroutines import resolved
 from .transport.driver import Drivers
 from .transport.local_queue import LocalQueues
 from .transport.private import warn_once
+from .transport.receipts import NOT_OK, confirm_by_any
 from .transport.route import Route
 from .transport.server import MovingServer
 from .transport.servers import Servers
@@ -48,6 +50,7 @@ LONGEST_PAUSE = 1.0
 
 POOL_ATTRIBUTE = "_lockfence_store"
 REPEATABLE = ("FENCE.CHECK", "FENCE.ADVANCE")
+FOREIGN_RECEIPT = "NOREPLICAS this receipt is from another primary"
 
 
 class Store(Protocol):
@@ -146,6 +149,25 @@ class DataServer:
             return code_of(error) == "FENCED"
         return False
 
+    async def confirm(self, send: Send, key: Value, token: int, receipt: Value) -> None:
+        """Raises unless the replicas have the transaction that got `receipt`."""
+        try:
+            reply = await send(key, ("FENCE.CHECK", key, token, "CONFIRM", receipt), is_repeatable=True)
+        except self.client.errors.ResponseError as error:
+            if str(error).startswith(FOREIGN_RECEIPT) and await self._confirms_elsewhere(key, receipt):
+                return
+            raise
+        if reply not in (b"OK", "OK"):
+            raise self.client.errors.ResponseError(NOT_OK)
+
+    async def _confirms_elsewhere(self, key: Value, receipt: Value) -> bool:
+        """The key's slot may have moved. Only the driver knows where the script has run, so each primary is asked."""
+        cluster, encode = self._server, self.client.encode
+        if not isinstance(cluster, ClusterServer):
+            return False
+        keys = [spare for primary in cluster.primaries() for spare in cluster.spare_keys(encode(key), primary)]
+        return await self._drivers.current().run(partial(confirm_by_any, keys=keys, receipt=encode(receipt)))
+
     async def _try(self, redis: object | None, key: bytes, write: Write) -> Any:
         write.may_repeat = False
         if redis is not None and self.client.leads_to_primary and self._can_use(redis):
@@ -217,7 +239,7 @@ class ClientStore:
             raise
         if len(replies) > len(commands):  # a receipt: the server waits for its replicas, which a script cannot
             try:
-                await send(name, ("FENCE.CHECK", name, token, "CONFIRM", replies.pop()), is_repeatable=True)
+                await server.confirm(send, name, token, replies.pop())
             except Exception as error:
                 why = f"the replicas have not confirmed it ({error}): the transaction may or may not have run"
                 raise server.client.errors.ConnectionError(why) from error

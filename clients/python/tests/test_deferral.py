@@ -102,7 +102,29 @@ def test_other_keys_confirm_if_a_slot_has_moved() -> None:
         receipts.confirm(0)
         wire.pending.popleft().answered([reply])
     assert [words[1] for words in wire.sent] == [b"{a}1", b"{b}"]
-    assert [request.outcome for request in requests] == ["in doubt", [1], "in doubt"]
+    assert [request.outcome for request in requests] == [[1], [1], [1]]
+
+
+@pytest.mark.parametrize("last", ["MOVED 1 127.0.0.1:1", "NOPERM no"])
+def test_spare_keys_that_fail_leave_doubt_and_forbid_nothing(last: str) -> None:
+    wire, forbidden, request = Wire(), set(), Asked(COMMANDS["extend"])
+    receipts = Receipts(wire, forbidden, lambda key: [key + b"0", key + b"1"])
+    receipts.add(request, b"receipt", 1)
+    for reply in ("ASK 1 127.0.0.1:1", "MOVED 1 127.0.0.1:1", last):
+        receipts.confirm(0)
+        wire.pending.popleft().answered([Failure.from_reply(reply)])
+    assert [words[1] for words in wire.sent] == [b"lock", b"lock0", b"lock1"]
+    assert (request.outcome, forbidden, receipts.count) == ("in doubt", set(), 0)
+
+
+@pytest.mark.parametrize("reply", [b"QUEUED", 1, None, [b"OK"]])
+def test_only_ok_confirms(reply: object) -> None:
+    wire, request = Wire(), Asked(COMMANDS["extend"])
+    receipts = Receipts(wire, set())
+    receipts.add(request, b"receipt", 1)
+    receipts.confirm(0)
+    wire.pending.popleft().answered([reply])
+    assert request.outcome == "in doubt"
 
 
 @pytest.mark.parametrize(

@@ -58,6 +58,20 @@ def test_a_write_is_confirmed_or_in_doubt(primary, kind, is_transaction):
     run(kind(port=primary.port, decode_responses=True), "a", work)
 
 
+def test_a_confirmation_that_joins_the_programs_multi_confirms_nothing(primary):
+    class Interrupted(redis.Redis):
+        def execute_command(self, *words, **options):
+            if "CONFIRM" in words:
+                super().execute_command("MULTI")
+            return super().execute_command(*words, **options)
+
+    async def work(lock):
+        with pytest.raises(redis.ConnectionError, match=r"not answered with OK.*may or may not have run"):
+            await add(lock, "k")
+
+    run(Interrupted(port=primary.port, single_connection_client=True), "a", work)
+
+
 def test_a_receipt_is_no_result(primary):
     client = primary.client()
     with Lockfence(client).lock_all(["a", "b"]) as both:

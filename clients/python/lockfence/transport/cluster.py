@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
+from collections.abc import Iterator
 from functools import partial
+from itertools import islice
 from typing import Any, NamedTuple
 
 from redis.crc import key_slot
@@ -14,6 +16,11 @@ from .clients import Adapter, Address, Cluster
 from .server import EPOCH_MEMORY, Endpoint, MovingServer, Send, explained, question
 
 NODES_ASKED = 3
+SPARE_KEYS = 3
+"""A resharding moves many slots, so the slot of a spare key may have moved too."""
+SLOT_BITS = 14
+"""The numbers with this many binary digits, at the end of a hash tag, lead to each slot once."""
+HASH_TAG = re.compile(rb"[^{]*\{[^}]+(?=\})")
 
 
 class Slots(NamedTuple):
@@ -49,6 +56,17 @@ class ClusterServer(MovingServer):
         return (
             Endpoint(self.client, slots[index].primary) if index >= 0 and slot <= slots[index].last else self._failure
         )
+
+    def primaries(self) -> set[Address]:
+        return {each.primary for each in self._slots}
+
+    def spare_keys(self, key: bytes, primary: Address | None) -> Iterator[bytes]:
+        """Keys in other slots of `primary`. Each is `key` with a number, so that the user's permissions cover it."""
+        slots = {slot for each in self._slots if each.primary == primary for slot in range(each.first, each.last + 1)}
+        slots.discard(key_slot(key))
+        end = tag.end() if (tag := HASH_TAG.match(key)) else len(key)
+        keys = (key[:end] + f"{number:0{SLOT_BITS}b}".encode() + key[end:] for number in range(2**SLOT_BITS))
+        return islice((spare for spare in keys if key_slot(spare) in slots), min(SPARE_KEYS, len(slots)))
 
     def redirected(self, failure: Failure, asked: Address) -> Endpoint:
         """Where MOVED or ASK points."""

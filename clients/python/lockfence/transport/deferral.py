@@ -13,7 +13,7 @@ from typing import Any
 from ..protocol.messages import Channel, Command, Failure, Words
 from . import clock
 from .exchange import Connection, Errand, Exchange, RequestExchange
-from .receipts import CHECK, Receipts
+from .receipts import CHECK, Receipts, SpareKeys
 from .resp import pack
 
 ACQUIRE, EXTEND, INFO = b"LOCK.ACQUIRE", b"LOCK.EXTEND", b"LOCK.INFO"
@@ -36,9 +36,9 @@ def defers(command: Command, answer: bool | None, open_requests: int) -> bool:
 class Deferral:
     """For one open connection. `forbidden` has the commands that its user may not run."""
 
-    def __init__(self, connection: Connection, forbidden: set[bytes]) -> None:
+    def __init__(self, connection: Connection, forbidden: set[bytes], spare_keys: SpareKeys | None = None) -> None:
         self._connection, self._forbidden = connection, forbidden
-        self._receipts = Receipts(connection, forbidden)
+        self._receipts = Receipts(connection, forbidden, spare_keys)
         self._deferred: set[Exchange] = set()  # sent, and not answered yet
         self._answer: bool | None = None
         self._ask_at = 0.0

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
+from functools import partial
 from itertools import chain
 from typing import Any, Protocol
 
@@ -67,7 +68,8 @@ class Link(ABC):
 
     def share(self) -> None:
         """Many procedures use it at once, so their requests may share a round trip to the replicas."""
-        self._deferral = Deferral(self, self.servers.forbidden[self.endpoint.client])
+        spare_keys = partial(self.servers.spare_keys, self.endpoint)
+        self._deferral = Deferral(self, self.servers.forbidden[self.endpoint.client], spare_keys)
 
     def submit(self, request: RequestExchange, now: float) -> None:
         request.silent_since = self.silent_since

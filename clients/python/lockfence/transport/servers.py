@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from ..protocol.memory import Memory
 from ..protocol.messages import Cause, Failure, Failures
@@ -68,6 +68,11 @@ class Servers:
         """The other clients of the same server."""
         known = self._identities.copy().items()
         return [other.client for other, its in known if its == identity and other.client is not endpoint.client]
+
+    def spare_keys(self, endpoint: Endpoint, key: bytes) -> Iterable[bytes]:
+        """Keys that still lead to a cluster's node after the slot of `key` has left it."""
+        server = self.voters[self.clients.index(endpoint.client)]
+        return server.spare_keys(key, endpoint.address) if isinstance(server, ClusterServer) else ()
 
     def leave_old_primary(self) -> object:
         """Lets the user's client follow a failover that the locks have followed. May be awaitable."""
