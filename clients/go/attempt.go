@@ -148,7 +148,7 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 		return held(a.name)
 	}
 	if code, _ := errorReply(err); code == "WRONGTYPE" {
-		return fmt.Errorf("lockfence: lock %q: %w", a.name, err)
+		return fmt.Errorf("lockfence: lock %q: %w (this key holds other data: choose another name for the lock)", a.name, err)
 	}
 	if err != nil {
 		a.leftTrace = a.leftTrace || mayHaveRun(err)

@@ -88,6 +88,9 @@ var transientCodes = []string{
 // Redis before 7 quotes the command with backticks.
 var unknownToServer = regexp.MustCompile("^unknown command ['`](LOCK|FENCE)[.]")
 
+// A sentinel refuses the module's commands with the same words as a server without the module.
+const sentinelHint = "if it is a sentinel, name the sentinels and their primary: use redis.NewFailoverClient"
+
 var (
 	errNoAnswer       = fmt.Errorf("%w: it has not answered", ErrUnavailable)
 	errUnknownPrimary = notRun(errors.New("no sentinel knows the client's MasterName"))
@@ -134,7 +137,7 @@ func classify(err error, isUnsent bool) error {
 		command, _ := strconv.Atoi(number)
 		return &PartlyAppliedError{Command: command, Message: message}
 	case unknownToServer.MatchString(rest):
-		return fmt.Errorf("%w, and has not loaded it: %w", ErrModule, err)
+		return fmt.Errorf("%w, and has not loaded it (%s): %w", ErrModule, sentinelHint, err)
 	case strings.HasPrefix(rest, `unexpected argument "KEEP"`):
 		return fmt.Errorf("%w, and has an older one: %w", ErrModule, err)
 	case slices.Contains(transientCodes, code), strings.HasPrefix(rest, "max number of clients"):

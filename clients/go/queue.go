@@ -22,8 +22,9 @@ type localQueue struct {
 	lastAnswer
 
 	// These are guarded by localQueues.mutex.
-	waiters   []*waiter // the first is the head
-	turnBegan time.Time // of the head
+	waiters        []*waiter // the first is the head
+	turnBegan      time.Time // of the head
+	missedLastTurn bool      // whether the previous head gave up
 }
 
 type waiter struct {
@@ -57,6 +58,7 @@ func (q *localQueues) leave(name string, queue *localQueue, w *waiter) {
 		delete(q.byName, name)
 	case place == 0:
 		queue.advance(queue.successorOf(w))
+		queue.missedLastTurn = w.ctx.Err() != nil
 	}
 }
 
@@ -66,8 +68,8 @@ func (q *localQueue) successorOf(head *waiter) int {
 	switch err := head.ctx.Err(); {
 	case errors.Is(err, context.DeadlineExceeded):
 		return q.firstWith(time.Since(head.joined))
-	case err != nil && time.Since(q.turnBegan) < q.turnBegan.Sub(head.joined):
-		// The head spent most of its wait in line, which shows a backlog. No context tells when it will be cancelled.
+	case err != nil && q.missedLastTurn && time.Since(q.turnBegan) < q.turnBegan.Sub(head.joined):
+		// No context tells when it will be cancelled. But a second miss in a row, after a wait mostly in line, shows a backlog.
 		return q.mostPatient()
 	}
 	return 0

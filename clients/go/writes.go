@@ -67,17 +67,6 @@ func (h *hold) Transaction(ctx context.Context, commands ...[]any) ([]any, error
 	return replies[:len(commands)], nil
 }
 
-// confirm waits until the replicas have a transaction. A script cannot wait, so it returns a receipt if the server wants that.
-func (h *hold) confirm(ctx context.Context, receipt any) error {
-	first := h.renewals[0]
-	err := h.server.ask(context.WithoutCancel(ctx), "FENCE.CHECK", first.name, first.token, "CONFIRM", receipt).Err()
-	if err != nil {
-		// Not wrapped: a refusal of the confirmation says nothing about the transaction.
-		return fmt.Errorf("%w: the transaction may or may not have run, because the replicas did not confirm it: %v", ErrUnavailable, err)
-	}
-	return nil
-}
-
 // write waits for go-redis even if ctx ends. If it returned earlier, the write could run after the caller's next one.
 func (h *hold) write(ctx context.Context, r request) *redis.Cmd {
 	if err := h.checkUsable(ctx); err != nil {

@@ -179,6 +179,19 @@ func TestAMistakeInTheSetupEndsAWait(t *testing.T) {
 	mentions(t, err, "refused")
 }
 
+func TestANameWithOtherDataAndThePlainAddressOfASentinelGetAHint(t *testing.T) {
+	s := startServer(t)
+	s.do(t, "SET", "text", "no lock")
+	_, err := s.locks(t).Acquire(background, "text")
+	failsWith(t, err)
+	mentions(t, err, "choose another name")
+
+	sentinel := startBare(t, fmt.Sprintf("sentinel monitor main 127.0.0.1 %d 1", s.port))
+	_, err = sentinel.locks(t).Acquire(background, "a")
+	failsWith(t, err, lockfence.ErrModule)
+	mentions(t, err, "NewFailoverClient")
+}
+
 func TestRedis6WithoutTheModuleIsNamed(t *testing.T) {
 	t.Parallel()
 	client := redis.NewClient(&redis.Options{Addr: fmt.Sprint("127.0.0.1:", freePort())})

@@ -54,6 +54,55 @@ func TestATransactionIsConfirmedByTheReplicas(t *testing.T) {
 	equal(t, len(replies), 0)
 }
 
+func TestOnlyOKConfirmsATransaction(t *testing.T) {
+	primary, _ := startWaitingPrimary(t)
+	for _, reply := range []any{"QUEUED", int64(1), nil, []any{"OK"}} {
+		client := redis.NewClient(&redis.Options{Addr: primary.address})
+		client.AddHook(hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+			if !slices.Contains(command.Args(), "CONFIRM") {
+				return next(ctx, command)
+			}
+			command.(interface{ SetVal(any) }).SetVal(reply)
+			return nil
+		}))
+		_, err := take(t, locksOn(t, client, anHour), fmt.Sprint(reply)).Transaction(background, []any{"INCR", "count"})
+		isInDoubt(t, err)
+	}
+}
+
+func TestATransactionIsConfirmedAlthoughItsSlotHasMovedSince(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, 2)
+	for _, node := range nodes {
+		node.do(t, "CONFIG", "SET", "lockfence.replica-wait-ms", 15_000, "cluster-allow-replica-migration", "no")
+		node.do(t, "ACL", "SETUSER", "worker", "on", ">secret", "+@all", "~lock:{acct:*}")
+		awaitState(t, node, "ok")
+	}
+	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[0].address}, Username: "worker", Password: "secret"})
+	moves := make(chan func(), 1)
+	client.AddHook(hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if slices.Contains(command.Args(), "CONFIRM") && len(moves) > 0 {
+			(<-moves)()
+		}
+		return next(ctx, command)
+	}))
+	locks := locksOn(t, client, anHour)
+	one, other := take(t, locks, "lock:{acct:1}"), take(t, locks, "lock:{acct:2}")
+	var endMigration func()
+	commit := func(lock *lockfence.Lock, move func()) error {
+		moves <- move
+		_, err := lock.Transaction(background)
+		equal(t, len(moves), 0)
+		return err
+	}
+	must(t, commit(one, func() { endMigration = migrate(t, one.Name(), nodes[0], nodes[1]) }))
+	endMigration()
+	must(t, commit(other, func() { migrate(t, other.Name(), nodes[0], nodes[1])() }))
+	// The second node keeps one slot, and then none.
+	must(t, commit(one, func() { migrate(t, one.Name(), nodes[1], nodes[0])() }))
+	isInDoubt(t, commit(other, func() { migrate(t, other.Name(), nodes[1], nodes[0])() }))
+}
+
 func TestAWriteThatNoReplicaConfirmsIsInDoubtAndRunsOnce(t *testing.T) {
 	primary, replica := startWaitingPrimary(t)
 	for _, timeout := range []time.Duration{0, 500 * time.Millisecond} {

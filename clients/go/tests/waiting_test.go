@@ -195,6 +195,52 @@ func TestAfterATimeoutAWaiterWithEnoughTimeGoesNext(t *testing.T) {
 	}
 }
 
+func TestOneCancelledWaiterDoesNotReorderTheOthers(t *testing.T) {
+	s := startServer(t)
+	holder := take(t, s.locks(t), "a")
+	busy := s.locks(t, anHour)
+	first := queueFor(t, busy, "a")
+	s.await(t, "a", "waiters", 1)
+	turns := make(chan int, 4)
+	join := func(number int) (context.CancelFunc, func() (*lockfence.Lock, error)) {
+		ctx := stage(t, time.Hour)
+		result := later(func() (*lockfence.Lock, error) {
+			lock, err := busy.Acquire(cancellable{ctx}, "a")
+			if err != nil {
+				return nil, err
+			}
+			turns <- number
+			return lock, lock.Release(background)
+		})
+		<-ctx.isAwaited
+		return ctx.expire, result
+	}
+	cancel, cancelled := join(0)
+	var others []func() (*lockfence.Lock, error)
+	for number := range 3 {
+		_, result := join(number + 1)
+		others = append(others, result)
+	}
+	time.Sleep(500 * time.Millisecond) // the cancelled waiter spends most of its wait in line
+	must(t, holder.Release(background))
+	holder = first()
+	s.await(t, "a", "waiters", 1)
+	cancel()
+	_, err := cancelled()
+	equal(t, errors.Is(err, context.Canceled), true)
+	must(t, holder.Release(background))
+	for _, result := range others {
+		_, err := result()
+		must(t, err)
+	}
+	equal(t, [3]int{<-turns, <-turns, <-turns}, [3]int{1, 2, 3})
+}
+
+// cancellable ends as if its caller had cancelled it.
+type cancellable struct{ *staged }
+
+func (c cancellable) Err() error { return c.Context.Err() }
+
 // staged is a context that names a deadline, and tells when a call begins to wait for it.
 type staged struct {
 	context.Context
