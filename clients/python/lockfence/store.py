@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from random import SystemRandom
 from typing import Any, Protocol
@@ -51,6 +52,9 @@ LONGEST_PAUSE = 1.0
 POOL_ATTRIBUTE = "_lockfence_store"
 REPEATABLE = ("FENCE.CHECK", "FENCE.ADVANCE")
 FOREIGN_RECEIPT = "NOREPLICAS this receipt is from another primary"
+
+_is_writing = ContextVar("lockfence_is_writing", default=False)
+"""Of a thread or greenlet. The write of its signal handler must not wait for the write that it has interrupted."""
 
 
 class Store(Protocol):
@@ -100,13 +104,16 @@ class DataServer:
             return await self._repeat(redis, key, write, clock.now(), None)
         started, node = clock.now(), route.known_address() if route and self.client.is_cluster else None
         try:
+            _is_writing.set(not self.client.is_async)
             if not turns.room.enter(write, node):
                 await self.wait(turns, turns.room, write, node)
             reply = await self._repeat(redis, key, write, started, turns)
             turns.answered = clock.now()
             turns.room.leave(write, node)
+            _is_writing.set(False)
         except BaseException as error:  # not `finally`, which a signal handler could interrupt
             turns.room.leave(write, node)
+            _is_writing.set(False)
             if self.client.is_reply(error):
                 turns.answered = clock.now()
             raise
@@ -114,7 +121,7 @@ class DataServer:
 
     def turns_of(self, redis: object | None) -> Turns | None:
         """A single connection keeps the order of all its commands. A write within a hook would wait for itself."""
-        if redis is None or hooks.supervisor.get() or has_single_connection(redis):
+        if redis is None or hooks.supervisor.get() or _is_writing.get() or has_single_connection(redis):
             return None
         return turns_of(pool_or_cluster(redis), self.client.pool_size, self.client.is_async)
 

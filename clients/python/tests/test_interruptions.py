@@ -198,6 +198,23 @@ def test_the_connections_of_fences_end_with_their_client(server, start, name, ki
     asyncio.run(main())
 
 
+def test_a_signal_handlers_write_does_not_wait_for_its_own_thread(server, name):
+    """The pool has room for one write. The handler runs at each point where that room is taken or given back."""
+    replies = []
+
+    def handler(frame, event, argument):
+        if event in ("call", "return") and frame.f_code.co_qualname in ("LocalQueues.enter", "LocalQueues.leave"):
+            replies.append(lock.call("INCR", name + "data"))
+
+    with Lockfence(server.client(max_connections=2, socket_timeout=5, retry=None)).lock(name) as lock:
+        try:
+            sys.setprofile(handler)
+            replies.append(lock.call("INCR", name + "data"))
+        finally:
+            sys.setprofile(None)
+    assert sorted(replies) == [1, 2, 3, 4, 5]
+
+
 def test_a_task_that_is_cancelled_at_every_await(server, name):
     """As anyio does. The locks are released, and the object can be used again."""
 
