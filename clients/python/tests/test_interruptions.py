@@ -215,6 +215,36 @@ def test_a_signal_handlers_write_does_not_wait_for_its_own_thread(server, name):
     assert sorted(replies) == [1, 2, 3, 4, 5]
 
 
+FIRST_LOCKS = """
+import gc, socket, sys, threading, redis, lockfence
+from concurrent.futures import ThreadPoolExecutor
+
+together, socketpair = threading.Barrier(4), socket.socketpair
+
+def when_all_have_come():
+    together.wait(60)
+    socket.socketpair = socketpair
+    return socketpair()
+
+def work(number):
+    with locks.lock(f"first:{number}") as lock:
+        lock.write(f"first:{number}:data", 1)
+
+socket.socketpair = when_all_have_come
+with redis.Redis(port=int(sys.argv[1])) as client, ThreadPoolExecutor(4) as threads:
+    locks = lockfence.Lockfence(client)
+    list(threads.map(work, range(4)))
+del locks
+gc.collect()
+"""
+
+
+def test_threads_that_take_their_first_locks_at_once_leave_no_socket(server):
+    command = [sys.executable, "-W", "error", "-c", FIRST_LOCKS, str(server.port)]
+    result = subprocess.run(command, capture_output=True, text=True)
+    assert (result.returncode, result.stderr) == (0, "")
+
+
 def test_a_task_that_is_cancelled_at_every_await(server, name):
     """As anyio does. The locks are released, and the object can be used again."""
 

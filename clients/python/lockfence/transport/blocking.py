@@ -32,7 +32,11 @@ _renewal_loops: dict[int, RenewalLoop] = {}  # by process
 
 def renewal_loop() -> RenewalLoop:
     pid = os.getpid()
-    renewals = _renewal_loops.get(pid) or _renewal_loops.setdefault(pid, RenewalLoop())
+    if pid not in _renewal_loops:
+        new = RenewalLoop()
+        if _renewal_loops.setdefault(pid, new) is not new:  # another thread was faster
+            new.discard()
+    renewals = _renewal_loops[pid]
     renewals.start()
     return renewals
 

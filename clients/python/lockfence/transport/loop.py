@@ -108,6 +108,11 @@ class RenewalLoop(Loop):
             host.start_real_thread(self._run)
             self.is_running = True
 
+    def discard(self) -> None:
+        """For a loop that was never started."""
+        self._wake_reader.close()
+        self._wake_writer.close()
+
     def post(self, callback: host.Callback) -> None:
         if os.getpid() == self.pid:
             self._posted.append(callback)
