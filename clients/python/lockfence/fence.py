@@ -180,7 +180,7 @@ class Fence(Writer):
             return NotImplemented
         ((name, token),) = tokens.items()
         try:
-            return await store.send(command, name, token, *arguments)
+            return await store.send(self._check, command, name, token, *arguments)
         except Exception as error:
             # WRONGTYPE: the lock's key was overwritten. Writes can also get it because of their data.
             codes = ("FENCED", "WRONGTYPE") if command == "FENCE.CHECK" else "FENCED"

@@ -63,7 +63,7 @@ class Store(Protocol):
     @property
     def lacks_module(self) -> bool: ...
 
-    async def send(self, command: str, fence: str, token: int, *arguments: Value) -> Any:
+    async def send(self, check: Check, command: str, fence: str, token: int, *arguments: Value) -> Any:
         """One of the module's `FENCE` commands."""
 
     async def run_script(
@@ -212,7 +212,9 @@ class ClientStore:
     def _server(self) -> DataServer:
         return self._known_server or _server_of(self._redis)
 
-    async def send(self, command: str, fence: str, token: int, *arguments: Value) -> Any:
+    async def send(self, check: Check, command: str, fence: str, token: int, *arguments: Value) -> Any:
+        if check is Check.LOCK and self._known_server:
+            fence = self._known_server.client.lock_key(fence)
         words = (command, fence, token, *arguments)
         if not self._is_client:
             if command not in REPEATABLE and is_unknown_client(self._redis):
@@ -228,7 +230,9 @@ class ClientStore:
     async def run_script(
         self, check: Check, tokens: Mapping[str, int], commands: Commands, expiry_ms: int | None = None
     ) -> list[Any]:
-        server, (name, token) = self._server, next(iter(tokens.items()))
+        server, name = self._server, next(iter(tokens))
+        if check is Check.LOCK:
+            tokens = {server.client.lock_key(lock): token for lock, token in tokens.items()}
         send = partial(server.send, self._redis if self._is_client else None)
         try:
             try:
@@ -245,8 +249,9 @@ class ClientStore:
             self._explain(error)
             raise
         if len(replies) > len(commands):  # a receipt: the server waits for its replicas, which a script cannot
+            key, token = next(iter(tokens.items()))
             try:
-                await server.confirm(send, name, token, replies.pop())
+                await server.confirm(send, key, token, replies.pop())
             except Exception as error:
                 why = f"the replicas have not confirmed it ({error}): the transaction may or may not have run"
                 raise server.client.errors.ConnectionError(why) from error

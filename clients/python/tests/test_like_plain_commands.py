@@ -211,3 +211,21 @@ def test_a_fenced_read_never_comes_from_the_cache(server: Server, name: str, dri
         assert (await resolved(client.get(key)), await resolved(lock.call("GET", key))) == (b"old", b"new")
 
     run(client, name, work)
+
+
+@pytest.mark.parametrize("driver", OPTIONS["driver"])
+def test_a_name_in_another_encoding(server: Server, name: str, driver: str) -> None:
+    """A lock's key has the client's encoding. Its fence and its data have the keys that plain commands use."""
+    row = {name: values[0] for name, values in OPTIONS.items()} | {"driver": driver, "encoding": "latin-1"}
+    client, key = client_for(row, server.port, "latin"), f"{name}:data:{TEXT}"
+
+    async def work(lock: Any) -> None:
+        assert server.client().exists(lock.name.encode("latin-1"))
+        for writer in (lock, await resolved(lock.fence(client))):
+            assert await resolved(writer.check()) == lock.token
+            await resolved(writer.write(key, 1))
+            assert await resolved(writer.call("INCR", key)) == 2
+            assert await in_transaction(writer, "INCR", key) == 3
+        assert await resolved(client.exists(key, f"fence:{lock.name}")) == 2
+
+    run(client, name + TEXT, work)

@@ -50,7 +50,7 @@ class TableStore:
         self._can_read = redis is not None and not self._is_mock
         self._encode = drivers.servers.clients[0].encode
 
-    async def send(self, command: str, fence: str, token: int, *arguments: Value) -> Any:
+    async def send(self, check: Check, command: str, fence: str, token: int, *arguments: Value) -> Any:
         async with self._alone():
             if command == "FENCE.ADVANCE":
                 return await self._advance(fence, token, arguments or ("KEEPTTL",), creates=True)

@@ -27,6 +27,7 @@ Value = bytes | bytearray | memoryview | str | int | float
 Name = str | bytes
 
 CLASS_NAMES = {"redis": ("Redis", "RedisCluster"), "valkey": ("Valkey", "ValkeyCluster")}
+NATIVE_PACKERS = {"redis": "hiredis", "valkey": "libvalkey"}
 CODES = {"NoScriptError": "NOSCRIPT", "NoPermissionError": "NOPERM", "ClusterCrossSlotError": "CROSSSLOT"}
 CONNECT_TIMEOUT = 5.0
 FAILOVER_RETRIES = 3
@@ -147,6 +148,13 @@ class Adapter:
 
     def encode(self, value: object) -> bytes:
         return bytes(self._encode(value))
+
+    def lock_key(self, name: Any) -> Any:
+        """For a command of the user's client. A native packer sends text as UTF-8, whatever the client's encoding."""
+        if self.is_async or not isinstance(name, str) or NATIVE_PACKERS[self._package] not in sys.modules:
+            return name
+        key = self.encode(name)
+        return name if key == name.encode(errors="ignore") else key
 
     def decode(self, reply: object) -> object:
         """As the user's client would return it."""
