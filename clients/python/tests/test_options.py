@@ -7,6 +7,7 @@ from datetime import timedelta
 from math import inf, nan
 
 import pytest
+from redis import Sentinel
 from redis.exceptions import LockError
 from servers import ROOT, eventually
 from test_asyncio import connect
@@ -196,6 +197,22 @@ def test_errors_name_their_cause(start):
     with pytest.raises(NoQuorum, match="module is not loaded") as error:
         Lockfence(start(plain=True).client()).lock("a").acquire()
     assert repr(error.value) == f"NoQuorum({str(error.value)!r})"
+
+
+def test_a_name_that_holds_other_data(locks, client, name):
+    client.set(name, "the owner of another library's lock")
+    for ask in (locks.lock(name).acquire, locks.lock(name).locked, locks.lock_all([name, name + "2"]).acquire):
+        with pytest.raises(NoQuorum, match=r"WRONGTYPE.*choose another name for the lock"):
+            ask()
+
+
+@pytest.mark.parametrize("db", [0, 1])
+def test_the_plain_address_of_a_sentinel(start, name, db):
+    sentinel = start(f"sentinel monitor main 127.0.0.1 {start().port} 1", sentinel=True)
+    with pytest.raises(NoQuorum, match=r"if it is a sentinel.*master_for"):
+        Lockfence(sentinel.client(db=db)).lock(name).acquire()
+    with Lockfence(Sentinel([("127.0.0.1", sentinel.port)]).master_for("main", db=db)).lock(name) as lock:
+        assert lock.owned()
 
 
 @pytest.mark.parametrize(

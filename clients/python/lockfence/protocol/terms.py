@@ -17,6 +17,8 @@ WAIT_WITHOUT_LIMIT = 0
 KEEP = (b"KEEP", b"4000")
 """A place in the queue ends this many ms after its last request."""
 NO_MODULE = re.compile(r"ERR (unknown|unsupported) command .LOCK\.", re.IGNORECASE)
+SENTINEL_HINT = "if it is a sentinel, name the sentinels and their primary: use Sentinel(...).master_for(name)"
+"""A sentinel refuses a command with the same words as a server that lacks it."""
 
 # Clocks run at different rates: a lease counts for less than its TTL.
 DRIFT_FACTOR = 0.01
@@ -154,7 +156,11 @@ def milliseconds(seconds: float) -> int:
 
 def _why(failure: Failure) -> str:
     if NO_MODULE.match(failure.text):  # the rest of the reply repeats the owner
-        return f"the lockfence module is not loaded on this server ({failure.text.partition(',')[0]})"
+        return f"the lockfence module is not loaded on this server ({failure.text.partition(',')[0]}); {SENTINEL_HINT}"
+    if "unknown command 'SELECT'" in failure.text:
+        return f"{failure.text} ({SENTINEL_HINT})"
+    if failure.code == "WRONGTYPE":
+        return f"{failure.text} (this key holds other data: choose another name for the lock)"
     return failure.text
 
 
