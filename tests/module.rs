@@ -13,7 +13,9 @@ mod clock;
 mod common;
 
 mod acl;
+mod advised_settings;
 mod aof_permissions;
+mod backups;
 mod boundary;
 mod clients;
 mod cluster;

@@ -1,5 +1,5 @@
-//! Runs the checklists of docs/operations.md, docs/server-faults.md and docs/upgrading.md as an operator would, on servers in the
-//! state that each one is for. Only addresses and paths are put in. It also runs the blocks of docs/maintenance.md that need
+//! Runs the checklists of docs/operations.md, docs/server-faults.md and docs/older-releases.md as an operator would, on servers in
+//! the state that each one is for. Only addresses and paths are put in. It also runs the tasks of docs/maintenance.md that need
 //! no host of their own. tests/network runs the others.
 
 use std::fs;
@@ -7,8 +7,8 @@ use std::path::Path;
 use std::thread;
 
 use lockfence_testkit::{
-    Cluster, Conn, Sentinel, Server, ServerKind, WallClock, cmd, module, released_module, send, server_tests,
-    wait_until,
+    Cluster, Conn, Sentinel, Server, ServerKind, WallClock, cmd, module, redis_cli, released_module, send,
+    server_tests, wait_until,
 };
 
 use crate::common::replicas::{FOREVER_MS, Group, SETTING, wait_state};
@@ -22,7 +22,7 @@ use crate::readme::{blocks, run_shell};
 const PAGE: &str = concat!(
     include_str!("../docs/operations.md"),
     include_str!("../docs/server-faults.md"),
-    include_str!("../docs/upgrading.md")
+    include_str!("../docs/older-releases.md")
 );
 const MAINTENANCE: &str = include_str!("../docs/maintenance.md");
 const LOCK: &str = "lock:{report}";
@@ -285,7 +285,7 @@ server_tests! {
             let token = hold(&mut primary.connect(), LOCK, "me/1");
             cmd!(primary.connect(), "FENCE.WRITE", LOCK, token, "{report}:text", "kept").ok();
 
-            let [remove_setting, show_version] = scripts("Go back after a bad upgrade");
+            let [remove_setting, show_version] = scripts("Go back to 1.0.0");
             for server in [&primary, &replica] {
                 run(&remove_setting, server, server);
             }
@@ -331,7 +331,7 @@ server_tests! {
         let (primary, replica) = pair(kind);
         let old = cmd!(primary.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
         let sentinel = Sentinel::of(&primary).name("mymaster").down_after_ms(LONG_MS).start();
-        let printed = maintain(Some(&sentinel), &procedure("Fail over with Sentinel"));
+        let printed = maintain(Some(&sentinel), &procedure("Fail over with Sentinel"), &primary, &[]);
         assert!(printed.ends_with(&format!("done: the primary is {}\n", address(&replica))), "{printed}");
         let mut conn = replica.connect();
         assert_eq!(cmd!(conn, "LOCK.BREAK", LOCK).int(), 1);
@@ -346,14 +346,12 @@ server_tests! {
             let mut client = primary.connect();
             hold(&mut client, "before", "me");
 
-            // The block asks Sentinel only after a request has come during the pause.
+            // The script asks Sentinel only after a request has come during the pause.
             let gate = primary.dir().join("gate");
-            let block = procedure("Fail over with Sentinel").replace("pause_ms=10000", "pause_ms=600000").replace(
-                "    offset=",
-                &format!("    touch {0}\n    within 60 test ! -e {0}\n    offset=", gate.display()),
-            );
+            let cli = format!(r#"[[ $* != *"SENTINEL FAILOVER"* ]] || ask gate; exec '{}' "$@""#, redis_cli().unwrap().display());
+            let command = procedure("Fail over with Sentinel") + " --pause-ms 600000";
             thread::scope(|scope| {
-                scope.spawn(|| maintain(Some(&sentinel), &block));
+                scope.spawn(|| maintain(Some(&sentinel), &command, &primary, &[("redis-cli", &cli)]));
                 wait_until("the pause", SOON * 3, || gate.exists(), |exists| *exists);
                 send!(client, "LOCK.ACQUIRE", "during", "me", LONG_MS);
                 assert!(client.try_recv_within(100).is_none());
@@ -373,7 +371,7 @@ server_tests! {
         for server in [&old, &new, &other] {
             server.config_set(SETTING, "15000");
         }
-        maintain(None, &procedure("Fail over by hand").replace("10.0.0.2:6379", &address(&new)));
+        maintain(None, &procedure("Fail over by hand"), &new, &[]);
         assert_eq!(new.info("replication")["connected_slaves"], "2");
         assert_eq!(cmd!(new.connect(), "FENCE.CHECK", LOCK, token).token(), token);
     }
@@ -457,27 +455,31 @@ server_tests! {
     }
 }
 
-/// Each section with commands has its test here.
+/// Each section with commands has a test.
 #[test]
 fn every_checklist_is_run() {
-    let tests = include_str!("operations.rs");
+    let tests = concat!(
+        include_str!("operations.rs"),
+        include_str!("advised_settings.rs"),
+        include_str!("backups.rs")
+    );
     for section in PAGE.split("\n## ").filter(|section| !blocks(section, "sh").is_empty()) {
         let heading = section.lines().next().unwrap();
         assert!(tests.contains(&format!("scripts({heading:?})")), "{heading}");
     }
     let tests = [tests, include_str!("network/test_year.py")].concat();
-    for section in MAINTENANCE.split("\n## ").filter(|section| !blocks(section, "sh").is_empty()) {
+    for section in MAINTENANCE.split("\n## ").skip(1).filter(|section| !blocks(section, "sh").is_empty()) {
         let heading = section.lines().next().unwrap();
         assert!(tests.contains(&format!("({heading:?}")), "{heading}");
     }
 }
 
 /// The scripts in a section of the page.
-fn scripts<const N: usize>(heading: &str) -> [String; N] {
+pub(crate) fn scripts<const N: usize>(heading: &str) -> [String; N] {
     blocks(section(PAGE, heading), "sh").try_into().expect("the number of scripts in this section")
 }
 
-/// A block of docs/maintenance.md.
+/// A command of docs/maintenance.md.
 fn procedure(heading: &str) -> String {
     blocks(section(MAINTENANCE, heading), "sh").concat()
 }
@@ -497,12 +499,37 @@ fn remedies_for(log: &str) -> Vec<&'static str> {
     section(PAGE, "A server does not start").lines().filter(quotes_log).collect()
 }
 
-/// Runs a block of docs/maintenance.md in a shell that is prepared as that page says.
-fn maintain(sentinel: Option<&Sentinel>, block: &str) -> String {
-    let sentinels = sentinel.map(|sentinel| address(sentinel.server())).unwrap_or_default();
-    // A block waits without a limit, and a test must not.
-    let limit = r#"await() { within 60 "$@"; }"#;
-    run_shell(&format!("{}\nsentinels=({sentinels})\n{limit}\n{block}", procedure("Prepare your shell")))
+/// Runs a command of docs/maintenance.md for a server, in a shell that is prepared as that page says.
+///
+/// `stand_ins` are the names and scripts of programs to replace. In such a script, `ask NAME` creates that file in the server's
+/// folder, and waits until the test has removed it.
+fn maintain(
+    sentinel: Option<&Sentinel>,
+    command: &str,
+    server: &Server,
+    stand_ins: &[(&str, &str)],
+) -> String {
+    const ASK: &str =
+        r#"ask() { touch "$1"; while [ -e "$1" ] && [ $SECONDS -lt 60 ]; do sleep 0.05; done; }"#;
+    let mut lines = vec![
+        format!("cd '{}'", server.dir().display()),
+        "programs=$(mktemp -d -p \"$PWD\")".to_owned(),
+        format!("PATH=$programs:'{}/packaging':$PATH", env!("CARGO_MANIFEST_DIR")),
+        procedure("Prepare your shell"),
+    ];
+    for (name, script) in stand_ins {
+        lines.push(format!(
+            "install /dev/stdin \"$programs/{name}\" <<'END'\n#!/bin/bash\n{ASK}\n{script}\nEND"
+        ));
+    }
+    let mut command = command.replace("10.0.0.2:6379", &address(server));
+    match sentinel {
+        Some(sentinel) => lines.push(format!("sentinels={}", address(sentinel.server()))),
+        None => command = command.replace(r#" --sentinels "$sentinels""#, ""),
+    }
+    assert!(!command.contains("10.0.0."), "{command}");
+    // A task waits without a limit, and a test must not.
+    run_shell(&format!("{}\ntimeout 180 {command}", lines.join("\n")))
 }
 
 fn replica_of(primary: &Server) -> Server {
@@ -517,7 +544,7 @@ fn address(server: &Server) -> String {
 }
 
 /// Runs a script on the primary's machine.
-fn run(script: &str, primary: &Server, replica: &Server) -> String {
+pub(crate) fn run(script: &str, primary: &Server, replica: &Server) -> String {
     let script = script
         .replace("redis-cli ", &format!("redis-cli -p {} ", primary.port()))
         .replace("-h primary ", "")
@@ -532,20 +559,17 @@ fn load_everywhere(module: &Path, primary: &Server, replica: &Server) {
     run(&save_role, primary, replica);
     restart_with(module, replica);
     run(&check, primary, replica);
-    maintain(None, &procedure("Fail over by hand").replace("10.0.0.2:6379", &address(replica)));
+    maintain(None, &procedure("Fail over by hand"), replica, &[]);
     restart_with(module, primary);
     run(&check, replica, primary);
 }
 
-/// Runs the block of "Restart the servers". The test stands in for systemd: it removes a file when it has done what the file names.
+/// Runs the command of "Restart the servers". The test stands in for SSH and systemd.
 fn restart_with(module: &Path, server: &Server) {
     configure(server, &format!("loadmodule {}", module.display()));
-    let folder = server.dir().display();
-    let on =
-        format!(r#"on() {{ set -- ${{*:2}}; touch "{folder}/$2"; within 60 test ! -e "{folder}/$2"; }}"#);
-    let block = procedure("Restart the servers").replace("10.0.0.2:6379", &address(server));
+    let ssh = r#"if [[ $* =~ systemctl\ (stop|start) ]]; then ask "${BASH_REMATCH[1]}"; fi"#;
     thread::scope(|scope| {
-        scope.spawn(|| maintain(None, &format!("{on}\n{block}")));
+        scope.spawn(|| maintain(None, &procedure("Restart the servers"), server, &[("ssh", ssh)]));
         for (verb, action) in [("stop", Server::shutdown_clean as fn(&Server)), ("start", Server::restart)] {
             let request = server.dir().join(verb);
             wait_until(verb, SOON * 3, || request.exists(), |exists| *exists);

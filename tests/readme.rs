@@ -24,7 +24,7 @@ const README: &str = include_str!("../README.md");
 const SESSIONS: [&str; 3] = [
     include_str!("../docs/commands.md"),
     include_str!("../docs/permissions.md"),
-    include_str!("../docs/your-tests.md"),
+    include_str!("../docs/recipes.md"),
 ];
 /// Begins the digits in which the tokens of the tour differ.
 const MARK: &str = r##"<tspan fill="#ffd33d" font-weight="bold">"##;
@@ -171,7 +171,7 @@ pub(crate) fn blocks(page: &str, language: &str) -> Vec<String> {
     all_blocks(page).into_iter().filter(|(found, _)| *found == language).map(|(_, block)| block).collect()
 }
 
-fn run_python(program: &str) {
+pub(crate) fn run_python(program: &str) {
     let libraries =
         env::join_paths([Path::new(ROOT).join("clients/python"), client_library("python")]).unwrap();
     output_of(Command::new("python3").args(["-c", program]).env("PYTHONPATH", libraries));
