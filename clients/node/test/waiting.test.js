@@ -110,6 +110,23 @@ describe('waiting', { concurrency: 4 }, () => {
     assert.deepEqual(order, [4, 2, 3]);
   });
 
+  test('a waiter that is cancelled at its turn leaves the others in order', async (t) => {
+    const locks = new Lockfence(await ioredis.single(t, await serve(t)));
+    const lock = await locks.acquire('a');
+    const callers = await times(7, () => new AbortController());
+    const order = [];
+    const work = async (index) => {
+      order.push(index);
+      await locks.info('a');
+      if (index < 4) callers[index + 1].abort();
+    };
+    const waits = callers.map(({ signal }, index) => locks.using('a', { signal }, () => work(index)));
+    // They spend most of their wait in line.
+    await sleep(300);
+    await Promise.allSettled([...waits, lock.release()]);
+    assert.deepEqual(order, [0, 2, 4, 5, 6]);
+  });
+
   test('a wait that times out leaves no place behind', async (t) => {
     const server = await serve(t);
     await server.run('LOCK.ACQUIRE a other 600000');

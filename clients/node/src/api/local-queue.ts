@@ -22,6 +22,8 @@ interface LocalQueue {
   behind: Set<Waiter> | undefined;
   /** How many of them all want more than a shared lock. */
   writers: number;
+  /** How many first waiters in a row have left without the lock. */
+  missedTurns: number;
 }
 
 const allQueues = new WeakMap<Quorum, Map<string, LocalQueue>>();
@@ -88,7 +90,7 @@ class Waiter {
 
   #join(): void {
     const { name, mode, limit } = this.#terms;
-    const queue = this.#queues.get(name) ?? { first: this, behind: undefined, writers: 0 };
+    const queue = this.#queues.get(name) ?? { first: this, behind: undefined, writers: 0, missedTurns: 0 };
     this.#queue = queue;
     if (mode !== 'shared') queue.writers++;
     if (queue.first === this) {
@@ -128,18 +130,19 @@ class Waiter {
       this.#queues.delete(this.#terms.name);
       return;
     }
+    queue.missedTurns = outcome?.kind === 'won' ? 0 : queue.missedTurns + 1;
     // In a backlog, the next in line would also time out just before its turn, and so would each one after it.
-    if (this.#showsBacklog(outcome)) next = Waiter.#withMostTime([...(queue.behind ?? [])]);
+    if (this.#showsBacklog(outcome, queue)) next = Waiter.#withMostTime([...(queue.behind ?? [])]);
     queue.first = next;
     queue.behind?.delete(next);
     next.#alarm?.clear();
     next.#takeTurn(outcome?.kind === 'won');
   }
 
-  /** A signal hides why it was aborted. If most of the wait was spent behind others, that was a backlog, too. */
-  #showsBacklog(outcome: Outcome | undefined): boolean {
+  /** A signal hides why it was aborted. A second missed turn, after a wait mostly behind others, shows a backlog too. */
+  #showsBacklog(outcome: Outcome | undefined, { missedTurns }: LocalQueue): boolean {
     if (outcome?.kind === 'held' || this.#terms.signal?.reason?.name === 'TimeoutError') return true;
-    return outcome?.kind === 'cancelled' && now() - this.#turnAt < this.#turnAt - this.#joinedAt;
+    return outcome?.kind === 'cancelled' && missedTurns > 1 && now() - this.#turnAt < this.#turnAt - this.#joinedAt;
   }
 
   #takeTurn(isContended: boolean): void {
