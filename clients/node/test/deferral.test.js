@@ -4,6 +4,7 @@ import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import { Owner } from '../dist/protocol/message.js';
+import { Receipts } from '../dist/transport/receipts.js';
 import { Server } from '../dist/transport/server.js';
 import { until } from './helpers.js';
 
@@ -20,10 +21,11 @@ const COMMANDS = {
 };
 const FOREIGN = 'NOREPLICAS this receipt is from another primary, so its transaction may or may not have been kept';
 
+const refuseReceipt = () => Promise.reject(new Error(FOREIGN));
 const defers = ({ words }) => words.some((word) => /(^|:)DEFER$/.test(word));
 
 /** The library's way to a server whose requests stay open until the test answers them. */
-async function scripted(t, answer, open, driver = {}) {
+async function scripted(t, answer, open, { confirmOnClient = refuseReceipt, pong = 'PONG', ...driver } = {}) {
   const sent = [];
   const send = (words) => new Promise((resolve, reject) => sent.push({ words, resolve, reject }));
   const client = {};
@@ -33,8 +35,9 @@ async function scripted(t, answer, open, driver = {}) {
     isClosed: () => false,
     onClose: () => () => {},
     route: () => 'primary',
-    send: (_, words) => send(words),
-    connect: () => ({ send, isClosed: () => false, close() {} }),
+    // The test answers confirmations on the library's own connection. The client leads to the same server.
+    send: (_, words) => (words[3] === 'CONFIRM' ? confirmOnClient() : send(words)),
+    connect: () => ({ send: (words) => (words[0] === 'PING' ? pong : send(words)), isClosed: () => false, close() {} }),
     ...driver,
   });
   const server = Server.of(client);
@@ -171,6 +174,35 @@ test("in a cluster, another key confirms a receipt if one key's slot has moved",
   assert.equal(confirms()[1].words[1], 'stays');
   confirms()[1].resolve('OK');
   assert.deepEqual(await writes, ['OK', 'OK']);
+});
+
+test('a confirmation is repeated if its slot moves while the server does not answer', async () => {
+  let node = 'former';
+  const send = async () => {
+    if (node === 'next') return 'OK';
+    node = 'next';
+    throw new Error('the connection broke');
+  };
+  const receipts = new Receipts({ isCluster: true, route: () => node, isClosed: () => false }, send);
+  await assert.doesNotReject(receipts.confirm('lock', 'r1', true));
+});
+
+test('only OK confirms', async (t) => {
+  for (const answer of ['QUEUED', 7, null, ['OK']]) {
+    const connect = () => ({ send: async () => answer, isClosed: () => false, close() {} });
+    const { sent, request } = await scripted(t, 'yes', 8, { connect, confirmOnClient: async () => answer });
+    const failed = assert.rejects(request('write'), /may or may not have run/);
+    sent.at(-1).resolve(['r1', 'OK']);
+    await failed;
+  }
+});
+
+test("a connection that is slow to open does not use up the user's timeout", async (t) => {
+  const driver = { timeout: 2000, pong: new Promise(() => {}), confirmOnClient: async () => Buffer.from('OK') };
+  const { sent, request } = await scripted(t, 'yes', 8, driver);
+  const written = request('write');
+  sent.at(-1).resolve(['r1', 'result']);
+  assert.equal(await written, 'result');
 });
 
 test("the user's timeout applies to a confirmation", async (t) => {

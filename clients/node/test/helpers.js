@@ -119,6 +119,7 @@ export const ALL_DRIVERS = [...DRIVERS, ofIoredis('ioredis-5', ioredis5), ofNode
 /**
  * A proxy for `server`, which a test may replace for later connections.
  * If `cutAfter` is set, the next request that matches runs, but its connection breaks.
+ * If `before` is set, each request waits for the promise that this function returns for its bytes.
  * Connections that are made while `replyDelay` is set get their replies that many ms late.
  * `stall()` holds back what the open connections send, as TCP does after a partition, until its result is called.
  * A connection that is reset meanwhile loses that, and counts in `resets`.
@@ -128,6 +129,10 @@ export async function startProxy(t, server) {
   const proxy = {
     server,
     resets: 0,
+    close() {
+      listener.close();
+      for (const { client } of links) client.destroy();
+    },
     stall() {
       const stalled = [...links];
       for (const link of stalled) link.held = [];
@@ -141,13 +146,16 @@ export async function startProxy(t, server) {
   };
   const listener = createServer((client) => {
     const upstream = connect(proxy.server.port, host);
-    const link = {};
+    const link = { client };
     const inOrder = (deliver) => (link.held ? link.held.push(deliver) : deliver());
     let isCut = false;
+    let passed;
     links.add(link);
     client.on('data', (bytes) => {
       if (proxy.cutAfter?.test(bytes)) [isCut, proxy.cutAfter] = [true, undefined];
-      inOrder(() => upstream.write(bytes));
+      const pass = () => inOrder(() => upstream.write(bytes));
+      if (proxy.before) passed = Promise.all([passed, proxy.before(bytes)]).then(pass);
+      else pass();
     });
     const { replyDelay } = proxy;
     const reply = (bytes) => (isCut ? client.destroy() : client.write(bytes));

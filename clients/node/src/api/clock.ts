@@ -1,8 +1,7 @@
 import { clearTimeout, performance, setImmediate, setTimeout } from '../builtins.js';
 import { Context } from '../context.js';
+import { TIMER_MAX_MS } from '../protocol/timeout.js';
 
-/** Node.js fires a longer timer at once. */
-const TIMER_MAX_MS = 2 ** 31 - 1;
 const BATCH_MS = 100;
 
 /** Milliseconds on a monotonic clock. */

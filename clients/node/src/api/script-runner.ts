@@ -104,10 +104,11 @@ export class ScriptRunner {
     const tokens = claims.map(({ token }) => token);
     const args = [dataKeys.length + keys.length, ...dataKeys, ...keys, mode, option, ...tokens];
     const kind = commands.length > 0 ? 'write' : 'fence';
+    const spares = this.#server.sparesFor(first);
     const replies = (await this.#eval(kind, first, [...args, ...commands.flatMap(counted)])) as unknown[];
     const hasReceipt = mode !== 'keys' && mode !== 'find' && replies.length > commands.length;
     // A script cannot wait for replicas, so a server that waits for them adds a receipt to its reply.
-    if (hasReceipt) await this.#server.receipts.confirm(first, String(replies.pop()), true);
+    if (hasReceipt) await this.#server.receipts.confirm(first, String(replies.pop()), true, spares);
     return replies;
   }
 

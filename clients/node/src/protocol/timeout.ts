@@ -1,5 +1,7 @@
 /** How long a server may take to answer. This includes the time that the user's client needs to connect. */
 export const ANSWER_MS = 2000;
+/** Node.js fires a longer timer at once. */
+export const TIMER_MAX_MS = 2 ** 31 - 1;
 
 const STEP_MS = 500;
 

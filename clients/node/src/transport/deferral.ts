@@ -7,6 +7,7 @@ import { Context } from '../context.js';
 import { type Driver, isForData, type Words } from './driver.js';
 import type { Receipts } from './receipts.js';
 import { Call, type Router } from './router.js';
+import type { SpareKeys } from './spare-keys.js';
 import { Turns } from './turns.js';
 import { codeOf, errorOf, fieldsOf, outcomeUnknown } from './wire.js';
 
@@ -34,6 +35,8 @@ type Deliver = (value: unknown) => void;
 
 interface Answer {
   readonly mayDefer: boolean;
+  /** The key of its request. Only a lock's brings a yes. */
+  readonly key: string;
   /** The client's connection at that time. */
   readonly link: unknown;
   readonly at: number;
@@ -43,6 +46,7 @@ export class Deferral {
   readonly #driver: Driver;
   readonly #router: Router;
   readonly #receipts: Receipts;
+  readonly #spares: SpareKeys | undefined;
   #answer?: Answer;
   /** The requests whose callers wait, and how many of them have ended in this turn of the event loop. */
   #open = 0;
@@ -58,10 +62,11 @@ export class Deferral {
   #writes = new Turns();
   #receipt?: string;
 
-  constructor(driver: Driver, router: Router, receipts: Receipts) {
+  constructor(driver: Driver, router: Router, receipts: Receipts, spares: SpareKeys | undefined) {
     this.#driver = driver;
     this.#router = router;
     this.#receipts = receipts;
+    this.#spares = spares;
     router.onDelay = () => this.#endWaiting();
   }
 
@@ -72,9 +77,10 @@ export class Deferral {
 
   /** `isOfLock`: the call's key is a lock, and not a fence. `dispatch` sends it, if the router is not to. */
   send(call: Call, isOfLock: boolean, dispatch: Dispatch = this.#router.send): void {
+    if (this.#answer?.mayDefer !== false) this.#spares?.onUsed(call.key);
     const way = this.#wayOf(call, isOfLock, this.#open++ >= HELD_MAX);
     if (way === 'held') this.#sendHeld(call, dispatch);
-    else if (way === 'deferred') this.#sendDeferred(call, dispatch);
+    else if (way === 'deferred') this.#sendDeferred(call, dispatch, isOfLock ? call.key : this.#lockBeside(call.key));
     else if (way === 'question') this.#sendAsQuestion(call, dispatch);
     else this.#wait(call, dispatch);
   }
@@ -99,9 +105,15 @@ export class Deferral {
     return isAmongMany && isAnswerNear && !isForData(call) ? 'later' : 'held';
   }
 
+  /** The key by which a fence's result is confirmed. A user may check its locks, but perhaps not its fences. */
+  #lockBeside(fenceKey: string): string {
+    const lockKey = this.#answer?.key ?? fenceKey;
+    return this.#driver.route(lockKey) === this.#driver.route(fenceKey) ? lockKey : fenceKey;
+  }
+
   /** A hook would see another token and another reply. */
   get #suitsClient(): boolean {
-    return this.#driver.hasHook?.() === false;
+    return this.#driver.hasHook?.() === false && !this.#receipts.isForbidden;
   }
 
   get #hasJustRefused(): boolean {
@@ -120,7 +132,7 @@ export class Deferral {
   }
 
   #learn(key: string, mayDefer: boolean): void {
-    this.#answer = { mayDefer, link: this.#linkOf(key), at: performance.now() };
+    this.#answer = { mayDefer, key, link: this.#linkOf(key), at: performance.now() };
   }
 
   /** The maps of LOCK.INFO and WITHINFO have the field `defer` while the server holds replies. */
@@ -182,14 +194,15 @@ export class Deferral {
     dispatch(call.with(call.words, onAnswer, onError));
   }
 
-  #sendDeferred(call: Call, dispatch: Dispatch): void {
+  #sendDeferred(call: Call, dispatch: Dispatch, confirmKey = call.key): void {
+    this.#receipts.onDeferring();
     const onError = (error: unknown) => {
       if (TOO_OLD.test(errorOf(error).message)) this.#onOlderModule(call, dispatch, error);
       else this.#end(call, call.reject, error);
     };
     // The CONFIRM of a renewal would be in the backlog that the renewal overtakes.
     if (this.#router.mayOvertake(call)) this.#sendHeld(call, dispatch);
-    else dispatch(call.with(deferred(call.words), (answer) => this.#onDeferred(call, answer), onError));
+    else dispatch(call.with(deferred(call.words), (answer) => this.#onDeferred(call, answer, confirmKey), onError));
   }
 
   /** Nothing has run. But a write that is sent again would lose its order with the client's own commands. */
@@ -199,7 +212,7 @@ export class Deferral {
     else this.#sendHeld(call, dispatch);
   }
 
-  #onDeferred(call: Call, answer: unknown): void {
+  #onDeferred(call: Call, answer: unknown, confirmKey: string): void {
     if (!Array.isArray(answer) || answer.length !== 2) {
       // Only the refusal of a lock has no receipt.
       if (isForData(call)) this.#end(call, call.reject, outcomeUnknown(undefined, 'the reply has no receipt'));
@@ -216,7 +229,7 @@ export class Deferral {
     if (String(receipt) !== this.#receipt) this.#writes = new Turns();
     this.#receipt = String(receipt);
     const inTurn = isForData(call) ? this.#writes.take() : (end: () => void) => end();
-    this.#receipts.confirm(call.key, this.#receipt, isForData(call)).then(
+    this.#receipts.confirm(confirmKey, this.#receipt, isForData(call), this.#spares).then(
       () => inTurn(() => this.#deliver(call.resolve, result)),
       (error) => inTurn(() => this.#deliver(call.reject, error)),
     );

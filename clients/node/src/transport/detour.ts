@@ -1,4 +1,5 @@
 // A connection of the library's own, for requests that avoid the user's. It is opened on demand.
+import { performance } from '../builtins.js';
 import type { Connection, Driver, Words } from './driver.js';
 import { codeOf, errorOf } from './wire.js';
 
@@ -24,6 +25,7 @@ export class Detour {
   #tick = 0;
   #usedAt = 0;
   #nextAttempt = 0;
+  #firstAttemptAt: number | undefined;
 
   /** `onChange` is called when an attempt to connect has ended. */
   constructor(driver: Driver, onChange: () => void) {
@@ -38,6 +40,11 @@ export class Detour {
   /** Whether it still needs ticks. */
   get isInUse(): boolean {
     return this.#connection !== undefined || this.#attempts.size > 0;
+  }
+
+  /** For how many ms it has tried to connect. */
+  get connectingMs(): number {
+    return this.#firstAttemptAt === undefined ? 0 : performance.now() - this.#firstAttemptAt;
   }
 
   /** Whether `send` can be called. Otherwise it connects. */
@@ -82,10 +89,12 @@ export class Detour {
   #endAttempts(): void {
     for (const connection of this.#attempts.keys()) connection.close();
     this.#attempts.clear();
+    this.#firstAttemptAt = undefined;
   }
 
   async #attempt(key: string): Promise<void> {
     this.#nextAttempt = this.#tick + ATTEMPT_EVERY_TICKS;
+    this.#firstAttemptAt ??= performance.now();
     let connection: Connection | undefined;
     let failure: Error | undefined;
     try {

@@ -66,8 +66,11 @@ export interface Ticket {
   socket?: { readonly destroyed: boolean } | null | undefined;
 }
 
-/** `ask` is any request about a lock other than `extend` and `release`. `fence` checks or advances a fence. */
-export type Kind = 'ask' | 'extend' | 'release' | 'fence' | 'write';
+/**
+ * `fence` checks or advances a fence. `confirm` is a confirmation that avoids the user's connection. `ask` is any other
+ * request about a lock.
+ */
+export type Kind = 'ask' | 'confirm' | 'extend' | 'release' | 'fence' | 'write';
 
 /** Sends a request to the primary of `key`. `owner`: whose lease it may change. */
 export type Send = (kind: Kind, key: string, words: Words, owner?: string) => Promise<unknown>;

@@ -1,20 +1,26 @@
 // Results that have run on a primary, and wait until its replicas have them. Each receipt has one CONFIRM under way, and
 // the results for the next one gather here: a CONFIRM covers only what was answered before it was sent.
-import { clearTimeout, setTimeout } from '../builtins.js';
+import { clearInterval, clearTimeout, setInterval, setTimeout } from '../builtins.js';
 import { Context } from '../context.js';
 import { NO_ANSWER } from '../protocol/message.js';
-import { ANSWER_MS } from '../protocol/timeout.js';
+import { ANSWER_MS, TIMER_MAX_MS } from '../protocol/timeout.js';
 import { slotOf } from './cluster.js';
-import type { Driver, Send, Words } from './driver.js';
-import { errorOf, isErrorReply, isQueueFull, outcomeUnknown } from './wire.js';
+import { type Driver, ignore, type Send, type Words } from './driver.js';
+import { headStartOf } from './router.js';
+import type { SpareKeys } from './spare-keys.js';
+import { codeOf, isErrorReply, isForeignReceipt, isQueueFull, isStatus, outcomeUnknown } from './wire.js';
 
 /** CONFIRM ignores the token. */
 const ANY_TOKEN = 1;
 const SLOTS_TRIED = 3;
+/** The last attempt follows a silence of the client. Only then does the router report a server that is down. */
+const ATTEMPTS = { ask: 2, confirm: 3 };
 
 interface Result {
   readonly key: string;
   readonly isForData: boolean;
+  /** In a cluster, those of the primary to which the request was sent. */
+  readonly spares: SpareKeys | undefined;
   readonly context: Context;
   resolve(): void;
   reject(error: unknown): void;
@@ -24,20 +30,39 @@ export class Receipts {
   readonly #driver: Driver;
   readonly #send: Send;
   readonly #gathered = new Map<string, Result[]>();
+  #hasDeferred = false;
+  #isForbidden = false;
 
   constructor(driver: Driver, send: Send) {
     this.#driver = driver;
     this.#send = send;
   }
 
+  /** Whether the user has lacked the permission for a confirmation. */
+  get isForbidden(): boolean {
+    return this.#isForbidden;
+  }
+
+  /** From now on confirmations avoid the client. So do those of transactions, behind which deferred results gather. */
+  onDeferring(): void {
+    this.#hasDeferred = true;
+  }
+
+  get #avoidsClient(): boolean {
+    return this.#hasDeferred && !this.#driver.hasHook?.();
+  }
+
   /** Every failure means "may or may not have run". A result `isForData` has the user's timeout, and no other. */
-  async confirm(key: string, receipt: string, isForData: boolean): Promise<void> {
+  async confirm(key: string, receipt: string, isForData: boolean, spares: SpareKeys | undefined): Promise<void> {
     const timeout = isForData ? this.#driver.timeout : undefined;
     let timer: NodeJS.Timeout | undefined;
     try {
       await new Promise<void>((resolve, reject) => {
-        if (timeout !== undefined) timer = setTimeout(() => reject(new Error('Command timed out')), timeout);
-        const result = { key, isForData, context: new Context(), resolve, reject };
+        if (timeout !== undefined) {
+          const headStart = this.#avoidsClient ? headStartOf(this.#driver) : 0;
+          timer = setTimeout(() => reject(new Error('Command timed out')), Math.min(timeout + headStart, TIMER_MAX_MS));
+        }
+        const result = { key, isForData, spares, context: new Context(), resolve, reject };
         const gathered = this.#gathered.get(receipt);
         if (gathered) gathered.push(result);
         else void this.#drain(receipt, [result]);
@@ -51,6 +76,8 @@ export class Receipts {
 
   async #drain(receipt: string, gathered: Result[]): Promise<void> {
     this.#gathered.set(receipt, gathered);
+    // The program may quit its client meanwhile, and the library's own connections do not keep the process alive.
+    const keepAlive = setInterval(ignore, ANSWER_MS);
     // The other replies of the same packet join the first.
     await new Promise((resolve) => process.nextTick(resolve));
     while (gathered.length > 0) {
@@ -62,11 +89,13 @@ export class Receipts {
         this.#onFailure(batch, receipt, error);
       }
     }
+    clearInterval(keepAlive);
     this.#gathered.delete(receipt);
   }
 
   /** Writes outlast a silent server, as they do when they are held. They wait apart, so that they hold up no renewal. */
   #onFailure(batch: readonly Result[], receipt: string, error: unknown): void {
+    if (codeOf(error) === 'NOPERM') this.#isForbidden = true;
     const patient: Result[] = [];
     for (const result of batch) {
       if (result.isForData && error === NO_ANSWER.error) patient.push(result);
@@ -74,37 +103,44 @@ export class Receipts {
     }
     const [first] = patient;
     const confirmed = first?.context.run(() => this.#send('fence', first.key, wordsOf(first.key, receipt)));
-    for (const { resolve, reject } of patient) confirmed?.then(resolve, reject);
+    for (const { resolve, reject } of patient) confirmed?.then(requireOk).then(resolve, reject);
   }
 
   /** A key only routes the CONFIRM. If its slot has moved, other keys still lead to the receipt's server. */
   async #confirmByAny(results: readonly Result[], receipt: string, tries: number): Promise<void> {
-    const { key, context } = results.at(-1) as Result;
+    const { key, spares, context } = results.at(-1) as Result;
+    const confirmBy = (by: string) => context.run(() => this.#ask(by, wordsOf(by, receipt))).then(requireOk);
     try {
-      await context.run(() => this.#ask(key, wordsOf(key, receipt)));
+      await confirmBy(key);
     } catch (error) {
-      const mayHaveMoved = this.#driver.isCluster && errorOf(error).message.includes('from another primary');
+      if (!spares || !isForeignReceipt(error)) throw error;
       const slot = slotOf(key);
-      const others = mayHaveMoved && tries > 1 ? results.filter((other) => slotOf(other.key) !== slot) : [];
-      if (others.length === 0) throw error;
-      await this.#confirmByAny(others, receipt, tries - 1);
+      const others = tries > 1 ? results.filter((other) => slotOf(other.key) !== slot) : [];
+      if (others.length > 0) await this.#confirmByAny(others, receipt, tries - 1);
+      else await Promise.any(spares.insteadOf(key).map(confirmBy)).catch(() => Promise.reject(error));
     }
   }
 
-  /** It travels like a lock request. So if the client's connection is silent or blocked, the repeat takes the detour. */
-  async #ask(key: string, words: Words): Promise<unknown> {
+  /** If a connection is silent or blocked, or a detour breaks, the router gives the repeat another one. */
+  async #ask(key: string, words: Words, attempt = 1): Promise<unknown> {
     // A command behind QUIT makes the server reset the connection, which discards the replies that are on their way.
     if (this.#driver.isQuitting?.()) return this.#askApart(key, words);
+    const kind = this.#avoidsClient ? 'confirm' : 'ask';
+    const route = this.#driver.route(key);
     try {
-      return await this.#send('ask', key, words);
+      const answer = await this.#send(kind, key, words);
+      return isStatus(answer, 'QUEUED') ? this.#askApart(key, words) : answer;
     } catch (error) {
-      if (isQueueFull(error) || (!isErrorReply(error) && this.#driver.isClosed())) return this.#askApart(key, words);
-      if (error !== NO_ANSWER.error) throw error;
-      return this.#send('ask', key, words);
+      if (isErrorReply(error)) throw error;
+      if (isQueueFull(error) || this.#driver.isClosed()) return this.#askApart(key, words);
+      const hasMoved = this.#driver.isCluster && this.#driver.route(key) !== route;
+      const hasOtherWay = kind === 'confirm' || error === NO_ANSWER.error || hasMoved;
+      if (hasOtherWay && attempt < ATTEMPTS[kind]) return this.#ask(key, words, attempt + 1);
+      throw error;
     }
   }
 
-  /** A program may quit its client right behind its writes, or fill its queue, and still expect their replies. */
+  /** A program may quit its client right behind its writes, fill its queue or open MULTI, and still expect their replies. */
   async #askApart(key: string, words: Words): Promise<unknown> {
     const connection = this.#driver.connect(key);
     const timer = setTimeout(() => connection.close(), ANSWER_MS);
@@ -115,6 +151,10 @@ export class Receipts {
       connection.close();
     }
   }
+}
+
+function requireOk(answer: unknown): void {
+  if (!isStatus(answer, 'OK')) throw new Error('the reply to CONFIRM was not OK');
 }
 
 function wordsOf(key: string, receipt: string): Words {

@@ -8,6 +8,8 @@
 // connection would later undo what its owner has done since, so that owner's later requests are also put behind it.
 //
 // A connection that answers, but late, has a backlog. Only a renewal overtakes it, and only if it repeats one in there.
+//
+// A confirmation takes a detour, because the program may have sent BLPOP, SUBSCRIBE or MULTI behind the writes.
 import { clearInterval, clearTimeout, setInterval, setTimeout } from '../builtins.js';
 import { background, Context } from '../context.js';
 import { NO_ANSWER } from '../protocol/message.js';
@@ -15,7 +17,7 @@ import { ANSWER_MS } from '../protocol/timeout.js';
 import { Detour } from './detour.js';
 import { type Driver, ignore, isForData, type Kind, type Ticket, type Words } from './driver.js';
 import { Lookup } from './lookup.js';
-import { codeOf, inDoubt, isOffline, outcomeUnknown } from './wire.js';
+import { codeOf, inDoubt, isForeignReceipt, isOffline, isStatus, outcomeUnknown } from './wire.js';
 
 /** Time is counted in ticks, so that a stall of this process is not blamed on a server. */
 const TICK_MS = 250;
@@ -25,6 +27,7 @@ const LATE_TICKS = 3;
 const ANSWER_TICKS = ANSWER_MS / TICK_MS + 1;
 /** How long a write waits for a client that is at a former primary. */
 const MISROUTED_TICKS = 40;
+const HEAD_START_MS = 200;
 
 /** The command has not run, and the user's client knows what to do: it follows a redirection, or has logged in. */
 const FOR_THE_CLIENT = new Set(['MOVED', 'ASK', 'TRYAGAIN', 'CLUSTERDOWN', 'READONLY', 'LOADING', 'NOAUTH', 'NOPERM']);
@@ -32,6 +35,11 @@ const FOR_THE_CLIENT = new Set(['MOVED', 'ASK', 'TRYAGAIN', 'CLUSTERDOWN', 'READ
 const UNREACHABLE = new Set(['EHOSTUNREACH', 'EHOSTDOWN', 'ENETUNREACH', 'ENETDOWN', 'ETIMEDOUT', 'EAI_AGAIN']);
 const MISROUTED = 'nothing was sent: the sentinels name another primary, which the client has not reached yet';
 const MOVED_AWAY = 'nothing was sent: the server does not answer, and another one has its slot by now';
+
+/** How long the detour of a confirmation may take to connect, before the client is asked too. */
+export function headStartOf({ timeout = Number.POSITIVE_INFINITY }: Driver): number {
+  return Math.min(HEAD_START_MS, timeout / 4);
+}
 
 export class Call implements Ticket {
   aborted = false;
@@ -68,7 +76,7 @@ export class Router {
   readonly #node: unknown;
   readonly #routerOf: (key: string) => Router;
   readonly #forLocks: Detour;
-  /** For renewals that overtake a backlog. The requests of other owners do not wait for them. */
+  /** For confirmations, and renewals that overtake a backlog. The requests of other owners do not wait for them. */
   readonly #forOvertaking: Detour;
   /** Only with a socket timeout. It is reset when a write times out, and the locks' detour sooner. */
   readonly #forData: Detour | undefined;
@@ -129,12 +137,23 @@ export class Router {
     if (!this.#place(call)) {
       call.context = new Context();
       this.#held.add(call);
+      if (call.kind === 'confirm') this.#confirmOnClientIfLate(call);
     }
     // The client applies its timeout only to what it has been given.
     const { timeout } = this.#driver;
     if (timeout !== undefined && isForData(call) && call.via !== 'client')
       call.timer = setTimeout(() => this.#timeOut(call), timeout);
   };
+
+  /** Connecting to a distant server takes longer than callers wait. Only an OK counts: the detour may still bring one. */
+  #confirmOnClientIfLate(call: Call): void {
+    const sendCopy = async () => {
+      if (call.via !== 'nothing' || this.#driver.isQuitting?.() || this.#driver.isAtPrimary?.() === false) return;
+      const answer = await this.#askClient(call.key, call.words, { kind: 'ask', aborted: false }).catch(ignore);
+      if (isStatus(answer, 'OK')) this.#succeed(call, answer);
+    };
+    call.timer = setTimeout(sendCopy, Math.max(headStartOf(this.#driver) - this.#forOvertaking.connectingMs, 0));
+  }
 
   /** Sends a call, unless it must be held back. */
   #place(call: Call): boolean {
@@ -157,9 +176,9 @@ export class Router {
 
   #detourFor(call: Call): Detour | undefined {
     if (isForData(call)) return this.#forData;
-    return !this.#avoidsClient && !this.#forLocks.isBusy && this.mayOvertake(call)
-      ? this.#forOvertaking
-      : this.#forLocks;
+    if (this.#avoidsClient) return this.#forLocks;
+    const overtakes = call.kind === 'confirm' || (!this.#forLocks.isBusy && this.mayOvertake(call));
+    return overtakes ? this.#forOvertaking : this.#forLocks;
   }
 
   get #avoidsClient(): boolean {
@@ -205,7 +224,9 @@ export class Router {
     call.via = detour;
     const onError = (error: unknown) => {
       const code = codeOf(error);
-      if (code && FOR_THE_CLIENT.has(code) && !call.aborted) this.#sendOnClient(call);
+      // The client's address may lead a new connection to another server.
+      const isAstray = call.kind === 'confirm' && isForeignReceipt(error);
+      if (code && (FOR_THE_CLIENT.has(code) || isAstray) && !call.aborted) this.#sendOnClient(call);
       else this.#fail(call, code ? error : outcomeUnknown(error));
       if (code === 'READONLY' && !detour.isBusy) detour.close();
     };

@@ -8,6 +8,7 @@ import { Identity } from './identity.js';
 import { Receipts } from './receipts.js';
 import { Replicas } from './replicas.js';
 import { Call, Router } from './router.js';
+import { SpareKeys } from './spare-keys.js';
 import { type Abandon, Waiting } from './waiting.js';
 import { decode, decodeError, encode, isProbeUnknown } from './wire.js';
 
@@ -28,6 +29,8 @@ const NO_KEEP = failure('noKeep', 'the module does not know KEEP');
 interface Primary {
   readonly router: Router;
   readonly deferral: Deferral;
+  /** Only in a cluster. */
+  readonly spares: SpareKeys | undefined;
 }
 
 const servers = new WeakMap<Redis, Server>();
@@ -86,6 +89,13 @@ export class Server {
     new Promise((resolve, reject) => {
       this.#primaryOf(key).deferral.send(new Call(kind, key, words, owner, resolve, reject), isOfLock);
     });
+
+  /** In a cluster, other keys of the primary that has `key` now. */
+  sparesFor(key: string): SpareKeys | undefined {
+    const { spares } = this.#primaryOf(key);
+    spares?.onUsed(key);
+    return spares;
+  }
 
   /** Whether the server of this lock answers, but late, because the library's earlier requests are ahead. */
   hasBacklog(name: string): boolean {
@@ -154,7 +164,8 @@ export class Server {
     let primary = this.#primaries.get(node);
     if (!primary) {
       const router = new Router(this.driver, node, this.#routerOf);
-      primary = { router, deferral: new Deferral(this.driver, router, this.receipts) };
+      const spares = this.driver.isCluster ? new SpareKeys((spare) => this.driver.route(spare) === node) : undefined;
+      primary = { router, spares, deferral: new Deferral(this.driver, router, this.receipts, spares) };
       this.#primaries.set(node, primary);
     }
     return primary;

@@ -70,6 +70,16 @@ export function isProbeUnknown(thrown: unknown): boolean {
   return errorOf(thrown).message.startsWith('ERR wrong number of arguments');
 }
 
+/** Whether a reply is this word. A client's type mapping may have made it a Buffer. */
+export function isStatus(answer: unknown, word: 'OK' | 'QUEUED'): boolean {
+  return !Array.isArray(answer) && String(answer) === word;
+}
+
+/** Whether a CONFIRM has reached another server than the one that gave its receipt. */
+export function isForeignReceipt(thrown: unknown): boolean {
+  return errorOf(thrown).message.includes('from another primary');
+}
+
 export function outcomeUnknown(cause?: unknown, why = 'the connection broke'): Error {
   return new Error(`${why}: ${IN_DOUBT}`, cause ? { cause } : {});
 }

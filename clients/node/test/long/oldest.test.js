@@ -5,6 +5,7 @@ import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { Fenced, Lockfence } from 'lockfence';
+import { CASES } from '../confirmations.js';
 import {
   DRIVERS,
   ofIoredis,
@@ -64,6 +65,9 @@ test('old drivers', async (t) => {
       const deliver = proxy.stall();
       assert.equal(await new Lockfence(redis).using('b', () => 'done'), 'done');
       deliver();
+    });
+    await t.test(`${driver.name} 5.0.0, before a confirmation`, { concurrency: 4 }, async (t) => {
+      await Promise.all(Object.entries(CASES).map(([name, run]) => t.test(name, (t) => run(t, driver))));
     });
   }
 
