@@ -82,6 +82,22 @@ describe('options', { concurrency: 4 }, () => {
       await assert.rejects(use, /lacks the lockfence module/);
   });
 
+  test('a name that holds other data, and the plain address of a sentinel, are named as the cause', async (t) => {
+    const [server, sentinel] = await Promise.all([serve(t), serve(t, { isSentinel: true })]);
+    await server.run('SET a data');
+    const hints = new Map([
+      [server, /choose another name for the lock/],
+      [sentinel, /name the sentinels and their primary/],
+    ]);
+    for (const { single } of DRIVERS) {
+      for (const [at, message] of hints) {
+        const locks = new Lockfence(await single(t, at));
+        await assert.rejects(locks.acquire('a'), { name: 'NoQuorum', message });
+        await assert.rejects(locks.info('a'), { name: 'NoQuorum', message });
+      }
+    }
+  });
+
   test('the drop-in reports an outage as one, also behind a process that uses redlock', async (t) => {
     const server = await serve(t);
     const redlock = new Redlock([await ioredis.single(t, server)], { retryCount: 3, retryDelay: 400 });

@@ -12,6 +12,10 @@ const OFFLINE = /enableOfflineQueue|^The client is offline/;
 /** How node-redis rejects a command that it has sent. */
 const UNANSWERED = /^(Socket closed|Socket timeout|Disconnects client|(read|write) E[A-Z]+)|may have been executed/;
 const IN_DOUBT = 'the commands may or may not have run';
+/** A sentinel refuses the module's commands in the same words as a server without it. */
+const NO_MODULE =
+  "the server lacks the lockfence module; if it is a sentinel, name the sentinels and their primary in the client's options";
+const OTHER_DATA = 'this key holds other data: choose another name for the lock';
 
 const CONFIRMED: Reply = { kind: 'confirmed' };
 const DENIED: Reply = { kind: 'denied' };
@@ -115,8 +119,9 @@ export function isUnknownCommand(thrown: unknown): boolean {
 /** An error's text, with the cause if the server's words do not name it. */
 export function explained(error: Error): string {
   const text = error.message || error.constructor.name;
+  if (codeOf(error) === 'WRONGTYPE') return `${text} (${OTHER_DATA})`;
   const lacksModule = isUnknownCommand(error) && /\b(LOCK|FENCE)\./i.test(text);
-  return lacksModule ? `${text} (the server lacks the lockfence module)` : text;
+  return lacksModule ? `${text} (${NO_MODULE})` : text;
 }
 
 /** The first word of a server's error; undefined for other errors. */
