@@ -16,14 +16,12 @@ import { NO_ANSWER } from '../protocol/message.js';
 import { ANSWER_MS } from '../protocol/timeout.js';
 import { Detour } from './detour.js';
 import { type Driver, ignore, isForData, type Kind, type Ticket, type Words } from './driver.js';
+import { Health, LATE_TICKS } from './health.js';
 import { Lookup } from './lookup.js';
 import { codeOf, inDoubt, isForeignReceipt, isOffline, isStatus, outcomeUnknown } from './wire.js';
 
 /** Time is counted in ticks, so that a stall of this process is not blamed on a server. */
 const TICK_MS = 250;
-const SILENT_TICKS = 4;
-/** An answer after this many ticks shows a backlog. */
-const LATE_TICKS = 3;
 const ANSWER_TICKS = ANSWER_MS / TICK_MS + 1;
 /** How long a write waits for a client that is at a former primary. */
 const MISROUTED_TICKS = 40;
@@ -88,15 +86,7 @@ export class Router {
   readonly #held = new Set<Call>();
   /** The owners with requests that may be stuck in the user's connection. */
   readonly #stuckOwners = new Set<string>();
-  #onClient = 0;
-  #quietTicks = 0;
-  #isSilent = false;
-  /** For how many more ticks the latest late answer counts as a sign of a backlog. */
-  #backlogTicks = 0;
-  /** Whether the client's server is a replica by now. Its address may lead a new connection to the primary. */
-  #isDemoted = false;
-  /** An open request whose answer will show that the user's connection is back. */
-  #sounding?: { readonly route: unknown } | undefined;
+  readonly #health = new Health();
   #lastKey = '';
   #failedKey?: string | undefined;
   #timer?: NodeJS.Timeout | undefined;
@@ -111,12 +101,12 @@ export class Router {
   }
 
   get isDelayed(): boolean {
-    return this.#isSilent || this.hasBacklog;
+    return this.#health.isSilent || this.hasBacklog;
   }
 
   /** Whether the server answers, but requests wait long behind the library's earlier ones. */
   get hasBacklog(): boolean {
-    return this.#backlogTicks > 0 && this.#open.size > 0;
+    return this.#health.answersLate && this.#open.size > 0;
   }
 
   /** Whether this renewal only repeats those of its owner in a backlog, which can then undo nothing of it. */
@@ -133,7 +123,7 @@ export class Router {
     this.#writesByKey.onAdded(call);
     this.#lastKey = call.key;
     this.#timer ??= background.run(() => setInterval(() => this.#onTick(), TICK_MS).unref());
-    if (this.#isSilent) this.putBehindStuck(call);
+    if (this.#health.isSilent) this.putBehindStuck(call);
     if (!this.#place(call)) {
       call.context = new Context();
       this.#held.add(call);
@@ -183,13 +173,14 @@ export class Router {
 
   get #avoidsClient(): boolean {
     const { isPool = false, hasSocketTimeout = false } = this.#driver;
-    return (this.#isSilent || this.#isDemoted || isPool || hasSocketTimeout) && !this.#driver.hasOwnWays?.();
+    const { isSilent, isDemoted } = this.#health;
+    return (isSilent || isDemoted || isPool || hasSocketTimeout) && !this.#driver.hasOwnWays?.();
   }
 
   /** Whether a detour's failure leaves the user's connection as the better way. */
   #mustFallBack(failure: Error | undefined): boolean {
     if (!failure || UNREACHABLE.has(Object(failure).code)) return false;
-    return !this.#isSilent || codeOf(failure) !== undefined;
+    return !this.#health.isSilent || codeOf(failure) !== undefined;
   }
 
   /** A release must not overtake a write that the program has not awaited, unless that write is stuck. */
@@ -204,7 +195,7 @@ export class Router {
   }
 
   #isStuck({ via }: Call): boolean {
-    return via === 'client' && this.#isSilent;
+    return via === 'client' && this.#health.isSilent;
   }
 
   readonly #flush = (): void => {
@@ -238,20 +229,20 @@ export class Router {
 
   #sendOnClient(call: Call): void {
     call.via = 'client';
-    if (this.#onClient++ === 0) this.#quietTicks = 0;
-    if (this.#isSilent && call.owner) this.#stuckOwners.add(call.owner);
+    this.#health.onSent();
+    if (this.#health.isSilent && call.owner) this.#stuckOwners.add(call.owner);
     this.#askClient(call.key, call.words, call).then(
       (answer) => {
-        if (call.owner || call.kind === 'write') this.#isDemoted = false;
+        if (call.owner || call.kind === 'write') this.#health.isDemoted = false;
         this.#onClientAnswer();
         this.#succeed(call, answer);
         this.#flushIfIdle();
       },
       (error) => {
         const code = codeOf(error);
-        if (code === 'READONLY') this.#isDemoted = !this.#driver.isAtPrimary;
+        if (code === 'READONLY') this.#health.isDemoted = !this.#driver.isAtPrimary;
         if (code !== undefined) this.#onClientAnswer();
-        else if (!isOffline(error) && !call.aborted) this.#fallSilent();
+        else if (!isOffline(error) && !call.aborted && this.#health.onNoAnswer()) this.#onSilence();
         this.#fail(call, call.kind === 'write' ? inDoubt(error, call) : error);
         this.#flushIfIdle();
       },
@@ -260,7 +251,7 @@ export class Router {
 
   /** A release may wait for a write that has just ended. */
   #flushIfIdle(): void {
-    if (this.#onClient === 0 && this.#held.size > 0) this.#flush();
+    if (this.#health.isIdle && this.#held.size > 0) this.#flush();
   }
 
   #askClient(key: string, words: Words, ticket: Ticket): Promise<unknown> {
@@ -288,32 +279,27 @@ export class Router {
     );
   }
 
-  #fallSilent(): void {
-    if (this.#isSilent) return;
-    this.#isSilent = true;
+  #onSilence(): void {
     for (const { via, owner } of this.#open) if (via === 'client' && owner) this.#stuckOwners.add(owner);
     this.onDelay();
   }
 
   #onClientAnswer(): void {
-    this.#quietTicks = 0;
-    if (!this.#isSilent) return;
-    this.#isSilent = false;
+    if (!this.#health.onAnswer()) return;
     this.#stuckOwners.clear();
     this.#flush();
   }
 
   #onLateAnswer(): void {
-    this.#backlogTicks = SILENT_TICKS;
+    this.#health.onLateAnswer();
     this.onDelay();
   }
 
   #sound(key: string): void {
-    const sounding = { route: this.#driver.route(key) };
-    if (this.#sounding && this.#sounding.route === sounding.route) return;
-    this.#sounding = sounding;
+    const sounding = this.#health.beginSounding(this.#driver.route(key));
+    if (!sounding) return;
     const end = (isAnswer: boolean) => {
-      if (this.#sounding === sounding) this.#sounding = undefined;
+      this.#health.endSounding(sounding);
       if (isAnswer) this.#onClientAnswer();
     };
     this.#ping(key).then(
@@ -324,13 +310,12 @@ export class Router {
 
   #onTick(): void {
     if (this.#driver.isConnecting?.()) return;
-    if (this.#backlogTicks > 0) this.#backlogTicks--;
-    if (this.#onClient > 0 && ++this.#quietTicks >= SILENT_TICKS) this.#fallSilent();
+    if (this.#health.onTick()) this.#onSilence();
     const [oldest] = this.#open;
     const doubted = oldest && oldest.ticks > 0 ? oldest.key : this.#failedKey;
     this.#failedKey = undefined;
     if (doubted !== undefined) this.#driver.refresh?.(doubted);
-    if (this.#isSilent) this.#sound(this.#lastKey);
+    if (this.#health.isSilent) this.#sound(this.#lastKey);
 
     for (const call of [...this.#open]) this.#age(call);
     const forLeases = [this.#forLocks, this.#forOvertaking];
@@ -396,7 +381,7 @@ export class Router {
     call.aborted = true;
     if (call.timer) clearTimeout(call.timer);
     if (call.via === 'nothing') this.#held.delete(call);
-    if (call.via === 'client') this.#onClient--;
+    if (call.via === 'client') this.#health.onEnded();
     return true;
   }
 }
