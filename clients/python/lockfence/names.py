@@ -14,6 +14,8 @@ _warned: set[str] = set()
 
 
 def as_text(name: object) -> str:
+    if type(name) is str:
+        return name
     if isinstance(name, bytes | bytearray | memoryview):
         return bytes(name).decode(errors="backslashreplace")
     return str.__str__(name) if isinstance(name, str) else str(name)  # of an enum, redis-py sends the value

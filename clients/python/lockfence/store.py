@@ -6,7 +6,6 @@ A transaction takes a connection of the library if the client cannot send it: if
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
-from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from random import SystemRandom
@@ -96,8 +95,8 @@ class DataServer:
         self, redis: object | None, key: Value, words: Sequence[Value], *, is_repeatable: bool, is_script: bool = True
     ) -> Any:
         """Through `redis`, or with None on a connection of the library. While it has not run, it tries again."""
-        key, seconds = self.client.encode(key), self._script_timeout if is_script else self._timeout
-        route = Route(self._drivers, self._server, key) if isinstance(self._server, MovingServer) else None
+        server, seconds = self._server, self._script_timeout if is_script else self._timeout
+        route = Route(self._drivers, server, self.client.encode(key)) if isinstance(server, MovingServer) else None
         write = Write(self.client, words, seconds, route, is_script=is_script, is_repeatable=is_repeatable)
         turns = self.turns_of(redis)
         if turns is None:
@@ -129,12 +128,18 @@ class DataServer:
         if not await turns.wait(queues, waiter, key, max(self._timeout, self._script_timeout) + POOL_PATIENCE):
             raise self.client.errors.TimeoutError("earlier writes got no answer in time: the write has not run")
 
-    async def _repeat(self, redis: object | None, key: bytes, write: Write, started: float, turns: Turns | None) -> Any:
+    async def _repeat(self, redis: object | None, key: Value, write: Write, started: float, turns: Turns | None) -> Any:
         pause, repeats = FIRST_PAUSE, max(self.client.retries, 1)
         started = max(started, turns.answered) if turns else started
         while True:
             try:
-                return await self._try(redis, key, write)
+                write.may_repeat = False
+                if redis is not None and self.client.leads_to_primary and self._can_use(redis):
+                    try:
+                        return await write.execute(redis)
+                    except Detour:
+                        pass
+                return await self._on_own_connection(key, write)
             except Exception as error:
                 if write.is_unsent and is_pool_full(error):  # a burst of commands soon frees the pool again
                     patience, started = POOL_PATIENCE, max(started, turns.answered if turns else 0)
@@ -175,13 +180,9 @@ class DataServer:
         keys = [spare for primary in cluster.primaries() for spare in cluster.spare_keys(encode(key), primary)]
         return await self._drivers.current().run(partial(confirm_by_any, keys=keys, receipt=encode(receipt)))
 
-    async def _try(self, redis: object | None, key: bytes, write: Write) -> Any:
-        write.may_repeat = False
-        if redis is not None and self.client.leads_to_primary and self._can_use(redis):
-            with suppress(Detour):
-                return await write.execute(redis)
+    async def _on_own_connection(self, key: Value, write: Write) -> Any:
         words = tuple(map(self.client.encode, write.words))
-        command = Command(key, words, write.seconds, Channel.OWN, write.is_repeatable)
+        command = Command(self.client.encode(key), words, write.seconds, Channel.OWN, write.is_repeatable)
         request = await self._drivers.current().run_alone(partial(deliver, server=0, command=command), write.seconds)
         if request.is_in_doubt and not request.code:
             errors = self.client.errors
@@ -263,7 +264,8 @@ class ClientStore:
         server.lacks_module = True
 
     async def in_order(self, key: Hashable, write: Callable[[], Awaitable[Any]]) -> Any:
-        turns = self._server.turns_of(self._redis) if self._is_client and self._server.client.is_async else None
+        server = self._known_server if self._is_client else None
+        turns = server.turns_of(self._redis) if server and server.client.is_async else None
         if turns is None:
             return await write()
         try:

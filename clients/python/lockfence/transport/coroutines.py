@@ -16,6 +16,10 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
     raise TypeError("a client or connection for asyncio needs the locks of lockfence.asyncio")
 
 
-async def resolved(value: Any) -> Any:
-    """The result of a call on a client of either kind."""
-    return await value if hasattr(value, "__await__") else value
+def resolved(value: Any) -> Any:
+    """Await it for the result of a call on a client of either kind."""
+    return value if hasattr(value, "__await__") else _ready(value)
+
+
+async def _ready(value: T) -> T:
+    return value

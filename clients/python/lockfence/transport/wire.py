@@ -70,7 +70,7 @@ class SocketWire:
 
 
 class StreamWire:
-    """For asyncio."""
+    """For asyncio, where the driver's read does the waiting."""
 
     reason: Exception | None = None
 
@@ -100,9 +100,6 @@ class StreamWire:
     def _recheck(self, check: Check) -> None:
         """After a stall of the event loop, the write first gets a turn to read its reply."""
         self._timer = asyncio.get_running_loop().call_later(0, self._watch, check)
-
-    def wait(self) -> None:
-        """The driver's read does that."""
 
     def end(self) -> None:
         self._restore()

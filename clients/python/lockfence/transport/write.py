@@ -197,7 +197,7 @@ class Write:
             self._wire, self._end, self.may_repeat = wire, clock.now() + self.seconds, False
             wire.begin(self.seconds, self._check)
             await resolved(send())
-            if not (is_mock(send.func) or is_mock(innermost(connection).send_command)):  # else no reply comes
+            if isinstance(wire, SocketWire) and not _is_stubbed(connection, send):
                 wire.wait()
         except (self._errors.DataError, UnicodeEncodeError):  # nothing was sent
             self._wire = None
@@ -292,6 +292,11 @@ class Write:
                 self._hook_node(node)
         elif client.is_cluster and not isinstance(error, errors.TryAgainError):
             raise Stopped(error)
+
+
+def _is_stubbed(connection: Any, send: Call) -> bool:
+    """By a program's test. No reply comes then."""
+    return is_mock(send.func) or is_mock(innermost(connection).send_command)
 
 
 def _address_of(connection: Any) -> Address:
