@@ -265,6 +265,7 @@ def test_a_write_that_is_moved_to_a_new_node_is_not_sent_again(start: Start, kin
 
     async def work(lock: Any) -> None:
         await resolved(lock.check())
+        cluster(new, "SET-CONFIG-EPOCH", 1)  # with a lower epoch, it gives the slot back at the next gossip
         cluster(old, "MEET", "127.0.0.1", new.port, bus)
         eventually(lambda: f":{proxy.port}@{bus}".encode() in cluster(old, "NODES"))
         eventually(lambda: b"cluster_state:ok" in cluster(new, "INFO"))
