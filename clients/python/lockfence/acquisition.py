@@ -21,7 +21,7 @@ from .protocol.release import release_later
 from .protocol.terms import Grant, Terms
 from .transport import clock
 from .transport.coroutines import resolved
-from .transport.driver import Driver, Drivers
+from .transport.locks.driver import Driver, Drivers
 from .use import Enclosing, Use
 
 Notify = Callable[[Callable[[], object]], object]

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from .store import ClientStore, DataServer, Store, store_of
-from .transport.aio import AsyncDrivers
-from .transport.blocking import BlockingDrivers
-from .transport.servers import Servers
+from .transport.locks.aio import AsyncDrivers
+from .transport.locks.blocking import BlockingDrivers
+from .transport.locks.quorum import Servers
 
 
 class Backend:

@@ -13,7 +13,7 @@ from redis.exceptions import LockError
 from .errors import Fenced
 from .names import about, as_text
 from .transport.coroutines import complete
-from .transport.databases import Database, Dialect, database_of
+from .transport.sql.databases import Database, Dialect, database_of
 
 __all__ = ["advance", "create_table"]
 

@@ -14,9 +14,7 @@ from typing import Any, Protocol
 from .errors import Fenced, partly_applied
 from .protocol.messages import NO_ANSWER, Channel, Command, Failure, deliver
 from .script import Check, Commands, Script, Send
-from .transport import clock, hooks
-from .transport.aio import AsyncDrivers
-from .transport.blocking import BlockingDrivers
+from .transport import clock
 from .transport.clients import (
     Value,
     can_connect_like,
@@ -28,18 +26,21 @@ from .transport.clients import (
     mock_name,
     pool_or_cluster,
 )
-from .transport.cluster import ClusterServer
 from .transport.coroutines import resolved
-from .transport.driver import Drivers
 from .transport.local_queue import LocalQueues
+from .transport.locks.aio import AsyncDrivers
+from .transport.locks.blocking import BlockingDrivers
+from .transport.locks.cluster import ClusterServer
+from .transport.locks.driver import Drivers
+from .transport.locks.quorum import Servers
+from .transport.locks.receipts import NOT_OK, confirm_by_any
+from .transport.locks.voter import MovingServer
 from .transport.private import warn_once
-from .transport.receipts import NOT_OK, confirm_by_any
-from .transport.route import Route
-from .transport.server import MovingServer
-from .transport.servers import Servers
-from .transport.tenancy import tenancy_of
-from .transport.turns import Turns, turns_of
-from .transport.write import UNSEEN, Detour, Write
+from .transport.writes import hooks
+from .transport.writes.destination import Route
+from .transport.writes.tenancy import tenancy_of
+from .transport.writes.turns import Turns, turns_of
+from .transport.writes.write import UNSEEN, Detour, Write
 
 # In seconds.
 LEAST_TIMEOUT = 5.0

@@ -62,7 +62,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     for constant in ("round.GRACE", "messages.CONNECT_GRACE", "terms.SHORT_TIMEOUT"):
         monkeypatch.setattr(f"lockfence.protocol.{constant}", 20)
     monkeypatch.setitem(gather.__kwdefaults__, "grace", 20)
-    monkeypatch.setattr("lockfence.transport.server.REFRESH_TIMEOUT", 20)
+    monkeypatch.setattr("lockfence.transport.locks.voter.REFRESH_TIMEOUT", 20)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

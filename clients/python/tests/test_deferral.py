@@ -21,9 +21,9 @@ import lockfence.asyncio
 from lockfence import Lockfence, NoQuorum
 from lockfence.protocol.messages import Cause, Command, Failure
 from lockfence.protocol.terms import Terms
-from lockfence.transport.deferral import Deferral, defers
-from lockfence.transport.exchange import Exchange
-from lockfence.transport.receipts import Receipts
+from lockfence.transport.locks.deferral import Deferral, defers
+from lockfence.transport.locks.exchange import Exchange
+from lockfence.transport.locks.receipts import Receipts
 from lockfence.transport.resp import Parser, pack
 
 # ruff: noqa: F811
@@ -190,7 +190,7 @@ def test_a_crowd_shares_confirmations(primary: Any, options: dict[str, Any], pro
 
 
 def test_the_renewal_thread_learns_that_the_setting_was_turned_on(primary: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr("lockfence.transport.deferral.ASK_AGAIN_AFTER", 0)
+    monkeypatch.setattr("lockfence.transport.locks.deferral.ASK_AGAIN_AFTER", 0)
     admin = primary.client()
     locks = Lockfence(admin)
     admin.config_set("lockfence.replica-wait-ms", 0)
@@ -210,7 +210,7 @@ def test_no_result_of_a_crowd_comes_before_the_replica_has_it(primary: Any, monk
     async def work(locks: Any) -> None:
         taken = await take_all(locks, count=20, blocking=False)
         ends = [lock._acquisition.hold.valid_until for lock in taken]
-        monkeypatch.setattr("lockfence.transport.deferral.MOST_HELD", 0)
+        monkeypatch.setattr("lockfence.transport.locks.deferral.MOST_HELD", 0)
         primary.replica.pause()
         tries = [locks.lock(f"new:{number}", 600).acquire(blocking=False) for number in range(20)]
         outcomes = await asyncio.gather(*tries, *(lock.extend() for lock in taken), return_exceptions=True)
@@ -258,7 +258,7 @@ def test_without_the_setting_a_crowd_causes_no_error_and_no_command(start: Calla
 
 def test_a_request_waits_its_turn_if_nothing_is_deferred(primary: Any, monkeypatch: Any) -> None:
     """The line takes longer than the time limit of one request."""
-    monkeypatch.setattr("lockfence.transport.deferral.MOST_HELD", inf)
+    monkeypatch.setattr("lockfence.transport.locks.deferral.MOST_HELD", inf)
     monkeypatch.setattr("lockfence.protocol.terms.LONG_TIMEOUT", 2)
     primary.link.delay = 0.05
     in_a_crowd(primary, lambda locks: take_all(locks, count=50, blocking=False))

@@ -20,7 +20,7 @@ from test_custom_clients import run
 
 from lockfence.transport import private
 from lockfence.transport.coroutines import resolved
-from lockfence.transport.wire import innermost
+from lockfence.transport.writes.wire import innermost
 
 OPTIONS = {
     "driver": ["redis", "redis.asyncio", "valkey", "valkey.asyncio"],

@@ -11,7 +11,7 @@ from test_custom_clients import add, run
 from test_replicas import state
 
 from lockfence.transport.coroutines import resolved
-from lockfence.transport.receipts import Receipts
+from lockfence.transport.locks.receipts import Receipts
 
 pytestmark = pytest.mark.long
 
@@ -94,7 +94,7 @@ def test_a_deferred_renewal(nodes, kind, is_finished, monkeypatch):
         Receipts.add(*arguments)
 
     async def work(lock):
-        monkeypatch.setattr("lockfence.transport.deferral.MOST_HELD", 0)
+        monkeypatch.setattr("lockfence.transport.locks.deferral.MOST_HELD", 0)
         monkeypatch.setattr(Receipts, "add", move_and_add)
         assert await resolved(lock.extend())
         assert cluster(nodes[1], "COUNTKEYSINSLOT", SLOT) == 1

@@ -73,7 +73,7 @@ def test_a_stalled_waiter_loses_its_place_and_queues_again(
 def test_a_waiter_without_a_connection_has_a_place(
     servers: list[Server], name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("lockfence.transport.blocking.WAITING_POOLS", 0)
+    monkeypatch.setattr("lockfence.transport.locks.blocking.WAITING_POOLS", 0)
     monkeypatch.setattr("lockfence.protocol.terms.KEEP", (b"KEEP", b"60000"))
     locks = Lockfence([server.client() for server in servers])
     assert not locks.lock(name).acquire(blocking_timeout=0.3)
@@ -114,7 +114,7 @@ def test_after_a_waiter_was_cancelled_early_in_its_turn_the_latest_goes_next(
     """`asyncio.timeout` hides its deadline. A waiter that never stood in line is no sign of a backlog."""
     everywhere([server], "LOCK.ACQUIRE", name, "other", FOR_LONG)
     locks, served, ahead = lockfence.asyncio.Lockfence(redis.asyncio.Redis(port=server.port)), [], [0]
-    monkeypatch.setattr("lockfence.transport.driver.clock", SimpleNamespace(now=lambda: clock.now() + ahead[0]))
+    monkeypatch.setattr("lockfence.transport.locks.driver.clock", SimpleNamespace(now=lambda: clock.now() + ahead[0]))
 
     async def wait(number: int) -> None:
         async with locks.lock(name, holder=str(number)):

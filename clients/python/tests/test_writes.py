@@ -254,7 +254,7 @@ def nodes(start: Start) -> list[Server]:
     "kind", [redis.RedisCluster, redis.asyncio.RedisCluster, valkey.ValkeyCluster, valkey.asyncio.ValkeyCluster]
 )
 def test_a_write_that_is_moved_to_a_new_node_is_not_sent_again(start: Start, kind: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr("lockfence.transport.router.FRESH_FOR", 600)  # only the MOVED tells of the new node
+    monkeypatch.setattr("lockfence.transport.locks.router.FRESH_FOR", 600)  # only the MOVED tells of the new node
     old, bus = cluster_of_one(start), free_port()
     new = start("cluster-enabled yes", f"cluster-port {bus}")
     proxy = Proxy(new)

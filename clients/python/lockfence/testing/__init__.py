@@ -18,12 +18,12 @@ from ..factory import BaseLockfence
 from ..lock import BaseLock
 from ..protocol.hold import BROKEN
 from ..store import STAND_INS, Store
-from ..transport.aio import AsyncDrivers
-from ..transport.blocking import BlockingDrivers
 from ..transport.clients import is_for_asyncio
-from ..transport.link import Reactor
-from ..transport.router import Router
-from ..transport.servers import Servers
+from ..transport.locks.aio import AsyncDrivers
+from ..transport.locks.blocking import BlockingDrivers
+from ..transport.locks.link import Reactor
+from ..transport.locks.quorum import Servers
+from ..transport.locks.router import Router
 from ..use import Use
 from .router import TableRouter
 from .store import TableStore

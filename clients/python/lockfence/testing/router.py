@@ -7,13 +7,13 @@ from functools import partial
 from math import inf
 
 from ..transport import clock
-from ..transport.aio import AsyncReactor
-from ..transport.blocking import renewal_loop
-from ..transport.link import Link, Reactor
-from ..transport.loop import Timer
-from ..transport.router import Call, Router
-from ..transport.server import Endpoint
-from ..transport.servers import Servers
+from ..transport.locks.aio import AsyncReactor
+from ..transport.locks.blocking import renewal_loop
+from ..transport.locks.link import Link, Reactor
+from ..transport.locks.loop import Timer
+from ..transport.locks.quorum import Servers
+from ..transport.locks.router import Call, Router
+from ..transport.locks.voter import Endpoint
 from .table import Table, number_after
 
 POLL_INTERVAL = 0.002

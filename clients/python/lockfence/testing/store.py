@@ -20,8 +20,8 @@ from ..protocol.messages import Failure, pause
 from ..script import Check, Commands
 from ..transport.clients import Value, is_cluster, is_error, mock_name
 from ..transport.coroutines import resolved
-from ..transport.driver import Drivers
-from ..transport.turns import turns_of
+from ..transport.locks.driver import Drivers
+from ..transport.writes.turns import turns_of
 from .router import POLL_INTERVAL
 from .table import Table
 

@@ -1,20 +1,16 @@
-"""Runs the protocol's procedures on connections.
+"""All input and output. Each job has a folder:
 
-Locks have connections of their own: a wait blocks its connection, and the timeouts, retries and pools of the user's
-client were chosen for other commands.
+    locks    runs the protocol's procedures on connections of the library
+    writes   a fenced write on a connection of the user's client. It asks `locks` where the primary is
+    sql      the user's SQL connections
 
-    driver, local_queue         what the API calls; waiting within the process
-    coroutines                  the same code for threads and for asyncio
-    blocking, loop, host        the driver for threads and greenlets
-    aio                         the driver for asyncio
-    router                      which connection a request takes
-    server, sentinel, cluster   one voter, and its address
-    link, exchange, resp, tcp   one pipelined connection
-    deferral, receipts          many requests on it share a round trip to the replicas
-    write, hooks, wire, route   a fenced write on a connection of the user's client
-    turns, tenancy              when a write may use the user's pool
-    servers, clients, private   the user's clients of redis-py or valkey-py
-    databases                   the user's SQL connections
+The files here serve those folders, and import none of them:
+
+    clients, private   the user's clients of redis-py or valkey-py
+    coroutines         the same code for threads and for asyncio
+    local_queue        waiting within the process
+    resp               the wire format
+    clock, host, tcp   time, threads and sockets
 """
 
 import redis

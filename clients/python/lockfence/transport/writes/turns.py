@@ -9,8 +9,8 @@ from contextlib import suppress
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from . import clock, host
-from .local_queue import LocalQueues
+from .. import clock, host
+from ..local_queue import LocalQueues
 
 MOST_WRITES = 100
 """Each takes a connection, and a pool may have no limit."""

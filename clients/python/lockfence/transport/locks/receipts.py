@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 from redis.crc import key_slot
 
-from ..protocol.messages import Cause, Command, Failure, Port, Steps, Words, gather
-from ..protocol.terms import LONG_TIMEOUT
-from . import clock
+from ...protocol.messages import Cause, Command, Failure, Port, Steps, Words, gather
+from ...protocol.terms import LONG_TIMEOUT
+from .. import clock
 from .exchange import Connection, Errand, RequestExchange
 
 CHECK = b"FENCE.CHECK"

@@ -10,12 +10,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NoReturn
 
-from ..protocol.messages import NO_ANSWER, Cause, Request
-from . import clock, hooks
-from .clients import Adapter, Address, Sentinels, Value, is_exhausted, is_pool_full
-from .coroutines import resolved
-from .private import is_mock, warn_once
-from .route import Route
+from ...protocol.messages import NO_ANSWER, Cause, Request
+from .. import clock
+from ..clients import Adapter, Address, Sentinels, Value, is_exhausted, is_pool_full
+from ..coroutines import resolved
+from ..private import is_mock, warn_once
+from . import hooks
+from .destination import Route
 from .wire import CHECK_INTERVAL, SocketWire, StreamWire, innermost, is_connected
 
 Call = partial[Any]

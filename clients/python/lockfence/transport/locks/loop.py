@@ -13,12 +13,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 
-from ..protocol.messages import Cause, Failure
-from . import clock, host, tcp
-from .coroutines import complete
+from ...protocol.messages import Cause, Failure
+from .. import clock, host, tcp
+from ..coroutines import complete
 from .link import Link, State
-from .server import Endpoint
-from .servers import Servers
+from .quorum import Servers
+from .voter import Endpoint
 
 CHUNK = 65536
 """More than a TLS record, so that a read leaves nothing in a buffer that `poll` does not see."""

@@ -12,8 +12,8 @@ from functools import partial
 from types import CoroutineType
 from typing import Any
 
-from .coroutines import complete
-from .private import is_mock
+from ..coroutines import complete
+from ..private import is_mock
 
 supervisor: ContextVar[Sequence[object]] = ContextVar("lockfence_write", default=())
 """Holds the write that this thread or task is sending, which has a method `on_…` for each hook.

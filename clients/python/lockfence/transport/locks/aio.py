@@ -11,14 +11,14 @@ from math import inf
 from typing import Protocol, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
-from ..protocol.messages import Procedure
-from . import clock, host, tcp
+from ...protocol.messages import Procedure
+from .. import clock, host, tcp
+from ..local_queue import LocalQueues
 from .driver import Driver, Drivers
 from .link import DISCONNECTED, Link, State, Timer
-from .local_queue import LocalQueues
+from .quorum import Servers
 from .router import Job, Router, reporting
-from .server import Endpoint
-from .servers import Servers
+from .voter import Endpoint
 
 T = TypeVar("T")
 

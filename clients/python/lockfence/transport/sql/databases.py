@@ -11,7 +11,7 @@ from enum import Enum
 from inspect import iscoroutinefunction
 from typing import Any
 
-from .coroutines import resolved
+from ..coroutines import resolved
 
 PSYCOPG_IDLE = 0
 

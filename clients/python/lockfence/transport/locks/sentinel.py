@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, NamedTuple
 
-from ..protocol.messages import Cause, Failure, Port, Request, Steps, fields
-from .clients import Adapter, Address, Sentinels
-from .server import EPOCH_MEMORY, Endpoint, MovingServer, Send, explained, question
+from ...protocol.messages import Cause, Failure, Port, Request, Steps, fields
+from ..clients import Adapter, Address, Sentinels
+from .voter import EPOCH_MEMORY, Endpoint, MovingServer, Send, explained, question
 
 
 class Primary(NamedTuple):

@@ -12,9 +12,9 @@ import weakref
 from contextlib import suppress
 from typing import Any
 
-from . import private
-from .aio import AsyncReactor
-from .clients import is_cluster
+from .. import private
+from ..clients import is_cluster
+from ..locks.aio import AsyncReactor
 
 POOL_ATTRIBUTE = "_lockfence_tenancy"
 LOCKS = ("_lock", "_condition", "_single_conn_lock", "_initialize_lock")

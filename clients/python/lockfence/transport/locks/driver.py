@@ -9,16 +9,16 @@ from math import inf
 from operator import attrgetter
 from typing import TypeVar
 
-from ..protocol.attempt import Attempt
-from ..protocol.hold import Hold
-from ..protocol.messages import Procedure
-from ..protocol.place import WAIT_SLICE
-from ..protocol.terms import Grant
-from . import clock
+from ...protocol.attempt import Attempt
+from ...protocol.hold import Hold
+from ...protocol.messages import Procedure
+from ...protocol.place import WAIT_SLICE
+from ...protocol.terms import Grant
+from .. import clock
+from ..local_queue import LocalQueues
 from .link import Reactor
-from .local_queue import LocalQueues
+from .quorum import Servers
 from .router import Router
-from .servers import Servers
 
 T = TypeVar("T")
 

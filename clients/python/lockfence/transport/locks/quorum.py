@@ -6,12 +6,12 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from ..protocol.memory import Memory
-from ..protocol.messages import Cause, Failure, Failures
-from .clients import Adapter, Cluster, Sentinels
+from ...protocol.memory import Memory
+from ...protocol.messages import Cause, Failure, Failures
+from ..clients import Adapter, Cluster, Sentinels
 from .cluster import ClusterServer
 from .sentinel import SentinelServer
-from .server import Endpoint, Server
+from .voter import Endpoint, Server
 
 log = logging.getLogger("lockfence")
 

@@ -8,13 +8,13 @@ from functools import partial
 from math import inf
 from typing import TypeVar
 
-from ..protocol.messages import Procedure
-from . import clock, host
+from ...protocol.messages import Procedure
+from .. import clock, host
+from ..local_queue import LocalQueues
 from .driver import Driver, Drivers, NewRouter
-from .local_queue import LocalQueues
 from .loop import Loop, RenewalLoop
+from .quorum import Servers
 from .router import Job, Router, reporting
-from .servers import Servers
 
 T = TypeVar("T")
 

@@ -9,14 +9,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from ..protocol.messages import NO_ANSWER, Cause, Channel, Command, Failure, Failures, Port, Procedure, Request, Steps
-from . import clock
+from ...protocol.messages import NO_ANSWER, Cause, Channel, Command, Failure, Failures, Port, Procedure, Request, Steps
+from .. import clock
+from ..resp import pack
 from .cluster import ClusterServer
 from .deferral import ACQUIRE
 from .link import Link, Reactor, State, Timer
-from .resp import pack
-from .server import FRESH_FOR, Endpoint, MovingServer
-from .servers import Servers
+from .quorum import Servers
+from .voter import FRESH_FOR, Endpoint, MovingServer
 
 T = TypeVar("T")
 Links = dict[tuple[Endpoint, Channel], list[Link]]

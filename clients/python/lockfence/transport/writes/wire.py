@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from . import host, tcp
-from .clients import is_error
+from .. import host, tcp
+from ..clients import is_error
 
 CHECK_INTERVAL = 0.25
 """Seconds. While a write waits for its reply, it looks this often for a failover."""

@@ -10,13 +10,13 @@ from functools import partial
 from itertools import chain
 from typing import Any, Protocol
 
-from ..protocol.messages import NO_ANSWER, Cause, Failure
-from . import clock, tcp
+from ...protocol.messages import NO_ANSWER, Cause, Failure
+from .. import clock, tcp
+from ..resp import Parser, ProtocolError
 from .deferral import Deferral
 from .exchange import Exchange, RequestExchange
-from .resp import Parser, ProtocolError
-from .server import Endpoint
-from .servers import Servers
+from .quorum import Servers
+from .voter import Endpoint
 
 OPEN_WITHIN = 30.0
 """Seconds. The driver's own timeouts do not cover a name server or a credential provider."""

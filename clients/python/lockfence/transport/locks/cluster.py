@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 from redis.crc import key_slot
 
-from ..protocol.messages import Cause, Failure, Port, Request, Steps
-from .clients import Adapter, Address, Cluster
-from .server import EPOCH_MEMORY, Endpoint, MovingServer, Send, explained, question
+from ...protocol.messages import Cause, Failure, Port, Request, Steps
+from ..clients import Adapter, Address, Cluster
+from .voter import EPOCH_MEMORY, Endpoint, MovingServer, Send, explained, question
 
 NODES_ASKED = 3
 SPARE_KEYS = 3

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 
-from ..protocol.messages import Command, Request, deliver
-from ..protocol.terms import LONG_TIMEOUT, SHORT_TIMEOUT
-from . import clock
-from .clients import Address
-from .coroutines import resolved
-from .driver import Drivers
-from .server import Endpoint, MovingServer
+from ...protocol.messages import Command, Request, deliver
+from ...protocol.terms import LONG_TIMEOUT, SHORT_TIMEOUT
+from .. import clock
+from ..clients import Address
+from ..coroutines import resolved
+from ..locks.driver import Drivers
+from ..locks.voter import Endpoint, MovingServer
 
 
 class Route:

@@ -10,11 +10,11 @@ from collections import deque
 from itertools import chain
 from typing import Any
 
-from ..protocol.messages import Channel, Command, Failure, Words
-from . import clock
+from ...protocol.messages import Channel, Command, Failure, Words
+from .. import clock
+from ..resp import pack
 from .exchange import Connection, Errand, Exchange, RequestExchange
 from .receipts import CHECK, Receipts, SpareKeys
-from .resp import pack
 
 ACQUIRE, EXTEND, INFO = b"LOCK.ACQUIRE", b"LOCK.EXTEND", b"LOCK.INFO"
 MOST_HELD = 8

@@ -6,8 +6,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from ..protocol.messages import Command, Failure, Words
-from .resp import pack
+from ...protocol.messages import Command, Failure, Words
+from ..resp import pack
 
 
 class Exchange(Protocol):

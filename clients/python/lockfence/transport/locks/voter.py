@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ..protocol.messages import NO_ANSWER, Cause, Command, Failure, Port, Request, Steps, Words
-from .clients import CONNECT_TIMEOUT, Adapter, Address
+from ...protocol.messages import NO_ANSWER, Cause, Command, Failure, Port, Request, Steps, Words
+from ..clients import CONNECT_TIMEOUT, Adapter, Address
 
 FRESH_FOR = 0.5
 REFRESH_TIMEOUT = 0.4

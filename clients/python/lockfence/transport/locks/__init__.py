@@ -1,0 +1,14 @@
+"""Runs the protocol's procedures on connections.
+
+Locks have connections of their own: a wait blocks its connection, and the timeouts, retries and pools of the user's
+client were chosen for other commands.
+
+    driver                     what the API calls
+    blocking, loop             the driver for threads and greenlets
+    aio                        the driver for asyncio
+    router                     which connection a request takes
+    link, exchange             one pipelined connection
+    deferral, receipts         many requests on it share a round trip to the replicas
+    quorum                     all servers of one `Lockfence`. One server is a quorum of one
+    voter, sentinel, cluster   one of those servers, and its address
+"""

@@ -1,0 +1,1 @@
+"""The user's SQL connections, on which `lockfence.sql` advances fences."""
