@@ -26,6 +26,8 @@ HERE = Path(__file__).resolve().parent
         "aafa747/with_asyncio.py",
         "931e33a/with_threads.py",
         "931e33a/with_asyncio.py",
+        "a58176a/with_threads.py",
+        "a58176a/with_asyncio.py",
     ],
 )
 def test_a_released_program(start, program):
