@@ -38,6 +38,7 @@ def blocked(server: Server) -> int:
     return server.client().info("clients")["blocked_clients"]
 
 
+@pytest.mark.long
 @AsyncKinds
 def test_tasks_leave_half_of_the_pool_to_the_program(start: Start, kind: Any) -> None:
     server = server_for(kind, start)
@@ -156,6 +157,7 @@ def in_a_loop_closed_by_hand(work: Any) -> None:
     loop.close()
 
 
+@pytest.mark.long
 @AsyncKinds
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_one_event_loop_for_each_job(start: Start, kind: Any) -> None:

@@ -124,6 +124,7 @@ def test_a_pool_that_stays_full_refuses_a_write_but_no_transaction(
     run(client, name, work)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kind", [redis.asyncio.Redis, redis.asyncio.RedisCluster, valkey.asyncio.Valkey, valkey.asyncio.ValkeyCluster]
 )

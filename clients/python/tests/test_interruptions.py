@@ -41,8 +41,9 @@ def interrupted(work, at):
     return None if next(points) <= at else "raised in a finalizer"
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize("kind", ["one", *(pytest.param(kind, marks=pytest.mark.long) for kind in ("group", "quorum"))])
+@pytest.mark.parametrize("kind", ["one", "group", "quorum"])
 def test_a_signal_handler_raises_at_any_point(server, name, kind):
     clients = [server.client(db=db) for db in range(3 if kind == "quorum" else 1)]
     locks = Lockfence(clients)
@@ -68,6 +69,7 @@ def test_a_signal_handler_raises_at_any_point(server, name, kind):
         lock.release()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "code",
     [
@@ -174,6 +176,7 @@ class Forwarding:
         setattr(self._target, name, value)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [redis.asyncio.Redis, redis.asyncio.RedisCluster])
 def test_the_connections_of_fences_end_with_their_client(server, start, name, kind):
     data = start() if kind is redis.asyncio.Redis else cluster_of_one(start)

@@ -153,6 +153,7 @@ def any_server_has_a_cache(server: Server, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(redis.connection.CacheProxyConnection, "DEFAULT_SERVER_NAME", hello[b"server"].decode())
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("any_server_has_a_cache")
 @pytest.mark.parametrize("row", cover(OPTIONS, is_possible), ids=lambda row: ",".join(map(str, row.values())))
 def test_the_same_outcome(server: Server, name: str, row: Row, caplog: pytest.LogCaptureFixture) -> None:

@@ -30,6 +30,7 @@ def packages(tmp_path: Path) -> Path:
     return packages
 
 
+@pytest.mark.long
 def test_the_built_package(server: Server, tmp_path: Path, packages: Path) -> None:
     assert (packages / "lockfence" / "py.typed").exists()
     environment = {**os.environ, "PYTHONPATH": str(packages)}

@@ -10,6 +10,7 @@ import pytest
 HERE = Path(__file__).resolve().parent
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "program",
     [

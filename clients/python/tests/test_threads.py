@@ -301,6 +301,7 @@ def program(server: Server | Proxy, name: str, timeout: float) -> subprocess.Pop
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["exit", "interrupt", "kill"])
 def test_the_process_ends(server: Server, name: str, how: str) -> None:
     """One holds the lock, one waits for it, and both end."""

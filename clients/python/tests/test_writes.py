@@ -54,6 +54,7 @@ def test_a_write_is_never_sent_again(client: redis.Redis, proxy: Proxy, name: st
     assert client.get(data(name)) == b"3"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kind", [redis.RedisCluster, redis.asyncio.RedisCluster, valkey.ValkeyCluster, valkey.asyncio.ValkeyCluster]
 )
@@ -208,6 +209,7 @@ def test_writes_follow_the_sentinel_with_the_newest_epoch(start: Start) -> None:
     assert (old.client().get("k"), new.client().get("k"), client.get("k")) == (None, b"3", b"3")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("driver", [redis, redis.asyncio, valkey, valkey.asyncio])
 def test_a_write_leaves_a_primary_that_hangs_although_the_sentinel_is_slow(start: Start, driver: Any) -> None:
     old, new = start(), start()
@@ -250,6 +252,7 @@ def nodes(start: Start) -> list[Server]:
     return nodes
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kind", [redis.RedisCluster, redis.asyncio.RedisCluster, valkey.ValkeyCluster, valkey.asyncio.ValkeyCluster]
 )
