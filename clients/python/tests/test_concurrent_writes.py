@@ -87,6 +87,22 @@ def test_writes_behind_a_silent_server_give_up_together(start: Start, monkeypatc
     run(redis.asyncio.Redis(port=server.port, socket_timeout=0.3, retry=None, max_connections=2), "a", work)
 
 
+def test_a_callers_time_limit_ends_the_wait_for_a_turn(start: Start) -> None:
+    server = start()
+
+    async def work(lock: Any) -> None:
+        server.client().client_pause(60_000, all=False)
+        first = asyncio.create_task(lock.call("INCR", "k"))
+        await asyncio.to_thread(eventually, lambda: blocked(server))
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.01):
+                await lock.call("INCR", "k")
+        server.client().client_unpause()
+        assert [await first, await lock.call("INCR", "k")] == [1, 2]
+
+    run(redis.asyncio.Redis(port=server.port), "a", work)
+
+
 class Overtaking(redis.asyncio.Redis):
     """Each command is delayed less than the one before."""
 

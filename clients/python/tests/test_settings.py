@@ -2,13 +2,14 @@
 
 import asyncio
 import subprocess
+from contextlib import closing
 
 import pytest
 import redis
 import redis.asyncio
 import valkey
 import valkey.asyncio
-from servers import eventually, free_port
+from servers import Proxy, eventually, free_port
 from test_topology import use, use_async
 
 import lockfence.asyncio
@@ -124,3 +125,16 @@ def test_a_credential_provider_fails_once(start):
     with Lockfence(server.client(credential_provider=vault)).lock("a"):
         renews_after_a_failure()
     asyncio.run(main())
+
+
+@pytest.mark.long
+def test_a_cluster_whose_nodes_all_get_new_addresses(start):
+    """The proxy is the address that stays."""
+    old, new = cluster_of_one(start), cluster_of_one(start)
+    with closing(Proxy(old)) as seed, redis.RedisCluster("127.0.0.1", seed.port, dynamic_startup_nodes=False) as client:
+        locks = Lockfence(client)
+        for node in (old, new):
+            seed.server = node
+            with locks.lock("{a}", blocking_timeout=60) as lock:
+                assert lock.call("INCR", "{a}k") == 1
+            node.kill()
