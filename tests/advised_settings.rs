@@ -124,7 +124,7 @@ fn with_users(kind: ServerKind) -> Server {
 fn turn_aof_on(server: &Server) {
     let [steps] = scripts("Turn the AOF on");
     // The block waits without a limit, and a test must not.
-    let limit = r#"sleep() { [ $SECONDS -lt 120 ] && command sleep 0.05; }"#;
+    let limit = "sleep() { [ $SECONDS -lt 120 ] && command sleep 0.05; }";
     run(&format!("{limit}\n{steps}"), server, server);
 }
 

@@ -3,10 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, WallClock, cmd, server_tests, wait_until};
+use lockfence_testkit::{
+    Cluster, Received, Reply, Sentinel, Server, ServerKind, WallClock, cmd, server_tests, wait_for,
+    wait_until,
+};
 
 use crate::common::replicas::{SETTING, wait_state};
-use crate::common::{LONG_MS, SOON, aof_tail, crash, hold, put_tokens_ahead, stat, with_aof};
+use crate::common::{LONG_MS, SOON, aof_tail, crash, put_tokens_ahead, release, stat, with_aof, words};
 use crate::operations::{run, scripts};
 use crate::readme::run_shell;
 
@@ -71,6 +74,17 @@ server_tests! {
     }
 
     #[ignore = "long: make test-all"]
+    fn replicas_without_an_aof_go_back_with_their_primary(kind: ServerKind) {
+        let builder = Server::builder(kind).arg("save", "3600 1").arg(SETTING, 15_000).password(PASSWORD);
+        let [primary, first, second] = [(); 3].map(|()| builder.clone().start());
+        let shard = Shard { primary: &primary, replicas: vec![&first, &second], tag: "a" };
+        shard.replicas.iter().for_each(|replica| replica.replicate_from(&primary));
+        let last_token = shard.back_up_and_go_on();
+        restore(&[&shard], &[]);
+        shard.assert_restored(last_token);
+    }
+
+    #[ignore = "long: make test-all"]
     fn the_safe_setup_goes_back_to_its_backup(kind: ServerKind) {
         let [primary, first, second] = [(); 3].map(|()| safe_server(kind));
         let shard = Shard { primary: &primary, replicas: vec![&first, &second], tag: "a" };
@@ -121,12 +135,23 @@ impl Shard<'_> {
         format!("{name}:{{{}}}", self.tag)
     }
 
+    /// Repeats a command until the replicas confirm it, because a busy disk can make them lag.
+    fn confirmed(&self, command: &str) -> Reply {
+        wait_for(command, SOON * 3, || match self.primary.connect().try_cmd(words(command), SOON) {
+            Received::Reply(reply) if !reply.is_err() => Ok(reply),
+            other => Err(other),
+        })
+    }
+
+    fn hold(&self, name: &str, owner: &str) -> u64 {
+        self.confirmed(&format!("LOCK.ACQUIRE {} {owner} {LONG_MS}", self.key(name))).token()
+    }
+
     /// Writes as a new holder, and returns its token.
     fn write(&self, text: &str) -> u64 {
-        let (mut conn, lock) = (self.primary.connect(), self.key("lock"));
-        let token = hold(&mut conn, &lock, text);
-        cmd!(conn, "FENCE.WRITE", lock, token, self.key("text"), text).ok();
-        cmd!(conn, "LOCK.RELEASE", lock, text).int();
+        let (lock, token) = (self.key("lock"), self.hold("lock", text));
+        self.confirmed(&format!("FENCE.WRITE {lock} {token} {} {text}", self.key("text"))).ok();
+        release(&mut self.primary.connect(), lock, text);
         token
     }
 
@@ -144,7 +169,7 @@ impl Shard<'_> {
         self.write("yesterday");
         let [back_up] = scripts("Backups");
         run_at(self.primary, &back_up);
-        hold(&mut conn, self.key("held"), "today");
+        self.hold("held", "today");
         for replica in &self.replicas {
             cmd!(replica.connect(), "CONFIG", "REWRITE").ok(); // a replica has its role in its redis.conf
         }
@@ -163,9 +188,9 @@ impl Shard<'_> {
     fn assert_restored(&self, last_token: u64) {
         self.wait_for_replicas();
         assert_eq!(self.read(), "yesterday");
-        let mut conn = self.primary.connect();
-        assert_eq!(cmd!(conn, "LOCK.EXTEND", self.key("held"), "today", LONG_MS).int(), 0);
-        cmd!(conn, "FENCE.CHECK", self.key("lock"), last_token).assert_err_prefix("FENCED ");
+        assert_eq!(self.confirmed(&format!("LOCK.EXTEND {} today {LONG_MS}", self.key("held"))).int(), 0);
+        cmd!(self.primary.connect(), "FENCE.CHECK", self.key("lock"), last_token, "PROBE")
+            .assert_err_prefix("FENCED ");
         assert!(self.write("tomorrow") > last_token);
         for replica in &self.replicas {
             replica.wait_in_sync(self.primary);
