@@ -22,6 +22,8 @@ import {
 type Work<Held, T> = (held: Held) => T;
 type OptionsAndWork<Held, T> = [Work<Held, T>] | [Options, Work<Held, T>];
 
+const NO_OPTIONS: Options = {};
+
 export class Lockfence {
   readonly #quorum: Quorum;
   readonly #defaults: Options;
@@ -41,7 +43,7 @@ export class Lockfence {
   }
 
   /** Takes a lock, to be released in a `finally` or by `await using`. */
-  async acquire(name: string, options: Options = {}): Promise<Lock> {
+  async acquire(name: string, options: Options = NO_OPTIONS): Promise<Lock> {
     return new Lock(await acquire(this.#quorum, this.#termsOf(name, options)));
   }
 
@@ -82,8 +84,10 @@ export class Lockfence {
   }
 
   #termsOf(name: string, options: Options): Terms {
+    const { length } = this.#quorum.servers;
+    if (options === NO_OPTIONS) return termsOf(name, this.#defaults, length);
     warnOfUnknown(options, OPTIONS);
-    return termsOf(name, merged(this.#defaults, options), this.#quorum.servers.length);
+    return termsOf(name, merged(this.#defaults, options), length);
   }
 }
 

@@ -77,6 +77,10 @@ export class Deferral {
 
   /** `isOfLock`: the call's key is a lock, and not a fence. `dispatch` sends it, if the router is not to. */
   send(call: Call, isOfLock: boolean, dispatch: Dispatch = this.#router.send): void {
+    if (this.#needsNoCount(call)) {
+      dispatch(call);
+      return;
+    }
     if (this.#answer?.mayDefer !== false) this.#spares?.onUsed(call.key);
     const way = this.#wayOf(call, isOfLock, this.#open++ >= HELD_MAX);
     if (way === 'held') this.#sendHeld(call, dispatch);
@@ -90,10 +94,16 @@ export class Deferral {
     if (this.#answer?.mayDefer && this.#suitsClient && this.#answerFor(lockKey) === undefined) this.#askInfo(lockKey);
   }
 
+  /** A lone request to a server that holds no replies has no order to keep. Counting it would slow each lock down. */
+  #needsNoCount({ kind }: Call): boolean {
+    if (this.#open > 0 || this.#answer?.mayDefer !== false || !this.#router.isIdle) return false;
+    return kind === 'release' || this.#hasJustRefused;
+  }
+
   #wayOf(call: Call, isOfLock: boolean, isAmongMany: boolean): 'held' | 'deferred' | 'question' | 'later' {
     const { key, words, owner } = call;
     // A release must not overtake its owner's request.
-    if (this.#waitingOwners.has(owner)) return 'later';
+    if (this.#waitingOwners.size > 0 && this.#waitingOwners.has(owner)) return 'later';
     if (!isDeferrable(words) || (!isAmongMany && this.#hasJustRefused) || !this.#suitsClient) return 'held';
     const mayDefer = this.#answerFor(key);
     if (mayDefer !== undefined) return mayDefer && isAmongMany ? 'deferred' : 'held';

@@ -100,6 +100,10 @@ export class Router {
     this.#forData = driver.hasSocketTimeout ? new Detour(driver, this.#flush) : undefined;
   }
 
+  get isIdle(): boolean {
+    return this.#open.size === 0;
+  }
+
   get isDelayed(): boolean {
     return this.#health.isSilent || this.hasBacklog;
   }
