@@ -130,8 +130,9 @@ test('fenceSql', async (t) => {
     const readme = readFileSync(new URL('../../README.md', import.meta.url), 'utf8');
     const servers = await times(4, () => serve(t));
     const urls = servers.map(({ url }) => url);
-    const blocks = [...readme.matchAll(/```js\n(.*?)```/gs)].map(([, block]) => block);
-    const program = `${blocks.join('')}await redis.close();`.replace(/redis:\/\/localhost:\d+/g, () => urls.shift());
+    const [first, ...later] = [...readme.matchAll(/```js\n(.*?)```/gs)].map(([, block]) => block);
+    const joined = first.replace(/.*\n$/, (lastLine) => later.join('') + lastLine);
+    const program = joined.replace(/redis:\/\/localhost:\d+/g, () => urls.shift());
     const cwd = projectWith(t, ['redis@6.4.0', 'pg@8.23.1', 'ioredis@5.11.1', 'ioredis-mock@8.13.1']);
     const env = { ...process.env, PGHOST: host, PGPORT: pool.options.port, PGUSER: 'postgres' };
     await pool.query('DROP TABLE account');
