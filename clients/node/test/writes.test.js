@@ -148,7 +148,7 @@ describe('writes', { concurrency: 4 }, () => {
     assert.equal(await redis.get('twins:count'), '2');
   });
 
-  test('a client with a key prefix or a cache reads through the fence, as the README says', async (t) => {
+  test('a client with a key prefix or a cache reads through the fence, as DRIVERS.md says', async (t) => {
     for (const { name, single } of DRIVERS) {
       const prefixed = await single(t, server, { keyPrefix: 'app:' });
       const plain = prefixed.duplicate({ keyPrefix: '', lazyConnect: true });

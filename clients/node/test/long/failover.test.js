@@ -6,7 +6,7 @@ import { ALL_DRIVERS, host, ioredis, serve, startProxy, times, until, waitersAt 
 import { meet } from '../servers.js';
 
 const QUICK_SYNC = 'repl-diskless-sync-delay 0';
-// As the README advises, for ioredis and for node-redis.
+// As DRIVERS.md advises, for ioredis and for node-redis.
 const SENTINEL_TIMEOUTS = {
   sentinelCommandTimeout: 1000,
   sentinelClientOptions: { pingInterval: 250, socket: { socketTimeout: 1000 } },

@@ -11,7 +11,7 @@ import {
   stat,
   timeoutOptions,
   until,
-} from './helpers.js';
+} from '../helpers.js';
 
 async function start(t, driver, options) {
   const server = await serve(t);

@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
-import { startServer } from './servers.js';
+import { startServer } from '../servers.js';
 
 function run(program, ...args) {
-  const options = { cwd: import.meta.dirname, encoding: 'utf8', timeout: 120_000 };
+  const options = { cwd: new URL('..', import.meta.url), encoding: 'utf8', timeout: 120_000 };
   const { status, stdout, stderr } = spawnSync(program, args, options);
   assert.equal(status, 0, stdout + stderr);
   return stdout;

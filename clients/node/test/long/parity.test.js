@@ -1,9 +1,9 @@
-// A fenced write works wherever the driver's own command works. long/oldest.test.js does the same for older drivers.
+// A fenced write works wherever the driver's own command works. oldest.test.js does the same for older drivers.
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import * as ioredis from 'ioredis';
 import * as nodeRedis from 'redis';
-import { allPairs, assertParity } from './parity.js';
+import { allPairs, assertParity } from '../parity.js';
 
 test('the rows cover all pairs that are possible', () => {
   const rows = allPairs({ a: [0, 1], b: [0, 1], c: [0, 1, 2] }, ({ a, b }) => a + b < 2);

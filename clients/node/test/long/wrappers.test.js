@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Redis } from 'ioredis';
 import { Fenced, Lockfence, LockHeld } from 'lockfence';
-import { ALL_DRIVERS, DRIVERS, host, ioredis, serve, stat, timeoutOptions, until, waitersAt } from './helpers.js';
+import { ALL_DRIVERS, DRIVERS, host, ioredis, serve, stat, timeoutOptions, until, waitersAt } from '../helpers.js';
 
 const MINUTE = 60_000;
 const ALL_TIMEOUTS = ({ port }) => ({

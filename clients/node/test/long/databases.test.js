@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Lockfence } from 'lockfence';
-import { driverOf } from '../dist/transport/clients.js';
-import { ALL_DRIVERS, host, serve, timeoutOptions } from './helpers.js';
+import { driverOf } from '../../dist/transport/clients.js';
+import { ALL_DRIVERS, host, serve, timeoutOptions } from '../helpers.js';
 
 const MINUTE = 60_000;
 

@@ -15,8 +15,8 @@ import {
   stat,
   times,
   until,
-} from './helpers.js';
-import { startCluster } from './servers.js';
+} from '../helpers.js';
+import { startCluster } from '../servers.js';
 
 const MANY = 200;
 const LONG = { ttl: 600_000 };
