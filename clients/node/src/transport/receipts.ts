@@ -15,6 +15,8 @@ const ANY_TOKEN = 1;
 const SLOTS_TRIED = 3;
 /** The last attempt follows a silence of the client. Only then does the router report a server that is down. */
 const ATTEMPTS = { ask: 2, confirm: 3 };
+/** A stall of this process uses up only one step of the time for an answer. */
+const APART_STEPS = 8;
 
 interface Result {
   readonly key: string;
@@ -143,11 +145,12 @@ export class Receipts {
   /** A program may quit its client right behind its writes, fill its queue or open MULTI, and still expect their replies. */
   async #askApart(key: string, words: Words): Promise<unknown> {
     const connection = this.#driver.connect(key);
-    const timer = setTimeout(() => connection.close(), ANSWER_MS);
+    let steps = 0;
+    const timer = setInterval(() => ++steps === APART_STEPS && connection.close(), ANSWER_MS / APART_STEPS);
     try {
       return await connection.send(words);
     } finally {
-      clearTimeout(timer);
+      clearInterval(timer);
       connection.close();
     }
   }
