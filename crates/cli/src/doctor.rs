@@ -1,7 +1,9 @@
 //! `lockfence doctor`
 
 mod checks;
+mod data;
 mod durability;
+mod elections;
 mod failover;
 mod hosts;
 mod moved;

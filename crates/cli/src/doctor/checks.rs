@@ -7,7 +7,7 @@ use lockfence_client::admin::{AtNode, Inspected, NoAnswer};
 
 use super::remark::{Problem, Remark, Verdict, finding, note, shown};
 use super::setup::{Server, Setup};
-use super::{durability, failover, moved, replicas};
+use super::{data, durability, elections, failover, moved, replicas};
 use crate::failure;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -23,8 +23,12 @@ const TOKENS_AHEAD_MS: i64 = 60_000;
 pub(super) const AOF: &str = "aof";
 pub(super) const CLOCK: &str = "clock";
 pub(super) const CONNECTION: &str = "connection";
+pub(super) const DATA: &str = "data";
 pub(super) const DURABILITY: &str = "durability";
+pub(super) const EVICTION: &str = "eviction";
 pub(super) const FAILOVER: &str = "failover";
+pub(super) const INCOMPLETE: &str = "incomplete";
+pub(super) const MIGRATION: &str = "migration";
 pub(super) const MODULE: &str = "module";
 pub(super) const REPLICAS: &str = "replicas";
 pub(super) const ROLE: &str = "role";
@@ -42,14 +46,16 @@ const CHECKS: &[(&str, Check)] = &[
     (REPLICAS, replicas::behind),
     (REPLICAS, replicas::unlisted),
     (REPLICAS, replicas::others_down),
-    ("eviction", eviction),
+    (EVICTION, eviction),
     (DURABILITY, durability::restart),
     (DURABILITY, durability::held_leases),
     (AOF, aof),
     (DUPLICATE, duplicate),
     (CLOCK, clock),
     ("tokens", tokens),
-    ("incomplete", incomplete),
+    (INCOMPLETE, incomplete),
+    (DATA, data::refused_commands),
+    (DATA, data::unwritten_aof),
     (FAILOVER, failover::setting),
     (FAILOVER, failover::time),
     (FAILOVER, failover::three_servers),
@@ -57,7 +63,13 @@ const CHECKS: &[(&str, Check)] = &[
     (FAILOVER, failover::sentinels),
     (FAILOVER, failover::priority),
     (FAILOVER, failover::promotable),
+    (FAILOVER, data::memory_limit),
+    (FAILOVER, data::databases),
+    (FAILOVER, elections::quorum),
+    (FAILOVER, elections::voters),
+    (FAILOVER, elections::validity),
     (FAILOVER, moved::replica),
+    (MIGRATION, elections::migration),
     (PAUSE, failover::commands),
     (PAUSE, failover::pause),
 ];
@@ -106,7 +118,7 @@ fn of_addresses<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) -> V
         let problem = Problem {
             verdict: Verdict::Note,
             message: "a quorum of two servers needs both, so locks stop when either fails".to_owned(),
-            remedy: "use three or five independent servers, or only one",
+            remedy: "add a third independent server",
         };
         remarks.push(Remark { server: &first.node, check: "quorum", problem });
     }
@@ -128,7 +140,7 @@ fn module(server: &Server, _: &Setup) -> Result<(), Problem> {
     }
     finding(
         "the lockfence module is not loaded",
-        "add loadmodule with the path of liblockfence.so to the server's configuration and restart it, replicas first",
+        "add loadmodule with the path of liblockfence.so to the server's configuration, stop the server with SHUTDOWN SAVE, and start it; with replicas, follow \"Add the module to a live server\" in operations.md instead",
     )
 }
 
@@ -155,14 +167,20 @@ fn role(server: &Server, _: &Setup) -> Result<(), Problem> {
 }
 
 fn eviction(server: &Server, _: &Setup) -> Result<(), Problem> {
+    const REMEDY: &str = "set maxmemory-policy noeviction with CONFIG SET and in redis.conf; a full server then refuses writes";
     let policy = server.info("maxmemory_policy")?;
-    if !policy.starts_with("allkeys-") {
-        return Ok(());
+    if policy.starts_with("allkeys-") {
+        finding(format!("maxmemory-policy {policy} may evict locks that are held"), REMEDY)
+    } else if policy.starts_with("volatile-") && server.info("maxmemory")? != "0" {
+        note(
+            format!(
+                "maxmemory-policy {policy} may evict a fence that has an expiry, and a former holder can then write"
+            ),
+            REMEDY,
+        )
+    } else {
+        Ok(())
     }
-    finding(
-        format!("maxmemory-policy {policy} may evict locks that are held"),
-        "set maxmemory-policy to noeviction or volatile-*",
-    )
 }
 
 fn aof(server: &Server, _: &Setup) -> Result<(), Problem> {
@@ -171,7 +189,7 @@ fn aof(server: &Server, _: &Setup) -> Result<(), Problem> {
     }
     finding(
         "its next start may lose locks and writes: it replays transactions of its AOF as the user default, which lacks rights",
-        "give clients their own users, and configure: user default off ~* &* +@all",
+        "first give administrators, clients, replicas and sentinels their own users, as permissions.md says; then configure, with ACL SETUSER and in the file that has the users: user default off ~* &* +@all",
     )
 }
 

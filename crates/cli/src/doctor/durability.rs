@@ -7,9 +7,12 @@ use crate::{durations, locks};
 /// The TTL of the libraries and of `lockfence run`, unless the user chooses one.
 const DEFAULT_TTL_MS: i64 = 30_000;
 
-const FSYNC: &str = "set appendonly yes, appendfsync always and no-appendfsync-on-rewrite no";
-const QUARANTINE_OR_FSYNC: &str = "set lockfence.quarantine-ms to your longest TTL; or appendonly yes, appendfsync always \
-                                   and no-appendfsync-on-rewrite no";
+/// A server that starts with `appendonly yes` ignores its RDB file, even if it has no AOF.
+const FSYNC: &str = "first send CONFIG SET appendonly yes appendfsync always no-appendfsync-on-rewrite no, and wait for the \
+                     AOF's rewrite; only then put these settings into redis.conf, or the server can restart empty. \
+                     See \"Turn the AOF on\" in operations.md";
+const QUARANTINE_OR_FSYNC: &str = "set lockfence.quarantine-ms to your longest TTL, with CONFIG SET and in redis.conf; \
+                                   or follow \"Turn the AOF on\" in operations.md";
 
 pub(super) fn restart(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let waits = setup.waits_for_replicas(server);

@@ -10,7 +10,7 @@ const SENTINEL_WAIT_MS: i64 = 15_000;
 pub(super) fn setting(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let remedy = advice(
         setup,
-        "set lockfence.replica-wait-ms on every server; replicas.md has its value and its conditions",
+        "set lockfence.replica-wait-ms on every server, with CONFIG SET and in redis.conf; replicas.md has its value and its conditions",
     );
     if server.replica_wait_ms() > 0 || !server.report.has_module || server.report.info.is_err() {
         Ok(())
@@ -41,7 +41,7 @@ pub(super) fn time(server: &Server, setup: &Setup) -> Result<(), Problem> {
         format!(
             "lockfence.replica-wait-ms is {wait}, but a failover can lose writes below {least} ({reason})"
         ),
-        advice(setup, "raise lockfence.replica-wait-ms on every server"),
+        advice(setup, "raise lockfence.replica-wait-ms on every server, with CONFIG SET and in redis.conf"),
     )
 }
 
@@ -65,7 +65,7 @@ pub(super) fn three_servers(server: &Server, setup: &Setup) -> Result<(), Proble
         format!(
             "with Sentinel, lockfence.replica-wait-ms needs exactly three servers, and this setup has {servers}"
         ),
-        "run one primary and two replicas; after you remove a server, send SENTINEL RESET to each sentinel",
+        "run one primary and two replicas; add only empty servers, because a replica drops its own data; after you stop a replica for good, send SENTINEL RESET to each sentinel, 30 s apart",
     )
 }
 
@@ -78,13 +78,13 @@ pub(super) fn known_replicas(server: &Server, setup: &Setup) -> Result<(), Probl
     }
     finding(
         format!("its sentinels know {} of its 2 replicas, and cannot promote any other", known.replicas),
-        "if the replicas announce host names, set sentinel resolve-hostnames yes; a new replica is known within 10 s",
+        "if the replicas announce host names, send SENTINEL CONFIG SET resolve-hostnames yes to each sentinel; a new replica is known within 10 s",
     )
 }
 
 /// A majority of the sentinels must be unable to promote one replica while the other replica still serves the primary.
 pub(super) fn sentinels(server: &Server, setup: &Setup) -> Result<(), Problem> {
-    const REMEDY: &str = "run one sentinel on each server's host and no others; after you remove one, send SENTINEL RESET to the rest";
+    const REMEDY: &str = "run one sentinel on each server's host and no others; after you remove one, send SENTINEL RESET to the rest, 30 s apart";
     if server.is_replica() || server.is_in_cluster() || !setup.waits_for_replicas(server) {
         return Ok(());
     }
@@ -93,7 +93,7 @@ pub(super) fn sentinels(server: &Server, setup: &Setup) -> Result<(), Problem> {
         Some(Err(why)) => {
             return Err(refused(
                 why,
-                "allow +sentinel|sentinels +sentinel|replicas for the user at the sentinels",
+                "allow +sentinel|master +sentinel|sentinels +sentinel|replicas for the user at the sentinels",
             ));
         }
         None if server.report.has_sentinel == Ok(false) => return Ok(()),
@@ -136,7 +136,7 @@ pub(super) fn priority(server: &Server, setup: &Setup) -> Result<(), Problem> {
         format!(
             "its replica-priority is {own} and its primary's {theirs}, so Sentinel may promote a replica that lacks writes"
         ),
-        "give all three servers the same replica-priority",
+        "give all three servers the same replica-priority, with CONFIG SET and in redis.conf",
     )
 }
 
@@ -147,7 +147,7 @@ pub(super) fn promotable(server: &Server, setup: &Setup) -> Result<(), Problem> 
     }
     note(
         "its replica-priority is 0, so Sentinel never promotes it",
-        "give all three servers the same replica-priority, such as 100",
+        "give all three servers the same replica-priority, such as 100, with CONFIG SET and in redis.conf",
     )
 }
 
@@ -174,7 +174,7 @@ pub(super) fn commands(server: &Server, setup: &Setup) -> Result<(), Problem> {
             "lockfence.replica-wait-ms needs {}, which this server has renamed or disabled",
             lacking.join(" and ")
         ),
-        "remove that rename-command line and restart the server; use ACLs to keep clients from a command",
+        "remove that rename-command line, and restart the server as \"Restart the servers\" in maintenance.md says; use ACLs to keep clients from a command",
     )
 }
 
@@ -185,7 +185,7 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
     if server.replica_count() == 0 && !server.is_in_cluster() {
         return finding(
             "it has lockfence.replica-wait-ms but no replica, and so grants no locks",
-            "connect its replicas, or set lockfence.replica-wait-ms to 0",
+            "first check that no other server has become the primary or has newer data; only then connect its replicas, which drop their own data, or set lockfence.replica-wait-ms 0 with CONFIG SET and in redis.conf",
         );
     }
     if server.info("lockfence_replica_wait_state")? != "paused" {
@@ -195,7 +195,7 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
     let cause = if missing.is_empty() { "its replicas".to_owned() } else { missing.join(" and ") };
     finding(
         format!("it grants no locks now, because it waits for {cause}"),
-        "bring the replica back; the server's log says when locks stopped, and why",
+        "start the replica if it is down; if it runs, it may have been promoted: see \"The server answers NOREPLICAS\" in operations.md",
     )
 }
 

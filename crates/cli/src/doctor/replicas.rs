@@ -10,8 +10,9 @@ use super::hosts::is_same_server;
 use super::remark::{Problem, note, refused};
 use super::setup::{Server, Setup};
 
-const AT_SENTINELS: &str = "start that replica, and check that it follows this primary; if it is gone for good, send SENTINEL RESET to each sentinel, one after another";
-const IN_CLUSTER: &str = "start that replica; if it is gone for good, send CLUSTER FORGET to each node";
+const AT_SENTINELS: &str = "start that replica, and check that it follows this primary; if it is gone for good, send SENTINEL RESET to each sentinel, 30 s apart";
+const IN_CLUSTER: &str =
+    "start that replica; if it is stopped for good, send CLUSTER FORGET with its id to each node";
 
 /// Replicas that are listed, but are not connected or are marked as down.
 pub(super) fn absent(server: &Server, _: &Setup) -> Result<(), Problem> {
@@ -82,7 +83,7 @@ pub(super) fn unlisted(server: &Server, setup: &Setup) -> Result<(), Problem> {
     {
         return note(
             format!("the sentinel {sentinel} lists {} of its {connected} replicas", listed.len()),
-            "wait 10 s; if the replicas announce host names, set sentinel resolve-hostnames yes at each sentinel",
+            "wait 10 s; if the replicas announce host names, send SENTINEL CONFIG SET resolve-hostnames yes to each sentinel",
         );
     }
     match server.cluster {
@@ -101,7 +102,7 @@ pub(super) fn others_down(server: &Server, setup: &Setup) -> Result<(), Problem>
     {
         return note(
             format!("the sentinel {down} is down, but still counts when the sentinels vote"),
-            "start that sentinel; if it is gone for good, send SENTINEL RESET to the others, one after another",
+            "start that sentinel; if it is gone for good, send SENTINEL RESET to the others, 30 s apart",
         );
     }
     if let Some(Ok(cluster)) = server.cluster
@@ -110,7 +111,7 @@ pub(super) fn others_down(server: &Server, setup: &Setup) -> Result<(), Problem>
     {
         return note(
             format!("the cluster lists the server {down}, which is down"),
-            "start that server; if it is gone for good, send CLUSTER FORGET to each node",
+            "start that server; if it is stopped for good and has no slots, send CLUSTER FORGET with its id to each node",
         );
     }
     Ok(())

@@ -1,6 +1,9 @@
 //! The last sentence of `doctor`: what a crash or a failover can cost.
 
-use super::checks::{AOF, CLOCK, CONNECTION, DUPLICATE, DURABILITY, FAILOVER, MODULE, REPLICAS, ROLE};
+use super::checks::{
+    AOF, CLOCK, CONNECTION, DATA, DUPLICATE, DURABILITY, EVICTION, FAILOVER, INCOMPLETE, MIGRATION, MODULE,
+    REPLICAS, ROLE,
+};
 use super::remark::{Remark, Verdict, shown};
 use super::setup::{Server, Setup};
 
@@ -19,7 +22,7 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
     {
         return loss;
     }
-    if has(Verdict::Finding, &[AOF, CLOCK, DUPLICATE, DURABILITY, FAILOVER]) {
+    if has(Verdict::Finding, &[AOF, CLOCK, DUPLICATE, DURABILITY, EVICTION, FAILOVER, INCOMPLETE]) {
         return "Until the findings are fixed, a crash or a failover can give a lock a second holder."
             .to_owned();
     }
@@ -31,7 +34,13 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
         return "Until all servers are up and have caught up, a crash or a failover can lose locks and writes, or stop locks."
             .to_owned();
     }
-    if has(Verdict::NotChecked, &[REPLICAS]) {
+    if has(Verdict::Note, &[DATA]) {
+        return "Until each server has all data, also on its disk, a crash or a failover can lose locks and writes.".to_owned();
+    }
+    if has(Verdict::Note, &[MIGRATION]) {
+        return "If the cluster moves a replica by itself, a failover can lose locks and writes.".to_owned();
+    }
+    if has(Verdict::NotChecked, &[DATA, MIGRATION, REPLICAS]) {
         return UNKNOWN.to_owned();
     }
     if setup.is_quorum {
@@ -85,16 +94,16 @@ fn of_quorum(setup: &Setup) -> String {
 }
 
 fn of_confirmed_replicas(setup: &Setup) -> String {
-    let mut conditions = Vec::new();
-    if setup.primaries().any(|primary| !primary.is_in_cluster() && !primary.has_sentinel()) {
-        conditions.push("you promote the replica that is furthest ahead");
+    const BY_HAND: &str = "if you promote the replica that is furthest ahead";
+    const NOTHING: &str = "A crash or a failover loses no lock and no fenced write";
+    const WITHOUT_FSYNC: &str = "A crash or a failover keeps all locks and fenced writes only if no primary restarts before its failover";
+    let is_by_hand = setup.primaries().any(|primary| !primary.is_in_cluster() && !primary.has_sentinel());
+    match (setup.servers.iter().any(forgets), is_by_hand) {
+        (false, false) => format!("{NOTHING}."),
+        (false, true) => format!("{NOTHING}, {BY_HAND}."),
+        (true, false) => format!("{WITHOUT_FSYNC}."),
+        (true, true) => format!("{WITHOUT_FSYNC}, and {BY_HAND}."),
     }
-    if setup.servers.iter().any(forgets) {
-        conditions.push("no primary restarts before its failover");
-    }
-    let conditions =
-        if conditions.is_empty() { String::new() } else { format!(", if {}", conditions.join(" and ")) };
-    format!("A crash or a failover loses no lock and no fenced write{conditions}.")
 }
 
 fn forgets(server: &Server) -> bool {

@@ -19,8 +19,8 @@ use crate::transport::server::{Server, Topology};
 const GENERATIONS: usize = 4;
 /// The server's commands that `lockfence.replica-wait-ms` may need.
 const COMMANDS: &str = "ROLE WAIT REPLCONF CLUSTER";
-const SETTINGS: &str =
-    "*append* replica-priority cluster-node-timeout cluster-replica-* repl-ping-replica-period lockfence.*";
+const SECTIONS: &str = "server memory persistence stats replication lockfence";
+const SETTINGS: &str = "*append* databases replica-* cluster-* repl-ping-replica-period lockfence.*";
 
 /// A server that a node leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,11 +48,11 @@ pub struct Inspected {
 pub struct Report {
     /// Whether it knows the module's commands.
     pub has_module: bool,
-    /// The fields of `INFO server memory replication lockfence`.
+    /// The fields of `INFO server memory persistence stats replication lockfence`.
     pub info: Result<BTreeMap<String, String>, NoAnswer>,
     /// This machine's clock before and after INFO.
     pub asked: RangeInclusive<SystemTime>,
-    /// The settings of the AOF, of failovers and of the module.
+    /// The settings of the AOF, of replicas, of the cluster and of the module.
     pub settings: Result<BTreeMap<String, String>, NoAnswer>,
     /// Which of `ROLE`, `WAIT`, `REPLCONF` and `CLUSTER` are renamed or disabled.
     pub renamed: Result<Vec<String>, NoAnswer>,
@@ -134,7 +134,7 @@ async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswe
     let probe = ask::<Value>(&pool, "LOCK.INFO lockfence", within).await?;
     let has_module = !probe.is_err_and(|refusal| refusal.cause.contains("unknown command"));
     let before = SystemTime::now();
-    let info = ask::<String>(&pool, "INFO server memory replication lockfence", within).await?;
+    let info = ask::<String>(&pool, &format!("INFO {SECTIONS}"), within).await?;
     let asked = before..=SystemTime::now();
     let settings = ask(&pool, &format!("CONFIG GET {SETTINGS}"), within).await?;
     let known = ask::<Vec<Value>>(&pool, &format!("COMMAND INFO {COMMANDS}"), within).await?;

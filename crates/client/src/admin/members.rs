@@ -34,6 +34,8 @@ pub struct SentinelReport {
     pub lists: Vec<(String, Vec<Listed>)>,
     /// The sentinels that do not answer, and that another sentinel has lost too.
     pub down: Vec<String>,
+    /// The address of each sentinel, and how many sentinels must agree before it begins a failover.
+    pub quorums: Vec<(String, Result<u32, NoAnswer>)>,
 }
 
 /// What a primary's table of nodes says.
@@ -44,6 +46,8 @@ pub struct ClusterReport {
     pub replicas: Vec<Listed>,
     /// The primaries that are down. A primary that was replaced stays in this list until it returns as a replica.
     pub down: Vec<String>,
+    /// How many primaries have slots. Only those vote.
+    pub voters: usize,
 }
 
 /// A sentinel lists only the others. So its own address, as the servers' network sees it, comes from a second one.
@@ -57,6 +61,8 @@ pub(super) async fn of_sentinels(
     let others: Vec<Endpoint> = view.sentinels.iter().filter_map(endpoint).collect();
     let answers = join_all(others.iter().map(|other| View::of(other, primary, within))).await;
     let mut addresses: Vec<String> = others.iter().map(|other| other.addr().to_string()).collect();
+    let quorums = answers.iter().map(|view| view.as_ref().map_err(Clone::clone)?.quorum.clone());
+    let mut quorums: Vec<_> = addresses.iter().cloned().zip(quorums).collect();
     let answered =
         addresses.iter().zip(answers).filter_map(|(address, view)| Some((address.clone(), view.ok()?)));
     let mut views: Vec<(String, View)> = answered.collect();
@@ -71,19 +77,21 @@ pub(super) async fn of_sentinels(
         candidates.filter(may_be_first).min_by_key(|one| is_lost(one)).map_or_else(|| named.clone(), address);
     let replicas = view.replicas.len();
     addresses.push(own.clone());
+    quorums.push((own.clone(), view.quorum.clone()));
     views.push((own, view));
 
     let lost = views.iter().flat_map(|(_, view)| &view.sentinels).filter(|one| is_lost(one)).map(address);
     let down: BTreeSet<String> =
         lost.filter(|lost| views.iter().all(|(address, _)| address != lost)).collect();
     let lists = views.into_iter().map(|(address, view)| (address, view.replicas)).collect();
-    Ok(SentinelReport { addresses, replicas, lists, down: down.into_iter().collect() })
+    Ok(SentinelReport { addresses, replicas, lists, down: down.into_iter().collect(), quorums })
 }
 
 /// What one sentinel lists.
 struct View {
     replicas: Vec<Listed>,
     sentinels: Vec<Fields>,
+    quorum: Result<u32, NoAnswer>,
 }
 
 impl View {
@@ -91,12 +99,17 @@ impl View {
         let pool = Pool::new(sentinel.clone(), Checks::default());
         let replicas: Vec<Fields> = ask(&pool, &format!("SENTINEL REPLICAS {primary}"), within).await??;
         let sentinels = ask(&pool, &format!("SENTINEL SENTINELS {primary}"), within).await??;
+        let quorum =
+            ask::<Fields>(&pool, &format!("SENTINEL MASTER {primary}"), within).await?.and_then(|fields| {
+                let quorum = fields.get("quorum").and_then(|quorum| quorum.parse().ok());
+                quorum.ok_or_else(|| NoAnswer::passing("it reports no quorum"))
+            });
         let listed = |replica: &Fields| Listed {
             address: address(replica),
             is_down: has_flag(replica, "s_down"),
             is_unreached: is_lost(replica),
         };
-        Ok(Self { replicas: replicas.iter().map(listed).collect(), sentinels })
+        Ok(Self { replicas: replicas.iter().map(listed).collect(), sentinels, quorum })
     }
 }
 
@@ -137,16 +150,18 @@ pub(super) async fn of_cluster(primary: &Endpoint, within: Duration) -> Result<C
     let replicas = nodes.iter().filter(|node| Some(node.primary) == own).map(Node::listed).collect();
     let primaries = nodes.iter().filter(|node| node.flags.contains(&"master")).map(Node::listed);
     let down = primaries.filter(|node| node.is_down).map(|node| node.address).collect();
-    Ok(ClusterReport { replicas, down })
+    let voters = nodes.iter().filter(|node| node.has_slots).count();
+    Ok(ClusterReport { replicas, down, voters })
 }
 
-/// A line of `CLUSTER NODES`: `id host:port@bus-port flag,flag primary ping pong epoch link …`.
+/// A line of `CLUSTER NODES`: `id host:port@bus-port flag,flag primary ping pong epoch link slots…`.
 struct Node<'t> {
     id: &'t str,
     address: &'t str,
     flags: Vec<&'t str>,
     primary: &'t str,
     link: &'t str,
+    has_slots: bool,
 }
 
 impl<'t> Node<'t> {
@@ -158,6 +173,8 @@ impl<'t> Node<'t> {
             flags: words.next()?.split(',').collect(),
             primary: words.next()?,
             link: words.nth(3)?,
+            // A slot that is being imported is in brackets.
+            has_slots: words.any(|slots| !slots.starts_with('[')),
         })
     }
 

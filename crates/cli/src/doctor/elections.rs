@@ -1,0 +1,77 @@
+//! The checks of how sentinels and clusters choose a primary: each of these setups can choose one that lacks writes.
+
+use super::remark::{Problem, finding, not_checked, note};
+use super::setup::{Server, Setup};
+
+/// With fewer primaries, the others are no majority when one fails.
+const VOTERS: usize = 3;
+
+/// A sentinel that was cut off with a replica can promote that replica when it returns, while the primary is healthy.
+pub(super) fn quorum(server: &Server, setup: &Setup) -> Result<(), Problem> {
+    let Some(Ok(known)) = server.sentinels.filter(|_| setup.waits_for_replicas(server)) else {
+        return Ok(());
+    };
+    if let Some((sentinel, _)) = known.quorums.iter().find(|(_, quorum)| *quorum == Ok(1)) {
+        return finding(
+            format!(
+                "the sentinel {sentinel} has a quorum of 1, so it can promote a replica that lacks writes"
+            ),
+            "send SENTINEL SET name quorum 2 to each sentinel, with the name that it monitors",
+        );
+    }
+    // A sentinel that is down has its own note.
+    for (sentinel, quorum) in known.quorums.iter().filter(|(sentinel, _)| !known.down.contains(sentinel)) {
+        if let Err(why) = quorum {
+            return Err(not_checked(
+                format!("the quorum of the sentinel {sentinel} is unknown: {why}"),
+                "allow +sentinel|master for the user at the sentinels, and run doctor where it reaches all of them",
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn voters(server: &Server, setup: &Setup) -> Result<(), Problem> {
+    let Some(Ok(cluster)) = server.cluster else { return Ok(()) };
+    if !setup.waits_for_replicas(server) || cluster.replicas.is_empty() || cluster.voters >= VOTERS {
+        return Ok(());
+    }
+    finding(
+        format!(
+            "a failover needs a cluster of {VOTERS} primaries with slots, and this one has {}; a failover by force can give a lock a second holder",
+            cluster.voters
+        ),
+        "add empty primaries until there are three, and move at least one slot to each",
+    )
+}
+
+pub(super) fn validity(server: &Server, setup: &Setup) -> Result<(), Problem> {
+    if !waits_in_cluster(server, setup) || server.numeric_setting("cluster-replica-validity-factor")? != 0 {
+        return Ok(());
+    }
+    finding(
+        "with cluster-replica-validity-factor 0, it can be elected after a restart, before it has the latest writes",
+        "set cluster-replica-validity-factor 10 with CONFIG SET and in redis.conf",
+    )
+}
+
+/// A spare replica moves by itself to a shard that has none left, and can be elected there during its full sync.
+pub(super) fn migration(server: &Server, setup: &Setup) -> Result<(), Problem> {
+    if !waits_in_cluster(server, setup) || server.setting("cluster-allow-replica-migration")? == "no" {
+        return Ok(());
+    }
+    let replicas = setup.primary_of(server).unwrap_or(server).replica_count();
+    if usize::try_from(server.numeric_setting("cluster-migration-barrier")?)
+        .is_ok_and(|kept| replicas <= kept)
+    {
+        return Ok(());
+    }
+    note(
+        "as a spare replica, it can move to another shard by itself, and be elected without that shard's data",
+        "set cluster-allow-replica-migration no with CONFIG SET and in redis.conf",
+    )
+}
+
+fn waits_in_cluster(server: &Server, setup: &Setup) -> bool {
+    server.is_in_cluster() && setup.waits_for_replicas(server)
+}
