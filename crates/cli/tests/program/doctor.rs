@@ -18,6 +18,17 @@ pub(crate) fn set(server: &Server, name: &str, value: &str) {
     cmd!(server.connect(), "CONFIG", "SET", name, value).ok();
 }
 
+/// A server rewrites its AOF after a full sync, and has a note meanwhile.
+#[track_caller]
+pub(crate) fn wait_aof(server: &Server) {
+    wait_until(
+        "the AOF",
+        LONG,
+        || server.info("persistence"),
+        |info| info["aof_rewrite_in_progress"] == "0" && info["aof_rewrite_scheduled"] == "0",
+    );
+}
+
 /// Asserts the findings, each as its check and its server's port.
 #[track_caller]
 pub(crate) fn finds(mut lockfence: Command, expected: &[(&str, u16)]) -> Value {

@@ -7,7 +7,7 @@ use lockfence_testkit::{
 };
 
 use crate::common::*;
-use crate::doctor::{concludes, finds, set, sound};
+use crate::doctor::{concludes, finds, set, sound, wait_aof};
 
 pub(crate) const WAIT: &str = "lockfence.replica-wait-ms";
 pub(crate) const NOTHING: &str = "A crash or a failover loses no lock and no fenced write.";
@@ -31,6 +31,7 @@ pub(crate) fn turn_on(primary: &Server, replicas: &[&Server], ms: &str) {
     replicas.iter().chain([&primary]).for_each(|server| set(server, WAIT, ms));
     wait_state(primary, &format!("replicas_counted:{}", replicas.len()));
     wait_state(primary, "replica_wait_state:ok");
+    replicas.iter().for_each(|replica| wait_aof(replica));
 }
 
 pub(crate) fn through(sentinel: &Sentinel) -> Command {
@@ -91,6 +92,7 @@ fn each_condition_of_sentinel() {
         }
         set(&one, name, right);
     }
+    wait_aof(&one);
     let set_priority = |value| [&primary, &one, &other].map(|server| set(server, "replica-priority", value));
     set_priority("0");
     concludes(&finds(through(&sentinels[0]), &[]), NOTHING, &["failover", "failover"]);
@@ -142,12 +144,17 @@ fn what_stops_locks() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn a_shard_with_two_replicas_waits_for_twice_the_node_timeout() {
-    let durable = |node: ServerBuilder| node.arg("appendonly", "yes").arg("appendfsync", "always");
-    let cluster = Cluster::builder(ServerKind::System).primaries(1).replicas(2).nodes(durable).start();
+    let durable = |node: ServerBuilder| {
+        node.arg("appendonly", "yes")
+            .arg("appendfsync", "always")
+            .arg("cluster-allow-replica-migration", "no")
+    };
+    let cluster = Cluster::builder(ServerKind::System).replicas(2).nodes(durable).start();
     let (primary, replicas) = (cluster.node(0), cluster.replicas_of(0));
     cluster.nodes().iter().for_each(|node| set(node, "cluster-node-timeout", "15000"));
-    turn_on(primary, &replicas, "30000");
+    (0..3).for_each(|index| turn_on(cluster.node(index), &cluster.replicas_of(index), "30000"));
     concludes(&finds(lockfence([primary]), &[]), NOTHING, &[]);
     set(replicas[0], WAIT, "16000");
     concludes(&finds(lockfence([primary]), &[("failover", replicas[0].port())]), NOT_YET, &[]);

@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::common::*;
 use crate::doctor::{concludes, finds, set, sound};
 use crate::doctor_failover::{NOT_YET, NOTHING, WAIT, replica_of, through, turn_on, wait_state};
+use crate::patient::{assert_filled, fill, passes, send};
 
 const NOT_ALL: &str = "Until all servers are up and have caught up";
 
@@ -33,13 +34,14 @@ fn delay_syncs(primary: &Server) {
     set(primary, "repl-diskless-sync-delay", "600");
 }
 
-fn durable_cluster(kind: ServerKind, primaries: usize) -> Cluster {
+fn durable_cluster(kind: ServerKind) -> Cluster {
     let node = |node: ServerBuilder| {
         let durable = node.arg("appendonly", "yes").arg("appendfsync", "always");
         durable.arg("cluster-allow-replica-migration", "no").may_die()
     };
-    let cluster = Cluster::builder(kind).primaries(primaries).replicas(1).nodes(node).start();
-    (0..primaries).for_each(|index| turn_on(cluster.node(index), &cluster.replicas_of(index), "30000"));
+    let cluster = Cluster::builder(kind).replicas(1).nodes(node).start();
+    fill(cluster.node(0));
+    (0..3).for_each(|index| turn_on(cluster.node(index), &cluster.replicas_of(index), "30000"));
     cluster
 }
 
@@ -93,25 +95,32 @@ fn servers_that_only_some_sentinels_remember() {
 #[test]
 #[ignore = "long: make test-all"]
 fn a_clusters_replica_that_is_dead_and_left_out() {
-    let cluster = durable_cluster(ServerKind::System, 2);
-    let (primary, replica) = (cluster.node(0), cluster.node(2));
+    let cluster = durable_cluster(ServerKind::System);
+    let (primary, replica) = (cluster.node(0), cluster.node(3));
     concludes(&finds(lockfence([primary]), &[]), NOTHING, &[]);
     cmd!(primary.connect(), "ACL", "SETUSER", "default", "-cluster|nodes").ok();
     concludes(&finds(lockfence([primary]), &[]), "unknown", &[]);
     cmd!(primary.connect(), "ACL", "SETUSER", "default", "+cluster|nodes").ok();
-    cluster.kill(2);
+    cluster.kill(3);
     wait_state(primary, "replicas_counted:0");
     // Under the short timeout of `kill`, a node that stalls would count as dead too.
-    [0, 1, 3].iter().for_each(|index| set(cluster.node(*index), "cluster-node-timeout", "15000"));
+    [0, 1, 2, 4, 5].iter().for_each(|index| set(cluster.node(*index), "cluster-node-timeout", "15000"));
     let report = finds(lockfence([primary]), &[]);
     concludes(&report, NOT_ALL, &["replicas"]);
     notes(&report, &format!("127.0.0.1:{}, which is down", replica.port()));
+
+    notes(&report, "send CLUSTER FORGET with its id to each node");
+    for node in cluster.nodes().iter().filter(|node| node.is_alive()) {
+        send(node, &format!("CLUSTER FORGET {}", cluster.id(3)));
+    }
+    passes(&primary.url());
+    assert_filled(primary);
 }
 
 server_tests! {
     fn a_moved_replica_that_can_be_elected(kind: ServerKind) {
-        let cluster = durable_cluster(kind, 2);
-        let (primary, old_primary, moved) = (cluster.node(0), cluster.node(1), cluster.node(3));
+        let cluster = durable_cluster(kind);
+        let (primary, old_primary, moved) = (cluster.node(0), cluster.node(1), cluster.node(4));
         delay_syncs(primary);
         cmd!(moved.connect(), "CLUSTER", "REPLICATE", cluster.id(0)).ok();
         wait_reply(primary, "INFO replication", |info| info.contains("slave1:"));

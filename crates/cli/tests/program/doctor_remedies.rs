@@ -1,0 +1,126 @@
+//! Follows the remedies of `doctor` on servers that have data. `doctor_conditions` follows those of the safe setup.
+
+use lockfence_testkit::{Server, ServerKind, WallClock, cmd, module, server_tests};
+
+use crate::common::*;
+use crate::doctor::{finds, sound, wait_aof};
+use crate::doctor_failover::{replica_of, turn_on};
+use crate::patient::*;
+
+server_tests! {
+    fn the_remedy_for_fsync_keeps_the_data_of_an_rdb_file(kind: ServerKind) {
+        let server = Server::builder(kind).config_line("save 3600 1").start();
+        fill(&server);
+        server.restart();
+        let report = finds(lockfence([&server]), &[]);
+        let remedy = report["notes"][0]["remedy"].as_str().unwrap();
+        let (settings, rest) = remedy.strip_prefix("first send CONFIG SET ").expect(remedy).split_once(',').unwrap();
+        assert!(rest.starts_with(" and wait for the AOF's rewrite; only then put these settings into redis.conf"));
+        send(&server, "CONFIG SET rdb-key-save-delay 200000");
+        send(&server, &format!("CONFIG SET {settings}"));
+        // The promise must not come before the rewrite's end.
+        assert!(passes(&server.url()).contains(PROMISE));
+        Vec::from_iter(settings.split(' ')).chunks(2).for_each(|pair| add_line(&server, &pair.join(" ")));
+        std::fs::remove_file(server.dir().join("dump.rdb")).unwrap();
+        server.kill9();
+        server.restart();
+        assert_filled(&server);
+        passes(&server.url());
+    }
+
+    fn a_server_that_saves_nothing_gets_the_module(kind: ServerKind) {
+        let server = Server::builder(kind).without_module().start();
+        send(&server, "SET data kept");
+        advises(&server.url(), "findings", "configuration, stop the server with SHUTDOWN SAVE, and start it");
+        add_line(&server, &format!("loadmodule \"{}\"", module().display()));
+        server.shutdown_saving();
+        server.restart();
+        finds(lockfence([&server]), &[]);
+        assert_eq!(cmd!(server.connect(), "GET", "data").text(), "kept");
+    }
+}
+
+#[test]
+fn a_volatile_policy_gets_a_note_only_with_a_memory_limit() {
+    let server = sound().arg("maxmemory-policy", "volatile-lru").start();
+    fill(&server);
+    passes(&server.url());
+    configure(&server, "maxmemory 1gb");
+    advises(&server.url(), "notes", "set maxmemory-policy noeviction with CONFIG SET and in redis.conf");
+    configure(&server, "maxmemory-policy noeviction");
+    server.restart();
+    passes(&server.url());
+    assert_filled(&server);
+}
+
+#[test]
+fn the_remedies_for_a_quorum() {
+    let servers = [server(), server(), sound().start()];
+    servers[..2].iter().for_each(fill);
+    let [one, other, third] = servers.each_ref().map(Server::url);
+    let both = format!("{one},{other}");
+    advises(&both, "findings", "set lockfence.quarantine-ms to your longest TTL, with CONFIG SET");
+    configure(&servers[0], "lockfence.quarantine-ms 3600000");
+    advises(&both, "findings", "or follow \"Turn the AOF on\" in operations.md");
+    follow_the_steps_for_the_aof(&servers[1]);
+    servers[1].restart();
+    advises(&both, "notes", "add a third independent server");
+    passes(&format!("{both},{third}"));
+    servers[..2].iter().for_each(assert_filled);
+}
+
+#[test]
+fn the_remedies_for_a_pause() {
+    let primary = sound().start();
+    let url = primary.url();
+    fill(&primary);
+    configure(&primary, "lockfence.replica-wait-ms 15000");
+    advises(&url, "findings", "or set lockfence.replica-wait-ms 0 with CONFIG SET and in redis.conf");
+    configure(&primary, "lockfence.replica-wait-ms 0");
+    passes(&url);
+
+    configure(&primary, "lockfence.replica-wait-ms 15000");
+    advises(&url, "findings", "has newer data; only then connect its replicas");
+    let replicas =
+        ["rename-command ROLE hidden", ""].map(|line| replica_of(&primary, sound().config_line(line)));
+    turn_on(&primary, &replicas.each_ref(), "600000");
+    let renamed = &replicas[0];
+    send(renamed, "CONFIG REWRITE");
+    advises(&url, "findings", "remove that rename-command line, and restart the server");
+    edit_file(renamed, |text| text.replace("rename-command ROLE hidden", ""));
+    wait_aof(renamed);
+    renamed.shutdown_clean();
+    advises(&url, "findings", "start the replica if it is down");
+    renamed.restart();
+    advises(&renamed.url(), "findings", "name its primary");
+    passes(&url);
+    replicas.iter().chain([&primary]).for_each(assert_filled);
+}
+
+#[test]
+fn the_remedies_for_permissions() {
+    let primary = sound().start();
+    fill(&primary);
+    let replica = replica_of(&primary, sound());
+    turn_on(&primary, &[&replica], "15000");
+    for command in ["info", "config|get", "command"] {
+        send(&primary, &format!("ACL SETUSER default -{command}"));
+        advises(&primary.url(), "not_checked", &format!("allow +{command} for this user"));
+        send(&primary, &format!("ACL SETUSER default +{command}"));
+        passes(&primary.url());
+    }
+    assert_filled(&primary);
+}
+
+#[test]
+fn tokens_that_are_ahead_need_only_time() {
+    let clock = WallClock::shifted_by(600);
+    let server = sound().wall_clock(&clock).start();
+    fill(&server);
+    clock.set_shift(0);
+    advises(&server.url(), "findings", "wait for that time");
+    // Only the server's clock skips the wait.
+    clock.set_shift(600);
+    finds(lockfence([&server]), &[("clock", server.port())]);
+    assert_filled(&server);
+}
