@@ -16,6 +16,7 @@ pub(crate) fn subscribe(ctx: Ctx) -> bool {
     let mut handlers: Vec<(u64, EventHandler)> = vec![
         (raw::REDISMODULE_EVENT_REPLICATION_ROLE_CHANGED, role_changed),
         (raw::REDISMODULE_EVENT_LOADING, loading),
+        (raw::REDISMODULE_EVENT_LOADING_PROGRESS, load_progressed),
         (raw::REDISMODULE_EVENT_FLUSHDB, flushed),
         (raw::REDISMODULE_EVENT_SWAPDB, swapped),
         (raw::REDISMODULE_EVENT_FORK_CHILD, forked),
@@ -87,7 +88,10 @@ unsafe extern "C" fn loading(
         if sync_begins {
             first_release::end();
         }
-        if step != raw::REDISMODULE_SUBEVENT_LOADING_ENDED {
+        // Redis 8 reports a failure for an AOF whose corrupt tail it has cut off, and then goes on.
+        let may_go_on =
+            step == raw::REDISMODULE_SUBEVENT_LOADING_FAILED && state::with(|state| state.aof.is_loading());
+        if step != raw::REDISMODULE_SUBEVENT_LOADING_ENDED && !may_go_on {
             return;
         }
         for fault in [aof_permissions::end_load(ctx), torn_aof::end_load()].into_iter().flatten() {
@@ -102,6 +106,15 @@ unsafe extern "C" fn loading(
             }
         });
     });
+}
+
+unsafe extern "C" fn load_progressed(
+    _ctx: *mut raw::RedisModuleCtx,
+    _event: raw::RedisModuleEvent,
+    _step: u64,
+    _data: *mut c_void,
+) {
+    guard(torn_aof::during_load);
 }
 
 unsafe extern "C" fn forked(

@@ -17,7 +17,7 @@ use lockfence_core::incidents::Incidents;
 use lockfence_core::limits;
 use lockfence_core::lock::Lock;
 use lockfence_core::queue::Outcome;
-use lockfence_core::replicas::{HeldReplies, Pause, Replicas};
+use lockfence_core::replicas::{HeldReplies, Pause, Replicas, Window};
 use lockfence_core::token::Issuer;
 use lockfence_core::wait_queues::{DbKey, WaitQueues};
 use once_cell::sync::Lazy;
@@ -160,6 +160,7 @@ pub(crate) struct ReplicaWait {
     pub(crate) pause: Option<(Pause, Instant)>,
     pub(crate) is_pause_logged: bool,
     pub(crate) held: HeldReplies<Held>,
+    pub(crate) window: Window,
     /// Clients that stay blocked until the server has closed them.
     pub(crate) closing: BTreeSet<BlockedClient>,
     /// The numbers of clients that are yet to be closed.
@@ -237,7 +238,13 @@ pub(crate) struct Aof {
     /// Set while the AOF is loaded.
     pub(crate) errors_before_load: Option<ErrorCounts>,
     /// The files to which the server appends, while the AOF is loaded.
-    pub(crate) sizes_before_load: Vec<(u64, PathBuf)>,
+    pub(crate) sizes_before_load: Option<Vec<(u64, PathBuf)>>,
+}
+
+impl Aof {
+    pub(crate) const fn is_loading(&self) -> bool {
+        self.errors_before_load.is_some()
+    }
 }
 
 /// Error replies, as the server counts them.

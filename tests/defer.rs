@@ -98,6 +98,38 @@ server_tests! {
         cmd!(conn, "LOCK.ACQUIRE", "free", "me", LONG_MS, "KEEP", 4000, "DEFER").nil();
     }
 
+    fn a_burst_of_deferred_writes_stops_while_a_replica_is_behind(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let mut conn = group.primary.connect();
+        let token = format!("{}:DEFER", hold(&mut conn, "lock", "me"));
+        let write = args!["FENCE.CALL", "lock", token, "APPEND", "data", "x".repeat(10_000)];
+        group.at_once(|| conn.send(&write));
+        for _ in 0..200 {
+            // The server closes the connection when it gives up the held reply.
+            let _ = conn.try_send(&write);
+        }
+        wait_state(&group.primary, "paused");
+        let written = cmd!(group.primary.connect(), "STRLEN", "data").int();
+        assert!((10_000..600_000).contains(&written), "{written}");
+    }
+
+    fn a_deferred_write_that_is_held_keeps_its_form_and_its_place(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let token = format!("{}:DEFER", hold(&mut group.primary.connect(), "lock", "me"));
+        let large = "x".repeat(600_000);
+        let write = args!["FENCE.WRITE", "lock", token, "data", large];
+        let read = args!["FENCE.CALL", "lock", token, "EXISTS", "data", large];
+        for mut conn in [group.primary.connect(), group.primary.connect_resp3()] {
+            let before = stat(&group.primary, "replies_held_total");
+            let replies = conn.pipeline(&[write.clone(), read.clone(), args!["MULTI"], write.clone(), args!["EXEC"]]);
+            let (receipt, result) = receipt_and_result(&replies[0]);
+            result.ok();
+            assert_eq!(receipt_and_result(&replies[1]), (receipt, &Reply::Int(1)));
+            assert_eq!(replies[4].items()[0], replies[0]);
+            assert_eq!(stat(&group.primary, "replies_held_total") - before, 1, "no read or transaction is held");
+        }
+    }
+
     fn refusals_have_no_receipt_and_the_error_of_an_inner_command_is_held(kind: ServerKind) {
         let group = Group::start(kind, 1, FOREVER_MS);
         let mut conn = group.primary.connect();

@@ -95,6 +95,40 @@ server_tests! {
         cmd!(conn, "FENCE.WRITE", LOCK, token, COUNT, 1).ok();
     }
 
+    #[ignore = "long: make test-all"]
+    fn while_the_cluster_is_down_a_check_needs_all_replicas(kind: ServerKind) {
+        let cluster = Cluster::builder(kind)
+            .primaries(1)
+            .replicas(2)
+            .nodes(|node| node.arg(SETTING, 500).arg("cluster-allow-reads-when-down", "yes"))
+            .start();
+        let (primary, mut conn) = (cluster.node(0), cluster.node(0).connect());
+        let wait_counted =
+            |count| wait_until("replicas to count", SOON, || stat(primary, "replicas_counted"), |seen| *seen == count);
+        let wait_cluster = |state: &str| {
+            wait_until(state, SOON, || cmd!(primary.connect(), "CLUSTER", "INFO").text(), |info| info.contains(state))
+        };
+        wait_counted(2);
+        let token = hold(&mut conn, LOCK, "me");
+        cmd!(conn, "CLUSTER", "DELSLOTS", 0).ok();
+        wait_cluster("cluster_state:fail");
+        let receipt = cmd!(conn, "FENCE.CHECK", LOCK, token, "RECEIPT").items()[1].text();
+
+        cluster.node(2).kill9();
+        wait_counted(1);
+        for check in [
+            args!["FENCE.CHECK", LOCK, token],
+            args!["FENCE.CHECK", LOCK, format!("{token}:DEFER")],
+            args!["FENCE.CHECK", LOCK, token, "RECEIPT"],
+            args!["FENCE.CHECK", LOCK, 1, "CONFIRM", receipt],
+        ] {
+            conn.cmd(check).assert_err_prefix("NOREPLICAS the cluster is down");
+        }
+        cmd!(conn, "CLUSTER", "ADDSLOTS", 0).ok();
+        wait_cluster("cluster_state:ok");
+        cmd!(conn, "FENCE.WRITE", LOCK, token, COUNT, 1).ok();
+    }
+
     fn slots_move_and_primaries_change_while_replies_are_held(kind: ServerKind) {
         let (cluster, slot) = (start(kind, 2), key_slot(LOCK.as_bytes()));
         count_during(cluster.node(0), cluster.node(1), || cluster.move_slot(slot, 0, 1));

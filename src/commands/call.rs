@@ -2,7 +2,7 @@
 
 use std::ffi::CString;
 
-use lockfence_core::request::{has_deferring_token, split_fenced};
+use lockfence_core::request::split_fenced;
 use lockfence_core::text::quoted;
 
 use super::internal::without_blocking;
@@ -69,7 +69,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     if !flags.read_only && reply.is_null_or_zero() && !name.eq_ignore_ascii_case(REPLICATES_ALWAYS) {
         wait_offset::cover_repeat(call);
     }
-    admitted.pass_on(call.ctx, &reply, has_deferring_token(call.args));
+    admitted.pass_on(call, &reply, !flags.read_only);
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! `FENCE.WRITE lock-or-fence token key value [SET options]`
 
 use lockfence_core::error::Refusal;
-use lockfence_core::request::{has_deferring_token, split_fenced};
+use lockfence_core::request::split_fenced;
 
 use super::memory_limit::MemoryLimit;
 use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, require_complete_primary};
@@ -73,7 +73,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     if call.words_from(OPTIONS).iter().any(|option| is_condition(option.bytes())) {
         wait_offset::cover_repeat(call);
     }
-    admitted.pass_on(call.ctx, &reply, has_deferring_token(call.args));
+    admitted.pass_on(call, &reply, true);
     Ok(())
 }
 

@@ -11,17 +11,28 @@ use std::path::{Path, PathBuf};
 use crate::ffi::{Ctx, Level, log};
 use crate::state;
 
-const APPENDED_FILES: &str = ".incr.aof";
+const APPENDED: &str = ".incr.aof";
+const SUFFIXES: [&str; 3] = [".base.rdb", ".base.aof", APPENDED];
 
-/// Notes the sizes of the files. Only a file that the server shortens during the load is read.
 pub(crate) fn begin_load(ctx: Ctx) {
-    let sizes = appended_files(ctx).filter_map(|path| Some((size_of(&path)?, path))).collect();
-    state::with(|state| state.aof.sizes_before_load = sizes);
+    if let Some((folder, name)) = ctx.setting("appenddirname").zip(ctx.setting("appendfilename")) {
+        note_sizes([Path::new(&folder).join(name)]);
+    }
+}
+
+/// Without CONFIG, only the file that the server is reading shows which AOF is its own: one with the default name can be
+/// another server's. The server first reports its progress before it has read any command.
+pub(crate) fn during_load() {
+    if state::with(|state| state.aof.is_loading() && state.aof.sizes_before_load.is_none()) {
+        let open_files = files_in(Path::new("/proc/self/fd")).filter_map(|link| fs::read_link(link).ok());
+        // After an upgrade from Redis 6, the first file has the AOF's name without a suffix.
+        note_sizes(open_files.map(|file| aof_of(&file, &SUFFIXES).unwrap_or(file)));
+    }
 }
 
 /// After a load of any kind. Returns a sentence for the log if a transaction may still be open.
 pub(crate) fn end_load() -> Option<String> {
-    let sizes = state::with(|state| std::mem::take(&mut state.aof.sizes_before_load));
+    let sizes = state::with(|state| state.aof.sizes_before_load.take())?;
     let (_, path) =
         sizes.into_iter().find(|(before, path)| size_of(path).is_some_and(|now| now < *before))?;
     let error = cut_open_transaction(&path).err()?;
@@ -32,17 +43,29 @@ pub(crate) fn end_load() -> Option<String> {
     ))
 }
 
-/// Without CONFIG, the files are found only under their default names.
-fn appended_files(ctx: Ctx) -> impl Iterator<Item = PathBuf> {
-    let setting = |name, default: &str| ctx.setting(name).unwrap_or_else(|| default.to_owned());
-    let prefix = setting("appendfilename", "appendonly.aof") + ".";
-    // Several servers can share the folder.
-    let is_ours = move |name: &str| {
-        let number = name.strip_prefix(&prefix).and_then(|rest| rest.strip_suffix(APPENDED_FILES));
-        number.is_some_and(|number| number.parse::<u64>().is_ok())
-    };
-    let files = fs::read_dir(setting("appenddirname", "appendonlydir")).into_iter().flatten().flatten();
-    files.filter(move |file| file.file_name().to_str().is_some_and(&is_ours)).map(|file| file.path())
+/// Only a file that the server shortens during the load is read.
+fn note_sizes(aofs: impl IntoIterator<Item = PathBuf>) {
+    let files = aofs.into_iter().flat_map(|aof| appended_files(&aof));
+    let sizes = files.filter_map(|path| Some((size_of(&path)?, path))).collect();
+    state::with(|state| state.aof.sizes_before_load = Some(sizes));
+}
+
+/// Several servers can share the folder.
+fn appended_files(aof: &Path) -> Vec<PathBuf> {
+    let files = aof.parent().into_iter().flat_map(files_in);
+    files.filter(|file| aof_of(file, &[APPENDED]).as_deref() == Some(aof)).collect()
+}
+
+/// `folder/name` for the file `folder/name.7.incr.aof`, if it has one of these suffixes.
+fn aof_of(file: &Path, suffixes: &[&str]) -> Option<PathBuf> {
+    let file_name = file.file_name()?.to_str()?;
+    let (name, number) =
+        suffixes.iter().find_map(|suffix| file_name.strip_suffix(suffix))?.rsplit_once('.')?;
+    number.parse::<u64>().is_ok().then(|| file.with_file_name(name))
+}
+
+fn files_in(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|file| file.path())
 }
 
 fn size_of(path: &Path) -> Option<u64> {
@@ -103,7 +126,9 @@ impl<R: BufRead> Commands<R> {
     fn word(&mut self, into: &mut impl io::Write) -> io::Result<()> {
         let length = number_after('$', &self.line()?)?;
         self.offset += io::copy(&mut self.file.by_ref().take(length), into)?;
-        self.line().map(drop)
+        // The server skips the line's end unseen, so a power loss can have left zeros there.
+        self.offset += 2;
+        self.file.read_exact(&mut [0; 2])
     }
 
     /// Empty at the end of the file.

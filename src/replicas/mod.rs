@@ -3,6 +3,7 @@
 //! A command is [admitted](admit) unless a replica is missing. It runs, and its client is blocked ([`held`]). Before the server
 //! sleeps, [`end_turn`] reads the replicas' offsets ([`server`]), sends the replies that they confirm, and asks them for more.
 //! With `DEFER` the client is not blocked. It gets a receipt, and later waits in [`confirm`] for many commands at once.
+//! Only a write that fills the [`Window`] is held all the same.
 
 #[allow(unsafe_code, reason = "the callback of blocked clients")]
 pub(crate) mod held;
@@ -10,11 +11,12 @@ mod server;
 
 use lockfence_core::clock::Instant;
 use lockfence_core::error::Refusal;
-use lockfence_core::replicas::{Pause, Replicas, Standing};
+use lockfence_core::replicas::{Pause, Replicas, Standing, Window};
+use lockfence_core::request::has_deferring_token;
 use redis_module::raw;
 
 use crate::ffi::{
-    CANNOT_BLOCK, CallReply, Ctx, Level, REPLAYS, log, must_not_write, random_hex, server_flags,
+    CANNOT_BLOCK, Call, CallReply, Ctx, Level, REPLAYS, log, must_not_write, random_hex, server_flags,
     wake_event_loop,
 };
 use crate::reply::Failure;
@@ -46,8 +48,14 @@ impl Admitted {
     }
 
     /// Sends the reply of the command inside a fenced one. An error has no room for a receipt, so it is never deferred.
-    pub(crate) fn pass_on(self, ctx: Ctx, reply: &CallReply, defers: bool) {
-        self.deferred_if(defers && reply.error().is_none()).reply(ctx, |ctx| reply.pass_on(ctx));
+    pub(crate) fn pass_on(self, call: &Call<'_>, reply: &CallReply, is_write: bool) {
+        let form = self.deferred_if(has_deferring_token(call.args) && reply.error().is_none());
+        let write = |ctx| form.reply(ctx, |ctx| reply.pass_on(ctx));
+        if self == Self::Held && form == Self::Deferred && is_write && fills_window(call) {
+            held::hold(call.ctx, write);
+        } else {
+            write(call.ctx);
+        }
     }
 
     /// Sends what `write` writes to the context that it gets.
@@ -72,6 +80,14 @@ impl Admitted {
             Self::Deferred => self.reply(ctx, |ctx| held::write_check(ctx, number)),
         }
     }
+}
+
+fn fills_window(call: &Call<'_>) -> bool {
+    let bytes = call.args.iter().map(|word| word.len() as u64).sum();
+    state::with(|state| {
+        let wait = &mut state.replica_wait;
+        wait.window.must_hold(bytes, wait.replicas.offset(), wait.replicas.confirmed().unwrap_or(0))
+    })
 }
 
 /// Call this before a command whose reply the replicas must confirm.
@@ -176,6 +192,7 @@ fn begin(replicas: fn(bool) -> Replicas) {
         let is_on = should_be_on(state);
         let wait = &mut state.replica_wait;
         (wait.is_on, wait.replicas) = (is_on, replicas);
+        wait.window = Window::default();
         wait.pause = is_on.then_some((Pause::Starting(0), now));
         wait.is_pause_logged = false;
         wait.renamed.filter(|_| is_on)
@@ -232,8 +249,12 @@ fn request_acknowledgements(ctx: Ctx) {
     }
 }
 
-/// A cluster's table of nodes is too slow to read for each command.
+/// A cluster's table of nodes is too slow to read for each command. So is its state, except to end a pause at once.
 fn observe(ctx: Ctx, with_nodes: bool) {
+    if with_nodes || state::with(|state| state.replica_wait.replicas.may_be_cut_off()) {
+        let is_down = server::is_cluster_down(ctx);
+        state::with(|state| state.replica_wait.replicas.observe_cluster(is_down));
+    }
     let (report, now) = (server::report(ctx, with_nodes), clock::now().mono);
     let line = state::with(|state| {
         state.replica_wait.replicas.observe(report, state.config.replica_wait_ms, now);
