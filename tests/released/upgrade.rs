@@ -1,4 +1,4 @@
-//! The rolling upgrade of docs/upgrading.md from 1.0.0 and from the latest release, and the way back,
+//! The rolling upgrade of docs/upgrading.md from 1.0.0 and from each later release, and the way back,
 //! while clients hold locks, wait and write.
 
 use std::fs;
@@ -14,6 +14,7 @@ use lockfence_testkit::{
 
 use crate::{LONG_MS, PATIENCE, RELEASES};
 
+const FIRST_WITH_THE_SETTING: &str = "931e33a";
 const WORKERS: usize = 4;
 const DEPOSITS_BETWEEN_STEPS: u64 = 20;
 
@@ -143,11 +144,13 @@ server_tests! {
 
     #[ignore = "long: make test-all"]
     fn with_the_setting_on_an_upgrade_and_the_way_back_lose_nothing(kind: ServerKind) {
-        let latest = released_module(RELEASES.last().unwrap());
-        assert_nothing_is_lost(kind, &latest, |pair| {
-            pair.turn_the_setting_on();
-            pair.replace_module(&latest, &module());
-            pair.replace_module(&module(), &latest);
-        });
+        for release in RELEASES.into_iter().skip_while(|release| *release != FIRST_WITH_THE_SETTING) {
+            let old = released_module(release);
+            assert_nothing_is_lost(kind, &old, |pair| {
+                pair.turn_the_setting_on();
+                pair.replace_module(&old, &module());
+                pair.replace_module(&module(), &old);
+            });
+        }
     }
 }

@@ -170,6 +170,25 @@ fn command_lines_of_931e33a() {
 }
 
 #[test]
+fn command_lines_of_a58176a() {
+    check(&[
+        (0, "build7", "lockfence ls --node \"$LOCKFENCE_NODES?ssl_cert_reqs=none\""),
+        (0, "build7", "lockfence ls --node \"$LOCKFENCE_NODES?ssl=false&ssl_cert_reqs=required\""),
+        (
+            0,
+            "",
+            "lockfence run --node \"$LOCKFENCE_NODES?socket_timeout=5\" -q -l a --grace 1m true 2>out && test ! -s out",
+        ),
+        (0, "--node", "lockfence ls redis://:secret@db"),
+        (1, "\"…\"", "lockfence info --json redis://:secret@db"),
+        (0, "ran", "lockfence run -l redis://:secret@db -- echo ran"),
+        (0, "ran", "lockfence run --node \"$LOCKFENCE_NODES/1, $LOCKFENCE_NODES/2, not..yet\" -l a echo ran"),
+        (125, "--wait", "lockfence run -l a --timeout 5 true"),
+        (0, "ran", "lockfence run -l many --limit 1000000 echo ran"),
+    ]);
+}
+
+#[test]
 fn json_of_aafa747() {
     let server = server();
     let doctor = |code| end(lockfence([&server]).args(["doctor", "--json"])).code(code).json();
