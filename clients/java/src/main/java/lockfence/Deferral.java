@@ -144,7 +144,7 @@ final class Deferral {
 
     private synchronized Decision enter(Request request) {
         boolean isAmongMany = open++ >= MAX_HELD;
-        if (defers && isAmongMany && request.isDeferrable()) {
+        if (defers && isAmongMany && request.isDeferrable() && !receipts.isForbidden()) {
             return new Decision(Form.DEFERRED, connection, null);
         }
         return request.isAcquire() && needsAnswer()

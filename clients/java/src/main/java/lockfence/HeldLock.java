@@ -111,7 +111,8 @@ public final class HeldLock implements AutoCloseable {
 
     /**
      * Asks the server if it would accept a write. That is so even after the lease has expired, until the lock has a new
-     * holder. So before an effect elsewhere, such as an email, call {@link #ensureHeld} after it.
+     * holder or has been free for {@code lockfence.idle-ttl-ms}. So before an effect elsewhere, such as an email,
+     * call {@link #ensureHeld} after it.
      */
     public void check() {
         for (Renewal lease : leases) {

@@ -70,6 +70,7 @@ final class JedisDriver implements Driver {
     private final Lender lender;
     private final Share share;
     private final SlotRefresh slots = new SlotRefresh();
+    private final SpareKeys spareKeys = new SpareKeys(this::callAsConfigured, JedisClusterCRC16::getSlot);
     /** Null outside of a cluster, and before the first request. */
     private volatile ClusterConnectionProvider cluster;
     /** Null until a waiter needs it. */
@@ -84,6 +85,10 @@ final class JedisDriver implements Driver {
 
     @Override
     public Object call(Request request) {
+        return cluster != null && request.isConfirmation() ? spareKeys.confirm(request) : callAsConfigured(request);
+    }
+
+    private Object callAsConfigured(Request request) {
         return runOnSoundConnection(request, Retries.AS_CONFIGURED);
     }
 

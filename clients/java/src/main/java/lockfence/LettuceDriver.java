@@ -39,7 +39,8 @@ final class LettuceDriver implements Driver {
     private final Turnstile asking = new Turnstile(MAX_ASKING);
     private final Turnstile writing = new Turnstile(MAX_WRITING);
     private final Turnstile renewing = new Turnstile(MAX_RENEWING);
-    private final Receipts receipts = new Receipts(this::routeAndDeliver, SlotHash::getSlot);
+    private final SpareKeys spareKeys = new SpareKeys(this::routeAndDeliver, SlotHash::getSlot);
+    private final Receipts receipts = new Receipts(this::confirm, SlotHash::getSlot);
     private final AtomicBoolean mayAskForInfo = new AtomicBoolean(true);
     private final ConcurrentMap<Node, LettucePrimary> primaries = new ConcurrentHashMap<>();
     /**
@@ -180,6 +181,10 @@ final class LettuceDriver implements Driver {
         return first.isDone() ? first.thenCompose(next) : first.thenComposeAsync(next, courier);
     }
 
+    private Object confirm(Request request) {
+        return connected instanceof RedisClusterClient ? spareKeys.confirm(request) : routeAndDeliver(request);
+    }
+
     private Object routeAndDeliver(Request request) {
         return deliver(request, awaitRoute(request), true);
     }
@@ -219,7 +224,7 @@ final class LettuceDriver implements Driver {
         }
         Function<Form, CompletableFuture<Object>> transmit = form -> transmitAndWait(request, form, route);
         // A confirmation that comes here is the one that Receipts sends for many open requests.
-        if (route.link.isCompletedExceptionally() || request.isConfirmation()) {
+        if (route.link.isCompletedExceptionally() || request.isConfirmation() || request.equals(SpareKeys.READ_SLOTS)) {
             return Background.join(transmit.apply(Form.PLAIN));
         }
         Background.join(prepare(request, route));

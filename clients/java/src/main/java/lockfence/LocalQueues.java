@@ -52,6 +52,8 @@ final class LocalQueues {
         private final long joinedAt;
         /** When this ticket became the first. It is used only inside the map's atomic operations. */
         private long turnBeganAt;
+        /** Whether the previous first ticket left without the lock. It is used like {@link #turnBeganAt}. */
+        private boolean followsMissedTurn;
 
         private volatile CompletableFuture<Void> wakeup = new CompletableFuture<>();
         private volatile boolean first;
@@ -81,6 +83,7 @@ final class LocalQueues {
                     Ticket next = wasGranted ? queue.getFirst() : successorIn(queue);
                     queue.remove(next);
                     queue.addFirst(next);
+                    next.followsMissedTurn = !wasGranted;
                     next.beginTurn();
                 }
                 return queue.isEmpty() ? null : queue;
@@ -96,9 +99,10 @@ final class LocalQueues {
                 return Collections.max(
                         queue, Comparator.comparingLong(ticket -> Math.min(ticket.deadline.millisLeft(), AMPLE_MS)));
             }
-            // No deadline tells when an interrupt will come. But a wait that was mostly spent in line shows a backlog.
-            boolean showsBacklog = deadline.clock().nanoTime() - turnBeganAt < turnBeganAt - joinedAt;
-            return showsBacklog ? lastToEnd(queue) : queue.getFirst();
+            // No deadline tells when an interrupt will come. But a second miss in a row, after a wait that was
+            // mostly spent in line, shows a backlog.
+            boolean wasMostlyInLine = deadline.clock().nanoTime() - turnBeganAt < turnBeganAt - joinedAt;
+            return followsMissedTurn && wasMostlyInLine ? lastToEnd(queue) : queue.getFirst();
         }
 
         private void beginTurn() {

@@ -26,6 +26,8 @@ final class Receipts {
     /** Has an entry for each receipt whose {@code CONFIRM} is under way. */
     private final Map<String, List<Result>> gathered = new HashMap<>();
 
+    private volatile boolean isForbidden;
+
     private record Result(Request confirmation, CompletableFuture<Object> outcome) {}
 
     /** {@code call} waits for the reply. */
@@ -46,6 +48,19 @@ final class Receipts {
             sender.execute(() -> confirmGathered(receipt));
         }
         return result.outcome;
+    }
+
+    /** Whether the user has lacked the permission for a {@code CONFIRM}. Nothing is deferred from then on. */
+    boolean isForbidden() {
+        return isForbidden;
+    }
+
+    /** Any other reply, such as {@code QUEUED}, does not show that the server has waited for its replicas. */
+    static Object requireOk(Object reply) {
+        if (!"OK".equals(reply)) {
+            throw new LockfenceException("CONFIRM was not answered with OK");
+        }
+        return reply;
     }
 
     /** Says whether no {@code CONFIRM} was under way. */
@@ -69,6 +84,9 @@ final class Receipts {
         CompletableFuture<Object> outcome =
                 CompletableFuture.completedFuture(batch).thenApply(this::confirmByAnyKey);
         var unused = outcome.whenComplete((reply, failure) -> {
+            if (ServerErrors.hasCode(Background.unwrap(failure), "NOPERM")) {
+                isForbidden = true;
+            }
             if (UnavailableException.isOfSilence(failure)) {
                 batch.addAll(takeGathered(receipt)); // they would wait for a second timeout
             }
@@ -92,9 +110,9 @@ final class Receipts {
         for (Result result : batch) {
             if (tried.size() < SLOTS_TO_TRY && tried.add(slotOf.applyAsInt(result.confirmation.key()))) {
                 try {
-                    return callWhenThereIsRoom(result.confirmation);
+                    return requireOk(callWhenThereIsRoom(result.confirmation));
                 } catch (UnavailableException failure) {
-                    if (!ServerErrors.isSlotMoving(failure) && !ServerErrors.isForeignReceipt(failure)) {
+                    if (!ServerErrors.leadsElsewhere(failure)) {
                         throw failure;
                     }
                     refusal = failure;

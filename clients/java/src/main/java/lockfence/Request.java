@@ -24,6 +24,12 @@ record Request(String command, List<byte[]> arguments, int keyIndex) {
         return new Request(command, all, keyIndex);
     }
 
+    Request withKey(byte[] key) {
+        List<byte[]> all = new ArrayList<>(arguments);
+        all.set(keyIndex, key);
+        return new Request(command, all, keyIndex);
+    }
+
     boolean isCheck() {
         return command.equals("FENCE.CHECK");
     }

@@ -24,6 +24,8 @@ final class ServerErrors {
             "TRYAGAIN",
             "UNBLOCKED");
     private static final String NEEDS_CLUSTER_CLIENT = " (this is a cluster: use your driver's client for clusters)";
+    private static final String MAY_BE_SENTINEL =
+            " (if it is a sentinel, name the sentinels and their primary: use your driver's client for Sentinel)";
     private static final Pattern PARTIAL = Pattern.compile("PARTIAL (\\d{1,9}) (.*)", Pattern.DOTALL);
     private static final Pattern NO_MODULE =
             Pattern.compile("ERR unknown command .(LOCK|FENCE)\\.", Pattern.CASE_INSENSITIVE);
@@ -46,7 +48,8 @@ final class ServerErrors {
         }
         if (NO_MODULE.matcher(error).lookingAt()) {
             return new LockfenceException(
-                    "the server has not loaded the lockfence module: add loadmodule /path/to/liblockfence.so to its configuration");
+                    "the server has not loaded the lockfence module: add loadmodule /path/to/liblockfence.so to its configuration"
+                            + MAY_BE_SENTINEL);
         }
         if (error.startsWith("ERR unexpected argument \"KEEP\"")) {
             return new LockfenceException("the server's lockfence module is too old: this library needs one with KEEP");
@@ -58,8 +61,9 @@ final class ServerErrors {
         return hasCode(error, "TRYAGAIN") || hasCode(error, "MOVED") || hasCode(error, "ASK");
     }
 
-    static boolean isForeignReceipt(Throwable error) {
-        return hasCode(error, "NOREPLICAS this receipt is from another");
+    /** Whether a confirmation has failed because its key does not lead to the receipt's primary. */
+    static boolean leadsElsewhere(Throwable error) {
+        return isSlotMoving(error) || hasCode(error, "NOREPLICAS this receipt is from another");
     }
 
     /** What a module before version 1.2 answers. */

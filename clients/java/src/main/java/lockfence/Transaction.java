@@ -51,8 +51,9 @@ public final class Transaction {
         // A script cannot wait for replicas. A server that wants it to adds a receipt.
         if (replies.size() > commands) {
             Renewal first = leases.get(0);
+            Request confirmation = Request.confirmation(first.name, first.token, replies.remove(commands));
             try {
-                var unused = call.apply(Request.confirmation(first.name, first.token, replies.remove(commands)));
+                Receipts.requireOk(call.apply(confirmation));
             } catch (RuntimeException failure) {
                 throw UnavailableException.unconfirmed("transaction", failure);
             }

@@ -172,8 +172,8 @@ final class Waiter {
             throw outage;
         } catch (LockfenceException refusal) {
             if (ServerErrors.hasCode(refusal, "WRONGTYPE")) {
-                throw new LockfenceException(
-                        "WRONGTYPE the key " + Names.quoted(name) + " holds other data than a lock");
+                throw new LockfenceException("WRONGTYPE the key " + Names.quoted(name)
+                        + " holds other data than a lock: choose another name for the lock");
             }
             throw refusal;
         }

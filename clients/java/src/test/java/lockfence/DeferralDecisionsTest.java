@@ -132,6 +132,29 @@ class DeferralDecisionsTest {
     }
 
     @Test
+    void onlyOkConfirms() throws Exception {
+        connect("yes", MANY);
+        for (Object reply : Arrays.asList("QUEUED", 1L, null, List.of("OK"))) {
+            var result = arrive("a", "r1");
+            eventually(() -> confirms.size() == 1);
+            confirms.remove(0).reply.complete(reply);
+            assertInDoubt(result);
+        }
+    }
+
+    @Test
+    void aForbiddenConfirmationEndsDeferringForGood() throws Exception {
+        connect("yes", MANY);
+        var result = arrive("a", "r1");
+        eventually(() -> confirms.size() == 1);
+        answer("r1", "NOPERM this user has no permissions to run the 'FENCE.CHECK' command");
+        assertInDoubt(result);
+        assertEquals(Form.PLAIN, formOf(WRITE));
+        connect("yes", MANY);
+        assertEquals(Form.PLAIN, formOf(WRITE));
+    }
+
+    @Test
     void aSilentServerCostsAllResultsOneTimeout() throws Exception {
         connect("yes", MANY);
         var first = arrive("a", "r1");

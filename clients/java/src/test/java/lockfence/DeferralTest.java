@@ -94,6 +94,18 @@ class DeferralTest extends Scenario {
     }
 
     @Test
+    void aBlockingCommandOfTheProgramHoldsUpNoConfirmation() throws Exception {
+        Server primary = server();
+        replicate(primary, FAR);
+        RedisClient client = own(RedisClient.create(RedisURI.create(Server.HOST, primary.port())));
+        HeldLock lock = own(LettuceLockfence.create(client)).acquire("a", LONG);
+        var popped = own(client.connect()).async().blpop(0, "empty");
+        assertBatchSucceeds(lock, 30);
+        assertEquals(List.of(31L), lock.transaction(tx -> tx.call("INCR", "n")));
+        assertFalse(popped.isDone());
+    }
+
+    @Test
     void aConfirmationWaitsForRoomInLettucesQueue() throws Exception {
         Server primary = server();
         replicate(primary, FAR);

@@ -46,6 +46,25 @@ class FencedLockTest extends Scenario {
     }
 
     @Test
+    void workKeepsTheTokenOfTheHoldInWhichItBegan() throws Exception {
+        Server server = server();
+        FencedLock lock = connect("jedis", server).getLock("a");
+        assertTrue(lock.tryLock());
+        HeldLock first = lock.held();
+        assertThrows(
+                FencedException.class,
+                () -> first.transaction(tx -> {
+                    server.send("LOCK.BREAK", "a");
+                    assertThrows(FencedException.class, first::check);
+                    assertFalse(lock.isHeldByCurrentThread());
+                    assertTrue(lock.tryLock());
+                    tx.call("INCR", "n");
+                }));
+        assertThrows(FencedException.class, () -> first.call("INCR", "n"));
+        assertEquals(1L, lock.held().call("INCR", "n"));
+    }
+
+    @Test
     void aFailedAttemptLeavesTheLockFreeForOtherThreads() throws Exception {
         Server server = server();
         FencedLock lock = connect("jedis", server).getLock("a");

@@ -46,6 +46,15 @@ class LocalQueuesTest {
     }
 
     @Test
+    void interruptsWithAGrantBetweenThemKeepTheOrder() {
+        join(NO_LIMIT, NO_LIMIT, NO_LIMIT, NO_LIMIT, NO_LIMIT, NO_LIMIT);
+        interruptFirstAfter(0);
+        waiting.remove(first()).leave(true);
+        interruptFirstAfter(1);
+        assertEquals(List.of(3, 4, 5), serveAll());
+    }
+
+    @Test
     void anInterruptBehindTheFirstWaiterKeepsTheOrder() {
         join(NO_LIMIT, NO_LIMIT, NO_LIMIT, NO_LIMIT);
         waiting.remove(1).leave(false);

@@ -12,13 +12,16 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import lockfence.kit.EachDriver;
+import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
 import lockfence.kit.Tuned;
 import lockfence.kit.Tuned.Option;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import redis.clients.jedis.RedisClient;
 
 /** A primary with {@code lockfence.replica-wait-ms}. With its only replica stopped, it pauses until that is back. */
 class ReplicasTest extends Scenario {
@@ -63,6 +66,45 @@ class ReplicasTest extends Scenario {
         eventually(() -> succeeds(lock::check));
         assertEquals("1", primary.send("GET", "n"));
         assertTrue(lock.isHeld());
+    }
+
+    @Test
+    void onlyOkConfirmsATransaction() throws Exception {
+        start(Duration.ZERO);
+        RedisClient client = own(RedisClient.create(Server.HOST, primary.port()));
+        Driver queueing = new JedisDriver(client, JedisDriver.DEFAULT_POOL_SIZE, work -> {
+            Object reply = work.apply(client);
+            return reply instanceof byte[] text && Replies.decode(text).equals("OK") ? "QUEUED" : reply;
+        });
+        HeldLock lock = own(new Lockfence(new Session(queueing, new Clock()))).acquire("a", LONG);
+        var unknown = assertThrows(UnavailableException.class, () -> lock.transaction(tx -> tx.call("INCR", "n")));
+        assertTrue(unknown.mayHaveRun());
+    }
+
+    @EachDriver
+    void aTransactionIsConfirmedAlthoughItsSlotHasMovedSince(String driver) throws Exception {
+        List<Server> nodes = cluster();
+        Server from = nodes.get(0);
+        Server to = nodes.get(1);
+        Proxy proxy = own(new Proxy(from));
+        from.send("CONFIG", "SET", "cluster-announce-port", proxy.port());
+        eventually(() -> to.send("CLUSTER", "NODES").toString().contains(":" + proxy.port() + "@"));
+        for (Server node : nodes) {
+            waitForReplicas(node);
+            node.send("ACL", "SETUSER", "default", "resetkeys", "~{a*}:*");
+        }
+        HeldLock lock = connect(driver, "cluster", proxy.port()).acquire("{a}:lock", LONG);
+        Object slot = from.send("CLUSTER", "KEYSLOT", "{a}");
+        to.send("CLUSTER", "SETSLOT", slot, "IMPORTING", from.send("CLUSTER", "MYID"));
+        Object target = to.send("CLUSTER", "MYID");
+
+        var confirming = proxy.delay("\r\nCONFIRM\r\n");
+        var transaction = Task.start(() -> lock.transaction(tx -> tx.call("INCR", "{a}:n")));
+        assertTrue(confirming.await(1, TimeUnit.MINUTES));
+        from.send("CLUSTER", "SETSLOT", slot, "MIGRATING", target);
+        from.send("MIGRATE", Server.HOST, to.port(), "", 0, 60_000, "KEYS", "{a}:lock", "{a}:n");
+        proxy.endDelay();
+        assertEquals(List.of(1L), transaction.result());
     }
 
     @EachDriver

@@ -35,6 +35,19 @@ class SetupTest extends Scenario {
         assertNames("module", () -> connect(driver, plain));
     }
 
+    @EachDriver
+    void thePlainAddressOfASentinel(String driver) throws Exception {
+        Server sentinel = own(Server.sentinelOf(server()));
+        assertNames("name the sentinels", () -> connect(driver, sentinel));
+    }
+
+    @EachDriver
+    void aNameThatHoldsOtherData(String driver) throws Exception {
+        Server server = server();
+        server.send("SET", "a", "text");
+        assertNames("choose another name", () -> connect(driver, server).acquire("a", PATIENT));
+    }
+
     @Test
     void aModuleWithoutKeep() throws Exception {
         Server old = releasedServer("47dda2c");
