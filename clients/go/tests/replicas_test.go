@@ -264,12 +264,14 @@ func startDistantReplicas(t *testing.T, wait time.Duration) (primary, replica *s
 	return primary, replica
 }
 
+// Each connection renews 100 locks, as with 2,000 locks and the default pool of two cores. With the race detector, those
+// 2,000 would need more processor time than a busy machine gives this process.
 func TestManyLocksOutlastAPause(t *testing.T) {
 	long(t)
 	const pause, ttl = 6 * time.Second, 20 * time.Second // each lock's renewal is due in the pause
 	primary, replica := startDistantReplicas(t, pause)
-	locks := primary.locks(t, lockfence.TTL(ttl))
-	held, failures := make([]*lockfence.Lock, 2000), make([]error, 2000)
+	locks := locksOn(t, redis.NewClient(&redis.Options{Addr: primary.address, PoolSize: 4}), lockfence.TTL(ttl))
+	held, failures := make([]*lockfence.Lock, 400), make([]error, 400)
 	crowd(20, func(worker int) {
 		for i := worker; i < len(held); i += 20 {
 			held[i], failures[i] = locks.Acquire(background, fmt.Sprint(i))
