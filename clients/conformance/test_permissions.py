@@ -12,7 +12,7 @@ SENTINELS_CHANNEL = ["+publish", "+subscribe", "resetchannels", "&__sentinel__:h
 
 @pytest.mark.parametrize("kind", EVERYWHERE)
 def test_the_listed_permissions_are_enough(kind, launch):
-    """Libraries need only the [listed permissions](permissions.md)."""
+    """Libraries need only the [listed permissions](../permissions.md)."""
     with kind() as topology:
         for server in topology.servers:
             if kind is Sentinel and server in topology.entries:
@@ -43,7 +43,7 @@ def test_the_listed_permissions_are_enough(kind, launch):
 
 @on(Single, only=LARGE)
 def test_the_listed_permissions_are_enough_without_the_module(topology, me, name, plain):
-    """Libraries need only the [listed permissions](permissions.md)."""
+    """Libraries need only the [listed permissions](../permissions.md)."""
     allowed = listed_permissions("connecting", "fences without the module")
     connect(plain).execute_command("ACL", "SETUSER", "default", "-@all", *allowed)
     me.acquire(name=name)

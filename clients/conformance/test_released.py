@@ -3,26 +3,27 @@
 import itertools
 
 import pytest
-from releases import V1_0, V1_1, WITHOUT_KEEP, build_workers, released_module
+from released_workers import program_of
+from releases import V1_0, V1_1, V1_2, WITHOUT_KEEP, released_module
 from scenario import HOUR, assert_bursts_work, libraries_for, raises
 from topologies import Quorum, Single, WithReplicaWait, connect
-from worker import LARGE, NODE, SMALL
+from worker import LARGE, LIBRARIES, NODE, SMALL
 
-pytestmark = pytest.mark.xdist_group("released")  # one process builds the releases
-
-
-@pytest.fixture(scope="module")
-def programs_of_1_0(tmp_path_factory):
-    return build_workers(V1_0, tmp_path_factory.mktemp(V1_0))
+RELEASES = (V1_0, V1_1, V1_2)
 
 
 @pytest.fixture
-def released(programs_of_1_0, launch):
-    """Starts workers with the libraries of 1.0.0, by default those for Python and Node.js."""
-    return lambda topology, libraries=("threads", "ioredis"), **environment: [
-        launch(f"released {library}", topology, program=programs_of_1_0[library], environment=environment)
+def released(launch):
+    """Starts workers with the libraries of a release, by default those for Python and Node.js."""
+    return lambda release, topology, libraries=("threads", "ioredis"), **environment: [
+        launch(f"released {library}", topology, program=program_of(release, library), environment=environment)
         for library in libraries
     ]
+
+
+def large_libraries_of(release):
+    """One for each language that has a worker."""
+    return ("threads", "ioredis") if release == V1_0 else ("threads", "ioredis", "rust")
 
 
 @pytest.fixture
@@ -67,24 +68,25 @@ def test_the_small_libraries_refuse_a_module_without_keep(module_without_keep, s
 
 @pytest.mark.parametrize("kind", [Single, Quorum])
 def test_released_libraries_share_a_queue_with_new_ones(released, launch, kind):
-    """The libraries of 1.0.0 share queues and fences with these."""
+    """The libraries from 1.0.0 on share queues, fences and detached locks with these."""
     with kind() as topology:
         new = [
             launch(library, topology)
             for library in ("rust", "asyncio", "go", "node-redis", "jedis")
             if library in libraries_for(kind)
         ]
-        python, node = released(topology)
+        python, node = released(V1_0, topology)
         take_turns(with_one_queue(topology), [new[0], python, new[1], node, *new[2:]])
 
 
 @pytest.mark.parametrize("data", ["plain", "with_module"])
 @pytest.mark.parametrize("prefix", ["", "app:"])
 def test_released_libraries_and_new_ones_fence_each_other(request, single, released, launch, data, prefix):
-    """The libraries of 1.0.0 share queues and fences with these."""
+    """The libraries from 1.0.0 on share queues, fences and detached locks with these."""
     port = request.getfixturevalue(data).port
-    python, node = released(single, KEY_PREFIX=prefix)
-    old = [node] if prefix else [python, node]
+    old = []
+    for release in RELEASES:
+        old += released(release, single, ["ioredis"] if prefix else large_libraries_of(release), KEY_PREFIX=prefix)
     new = [launch(library, single, environment={"KEY_PREFIX": prefix}) for library in (NODE if prefix else LARGE)]
     for pair in itertools.product(old, new):
         for earlier, later in (pair, pair[::-1]):
@@ -99,11 +101,24 @@ def test_released_libraries_and_new_ones_fence_each_other(request, single, relea
             later.release()
 
 
+def test_released_libraries_and_new_ones_resume_each_others_locks(single, released, launch):
+    """The libraries from 1.0.0 on share queues, fences and detached locks with these."""
+    old = [worker for release in RELEASES for worker in released(release, single, large_libraries_of(release))]
+    new = [launch(library, single) for library in LARGE]
+    for pair in itertools.product(old, new):
+        for earlier, later in (pair, pair[::-1]):
+            token = earlier.acquire(name="lock:ü", ttl=HOUR)
+            assert later.resume(text=earlier.detach()) == token
+            later.write(key="data", value=str(token))
+            assert single.ask("GET", "data") == [str(token)]
+            later.release()
+
+
 def test_released_libraries_stay_safe_with_replica_wait(released):
     """With `replica-wait-ms`, the libraries of 1.0.0 report an unconfirmed write, but confirm no transaction."""
     with WithReplicaWait() as topology:
         primary = topology.clients[topology.primaries[0]]
-        for worker in released(topology, ("threads", "ioredis", "go", "lettuce")):
+        for worker in released(V1_0, topology, ("threads", "ioredis", "go", "lettuce")):
             key = f"data:{worker}"
             worker.acquire(name=f"lock:{worker}", ttl=HOUR)
             assert worker.transaction(commands=[["INCR", key]]) == [1]
@@ -118,11 +133,11 @@ def test_released_libraries_stay_safe_with_replica_wait(released):
             worker.release()
 
 
-def test_the_libraries_of_1_1_work_with_replica_wait(tmp_path, launch):
+def test_the_libraries_of_1_1_work_with_replica_wait(released):
     """With `replica-wait-ms`, the libraries of 1.1.0 take many locks at once, and confirm their transactions."""
     with WithReplicaWait() as topology:
-        for library, program in build_workers(V1_1, tmp_path).items():
-            worker, key = launch(f"released {library}", topology, program=program), f"data:{library}"
+        for library in LIBRARIES:
+            [worker], key = released(V1_1, topology, [library]), f"data:{library}"
             assert_bursts_work(worker)
             worker.acquire(name=f"lock:{library}", ttl=HOUR)
             assert worker.transaction(commands=[["INCR", key]]) == [1]

@@ -5,11 +5,13 @@ import math
 from contextlib import closing, nullcontext
 
 import pytest
+from batch import SIZE, Batch
+from linked import LinkedWithReplicaWait
 from scenario import HOUR, WITH_DATA, on, raises
 from servers import Proxy, eventually
 from stand_ins import STAND_INS
 from topologies import HOST, Cluster, Quorum, Single, WithReplicaWait, connect
-from worker import LARGE, LIBRARIES, NODE, PYTHON, SMALL
+from worker import DEFER_WRITES, LARGE, LIBRARIES, NODE, PYTHON, SMALL
 
 IN_DOUBT = "^(?!Fenced|LockLost).*may or may not have run"
 
@@ -107,6 +109,21 @@ def test_an_unconfirmed_transaction_behind_a_fence_is_in_doubt(topology, me, nam
     with topology.hung_replica(), raises(IN_DOUBT):
         me.transaction(commands=[["INCR", key]])
     assert me.transaction(commands=[["INCR", key]]) == [3]
+    me.release()
+
+
+@on(LinkedWithReplicaWait)
+def test_only_ok_confirms(monkeypatch, topology, me):
+    """Only the reply `OK` confirms a write or transaction."""
+    batch = Batch(topology, me, "writes")
+    batch.prepare()
+    monkeypatch.setattr(topology.link, "confirmation", b"+QUEUED\r\n")
+    with batch.kept_open("replies"):
+        deferred = topology.link.count(":DEFER")
+    assert bool(deferred) == (me.library in DEFER_WRITES)
+    assert sorted(batch.outcome()["results"]) == ["done"] * (SIZE - deferred) + ["in doubt"] * deferred
+    with raises(IN_DOUBT):
+        me.transaction(commands=[["DEL", batch.key]])
     me.release()
 
 

@@ -69,6 +69,10 @@ class Topology:
             self.clients[server].close()
             server.close()
 
+    @property
+    def addresses(self):
+        return [str(entry.port) for entry in self.entries]
+
     def start(self, *lines, **options):
         server = Server(*lines, **options)
         self.servers.append(server)

@@ -94,7 +94,7 @@ class Worker(Conversation):
     """Start it in the main thread: it ends with the thread that starts it."""
 
     def __init__(self, library, topology, *, servers=None, program=None, environment=None, stderr=None):
-        servers = servers or [str(entry.port) for entry in topology.entries]
+        servers = servers or topology.addresses
         # setpriv ends a frozen worker if the test is killed.
         command = ["setpriv", "--pdeathsig", "KILL", *(program or LIBRARIES[library]), topology.kind, *servers]
         self.process = subprocess.Popen(

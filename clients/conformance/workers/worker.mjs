@@ -70,6 +70,8 @@ class User {
   #lock;
   #writer;
   #sql;
+  #callers = new Map();
+  #ended = [];
 
   constructor(locks) {
     this.#locks = locks;
@@ -137,6 +139,38 @@ class User {
     return Promise.all(names.map(once));
   }
 
+  turn({ name, words, ...options }, signal) {
+    return this.#locks.using(name, { ...optionsOf(options), signal }, (lock) => lock.call(...words));
+  }
+
+  start({ operations }) {
+    for (const [number, ...request] of operations) {
+      const caller = new AbortController();
+      this.#callers.set(number, caller);
+      this.serve(request, caller.signal).then((reply) => this.#ended.push({ number, ...reply }));
+    }
+  }
+
+  line_up(values) {
+    this.start(values);
+  }
+
+  cancel({ number }) {
+    this.#callers.get(number).abort(new DOMException('by the test', 'Cancelled'));
+  }
+
+  ended() {
+    return this.#ended.splice(0);
+  }
+
+  pop({ key }) {
+    return this.command({ words: ['BLPOP', key, '0'] });
+  }
+
+  async subscribe({ channel }) {
+    await usersClient.subscribe(channel, ignore);
+  }
+
   get({ key }) {
     return usersClient.get(key);
   }
@@ -196,8 +230,8 @@ class User {
     });
   }
 
-  async fence({ port, topology = 'single', servers = [port], expiry }) {
-    this.#writer = await this.#lock.fence(await clientOf(topology, servers), { expiry });
+  async fence({ port, topology = 'single', servers = port && [port], expiry }) {
+    this.#writer = await this.#lock.fence(servers ? await clientOf(topology, servers) : usersClient, { expiry });
   }
 
   async create_table({ url }) {
@@ -217,9 +251,9 @@ class User {
     await this.#sql.query('COMMIT');
   }
 
-  async serve([request, values]) {
+  async serve([request, values], signal) {
     try {
-      return { result: await this[request](values) };
+      return { result: await this[request](values, signal) };
     } catch (error) {
       let { name } = error;
       await this.#sql?.query('ROLLBACK').catch(() => {

@@ -12,7 +12,9 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import cache
+from queue import SimpleQueue
 
 import redis
 import redis.asyncio
@@ -76,6 +78,7 @@ class Worker:
     def __init__(self, locks):
         self.locks = locks
         self.lock = self.writer = self.sql = None
+        self.tasks, self.replies = {}, SimpleQueue()  # of the operations in the background
 
     async def take(self, make, name, ttl=30_000, wait=None, **options):
         times = {option: seconds(options[option]) for option in ("hold_at_least", "max_hold") if option in options}
@@ -90,6 +93,43 @@ class Worker:
 
     async def acquire_all(self, names, **options):
         await self.take(self.locks.lock_all, names, **options)
+
+    async def acquire_again(self):
+        with suppress(lockfence.LockLost):
+            await done(self.lock.release())
+        await done(self.lock.acquire())
+        self.writer = self.lock
+
+    async def turn(self, name, words, **options):
+        user = Worker(self.locks)
+        await user.acquire(name, **options)
+        try:
+            return await done(user.call(words))
+        finally:
+            await done(user.release())
+
+    async def start(self, operations):
+        async def run(number, request, arguments):
+            try:
+                reply = await self.serve(request, arguments)
+            except asyncio.CancelledError:
+                reply = {"error": "Cancelled"}
+            self.replies.put({"number": number, **reply})
+
+        for number, *request in operations:
+            if is_async:
+                self.tasks[number] = asyncio.create_task(run(number, *request))
+            else:
+                threading.Thread(target=asyncio.run, args=[run(number, *request)]).start()
+        await asyncio.sleep(0)  # each task takes its first step
+
+    line_up = start
+
+    def cancel(self, number):
+        self.tasks[number].cancel()
+
+    def ended(self):
+        return [self.replies.get() for _ in range(self.replies.qsize())]
 
     async def retake(self, name, times):
         refused = 0
@@ -140,6 +180,9 @@ class Worker:
     def get(self, key):
         return connect(topology, *servers).get(key)
 
+    def pop(self, key):
+        return connect(topology, *servers).blpop(key)
+
     def command(self, words):
         return connect("single", *servers).execute_command(*words)
 
@@ -182,7 +225,7 @@ class Worker:
         return {"holders": info.holders, "waiters": info.waiters, "token": info.token, "ttl-ms": 1000 * info.ttl}
 
     async def fence(self, port=None, topology="single", servers=None, expiry=None):
-        data = connect(topology, *(servers or [port]))
+        data = connect(topology, *(servers or [port])) if port or servers else self.lock.redis
         self.writer = await done(self.lock.fence(data, expiry=seconds(expiry)))
 
     def write(self, key, value):
@@ -191,15 +234,19 @@ class Worker:
     def call(self, words):
         return self.writer.call(*words)
 
-    async def transaction(self, commands):
+    async def transaction(self, commands, acquires_again=False):
+        async def fill(tx):
+            for command in commands:
+                tx.call(*command)
+            if acquires_again:
+                await self.acquire_again()
+
         if is_async:
             async with self.writer.transaction() as tx:
-                for command in commands:
-                    tx.call(*command)
+                await fill(tx)
         else:
             with self.writer.transaction() as tx:
-                for command in commands:
-                    tx.call(*command)
+                await fill(tx)
         return tx.results
 
     async def open_sql(self, url, autocommit):

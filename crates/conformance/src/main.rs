@@ -1,5 +1,7 @@
 //! Uses the Rust library as a test tells it. `clients/conformance/README.md` describes the requests.
 
+mod operations;
+
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::time::Duration;
@@ -11,6 +13,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use tracing_subscriber::filter::LevelFilter;
+
+use crate::operations::Operations;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -39,6 +43,8 @@ struct Arguments {
     servers: Vec<String>,
     expiry: Option<u64>,
     text: String,
+    operations: Vec<(u32, String, Self)>,
+    number: u32,
 }
 
 impl Arguments {
@@ -78,6 +84,7 @@ struct Worker {
     taken: Option<Taken>,
     fence: Option<Fenced>,
     data_clients: HashMap<Vec<String>, Lockfence>,
+    operations: Operations,
 }
 
 impl Worker {
@@ -100,6 +107,9 @@ impl Worker {
             "retake" => self.retake(&with.name, with.times).await,
             "rush" => self.rush(&with).await,
             "burst" => self.burst(&with).await,
+            "start" | "line_up" => Ok(json!(self.start(with.operations))),
+            "cancel" => Ok(json!(self.operations.cancel(with.number))),
+            "ended" => Ok(self.operations.take_ended()),
             "break_in_block" => {
                 let body = async |_: &Held| self.break_lock(&with.name);
                 self.locks.with_lock(&with.name, with.options(), body).await??;
@@ -122,13 +132,26 @@ impl Worker {
                 Ok(Value::Null)
             }
             "write" => Ok(json!(self.fence.as_ref().ok_or("no fence")?.write(with.key, with.value).await?)),
-            "call" => {
-                let fence = self.fence.as_ref().ok_or("no fence")?;
-                Ok(as_json(fence.call(redis::Cmd::new().arg(&with.words)).await?))
-            }
+            "call" => call(self.fence.as_ref().ok_or("no fence")?, &with.words).await,
             "transaction" => commit(self.transaction()?, &with.commands).await,
             "holder" => Ok(json!(self.locks.info(&with.name).await?.map(|info| info.holder.to_string()))),
             _ => Err(format!("unknown request {request}").into()),
+        }
+    }
+
+    fn start(&mut self, operations: Vec<(u32, String, Arguments)>) {
+        for (number, request, with) in operations {
+            let (locks, fence, transaction) =
+                (self.locks.clone(), self.fence.clone(), self.transaction().ok());
+            let result = async move {
+                match (request.as_str(), fence, transaction) {
+                    ("turn", ..) => turn(&locks, &with).await,
+                    ("call", Some(fence), _) => call(&fence, &with.words).await,
+                    ("transaction", _, Some(transaction)) => commit(transaction, &with.commands).await,
+                    _ => Err(format!("cannot start {request}").into()),
+                }
+            };
+            self.operations.start(number, async { reply_of(result.await) });
         }
     }
 
@@ -193,8 +216,10 @@ impl Worker {
     }
 
     fn data_server(&mut self, with: &Arguments) -> Result<DataServer> {
-        let server = if with.servers.is_empty() {
+        let server = if with.port != 0 {
             DataServer::from(&redis::Client::open(("127.0.0.1", with.port))?)
+        } else if with.servers.is_empty() {
+            DataServer::from(&self.locks)
         } else {
             let client = match self.data_clients.entry(with.servers.clone()) {
                 Entry::Occupied(known) => known.into_mut(),
@@ -253,6 +278,18 @@ async fn count_once(locks: Lockfence, name: String, options: Options, data: Opti
     outcome
 }
 
+async fn turn(locks: &Lockfence, with: &Arguments) -> Result<Value> {
+    let held = locks.acquire(&with.name, with.options()).await?;
+    let fence = held.fence_here().ok_or("no fence")?;
+    let reply = call(&fence, &with.words).await?;
+    held.release().await;
+    Ok(reply)
+}
+
+async fn call(fence: &Fenced, words: &[String]) -> Result<Value> {
+    Ok(as_json(fence.call(redis::Cmd::new().arg(words)).await?))
+}
+
 async fn commit(mut transaction: Transaction, commands: &[Vec<String>]) -> Result<Value> {
     for words in commands {
         transaction = transaction.call(redis::Cmd::new().arg(words));
@@ -266,6 +303,13 @@ fn as_json(reply: redis::Value) -> Value {
         redis::Value::Int(number) => json!(number),
         redis::Value::BulkString(bytes) => json!(String::from_utf8_lossy(&bytes)),
         other => json!(format!("{other:?}")),
+    }
+}
+
+fn reply_of(result: Result<Value>) -> Value {
+    match result {
+        Ok(result) => json!({ "result": result }),
+        Err(error) => json!({ "error": describe(&*error) }),
     }
 }
 
@@ -308,14 +352,17 @@ async fn main() -> Result<()> {
     let servers: Vec<_> = env::args().skip(2).collect();
     let min_replicas = env::var("MIN_REPLICAS").map_or(Ok(0), |count| count.parse())?;
     let locks = connect(&topology, &servers, min_replicas)?;
-    let mut worker = Worker { locks, servers, taken: None, fence: None, data_clients: HashMap::new() };
+    let mut worker = Worker {
+        locks,
+        servers,
+        taken: None,
+        fence: None,
+        data_clients: HashMap::new(),
+        operations: Operations::new(),
+    };
     for line in io::stdin().lines() {
         let (request, arguments): (String, Arguments) = serde_json::from_str(&line?)?;
-        let reply = match worker.serve(&request, arguments).await {
-            Ok(result) => json!({ "result": result }),
-            Err(error) => json!({ "error": describe(&*error) }),
-        };
-        println!("{reply}");
+        println!("{}", reply_of(worker.serve(&request, arguments).await));
     }
     Ok(())
 }

@@ -29,10 +29,11 @@ type arguments struct {
 	HoldAtLeast            *float64 `json:"hold_at_least"`
 	MaxHold                *float64 `json:"max_hold"`
 	Limit                  *int
-	Times                  int
+	Times, Number          int
 	Shared, Fenced         bool
 	Words                  []any
 	Commands, Balances     [][]any
+	Operations             []operation
 }
 
 // held is a Lock or a Group.
@@ -57,6 +58,8 @@ type worker struct {
 	url    string
 	db     *sql.DB
 	tx     *sql.Tx
+
+	operations *operations
 }
 
 var errSessionEnded = errors.New("the SQL session has ended")
@@ -71,7 +74,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	w := worker{client: client, locks: locks}
+	w := worker{client: client, locks: locks, operations: &operations{cancels: map[int]context.CancelFunc{}}}
 	requests, replies := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
 	for {
 		var request string
@@ -157,6 +160,23 @@ func (w *worker) serve(ctx context.Context, request string, given arguments) (an
 		return w.rush(ctx, given)
 	case "burst":
 		return w.burst(ctx, given), nil
+	case "turn":
+		return w.turn(ctx, given)
+	case "start", "line_up":
+		for _, each := range given.Operations {
+			waits := w.operations.start(*w, each)
+			if request == "line_up" {
+				<-waits
+			}
+		}
+		return nil, nil
+	case "cancel":
+		w.operations.cancels[given.Number]()
+		return nil, nil
+	case "ended":
+		return w.operations.takeEnded(), nil
+	case "pop":
+		return w.client.BLPop(ctx, 0, given.Key).Result()
 	case "get":
 		return w.client.Get(ctx, given.Key).Result()
 	case "holder":
@@ -259,6 +279,15 @@ func (w *worker) retake(ctx context.Context, name string, times int) (refused in
 		}
 	}
 	return refused, nil
+}
+
+func (w *worker) turn(ctx context.Context, given arguments) (any, error) {
+	lock, err := acquire(ctx, given.Name, given, w.locks.Acquire, w.locks.TryAcquire)
+	if err != nil {
+		return nil, err
+	}
+	reply, err := lock.Call(ctx, given.Words...).Result()
+	return reply, errors.Join(err, lock.Release(ctx))
 }
 
 func (w *worker) rush(ctx context.Context, given arguments) (int64, error) {

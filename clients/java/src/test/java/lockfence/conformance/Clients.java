@@ -26,7 +26,10 @@ public record Clients(Lockfence locks, Runnable closeClient) implements AutoClos
         return driver.equals("lettuce") ? lettuce(topology, addresses) : jedis(topology, addresses);
     }
 
-    static RedisClient jedisWithCache(String server) {
+    static RedisClient singleJedis(String server, boolean hasCache) {
+        if (!hasCache) {
+            return RedisClient.create(address(server));
+        }
         return RedisClient.builder()
                 .hostAndPort(address(server))
                 .clientConfig(DefaultJedisClientConfig.builder().resp3().build())

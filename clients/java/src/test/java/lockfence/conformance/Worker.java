@@ -42,16 +42,17 @@ public final class Worker {
     private static final Gson JSON = new GsonBuilder().serializeNulls().create();
 
     private final Lockfence locks;
-    /** The user's client if it has a cache, or null. */
-    private final RedisClient cached;
+    /** The user's client if it is Jedis on one server, or null. */
+    private final RedisClient jedis;
 
+    private final Operations operations = new Operations();
     private final LockOptions defaults;
     private HeldLock lock;
     private Connection sql;
 
-    private Worker(Lockfence locks, RedisClient cached, LockOptions defaults) {
+    private Worker(Lockfence locks, RedisClient jedis, LockOptions defaults) {
         this.locks = locks;
-        this.cached = cached;
+        this.jedis = jedis;
         this.defaults = defaults;
     }
 
@@ -59,10 +60,12 @@ public final class Worker {
         String driver = arguments[0];
         List<String> servers = List.of(arguments).subList(2, arguments.length);
         LockOptions options = LockOptions.defaults();
-        RedisClient cached = System.getenv("CLIENT_CACHE") == null ? null : Clients.jedisWithCache(servers.get(0));
+        RedisClient jedis = driver.equals("jedis") && arguments[1].equals("single")
+                ? Clients.singleJedis(servers.get(0), System.getenv("CLIENT_CACHE") != null)
+                : null;
         Worker worker = new Worker(
-                cached == null ? Clients.connect(driver, arguments[1], servers).locks() : JedisLockfence.create(cached),
-                cached,
+                jedis == null ? Clients.connect(driver, arguments[1], servers).locks() : JedisLockfence.create(jedis),
+                jedis,
                 System.getenv("DEFAULT_HOLDER") == null ? options.holder(driver) : options);
 
         BufferedReader requests = new BufferedReader(new InputStreamReader(System.in, UTF_8));
@@ -84,6 +87,9 @@ public final class Worker {
     }
 
     private static String nameOf(Exception error) {
+        if (error instanceof InterruptedException) {
+            return "Cancelled";
+        }
         return error instanceof UnavailableException
                 ? "NoQuorum"
                 : error.getClass().getSimpleName().replaceFirst("Exception$", "");
@@ -107,11 +113,23 @@ public final class Worker {
                 return burst(texts(arguments.get("names")), optionsOf(arguments));
             }
             case "get" -> {
-                return cached.get(text(arguments, "key"));
+                return jedis.get(text(arguments, "key"));
+            }
+            case "pop" -> {
+                return jedis.blpop(0, text(arguments, "key"));
+            }
+            case "start", "line_up" -> start(arguments.getAsJsonArray("operations"), request.equals("line_up"));
+            case "cancel" -> operations.cancel(arguments.get("number").getAsInt());
+            case "ended" -> {
+                return operations.takeEnded();
+            }
+            case "turn" -> {
+                try (HeldLock held = locks.acquire(text(arguments, "name"), optionsOf(arguments))) {
+                    return call(held, texts(arguments.get("words")));
+                }
             }
             case "call" -> {
-                List<String> words = texts(arguments.get("words"));
-                return lock.call(words.get(0), words.subList(1, words.size()).toArray());
+                return call(lock, texts(arguments.get("words")));
             }
             case "lost" -> {
                 return !lock.isHeld();
@@ -134,6 +152,25 @@ public final class Worker {
             default -> throw new UnsupportedOperationException(request);
         }
         return null;
+    }
+
+    /** The operations run on a copy of this worker, so that they keep the present lock. */
+    private void start(JsonArray all, boolean linesUp) throws InterruptedException {
+        Worker copy = new Worker(locks, jedis, defaults);
+        copy.lock = lock;
+        for (JsonElement each : all) {
+            JsonArray operation = each.getAsJsonArray();
+            int number = operation.get(0).getAsInt();
+            String request = operation.get(1).getAsString();
+            operations.start(number, () -> copy.serve(request, operation.get(2).getAsJsonObject()));
+            if (linesUp) {
+                operations.awaitInLine(number);
+            }
+        }
+    }
+
+    private static Object call(HeldLock held, List<String> words) {
+        return held.call(words.get(0), words.subList(1, words.size()).toArray());
     }
 
     private LockOptions optionsOf(JsonObject arguments) {

@@ -1,0 +1,64 @@
+"""Topologies that workers reach through a `Link`."""
+
+from link import Link
+from servers import Server, eventually
+from topologies import HOST, Cluster, Single, Topology, WithReplicaWait
+
+
+class Linked(Topology):
+    waits_for_replicas = False
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.link = Link()
+        self.ports: dict[Server, int] = {}
+
+    def __exit__(self, *_: object) -> None:
+        self.link.close()
+        super().__exit__()
+
+    @property
+    def addresses(self) -> list[str]:
+        return [str(self.ports[entry]) for entry in self.entries]
+
+    def start(self, *lines: str) -> Server:
+        server = super().start(*lines)
+        self.ports[server] = self.link.lead_to(server)
+        return server
+
+
+class LinkedSingle(Linked, Single):
+    pass
+
+
+class LinkedWithReplicaWait(Linked, WithReplicaWait):
+    waits_for_replicas = True
+
+
+class LinkedCluster(Linked, Cluster):
+    def start(self, *lines: str) -> Server:
+        server = super().start(*lines)
+        self.clients[server].config_set("cluster-announce-port", self.ports[server])
+        return server
+
+    def move_slot(self, key: str) -> Server:
+        """Moves the key's slot to the other primary, and returns that."""
+        other = self.entries[0]
+        source, target = (self.clients[server].execute_command for server in (self.primaries[0], other))
+        slot, target_id = source("CLUSTER", "KEYSLOT", key), target("CLUSTER", "MYID")
+        target("CLUSTER", "SETSLOT", slot, "IMPORTING", source("CLUSTER", "MYID"))
+        source("CLUSTER", "SETSLOT", slot, "MIGRATING", target_id)
+        source("MIGRATE", HOST, other.port, "", 0, 30_000, "KEYS", *source("CLUSTER", "GETKEYSINSLOT", slot, 1000))
+        for node in (target, source):
+            node("CLUSTER", "SETSLOT", slot, "NODE", target_id)
+        return other
+
+
+class LinkedClusterWithReplicaWait(LinkedCluster):
+    waits_for_replicas = True
+
+    def build(self) -> None:
+        super().build()
+        for client in self.clients.values():
+            client.config_set("lockfence.replica-wait-ms", 60_000)
+        eventually(lambda: self.clients[self.primaries[0]].info("lockfence")["lockfence_replicas_counted"] == 1)

@@ -1,0 +1,52 @@
+"""Runs each row of table.py with the libraries of two releases and with today's, and compares the outcomes."""
+
+import os
+from collections import Counter
+from contextlib import closing
+
+import pytest
+from batch import Batch
+from linked import LinkedCluster, LinkedClusterWithReplicaWait, LinkedSingle, LinkedWithReplicaWait
+from released_workers import program_of
+from releases import V1_1, V1_2
+from table import TABLE
+from worker import Worker
+
+IS_FULL = os.environ.get("LOCKFENCE_TABLE") == "full"
+TODAY = os.environ.get("LOCKFENCE_TODAY")  # a release that takes the place of today's code
+ONE_SERVER = {"off": LinkedSingle, "on": LinkedWithReplicaWait}  # by the state of replica-wait-ms
+CLUSTER = {"off": LinkedCluster, "on": LinkedClusterWithReplicaWait}
+
+
+def cases():
+    for row in TABLE:
+        for setting in ("on", "off") if IS_FULL else ("on",):
+            for library in row.libraries if IS_FULL else row.in_ci:
+                name = f"{row.disturbance.__name__}-{row.work}-{library}-setting_{setting}"
+                yield pytest.param(row, library, (CLUSTER if row.on_cluster else ONE_SERVER)[setting], id=name)
+
+
+def run(row, topology, library, release):
+    """Each run has a new worker, because a library remembers what it has met."""
+    print(release or "today")
+    program = release and program_of(release, library)
+    with closing(Worker(library, topology, program=program)) as worker:
+        batch = Batch(topology, worker, row.work)
+        batch.prepare()
+        return row.disturbance(batch)
+
+
+@pytest.mark.parametrize(("row", "library", "topology"), list(cases()), indirect=["topology"])
+def test_old_beside_new(row, library, topology):
+    """Concurrent work that is disturbed ends as on 1.1.0 and 1.2.0, but for the differences that a table lists."""
+    today = run(row, topology, library, TODAY)
+    assert Counter(today["results"]) == row.results
+    for release in (V1_1, V1_2):
+        old = run(row, topology, library, release)
+        different = {aspect for aspect in today if old[aspect] != today[aspect]}
+        for accepted in row.differences:
+            if accepted.applies(release, library, topology.waits_for_replicas):
+                if accepted.is_certain and not TODAY:
+                    assert different & accepted.aspects, f"{release} does not show this: {accepted.reason}"
+                different -= accepted.aspects
+        assert not different, "\n".join(f"{each}: {release} {old[each]}, today {today[each]}" for each in different)
