@@ -12,6 +12,7 @@ from random import SystemRandom
 from typing import Any, Protocol
 
 from .errors import Fenced, partly_applied
+from .names import as_text
 from .protocol.messages import NO_ANSWER, Channel, Command, Failure, deliver
 from .script import Check, Commands, Script, Send
 from .transport import clock
@@ -170,7 +171,7 @@ class DataServer:
             if str(error).startswith(FOREIGN_RECEIPT) and await self._confirms_elsewhere(key, receipt):
                 return
             raise
-        if reply not in (b"OK", "OK"):
+        if as_text(reply) != "OK":
             raise self.client.errors.ResponseError(NOT_OK)
 
     async def _confirms_elsewhere(self, key: Value, receipt: Value) -> bool:
