@@ -10,13 +10,16 @@ from servers import eventually, free_port
 from test_custom_clients import add, run
 from test_replicas import state
 
+from lockfence import Fence, Fenced
 from lockfence.transport.coroutines import resolved
 from lockfence.transport.locks.receipts import Receipts
+from lockfence.transport.writes.write import Write
 
 pytestmark = pytest.mark.long
 
 LOCK, DATA = "lock:{acct:42}:main", "{acct:42}:balance"
 SLOT = key_slot(LOCK.encode())
+IN_SLOT_0 = "{3560}"
 USER = "user worker on >secret ~lock:{acct:*}:main ~{acct:*}:* +@all"
 KINDS = [redis.RedisCluster, redis.asyncio.RedisCluster, valkey.ValkeyCluster, valkey.asyncio.ValkeyCluster]
 
@@ -75,6 +78,30 @@ def test_a_transaction(nodes, kind, is_finished):
         assert cluster(nodes[1], "COUNTKEYSINSLOT", SLOT) == 2
 
     run(before_the_confirmation(connect(kind, nodes), lambda: move(*nodes, is_finished)), LOCK, work)
+
+
+@pytest.mark.parametrize("kind", KINDS[:2])
+def test_a_moved_slot_is_no_failover_for_a_write_whose_reply_is_under_way(nodes, kind, monkeypatch):
+    """The old primary answers only after the write has seen the slot's new address."""
+    (old, new), check = nodes, Write._check
+
+    def check_after_the_move(write):
+        if write._primary()[1] == old.port:
+            for node in (new, old):
+                cluster(node, "SETSLOT", 0, "NODE", cluster(new, "MYID"))
+            return check(write)
+        try:
+            return check(write)
+        finally:
+            old.client().client_unpause()
+
+    async def work(lock):
+        monkeypatch.setattr(Write, "_check", check_after_the_move)
+        old.client().client_pause(60_000, all=False)
+        with pytest.raises(Fenced, match="no lock or fence"):  # the answer of the new primary
+            await resolved(Fence(lock.redis, IN_SLOT_0, 1).write(IN_SLOT_0 + "data", 1))
+
+    run(kind("127.0.0.1", old.port, socket_timeout=60), LOCK, work)
 
 
 def test_a_transaction_stays_in_doubt_if_no_other_slot_is_allowed(nodes):

@@ -9,6 +9,7 @@ from ...protocol.terms import LONG_TIMEOUT, SHORT_TIMEOUT
 from .. import clock
 from ..clients import Address
 from ..coroutines import resolved
+from ..locks.cluster import ClusterServer
 from ..locks.driver import Drivers
 from ..locks.voter import Endpoint, MovingServer
 
@@ -32,6 +33,12 @@ class Route:
     def known_address(self) -> Address | None:
         endpoint = self._server.endpoint(self._key)
         return endpoint.address if isinstance(endpoint, Endpoint) else None
+
+    def is_replaced(self, address: Address) -> bool:
+        """A failover takes all slots from a cluster's node. A node that has only handed on a slot still answers."""
+        if isinstance(self._server, ClusterServer):
+            return address not in self._server.primaries()
+        return address != self.known_address()
 
     def doubt(self) -> None:
         self._server.fresh_until = 0

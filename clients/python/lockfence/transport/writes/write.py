@@ -253,7 +253,8 @@ class Write:
         left = self._end - clock.now()
         if left <= 0:
             raise self._errors.TimeoutError("no answer in time")
-        if self._address and self._wire and self._primary() not in (self._address, _address_of(self._wire.connection)):
+        has_moved = self._address and self._primary() != self._address
+        if has_moved and self._route and self._wire and self._route.is_replaced(_address_of(self._wire.connection)):
             raise self._errors.ConnectionError(REPLACED)
         return min(left, CHECK_INTERVAL)
 
