@@ -171,4 +171,4 @@ def test_a_name_that_cannot_be_hashed(store, server, name, kind):
             assert await add(writer, name + "data") == [2]
         await resolved(client.connection_pool.disconnect())
 
-    run(kind(port=server.port), bytearray(name.encode()), work)
+    run(kind(port=server.port), memoryview(bytearray(name.encode())), work)  # redis-py 6 takes no bytearray
