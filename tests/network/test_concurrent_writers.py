@@ -149,9 +149,22 @@ def test_nothing_acknowledged_is_lost(
 def test_without_the_confirmation_some_are_lost(
     network: Network, setup: Replicated, command: str, libraries: list[str], bounds: Bounds
 ) -> None:
-    """The control for the libraries that defer."""
-    tallies = write_through_a_failover(network, setup, libraries, command, skips_confirmations=True).items()
-    lost = {client: tally.lost_grants if command == GRANTS else tally.lost_writes for client, tally in tallies}
+    """The control for the libraries that defer.
+
+    A library's requests wait at the gate until those of all others are there. If that takes over 2 s, the library may
+    rightly give them up, and so has nothing to lose. It then gets a failover of its own, where it waits for no other.
+    """
+
+    def count_lost(setup: Replicated, libraries: list[str]) -> dict[str, int]:
+        tallies = write_through_a_failover(network, setup, libraries, command, skips_confirmations=True).items()
+        for host in network.hosts:
+            host.kill_processes()
+        return {each.library: tally.lost_grants if command == GRANTS else tally.lost_writes for each, tally in tallies}
+
+    lost = count_lost(setup, libraries)
+    for library in libraries:
+        if not lost[library]:
+            lost |= count_lost(type(setup)(network), [library])
     bounds.at_least(1, f"replies to {command} that are lost", lost)
 
 
