@@ -6,7 +6,7 @@ use crate::admin::{Holder, LockState, Mode};
 use crate::client::Lockfence;
 use crate::error::{Error, NodeError};
 use crate::owner::Owner;
-use crate::transport::wire::with_module_hint;
+use crate::transport::wire::with_hint;
 
 /// How many of a shared lock's holders are compared between the nodes.
 const HOLDERS_COMPARED: u64 = 16;
@@ -46,7 +46,7 @@ impl Lockfence {
                 Ok(state) => states.push(state),
                 Err(no) => {
                     is_lasting &= no.lasting;
-                    failures.push(NodeError { node: at.node, cause: with_module_hint(no.cause) });
+                    failures.push(NodeError { node: at.node, cause: with_hint(no.cause) });
                 }
             }
         }

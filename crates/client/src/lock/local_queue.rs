@@ -16,6 +16,8 @@ struct Queue {
     arrivals: u64,
     /// When the first waiter got its turn, unless it had it from the start.
     turn_began: Option<Instant>,
+    /// Whether the previous first waiter left without the lock.
+    missed_last_turn: bool,
     behind: BTreeMap<u64, (WaitLimit, oneshot::Sender<()>)>,
 }
 
@@ -67,13 +69,17 @@ impl LocalQueues {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let (mut queues, now) = (self.queues.0.lock(), clock::mono());
-        let Some(Queue { behind, turn_began, .. }) = queues.get_mut(self.lock) else { return };
+        let Some(Queue { behind, turn_began, missed_last_turn, .. }) = queues.get_mut(self.lock) else {
+            return;
+        };
         if behind.remove(&self.arrival).is_some() {
             return;
         }
-        // A caller that cancels hides its deadline. If it spent most of its wait behind the others, there is a backlog.
+        // A caller that cancels hides its deadline. But a second miss in a row, after a wait mostly in line, shows a backlog.
         let began = turn_began.replace(now).unwrap_or(self.joined_at);
-        let gave_up_in_backlog = !self.is_served && now.since_us(began) < began.since_us(self.joined_at);
+        let was_mostly_in_line = now.since_us(began) < began.since_us(self.joined_at);
+        let gave_up_in_backlog = !self.is_served && *missed_last_turn && was_mostly_in_line;
+        *missed_last_turn = !self.is_served;
         // The next one starts at the back of the server's queue. In a backlog, the oldest would always give up there too.
         let next = match self.limit.left_us(now) {
             0 => behind.iter().min_by_key(|(_, (limit, _))| Reverse(limit.left_us(now))),

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 #[cfg(feature = "tls")]
-use super::tls::{Connector, Tls};
+use super::tls::{Connector, Tls, install_provider};
 use super::wire::{Answer, command_of, without_arguments};
 use crate::clock;
 use crate::quorum::{Failure, FailureKind};
@@ -149,6 +149,10 @@ impl Endpoint {
             // The handshake of TLS 1.2 takes two round trips.
             let stream = step(within.saturating_mul(2), tls.connect(host, socket)).await?;
             return step(within, start(stream, login)).await;
+        }
+        #[cfg(feature = "tls")]
+        if matches!(self.addr(), ConnectionAddr::TcpTls { .. }) {
+            install_provider();
         }
         let tcp = self.info.tcp_settings().clone().set_linger_time(Duration::ZERO);
         let client = Client::open(self.info.clone().set_redis_settings(login.clone()).set_tcp_settings(tcp))?;

@@ -184,7 +184,8 @@ impl Pool {
         request: &Request,
         key: &[u8],
     ) -> Result<(), Failure> {
-        let route = Route { key: key.to_vec(), asking: request.asking, within: request.patience() };
+        let lock = request.held_lock().filter(|lock| *lock != key).map(Arc::from);
+        let route = Route { key: key.to_vec(), lock, asking: request.asking, within: request.patience() };
         let pool = self.clone();
         let confirmed = shared.receipts.confirm(receipt, route, move |confirm| {
             let pool = pool.clone();

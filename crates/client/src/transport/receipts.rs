@@ -10,9 +10,9 @@ use std::time::Duration;
 use redis::Value;
 use tokio::sync::oneshot;
 
-use super::request::{Kind, Request, Role};
-use super::slots::slot;
-use super::wire::{Answer, command_of, line, not_understood, refusal};
+use super::request::{Request, Role};
+use super::slots::{shards, slot, spare_keys};
+use super::wire::{Answer, line, not_understood, refusal};
 use crate::mutex::Mutex;
 use crate::quorum::{Failure, FailureKind};
 
@@ -23,6 +23,8 @@ const SLOTS_TRIED: usize = 4;
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) key: Vec<u8>,
+    /// The lock of the fence `key`, if it is on the same server. A user may be allowed to check only locks.
+    pub(super) lock: Option<Arc<[u8]>>,
     pub(super) asking: bool,
     /// How long the server may be silent.
     pub(super) within: Duration,
@@ -94,15 +96,21 @@ async fn confirm_batch<Sent: Future<Output = Answer>>(
         if moved.contains(&slot(&route.key)) {
             continue;
         }
-        // The server ignores the token.
-        let cmd = command_of([b"FENCE.CHECK".as_slice(), &route.key, b"1", b"CONFIRM", receipt]);
-        let request = Request::new(vec![cmd], Kind::Plain(Duration::ZERO), within).with_role(Role::Confirm);
-        answer = send(Request { asking: route.asking, ..request }).await;
+        answer = send(Request { asking: route.asking, ..confirmation(&route.key, receipt, within) }).await;
         moved.push(slot(&route.key));
-        let has_moved = refusal(&answer).is_some_and(|error| matches!(error.code(), "MOVED" | "ASK"));
-        if !has_moved || moved.len() == SLOTS_TRIED {
+        if !has_moved(&answer) || moved.len() == SLOTS_TRIED {
             break;
         }
+    }
+    let mut routes = batch.iter().rev().map(|reply| &reply.route);
+    if refusal(&answer).is_some_and(|error| error.code() == "NOPERM") {
+        if let Some(Route { lock: Some(lock), asking, .. }) = routes.find(|route| route.lock.is_some()) {
+            answer = send(Request { asking: *asking, ..confirmation(lock, receipt, within) }).await;
+        }
+    } else if has_moved(&answer)
+        && let Some(route) = routes.next()
+    {
+        answer = confirm_by_spare(&route.key, receipt, within, send).await.unwrap_or(answer);
     }
     match answer {
         Ok(Value::Okay) => Ok(()),
@@ -110,6 +118,34 @@ async fn confirm_batch<Sent: Future<Output = Answer>>(
         Ok(other) => Err(in_doubt(&not_understood(&other).text)),
         Err(failure) => Err(in_doubt(&failure.text)),
     }
+}
+
+/// Tries made-up keys, until the server does not redirect one. `None` if it has no slot left, or does not name the slots.
+async fn confirm_by_spare<Sent: Future<Output = Answer>>(
+    key: &[u8],
+    receipt: &[u8],
+    within: Duration,
+    send: &impl Fn(Request) -> Sent,
+) -> Option<Answer> {
+    let shards = shards(&send(Request::plain(["CLUSTER", "SLOTS"], within)).await.ok()?)?;
+    for spare in spare_keys(key, &shards) {
+        // A NOPERM for a made-up key must not end the deferring.
+        let answer = send(confirmation(&spare, receipt, within).with_role(Role::Other)).await;
+        if !has_moved(&answer) {
+            return Some(answer);
+        }
+    }
+    None
+}
+
+fn confirmation(key: &[u8], receipt: &[u8], within: Duration) -> Request {
+    // The server ignores the token.
+    Request::plain([b"FENCE.CHECK".as_slice(), key, b"1", b"CONFIRM", receipt], within)
+        .with_role(Role::Confirm)
+}
+
+fn has_moved(answer: &Answer) -> bool {
+    refusal(answer).is_some_and(|error| matches!(error.code(), "MOVED" | "ASK"))
 }
 
 /// The request has run on the primary, even though its confirmation failed.
@@ -147,7 +183,7 @@ mod tests {
                 confirms.lock().push((words.collect(), Some(tell)));
                 async { answer.await.unwrap() }
             };
-            let route = Route { key: key.into(), asking: false, within: Duration::ZERO };
+            let route = Route { key: key.into(), lock: None, asking: false, within: Duration::ZERO };
             self.waiting.push((key.to_owned(), self.receipts.confirm(receipt.into(), route, send)));
         }
 

@@ -1,6 +1,7 @@
 //! A cluster's slots: that of a key, and the answer to `CLUSTER SLOTS`.
 
-use std::ops::RangeInclusive;
+use std::collections::HashMap;
+use std::ops::{Range, RangeInclusive};
 
 use crc::{CRC_16_XMODEM, Crc};
 use redis::Value;
@@ -8,6 +9,8 @@ use redis::Value;
 use super::wire::bytes;
 
 const SLOTS: u16 = 16_384;
+/// More than one, because a spare key's slot may be moving too.
+const SPARES_PER_PRIMARY: usize = 3;
 
 /// Slots, and their servers as `host:port`.
 pub(super) struct Shard {
@@ -45,17 +48,45 @@ fn address(server: &Value) -> Option<String> {
 /// The slot of a key, which depends only on the part in braces if there is one.
 pub(super) fn slot(key: &[u8]) -> u16 {
     const CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
-    let tag = || {
-        let after = key.splitn(2, |byte| *byte == b'{').nth(1)?;
-        let end = after.iter().position(|byte| *byte == b'}')?;
-        after.get(..end).filter(|tag| !tag.is_empty())
-    };
-    CRC.checksum(tag().unwrap_or(key)) % SLOTS
+    CRC.checksum(tag(key).and_then(|tag| key.get(tag)).unwrap_or(key)) % SLOTS
+}
+
+/// Where the part in braces is.
+fn tag(key: &[u8]) -> Option<Range<usize>> {
+    let start = key.iter().position(|byte| *byte == b'{')? + 1;
+    let length = key.get(start..)?.iter().position(|byte| *byte == b'}')?;
+    (length > 0).then_some(start..start + length)
+}
+
+/// A few keys of each primary. They resemble `key`, so that the user's permissions are likely to cover them.
+pub(super) fn spare_keys(key: &[u8], shards: &[Shard]) -> impl Iterator<Item = Vec<u8>> {
+    let (before, after) = key.split_at(tag(key).map_or(key.len(), |tag| tag.end));
+    let mut found = HashMap::new();
+    (0..SLOTS).filter_map(move |number| {
+        // Fourteen binary digits reach each slot once.
+        let spare = [before, format!("{number:014b}").as_bytes(), after].concat();
+        let slot = slot(&spare);
+        let shard = shards.iter().find(|shard| shard.slots.contains(&slot))?;
+        let count = found.entry(&shard.primary).or_insert(0);
+        *count += 1;
+        (*count <= SPARES_PER_PRIMARY).then_some(spare)
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::slot;
+    use super::*;
+
+    #[test]
+    fn a_primary_with_one_slot_has_a_spare_key() {
+        for key in ["job", "lock:{acct:42}:a", "{}a", "a{", "}{"] {
+            for only in [0, 9_999, SLOTS - 1] {
+                let shards = [Shard { slots: only..=only, primary: "a:1".into(), replicas: Vec::new() }];
+                let slots: Vec<u16> = spare_keys(key.as_bytes(), &shards).map(|spare| slot(&spare)).collect();
+                assert_eq!(slots, [only], "{key}");
+            }
+        }
+    }
 
     /// Numbers of `CLUSTER KEYSLOT`.
     #[test]

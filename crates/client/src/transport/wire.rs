@@ -88,7 +88,7 @@ pub(crate) fn command_of(words: impl IntoIterator<Item = impl ToRedisArgs>) -> r
 
 /// Parses the answer to `command`.
 pub(crate) fn reply(command: Command, answer: Answer) -> Reply {
-    let failed = |Failure { kind, text }| Reply::Failed(Failure::new(kind, with_module_hint(text)));
+    let failed = |Failure { kind, text }| Reply::Failed(Failure::new(kind, with_hint(text)));
     let value = match answer {
         Ok(Value::ServerError(error)) if !matches!(command, Command::Acquire { .. }) && is_lost(&error) => {
             return Reply::Done(false);
@@ -202,10 +202,18 @@ pub(crate) fn failure(error: &ServerError) -> Failure {
     Failure::new(kind, line(error))
 }
 
-/// Says what to do if a server does not know one of the module's commands.
-pub(crate) fn with_module_hint(cause: String) -> String {
+/// Says what to do if a server does not know one of the module's commands, or a lock's name is taken.
+pub(crate) fn with_hint(cause: String) -> String {
     if cause.starts_with("ERR unknown command") {
-        return format!("{} (load the lockfence module into this server)", without_arguments(&cause));
+        // A sentinel refuses with the same words as a server without the module.
+        return format!(
+            "{} (load the lockfence module into this server; \
+             if it is a sentinel, name the sentinels and their primary: redis+sentinel://host,host/name)",
+            without_arguments(&cause)
+        );
+    }
+    if cause.starts_with("WRONGTYPE") {
+        return format!("{cause} (this key holds other data: choose another name for the lock)");
     }
     if cause.ends_with(UNREADABLE_ERROR) {
         return format!(

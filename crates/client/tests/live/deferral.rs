@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use lockfence_client::{Error, Fenced, Held, Lockfence, Options, blocking};
 use lockfence_testkit::{
@@ -254,6 +255,20 @@ fn a_fence_on_a_client_of_the_locks_own_server_shares_confirmations() {
     });
 }
 
+#[test]
+fn a_user_who_may_check_only_locks_has_its_writes_through_a_fence_confirmed() {
+    let (primary, _replica) = replicated(ServerKind::System);
+    cmd!(primary.connect(), "ACL", "SETUSER", "default", "-fence.check", "(+fence.check ~lock)").ok();
+    let locks = patient(&primary);
+    run(async {
+        let held = get(&locks, Options::try_once()).await;
+        let fenced = held.fence(&locks).await.unwrap();
+        for from in [1, 31] {
+            assert_counted(increment(&fenced, "count", 30).await, from);
+        }
+    });
+}
+
 /// There, the lock's name may be a key with other data.
 #[test]
 fn a_server_with_only_fences_is_not_asked_about_a_lock() {
@@ -327,6 +342,41 @@ fn requests_share_their_confirmations_in_a_cluster_also_while_a_slot_moves() {
             sharing(&[primaries[to]], "calls after MOVED", increment(&fenced, key, MANY)).await,
             601,
         );
+    });
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn writes_are_confirmed_although_their_slot_has_moved_since_they_ran() {
+    let cluster = Cluster::start(ServerKind::System);
+    for primary in cluster.nodes() {
+        primary.config_set("lockfence.replica-wait-ms", "15000");
+        wait_for_state(primary, "ok");
+        cmd!(primary.connect(), "ACL", "SETUSER", "worker", "on", ">secret", "+@all", "~{acct:*}:*").ok();
+    }
+    let url = format!("redis+cluster://worker:secret@127.0.0.1:{}", cluster.node(0).port());
+    let locks = client_of([url.as_str()]).ttl(10 * LONG).fence_timeout(LONG).build().unwrap();
+    run(async {
+        for (account, is_finished) in [("{acct:1}", true), ("{acct:2}", false)] {
+            let held = locks.try_acquire(format!("{account}:lock")).await.unwrap();
+            let (fenced, key) = (held.fence_here().unwrap(), format!("{account}:count"));
+            let (slot, from) = (key_slot(key.as_bytes()), cluster.owner_index(&key));
+            let to = (from + 1) % 3;
+            assert_counted(increment(&fenced, &key, 20).await, 1);
+            // One poll sends the writes. Their confirmation needs the next.
+            let mut writes = Box::pin(tokio::task::unconstrained(increment(&fenced, &key, 20)));
+            cluster.node(from).pause();
+            assert!(writes.as_mut().now_or_never().is_none());
+            cluster.node(from).resume();
+            let count = || cmd!(cluster.node(from).connect(), "GET", key.as_str()).text().to_owned();
+            wait_until("the writes have run", LONG, count, |count| count == "40");
+            cluster.begin_move(slot, from, to);
+            cluster.move_keys(slot, from, to);
+            if is_finished {
+                cluster.finish_move(slot, from, to);
+            }
+            assert_counted(writes.await, 21);
+        }
     });
 }
 

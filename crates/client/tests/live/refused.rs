@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use lockfence_client::{ConfigError, Error, Lockfence, Options};
-use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, server_tests, wait_until};
+use lockfence_testkit::{Direction, Proxy, Sentinel, Server, ServerKind, cmd, server_tests, wait_until};
 
 use crate::{LONG, client_of, get, info, is_free, ms, run, three};
 
@@ -232,6 +232,20 @@ fn a_server_without_the_module_is_named_as_such() {
         let errors = run(async { [locks().try_acquire(name).await.err(), locks().info(name).await.err()] });
         for error in errors {
             assert!(error.as_ref().unwrap().to_string().contains("load the lockfence module"), "{error:?}");
+        }
+    }
+}
+
+#[test]
+fn a_name_that_holds_other_data_and_the_plain_address_of_a_sentinel_get_a_hint() {
+    let server = Server::start(ServerKind::System);
+    let sentinel = Sentinel::watch(&server);
+    cmd!(server.connect(), "SET", "lock", "text").ok();
+    for (server, hint) in [(&server, "choose another name"), (sentinel.server(), "redis+sentinel://")] {
+        let locks = client_of([server.url().as_str()]).build().unwrap();
+        for error in run(async { [locks.try_acquire("lock").await.err(), locks.info("lock").await.err()] }) {
+            assert!(matches!(error, Some(Error::RefusedByNodes(_))), "{error:?}");
+            assert_eq!(error.unwrap().to_string().matches(hint).count(), 1, "{hint}");
         }
     }
 }

@@ -127,6 +127,33 @@ fn after_a_waiter_cancels_in_a_backlog_the_newest_goes_next() {
     });
 }
 
+#[test]
+fn one_waiter_that_cancels_does_not_reorder_the_others() {
+    let servers = [Server::start(ServerKind::System)];
+    let (locks, other) = (crate::client(&servers), crate::client(&servers));
+    let served = AtomicU64::new(0);
+    // On one thread, the locks' tasks begin in the order in which they were spawned.
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let held = get(&other, Options::try_once()).await;
+        let cancelled = async {
+            // The second one spends all its wait behind the first, and is cancelled when the first has the lock.
+            let [first, second] = [(); 2].map(|()| get(&locks, Options::wait_forever()));
+            let held = tokio::select! { biased; held = first => held, held = second => held };
+            held.release().await;
+        };
+        let turn = async |()| {
+            let _held = get(&locks, Options::wait_forever()).await;
+            served.fetch_add(1, Ordering::Relaxed)
+        };
+        let release = async {
+            tokio::time::sleep(ms(500)).await;
+            held.release().await;
+        };
+        let ((), turns, ()) = tokio::join!(biased; cancelled, join_all([(); 3].map(turn)), release);
+        assert_eq!(turns, [0, 1, 2]);
+    });
+}
+
 server_tests! {
     fn waiters_share_connections(kind: ServerKind) {
         let server = Server::start(kind);

@@ -3,8 +3,9 @@
 use std::time::Instant;
 
 use lockfence_client::{ConfigError, Error, Lost, Options, Released, blocking};
-use lockfence_testkit::{Server, ServerKind, cmd, server_tests, wait_until};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, server_tests, wait_until};
 
+use crate::places::count;
 use crate::{LONG, client_of, info, is_free, ms};
 
 fn client(server: &Server) -> blocking::Lockfence {
@@ -85,4 +86,17 @@ server_tests! {
 fn a_configuration_without_nodes_is_refused() {
     let refused = blocking::Lockfence::new(client_of([]));
     assert!(matches!(refused, Err(Error::Config(ConfigError::NoNodes))));
+}
+
+#[test]
+fn a_dropped_group_sends_all_its_releases_without_waiting_for_a_reply() {
+    let server = Server::start(ServerKind::System);
+    let proxy = Proxy::to(&server);
+    let patient = client_of([proxy.url().as_str()]).ttl(10 * LONG).node_timeout(2 * LONG);
+    let locks = blocking::Lockfence::new(patient).unwrap();
+    let group = locks.acquire_all((0..20).map(|n| format!("lock:{n}")), Options::try_once()).unwrap();
+    proxy.hold(Direction::ToClient);
+    drop(group);
+    wait_until("all releases", LONG, || count(&server, "lock.release", "calls"), |calls| *calls >= 20);
+    proxy.pass();
 }

@@ -47,8 +47,7 @@ impl Tls {
 
     /// `None` without settings on a system without authorities: redis-rs may have its own.
     pub(super) fn connector(&self) -> Result<Option<Connector>, String> {
-        // rustls needs a provider of cryptography. Unless the program has set one, it is ring.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        install_provider();
         let builder = ClientConfig::builder();
         let provider = builder.crypto_provider().clone();
         let builder = match &self.authorities {
@@ -88,6 +87,11 @@ impl fmt::Debug for Connector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connector").field("name", &self.name).finish_non_exhaustive()
     }
+}
+
+/// rustls panics if it cannot choose a provider of cryptography. Unless the program has set one, it is ring.
+pub(super) fn install_provider() {
+    let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
 fn roots(authorities: &[CertificateDer<'_>]) -> Result<RootCertStore, String> {
