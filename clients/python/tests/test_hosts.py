@@ -66,6 +66,7 @@ def test_celery_with_a_time_limit(start):
         eventually(lambda: is_free(server, "lock:busy") and is_free(server, "lock:job"))
 
 
+@pytest.mark.long
 def test_the_leader_election_example(server, client):
     def candidate(name):
         command = [HERE.parent / "examples/leader_election.py", f"redis://127.0.0.1:{server.port}", name]

@@ -125,6 +125,7 @@ def test_a_release_that_keeps_a_minimum_time_is_repeated(start, hold_at_least):
     eventually(lambda: hold_at_least - 100 < locks.info("lock").ttl <= hold_at_least)
 
 
+@pytest.mark.long
 def test_replicas(start, name):
     primary = start()
     locks = Lockfence(primary.client(), min_replicas=1)

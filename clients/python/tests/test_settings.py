@@ -36,6 +36,7 @@ def cluster_of_one(start, *options, last_slot=16383, plain=False):
     return server
 
 
+@pytest.mark.long
 def test_a_cluster_from_a_rediss_url_never_speaks_in_the_clear(start, tls, tmp_path, monkeypatch, name):
     port = free_port()
     server = cluster_of_one(start, *tls, f"tls-port {port}", "tls-cluster yes", "user u on >secret ~* +@all")

@@ -70,6 +70,7 @@ def test_unix_socket_and_password(start: Start, name: str) -> None:
     asyncio.run(use_async(redis.asyncio.Redis(**settings), name))
 
 
+@pytest.mark.long
 def test_tls(start: Start, name: str, tmp_path: Path) -> None:
     files = ["-keyout", tmp_path / "key", "-out", tmp_path / "certificate"]
     names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"]
@@ -112,6 +113,7 @@ def test_cluster(cluster: list[Server]) -> None:
         asyncio.run(use_async(redis.asyncio.RedisCluster(host="127.0.0.1", port=cluster[0].port), name))
 
 
+@pytest.mark.long
 def test_a_slot_moves(cluster: list[Server]) -> None:
     """The lock is held while its slot moves to the other server."""
     name, slot = "lock:{a}", 15495
