@@ -5,10 +5,12 @@ mod at_2c75dc3;
 mod at_47dda2c;
 mod at_7f1f49c;
 mod at_931e33a;
+mod at_a58176a;
 mod at_aafa747;
 
 use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, server_tests};
 
+use crate::replica_wait::replicated;
 use crate::run;
 
 server_tests! {
@@ -47,5 +49,14 @@ server_tests! {
         let sentinel = Sentinel::watch(&server);
         let address = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
         run(at_931e33a::inspection(&address));
+    }
+
+    fn programs_of_version_1_2_work(kind: ServerKind) {
+        let server = Server::start(kind);
+        let sentinel = Sentinel::watch(&server);
+        let address = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
+        run(at_a58176a::inspection(&address));
+        let (primary, _replica) = replicated(kind);
+        at_a58176a::batch(&primary.url()).unwrap();
     }
 }

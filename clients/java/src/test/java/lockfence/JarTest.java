@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.io.File;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.regex.Pattern;
 import lockfence.kit.Programs;
@@ -87,6 +88,14 @@ class JarTest extends Scenario {
     void aProgramForVersion110Works() throws Exception {
         List<String> command = Programs.java(path -> true, PROGRAMS + "/Version110.java", "" + server().port());
         assertTrue(Programs.run(folder, command).contains("all as in 1.1.0"));
+    }
+
+    @Test
+    void aProgramForVersion120Works() throws Exception {
+        Server primary = server();
+        replicate(primary, Duration.ZERO);
+        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version120.java", "" + primary.port());
+        assertTrue(Programs.run(folder, command).contains("all as in 1.2.0"));
     }
 
     private static List<String> blocksOfReadme(String language) throws Exception {
