@@ -57,6 +57,7 @@ fn a_replica_on_loopback_with_the_port_of_its_primary_is_not_taken_for_the_prima
 
 server_tests! {
     /// Over many pages of SCAN, among other keys.
+    #[ignore = "long: make test-all"]
     fn list_returns_each_lock_once_sorted_by_name(kind: ServerKind) {
         const COUNT: usize = 2500;
         let server = [Server::start(kind)];

@@ -200,6 +200,7 @@ server_tests! {
     }
 
     /// The holder keeps the lock, or releases it before the drop.
+    #[ignore = "long: make test-all"]
     fn a_wait_dropped_while_any_message_is_delayed_leaves_nothing(kind: ServerKind) {
         let nodes = Nodes::start(kind);
         run(async {
@@ -297,6 +298,7 @@ server_tests! {
         });
     }
 
+    #[ignore = "long: make test-all"]
     fn a_wait_dropped_just_as_it_is_granted_leaves_nothing(kind: ServerKind) {
         const LOCKS: u64 = 60;
         let nodes = Nodes::start(kind);

@@ -131,6 +131,7 @@ server_tests! {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn a_lock_stays_held_when_a_replica_takes_over() {
     let cluster = Cluster::builder(ServerKind::System).replicas(1).start();
     let locks = client(&cluster);

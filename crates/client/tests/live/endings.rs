@@ -31,6 +31,7 @@ fn with_lock_reports_a_break_that_only_the_release_finds() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn a_try_never_loses_to_the_clients_own_release() {
     let servers = three(ServerKind::System);
     for locks in [client(&servers[..1]), client(&servers)] {

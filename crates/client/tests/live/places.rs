@@ -84,6 +84,7 @@ server_tests! {
     }
 
     /// With one server down, each round awaits the queue server. Otherwise a newcomer that it answers late may overtake.
+    #[ignore = "long: make test-all"]
     fn clients_take_strict_turns_on_a_quorum(kind: ServerKind) {
         const CLIENTS: usize = 8;
         const TURNS: usize = 5 * CLIENTS;

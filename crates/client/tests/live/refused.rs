@@ -68,6 +68,7 @@ server_tests! {
     }
 
     /// Some of these locks are won at the moment in which the request for another one finds this out.
+    #[ignore = "long: make test-all"]
     fn no_lock_stays_taken_when_one_server_with_two_addresses_is_refused(kind: ServerKind) {
         let servers = [Server::start(kind), Server::start(kind)];
         let proxy = Proxy::to(&servers[0]);

@@ -107,6 +107,7 @@ fn replace(old: &Server, sentinel: &Sentinel) {
 ///
 /// Tokens need not rise while there are two primaries, so the sentinel replaces none on its own.
 #[test]
+#[ignore = "long: make test-all"]
 fn tokens_rise_over_failovers() {
     let kind = ServerKind::System;
     let servers: Vec<Server> = (0..3).map(|_| Server::builder(kind).may_die().start()).collect();
@@ -147,6 +148,7 @@ fn tokens_rise_over_failovers() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn locks_keep_working_while_their_slots_move() {
     let kind = ServerKind::System;
     let cluster = Cluster::start(kind);

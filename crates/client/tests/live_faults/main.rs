@@ -142,6 +142,7 @@ fn report(kind: ServerKind, seconds: u64, seed: u64, outcome: &Outcome) -> Strin
 }
 
 server_tests! {
+    #[ignore = "long: make test-all"]
     fn sixteen_contenders_under_faults(kind: ServerKind) {
         let usual = if kind == ServerKind::System { 8 } else { 4 };
         let seconds = number("LOCKFENCE_LIVE_SECONDS").unwrap_or(usual);

@@ -252,6 +252,7 @@ fn finds_a_client_that_always_counts_higher_tokens() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn finds_a_token_that_is_not_confirmed() {
     finds(with_client_bug(AT_ONCE_UNEVEN, ClientBug::ConfirmsItself), RISE);
     finds(with_client_bug(READER_AND_WRITER, ClientBug::ConfirmsItself), RISE);
