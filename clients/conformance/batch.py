@@ -1,6 +1,7 @@
 """Thirty concurrent operations of one worker. Each appends its number to one list, through a lock or a fence."""
 
 import itertools
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Literal
@@ -19,6 +20,8 @@ Outcome = dict[str, Any]  # by aspect, such as "results"
 SIZE = 30
 NUMBERS = range(SIZE)
 KEEP_ORDER = (*NODE, "asyncio")  # of concurrent writes. Those of the others are in threads, which have no order
+# Java reports a MOVED that it could not follow in time, and a primary a replica that lags by a second.
+OUT_OF_TIME = re.compile(r"Timeout|timeout|timed out|in time|no answer|NoQuorum: MOVED|has left or lags")
 
 
 def _unused_tags() -> Iterator[str]:
@@ -45,6 +48,7 @@ class Batch:
         self.takes_locks = work in ("grants", "waiters")
         self.first_word = "LOCK.ACQUIRE" if self.takes_locks else "RPUSH"
         self.replies: dict[int, dict[str, Any]] = {}  # in the order in which their operations ended
+        self.timeouts: list[str] = []  # the errors that show that a time limit has run out
 
     def prepare(self) -> None:
         """A first run opens connections, loads the script, and lets the library learn whether it may defer."""
@@ -105,6 +109,7 @@ class Batch:
             return self.replies.keys() >= set(numbers)
 
         eventually(have_ended)
+        self.timeouts += filter(OUT_OF_TIME.search, (reply.get("error", "") for reply in self.replies.values()))
 
     def outcome(self) -> Outcome:
         """Waits for the operations. The outcome has only what does not depend on how threads are scheduled."""

@@ -25,7 +25,9 @@ def _cancel_waiter(batch: Batch, number: int) -> Outcome:
     free = topology.occupy(batch.lock)
     worker.start(operations=[batch.operation(0, hold_at_least=HOUR)])
     topology.await_waiters(batch.lock, 1)
-    worker.line_up(operations=[batch.operation(later) for later in NUMBERS[1:]])
+    for later in NUMBERS[1:]:
+        worker.start(operations=[batch.operation(later)])
+        eventually(worker.is_idle)  # no server sees a waiter join the line of its process
     time.sleep(0.5)  # the time in line
     free()
     batch.await_end([0])

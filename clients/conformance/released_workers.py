@@ -112,7 +112,7 @@ def _build_rust(release: str, tree: Path) -> None:
         ]
         paths = ["--manifest-path", source / "Cargo.toml", "--target-dir", TARGET]
         subprocess.run(["cargo", "build", "--locked", "--workspace", "--bin", name, *paths, *options], check=True)
-        shutil.copy(TARGET / "debug" / name, tree / "rust-worker")
+        (TARGET / "debug" / name).replace(tree / "rust-worker")
 
 
 if __name__ == "__main__":

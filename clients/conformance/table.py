@@ -71,7 +71,14 @@ MOVED_TRANSACTIONS = Difference(
     {"results", "order"},
     needs_setting=True,
 )
-REDIRECTED_TOGETHER = Difference(
+GIVEN_UP = Difference(
+    "A corrected wrong result: a moved slot counted as a failover, so a write with a slow reply was given up.",
+    [V1_1, V1_2],
+    PYTHON,
+    {"results", "order", "data"},
+    is_certain=False,
+)
+REDIRECTED = Difference(
     "A corrected wrong result: of many writes that got MOVED at once, some lost their connection.",
     [V1_1],
     ["asyncio"],
@@ -121,10 +128,16 @@ TABLE = [
     Row(when.program_sends_blpop, "writes", ON_USERS_CLIENT, [CONFIRM_BEHIND, NO_ORDER], in_ci=["node-redis"]),
     Row(when.program_sends_multi, "writes", NODE, [CONFIRM_BEHIND], in_ci=["ioredis"]),
     Row(when.program_subscribes, "writes", NODE, [CONFIRM_BEHIND], in_ci=["ioredis"]),
-    # With threads, a slow reply is given up once another write has learnt of the move, so the results vary.
-    Row(when.slot_moves_before_requests, "writes", NO_THREADS, [REDIRECTED_TOGETHER, NO_ORDER], on_cluster=True),
-    Row(when.slot_moves_before_replies, "writes", ALL, [MOVED_WRITES, NO_ORDER], on_cluster=True, in_ci=["rust"]),
-    Row(when.slot_moves_before_replies, "transactions", ALL, [MOVED_TRANSACTIONS, NO_ORDER], on_cluster=True),
+    Row(when.slot_moves_before_requests, "writes", ALL, [REDIRECTED, GIVEN_UP, NO_ORDER], on_cluster=True),
+    Row(
+        when.slot_moves_before_replies,
+        "writes",
+        ALL,
+        [MOVED_WRITES, GIVEN_UP, NO_ORDER],
+        on_cluster=True,
+        in_ci=["rust"],
+    ),
+    Row(when.slot_moves_before_replies, "transactions", ALL, [MOVED_TRANSACTIONS, GIVEN_UP, NO_ORDER], on_cluster=True),
     Row(when.user_may_not_check, "writes", ALL, [KEEPS_DEFERRING, FIRST_BURST, NO_ORDER], in_ci=["lettuce"]),
     Row(when.user_may_not_check, "grants", ALL, [KEEPS_DEFERRING, FIRST_BURST]),
     Row(when.user_may_check_only_locks, "fence", LARGE, [CONFIRM_BY_FENCE, NO_ORDER], in_ci=["node-redis"]),

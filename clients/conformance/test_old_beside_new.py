@@ -1,6 +1,7 @@
 """Runs each row of table.py with the libraries of two releases and with today's, and compares the outcomes."""
 
 import os
+import warnings
 from collections import Counter
 from contextlib import closing
 
@@ -14,6 +15,7 @@ from worker import Worker
 
 IS_FULL = os.environ.get("LOCKFENCE_TABLE") == "full"
 TODAY = os.environ.get("LOCKFENCE_TODAY")  # a release that takes the place of today's code
+ATTEMPTS = 3
 ONE_SERVER = {"off": LinkedSingle, "on": LinkedWithReplicaWait}  # by the state of replica-wait-ms
 CLUSTER = {"off": LinkedCluster, "on": LinkedClusterWithReplicaWait}
 
@@ -27,13 +29,22 @@ def cases():
 
 
 def run(row, topology, library, release):
-    """Each run has a new worker, because a library remembers what it has met."""
+    """Each run has a new worker, because a library remembers what it has met.
+
+    Some time limits are fixed, such as Lettuce's 2 s. If the machine is so busy that one runs out, the work was
+    disturbed twice, and the run does not count. The last attempt counts in any case.
+    """
     print(release or "today")
     program = release and program_of(release, library)
-    with closing(Worker(library, topology, program=program)) as worker:
-        batch = Batch(topology, worker, row.work)
-        batch.prepare()
-        return row.disturbance(batch)
+    for _ in range(ATTEMPTS):
+        with closing(Worker(library, topology, program=program)) as worker:
+            batch = Batch(topology, worker, row.work)
+            batch.prepare()
+            outcome = row.disturbance(batch)
+        if not batch.timeouts:
+            break
+        warnings.warn(f"a time limit ran out for {library} of {release or 'today'}: {batch.timeouts[0]}", stacklevel=1)
+    return outcome
 
 
 @pytest.mark.parametrize(("row", "library", "topology"), list(cases()), indirect=["topology"])

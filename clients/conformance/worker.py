@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import select
 import signal
 import subprocess
@@ -101,6 +102,19 @@ class Worker(Conversation):
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr, env=os.environ | (environment or {})
         )
         super().__init__(library, self.process.stdin, self.process.stdout)
+
+    def is_idle(self):
+        """Whether all its threads sleep. None may run between two looks, or it could have woken another."""
+        try:
+            first, second = self._threads(), self._threads()
+        except (FileNotFoundError, ProcessLookupError):  # a thread has just ended
+            return False
+        return first == second and all(state == "S" for state, *_ in first)
+
+    def _threads(self):
+        """The state of each, and how often it has left the processor."""
+        files = Path(f"/proc/{self.process.pid}/task").glob("*/status")
+        return [re.findall(r"(?:State|ctxt_switches):\s(\w+)", file.read_text()) for file in files]
 
     def freeze(self):
         self.process.send_signal(signal.SIGSTOP)

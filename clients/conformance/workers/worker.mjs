@@ -151,10 +151,6 @@ class User {
     }
   }
 
-  line_up(values) {
-    this.start(values);
-  }
-
   cancel({ number }) {
     this.#callers.get(number).abort(new DOMException('by the test', 'Cancelled'));
   }

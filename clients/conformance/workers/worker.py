@@ -123,8 +123,6 @@ class Worker:
                 threading.Thread(target=asyncio.run, args=[run(number, *request)]).start()
         await asyncio.sleep(0)  # each task takes its first step
 
-    line_up = start
-
     def cancel(self, number):
         self.tasks[number].cancel()
 

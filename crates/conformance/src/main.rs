@@ -107,7 +107,7 @@ impl Worker {
             "retake" => self.retake(&with.name, with.times).await,
             "rush" => self.rush(&with).await,
             "burst" => self.burst(&with).await,
-            "start" | "line_up" => Ok(json!(self.start(with.operations))),
+            "start" => Ok(json!(self.start(with.operations))),
             "cancel" => Ok(json!(self.operations.cancel(with.number))),
             "ended" => Ok(self.operations.take_ended()),
             "break_in_block" => {

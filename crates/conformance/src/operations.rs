@@ -34,7 +34,7 @@ impl Operations {
             }
             report.send(reply)
         });
-        // Tasks begin in any order, so the first step runs here.
+        // The first step runs here, so that the operation has begun when the test goes on.
         if operation.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
             tokio::spawn(operation);
         }

@@ -162,12 +162,9 @@ func (w *worker) serve(ctx context.Context, request string, given arguments) (an
 		return w.burst(ctx, given), nil
 	case "turn":
 		return w.turn(ctx, given)
-	case "start", "line_up":
+	case "start":
 		for _, each := range given.Operations {
-			waits := w.operations.start(*w, each)
-			if request == "line_up" {
-				<-waits
-			}
+			w.operations.start(*w, each)
 		}
 		return nil, nil
 	case "cancel":

@@ -25,27 +25,12 @@ type operations struct {
 	replies []map[string]any // in the order in which their operations ended
 }
 
-// watchedContext shows when an operation begins to wait, because only then does it ask for Done.
-type watchedContext struct {
-	context.Context
-	onWait func()
-}
-
-func (c watchedContext) Done() <-chan struct{} {
-	c.onWait()
-	return c.Context.Done()
-}
-
 // start takes a copy of the worker, so that the operation keeps the present lock.
-// The channel closes when the operation waits or has ended.
-func (all *operations) start(w worker, o operation) <-chan struct{} {
+func (all *operations) start(w worker, o operation) {
 	ctx, cancel := context.WithCancel(context.Background())
 	all.cancels[o.number] = cancel
-	waits := make(chan struct{})
-	onWait := sync.OnceFunc(func() { close(waits) })
 	go func() {
-		defer onWait()
-		result, err := w.serve(watchedContext{ctx, onWait}, o.request, o.given)
+		result, err := w.serve(ctx, o.request, o.given)
 		reply := map[string]any{"number": o.number, "result": result}
 		if errors.Is(err, context.Canceled) {
 			reply["error"] = "Cancelled"
@@ -56,7 +41,6 @@ func (all *operations) start(w worker, o operation) <-chan struct{} {
 		defer all.mutex.Unlock()
 		all.replies = append(all.replies, reply)
 	}()
-	return waits
 }
 
 func (all *operations) takeEnded() []map[string]any {

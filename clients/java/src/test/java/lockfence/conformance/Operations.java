@@ -23,14 +23,6 @@ final class Operations {
         thread.start();
     }
 
-    /** A thread that waits for a lock sleeps with a time limit. */
-    void awaitInLine(int number) throws InterruptedException {
-        Thread thread = threads.get(number);
-        while (thread.isAlive() && thread.getState() != Thread.State.TIMED_WAITING) {
-            thread.join(1);
-        }
-    }
-
     void cancel(int number) {
         threads.get(number).interrupt();
     }

@@ -118,7 +118,7 @@ public final class Worker {
             case "pop" -> {
                 return jedis.blpop(0, text(arguments, "key"));
             }
-            case "start", "line_up" -> start(arguments.getAsJsonArray("operations"), request.equals("line_up"));
+            case "start" -> start(arguments.getAsJsonArray("operations"));
             case "cancel" -> operations.cancel(arguments.get("number").getAsInt());
             case "ended" -> {
                 return operations.takeEnded();
@@ -155,17 +155,15 @@ public final class Worker {
     }
 
     /** The operations run on a copy of this worker, so that they keep the present lock. */
-    private void start(JsonArray all, boolean linesUp) throws InterruptedException {
+    private void start(JsonArray all) {
         Worker copy = new Worker(locks, jedis, defaults);
         copy.lock = lock;
         for (JsonElement each : all) {
             JsonArray operation = each.getAsJsonArray();
             int number = operation.get(0).getAsInt();
             String request = operation.get(1).getAsString();
-            operations.start(number, () -> copy.serve(request, operation.get(2).getAsJsonObject()));
-            if (linesUp) {
-                operations.awaitInLine(number);
-            }
+            JsonObject arguments = operation.get(2).getAsJsonObject();
+            operations.start(number, () -> copy.serve(request, arguments));
         }
     }
 
