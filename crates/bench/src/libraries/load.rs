@@ -23,13 +23,14 @@ const ROUND: Duration = Duration::from_millis(800);
 /// In each direction. With the proxy's own time, a round trip takes 1.5 to 2 ms.
 const DELAY: Duration = Duration::from_micros(750);
 
-const DRIVERS: [(Language, &str); 9] = [
+const DRIVERS: [(Language, &str); 10] = [
     (Python, "threads"),
     (Python, "asyncio"),
     (Node, "ioredis"),
     (Node, "node-redis"),
     (Rust, "tokio"),
     (Go, "go-redis"),
+    (Go, "go-redis with a pool of 64"),
     (Java, "lettuce"),
     (Java, "jedis"),
     (Java, "jedis with a pool of 64"),

@@ -46,7 +46,12 @@ func rate(locks *lockfence.Lockfence, name string, requests int, length time.Dur
 }
 
 func main() {
-	locks, err := lockfence.New(redis.NewClient(&redis.Options{Addr: "127.0.0.1:" + os.Args[2]}))
+	settings := &redis.Options{Addr: "127.0.0.1:" + os.Args[2]}
+	if driver := os.Args[1]; driver != "go-redis" {
+		_, err := fmt.Sscanf(driver, "go-redis with a pool of %d", &settings.PoolSize)
+		check(err)
+	}
+	locks, err := lockfence.New(redis.NewClient(settings))
 	check(err)
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		var name string
