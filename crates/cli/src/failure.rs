@@ -148,7 +148,11 @@ pub(crate) fn is_closed_connection(error: &str) -> bool {
 /// Part of an error, and what to do. The first match counts.
 const HINTS: &[(&str, &str)] = &[
     ("'SENTINEL'", "this server is not a sentinel: sentinels usually listen on port 26379"),
-    ("WAITAOF", "--fsync needs Redis 7.2 or Valkey, and appendonly yes"),
+    (
+        "WAITAOF",
+        "--fsync needs Redis 7.2 or Valkey, and an AOF. A server with data needs CONFIG SET appendonly yes first, or it \
+         restarts empty: follow \"Turn the AOF on\" in operations.md",
+    ),
     ("unknown command 'LOCK.LOG'", "load the lockfence module into this server, or upgrade it"),
     ("unknown command 'SCAN'", RENAMED),
     (

@@ -19,12 +19,14 @@ pub(crate) fn is_address(name: &OsStr) -> bool {
         let first = scheme.split(['+', '-']).next().unwrap_or_default();
         return ["redis", "rediss", "valkey", "valkeys", "unix"].contains(&first);
     }
-    let place = name.rsplit('@').next().unwrap_or_default().split(['/', '?', ',']).next().unwrap_or_default();
-    let Some((host, port)) = place.rsplit_once(':') else {
-        return name.starts_with('/') && name.ends_with(".sock");
+    let (login, place) = name.rsplit_once('@').unwrap_or(("", &name));
+    // Locks are often named after a target of SSH, such as backup@10.0.0.5:22.
+    let is_user_alone = !login.is_empty() && !login.contains(':') && !name.contains('=');
+    let Some((host, port)) = place.split(['/', '?', ',']).next().unwrap_or_default().rsplit_once(':') else {
+        return name.starts_with('/') && name.ends_with(".sock") && !is_user_alone;
     };
     let is_host = host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    ["6379", "26379"].contains(&port) || (is_host && port.parse::<u16>().is_ok())
+    ["6379", "26379"].contains(&port) || (is_host && port.parse::<u16>().is_ok() && !is_user_alone)
 }
 
 /// Whether it is an address that may have a password.

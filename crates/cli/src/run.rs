@@ -12,6 +12,7 @@ mod work;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::future;
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use lockfence_client::{Held, Released, Wait};
@@ -35,10 +36,7 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     let mut signals = Signals::listen()?;
     let client = client(servers, args)?;
     let admin = client.admin().within(servers.node_timeout.unwrap_or(LAST_ANSWER));
-    grace::warn_if_too_long(args);
-    if !args.quiet && misplaced::has_login(&args.lock) {
-        misplaced::warn(&args.lock);
-    }
+    warn_of_slips(args);
     detail(args, "is requested");
     let asked = tokio::select! {
         biased;
@@ -80,6 +78,17 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     Ok(code)
 }
 
+/// Only for a person: cron would mail these warnings for each job.
+fn warn_of_slips(args: &Run) {
+    if args.quiet || !(args.verbose || io::stderr().is_terminal()) {
+        return;
+    }
+    grace::warn_if_too_long(args);
+    if misplaced::has_login(&args.lock) {
+        misplaced::warn(&args.lock);
+    }
+}
+
 fn start(held: &Held, args: &Run) -> Result<Work, Failure> {
     detail(args, &format!("is acquired with token {}", held.token()));
     // lockfence may have stalled since it acquired the lock.
@@ -100,7 +109,7 @@ async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signa
         code = ended(work, args, signals) => return Ok(code),
         () = losing(held, margin(args, args.ttl)) => {
             let why = timeout(held.remaining().saturating_add(CHECK), held.lost());
-            let (why, ()) = tokio::join!(why, work.stop(grace::at_loss(args, held)));
+            let (why, ()) = tokio::join!(why, stop_at_loss(work, held, args));
             let why = why.map_or_else(|_| "it could not be renewed".to_owned(), |why| why.to_string());
             format!("was lost, and the command was stopped: {why}")
         }
@@ -116,6 +125,13 @@ async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signa
         () = losing(held, Duration::ZERO) => {}
     }
     Err(lost(args, &what))
+}
+
+async fn stop_at_loss(work: &mut Work, held: &Held, args: &Run) {
+    work.stop(grace::at_loss(args, held)).await;
+    if !held.is_held() {
+        grace::warn_of_overlap(args);
+    }
 }
 
 async fn ended(work: &mut Work, args: &Run, signals: &mut Signals) -> u8 {

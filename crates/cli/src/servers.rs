@@ -44,20 +44,19 @@ impl Servers {
         Ok(self.builder()?.build()?.admin().within(self.node_timeout.unwrap_or(ANSWER)))
     }
 
-    fn urls(&self) -> Result<Vec<String>, Failure> {
+    /// The lists of addresses, as they were written.
+    pub(crate) fn typed(&self) -> Vec<String> {
         // An empty --node is a script's mistake. Another server in its place would give the lock a second holder.
-        let typed = if self.nodes.is_empty() {
+        if self.nodes.is_empty() {
             Vec::from_iter(variable("LOCKFENCE_NODES").or_else(|| variable("REDIS_URL")))
         } else {
             self.nodes.clone()
-        };
-        let lists: Vec<Vec<String>> = typed.iter().map(|list| split(list)).collect();
-        let nodes = lists.iter().flatten().map(String::as_str);
-        let last_words = nodes
-            .clone()
-            .filter_map(|node| Some(node.rsplit_once(',')?.1))
-            .filter(|word| !word.contains('@'));
-        secrets::suspect(nodes.skip(1).chain(last_words).filter(|word| !is_plainly_an_address(word)));
+        }
+    }
+
+    fn urls(&self) -> Result<Vec<String>, Failure> {
+        let lists: Vec<Vec<String>> = self.typed().iter().map(|list| split(list)).collect();
+        secrets::suspect(lists.iter().flat_map(|list| possible_passwords(list)));
         let tls = self.tls_ca.is_some() || self.tls_cert.is_some() || self.tls_name.is_some();
         let urls: Vec<String> =
             lists.iter().flatten().map(|node| url(node, tls)).collect::<Result<_, _>>()?;
@@ -97,6 +96,29 @@ fn split(typed: &str) -> Vec<String> {
         }
     }
     nodes.iter().map(|node| node.trim_matches(',').to_owned()).filter(|node| !node.is_empty()).collect()
+}
+
+/// The words that may be a password after an address: a later node, or the last host of a URL.
+fn possible_passwords(nodes: &[String]) -> impl Iterator<Item = &str> {
+    let nodes = nodes.iter().map(String::as_str);
+    let is_quorum = are_names_of_a_quorum(nodes.clone());
+    let later_nodes = nodes.clone().skip(1).filter(move |_| !is_quorum);
+    later_nodes.chain(nodes.filter_map(doubtful_end)).filter(|word| !is_plainly_an_address(word))
+}
+
+fn doubtful_end(url: &str) -> Option<&str> {
+    let (before, last) = url.rsplit_once(',')?;
+    let (scheme, earlier) = before.split_once("://")?;
+    let hosts = earlier.rsplit('@').next()?.split(',').chain(last.split(['/', '?']).next());
+    let is_host = scheme.contains('+') && are_names_of_a_quorum(hosts);
+    (!last.contains('@') && !is_host).then_some(last)
+}
+
+/// Whether these are three, five or more hosts without a port. With a password after such a list, the number is even.
+fn are_names_of_a_quorum<'w>(mut words: impl Iterator<Item = &'w str> + Clone) -> bool {
+    let is_name = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
+    let count = words.clone().count();
+    count >= 3 && count % 2 == 1 && words.all(is_name)
 }
 
 /// Whether a node may be the rest of the password before it, as `b` in `host?password=a,b`. It must not be printed.
@@ -149,12 +171,21 @@ fn url(node: &str, tls: bool) -> Result<String, Failure> {
     } else if node.contains('@') {
         // In a list, nothing else shows where a password begins.
         Err(Failure::new(USAGE, "a login needs a URL: write redis://user:password@host:port"))
+    } else if is_relative_path(node) {
+        Err(Failure::new(USAGE, "a socket needs its absolute path, such as /run/redis.sock"))
     } else if node.bytes().all(|byte| byte.is_ascii_digit()) {
         // The system would read the number as an IP address.
         Err(Failure::new(USAGE, "a port needs its host: write host:port"))
     } else {
         Ok(format!("{}://{node}", if tls { "rediss" } else { "redis" }))
     }
+}
+
+fn is_relative_path(node: &str) -> bool {
+    let place = node.split('?').next().unwrap_or_default();
+    place
+        .split_once('/')
+        .is_some_and(|(first, _)| [".", "..", "~"].contains(&first) || place.ends_with(".sock"))
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, Failure> {

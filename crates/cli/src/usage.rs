@@ -29,6 +29,12 @@ const SAME_MEANING: &[(&str, &[&str], &str)] = &[
     ("run", &["--permits", "--semaphore"], "write --limit"),
     ("break", &["-f", "--force"], "write --yes"),
 ];
+/// Commands of other tools, and what means the same here.
+const OTHER_COMMANDS: [(&[&str], &str); 3] = [
+    (&["list", "status"], "to list the locks, write ls"),
+    (&["unlock", "release"], "run releases its own lock; to end another holder's lease, write break"),
+    (&["lock", "acquire"], "to hold a lock while a command runs, write run"),
+];
 const RIGHT_FORM: &str =
     "name the server like this: --node redis://[user:password@]host:port (rediss:// for TLS)";
 
@@ -40,6 +46,9 @@ pub(crate) fn explain(error: &clap::Error) -> Result<u8, Failure> {
     if !error.use_stderr() {
         text::print(&rendered)?;
         return Ok(0);
+    }
+    if let Some(hint) = other_command(error) {
+        return Err(Failure::new(USAGE, hint));
     }
     let wrong = error.get(ContextKind::InvalidArg).or_else(|| error.get(ContextKind::InvalidSubcommand));
     let wrong = wrong.map(ToString::to_string);
@@ -68,6 +77,12 @@ pub(crate) fn explain(error: &clap::Error) -> Result<u8, Failure> {
         _ => without_urls(&rendered),
     };
     Err(Failure::new(USAGE, message))
+}
+
+fn other_command(error: &clap::Error) -> Option<String> {
+    let command = error.get(ContextKind::InvalidSubcommand)?.to_string();
+    let (_, hint) = OTHER_COMMANDS.iter().find(|(names, _)| names.contains(&command.as_str()))?;
+    Some(format!("there is no command {command}; {hint}"))
 }
 
 fn same_meaning(option: &str, error: &str) -> Option<String> {

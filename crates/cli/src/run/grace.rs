@@ -29,14 +29,25 @@ pub(super) fn at_loss(args: &Run, held: &Held) -> Duration {
 }
 
 pub(super) fn warn_if_too_long(args: &Run) {
-    if let Some(grace) = args.grace.filter(|_| !fits(args) && !args.quiet) {
+    if let Some(excess) = excess(args) {
         text::say(&format!(
-            "warning: --grace {} is longer than a third of --ttl {}: if this machine is cut off, the command can run \
-             beside the next holder's",
-            durations::exact(grace),
-            durations::exact(args.ttl)
+            "warning: {excess}: if this machine is cut off, the command can run beside the next holder's"
         ));
     }
+}
+
+/// For a command that has ended only after its lease.
+pub(super) fn warn_of_overlap(args: &Run) {
+    if let Some(excess) = excess(args) {
+        text::say(&format!(
+            "warning: the command has outlasted its lease, and may have run beside the next holder's; {excess}"
+        ));
+    }
+}
+
+fn excess(args: &Run) -> Option<String> {
+    let grace = durations::exact(args.grace.filter(|_| !fits(args))?);
+    Some(format!("--grace {grace} is longer than a third of --ttl {}", durations::exact(args.ttl)))
 }
 
 fn fits(args: &Run) -> bool {

@@ -20,6 +20,7 @@ fn a_lock_that_is_taken_stops_everything_that_the_command_started() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_command_has_ended_when_the_lease_expires() {
     let server = server();
     let proxy = Proxy::to(&server);
@@ -84,12 +85,29 @@ fn the_default_grace_ends_before_a_short_lease() {
 }
 
 #[test]
-fn a_grace_that_outlasts_the_lease_gets_a_warning() {
+fn a_long_grace_is_silent_in_a_cron_job() {
     let server = server();
-    end(&mut run_sh([&server], "--grace 11s", "true"))
-        .code(0)
-        .says("--grace 11s is longer than a third of --ttl 30s");
-    for options in ["--grace 11s --quiet", "--grace 10s", "--ttl 14s"] {
+    for options in ["--grace 11s", "--grace 11s --quiet", "--grace 10s", "--ttl 14s"] {
         assert_eq!(end(&mut run_sh([&server], options, "true")).code(0).err, "", "{options}");
     }
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_command_that_outlasts_its_lease_gets_a_warning() {
+    let server = server();
+    let proxy = Proxy::to(&server);
+    let [slow, quick] = ["trap '' TERM; echo ready; read x", "echo ready; read x"].map(|script| {
+        let run = start(
+            at(&proxy.url())
+                .args("run -q -l lock --shared --ttl 6s --grace 1h -- sh -c".split(' '))
+                .arg(script),
+        );
+        run.line();
+        run
+    });
+    proxy.black_hole();
+    end(&mut run_sh([&server], "", "true")).code(0);
+    slow.end().code(118).says("warning: the command has outlasted its lease").says("--grace 1h");
+    assert!(!quick.end().code(118).err.contains("warning"));
 }

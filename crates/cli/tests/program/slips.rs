@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockfence_testkit::{Proxy, Sentinel, cmd};
+use lockfence_testkit::{Cluster, Proxy, Sentinel, Server, ServerKind, cmd};
 use nix::sys::signal::Signal;
 
 use crate::common::*;
@@ -27,8 +27,21 @@ fn an_address_in_place_of_a_name() {
         assert!(!format!("{:?}", ended.code(code).says("--node")).contains("hunter"), "{ended:?}");
     }
     with("ls NAME", "10.0.0.1:7000").code(0).says("--node");
-    for name in ["job:42", "https://example.org/feed", "mail:ann@example.org"] {
+    for name in
+        ["job:42", "https://example.org/feed", "mail:ann@example.org", "backup@10.0.0.5:22", "/run/a@1.sock"]
+    {
         assert_eq!(with("info NAME", name).code(1).prints(name).err, "");
+        assert_eq!(with("info --json NAME", name).json()["name"], name);
+    }
+    for name in [
+        "redis://:hunter@db",
+        ":hunter@10.0.0.5:22",
+        "ann:hunter@10.0.0.5:22",
+        "hunter@db:6379",
+        "10.0.0.5:22?pass=hunter",
+    ] {
+        assert!(!format!("{:?}", with("info --json NAME", name).code(1)).contains("hunter"), "{name}");
+        assert_eq!(with("run -l NAME true", name).code(0).err, "", "cron would mail it");
     }
     cmd!(server.connect(), "LOCK.ACQUIRE", ADDRESS, "build7/secret", 600_000).token();
     for args in ["ls NAME", "info NAME", "break -y --json NAME", "log NAME"] {
@@ -57,6 +70,101 @@ fn a_password_after_an_address() {
     end(at(&format!("{a} {b} Hunter..2")).args("run -l lock echo ran".split(' '))).code(0).prints("ran");
     assert!(!end(at("").args(["--node", &a, "hunter", "ls"])).code(125).err.contains("hunter"));
     end(at("first..host").arg("ls")).code(119).says("first..host");
+}
+
+#[test]
+fn a_quorum_shows_its_unknown_hosts() {
+    // Each name has two dots in a row, so that no name server is asked about it.
+    for list in [
+        "a..1,b..2,c..3",
+        "a..1 b..2 c..3",
+        "redis+cluster://a..1,b..2,c..3",
+        "redis+sentinel://a..1,b..2,c..3/main",
+    ] {
+        let ended = end(at(list).args(["ls", "--json"]));
+        assert!(!ended.code(119).prints("c..3:").out.contains('…'), "{ended:?}");
+    }
+    end(at("").args("ls --json --node a..1:7000 --node b..2:7000 --node c..3".split(' '))).prints("c..3:");
+    for list in [
+        "a..1 hunter..2",
+        "redis://a..1,ann..1,hunter..2",
+        "a..1,b..2,c..3 hunter..2",
+        "a..1:7000 ann..1 hunter..2",
+        "a..1 ann..1 hunter..2!",
+    ] {
+        assert!(!format!("{:?}", end(at(list).args(["ls", "--json"]))).contains("hunter"), "{list}");
+    }
+}
+
+#[test]
+fn spaces_between_the_hosts_of_sentinels() {
+    let server = server();
+    let sentinel = Sentinel::of(&server).down_after_ms(600_000).start();
+    take(&server, "build7/secret");
+    let (port, name) = (sentinel.server().port(), sentinel.name());
+    let address = format!("redis+sentinel://127.0.0.1:{port}, localhost:{port}/{name}");
+    end(at(&address).arg("ls")).code(125).says("remove the spaces");
+    end(at(&address.replace(' ', "")).arg("ls")).code(0).prints("build7");
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn spaces_between_the_hosts_of_a_cluster() {
+    let (cluster, others) = (Cluster::start(ServerKind::System), [server(), server()]);
+    let [a, b, c] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", cluster.node(index).port()));
+    let run = |list: &str, lock| end(at(list).args(["run", "-l", lock, PROGRAM, "ls", "--json"]));
+    let votes = |ended: Ended| {
+        assert_eq!(ended.code(0).err, "");
+        ended.json()["nodes"].as_array().unwrap().len()
+    };
+    for lock in ["a", "b", "c"] {
+        assert_eq!(votes(run(&format!("redis+cluster://{a}, {b}, {c}"), lock)), 1);
+    }
+    let [d, e] = others.each_ref().map(|server| format!("127.0.0.1:{}", server.port()));
+    assert_eq!(votes(run(&format!("redis+cluster://{a}, {d}, {e}"), "a")), 3, "these are a quorum");
+
+    cluster.nodes().iter().for_each(|node| node.config_set("requirepass", "hunter"));
+    let ended = run(&format!("redis+cluster://:hunter@{a}, {b}, {c}"), "a");
+    assert!(!ended.code(125).says("remove the spaces").err.contains("hunter"));
+    assert_eq!(votes(run(&format!("redis+cluster://:hunter@{a},{b},{c}"), "a")), 1);
+}
+
+#[test]
+fn a_hint_of_the_library_is_not_repeated() {
+    let (server, bare) = (server(), Server::builder(ServerKind::System).without_module().start());
+    cmd!(server.connect(), "SET", "lock", "data").ok();
+    for (server, hint) in [(&server, "choose another name"), (&bare, "load the lockfence module")] {
+        for args in ["run -l lock true", "info lock"] {
+            let ended = end(lockfence([server]).args(args.split(' ')));
+            assert_eq!(ended.code(125).err.matches(hint).count(), 1, "{ended:?}");
+        }
+    }
+}
+
+#[test]
+fn a_relative_path_of_a_socket() {
+    for path in [
+        "./r.sock",
+        "../r",
+        "~/r.sock",
+        "run/r.sock?pass=hunter",
+        "unix://./r.sock",
+        "redis+unix://run/r.sock",
+    ] {
+        assert!(!end(at(path).arg("ls")).code(125).says("absolute path").err.contains("hunter"), "{path}");
+    }
+}
+
+#[test]
+fn a_slash_in_a_password() {
+    for login in [":hunter/hunter", "ann..1:123/hunter", "ann..1:/hunter", ":x@hunter..1/hunter/"] {
+        for (scheme, path) in
+            [("redis", ""), ("rediss", "/2"), ("redis+cluster", ""), ("redis+sentinel", "/main")]
+        {
+            let ended = end(at(&format!("{scheme}://{login}@a..1:7000{path}")).arg("ls"));
+            assert!(!ended.code(125).says("write / as %2F").err.contains("hunter"), "{ended:?}");
+        }
+    }
 }
 
 #[test]
@@ -167,6 +275,9 @@ fn names_of_other_tools_and_numbers_out_of_range() {
         ("run -l a -s true", "--shared"),
         ("run -l a --expire 5 true", "write --ttl"),
         ("break a --force", "write --yes"),
+        ("list", "write ls"),
+        ("--node a..1 list", "write ls"),
+        ("unlock a", "write break"),
         ("ls --timeout 5", "--node-timeout"),
         ("run -l a -E 300 true", "from 0 to 255"),
         ("run -l a -E -1 true", "from 0 to 255"),

@@ -19,6 +19,8 @@ const SENTINEL_PORT: u16 = 26379;
 const SENTINEL_USER: &str = "sentinel_user";
 const SENTINEL_PASSWORD: &str = "sentinel_password";
 const SOCKET_LOGIN: &str = "a socket's login follows its path: unix:///path?username=name&password=secret";
+const SOCKET_PATH: &str = "a socket needs its absolute path: unix:///run/redis.sock";
+const SLASH_IN_LOGIN: &str = "a / stands before the @: in a password, write / as %2F";
 const USER_ALONE: &str =
     "a user without a password in a server's address has no effect: write user:password@ or :password@";
 
@@ -55,10 +57,12 @@ impl Address {
     /// The node of that address.
     pub(crate) fn target(&self, access: &Access) -> Result<Target, ConfigError> {
         let endpoints = |urls: &[String]| {
-            urls.iter().map(|url| endpoint(url, &shown(url), &[], access)).collect::<Result<Vec<_>, _>>()
+            let one =
+                |url: &String| endpoint(url, &shown(url), &[], access).map_err(|error| explain(url, error));
+            urls.iter().map(one).collect::<Result<Vec<_>, _>>()
         };
         match self {
-            Self::Url(url) => target_of(url, access),
+            Self::Url(url) => target_of(url, access).map_err(|error| explain(url, error)),
             Self::Cluster(urls) => cluster(endpoints(urls)?),
             Self::Sentinel { primary, urls } => {
                 let sentinels = endpoints(urls)?;
@@ -67,6 +71,21 @@ impl Address {
             }
         }
     }
+}
+
+/// A misplaced slash shifts the parts of a URL, so the parser blames the host, the port or the database.
+fn explain(url: &str, error: ConfigError) -> ConfigError {
+    let before_options = url.split(['?', '#']).next().unwrap_or_default();
+    let (scheme, rest) = before_options.split_once("://").unwrap_or_default();
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let cause = if scheme.ends_with("unix") && !authority.is_empty() && !rest.contains('@') {
+        SOCKET_PATH
+    } else if authority.contains(':') && path.contains('@') && !query::has_options(path) {
+        SLASH_IN_LOGIN
+    } else {
+        return error;
+    };
+    ConfigError::BadNode { node: shown(url), cause: cause.to_owned() }
 }
 
 fn target_of(url: &str, access: &Access) -> Result<Target, ConfigError> {
