@@ -75,6 +75,7 @@ server_tests! {
         assert_eq!(reply.err(), format!("FENCED there is no lock or fence \"{}\"...", "x".repeat(64)));
     }
 
+    #[ignore = "long: make test-all"]
     fn random_commands_do_no_harm(kind: ServerKind) {
         let seed = std::env::var("LOCKFENCE_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
         eprintln!("LOCKFENCE_SEED={seed}");

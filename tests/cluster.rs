@@ -177,6 +177,7 @@ server_tests! {
         fail_over(kind, take_over);
     }
 
+    #[ignore = "long: make test-all"]
     fn after_a_crash_the_replica_has_the_leases_and_tokens_rise(kind: ServerKind) {
         fail_over(kind, |cluster, home, _| cluster.kill(home));
     }

@@ -39,6 +39,7 @@ fn offset(primary: &Server) -> String {
 
 server_tests! {
     /// Expired locks are handed over after the pause. Waits time out as usual.
+    #[ignore = "long: make test-all"]
     fn the_timer_writes_nothing_while_writes_are_paused(kind: ServerKind) {
         for (begin, end) in PAUSES {
             let (shifted, replica) = quiet_pair(kind);

@@ -49,6 +49,7 @@ server_tests! {
         }
     }
 
+    #[ignore = "long: make test-all"]
     fn a_held_lock_takes_at_most_half_more_memory_than_a_plain_key(kind: ServerKind) {
         let name = |index: usize| format!("lock:{{order:{index:010}}}");
         for owner in [
@@ -71,6 +72,7 @@ server_tests! {
         assert!(short > 48 && large >= short + 400, "{short} and {large} bytes");
     }
 
+    #[ignore = "long: make test-all"]
     fn locks_can_be_freed_in_the_background_while_clients_wait(kind: ServerKind) {
         let server = Server::start(kind);
         for name in ["server-del", "user-del", "user-flush"] {

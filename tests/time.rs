@@ -53,6 +53,7 @@ server_tests! {
     }
 
     /// Locks that are used once leave nothing behind, on the primary, the replica and in the AOF.
+    #[ignore = "long: make test-all"]
     fn idle_records_are_dropped(kind: ServerKind) {
         const NAMES: usize = 50_000;
         let small = |builder: ServerBuilder| builder.arg("repl-backlog-size", "1mb").arg("lockfence.idle-ttl-ms", 100);

@@ -137,6 +137,7 @@ server_tests! {
         }
     }
 
+    #[ignore = "long: make test-all"]
     fn tokens_rise_over_restarts_even_if_data_is_lost(kind: ServerKind) {
         let changes: [(&str, Change); 7] = [
             ("nothing was saved", World::crash),

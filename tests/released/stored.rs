@@ -25,10 +25,12 @@ server_tests! {
         opens_whole(kind, |release, builder| from_aof(builder, unpack(release, "appended.aof")));
     }
 
+    #[ignore = "long: make test-all"]
     fn a_rewritten_aof_opens_whole(kind: ServerKind) {
         opens_whole(kind, |release, builder| from_aof(builder, unpack(release, "rewritten.aof")));
     }
 
+    #[ignore = "long: make test-all"]
     fn dumps_are_restored_whole(kind: ServerKind) {
         opens_whole(kind, |release, builder| {
             let server = builder.start();
@@ -38,6 +40,7 @@ server_tests! {
         });
     }
 
+    #[ignore = "long: make test-all"]
     fn a_replication_stream_is_applied_whole(kind: ServerKind) {
         opens_whole(kind, |release, builder| {
             let server = builder.start();

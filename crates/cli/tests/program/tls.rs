@@ -60,6 +60,7 @@ impl Setup {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn usual_certificates_are_accepted() {
     let setup = Setup::start();
     for (script, options) in [
@@ -109,6 +110,7 @@ fn certificates_with_the_same_subject_do_not_hide_each_other() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn a_form_that_only_redis_cli_accepts_is_named() {
     let setup = Setup::start();
     let trusted = "openssl x509 -in ca.crt -addtrust serverAuth -out trusted.crt";
@@ -136,6 +138,7 @@ fn a_form_that_only_redis_cli_accepts_is_named() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn verification_stays_on() {
     let setup = Setup::start();
     let limited = "root some Some '-addext nameConstraints=permitted;DNS:example'; cp some.crt trusted.crt";

@@ -9,6 +9,7 @@ use crate::common::*;
 use crate::doctor::finds;
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_address_of_one_server_leads_to_its_whole_cluster() {
     let cluster = Cluster::start(ServerKind::System);
     let through_one = |args: &str| end(lockfence([cluster.node(0)]).args(args.split(' '))).code(0).clone();

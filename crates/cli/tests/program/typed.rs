@@ -293,6 +293,7 @@ fn a_connection_string_or_a_wish_for_tls_is_refused_before_anything_is_sent() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn no_part_of_a_password_is_printed_for_any_address_in_a_list() {
     let server = server();
     let (place, folder) = (format!("127.0.0.1:{}", server.port()), server.dir().display().to_string());
