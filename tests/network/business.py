@@ -16,6 +16,7 @@ from fleet import Fleet, Unit
 from setups import observe
 from worker import Failed
 
+LIBRARIES = ["threads", "ioredis", "go", PROGRAM]  # their workers take a password
 ACCOUNTS = [f"{{a}}account:{number}" for number in range(4)]
 LEDGER = "{a}ledger"
 BALANCE = 1000
@@ -72,12 +73,15 @@ class Business:
             lock = observe(lambda leader=leader: self._fleet.primary().ask("LOCK.INFO", leader.lock))
             assert lock[lock.index("token") + 1] == token, leader
 
+    def lost_transfers(self) -> set[str]:
+        return set(self._acknowledged) - set(self._fleet.primary().redis.lrange(LEDGER, 0, -1))
+
     def check_books(self) -> None:
         """Each acknowledged transfer is in the ledger once, and the ledger explains the balances."""
         primary = self._fleet.primary().redis
         ledger = primary.lrange(LEDGER, 0, -1)
         assert len(set(ledger)) == len(ledger)
-        assert not set(self._acknowledged) - set(ledger)
+        assert not self.lost_transfers()
         expected = Counter(dict.fromkeys(ACCOUNTS, BALANCE))
         for entry in ledger:
             _, source, target, amount = entry.split()

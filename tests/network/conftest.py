@@ -7,6 +7,7 @@ import pytest
 
 from bounds import Bounds
 from clients import COMMANDS, WITH_TRANSPORT
+from fleet import PASSWORD
 from hosts import Network
 from setups import Quorum, Setup
 
@@ -53,6 +54,13 @@ def bounds(record_property: Callable[[str, str], None]) -> Bounds:
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
     with closing(Network(tmp_path_factory.mktemp("network"))) as network:
         yield network
+
+
+@pytest.fixture
+def password(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Gives the workers the password of a fleet."""
+    monkeypatch.setenv("SERVER_PASSWORD", PASSWORD)
+    monkeypatch.setenv("REDISCLI_AUTH", PASSWORD)
 
 
 @pytest.fixture

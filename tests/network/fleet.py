@@ -1,9 +1,14 @@
 """Hosts that run their servers as systemd would, with a password and the settings that docs/replicas.md advises."""
 
 import logging
+import os
 import random
 import signal
+import subprocess
 from abc import ABC, abstractmethod
+from contextlib import suppress
+
+import redis
 
 from hosts import Host, Network, send_signal
 from manual import blocks
@@ -11,6 +16,7 @@ from nodes import Node, Server
 from servers import module
 from setups import Setup, observe
 from topologies import PATIENCE, as_map
+from worker import ROOT
 
 PASSWORD = "s3cret"
 BALLAST = 200  # keys, which a slow sync spreads its time over
@@ -28,10 +34,18 @@ class Unit(Node):
         if self.is_up:
             self.is_up = False
             send_signal(self._process, how)
-            self._process.wait(PATIENCE)
+            self._process.wait(3 * PATIENCE)  # it may write an RDB file slowly
 
     def config(self) -> str:
         return (self._folder / "config").read_text()
+
+    def configure(self, *lines: str) -> None:
+        (self._folder / "config").write_text(self.config() + "\n".join(lines) + "\n")
+
+    def try_lock(self, owner: str) -> int | None:
+        with suppress(redis.ResponseError):
+            return self.ask("LOCK.ACQUIRE", "{a}lock", owner, 600_000)
+        return None
 
     def _start(self, *flags: str) -> None:
         """Installing it does not start it."""
@@ -39,6 +53,8 @@ class Unit(Node):
 
 class Fleet(Setup, ABC):
     """`servers` and `sentinels` are those in service. The shard of `{a}` holds all data."""
+
+    sentinel_password = ""
 
     def __init__(self, network: Network, *settings: str) -> None:
         self.network = network
@@ -60,6 +76,33 @@ class Fleet(Setup, ABC):
 
     def running(self) -> list[Unit]:
         return [server for server in self.servers if server.is_up]
+
+    def environment(self) -> dict[str, str]:
+        """That of a host with the package, and with the passwords exported."""
+        path = f"{ROOT / 'packaging'}:{os.environ['PATH']}"
+        return {"PATH": path, "REDISCLI_AUTH": PASSWORD, "SENTINEL_AUTH": self.sentinel_password}
+
+    def run(self, host: Host, command: list[str]) -> tuple[int, str]:
+        """Returns the exit code, and what the command has printed."""
+        process = host.spawn(command, env=self.environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        printed = process.communicate(timeout=5 * PATIENCE)[0].decode()
+        logging.info("%s runs %s: %r", host, command, printed)
+        return process.returncode, printed
+
+    def units(self, host: Host) -> list[Unit]:
+        """Its server, and then its sentinel."""
+        return list(self._units[host.address].values())
+
+    def await_replicas(self, count: int = 2) -> None:
+        """Until the primary counts them, and all sentinels know them and each other."""
+        observe(lambda: self.counted() == count)
+        for sentinel in self.sentinels:
+            known = {"slaves": count, "sentinels": len(self.sentinels)}.items()
+            observe(lambda sentinel=sentinel, known=known: known <= sentinel.redis.info()["master0"].items())
+
+    def counted(self) -> int:
+        info = self.primary().redis.info("lockfence")
+        return info["lockfence_replicas_counted"] - info["lockfence_replicas_missing"]
 
     def setting(self, server: Unit) -> int:
         return server.redis.info("lockfence")["lockfence_replica_wait_ms"]
@@ -106,7 +149,7 @@ class Fleet(Setup, ABC):
                 for name in names:
                     units[name].start()
             case _:
-                assert command == ["systemctl", "disable", "redis-server"]
+                assert command in (["true"], ["systemctl", "disable", "redis-server"])
         return 0
 
     def _install_server(self, *settings: str) -> Unit:

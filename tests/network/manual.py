@@ -1,6 +1,8 @@
 """The blocks on the pages of the manual."""
 
+import json
 import re
+import shlex
 import textwrap
 
 from worker import ROOT
@@ -11,16 +13,28 @@ def blocks(page: str, heading: str, language: str = "sh") -> list[str]:
     return [textwrap.dedent(block) for block in re.findall(rf"```{language}\n(.*?) *```", section, re.DOTALL)]
 
 
-def procedure(heading: str, **values: object) -> str:
-    """The block of docs/maintenance.md, with these values in the variables that an operator adjusts."""
-    (block,) = blocks("maintenance.md", heading)
-    for name, value in values.items():
-        block, count = re.subn(rf"^( *{name}=).*", rf"\g<1>{value}", block, count=1, flags=re.MULTILINE)
-        assert count, f"{heading} has no variable {name}"
-    return block
+def procedure(heading: str, *servers: object) -> str:
+    """The command of docs/maintenance.md, with these servers or ids in place of the page's."""
+    (command,) = blocks("maintenance.md", heading)
+    template, count = re.subn(r"10\.0\.0\.\d:\d+|[0-9a-f]{40}", "{}", command.strip())
+    assert count == len(servers), f"{heading} names {count} servers"
+    return template.format(*servers)
 
 
 def host_command(purpose: str) -> str:
-    """A command from the table in "Restart the servers", in quotes."""
-    (command,) = re.findall(rf"^\| {purpose} \| `(.*)` \|$", (ROOT / "docs/maintenance.md").read_text(), re.MULTILINE)
-    return f'"{command}"'
+    """An option from the table in "Restart the servers"."""
+    (option,) = re.findall(rf"^\| {purpose} \| `(.*)` \|$", (ROOT / "docs/maintenance.md").read_text(), re.MULTILINE)
+    return option
+
+
+def unit_command(key: str) -> list[str]:
+    """A command of the example for systemd."""
+    (unit,) = blocks("maintenance.md", "Rolling updates", "ini")
+    (command,) = re.findall(rf"^{key}=[-+]*(?:/usr/bin/)?(.*)", unit, re.MULTILINE)
+    return shlex.split(command)
+
+
+def pod_command(key: str) -> list[str]:
+    """A command of the server's container in the example for Kubernetes."""
+    (spec,) = blocks("maintenance.md", "Rolling updates", "yaml")
+    return json.loads(re.search(rf"{key}:\s+exec: {{ command: (.*) }}", spec)[1])

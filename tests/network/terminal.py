@@ -10,7 +10,7 @@ import threading
 import tty
 from pathlib import Path
 
-from fleet import PASSWORD, Fleet
+from fleet import Fleet
 from manual import procedure
 
 PROMPT = re.compile(r"<exit code (\d+)>$")
@@ -26,18 +26,18 @@ sys.exit(int(connection.recv(10)))
 
 
 class Stopped(Exception):
-    """A block has ended with an error. The text is what it printed."""
+    """A command has ended with an error. The text is what it printed."""
 
 
 class Terminal:
-    def __init__(self, fleet: Fleet, sentinel_password: str = "") -> None:
+    def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
         tools = fleet.network.folder / "tools"
         self._serve_ssh(tools)
         self._screen, device = os.openpty()
         tty.setcbreak(device)
-        environment = {"PATH": f"{tools}:{os.environ['PATH']}", "PS1": "<exit code $?>", "PS2": "", "HISTFILE": ""}
-        environment |= {"REDISCLI_AUTH": PASSWORD, "SENTINEL_AUTH": sentinel_password}
+        environment = fleet.environment() | {"PS1": "<exit code $?>", "PS2": "", "HISTFILE": ""}
+        environment["PATH"] = f"{tools}:{environment['PATH']}"
         # A test that runs in the background inherits that SIGINT is ignored.
         bash = ["env", "--default-signal", "setsid", "--wait", "--ctty", "bash", "--norc", "--noediting", "-i"]
         fleet.network.add_host().spawn(bash, stdin=device, stdout=device, stderr=device, env=environment)
@@ -46,12 +46,15 @@ class Terminal:
         self.prepare()
 
     def prepare(self) -> None:
-        sentinels = " ".join(sentinel.address for sentinel in self._fleet.sentinels)
-        self.paste(procedure("Prepare your shell", sentinels=f"({sentinels})", master="main"))
+        if self._fleet.sentinels:
+            self.paste(procedure("Prepare your shell", *self._fleet.sentinels))
 
-    def follow(self, heading: str, **values: object) -> None:
-        logging.info("the operator follows %r with %s", heading, values)
-        printed = self.paste(procedure(heading, **values))
+    def follow(self, heading: str, *servers: object, options: str = "") -> None:
+        command = procedure(heading, *servers)
+        if not self._fleet.sentinels:
+            command = command.removesuffix(' --sentinels "$sentinels"')
+        logging.info("the operator runs %s %s", command, options)
+        printed = self.paste(f"{command} {options}")
         assert printed.splitlines()[-1].startswith("done"), printed
 
     def paste(self, text: str) -> str:
@@ -63,8 +66,9 @@ class Terminal:
         return printed
 
     def after(self, words: str, action: str) -> None:
-        """From now on, the shell runs `action` after each `redis-cli` with these words."""
+        """From now on, the script runs `action` after each `redis-cli` with these words."""
         self.paste(f'redis-cli() {{ command redis-cli "$@" || return; if [[ $* = *"{words}"* ]]; then {action}; fi; }}')
+        self.paste("export -f redis-cli")
 
     def undisturbed(self) -> None:
         self.paste("unset -f redis-cli")
@@ -77,7 +81,7 @@ class Terminal:
     def _read_to_prompt(self) -> tuple[str, int]:
         printed = ""
         while not (prompt := PROMPT.search(printed)):
-            assert select.select([self._screen], [], [], SILENCE)[0], f"the block hangs after:\n{printed}"
+            assert select.select([self._screen], [], [], SILENCE)[0], f"the command hangs after:\n{printed}"
             text = os.read(self._screen, 4096).decode()
             logging.info("the terminal shows %r", text)
             printed += text

@@ -1,34 +1,30 @@
-"""A year of operations, with the blocks of docs/maintenance.md, while a bank and leaders run.
+"""A year of operations, with the commands of docs/maintenance.md, while a bank and leaders run.
 
 With LOCKFENCE_YEAR=full, the times are the manual's, and the pauses are asserted. Otherwise the TTL and the syncs are
 shorter, and the pauses are only printed. In both forms, a full sync takes longer than the TTL.
 """
 
 import math
-import os
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 import pytest
 
-from bounds import Bounds
-from business import Business, longest_gap
-from clients import PROGRAM
-from fleet import PASSWORD, ClusterFleet, Fleet, SentinelFleet, Unit
+from bounds import IS_FULL, Bounds
+from business import LIBRARIES, Business, longest_gap
+from fleet import ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Network
 from manual import host_command
 from setups import observe
 from terminal import Stopped, Terminal
 
-IS_FULL = os.environ.get("LOCKFENCE_YEAR") == "full"
-LIBRARIES = ["threads", "ioredis", "go", PROGRAM]  # their workers take a password
 SHORT_TTL = 14  # below the setting, so that a leader does not outlast a pause for a missing replica
 PAUSE = 3  # seconds: the longest that planned work may stop locks
 PATCH = host_command("install the system's patches")
 REBOOT = host_command("reboot the host")
 
-pytestmark = [pytest.mark.longest, pytest.mark.timeout(3600 if IS_FULL else 900)]
+pytestmark = [pytest.mark.longest, pytest.mark.timeout(3600 if IS_FULL else 900), pytest.mark.usefixtures("password")]
 
 
 class Year:
@@ -38,11 +34,11 @@ class Year:
         self.pauses: dict[str, float] = {}
         self.idle_tellers: dict[str, float] = {}
 
-    def planned(self, heading: str, full_syncs: int, **values: object) -> None:
-        """Follows a block, which may cause only that many full syncs. No leader may lose its lock."""
+    def planned(self, heading: str, full_syncs: int, *servers: object, options: str = "") -> None:
+        """Runs a task, which may cause only that many full syncs. No leader may lose its lock."""
         self.fleet.slow_down(1.1 * self.ttl)
         syncs, began = self.fleet.full_syncs(), time.monotonic()
-        self.terminal.follow(heading, **values)
+        self.terminal.follow(heading, *servers, options=options)
         self.business.await_transfers()
         title = f"{len(self.pauses) + 1}. {heading}"
         self.pauses[title] = longest_gap(self.business.grants, began)
@@ -51,14 +47,14 @@ class Year:
         now = self.fleet.full_syncs()
         assert sum(max(count - syncs.get(server, 0), 0) for server, count in now.items()) <= full_syncs, title
 
-    def restart(self, server: Unit, **values: str) -> None:
+    def restart(self, server: Unit, options: str = "") -> None:
         run = server.redis.info("server")["run_id"]
-        self.planned("Restart the servers", 1, server=server, **values)
+        self.planned("Restart the servers", 1, server, options=options)
         assert server.redis.info("server")["run_id"] != run
         assert server in self.fleet.replicas()
 
     def lose_primary(self) -> Unit:
-        """The only fault of the year. Its failover needs all that the blocks have left in order."""
+        """The only fault of the year. Its failover needs all that the tasks have left in order."""
         self.fleet.slow_down(0)
         old = self.fleet.primary()
         self.fleet.crash(old.host)
@@ -70,7 +66,7 @@ class Year:
 @contextmanager
 def a_year(fleet: SentinelFleet | ClusterFleet, bounds: Bounds) -> Iterator[Year]:
     with closing(Terminal(fleet)) as terminal:
-        terminal.paste(f"await is_whole {fleet.primary()}")
+        fleet.await_replicas(2 if fleet.sentinels else 1)
         year = Year(fleet, terminal, fleet.ttl if IS_FULL else SHORT_TTL)
         with year.business.running():
             yield year
@@ -82,35 +78,28 @@ def a_year(fleet: SentinelFleet | ClusterFleet, bounds: Bounds) -> Iterator[Year
         assert "lockfence.replica-wait-ms 100\n" not in server.config()
 
 
-@pytest.fixture(autouse=True)
-def _password(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SERVER_PASSWORD", PASSWORD)
-    monkeypatch.setenv("REDISCLI_AUTH", PASSWORD)
-
-
 def test_a_year_under_sentinel(network: Network, bounds: Bounds) -> None:
     fleet = SentinelFleet(network)
 
-    def install_successor(old: Unit) -> dict[str, Unit]:
-        primary = fleet.primary()
-        new = fleet.install_host(primary)
+    def install_successor(old: Unit) -> tuple[Unit, Unit]:
+        new = fleet.install_host(fleet.primary())
         fleet.retire(old.host)
         year.terminal.prepare()
         year.business.probe(new)
-        return {"primary": primary, "old": old, "new": new}
+        return old, new
 
     with a_year(fleet, bounds) as year:
         old, (first, second) = fleet.primary(), fleet.replicas()
         year.restart(first)
-        year.restart(second, command=REBOOT)
-        year.planned("Fail over with Sentinel", 0, pause_ms=min(10_000, 450 * year.ttl))
+        year.restart(second, REBOOT)
+        year.planned("Fail over with Sentinel", 0, options=f"--pause-ms {min(10_000, 450 * year.ttl)}")
         assert fleet.primary() is not old
-        year.restart(old, command=PATCH)
+        year.restart(old, PATCH)
 
-        year.planned("Replace a host under Sentinel", 1, **install_successor(old))
+        year.planned("Replace a host under Sentinel", 1, *install_successor(old))
         assert not old.is_up
 
-        year.terminal.follow("Replace a host under Sentinel", **install_successor(year.lose_primary()))
+        year.terminal.follow("Replace a host under Sentinel", *install_successor(year.lose_primary()))
         year.business.await_transfers()
         assert len(fleet.replicas()) == 2
 
@@ -124,25 +113,25 @@ def test_a_year_in_a_cluster(network: Network, bounds: Bounds) -> None:
             year.restart(first)
         second = fleet.start_node()
         year.business.probe(second)
-        year.planned("Add a replica to a shard", 1, primary=old, new=second)
+        year.planned("Add a replica to a shard", 1, second, old)
 
-        year.restart(first, command=REBOOT)
-        year.planned("Fail over in a cluster", 0, new=first)
+        year.restart(first, REBOOT)
+        year.planned("Fail over in a cluster", 0, first)
         assert fleet.primary() is first
-        year.restart(old, command=PATCH)
+        year.restart(old, PATCH)
 
         other_shard, third = fleet.other_primaries[0], fleet.start_node()
         year.business.probe(third)
-        year.terminal.follow("Add a replica to a shard", primary=other_shard, new=third)
-        year.planned("Move a replica to another shard", 1, server=second, target=other_shard)
+        year.terminal.follow("Add a replica to a shard", third.host.name, other_shard.host.name)
+        year.planned("Move a replica to another shard", 1, second, other_shard)
         assert fleet.replicas() == [old]
-        year.planned("Move a replica to another shard", 1, server=third, target=first)
+        year.planned("Move a replica to another shard", 1, third.host.name, first.host.name)
 
         ids = {server: server.ask("CLUSTER", "MYID") for server in (old, first)}
-        year.planned("Remove a replica from a cluster", 0, node=first, id=ids[old])
+        year.planned("Remove a replica from a cluster", 0, ids[old], first)
         assert not old.is_up
 
         year.lose_primary()
-        year.terminal.follow("Remove a replica from a cluster", node=third, id=ids[first])
+        year.terminal.follow("Remove a replica from a cluster", ids[first], third)
         for server in fleet.running():
             assert not any(removed in server.ask("CLUSTER", "NODES") for removed in ids.values())
