@@ -1,4 +1,4 @@
-# The libraries rely on private names of their drivers, which any new version can change. See docs/internals/private-names.md.
+# The libraries rely on private names of their drivers, which any new version can change. See docs/internals/libraries.md.
 name: Newest drivers
 
 on:
