@@ -1,9 +1,9 @@
 """Workers with the libraries of releases. Run this file to build those that are missing or out of date.
 
-The libraries of 1.0.0 get their own workers, except Rust's, and later ones get today's. Python, Node.js and Java get
-today's drivers.
+The libraries of 1.0.0 get their own workers, and later ones get today's. Python, Node.js and Java get today's drivers.
 """
 
+import os
 import shutil
 import subprocess
 import sys
@@ -14,6 +14,8 @@ from tempfile import TemporaryDirectory
 from releases import V1_0, V1_1, V1_2
 from worker import JAVA_TARGET, ROOT, TARGET, class_archive
 
+IS_FULL = os.environ.get("LOCKFENCE_TABLE") == "full"
+WITH_RUST = (V1_1, V1_2) if IS_FULL else (V1_2,)  # it takes longer to build than all others together
 SCRIPT_WORKERS = "clients/conformance/workers"
 GO_WORKER = "clients/go/tests/worker"
 JAVA_WORKER = "clients/java/src/test/java/lockfence/conformance"
@@ -39,7 +41,7 @@ def build(release: str) -> None:
     _update(release, _build_scripts, SCRIPT_WORKERS)
     _update(release, _build_go, GO_WORKER)
     _update(release, _build_java, JAVA_WORKER)
-    if release != V1_0:
+    if release in WITH_RUST:
         _update(release, _build_rust, RUST_WORKER)
     arguments = (JAVA_TARGET / "worker.args").read_text()
     todays_classes = f"{JAVA_TARGET}/classes:{JAVA_TARGET}/test-classes"

@@ -34,7 +34,7 @@ class Row:
     differences: Sequence[Difference] = ()
     results: dict[str, int] = field(default_factory=lambda: {"done": SIZE})  # of today's code
     on_cluster: bool = False
-    in_ci: Sequence[str] = ()
+    in_ci: Sequence[str] = ()  # not Rust, whose 1.1.0 is built only for the whole table
 
 
 STALE_WRITES = Difference(
@@ -135,12 +135,12 @@ TABLE = [
         ALL,
         [MOVED_WRITES, GIVEN_UP, NO_ORDER],
         on_cluster=True,
-        in_ci=["rust"],
+        in_ci=["ioredis"],
     ),
     Row(when.slot_moves_before_replies, "transactions", ALL, [MOVED_TRANSACTIONS, GIVEN_UP, NO_ORDER], on_cluster=True),
     Row(when.user_may_not_check, "writes", ALL, [KEEPS_DEFERRING, FIRST_BURST, NO_ORDER], in_ci=["lettuce"]),
     Row(when.user_may_not_check, "grants", ALL, [KEEPS_DEFERRING, FIRST_BURST]),
     Row(when.user_may_check_only_locks, "fence", LARGE, [CONFIRM_BY_FENCE, NO_ORDER], in_ci=["node-redis"]),
-    Row(when.link_is_slow, "writes", ALL, [NO_ORDER], in_ci=["rust"]),
+    Row(when.link_is_slow, "writes", ALL, [NO_ORDER], in_ci=["go"]),
     Row(when.link_is_slow, "transactions", ALL, [NO_ORDER]),
 ]

@@ -8,12 +8,11 @@ from contextlib import closing
 import pytest
 from batch import Batch
 from linked import LinkedCluster, LinkedClusterWithReplicaWait, LinkedSingle, LinkedWithReplicaWait
-from released_workers import program_of
+from released_workers import IS_FULL, program_of
 from releases import V1_1, V1_2
 from table import TABLE
 from worker import Worker
 
-IS_FULL = os.environ.get("LOCKFENCE_TABLE") == "full"
 TODAY = os.environ.get("LOCKFENCE_TODAY")  # a release that takes the place of today's code
 ATTEMPTS = 3
 ONE_SERVER = {"off": LinkedSingle, "on": LinkedWithReplicaWait}  # by the state of replica-wait-ms

@@ -3,7 +3,7 @@
 import itertools
 
 import pytest
-from released_workers import program_of
+from released_workers import WITH_RUST, program_of
 from releases import V1_0, V1_1, V1_2, WITHOUT_KEEP, released_module
 from scenario import HOUR, assert_bursts_work, libraries_for, raises
 from topologies import Quorum, Single, WithReplicaWait, connect
@@ -23,7 +23,7 @@ def released(launch):
 
 def large_libraries_of(release):
     """One for each language that has a worker."""
-    return ("threads", "ioredis") if release == V1_0 else ("threads", "ioredis", "rust")
+    return ("threads", "ioredis", "rust") if release in WITH_RUST else ("threads", "ioredis")
 
 
 @pytest.fixture
