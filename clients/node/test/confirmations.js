@@ -138,6 +138,14 @@ export const CASES = {
     assert.deepEqual(await server.run('ACL LOG'), []);
   },
 
+  async 'the user may check only its fences'(t, { single }) {
+    const { primary: server } = await startReplicated(t);
+    await allow(server, '~* +@all -fence.check (~fence:* +fence.check)');
+    const redis = await single(t, server, LOGIN);
+    const lock = await new Lockfence(redis, LONG).acquire('lock');
+    await burst(await lock.fence(redis));
+  },
+
   async 'the user may check nothing'(t, { single }) {
     const { primary: server } = await startReplicated(t);
     await allow(server, '~* +@all -fence.check');

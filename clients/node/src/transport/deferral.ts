@@ -239,7 +239,7 @@ export class Deferral {
     if (String(receipt) !== this.#receipt) this.#writes = new Turns();
     this.#receipt = String(receipt);
     const inTurn = isForData(call) ? this.#writes.take() : (end: () => void) => end();
-    this.#receipts.confirm(confirmKey, this.#receipt, isForData(call), this.#spares).then(
+    this.#receipts.confirm(confirmKey, this.#receipt, isForData(call), this.#spares, call.key).then(
       () => inTurn(() => this.#deliver(call.resolve, result)),
       (error) => inTurn(() => this.#deliver(call.reject, error)),
     );

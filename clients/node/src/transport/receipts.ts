@@ -20,6 +20,8 @@ const APART_STEPS = 8;
 
 interface Result {
   readonly key: string;
+  /** The request's own key, which is tried if the user may not check `key`. */
+  readonly ownKey: string;
   readonly isForData: boolean;
   /** In a cluster, those of the primary to which the request was sent. */
   readonly spares: SpareKeys | undefined;
@@ -55,7 +57,13 @@ export class Receipts {
   }
 
   /** Every failure means "may or may not have run". A result `isForData` has the user's timeout, and no other. */
-  async confirm(key: string, receipt: string, isForData: boolean, spares: SpareKeys | undefined): Promise<void> {
+  async confirm(
+    key: string,
+    receipt: string,
+    isForData: boolean,
+    spares: SpareKeys | undefined,
+    ownKey = key,
+  ): Promise<void> {
     const timeout = isForData ? this.#driver.timeout : undefined;
     let timer: NodeJS.Timeout | undefined;
     try {
@@ -64,7 +72,7 @@ export class Receipts {
           const headStart = this.#avoidsClient ? headStartOf(this.#driver) : 0;
           timer = setTimeout(() => reject(new Error('Command timed out')), Math.min(timeout + headStart, TIMER_MAX_MS));
         }
-        const result = { key, isForData, spares, context: new Context(), resolve, reject };
+        const result = { key, ownKey, isForData, spares, context: new Context(), resolve, reject };
         const gathered = this.#gathered.get(receipt);
         if (gathered) gathered.push(result);
         else void this.#drain(receipt, [result]);
@@ -110,11 +118,12 @@ export class Receipts {
 
   /** A key only routes the CONFIRM. If its slot has moved, other keys still lead to the receipt's server. */
   async #confirmByAny(results: readonly Result[], receipt: string, tries: number): Promise<void> {
-    const { key, spares, context } = results.at(-1) as Result;
+    const { key, ownKey, spares, context } = results.at(-1) as Result;
     const confirmBy = (by: string) => context.run(() => this.#ask(by, wordsOf(by, receipt))).then(requireOk);
     try {
       await confirmBy(key);
     } catch (error) {
+      if (codeOf(error) === 'NOPERM' && ownKey !== key) return confirmBy(ownKey);
       if (!spares || !isForeignReceipt(error)) throw error;
       const slot = slotOf(key);
       const others = tries > 1 ? results.filter((other) => slotOf(other.key) !== slot) : [];
