@@ -1,5 +1,6 @@
 //! LOCK.LOG, keyspace notifications, histograms, and warnings in the server's log.
 
+use crate::common::replicas::{FOREVER_MS, Group};
 use crate::common::{
     LONG_MS, SOON, acquire, hold, release, request, stat, wait_free, waiter, wall_us, wire, words,
 };
@@ -19,6 +20,24 @@ fn log(conn: &mut Conn) -> Vec<String> {
 }
 
 server_tests! {
+    /// A held reply leaves its connection's id in a client that Valkey 9.1 then uses for a script.
+    fn a_script_is_not_taken_for_a_connection_whose_reply_was_held(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let (mut holder, mut worker) = (group.primary.connect(), group.primary.connect());
+        cmd!(holder, "ACL", "SETUSER", "worker", "on", "nopass", "~*", "+@all").ok();
+        cmd!(worker, "AUTH", "worker", "any").ok();
+        let token = hold(&mut holder, "lock", "me");
+        for _ in 0..5 {
+            cmd!(holder, "FENCE.WRITE", "lock", token, "data", "new").ok();
+            let script = "return redis.pcall('FENCE.WRITE', KEYS[1], 1, KEYS[2], 'stale').err";
+            assert!(cmd!(worker, "EVAL", script, 2, "lock", "data").text().starts_with("FENCED "));
+        }
+        cmd!(worker, "EVAL", "return redis.call('LOCK.BREAK', KEYS[1])", 1, "lock");
+        let entries = cmd!(holder, "LOCK.LOG");
+        let users: Vec<_> = entries.items().iter().map(|entry| entry.field("user").text()).collect();
+        assert_eq!(users, ["worker", "worker"]);
+    }
+
     fn the_log_names_the_worker_that_was_fenced(kind: ServerKind) {
         let server = Server::start(kind);
         let (mut conn, before_ms) = (server.connect(), wall_us() / 1000);

@@ -59,7 +59,21 @@ impl Ctx {
         unsafe { self.adopt(api!(RedisModule_GetCurrentUserName(self.raw()))) }
     }
 
+    /// Scripts and other modules run commands on a client from a pool. Once that client has kept a held reply, it has the id
+    /// of that reply's connection, so its id must not be looked up.
+    fn lacks_connection(self) -> bool {
+        let flags = self.flags();
+        if flags & raw::REDISMODULE_CTX_FLAGS_LUA != 0 {
+            return true;
+        }
+        let is_in_multi = flags & raw::REDISMODULE_CTX_FLAGS_MULTI != 0;
+        if is_in_multi { !self.has_user() } else { flags & raw::REDISMODULE_CTX_FLAGS_DENY_BLOCKING != 0 }
+    }
+
     fn user_of_connection(self) -> Option<ServerString> {
+        if self.lacks_connection() {
+            return None;
+        }
         // SAFETY: the server returns a new string, or null.
         unsafe { self.adopt(api!(RedisModule_GetClientUserNameById(self.raw(), self.client_id()))) }
     }
