@@ -66,6 +66,18 @@ def test_a_replica_is_ready_when_the_data_is_on_its_disk(network: Network, bound
     await_ready(fleet, replica)
 
 
+def test_a_replica_is_ready_when_all_sentinels_reach_it(network: Network) -> None:
+    fleet = SentinelFleet(network)
+    fleet.await_replicas()
+    replica, other = fleet.replicas()
+    replica.stop()
+    with network.partition(([replica.host], [other.host])):
+        replica.start()
+        fleet.await_replicas()
+        await_reason(fleet, replica, "not all sentinels")
+    await_ready(fleet, replica)
+
+
 def test_a_new_installation_and_a_start_of_all_servers_become_ready(network: Network) -> None:
     fleet = SentinelFleet(network)
     fleet.await_replicas()
