@@ -49,7 +49,7 @@ def test_an_odd_name_gets_one_warning_and_is_used_as_it_is(single, launch, stder
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_a_missing_module_is_named(plain, launch, library):
     """The error names a missing module."""
-    me = launch(library, SimpleNamespace(kind="single", entries=[plain]))
+    me = launch(library, SimpleNamespace(kind="single"), servers=[str(plain.port)])
     for request in (me.acquire, me.holder):
         with raises("^(?!LockHeld).*module"):
             request(name="lock")

@@ -137,6 +137,8 @@ def test_the_libraries_of_1_1_work_with_replica_wait(released):
     """With `replica-wait-ms`, the libraries of 1.1.0 take many locks at once, and confirm their transactions."""
     with WithReplicaWait() as topology:
         for library in LIBRARIES:
+            if library == "rust" and V1_1 not in WITH_RUST:
+                continue
             [worker], key = released(V1_1, topology, [library]), f"data:{library}"
             assert_bursts_work(worker)
             worker.acquire(name=f"lock:{library}", ttl=HOUR)
