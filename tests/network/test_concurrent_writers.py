@@ -6,14 +6,13 @@ arrive: only the library's confirmation then stands between that request's reply
 With LOCKFENCE_YEAR=full, each setup also runs with the other server and the other command.
 """
 
-import os
 import re
 import threading
 from contextlib import ExitStack
 
 import pytest
 
-from bounds import Bounds
+from bounds import IS_FULL, Bounds
 from bursts import MOVING, STAYING, TAGS, Bursts, Tally
 from clients import WRITERS, Client, for_each, meanwhile, one_of_each
 from gate import Gate
@@ -28,7 +27,6 @@ PAUSE = 0.3  # seconds between bursts, which leave processor time for other test
 GRANTS, WRITES = "LOCK.ACQUIRE", "FENCE.CALL"
 DEFERRING = {GRANTS: DEFER_GRANTS, WRITES: DEFER_WRITES}
 REDIS, VALKEY = "system", "valkey-9.1"
-IS_FULL = os.environ.get("LOCKFENCE_YEAR") == "full"
 
 
 def case(setup: type[Replicated], server: str, command: str, libraries: object = WRITERS) -> object:
