@@ -41,7 +41,7 @@ package: ## Build the Debian package, the tarball and the libraries' packages in
 	packaging/build
 
 .PHONY: test
-test: ## Test the core, the module on the system's server, the clients and the documents
+test: ## Test the core, the module on the system's server, the program, Python, Node.js and the documents
 	scripts/setup run
 	scripts/test
 
@@ -53,6 +53,7 @@ test-long: ## Test on all servers and in all languages, with faults, partitions,
 # What test-long takes longest to compile. .ci/run builds it beside the linters.
 .PHONY: build-ahead
 build-ahead:
+	cargo build --workspace --all-targets --profile test
 	cargo build --release
 	clients/go/run-tests newest -short -run '^$$'
 	clients/go/run-tests worker

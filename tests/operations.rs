@@ -338,6 +338,7 @@ server_tests! {
         assert!(cmd!(conn, "LOCK.ACQUIRE", LOCK, "next/2", LONG_MS).token() > old);
     }
 
+    #[ignore = "long: make test-all"]
     fn a_pause_makes_a_planned_failover_lose_nothing(kind: ServerKind) {
         for count in [1, 2] {
             let primary = Server::start(kind);
@@ -397,6 +398,7 @@ server_tests! {
         assert!(cmd!(conn, "LOCK.ACQUIRE", LOCK, "next/3", LONG_MS).token() > today);
     }
 
+    #[ignore = "long: make test-all"]
     fn the_module_is_removed(kind: ServerKind) {
         let (primary, replica) = pair(kind);
         let mut conn = primary.connect();
@@ -431,6 +433,7 @@ server_tests! {
         assert_eq!(cmd!(replica.connect(), "GET", "data").text(), "newer");
     }
 
+    #[ignore = "long: make test-all"]
     fn the_module_is_removed_from_a_cluster_with_a_password(kind: ServerKind) {
         let cluster = Cluster::builder(kind).nodes(|node| node.password("secret")).start();
         for number in 0..30 {
