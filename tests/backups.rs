@@ -201,13 +201,20 @@ impl Shard<'_> {
 
 /// Takes steps 1 to 4 with slow full syncs, and returns the milliseconds that step 1 shows.
 fn restore(shards: &[&Shard<'_>], sentinels: &[Sentinel]) -> i64 {
-    let [save_today, _] = scripts("Restore a backup");
+    let [save_today, locate_files, _] = scripts("Restore a backup");
     let primaries = || shards.iter().map(|shard| shard.primary);
     let replicas = || shards.iter().flat_map(|shard| shard.replicas.iter().copied());
     let sentinels = || sentinels.iter().map(Sentinel::server);
 
     let printed = primaries().map(|primary| run_at(primary, &save_today));
     let ahead_ms = printed.map(|text| text.trim().rsplit(':').next().unwrap().parse().unwrap()).max();
+    for server in primaries().chain(replicas()) {
+        let printed = run_at(server, &locate_files);
+        let folder = server.dir().canonicalize().unwrap();
+        for name in [folder.to_str().unwrap(), "dump.rdb", "appendonlydir", "appendonly.aof"] {
+            assert!(printed.lines().any(|line| line == name), "{name}: {printed}");
+        }
+    }
     sentinels().chain(replicas()).chain(primaries()).for_each(Server::shutdown_clean);
     for shard in shards {
         for server in shard.replicas.iter().chain([&shard.primary]) {
@@ -226,7 +233,7 @@ fn restore(shards: &[&Shard<'_>], sentinels: &[Sentinel]) -> i64 {
 
 /// Runs the block of step 3, and returns what it prints, also if it fails.
 pub(crate) fn replace_files(server: &Server, backup: &Path) -> String {
-    let [_, replace] = scripts("Restore a backup");
+    let [_, _, replace] = scripts("Restore a backup");
     let replace = replace
         .replace("backup.rdb", backup.to_str().unwrap())
         .replace("/var/lib/redis", server.dir().to_str().unwrap());

@@ -136,7 +136,7 @@ class Fleet(Setup, ABC):
                     for unit in units.values():
                         action(unit)
                 return 255
-            case ["apt-get", "update", "&&", "apt-get", "-y", "upgrade", "&&", *then]:
+            case ["apt-get", "update", "&&", "apt-get", "-y", "-o", _, "upgrade", "&&", *then]:
                 # Debian's packages restart their services, and so also start those that are stopped.
                 for unit in units.values():
                     unit.stop()

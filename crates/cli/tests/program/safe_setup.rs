@@ -68,6 +68,18 @@ fn run_the_readmes_program(host: &Host) {
 }
 
 #[test]
+fn a_password_that_would_ruin_the_files_is_reported_before_a_server_stops() {
+    let (steps, ports) = (Steps::read(), [PortLease::take(), PortLease::take()]);
+    let mut host = Host::new(ServerKind::System, 1, &ports);
+    for placeholder in ["FIRST-PASSWORD", "SECOND-PASSWORD"] {
+        assert_eq!(host.run(&steps.variables.replace(placeholder, "0f3Ac9")).out, "");
+        for password in ["Ab/c+d=", "ab&cd", "two words", "a:b", "a$b", ""] {
+            host.run(&steps.variables.replace(placeholder, password)).prints("STOP");
+        }
+    }
+}
+
+#[test]
 #[ignore = "long: make test-all"]
 fn three_empty_hosts_outlast_a_failover_and_a_restart() {
     on_oldest_and_newest(|kind| {
