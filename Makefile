@@ -41,7 +41,7 @@ package: ## Build the Debian package, the tarball and the libraries' packages in
 	packaging/build
 
 .PHONY: test
-test: ## Test the core, the module on the system's server, the program, Python, Node.js and the documents
+test: ## Test the core, the module on the system's server, the program, Python and the documents
 	scripts/setup run
 	scripts/test
 

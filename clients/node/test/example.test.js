@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
 
 test('the example: redlock lets Alice overwrite what Bob wrote, lockfence refuses it', () => {
-  const output = execFileSync(process.execPath, ['../../examples/invoice.js'], {
+  const output = execFileSync(process.execPath, ['../examples/invoice.js'], {
     cwd: import.meta.dirname,
     encoding: 'utf8',
   });
