@@ -136,7 +136,8 @@ class Fleet(Setup, ABC):
                     for unit in units.values():
                         action(unit)
                 return 255
-            case ["apt-get", "update", "&&", "apt-get", "-y", "-o", _, "upgrade", "&&", *then]:
+            case ["apt-get", "update", "&&", "apt-get", "-y", "-o", option, "upgrade", "&&", *then]:
+                assert option == "Dpkg::Options::=--force-confold"
                 # Debian's packages restart their services, and so also start those that are stopped.
                 for unit in units.values():
                     unit.stop()
