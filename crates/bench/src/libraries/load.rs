@@ -23,7 +23,7 @@ const ROUND: Duration = Duration::from_millis(800);
 /// In each direction. With the proxy's own time, a round trip takes 1.5 to 2 ms.
 const DELAY: Duration = Duration::from_micros(750);
 
-const DRIVERS: [(Language, &str); 10] = [
+const DRIVERS: [(Language, &str); 11] = [
     (Python, "threads"),
     (Python, "asyncio"),
     (Node, "ioredis"),
@@ -31,6 +31,7 @@ const DRIVERS: [(Language, &str); 10] = [
     (Rust, "tokio"),
     (Go, "go-redis"),
     (Go, "go-redis with a pool of 64"),
+    (Go, "go-redis with a pool of 200"),
     (Java, "lettuce"),
     (Java, "jedis"),
     (Java, "jedis with a pool of 64"),
