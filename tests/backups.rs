@@ -59,6 +59,27 @@ server_tests! {
         assert_eq!(shard.read(), "tomorrow");
     }
 
+    fn a_server_with_other_file_names_goes_back_to_its_backup(kind: ServerKind) {
+        for builder in [Server::builder(kind), with_aof(kind)] {
+            let builder = builder.arg("dbfilename", "shop.rdb").arg("appenddirname", "journal");
+            let server = builder.arg("appendfilename", "shop.aof").password(PASSWORD).start();
+            let shard = Shard { primary: &server, replicas: Vec::new(), tag: "a" };
+            shard.back_up_and_go_on();
+
+            let [_, locate_files, replace] = scripts("Restore a backup");
+            let printed = run_at(&server, &locate_files);
+            let value_of = |setting| printed.lines().skip_while(|line| *line != setting).nth(1).unwrap();
+            let replace = replace
+                .replace("dump.rdb", value_of("dbfilename"))
+                .replace("appendonlydir", value_of("appenddirname"))
+                .replace("appendonly.aof", value_of("appendfilename"));
+            server.shutdown_saving();
+            run_with_paths(&replace, &server, &server.dir().join("backup.rdb"));
+            server.restart();
+            assert_eq!(shard.read(), "yesterday");
+        }
+    }
+
     fn a_missing_or_torn_backup_replaces_nothing(kind: ServerKind) {
         let server = with_aof(kind).password(PASSWORD).start();
         let shard = Shard { primary: &server, replicas: Vec::new(), tag: "a" };
@@ -234,6 +255,10 @@ fn restore(shards: &[&Shard<'_>], sentinels: &[Sentinel]) -> i64 {
 /// Runs the block of step 3, and returns what it prints, also if it fails.
 pub(crate) fn replace_files(server: &Server, backup: &Path) -> String {
     let [_, _, replace] = scripts("Restore a backup");
+    run_with_paths(&replace, server, backup)
+}
+
+fn run_with_paths(replace: &str, server: &Server, backup: &Path) -> String {
     let replace = replace
         .replace("backup.rdb", backup.to_str().unwrap())
         .replace("/var/lib/redis", server.dir().to_str().unwrap());

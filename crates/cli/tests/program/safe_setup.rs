@@ -80,6 +80,19 @@ fn a_password_that_would_ruin_the_files_is_reported_before_a_server_stops() {
 }
 
 #[test]
+fn the_original_files_are_kept_if_the_step_that_replaces_them_is_repeated() {
+    let (steps, ports) = (Steps::read(), [PortLease::take(), PortLease::take()]);
+    let mut hosts = [Host::new(ServerKind::System, 1, &ports)];
+    hosts[0].write("/etc/redis/redis.conf", "databases 32\n");
+    hosts[0].write("/etc/redis/sentinel.conf", "loglevel verbose\n");
+    for ending in [".old", ".old.~1~", ".old.~1~"] {
+        steps.configure(&mut hosts, "10.0.0.1");
+        let kept = hosts[0].run(&format!("cd /etc/redis; cat redis.conf{ending} sentinel.conf{ending}"));
+        assert_eq!(kept.out, "databases 32\nloglevel verbose\n");
+    }
+}
+
+#[test]
 #[ignore = "long: make test-all"]
 fn three_empty_hosts_outlast_a_failover_and_a_restart() {
     on_oldest_and_newest(|kind| {
