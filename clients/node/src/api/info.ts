@@ -31,9 +31,10 @@ export async function holdingOf(quorum: Quorum, name: string): Promise<Holding |
   const majority = majorityOf(servers.length);
   // Only one server has the queue, so a majority is enough only if the lock is free.
   const { answers, failures } = await gather(
+    quorum,
+    name,
     servers.map((server) => ask(server, name)),
     (sofar) => sofar.filter((answer) => !answer).length >= majority,
-    () => quorum.hasBacklog(name),
   );
   if (answers.length < majority) throw noQuorum(quorum, name, 'looked up', failures);
 

@@ -1,7 +1,8 @@
 // Waiting for servers outside of the protocol's state machines.
 import { NO_ANSWER } from '../protocol/message.js';
 import { majorityOf } from '../protocol/settings.js';
-import { ANSWER_MS, Timeout } from '../protocol/timeout.js';
+import { ANSWER_MS, STEP_MS, Timeout } from '../protocol/timeout.js';
+import type { Quorum } from '../transport/quorum.js';
 import { errorOf } from '../transport/wire.js';
 import { Alarm, now } from './clock.js';
 
@@ -24,6 +25,15 @@ export async function patiently(done: Promise<void>, ms: number, hasBacklog = ()
   alarm.clear();
 }
 
+/** Resolves when `done` does, or when the user's client no longer makes its first connection. */
+async function whileConnecting(quorum: Quorum, done: Promise<void>): Promise<void> {
+  let isDone = false;
+  const ended = done.then(() => {
+    isDone = true;
+  });
+  while (!isDone && quorum.isConnecting) await patiently(ended, STEP_MS);
+}
+
 export interface Gathered<T> {
   readonly answers: T[];
   /** For each server, why its answer is missing. */
@@ -32,9 +42,10 @@ export interface Gathered<T> {
 
 /** Collects the servers' answers until they are enough, so that a server that hangs does not hold up the others. */
 export async function gather<T>(
+  quorum: Quorum,
+  name: string,
   requests: readonly Promise<T>[],
   isEnough: (answers: T[]) => boolean,
-  hasBacklog: () => boolean,
 ): Promise<Gathered<T>> {
   const answers: T[] = [];
   const failures: Gathered<T>['failures'] = requests.map(() => NO_ANSWER);
@@ -54,6 +65,7 @@ export async function gather<T>(
     });
     void Promise.all(settled).then(() => resolve());
   });
-  await patiently(done, ANSWER_MS, hasBacklog);
+  await whileConnecting(quorum, done);
+  await patiently(done, ANSWER_MS, () => quorum.hasBacklog(name));
   return { answers, failures };
 }

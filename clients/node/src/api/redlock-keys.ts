@@ -96,8 +96,7 @@ export class RedlockKeys {
     const isAgreed = (votes: boolean[], on: boolean) =>
       count(votes, (vote) => vote === on) >= majorityOf(servers.length);
     const isDecided = (votes: boolean[]) => isAgreed(votes, true) || isAgreed(votes, false);
-    const hasBacklog = () => this.#quorum.hasBacklog(resources[0] ?? '');
-    const { answers, failures } = await gather(servers.map(change), isDecided, hasBacklog);
+    const { answers, failures } = await gather(this.#quorum, resources[0] ?? '', servers.map(change), isDecided);
     if (answers.length < majorityOf(servers.length)) {
       const outage = noQuorum(this.#quorum, resources.join(), kind === 'ask' ? 'acquired' : 'extended', failures);
       this.#outages.add(outage);

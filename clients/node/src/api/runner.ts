@@ -4,6 +4,7 @@ import { Context } from '../context.js';
 import { Attempt } from '../protocol/attempt.js';
 import { type Command, type Effects, type Machine, Owner, type Reply, type Request } from '../protocol/message.js';
 import { Release } from '../protocol/release.js';
+import { STEP_MS } from '../protocol/timeout.js';
 import type { Quorum } from '../transport/quorum.js';
 import type { Abandon } from '../transport/waiting.js';
 import { Alarm, now } from './clock.js';
@@ -27,8 +28,14 @@ export class Runner implements Effects {
   released?: Promise<void>;
   /** Whether the program awaits the machine, so that the process must not end. */
   #isAwaited = true;
+  /** Whether the machine's deadline has passed while the user's client made its first connection. */
+  #wasConnecting = false;
   readonly #alarm: Alarm = new Alarm(() => {
-    if (this.quorum.only?.driver.isConnecting?.() || this.#isInBacklog) return this.#alarm.set(now() + LOOK_AGAIN_MS);
+    const wasConnecting = this.#wasConnecting;
+    this.#wasConnecting = this.quorum.isConnecting;
+    if (this.#wasConnecting || this.#isInBacklog) return this.#alarm.set(now() + LOOK_AGAIN_MS);
+    // Connecting has used up a step of the timeout. A cluster's client needs it, to connect to the lock's server.
+    if (wasConnecting && this.#isAwaited) return this.#alarm.set(now() + STEP_MS);
     this.#machine?.onTime(now());
     this.step();
   }, this.context);
@@ -80,6 +87,7 @@ export class Runner implements Effects {
 
   /** Call this after changing the machine. */
   step(): void {
+    this.#wasConnecting = false;
     this.#onStep?.();
     const deadline = this.#machine?.deadline;
     if (deadline === undefined) this.#alarm.clear();

@@ -3,7 +3,7 @@ export const ANSWER_MS = 2000;
 /** Node.js fires a longer timer at once. */
 export const TIMER_MAX_MS = 2 ** 31 - 1;
 
-const STEP_MS = 500;
+export const STEP_MS = 500;
 
 /** A timeout that runs in steps. A stall of this process uses up only one of them, so it is not blamed on a server. */
 export class Timeout {

@@ -59,6 +59,11 @@ export class Quorum {
     return this.servers.length === 1 ? this.first : undefined;
   }
 
+  /** Whether the only server's client is making its first connection. */
+  get isConnecting(): boolean {
+    return this.only?.driver.isConnecting?.() ?? false;
+  }
+
   memoryOf(name: string): Memory {
     if (this.only) return ONLY_SERVER;
     const memory = this.#memories.get(name) ?? { order: this.#orderOf(name), hints: new Hints() };
