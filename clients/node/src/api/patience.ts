@@ -10,10 +10,17 @@ import { Alarm, now } from './clock.js';
 const GRACE_MS = 100;
 
 /** Resolves when `done` does, or when the servers have had their time. That time does not end in a backlog. */
-export async function patiently(done: Promise<void>, ms: number, hasBacklog = () => false): Promise<void> {
-  const timeout = new Timeout(now(), ms);
+export async function patiently(
+  done: Promise<void>,
+  ms: number,
+  hasBacklog = () => false,
+  isConnecting = () => false,
+): Promise<void> {
+  let timeout = new Timeout(now(), ms);
   let giveUp: () => void;
   const alarm: Alarm = new Alarm(() => {
+    // The time begins when the client has connected, which may take the next step too.
+    if (isConnecting()) timeout = new Timeout(now(), STEP_MS + ms);
     if (timeout.hasPassed(now()) && !hasBacklog()) giveUp();
     else alarm.set(timeout.deadline);
   });
@@ -23,15 +30,6 @@ export async function patiently(done: Promise<void>, ms: number, hasBacklog = ()
     void done.then(resolve);
   });
   alarm.clear();
-}
-
-/** Resolves when `done` does, or when the user's client no longer makes its first connection. */
-async function whileConnecting(quorum: Quorum, done: Promise<void>): Promise<void> {
-  let isDone = false;
-  const ended = done.then(() => {
-    isDone = true;
-  });
-  while (!isDone && quorum.isConnecting) await patiently(ended, STEP_MS);
 }
 
 export interface Gathered<T> {
@@ -65,7 +63,7 @@ export async function gather<T>(
     });
     void Promise.all(settled).then(() => resolve());
   });
-  await whileConnecting(quorum, done);
-  await patiently(done, ANSWER_MS, () => quorum.hasBacklog(name));
+  const hasBacklog = () => quorum.hasBacklog(name);
+  await patiently(done, ANSWER_MS, hasBacklog, () => quorum.isConnecting);
   return { answers, failures };
 }

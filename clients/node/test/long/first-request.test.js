@@ -55,12 +55,14 @@ function slowStart() {
 describe('first requests', { concurrency: 4 }, () => {
   for (const [name, driver] of Object.entries({ ioredis6, ioredis5 })) {
     for (const setup of Object.keys(SETUPS)) {
-      test(`${name}, ${setup}: they outlast the connecting`, async (t) => {
-        const requests = firstRequests(await start(t, driver, setup, slowStart()));
-        const [lock, resumed, info] = await Promise.all(Object.values(requests));
-        assert.equal(info.token, resumed.token);
-        await Promise.all([lock.release(), resumed.release()]);
-      });
+      for (const lazyConnect of [false, true]) {
+        test(`${name}, ${setup}, lazyConnect ${lazyConnect}: they outlast the connecting`, async (t) => {
+          const requests = firstRequests(await start(t, driver, setup, slowStart(), { lazyConnect }));
+          const [lock, resumed, info] = await Promise.all(Object.values(requests));
+          assert.equal(info.token, resumed.token);
+          await Promise.all([lock.release(), resumed.release()]);
+        });
+      }
 
       test(`${name}, ${setup}: the server then has its whole time to answer`, async (t) => {
         const connecting = slowStart();
