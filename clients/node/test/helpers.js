@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
-import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -48,6 +48,16 @@ export function scratch(t) {
   const folder = mkdtempSync(join(tmpdir(), 'lockfence-'));
   defer(t, () => rmSync(folder, { recursive: true }));
   return folder;
+}
+
+/** A certificate for both sides: the options of a client, and the lines of a server. */
+export function certificate(t) {
+  const file = join(scratch(t), 'tls.pem');
+  const request = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:${host}`;
+  execFileSync('openssl', [...request.split(' '), '-keyout', file, '-out', file], { stdio: 'pipe' });
+  const pem = readFileSync(file);
+  const files = ['cert', 'key', 'ca-cert'].map((kind) => `tls-${kind}-file ${file}`);
+  return { tls: { ca: pem, cert: pem, key: pem }, files };
 }
 
 export async function serve(t, options) {
@@ -120,6 +130,7 @@ export const ALL_DRIVERS = [...DRIVERS, ofIoredis('ioredis-5', ioredis5), ofNode
  * A proxy for `server`, which a test may replace for later connections.
  * If `cutAfter` is set, the next request that matches runs, but its connection breaks.
  * If `before` is set, each request waits for the promise that this function returns for its bytes.
+ * If `beforeReply` is set, it is called with the bytes of each reply.
  * Connections that are made while `replyDelay` is set get their replies that many ms late.
  * `stall()` holds back what the open connections send, as TCP does after a partition, until its result is called.
  * A connection that is reset meanwhile loses that, and counts in `resets`.
@@ -159,6 +170,7 @@ export async function startProxy(t, server) {
     });
     const { replyDelay } = proxy;
     const reply = (bytes) => (isCut ? client.destroy() : client.write(bytes));
+    upstream.on('data', (bytes) => proxy.beforeReply?.(bytes));
     upstream.on('data', replyDelay ? (bytes) => setTimeout(reply, replyDelay, bytes) : reply);
     client.on('error', ({ code }) => {
       if (code === 'ECONNRESET') proxy.resets++;

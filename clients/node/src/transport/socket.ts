@@ -10,13 +10,21 @@ export function openTcp({ host, port = 6379, path, ...options }: Address): Socke
   return socket.on('error', ignore).unref();
 }
 
-/** After a normal close, the kernel goes on sending for minutes, so a request could run long after it has failed. */
-export function reset(socket: Socket | undefined): void {
+/**
+ * After a normal close, the kernel goes on sending for minutes, so a request could run long after it has failed.
+ * `tls` is the socket that runs on this one, if any.
+ */
+export function reset(socket: Socket | undefined, tls?: Socket): void {
   if (!socket || socket.destroyed) return;
   try {
-    if (!socket.connecting) socket.resetAndDestroy();
+    if (!socket.connecting && !isShuttingDown(tls ?? socket)) socket.resetAndDestroy();
   } catch {
     // Only TCP has a reset.
   }
   socket.destroy();
+}
+
+/** Node.js refuses a reset in this moment, and then never closes the socket. Its client would never reconnect. */
+function isShuttingDown(socket: Socket): boolean {
+  return socket.writableEnded && socket.writableLength === 0 && !socket.writableFinished;
 }

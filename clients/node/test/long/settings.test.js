@@ -1,17 +1,14 @@
 // The library's own connections have the settings of the user's client, and its failures do not end renewal.
 import assert from 'node:assert/strict';
-import { execFileSync } from 'node:child_process';
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { test } from 'node:test';
 import { Lockfence, LockLost } from 'lockfence';
 import {
   ALL_DRIVERS,
+  certificate,
   DRIVERS,
   host,
   ioredis,
   nodeRedis,
-  scratch,
   serve,
   stall,
   startProxy,
@@ -23,14 +20,9 @@ const login = { username: 'worker', password: 'secret' };
 const USER = 'user worker on >secret ~* &* +@all';
 
 test('own connections have TLS, a certificate and a login, and can be reset', async (t) => {
-  const file = join(scratch(t), 'tls.pem');
-  const request = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:${host}`;
-  execFileSync('openssl', [...request.split(' '), '-keyout', file, '-out', file], { stdio: 'pipe' });
-  const pem = readFileSync(file);
-  const tls = { ca: pem, cert: pem, key: pem };
+  const { tls, files } = certificate(t);
   const secure = async (lines, isSentinel) => {
     const port = await freePort();
-    const files = ['cert', 'key', 'ca-cert'].map((kind) => `tls-${kind}-file ${file}`);
     return { ...(await serve(t, { isSentinel, lines: [...lines, ...files, `tls-port ${port}`, USER] })), port };
   };
   const single = await secure([]);

@@ -276,7 +276,7 @@ function connect(redis: Client, overrides: Options & Record<string, unknown> = {
     send: (words) => (refusedSelect ? Promise.reject(refusedSelect) : copy.call(...words).catch(explain)),
     isClosed: () => copy.status === 'end' || copy.stream?.destroyed === true,
     close() {
-      if (copy.commandQueue?.length) reset(tcp ?? copy.stream);
+      if (copy.commandQueue?.length) reset(tcp ?? copy.stream, tcp && copy.stream);
       copy.disconnect();
       // `disconnect` alone waits for the server, or for the connection to be made.
       copy.stream?.destroy();
