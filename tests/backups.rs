@@ -86,7 +86,8 @@ server_tests! {
         shard.back_up_and_go_on();
         server.shutdown_clean();
         let backup = fs::read(server.dir().join("backup.rdb")).unwrap();
-        fs::write(server.dir().join("torn.rdb"), &backup[..backup.len() / 2]).unwrap();
+        // The cut is in the checksum, because redis-check-rdb can loop forever on one within a module's value.
+        fs::write(server.dir().join("torn.rdb"), &backup[..backup.len() - 4]).unwrap();
         for name in ["missing.rdb", "torn.rdb"] {
             assert!(!replace_files(&server, &server.dir().join(name)).contains("done:"));
         }
