@@ -12,7 +12,7 @@ use crate::common::*;
 use crate::pages::in_repository;
 
 const EXAMPLES: &str = "/usr/share/doc/lockfence/safe-setup";
-const FOLDERS: [&str; 4] = ["/etc/redis", "/var/lib/redis", "/var/log/redis", EXAMPLES];
+const FOLDERS: [&str; 5] = ["/etc/redis", "/etc/systemd", "/var/lib/redis", "/var/log/redis", EXAMPLES];
 
 pub(crate) struct Host {
     services: BTreeMap<String, Service>, // first: they must end before the folder is deleted
@@ -47,6 +47,8 @@ impl Host {
             );
             host.write(&format!("/etc/redis/{file}"), "");
         }
+        let retry = in_repository("packaging/safe-setup/retry.conf");
+        fs::copy(retry, host.path(EXAMPLES).join("retry.conf")).unwrap();
         host
     }
 
@@ -97,6 +99,7 @@ impl Host {
         let script = format!(
             r#"redis-cli() {{ "$CLI" -h {address} -p 6379 "$@"; }}
             lockfence() {{ "$PROGRAM" "$@"; }}
+            systemctl() {{ [ "$*" = daemon-reload ]; }}
             {variables}
             {script}"#
         );
