@@ -11,7 +11,11 @@ use crate::common::*;
 
 /// A server that is fit for a quorum.
 pub(crate) fn sound() -> ServerBuilder {
-    Server::builder(ServerKind::System).arg("appendonly", "yes").arg("appendfsync", "always")
+    sound_of(ServerKind::System)
+}
+
+pub(crate) fn sound_of(kind: ServerKind) -> ServerBuilder {
+    Server::builder(kind).arg("appendonly", "yes").arg("appendfsync", "always")
 }
 
 pub(crate) fn set(server: &Server, name: &str, value: &str) {

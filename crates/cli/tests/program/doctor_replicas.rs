@@ -1,12 +1,14 @@
-//! `lockfence doctor` and replicas that are dead, still sync, or come from another shard.
+//! `lockfence doctor` and replicas that are dead, still sync, come from another shard, or are only a backup.
+
+use std::process::Command;
 
 use lockfence_testkit::{
-    Cluster, Sentinel, Server, ServerBuilder, ServerKind, cmd, server_tests, wait_until,
+    Cluster, Sentinel, Server, ServerBuilder, ServerKind, cmd, redis_cli, server_tests, wait_until,
 };
 use serde_json::Value;
 
 use crate::common::*;
-use crate::doctor::{concludes, finds, set, sound};
+use crate::doctor::{concludes, finds, set, sound, sound_of};
 use crate::doctor_failover::{NOT_YET, NOTHING, WAIT, replica_of, through, turn_on, wait_state};
 use crate::patient::{assert_filled, fill, passes, send};
 
@@ -34,6 +36,16 @@ fn delay_syncs(primary: &Server) {
     set(primary, "repl-diskless-sync-delay", "600");
 }
 
+/// A backup that lasts until it is dropped.
+fn back_up(server: &Server) -> Running {
+    delay_syncs(server);
+    let mut cli = Command::new(redis_cli().unwrap());
+    cli.args(["-p", &server.port().to_string(), "--rdb"]).arg(server.dir().join("backup.rdb"));
+    let backup = start(&mut cli);
+    wait_reply(server, "INFO replication", |info| info.contains("port=0,"));
+    backup
+}
+
 fn durable_cluster(kind: ServerKind) -> Cluster {
     let node = |node: ServerBuilder| {
         let durable = node.arg("appendonly", "yes").arg("appendfsync", "always");
@@ -59,6 +71,13 @@ fn a_replica_that_still_syncs() {
     let report = finds(lockfence([&primary]), &[]);
     concludes(&report, NOT_ALL, &["replicas"]);
     notes(&report, &format!("127.0.0.1:{} is connected, but has not caught up", second.port()));
+}
+
+#[test]
+fn a_backup_of_a_single_server_is_no_replica() {
+    let server = sound().start();
+    let _backup = back_up(&server);
+    concludes(&finds(lockfence([&server]), &[]), "locks stop until the server is back", &[]);
 }
 
 /// A host is replaced. `doctor` asks the new sentinel first, which has never known that host.
@@ -97,6 +116,7 @@ fn servers_that_only_some_sentinels_remember() {
 fn a_clusters_replica_that_is_dead_and_left_out() {
     let cluster = durable_cluster(ServerKind::System);
     let (primary, replica) = (cluster.node(0), cluster.node(3));
+    let _backups = [back_up(primary), back_up(cluster.node(4))];
     concludes(&finds(lockfence([primary]), &[]), NOTHING, &[]);
     cmd!(primary.connect(), "ACL", "SETUSER", "default", "-cluster|nodes").ok();
     concludes(&finds(lockfence([primary]), &[]), "unknown", &[]);
@@ -118,6 +138,25 @@ fn a_clusters_replica_that_is_dead_and_left_out() {
 }
 
 server_tests! {
+    fn a_backup_is_no_replica_although_the_sentinels_list_it(kind: ServerKind) {
+        let primary = sound_of(kind).arg("repl-diskless-sync", "no").start();
+        let [one, other] = [(); 2].map(|()| replica_of(&primary, sound_of(kind)));
+        turn_on(&primary, &[&one, &other], "900000");
+        let backups = [back_up(&primary), back_up(&one)];
+        let sentinels = [(); 3].map(|()| Sentinel::of(&primary).quorum(9).down_after_ms(600_000).start());
+        sentinels.iter().for_each(|sentinel| sentinel.wait_known(3, 2));
+        concludes(&finds(through(&sentinels[0]), &[]), NOTHING, &[]);
+        concludes(&finds(lockfence([&primary]), &[]), "unknown", &[]);
+
+        drop(backups);
+        wait_reply(&primary, "INFO replication", |info| !info.contains("port=0,"));
+        concludes(&finds(through(&sentinels[0]), &[]), NOTHING, &[]);
+
+        set(&primary, "repl-diskless-sync", "no");
+        let _fourth = replica_of(&primary, sound_of(kind));
+        end(through(&sentinels[0]).args(["doctor", "--node-timeout", "1m"])).code(1).prints("this setup has 4");
+    }
+
     fn a_moved_replica_that_can_be_elected(kind: ServerKind) {
         let cluster = durable_cluster(kind);
         let (primary, old_primary, moved) = (cluster.node(0), cluster.node(1), cluster.node(4));

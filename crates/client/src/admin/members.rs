@@ -109,7 +109,8 @@ impl View {
             is_down: has_flag(replica, "s_down"),
             is_unreached: is_lost(replica),
         };
-        Ok(Self { replicas: replicas.iter().map(listed).collect(), sentinels, quorum })
+        let replicas = replicas.iter().filter(|replica| !is_backup(replica)).map(listed).collect();
+        Ok(Self { replicas, sentinels, quorum })
     }
 }
 
@@ -132,6 +133,11 @@ async fn first_view<'e>(
 fn address(entry: &Fields) -> String {
     let [host, port] = ["ip", "port"].map(|name| entry.get(name).map_or("", String::as_str));
     format!("{host}:{port}")
+}
+
+/// A sentinel takes a backup tool for a replica with port 0, and never forgets it.
+fn is_backup(entry: &Fields) -> bool {
+    entry.get("port").is_some_and(|port| port == "0")
 }
 
 fn is_lost(entry: &Fields) -> bool {
