@@ -200,5 +200,7 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
 }
 
 fn waits_under_sentinel(server: &Server, setup: &Setup) -> bool {
-    !server.is_replica() && server.has_sentinel() && setup.waits_for_replicas(server)
+    // The address that the user has named may lead to a replica, which sees only a part of the setup.
+    let is_replica = server.is_replica() || server.info("role").is_ok_and(|role| role != "master");
+    !is_replica && server.has_sentinel() && setup.waits_for_replicas(server)
 }

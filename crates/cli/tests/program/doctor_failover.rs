@@ -79,6 +79,7 @@ fn each_condition_of_sentinel() {
     sentinels.iter().for_each(|sentinel| sentinel.wait_known(2, 2));
     concludes(&finds(through(&sentinels[0]), &[]), NOTHING, &[]);
     concludes(&finds(lockfence([&primary]), &[]), "unknown", &[]);
+    concludes(&finds(lockfence([&one]), &[("role", one.port())]), "unknown", &[]);
 
     for (name, wrong, right, check) in [
         (WAIT, "0", "15000", "failover"),
