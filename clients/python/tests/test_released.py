@@ -29,6 +29,8 @@ HERE = Path(__file__).resolve().parent
         "931e33a/with_asyncio.py",
         "a58176a/with_threads.py",
         "a58176a/with_asyncio.py",
+        "339a251/with_threads.py",
+        "339a251/with_asyncio.py",
     ],
 )
 def test_a_released_program(start, program):
