@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use lockfence_testkit::{Server, args, cmd, wait_until};
 
+use crate::coverage::Coverage;
+use crate::form::{Form, load_function};
 use crate::worker::{Account, Worker};
 use crate::{LONG_MS, PATIENCE, profile};
 
@@ -50,15 +52,17 @@ pub(crate) fn run<'a>(shards: &[Shard<'a>], primary_of: impl Fn(&str) -> &'a Ser
     let length = Duration::from_secs(seconds);
     let tags = (0..ACCOUNTS).map(|number| format!("{{acct:{number}}}"));
     let accounts: Vec<_> = tags.map(|tag| Account::open(primary_of(&tag), tag)).collect();
+    shards.iter().for_each(|shard| load_function(shard.primary));
+    let coverage = &Coverage::new(shards[0].primary);
     let (ended, began) = (&AtomicBool::new(false), Instant::now());
     thread::scope(|scope| {
         let _end = EndOnDrop(ended);
         for shard in shards {
-            scope.spawn(|| operate(shard, ended));
+            scope.spawn(|| operate(shard, coverage, ended));
             scope.spawn(|| subscribe(shard.primary, ended));
         }
         for (seed, account) in (0..).zip(accounts.iter().cycle().take(WORKERS)) {
-            let mut worker = Worker::new(account, seed);
+            let mut worker = Worker::new(account, coverage, seed);
             scope.spawn(move || repeat(ended, || worker.step()));
         }
         // A slow machine gets more time, until all that the profile is there for has happened.
@@ -67,11 +71,16 @@ pub(crate) fn run<'a>(shards: &[Shard<'a>], primary_of: impl Fn(&str) -> &'a Ser
             if began.elapsed() < length {
                 continue;
             }
-            let missing: Vec<_> = shards.iter().flat_map(|shard| missing_signs(shard.primary)).collect();
-            if missing.is_empty() && accounts.iter().all(|account| account.deposits() >= DEPOSITS_MIN) {
+            let mut missing = coverage.missing();
+            missing.extend(shards.iter().flat_map(|shard| missing_signs(shard.primary)));
+            let deposits: Vec<_> = accounts.iter().map(Account::deposits).collect();
+            if missing.is_empty() && deposits.iter().all(|count| *count >= DEPOSITS_MIN) {
                 break;
             }
-            assert!(began.elapsed() < length + PATIENCE, "too few deposits, or no {missing:?}");
+            assert!(
+                began.elapsed() < length + PATIENCE,
+                "too few deposits in {deposits:?}, or no {missing:?}"
+            );
         }
     });
     let deposits: u64 = accounts.iter().map(Account::deposits).sum();
@@ -89,7 +98,7 @@ fn missing_signs(server: &Server) -> Vec<String> {
 }
 
 /// Keeps the primary near its memory limit, rewrites its AOF, and watches both servers.
-fn operate(shard: &Shard<'_>, ended: &AtomicBool) {
+fn operate(shard: &Shard<'_>, coverage: &Coverage, ended: &AtomicBool) {
     let mut conns = [shard.primary.connect(), shard.replica.connect()];
     let queries = [args!["INFO", "everything"], args!["LOCK.LOG"], args!["SCAN", 0, "TYPE", "lockfence"]];
     repeat(ended, || {
@@ -103,6 +112,14 @@ fn operate(shard: &Shard<'_>, ended: &AtomicBool) {
         }
         for reply in conns.iter_mut().flat_map(|conn| conn.pipeline(&queries)) {
             reply.no_err();
+        }
+        for form in Form::ALL {
+            let replies = form.ask(&[], &queries, |pipeline| conns[0].pipeline(pipeline));
+            assert!(
+                replies.iter().all(|reply| !reply.is_err() || form.lacked_memory(reply)),
+                "{form:?}: {replies:?}"
+            );
+            coverage.note(form, &queries, &replies);
         }
     });
 }

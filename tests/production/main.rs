@@ -3,7 +3,9 @@
 //! The load runs for `LOCKFENCE_PRODUCTION_SECONDS` (5 s) on each server. With `--nocapture` it prints figures.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
+mod coverage;
 mod data_commands;
+mod form;
 mod load;
 mod profile;
 mod worker;

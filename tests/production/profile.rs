@@ -61,7 +61,12 @@ pub(crate) fn signs(server: &Server) -> Vec<String> {
     if cmd!(conn, "CONFIG", "GET", "activedefrag").field("activedefrag").text() == "yes" {
         signs.push("active_defrag_hits");
     }
-    let commands = cmd!(conn, "COMMAND", "LIST", "FILTERBY", "MODULE", "lockfence");
-    let public = commands.items().iter().map(|name| name.text()).filter(|name| !name.starts_with("lf."));
-    signs.into_iter().map(str::to_owned).chain(public.map(|name| format!("cmdstat_{name}"))).collect()
+    let calls = commands(server).into_iter().map(|name| format!("cmdstat_{name}"));
+    signs.into_iter().map(str::to_owned).chain(calls).collect()
+}
+
+/// The module's public commands.
+pub(crate) fn commands(server: &Server) -> Vec<String> {
+    let names = cmd!(server.connect(), "COMMAND", "LIST", "FILTERBY", "MODULE", "lockfence");
+    names.items().iter().map(|name| name.text()).filter(|name| !name.starts_with("lf.")).collect()
 }

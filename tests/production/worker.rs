@@ -1,11 +1,13 @@
-//! A client that sends every command in pipelines, and checks each reply.
+//! A client that sends every command in pipelines and in every form, and checks each reply.
 
 use std::sync::RwLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
-use lockfence_testkit::{Conn, Random, Received, Reply, Server, args, cmd, encode};
+use lockfence_testkit::{Conn, Random, Received, Reply, Server, args, cmd, encode, wait_until};
 
+use crate::coverage::Coverage;
+use crate::form::{Command, Form};
 use crate::profile::{PASSWORD, USER};
 use crate::{LONG_MS, PATIENCE};
 
@@ -48,6 +50,14 @@ impl<'a> Account<'a> {
         };
         let mut conn = server.connect();
         cmd!(conn, "SET", account.key("balance"), 0).ok();
+        let advance =
+            || server.connect().try_cmd(args!["FENCE.ADVANCE", account.key("fence-at-2"), 2], PATIENCE);
+        wait_until(
+            "the first write",
+            PATIENCE,
+            advance,
+            |got| matches!(got, Received::Reply(reply) if !reply.is_err()),
+        );
         for job in 0..JOBS {
             cmd!(conn, "RPUSH", account.key("jobs"), job).int();
         }
@@ -80,16 +90,17 @@ impl<'a> Account<'a> {
 
 pub(crate) struct Worker<'a> {
     account: &'a Account<'a>,
+    coverage: &'a Coverage,
     conn: Conn,
     random: Random,
 }
 
 impl<'a> Worker<'a> {
-    pub(crate) fn new(account: &'a Account<'a>, seed: u64) -> Self {
+    pub(crate) fn new(account: &'a Account<'a>, coverage: &'a Coverage, seed: u64) -> Self {
         let mut random = Random::new(seed);
         let mut conn = account.server.connect_as(USER, PASSWORD);
         cmd!(conn, "HELLO", random.pick(&[2, 3])).no_err();
-        Self { account, conn, random }
+        Self { account, coverage, conn, random }
     }
 
     pub(crate) fn step(&mut self) {
@@ -107,8 +118,28 @@ impl<'a> Worker<'a> {
         format!("worker/{:x}", self.random.number())
     }
 
+    fn form(&mut self) -> Form {
+        *self.random.pick(&Form::ALL)
+    }
+
+    /// Only a plain command waits in a queue or for the replica.
+    fn ask_mostly_plainly(&mut self, calls: &[Command]) -> Vec<Reply> {
+        if self.random.below(3) == 0 { self.ask(calls) } else { self.ask_in(Form::Plain, calls) }
+    }
+
+    fn ask(&mut self, calls: &[Command]) -> Vec<Reply> {
+        let form = self.form();
+        self.ask_in(form, calls)
+    }
+
+    fn ask_in(&mut self, form: Form, calls: &[Command]) -> Vec<Reply> {
+        let replies = form.ask(&[self.account.key("lock")], calls, |pipeline| self.send(pipeline));
+        self.coverage.note(form, calls, &replies);
+        replies
+    }
+
     /// Sends a pipeline. A server that holds replies closes the connection if a busy machine stalls its replica for a second.
-    fn ask(&mut self, calls: &[Vec<Vec<u8>>]) -> Vec<Reply> {
+    fn send(&mut self, calls: &[Command]) -> Vec<Reply> {
         self.conn.send_raw(&calls.iter().flat_map(|call| encode(call)).collect::<Vec<_>>());
         let mut replies = Vec::new();
         while replies.len() < calls.len() {
@@ -116,7 +147,7 @@ impl<'a> Worker<'a> {
                 Received::Reply(reply) => replies.push(reply),
                 Received::Closed(_) if self.account.holds_replies => {
                     replies.resize(calls.len(), Reply::Error(CLOSED.to_owned()));
-                    *self = Self::new(self.account, self.random.number());
+                    *self = Self::new(self.account, self.coverage, self.random.number());
                 }
                 other => panic!("{other:?} after {} of {} replies", replies.len(), calls.len()),
             }
@@ -127,19 +158,24 @@ impl<'a> Worker<'a> {
     fn with_lock(&mut self, name: &str, mode: &[Vec<u8>], work: fn(&mut Self, &str, u64)) {
         let (lock, owner) = (self.account.key(name), self.owner());
         let request = [&args!["LOCK.ACQUIRE", lock, owner, LONG_MS, "WAIT", WAIT_MS], mode].concat();
-        let mut replies = self.ask(&[request]);
+        let mut replies = self.ask_mostly_plainly(&[request]);
         if !replies[0].is_nil() && !is_excused(&replies[0]) {
             let token = replies[0].token();
             work(self, &lock, token);
-            replies = self.ask(&[
-                args!["LOCK.EXTEND", lock, owner, LONG_MS],
-                args!["FENCE.CHECK", lock, token],
-                args!["LOCK.RELEASE", lock, owner],
-            ]);
-            let is_good = |reply: &Reply| is_unconfirmed(reply) || reply.int() > 0;
+            let form = self.form();
+            replies = self.ask_in(
+                form,
+                &[
+                    args!["LOCK.EXTEND", lock, owner, LONG_MS],
+                    args!["FENCE.CHECK", lock, token],
+                    args!["LOCK.RELEASE", lock, owner],
+                ],
+            );
+            let is_good =
+                |reply: &Reply| is_unconfirmed(reply) || form.lacked_memory(reply) || reply.int() > 0;
             assert!(replies.iter().all(is_good), "{owner} lost {lock}: {replies:?}");
         }
-        if replies.iter().any(|reply| has_code(reply, CLOSED)) {
+        if replies.iter().any(|reply| has_code(reply, CLOSED) || has_code(reply, "OOM ")) {
             cmd!(self.conn, "LOCK.RELEASE", lock, owner).int();
         }
     }
@@ -149,22 +185,18 @@ impl<'a> Worker<'a> {
         let mut last_token = account.last_token.try_write().expect("no other holder");
         let stale = std::mem::replace(&mut *last_token, token);
         assert!(token > stale, "token {token} came after {stale}");
-        let [balance, jobs, fence, notes] =
-            ["balance", "jobs", "fence", "notes"].map(|name| account.key(name));
+        let [balance, fence, notes] = ["balance", "fence", "notes"].map(|name| account.key(name));
         let forbidden = format!("private:{}", account.tag);
         let (calls, errors): (Vec<_>, Vec<_>) = [
             (args!["FENCE.WRITE", lock, token, balance, account.deposits() + 1, "GET"], None),
             (args!["FENCE.WRITE", lock, stale, balance, "stale"], Some("FENCED ")),
             (args!["FENCE.CALL", lock, stale, "DEL", balance], Some("FENCED ")),
+            (args!["FENCE.CHECK", lock, stale], Some("FENCED ")),
+            (args!["FENCE.ADVANCE", account.key("fence-at-2"), 1], Some("FENCED ")),
             (args!["FENCE.WRITE", lock, token, forbidden, "x"], Some("NOPERM ")),
             (args!["FENCE.CALL", lock, token, "MSET", balance, "x", forbidden, "x"], Some("NOPERM ")),
             (args!["FENCE.ADVANCE", fence, token], None),
             (args!["FENCE.CALL", lock, token, "HSET", notes, token % 200, token], None),
-            (args!["EVAL", REQUEUE, 2, lock, jobs, token], None),
-            (args!["MULTI"], None),
-            (args!["FENCE.CALL", lock, token, "LPOP", jobs], None),
-            (args!["FENCE.CALL", lock, token, "RPUSH", jobs, token], None),
-            (args!["EXEC"], None),
         ]
         .into_iter()
         .unzip();
@@ -180,7 +212,22 @@ impl<'a> Worker<'a> {
         if has_run {
             account.deposits.fetch_add(1, SeqCst);
         }
+        self.requeue(lock, token);
         account.audit_on(&mut self.conn);
+    }
+
+    /// Sends transactions of two writes, behind a reply that the server may hold.
+    fn requeue(&mut self, lock: &str, token: u64) {
+        let jobs = self.account.key("jobs");
+        let replies = self.send(&[
+            args!["FENCE.CALL", lock, token, "LSET", jobs, 0, token],
+            args!["EVAL", REQUEUE, 2, lock, jobs, token],
+            args!["MULTI"],
+            args!["FENCE.CALL", lock, token, "LPOP", jobs],
+            args!["FENCE.CALL", lock, token, "RPUSH", jobs, token],
+            args!["EXEC"],
+        ]);
+        assert!(replies.iter().all(|reply| !reply.is_err() || is_excused(reply)), "{replies:?}");
     }
 
     fn read(&mut self, _lock: &str, token: u64) {
@@ -191,7 +238,9 @@ impl<'a> Worker<'a> {
 
     fn use_permit(&mut self, lock: &str, _token: u64) {
         assert!(self.account.permits_in_use.fetch_add(1, SeqCst) < PERMITS, "too many holders");
-        assert!(cmd!(self.conn, "LOCK.INFO", lock, "FULL").field("holders").token() <= PERMITS);
+        let form = self.form();
+        let info = &self.ask_in(form, &[args!["LOCK.INFO", lock, "FULL"]])[0];
+        assert!(form.lacked_memory(info) || info.field("holders").token() <= PERMITS);
         self.account.permits_in_use.fetch_sub(1, SeqCst);
     }
 
@@ -204,7 +253,7 @@ impl<'a> Worker<'a> {
             args!["FENCE.CALL", lock, token, "SET", key, value],
         ];
         let calls: Vec<_> = pair.into_iter().cycle().take(count).collect();
-        self.ask(&calls).iter().filter(|reply| !is_excused(reply)).for_each(Reply::ok);
+        self.ask_mostly_plainly(&calls).iter().filter(|reply| !is_excused(reply)).for_each(Reply::ok);
     }
 
     /// Leases expire, waiters disconnect, and keys are deleted, replaced and left idle.
@@ -237,7 +286,7 @@ impl<'a> Worker<'a> {
             let key = self.account.key(&format!("cache:{}", self.random.below(CACHE_ENTRIES)));
             args!["SET", key, "x".repeat(self.random.index(CACHE_ENTRY_BYTES_MAX)), "PX", LONG_MS]
         });
-        self.conn.pipeline(&calls).iter().filter(|reply| !is_excused(reply)).for_each(Reply::ok);
+        self.ask(&calls).iter().filter(|reply| !is_excused(reply)).for_each(Reply::ok);
     }
 }
 
