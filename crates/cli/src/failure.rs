@@ -214,7 +214,8 @@ pub(crate) const RENAMED: &str =
     "the command is renamed or disabled: check this in the server's configuration";
 const CHECK_LOGIN: &str = "check user and password, and percent-encode the password";
 const SENTINEL_LOGIN: &str = "the sentinels have a login of their own: end the address with \
-     ?sentinel_password=password, or ?sentinel_user=user&sentinel_password=password";
+     ?sentinel_password=password, or ?sentinel_user=user&sentinel_password=password; \
+     percent-encode the password: + is %2B";
 const CHECK_DATES: &str = "renew the server's certificate, or correct this machine's clock";
 const CLOSED: &str =
     "check the server's maxclients and protected-mode; rediss:// uses TLS, redis:// does not";

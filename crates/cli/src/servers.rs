@@ -58,8 +58,12 @@ impl Servers {
         let lists: Vec<Vec<String>> = self.typed().iter().map(|list| split(list)).collect();
         secrets::suspect(lists.iter().flat_map(|list| possible_passwords(list)));
         let tls = self.tls_ca.is_some() || self.tls_cert.is_some() || self.tls_name.is_some();
-        let urls: Vec<String> =
-            lists.iter().flatten().map(|node| url(node, tls)).collect::<Result<_, _>>()?;
+        let mut urls = Vec::new();
+        for list in &lists {
+            for node in list {
+                urls.push(url(node, tls).map_err(|failure| with_hint_for_spaces(failure, list))?);
+            }
+        }
         if lists.iter().any(|list| may_split_a_password(list)) {
             return Err(Failure::new(USAGE, AFTER_PASSWORD));
         }
@@ -125,6 +129,15 @@ fn are_names_of_a_quorum<'w>(mut words: impl Iterator<Item = &'w str> + Clone) -
 fn may_split_a_password(nodes: &[String]) -> bool {
     let mut neighbours = nodes.iter().zip(nodes.iter().skip(1));
     neighbours.any(|(node, next)| ends_with_password(node) && !is_plainly_an_address(next) && !exists(next))
+}
+
+/// A space in `redis://:pass word@host` leaves a later node that has the `@`, and is no URL.
+fn with_hint_for_spaces(failure: Failure, nodes: &[String]) -> Failure {
+    if !nodes.iter().skip(1).any(|node| node.contains('@') && !node.contains("://")) {
+        return failure;
+    }
+    let message = format!("{failure}; percent-encode the password: a space is %20");
+    failure.saying(message)
 }
 
 fn ends_with_password(node: &str) -> bool {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use lockfence_testkit::{Server, ServerKind, cmd};
+use lockfence_testkit::{Sentinel, Server, ServerKind, cmd};
 
 use crate::common::*;
 
@@ -48,6 +48,30 @@ fn server_errors_say_what_to_do() {
         (&server.url(), "run -l data true", 125, "choose another name for the lock"),
     ] {
         end(at(url).args(args.split(' '))).code(code).says(message);
+    }
+}
+
+#[test]
+fn a_password_with_a_space_or_a_plus_must_be_encoded() {
+    let server = server();
+    let sentinel = Sentinel::of(&server).down_after_ms(600_000).start();
+    let at_server = format!("redis://ann:SECRET@127.0.0.1:{}", server.port());
+    let port = sentinel.server().port();
+    let at_sentinel =
+        format!("redis+sentinel://127.0.0.1:{port}/main?sentinel_user=ann&sentinel_password=SECRET");
+    for (place, url, password) in [
+        (&server, &at_server, "my hunter"),
+        (&server, &at_server, "hunter "),
+        (&server, &at_server, "my 2 hunters"),
+        (&server, &at_server, "my hunter="),
+        (sentinel.server(), &at_sentinel, "my+hunter"),
+    ] {
+        cmd!(place.connect(), "ACL", "SETUSER", "ann", "reset", "on", "+@all", "~*", format!(">{password}"))
+            .ok();
+        let ended = end(at(&url.replace("SECRET", password)).arg("ls"));
+        assert!(!ended.code(125).says("percent-encode").err.contains("hunter"), "{ended:?}");
+        let encoded = password.replace(' ', "%20").replace('+', "%2B");
+        end(at(&url.replace("SECRET", &encoded)).arg("ls")).code(0);
     }
 }
 
