@@ -11,6 +11,7 @@ mod remark;
 mod replicas;
 mod risk;
 mod setup;
+mod valkey;
 
 use std::collections::BTreeSet;
 

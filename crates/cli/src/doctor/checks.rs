@@ -7,7 +7,7 @@ use lockfence_client::admin::{AtNode, Inspected, NoAnswer};
 
 use super::remark::{Problem, Remark, Verdict, finding, note, shown};
 use super::setup::{Server, Setup};
-use super::{data, durability, elections, failover, moved, replicas};
+use super::{data, durability, elections, failover, moved, replicas, valkey};
 use crate::failure;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -31,7 +31,9 @@ pub(super) const INCOMPLETE: &str = "incomplete";
 pub(super) const MIGRATION: &str = "migration";
 pub(super) const MODULE: &str = "module";
 pub(super) const REPLICAS: &str = "replicas";
+pub(super) const REPLIES: &str = "replies";
 pub(super) const ROLE: &str = "role";
+pub(super) const SENTINEL: &str = "sentinel";
 const PAUSE: &str = "pause";
 /// The check that is about an address, not about its server.
 pub(super) const DUPLICATE: &str = "duplicate";
@@ -70,6 +72,8 @@ const CHECKS: &[(&str, Check)] = &[
     (FAILOVER, elections::validity),
     (FAILOVER, moved::replica),
     (MIGRATION, elections::migration),
+    (SENTINEL, valkey::stale_reports),
+    (REPLIES, valkey::io_threads),
     (PAUSE, failover::commands),
     (PAUSE, failover::pause),
 ];

@@ -2,7 +2,7 @@
 
 use super::checks::{
     AOF, CLOCK, CONNECTION, DATA, DUPLICATE, DURABILITY, EVICTION, FAILOVER, INCOMPLETE, MIGRATION, MODULE,
-    REPLICAS, ROLE,
+    REPLICAS, REPLIES, ROLE, SENTINEL,
 };
 use super::remark::{Remark, Verdict, shown};
 use super::setup::{Server, Setup};
@@ -40,7 +40,13 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
     if has(Verdict::Note, &[MIGRATION]) {
         return "If the cluster moves a replica by itself, a failover can lose locks and writes.".to_owned();
     }
-    if has(Verdict::NotChecked, &[DATA, MIGRATION, REPLICAS]) {
+    if has(Verdict::Note, &[SENTINEL]) {
+        return "If a sentinel is cut off and returns, a failover can lose locks and writes, and give a lock a second holder.".to_owned();
+    }
+    if has(Verdict::Note, &[REPLIES]) {
+        return "While I/O threads damage replies, a client can take a refused lock or write for a confirmed one.".to_owned();
+    }
+    if has(Verdict::NotChecked, &[DATA, MIGRATION, REPLICAS, REPLIES, SENTINEL]) {
         return UNKNOWN.to_owned();
     }
     if setup.is_quorum {

@@ -16,6 +16,8 @@ use crate::patient::*;
 use crate::safe_setup::on_oldest_and_newest;
 
 const PAGE: &str = "docs/replicas.md";
+/// The conditions that only some versions of Valkey have. `doctor_remedies` breaks them.
+const OF_VALKEY: [&str; 2] = ["down-after-milliseconds", "io-threads"];
 
 #[test]
 #[ignore = "long: make test-all"]
@@ -49,6 +51,7 @@ impl Table {
     fn read() -> Self {
         let section = section(PAGE, "The conditions");
         let rows = section.lines().filter(|line| line.starts_with("| ")).skip(1);
+        let rows = rows.filter(|row| !OF_VALKEY.iter().any(|setting| row.contains(setting)));
         let rows =
             BTreeSet::from_iter(rows.filter(|row| !row.contains("| cannot see it")).map(str::to_owned));
         Self { unbroken: Mutex::new(rows.clone()), rows }
@@ -124,11 +127,17 @@ impl Trio {
     }
 }
 
-/// It soon learns of changes, and begins no failover.
+/// It soon learns of changes, and cannot promote a replica.
 fn quick_sentinel(primary: &Server) -> Sentinel {
-    let sentinel = Sentinel::of(primary).quorum(2).down_after_ms(600_000).start();
+    let sentinel = Sentinel::of(primary).quorum(2).down_after_ms(down_after_ms(primary.kind())).start();
     send(sentinel.server(), "SENTINEL DEBUG info-period 500");
+    send(sentinel.server(), "SENTINEL SET main rename-command SLAVEOF disabled");
     sentinel
+}
+
+/// As long as `doctor` accepts, because the machine may be busy.
+fn down_after_ms(kind: ServerKind) -> u64 {
+    if kind.valkey_at_least(9, 1) { 3000 } else { 600_000 }
 }
 
 fn settings(table: &Table, trio: &Trio) {
@@ -211,7 +220,7 @@ fn data(table: &Table, trio: &Trio) {
 
 fn sentinels(table: &Table, trio: &Trio) {
     let (url, last) = (&trio.url, trio.sentinels[2].server());
-    // Step 4 of "Turn it on". Then the time is raised again, so that a busy machine causes no failover.
+    // Step 4 of "Turn it on". Then the sentinel gets its earlier time back.
     let steps = section(PAGE, "Turn it on").replace("mymaster", "main");
     send(last, steps.split('`').find(|part| part.starts_with("SENTINEL SET")).unwrap());
     assert!(
@@ -219,7 +228,7 @@ fn sentinels(table: &Table, trio: &Trio) {
             .unwrap()
             .contains("down-after-milliseconds main 8000")
     );
-    send(last, "SENTINEL SET main down-after-milliseconds 600000");
+    send(last, &format!("SENTINEL SET main down-after-milliseconds {}", down_after_ms(last.kind())));
 
     for sentinel in &trio.sentinels[..2] {
         send(sentinel.server(), "SENTINEL SET main quorum 1");

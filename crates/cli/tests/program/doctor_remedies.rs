@@ -1,10 +1,10 @@
 //! Follows the remedies of `doctor` on servers that have data. `doctor_conditions` follows those of the safe setup.
 
-use lockfence_testkit::{Server, ServerKind, WallClock, cmd, module, server_tests};
+use lockfence_testkit::{Sentinel, Server, ServerKind, WallClock, cmd, module, server_tests};
 
 use crate::common::*;
-use crate::doctor::{finds, sound, wait_aof};
-use crate::doctor_failover::{replica_of, turn_on};
+use crate::doctor::{concludes, finds, sound, sound_of, wait_aof};
+use crate::doctor_failover::{NOTHING, WAIT, replica_of, through, turn_on};
 use crate::patient::*;
 
 server_tests! {
@@ -123,4 +123,83 @@ fn tokens_that_are_ahead_need_only_time() {
     clock.set_shift(600);
     finds(lockfence([&server]), &[("clock", server.port())]);
     assert_filled(&server);
+}
+
+/// A sentinel of another version than its servers. It begins no failover, and refuses `INFO` as it does for a worker.
+fn sentinel_of_kind(kind: ServerKind, primary: &Server) -> Sentinel {
+    let sentinel = Sentinel::watch(&Server::start(kind));
+    send(sentinel.server(), "SENTINEL REMOVE main");
+    send(sentinel.server(), &format!("SENTINEL MONITOR main 127.0.0.1 {} 9", primary.port()));
+    send(sentinel.server(), "ACL SETUSER default -info");
+    sentinel
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_sentinel_of_valkey_9_1_must_notice_a_failure_early() {
+    const REMEDY: &str = "send SENTINEL SET name down-after-milliseconds 3000 to each sentinel";
+    let primary = sound().start();
+    fill(&primary);
+    let [one, other] = [(); 2].map(|()| replica_of(&primary, sound()));
+    let kinds = [ServerKind::Redis88, ServerKind::Valkey90, ServerKind::Valkey91];
+    let sentinels = kinds.map(|kind| sentinel_of_kind(kind, &primary));
+    sentinels.iter().for_each(|sentinel| sentinel.wait_known(2, 2));
+    let url = &format!("redis+sentinel://127.0.0.1:{}/main", sentinels[0].server().port());
+    let faulty = sentinels[2].server();
+    concludes(&finds(at(url), &[]), "A failover can lose", &["failover"]);
+
+    turn_on(&primary, &[&one, &other], "15000");
+    for sentinel in &sentinels {
+        let report = finds(through(sentinel), &[]);
+        concludes(&report, "can lose locks", &["sentinel"]);
+        assert!(report["notes"].to_string().contains(&format!(":{} ", faulty.port())), "{report:#}");
+    }
+
+    // The sentinels have their default of 30000. The lowest setting counts, because any server can become the primary.
+    turn_on(&primary, &[&one, &other], "42000");
+    assert_eq!(passes(url), NOTHING);
+    other.config_set(WAIT, "41999");
+    assert!(!advises(url, "notes", REMEDY).contains(PROMISE));
+    turn_on(&primary, &[&one, &other], "15000");
+
+    // With this line, only INFO tells Valkey from Redis.
+    send(faulty, "ACL SETUSER default +info");
+    send(faulty, "SENTINEL FLUSHCONFIG");
+    add_line(faulty, "extended-redis-compatibility yes");
+    faulty.restart();
+    send(faulty, "ACL SETUSER default -info");
+    assert!(!advises(url, "not_checked", "allow +info").contains(PROMISE));
+    send(faulty, "ACL SETUSER default +info");
+    advises(url, "notes", REMEDY);
+
+    for sentinel in sentinels.iter().rev() {
+        send(sentinel.server(), "SENTINEL SET main down-after-milliseconds 3000");
+        assert_eq!(passes(url), NOTHING);
+    }
+    faulty.restart();
+    assert_eq!(passes(url), NOTHING);
+    assert_filled(&primary);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn io_threads_that_damage_replies_are_turned_off() {
+    for kind in [ServerKind::Redis88, ServerKind::Valkey90, ServerKind::Valkey91] {
+        let threaded = || sound_of(kind).arg("io-threads", "2").arg("repl-diskless-sync", "no");
+        let primary = threaded().start();
+        fill(&primary);
+        assert!(passes(&primary.url()).contains(PROMISE));
+        let replica = replica_of(&primary, threaded());
+        turn_on(&primary, &[&replica], "15000");
+        if kind.is_valkey() {
+            for server in [&primary, &replica] {
+                let risk =
+                    advises(&primary.url(), "notes", "set io-threads 1 with CONFIG SET and in redis.conf");
+                assert!(!risk.contains(PROMISE), "{risk}");
+                configure(server, "io-threads 1");
+            }
+        }
+        assert!(passes(&primary.url()).contains(PROMISE));
+        assert_filled(&primary);
+    }
 }

@@ -122,6 +122,12 @@ pub(super) fn answered(answer: Answer) -> Result<Value, NoAnswer> {
     }
 }
 
+/// Reads the reply of `INFO`.
+pub(super) fn fields(info: &str) -> Fields {
+    let pairs = info.lines().filter_map(|line| line.split_once(':'));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
 fn state(name: &[u8], value: &Value) -> Option<LockState> {
     let number_of = |name| number(field(value, name)?);
     Some(LockState {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use redis::{ConnectionAddr, Value};
 
-use super::ask::{Fields, ask, primaries};
+use super::ask::{Fields, ask, fields, primaries};
 use super::members::{self, ClusterReport, SentinelReport};
 use super::state::NoAnswer;
 use crate::transport::connect::Endpoint;
@@ -20,7 +20,8 @@ const GENERATIONS: usize = 4;
 /// The server's commands that `lockfence.replica-wait-ms` may need.
 const COMMANDS: &str = "ROLE WAIT REPLCONF CLUSTER";
 const SECTIONS: &str = "server memory persistence stats replication lockfence";
-const SETTINGS: &str = "*append* databases replica-* cluster-* repl-ping-replica-period lockfence.*";
+const SETTINGS: &str =
+    "*append* databases io-threads replica-* cluster-* repl-ping-replica-period lockfence.*";
 
 /// A server that a node leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +53,7 @@ pub struct Report {
     pub info: Result<BTreeMap<String, String>, NoAnswer>,
     /// This machine's clock before and after INFO.
     pub asked: RangeInclusive<SystemTime>,
-    /// The settings of the AOF, of replicas, of the cluster and of the module.
+    /// The settings of the AOF, of I/O threads, of replicas, of the cluster and of the module.
     pub settings: Result<BTreeMap<String, String>, NoAnswer>,
     /// Which of `ROLE`, `WAIT`, `REPLCONF` and `CLUSTER` are renamed or disabled.
     pub renamed: Result<Vec<String>, NoAnswer>,
@@ -145,11 +146,6 @@ async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswe
     let listeners = ask::<(String, u64)>(&pool, "PUBSUB NUMSUB __sentinel__:hello", within).await?;
     let has_sentinel = listeners.map(|(_, count)| count > 0);
     Ok(Report { has_module, info: info.map(|text| fields(&text)), asked, settings, renamed, has_sentinel })
-}
-
-fn fields(info: &str) -> Fields {
-    let pairs = info.lines().filter_map(|line| line.split_once(':'));
-    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 fn replicas(primary: &Endpoint, info: &Fields) -> Vec<Endpoint> {

@@ -4,11 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use redis::Value;
 
-use super::ask::{Fields, ask};
+use super::ask::{Fields, ask, fields};
 use super::state::NoAnswer;
 use crate::transport::connect::Endpoint;
 use crate::transport::pool::{Checks, Pool};
+use crate::transport::wire::{bytes, field};
+
+/// With `extended-redis-compatibility`, every Valkey answers `HELLO` as this version of Redis.
+const FORKED_VERSION: &[u8] = b"7.2.4";
 
 /// A replica in the list of a sentinel or a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +41,18 @@ pub struct SentinelReport {
     pub down: Vec<String>,
     /// The address of each sentinel, and how many sentinels must agree before it begins a failover.
     pub quorums: Vec<(String, Result<u32, NoAnswer>)>,
+    /// The address of each sentinel that has answered, and what it says about itself.
+    pub details: Vec<(String, SentinelDetails)>,
+}
+
+/// What a sentinel says about itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SentinelDetails {
+    /// Its `down-after-milliseconds` for the primary. `None` if it refuses `SENTINEL MASTER`.
+    pub down_after_ms: Option<i64>,
+    /// Its version of Valkey, such as `9.1.0`. `None` if it is Redis.
+    pub valkey_version: Result<Option<String>, NoAnswer>,
 }
 
 /// What a primary's table of nodes says.
@@ -83,8 +100,9 @@ pub(super) async fn of_sentinels(
     let lost = views.iter().flat_map(|(_, view)| &view.sentinels).filter(|one| is_lost(one)).map(address);
     let down: BTreeSet<String> =
         lost.filter(|lost| views.iter().all(|(address, _)| address != lost)).collect();
+    let details = views.iter().map(|(address, view)| (address.clone(), view.details.clone())).collect();
     let lists = views.into_iter().map(|(address, view)| (address, view.replicas)).collect();
-    Ok(SentinelReport { addresses, replicas, lists, down: down.into_iter().collect(), quorums })
+    Ok(SentinelReport { addresses, replicas, lists, down: down.into_iter().collect(), quorums, details })
 }
 
 /// What one sentinel lists.
@@ -92,6 +110,7 @@ struct View {
     replicas: Vec<Listed>,
     sentinels: Vec<Fields>,
     quorum: Result<u32, NoAnswer>,
+    details: SentinelDetails,
 }
 
 impl View {
@@ -99,18 +118,34 @@ impl View {
         let pool = Pool::new(sentinel.clone(), Checks::default());
         let replicas: Vec<Fields> = ask(&pool, &format!("SENTINEL REPLICAS {primary}"), within).await??;
         let sentinels = ask(&pool, &format!("SENTINEL SENTINELS {primary}"), within).await??;
-        let quorum =
-            ask::<Fields>(&pool, &format!("SENTINEL MASTER {primary}"), within).await?.and_then(|fields| {
-                let quorum = fields.get("quorum").and_then(|quorum| quorum.parse().ok());
-                quorum.ok_or_else(|| NoAnswer::passing("it reports no quorum"))
-            });
+        let settings = ask::<Fields>(&pool, &format!("SENTINEL MASTER {primary}"), within).await?;
+        let down_after_ms =
+            settings.as_ref().ok().and_then(|fields| fields.get("down-after-milliseconds")?.parse().ok());
+        let details = SentinelDetails { down_after_ms, valkey_version: valkey_version(&pool, within).await };
+        let quorum = settings.and_then(|fields| {
+            let quorum = fields.get("quorum").and_then(|quorum| quorum.parse().ok());
+            quorum.ok_or_else(|| NoAnswer::passing("it reports no quorum"))
+        });
         let listed = |replica: &Fields| Listed {
             address: address(replica),
             is_down: has_flag(replica, "s_down"),
             is_unreached: is_lost(replica),
         };
         let replicas = replicas.iter().filter(|replica| !is_backup(replica)).map(listed).collect();
-        Ok(Self { replicas, sentinels, quorum })
+        Ok(Self { replicas, sentinels, quorum, details })
+    }
+}
+
+/// `HELLO` comes first, because it needs no permission.
+async fn valkey_version(sentinel: &Pool, within: Duration) -> Result<Option<String>, NoAnswer> {
+    let hello = ask(sentinel, "HELLO", within).await?.unwrap_or(Value::Nil);
+    match ["server", "version"].map(|name| field(&hello, name).and_then(bytes)) {
+        [Some(b"valkey"), Some(version)] => Ok(Some(String::from_utf8_lossy(version).into_owned())),
+        [Some(b"redis"), Some(version)] if version != FORKED_VERSION => Ok(None),
+        _ => {
+            let info: String = ask(sentinel, "INFO server", within).await??;
+            Ok(fields(&info).remove("valkey_version"))
+        }
     }
 }
 

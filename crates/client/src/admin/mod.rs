@@ -33,7 +33,7 @@ use lockfence_core::request::Break;
 use self::ask::{answered, is_of_that_key, names, states};
 pub use self::inspect::{Inspected, Report};
 pub use self::log::LogEntry;
-pub use self::members::{ClusterReport, Listed, SentinelReport};
+pub use self::members::{ClusterReport, Listed, SentinelDetails, SentinelReport};
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::client::Lockfence;
 use crate::transport::request::Request;

@@ -1,0 +1,90 @@
+//! The checks for faults of Valkey that break the promise of `lockfence.replica-wait-ms`.
+
+use super::remark::{Problem, not_checked, note};
+use super::setup::{Server, Setup};
+
+/// A sentinel asks for votes for 10 s after it has lost the primary. The rest is a margin.
+const ELECTION_MS: i64 = 12_000;
+
+/// From 9.1, a sentinel keeps the others' old reports that the primary is down, and so begins a failover when it is cut
+/// off. That attempt must end before the primary goes on without the replica on that sentinel's host.
+pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Problem> {
+    let Some(Ok(known)) = server.sentinels else { return Ok(()) };
+    // Any server can become the primary.
+    let waits = setup.replicas_of(server).chain([server]).map(Server::replica_wait_ms);
+    let Some(wait) = waits.filter(|wait| *wait > 0).min() else { return Ok(()) };
+    let mut verdict = Ok(());
+    for (sentinel, details) in &known.details {
+        // `elections::quorum` reports a sentinel that does not show its settings.
+        let Some(down_after) = details.down_after_ms.filter(|ms| *ms > wait - ELECTION_MS) else { continue };
+        match &details.valkey_version {
+            Ok(Some(version)) if keeps_stale_reports(version) => {
+                return note(
+                    format!(
+                        "the sentinel {sentinel} runs Valkey {version}, and can promote a replica that lacks writes: its down-after-milliseconds is {down_after}, and must be at least {ELECTION_MS} below lockfence.replica-wait-ms, which is {wait}"
+                    ),
+                    "send SENTINEL SET name down-after-milliseconds 3000 to each sentinel, with the name that it monitors",
+                );
+            }
+            Ok(_) => {}
+            Err(why) => {
+                verdict = Err(not_checked(
+                    format!(
+                        "the version of the sentinel {sentinel} is unknown, and its down-after-milliseconds is too long for Valkey 9.1 or later: {why}"
+                    ),
+                    "allow +info for the user at the sentinels",
+                ));
+            }
+        }
+    }
+    verdict
+}
+
+/// The threads can drop bytes of the replies that follow a held reply (valkey#4060).
+pub(super) fn io_threads(server: &Server, setup: &Setup) -> Result<(), Problem> {
+    let Ok(version) = server.info("valkey_version") else { return Ok(()) };
+    if !setup.waits_for_replicas(server) || !drops_bytes(version) || server.setting("io-threads")? == "1" {
+        return Ok(());
+    }
+    note(
+        format!(
+            "with io-threads, Valkey {version} can drop bytes of replies, and a later reply then answers the wrong request"
+        ),
+        "set io-threads 1 with CONFIG SET and in redis.conf; server-faults.md names the versions without this fault",
+    )
+}
+
+fn keeps_stale_reports(version: &str) -> bool {
+    numbers(version) >= vec![9, 1]
+}
+
+fn drops_bytes(version: &str) -> bool {
+    matches!(numbers(version).as_slice(), [9, 0, 0..5, ..] | [9, 1, 0, ..])
+}
+
+fn numbers(version: &str) -> Vec<u32> {
+    version.split(['.', '-']).map_while(|number| number.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{drops_bytes, keeps_stale_reports};
+
+    #[test]
+    fn each_fault_has_its_versions() {
+        for (version, keeps, drops) in [
+            ("8.1.4", false, false),
+            ("9.0.0", false, true),
+            ("9.0.4", false, true),
+            ("9.0.5", false, false),
+            ("9.0.10", false, false),
+            ("9.1.0-rc2", true, true),
+            ("9.1.0", true, true),
+            ("9.1.1", true, false),
+            ("9.2.0", true, false),
+            ("10.0.0", true, false),
+        ] {
+            assert_eq!((keeps_stale_reports(version), drops_bytes(version)), (keeps, drops), "{version}");
+        }
+    }
+}
