@@ -189,6 +189,18 @@ fn command_lines_of_a58176a() {
 }
 
 #[test]
+fn command_lines_of_339a251() {
+    check(&[
+        (0, "", "lockfence run -l a --ttl 30s --grace 1m true 2>out && test ! -s out"),
+        (0, "--grace", "lockfence run --verbose -l a --ttl 30s --grace 1m true"),
+        (0, "", "lockfence run -l redis://:secret@db true 2>out && test ! -s out"),
+        (1, "\"backup@10.0.0.5:22\"", "lockfence info --json backup@10.0.0.5:22"),
+        (125, "write ls", "lockfence list"),
+        (125, "write break", "lockfence unlock lock"),
+    ]);
+}
+
+#[test]
 fn json_of_aafa747() {
     let server = server();
     let doctor = |code| end(lockfence([&server]).args(["doctor", "--json"])).code(code).json();

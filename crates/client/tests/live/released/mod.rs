@@ -2,6 +2,7 @@
 #![allow(deprecated, reason = "they use the names of their time")]
 
 mod at_2c75dc3;
+mod at_339a251;
 mod at_47dda2c;
 mod at_7f1f49c;
 mod at_931e33a;
@@ -58,5 +59,12 @@ server_tests! {
         run(at_a58176a::inspection(&address));
         let (primary, _replica) = replicated(kind);
         at_a58176a::batch(&primary.url()).unwrap();
+    }
+
+    fn a_program_of_version_1_3_works(kind: ServerKind) {
+        let server = Server::start(kind);
+        let sentinel = Sentinel::watch(&server);
+        let address = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
+        run(at_339a251::inspection(&address));
     }
 }
