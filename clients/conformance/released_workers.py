@@ -11,11 +11,13 @@ from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from releases import V1_0, V1_1, V1_2
+from releases import V1_0, V1_1, V1_2, V1_3
 from worker import JAVA_TARGET, ROOT, TARGET, class_archive
 
 IS_FULL = os.environ.get("LOCKFENCE_TABLE") == "full"
-WITH_RUST = (V1_1, V1_2) if IS_FULL else (V1_2,)  # it takes longer to build than all others together
+IN_TABLE = (V1_1, V1_2, V1_3) if IS_FULL else (V1_3,)
+RELEASES = (V1_0, V1_1, V1_2, V1_3) if IS_FULL else (V1_0, V1_1, V1_3)
+WITH_RUST = IN_TABLE  # it takes longer to build than all others together
 SCRIPT_WORKERS = "clients/conformance/workers"
 GO_WORKER = "clients/go/tests/worker"
 JAVA_WORKER = "clients/java/src/test/java/lockfence/conformance"
@@ -118,5 +120,5 @@ def _build_rust(release: str, tree: Path) -> None:
 
 
 if __name__ == "__main__":
-    for each in (V1_0, V1_1, V1_2):
+    for each in RELEASES:
         build(each)

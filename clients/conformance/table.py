@@ -34,7 +34,7 @@ class Row:
     differences: Sequence[Difference] = ()
     results: dict[str, int] = field(default_factory=lambda: {"done": SIZE})  # of today's code
     on_cluster: bool = False
-    in_ci: Sequence[str] = ()  # not Rust, whose 1.1.0 is built only for the whole table
+    in_ci: Sequence[str] = ()
 
 
 STALE_WRITES = Difference(

@@ -1,4 +1,4 @@
-"""Runs each row of table.py with the libraries of two releases and with today's, and compares the outcomes."""
+"""Runs each row of table.py with the libraries of releases and with today's, and compares the outcomes."""
 
 import os
 import warnings
@@ -8,8 +8,7 @@ from contextlib import closing
 import pytest
 from batch import Batch
 from linked import LinkedCluster, LinkedClusterWithReplicaWait, LinkedSingle, LinkedWithReplicaWait
-from released_workers import IS_FULL, program_of
-from releases import V1_1, V1_2
+from released_workers import IN_TABLE, IS_FULL, program_of
 from table import TABLE
 from worker import Worker
 
@@ -48,10 +47,10 @@ def run(row, topology, library, release):
 
 @pytest.mark.parametrize(("row", "library", "topology"), list(cases()), indirect=["topology"])
 def test_old_beside_new(row, library, topology):
-    """Concurrent work that is disturbed ends as on 1.1.0 and 1.2.0, but for the differences that a table lists."""
+    """Concurrent work that is disturbed ends as on 1.1.0 and later, but for the differences that a table lists."""
     today = run(row, topology, library, TODAY)
     assert Counter(today["results"]) == row.results
-    for release in (V1_1, V1_2):
+    for release in IN_TABLE:
         old = run(row, topology, library, release)
         different = {aspect for aspect in today if old[aspect] != today[aspect]}
         for accepted in row.differences:

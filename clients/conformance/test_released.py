@@ -3,13 +3,11 @@
 import itertools
 
 import pytest
-from released_workers import WITH_RUST, program_of
-from releases import V1_0, V1_1, V1_2, WITHOUT_KEEP, released_module
+from released_workers import RELEASES, WITH_RUST, program_of
+from releases import V1_0, V1_1, WITHOUT_KEEP, released_module
 from scenario import HOUR, assert_bursts_work, libraries_for, raises
 from topologies import Quorum, Single, WithReplicaWait, connect
 from worker import LARGE, LIBRARIES, NODE, SMALL
-
-RELEASES = (V1_0, V1_1, V1_2)
 
 
 @pytest.fixture
