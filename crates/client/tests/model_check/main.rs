@@ -23,7 +23,7 @@
 //!
 //! Deliberate bugs in clients and nodes must be found by the rule that they break.
 //!
-//! `--include-ignored` adds the larger worlds. `LOCKFENCE_MODEL_DEPTH=n` adds n ticks to each world and takes
+//! All of these tests are long, and need `--ignored`. `LOCKFENCE_MODEL_DEPTH=n` adds n ticks to each world and takes
 //! minutes.
 #![allow(
     clippy::unwrap_used,
@@ -136,6 +136,7 @@ const fn with_node_bug(setup: Setup, bug: NodeBug) -> Setup {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_rules_hold_for_two_clients_that_try() {
     holds("level counters", Setup { ticks: 0, ..LEVEL }, &[BOTH]);
     holds("one counter below", AT_ONCE_ONE_BELOW, &[BOTH, CONFIRMS]);
@@ -149,6 +150,7 @@ fn in_larger_worlds_the_rules_hold_for_two_clients_that_try() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_rules_hold_when_a_node_loses_its_data() {
     let crash = |setup| Setup { chances: CRASH, ..setup };
     holds("amnesia, low counters, at once", crash(AT_ONCE), &[BOTH]);
@@ -173,6 +175,7 @@ fn tokens_rise_when_a_node_loses_its_data_and_grants_at_once() {
 
 /// Two clients may then hold the lock, but tokens must still rise.
 #[test]
+#[ignore = "long: make test-all"]
 fn the_rules_hold_after_lock_break() {
     holds("LOCK.BREAK everywhere", RENEWS_BROKEN, &[PROLONGS]);
 }
@@ -184,6 +187,7 @@ fn in_larger_worlds_the_rules_hold_after_lock_break() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_rules_hold_when_a_request_arrives_twice() {
     let chances = Chances { doubles: 1, ..NONE };
     holds("a request twice", Setup { chances, ..AT_ONCE_ONE_BELOW }, &[BOTH, CONFIRMS]);
@@ -197,6 +201,7 @@ fn the_rules_hold_when_a_connection_breaks() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_rules_hold_when_a_wall_clock_is_stepped_back() {
     let chances = Chances { steps: 1, ..NONE };
     holds("wall clock", Setup { chances, ..AT_ONCE }, &[BOTH]);
@@ -216,6 +221,7 @@ fn the_rules_hold_with_renewals() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_rules_hold_for_a_reader_and_a_writer() {
     holds("reader and writer", READER_AND_WRITER, &[BOTH, CONFIRMS]);
 }
@@ -228,11 +234,13 @@ fn the_rules_hold_with_a_waiter() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_rules_hold_when_the_turn_comes_between_two_waits() {
     holds("in the queue", Setup { taken: [true, false, false], ..IN_QUEUE }, &[BOTH, RESERVES]);
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn the_rules_hold_when_nodes_refuse_each_others_tokens() {
     holds("out of reach", Setup { in_turn: true, ..OUT_OF_REACH }, &[BOTH, CONFIRMS]);
 }
@@ -261,11 +269,13 @@ fn finds_a_token_that_is_not_confirmed() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn finds_one_owner_for_two_tries() {
     finds(with_client_bug(WAITS_FIRST, ClientBug::OneOwner), ONE_HOLDER);
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn finds_leases_that_a_client_counts_too_long() {
     finds(with_client_bug(Setup { in_turn: true, ..LOW }, ClientBug::LongerLeases), ONE_HOLDER);
     let chances = Chances { steps: 1, ..NONE };
@@ -273,11 +283,13 @@ fn finds_leases_that_a_client_counts_too_long() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn finds_a_renewal_that_undoes_lock_break() {
     finds(with_node_bug(RENEWS_BROKEN, NodeBug::RenewalReacquires), STAYS_BROKEN);
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn finds_a_node_that_loses_its_data_and_grants_at_once() {
     let setup = Setup { chances: CRASH, ..AT_ONCE };
     finds(with_node_bug(setup, NodeBug::ForgetsAndGrants), ONE_HOLDER);
@@ -285,6 +297,7 @@ fn finds_a_node_that_loses_its_data_and_grants_at_once() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn finds_a_node_that_grants_a_writer_beside_readers() {
     let level = Setup { counters: Counters::Low, ..READER_AND_WRITER };
     finds(with_node_bug(level, NodeBug::WriterBesideReaders), ONE_HOLDER);

@@ -54,6 +54,7 @@ fn drops_in_a_calm_world(seed: u64, step: u32) -> bool {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn with_faults_a_drop_after_any_step_leaves_nothing_after_one_ttl() {
     let seeds = worlds(200).max(10);
     let mut drops = 0;
@@ -69,6 +70,7 @@ fn with_faults_a_drop_after_any_step_leaves_nothing_after_one_ttl() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn without_faults_a_drop_after_any_step_leaves_nothing_within_a_few_round_trips() {
     let mut drops = 0;
     for seed in 0..worlds(50) {

@@ -164,6 +164,7 @@ fn holds_in_every_world() {
 
 /// Shows that the simulation can find bugs: each deliberate one breaks the expected rule.
 #[test]
+#[ignore = "long: make test-all"]
 fn deliberate_bugs_are_found() {
     let client = |bug| Broken { client: Some(bug), ..Broken::default() };
     let node = |bug| Broken { node: Some(bug), ..Broken::default() };

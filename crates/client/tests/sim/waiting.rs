@@ -26,6 +26,7 @@ fn expect_fair_shares(contenders: usize) {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn contenders_get_equal_shares() {
     for contenders in [2, 3, 8] {
         expect_fair_shares(contenders);
@@ -35,6 +36,7 @@ fn contenders_get_equal_shares() {
 /// When the queue node comes back, clients that were just served queue there, where the queue is short, while the
 /// others still wait in the long one of its substitute.
 #[test]
+#[ignore = "long: make test-all"]
 fn a_returning_queue_node_does_not_favour_the_clients_served_last() {
     let overtaken = (0..worlds(200)).map(|seed| {
         let mut world = World::crowded_with_a_queue_node_that_comes_back(seed, 12);
@@ -48,6 +50,7 @@ fn a_returning_queue_node_does_not_favour_the_clients_served_last() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn neither_readers_nor_writers_starve() {
     for readers in [7, 4, 1] {
         for seed in 0..worlds(100) {
@@ -62,6 +65,7 @@ fn neither_readers_nor_writers_starve() {
 
 /// Three nodes, and clients that each cannot reach one of them.
 #[test]
+#[ignore = "long: make test-all"]
 fn clients_that_miss_different_nodes_each_get_a_third_of_an_equal_share() {
     let mut least = f64::MAX;
     for (clients, works_us) in [(3, 2_000), (3, 200_000), (3, 2_000_000), (4, 200_000), (6, 200_000)] {
@@ -102,6 +106,7 @@ fn leave_lease(world: &mut World, node: NodeId, mode: Mode) {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn a_stray_lease_delays_waiters_by_at_most_three_seconds() {
     for (nodes, stray, reads) in [
         (3, Mode::Exclusive, false),
@@ -127,6 +132,7 @@ fn a_stray_lease_delays_waiters_by_at_most_three_seconds() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn a_stray_lease_delays_each_client_only_once() {
     for seed in 0..worlds(200) {
         let mut world = calm(seed, 3, 1);
@@ -141,6 +147,7 @@ fn a_stray_lease_delays_each_client_only_once() {
 
 /// However long the lock is held, and whichever of several readers each node names.
 #[test]
+#[ignore = "long: make test-all"]
 fn the_lease_of_a_holder_is_not_taken_for_stray() {
     for (holders, reads) in [(1, false), (3, true)] {
         for seed in 0..worlds(200) {
@@ -163,6 +170,7 @@ fn the_lease_of_a_holder_is_not_taken_for_stray() {
 
 /// Their connections stay open. Without `KEEP`, each of them would get the lock for one ttl.
 #[test]
+#[ignore = "long: make test-all"]
 fn waiters_that_have_vanished_cost_nothing_after_their_places_have_ended() {
     for nodes in [1, 3] {
         for seed in 0..worlds(200) {
@@ -184,6 +192,7 @@ fn waiters_that_have_vanished_cost_nothing_after_their_places_have_ended() {
 /// The wait, the round and the release are seven. A round that overtakes the last release costs four more. Once a second,
 /// each client also asks where the queue is, which disturbs the head.
 #[test]
+#[ignore = "long: make test-all"]
 fn a_hand_over_on_three_nodes_costs_at_most_eight_requests() {
     for contenders in [2, 8, 32] {
         for seed in 0..worlds(80) {
