@@ -11,17 +11,17 @@ const LOGIN = { username: 'worker', password: 'secret' };
 const send = (redis, ...words) => (redis.call ? redis.call(...words) : redis.sendCommand(words));
 const allow = (server, rules) => server.run(`ACL SETUSER worker on >secret ${rules}`);
 
-async function holdReplies(server) {
+export async function holdReplies(server) {
   await server.run('CONFIG SET lockfence.replica-wait-ms 15000');
   await until(async () => (await server.run('INFO lockfence')).includes('replica_wait_state:ok'));
   return server;
 }
 
 /** Each write succeeds, runs once, and ends in its turn. */
-async function burst(writer, key = 'count') {
+export async function burst(writer, key = 'count', size = BURST) {
   const counts = [];
-  await times(BURST, async () => counts.push(await writer.call('INCR', key)));
-  assert.deepEqual(counts, await times(BURST, (index) => counts[0] + index));
+  await times(size, async () => counts.push(await writer.call('INCR', key)));
+  assert.deepEqual(counts, await times(size, (index) => counts[0] + index));
 }
 
 async function holder(t, { single }, options) {

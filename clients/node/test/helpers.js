@@ -106,7 +106,7 @@ export function ofIoredis(name, { Redis, Cluster }) {
   };
 }
 
-export function ofNodeRedis(name, { createClient, createCluster, createSentinel }) {
+export function ofNodeRedis(name, { createClient, createClientPool, createCluster, createSentinel }) {
   const open = (t, redis) => {
     defer(t, () => void (redis.isOpen && redis.destroy()));
     return redis.on('error', () => {}).connect();
@@ -114,6 +114,7 @@ export function ofNodeRedis(name, { createClient, createCluster, createSentinel 
   return {
     name,
     single: (t, { port }, options) => open(t, createClient({ socket: { host, port }, ...options })),
+    pool: (t, { port }, options) => open(t, createClientPool({ socket: { host, port } }, options)),
     sentinel: (t, servers, options) =>
       open(t, createSentinel({ name: 'main', sentinelRootNodes: addresses(servers), ...options })),
     cluster: (t, servers, options) =>
@@ -133,7 +134,7 @@ export const ALL_DRIVERS = [...DRIVERS, ofIoredis('ioredis-5', ioredis5), ofNode
  * If `beforeReply` is set, it is called with the bytes of each reply.
  * Connections that are made while `replyDelay` is set get their replies that many ms late.
  * `stall()` holds back what the open connections send, as TCP does after a partition, until its result is called.
- * A connection that is reset meanwhile loses that, and counts in `resets`.
+ * A connection that is reset meanwhile loses that, and counts in `resets`. The first `spared` connections go on.
  */
 export async function startProxy(t, server) {
   const links = new Set();
@@ -144,8 +145,8 @@ export async function startProxy(t, server) {
       listener.close();
       for (const { client } of links) client.destroy();
     },
-    stall() {
-      const stalled = [...links];
+    stall({ spared = 0 } = {}) {
+      const stalled = [...links].slice(spared);
       for (const link of stalled) link.held = [];
       return () => {
         for (const link of stalled) {

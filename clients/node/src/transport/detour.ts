@@ -1,120 +1,97 @@
-// A connection of the library's own, for requests that avoid the user's. It is opened on demand.
-import { performance } from '../builtins.js';
-import type { Connection, Driver, Words } from './driver.js';
-import { codeOf, errorOf } from './wire.js';
+// One router's way past the user's connection.
+//
+// Each view of a node-redis client has its own routers, and a program can make a view for each request. A connection for
+// each of them would use up the server's `maxclients`, so the detours of one client take turns at a few lines.
+import type { Driver, Words } from './driver.js';
+import { Line } from './line.js';
 
-/** TCP repeats a lost SYN after 1 s, but then ever more slowly. So another attempt begins after this many ticks. */
-const ATTEMPT_EVERY_TICKS = 8;
-/** Earlier attempts go on for this long, in case the handshake is only slow. */
-const ATTEMPT_TICKS = 40;
-const FAILURE_PAUSE_TICKS = 2;
-const IDLE_TICKS = 40;
+/** For each client and purpose. A held reply holds up its whole line, so one line would slow many views down. */
+const LINES_MAX = 8;
+
+interface Shared {
+  readonly line: Line;
+  /** The `onChange` of the detours that wait for the line to connect. */
+  readonly waiting: Set<() => void>;
+  /** The one detour that passes its ticks on, for as long as the line needs them. */
+  keeper?: Detour | undefined;
+}
+
+/** By client and purpose. The line whose turn is next comes first. */
+const clients = new WeakMap<object, Map<string, Shared[]>>();
 
 export class Detour {
-  /** Why the latest attempt to connect has failed. */
-  failure?: Error | undefined;
-  /** For how many ticks requests have been open without any answer. */
-  silentTicks = 0;
   readonly #driver: Driver;
   readonly #onChange: () => void;
-  /** With the tick at which each began. */
-  readonly #attempts = new Map<Connection, number>();
-  #connection?: Connection | undefined;
-  #route: unknown;
+  readonly #purpose: string | undefined;
+  #shared?: Shared;
   #open = 0;
-  #tick = 0;
-  #usedAt = 0;
-  #nextAttempt = 0;
-  #firstAttemptAt: number | undefined;
 
-  /** `onChange` is called when an attempt to connect has ended. */
-  constructor(driver: Driver, onChange: () => void) {
+  /** `onChange` is called when an attempt to connect has ended. Without a `purpose`, it has a line to itself. */
+  constructor(driver: Driver, onChange: () => void, purpose?: string) {
     this.#driver = driver;
     this.#onChange = onChange;
+    this.#purpose = purpose;
   }
 
+  /** Undefined until `prepare` is called. */
+  get line(): Line | undefined {
+    return this.#shared?.line;
+  }
+
+  /** The requests of other detours on its line do not count. */
   get isBusy(): boolean {
     return this.#open > 0;
   }
 
   /** Whether it still needs ticks. */
   get isInUse(): boolean {
-    return this.#connection !== undefined || this.#attempts.size > 0;
-  }
-
-  /** For how many ms it has tried to connect. */
-  get connectingMs(): number {
-    return this.#firstAttemptAt === undefined ? 0 : performance.now() - this.#firstAttemptAt;
+    return this.#shared?.keeper === this;
   }
 
   /** Whether `send` can be called. Otherwise it connects. */
   prepare(key: string): boolean {
-    const route = this.#driver.route(key);
-    if (route !== this.#route || this.#connection?.isClosed()) this.close();
-    this.#route = route;
-    this.#usedAt = this.#tick;
-    if (!this.#connection && this.#nextAttempt <= this.#tick) void this.#attempt(key);
-    return this.#connection !== undefined;
+    this.#shared ??= nextLine(this.#driver, this.#purpose);
+    this.#shared.keeper ??= this;
+    const isReady = this.#shared.line.prepare(key);
+    if (!isReady) this.#shared.waiting.add(this.#onChange);
+    return isReady;
   }
 
   async send(words: Words): Promise<unknown> {
     this.#open++;
     try {
-      return await this.#connection?.send(words);
+      return await this.line?.send(words);
     } finally {
       this.#open--;
-      this.silentTicks = 0;
     }
   }
 
+  /** A router that still waits must call `prepare` again afterwards. */
   tick(): void {
-    this.#tick++;
-    if (this.isBusy) this.silentTicks++;
-    else if (this.#tick - this.#usedAt > IDLE_TICKS || this.#driver.isClosed()) this.close();
-    for (const [connection, startedAt] of this.#attempts) {
-      if (this.#tick - startedAt < ATTEMPT_TICKS) continue;
-      this.#attempts.delete(connection);
-      connection.close();
-    }
+    const shared = this.#shared;
+    if (!shared) return;
+    shared.waiting.delete(this.#onChange);
+    if (shared.keeper && shared.keeper !== this) return;
+    shared.line.tick();
+    shared.keeper = shared.line.isInUse ? this : undefined;
   }
+}
 
-  close(): void {
-    this.#connection?.close();
-    this.#connection = undefined;
-    this.#endAttempts();
-    this.#nextAttempt = this.#tick;
-    this.failure = undefined;
-  }
+function nextLine(driver: Driver, purpose: string | undefined): Shared {
+  if (!driver.origin || !purpose) return newLine(driver);
+  const purposes = clients.get(driver.origin) ?? new Map<string, Shared[]>();
+  clients.set(driver.origin, purposes);
+  const lines = purposes.get(purpose) ?? [];
+  purposes.set(purpose, lines);
+  const next = lines.length < LINES_MAX ? newLine(driver) : (lines.shift() as Shared);
+  lines.push(next);
+  return next;
+}
 
-  #endAttempts(): void {
-    for (const connection of this.#attempts.keys()) connection.close();
-    this.#attempts.clear();
-    this.#firstAttemptAt = undefined;
-  }
-
-  async #attempt(key: string): Promise<void> {
-    this.#nextAttempt = this.#tick + ATTEMPT_EVERY_TICKS;
-    this.#firstAttemptAt ??= performance.now();
-    let connection: Connection | undefined;
-    let failure: Error | undefined;
-    try {
-      connection = this.#driver.connect(key);
-      this.#attempts.set(connection, this.#tick);
-      await connection.send(['PING']);
-    } catch (error) {
-      // A user without the permission for PING is connected all the same.
-      if (codeOf(error) !== 'NOPERM') failure = errorOf(error);
-    }
-    if (connection && !this.#attempts.delete(connection)) return;
-    this.failure = failure;
-    if (failure) {
-      connection?.close();
-      this.#nextAttempt = this.#tick + FAILURE_PAUSE_TICKS;
-    } else {
-      this.#endAttempts();
-      this.#connection = connection;
-    }
-    // Without a connection, this still runs within `prepare`.
-    if (connection) this.#onChange();
-  }
+function newLine(driver: Driver): Shared {
+  const waiting = new Set<() => void>();
+  const line = new Line(driver, () => {
+    for (const onChange of waiting) onChange();
+  });
+  return { line, waiting };
 }

@@ -16,6 +16,8 @@ export interface Driver {
   /** The client's `keyPrefix`. */
   readonly prefix: string;
   readonly isCluster: boolean;
+  /** The same for all views of one client, such as those of node-redis's `withAbortSignal`. */
+  readonly origin?: object | undefined;
   /** After how many ms the user wants a command to fail. The client may then still deliver it. */
   readonly timeout: number | undefined;
   /** Whether the client closes a silent connection. What was sent there may run after its later commands. */

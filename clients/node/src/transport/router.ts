@@ -95,8 +95,9 @@ export class Router {
     this.#driver = driver;
     this.#node = node;
     this.#routerOf = routerOf;
-    this.#forLocks = new Detour(driver, this.#flush);
-    this.#forOvertaking = new Detour(driver, this.#flush);
+    this.#forLocks = new Detour(driver, this.#flush, `locks at ${node}`);
+    this.#forOvertaking = new Detour(driver, this.#flush, `overtaking at ${node}`);
+    // Each view has its own timeout and its own types of replies, so views do not share this one.
     this.#forData = driver.hasSocketTimeout ? new Detour(driver, this.#flush) : undefined;
   }
 
@@ -146,7 +147,8 @@ export class Router {
       const answer = await this.#askClient(call.key, call.words, { kind: 'ask', aborted: false }).catch(ignore);
       if (isStatus(answer, 'OK')) this.#succeed(call, answer);
     };
-    call.timer = setTimeout(sendCopy, Math.max(headStartOf(this.#driver) - this.#forOvertaking.connectingMs, 0));
+    const connectingMs = this.#forOvertaking.line?.connectingMs ?? 0;
+    call.timer = setTimeout(sendCopy, Math.max(headStartOf(this.#driver) - connectingMs, 0));
   }
 
   /** Sends a call, unless it must be held back. */
@@ -160,7 +162,7 @@ export class Router {
           this.#sendOn(detour, call);
           return true;
         }
-        if (!this.#mustFallBack(detour.failure)) return false;
+        if (!this.#mustFallBack(detour.line?.failure)) return false;
       }
       if (detour?.isBusy) return false;
     }
@@ -223,7 +225,7 @@ export class Router {
       const isAstray = call.kind === 'confirm' && isForeignReceipt(error);
       if (code && (FOR_THE_CLIENT.has(code) || isAstray) && !call.aborted) this.#sendOnClient(call);
       else this.#fail(call, code ? error : outcomeUnknown(error));
-      if (code === 'READONLY' && !detour.isBusy) detour.close();
+      if (code === 'READONLY' && !detour.line?.isBusy) detour.line?.close();
     };
     let reply = detour.send(call.words);
     // The server tells the client's cache of the write on the client's connection, before any later answer there.
@@ -325,7 +327,7 @@ export class Router {
     const forLeases = [this.#forLocks, this.#forOvertaking];
     for (const detour of forLeases) {
       detour.tick();
-      if (detour.silentTicks >= ANSWER_TICKS) detour.close();
+      if (detour.line && detour.line.silentTicks >= ANSWER_TICKS) detour.line.close();
     }
     this.#forData?.tick();
     this.#flush();
@@ -343,7 +345,7 @@ export class Router {
     } else if (!isForData(call)) {
       if (call.ticks < ANSWER_TICKS) return;
       if (isStuck) this.#fail(call, NO_ANSWER.error);
-      else if (via === 'nothing') this.#fail(call, this.#forLocks.failure ?? NO_ANSWER.error);
+      else if (via === 'nothing') this.#fail(call, this.#forLocks.line?.failure ?? NO_ANSWER.error);
     } else if (via === 'nothing' && call.ticks >= MISROUTED_TICKS) {
       if (this.#driver.isAtPrimary?.() === false) this.#fail(call, new Error(MISROUTED));
     }
@@ -358,7 +360,7 @@ export class Router {
     const { via } = call;
     const outcome = via === 'nothing' ? 'nothing was sent' : 'the commands may or may not have run';
     this.#fail(call, new Error(`Command timed out: ${outcome}`));
-    if (via instanceof Detour) via.close();
+    if (via instanceof Detour) via.line?.close();
   }
 
   #succeed(call: Call, answer: unknown): void {

@@ -80,7 +80,8 @@ export class SentinelWatch {
   #stop?: (() => void) | undefined;
   /** `unknown` until the sentinels have replied, but for one tick at most. */
   #clientIs: 'unknown' | 'atPrimary' | 'atFormerPrimary' = 'unknown';
-  #onceAtPrimary?: (() => void) | undefined;
+  /** One for each view of the client that waits. */
+  readonly #onceAtPrimary = new Set<() => void>();
   /** The latest primary to which the client was connected. */
   #reached?: Primary | undefined;
   #moves = { epoch: 0, count: 0 };
@@ -108,7 +109,7 @@ export class SentinelWatch {
     this.#usedAt = this.#tick;
     if (!this.#stop && !this.#client.isClosed()) background.run(() => this.#start());
     if (this.#clientIs === 'atPrimary') return true;
-    this.#onceAtPrimary = onceItIs ?? this.#onceAtPrimary;
+    if (onceItIs) this.#onceAtPrimary.add(onceItIs);
     return false;
   }
 
@@ -173,9 +174,9 @@ export class SentinelWatch {
       this.#nextLook = setTimeout(() => this.#follow(), MOVING_MS).unref();
       return;
     }
-    const onceAtPrimary = this.#onceAtPrimary;
-    this.#onceAtPrimary = undefined;
-    onceAtPrimary?.();
+    const listeners = [...this.#onceAtPrimary];
+    this.#onceAtPrimary.clear();
+    for (const listener of listeners) listener();
   }
 
   /** Undefined while any sentinel will do. */

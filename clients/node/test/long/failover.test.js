@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Lockfence } from 'lockfence';
-import { ALL_DRIVERS, host, ioredis, serve, startProxy, times, until, waitersAt } from '../helpers.js';
+import { ALL_DRIVERS, host, ioredis, nodeRedis, serve, startProxy, times, until, waitersAt } from '../helpers.js';
 import { meet } from '../servers.js';
 
 const QUICK_SYNC = 'repl-diskless-sync-delay 0';
@@ -80,6 +80,12 @@ async function failOverWithoutFirst({ primary, sentinels }) {
 }
 
 describe('failovers', { concurrency: true }, () => {
+  test('Sentinel: all views of a client follow', async (t) => {
+    const group = await startSentinels(t);
+    const redis = await group.connect(nodeRedis);
+    await follows({ ...group, connect: () => redis.withCommandOptions({}) }, () => failOverWithoutFirst(group));
+  });
+
   test('Sentinel: the old primary goes on answering, and one sentinel hangs', async (t) => {
     const group = await startSentinels(t);
     await follows(group, async () => {

@@ -20,6 +20,7 @@ import {
 } from '../helpers.js';
 import { assertParity } from '../parity.js';
 import { startCluster, startSentinel } from '../servers.js';
+import { testViews } from '../views.js';
 
 /** Waits, writes and hands over. */
 async function use(redis, servers) {
@@ -70,6 +71,8 @@ test('old drivers', async (t) => {
       await Promise.all(Object.entries(CASES).map(([name, run]) => t.test(name, (t) => run(t, driver))));
     });
   }
+
+  await testViews(t, ofNodeRedis('node-redis 5.0.0', load('@redis/client')));
 
   await t.test('ioredis 5.0.0, all pairs of options', (t) => assertParity(t, 'ioredis', { Redis }, 5));
 

@@ -58,6 +58,7 @@ export function basicsOf(
     database: 0,
     prefix: String(redis._keyPrefix ?? ''),
     isCluster: false,
+    origin: redis._self,
     timeout: timeouts.length > 0 ? Math.min(...timeouts) : undefined,
     hasSocketTimeout: Boolean(socket?.socketTimeout),
     hasCache: Boolean(redis.clientSideCache),

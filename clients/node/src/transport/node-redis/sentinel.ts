@@ -37,12 +37,33 @@ interface SentinelOptions extends Pick<ClientOptions, 'keyPrefix'> {
 const ANONYMOUS = { username: undefined, password: undefined, credentialsProvider: undefined };
 const NO_DATA = { database: 0, commandOptions: undefined };
 
+/** All views of a client share one watch, or each would connect to every sentinel. */
+const watches = new WeakMap<object, ReturnType<typeof watchOf>>();
+
 export function sentinelDriver(redis: Sentinel): Driver {
   const options = optionsOfClient(redis);
   checkMembers(redis, options);
   const { commandOptions } = redis;
   const basics = basicsOf(redis, options?.nodeClientOptions?.socket, commandOptions);
+  const origin = basics.origin ?? redis;
+  const { watch, copy } = watches.get(origin) ?? watchOf(redis, options, basics);
+  watches.set(origin, { watch, copy });
+  return {
+    ...basics,
+    name: 'sentinel',
+    hasOwnWays: () => isWrapped(redis),
+    send: (_, words, ticket) => send(redis, words, ticket),
+    isAtPrimary: (onceItIs) => watch.isAtPrimary(onceItIs),
+    route: () => watch.route,
+    connect() {
+      const { address } = watch;
+      if (!address) throw new Error('the client is not connected to the primary');
+      return copy(address, ({ socket }) => ({ socket, commandOptions }));
+    },
+  };
+}
 
+function watchOf(redis: Sentinel, options: SentinelOptions | undefined, basics: Pick<Driver, 'isClosed' | 'onClose'>) {
   let template: Promise<Client> | undefined;
   /** One of the client's connections to its primary. */
   const member = () => {
@@ -90,19 +111,7 @@ export function sentinelDriver(redis: Sentinel): Driver {
     isClosed: basics.isClosed,
     onClose: basics.onClose,
   });
-  return {
-    ...basics,
-    name: 'sentinel',
-    hasOwnWays: () => isWrapped(redis),
-    send: (_, words, ticket) => send(redis, words, ticket),
-    isAtPrimary: (onceItIs) => watch.isAtPrimary(onceItIs),
-    route: () => watch.route,
-    connect() {
-      const { address } = watch;
-      if (!address) throw new Error('the client is not connected to the primary');
-      return copy(address, ({ socket }) => ({ socket, commandOptions }));
-    },
-  };
+  return { watch, copy };
 }
 
 /** node-redis 6 passes the options to its constructor to duplicate a client. node-redis 5 cannot. */
