@@ -138,6 +138,7 @@ test('fenceSql', async (t) => {
     await pool.query('DROP TABLE account');
     execFileSync(process.execPath, ['--input-type=module', '-e', program], { cwd, env, timeout: 120_000 });
     const values = await servers[0].run('MGET release {bank}:b order:7:state invoice:42:state {invoice:42}:state');
+    assert.equal(await servers[0].run('GET {acct:42}:invoice'), 'charged');
     assert.deepEqual(values, ['v2', '30', 'shipped', 'charged', 'paid']);
     assert.deepEqual((await pool.query('SELECT balance FROM account')).rows, [{ balance: 70 }]);
   });

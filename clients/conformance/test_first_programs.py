@@ -1,0 +1,111 @@
+"""Runs each README's first program as `worker` on the safe setup, with the connection that its library's pages show."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+import redis
+from safe_setup import safe_setup
+from worker import JAVA_TARGET, ROOT, TARGET
+
+pytestmark = pytest.mark.xdist_group("first programs")
+
+BALANCE, INVOICE = "{acct:42}:balance", "{acct:42}:invoice"
+
+
+def blocks(page, language):
+    return re.findall(f"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+
+
+def replaced(program, pattern, text):
+    program, count = re.subn(pattern, lambda _: text, program, count=1)
+    assert count == 1, pattern
+    return program
+
+
+def output_of(*command, **options):
+    return subprocess.check_output(command, text=True, timeout=600, **options).strip()
+
+
+@pytest.fixture(scope="module")
+def hosts():
+    with safe_setup() as started:
+        yield started
+
+
+@pytest.fixture
+def data(hosts):
+    """An administrator's client. Some drivers ignore that their name is refused, so this looks for that afterwards."""
+    clients = [server.login() for server in (hosts.primary, *hosts.sentinels)]
+    clients[0].set(BALANCE, 1000)
+    clients[0].delete(INVOICE)
+    yield clients[0]
+    for client in clients:
+        with client:
+            assert "setname" not in str(client.acl_log())
+
+
+def test_python_with_threads(hosts, data):
+    [login] = blocks("clients/python/DRIVERS.md", "python")
+    program = replaced(blocks("clients/python/README.md", "python")[0], r"redis.Redis\(.*?\)", "client")
+    program = replaced(program, "(?=locks = )", hosts.addressed(login))
+    assert output_of(sys.executable, "-c", program) == "1250"
+    assert data.get(BALANCE) == b"1250"
+
+
+def test_python_with_asyncio(hosts, data):
+    [login] = blocks("clients/python/DRIVERS.md", "python")
+    login = replaced(login, "redis.Sentinel", "redis.asyncio.Sentinel")
+    program = replaced(blocks("clients/python/README.md", "python")[1], "redis.asyncio.Redis.* as client", "client")
+    program = replaced(program, "(?=async def )", hosts.addressed(login))
+    assert output_of(sys.executable, "-c", program) == "1050"
+    assert data.get(BALANCE) == b"1050"
+
+
+@pytest.mark.parametrize(("driver", "closing"), [("redis", "close"), ("ioredis", "quit")])
+def test_node(hosts, data, driver, closing):
+    [login] = [block for block in blocks("clients/node/DRIVERS.md", "js") if f"from '{driver}'" in block]
+    program = replaced(blocks("clients/node/README.md", "js")[0], "const redis = .*", hosts.addressed(login))
+    program = replaced(program, "redis.close", f"redis.{closing}")
+    assert output_of("node", "--input-type=module", "-e", program, cwd=ROOT / "clients/node") == "charged"
+    assert data.get(INVOICE) == b"charged"
+
+
+def test_go(hosts, data, tmp_path):
+    [login] = blocks("clients/go/DRIVERS.md", "go")
+    program = replaced(blocks("clients/go/README.md", "go")[0], "client := .*", hosts.addressed(login))
+    (tmp_path / "main.go").write_text(replaced(program, '"os"', ""))
+    assert output_of("go", "run", tmp_path / "main.go", cwd=ROOT / "clients/go/tests") == "balance: 1010"
+    assert data.get(BALANCE) == b"1010"
+
+
+@pytest.mark.parametrize("driver", ["jedis", "lettuce"])
+def test_java(hosts, data, tmp_path, driver):
+    program, _, jedis, lettuce, *_ = blocks("clients/java/README.md", "java")
+    program = replaced(program, "HostAndPort server = .*", hosts.addressed(jedis + lettuce * (driver == "lettuce")))
+    program = replaced(program, r"connect\(server\)", "jedis")
+    if driver == "lettuce":
+        program = replaced(program, r"JedisLockfence.create\(redis\)", "LettuceLockfence.create(client)")
+    (tmp_path / "Main.java").write_text(program)
+    path = f"{(JAVA_TARGET / 'worker.classpath').read_text()}:{JAVA_TARGET}/classes"
+    options = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp", path]
+    assert output_of("java", *options, tmp_path / "Main.java") == "charged"
+    assert data.get(INVOICE) == b"charged"
+
+
+def test_rust(hosts, data):
+    """The workspace builds a copy of the program, because a build here would compile all dependencies again."""
+    program = blocks("crates/client/README.md", "rust,no_run")[0]
+    copy = (ROOT / "crates/conformance/src/bin/first_program.rs").read_text()
+    assert copy.endswith(replaced(program, '"redis://.*?"', 'std::env::var("NODE")?.as_str()'))
+    address = hosts.addressed(blocks("crates/client/README.md", "text")[0].strip())
+    assert output_of(TARGET / "debug/lockfence-first-program", env=os.environ | {"NODE": address}) == "balance: 1030"
+    assert data.get(BALANCE) == b"1030"
+
+
+@pytest.mark.parametrize("command", ["SET {} 0", "INCRBY {} 1", "DEL {}", "EVAL return 1 {}"])
+def test_the_worker_cannot_write_past_the_fence(hosts, command):
+    with hosts.primary.login("worker") as worker, pytest.raises(redis.exceptions.NoPermissionError):
+        worker.execute_command(*command.format(BALANCE).split())
