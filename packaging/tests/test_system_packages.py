@@ -84,7 +84,8 @@ def test_the_script_for_maintenance_and_the_safe_setup_are_installed(install, tm
     assert (usr / "bin/lockfence-maintain").stat().st_mode & 0o7777 == 0o755
     with redis_server(tmp_path, usr / MODULE) as server:
         assert "keeps its role" in sh(f"bin/lockfence-maintain hand-over 127.0.0.1:{server.port}", usr)
-    assert sh("ls share/doc/lockfence/safe-setup", usr).split() == ["redis.conf", "sentinel.conf"]
+    safe_setup = ["redis.conf", "retry.conf", "rolling-update.conf", "sentinel.conf"]
+    assert sh("ls share/doc/lockfence/safe-setup", usr).split() == safe_setup
 
 
 def test_binaries_are_stripped_and_executable_for_all(install):

@@ -21,6 +21,11 @@ def procedure(heading: str, *servers: object) -> str:
     return template.format(*servers)
 
 
+def advised_down_after() -> int:
+    """What the setup's steps advise for the sentinels of Valkey 9.1 and later."""
+    return int(re.search(r"change `down-after-milliseconds` to (\d+)", (ROOT / "docs/replicas.md").read_text())[1])
+
+
 def host_command(purpose: str) -> str:
     """An option from the table in "Restart the servers"."""
     (option,) = re.findall(rf"^\| {purpose} \| `(.*)` \|$", (ROOT / "docs/maintenance.md").read_text(), re.MULTILINE)
@@ -28,8 +33,8 @@ def host_command(purpose: str) -> str:
 
 
 def unit_command(key: str) -> list[str]:
-    """A command of the example for systemd."""
-    (unit,) = blocks("maintenance.md", "Rolling updates", "ini")
+    """A command of the shipped lines for systemd."""
+    unit = (ROOT / "packaging/safe-setup/rolling-update.conf").read_text()
     (command,) = re.findall(rf"^{key}=[-+]*(?:/usr/bin/)?(.*)", unit, re.MULTILINE)
     return shlex.split(command)
 

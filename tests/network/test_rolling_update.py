@@ -52,7 +52,7 @@ def update(fleet: Fleet, server: Unit, before_stop: list[str], after_start: list
     for action in (Unit.stop, Unit.start):
         for unit in fleet.units(server.host):
             action(unit)
-    code, printed = fleet.run(server.host, after_start)
+    code, printed = fleet.run(server.host, ["env", f"MAINPID={server.redis.info()['process_id']}", *after_start])
     assert code == 0, printed
 
 
