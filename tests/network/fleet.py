@@ -3,6 +3,7 @@
 import logging
 import os
 import random
+import re
 import signal
 import subprocess
 from abc import ABC, abstractmethod
@@ -10,16 +11,23 @@ from contextlib import suppress
 
 import redis
 
-from hosts import Host, Network, send_signal
-from manual import blocks
+from hosts import Host, Network, Process, send_signal
+from manual import advised_down_after, blocks
 from nodes import Node, Server
 from servers import module
 from setups import Setup, observe
 from topologies import PATIENCE, as_map
-from worker import ROOT
+from worker import ROOT, TARGET
 
 PASSWORD = "s3cret"
 BALLAST = 200  # keys, which a slow sync spreads its time over
+
+
+def keeps_old_reports() -> bool:
+    """Whether the server under test is Valkey 9.1 or later, whose sentinels need a setting of their own."""
+    version = subprocess.check_output([os.environ.get("REDIS_SERVER", "redis-server"), "--version"], text=True)
+    valkey = re.match(r"Valkey server v=(\d+)\.(\d+)", version)
+    return valkey is not None and (int(valkey[1]), int(valkey[2])) >= (9, 1)
 
 
 class Unit(Node):
@@ -79,7 +87,7 @@ class Fleet(Setup, ABC):
 
     def environment(self) -> dict[str, str]:
         """That of a host with the package, and with the passwords exported."""
-        path = f"{ROOT / 'packaging'}:{os.environ['PATH']}"
+        path = f"{ROOT / 'packaging'}:{TARGET / 'debug'}:{os.environ['PATH']}"
         return {"PATH": path, "REDISCLI_AUTH": PASSWORD, "SENTINEL_AUTH": self.sentinel_password}
 
     def run(self, host: Host, command: list[str]) -> tuple[int, str]:
@@ -114,6 +122,17 @@ class Fleet(Setup, ABC):
         """A full sync or an RDB file takes that long, on the servers that run now."""
         for server in self.running():
             server.redis.config_set("rdb-key-save-delay", int(seconds * 1e6 / BALLAST))
+
+    def begin_backup(self, seconds: float) -> Process:
+        """The manual's backup of the primary, which takes that long. Returns when all sentinels have noticed it."""
+        primary, (command,) = self.primary(), blocks("operations.md", "Backups")
+        self.slow_down(seconds)
+        backup = primary.host.spawn(["sh", "-c", f"cd {self.network.folder} && {command}"], env=self.environment())
+        observe(lambda: primary.redis.info("persistence")["rdb_bgsave_in_progress"])
+        self.slow_down(0)
+        for sentinel in self.sentinels:
+            observe(lambda known=sentinel.redis.sentinel_slaves: any(each["port"] == 0 for each in known("main")))
+        return backup
 
     def crash(self, host: Host) -> None:
         for unit in self._units[host.address].values():
@@ -190,12 +209,26 @@ class SentinelFleet(Fleet):
         advised = blocks("replicas.md", "Turn it on", "text")[1]
         lines = advised.replace("mymaster", "main").replace("10.0.0.1", (primary or server).host.address).splitlines()
         lines.append(f"sentinel auth-pass main {PASSWORD}")
+        if keeps_old_reports():
+            lines.append(f"sentinel down-after-milliseconds main {advised_down_after()}")
         if self.sentinel_password:
             lines.append(f"requirepass {self.sentinel_password}")
         sentinel = Unit(server.host, self.network.folder, 26379, lines, "--sentinel")
         self._units[server.host.address]["redis-sentinel"] = sentinel
         self.sentinels.append(sentinel)
         return server
+
+    def crash_and_return(self) -> None:
+        """The primary crashes, and starts again after the failover."""
+        old = self.primary()
+        for sentinel in self.sentinels:  # after a split vote, they would wait for six minutes
+            sentinel.ask("SENTINEL", "SET", "main", "failover-timeout", 10_000)
+        old.stop(signal.SIGKILL)
+        observe(lambda: self.primary() is not old)
+        old.start()
+        observe(lambda: self.counted() == 2)
+        for sentinel in self.sentinels:
+            sentinel.ask("SENTINEL", "SET", "main", "failover-timeout", 180_000)
 
     def addresses(self) -> list[str]:
         return [sentinel.address for sentinel in self.sentinels]
