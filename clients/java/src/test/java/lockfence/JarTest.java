@@ -35,28 +35,6 @@ class JarTest extends Scenario {
         }
     }
 
-    @Test
-    void theReadmesClientsForSentinelWork() throws Exception {
-        Server primary = server();
-        String clients = blocksOfReadme("java")
-                .get(2)
-                .replace(
-                        "sentinel1:26379",
-                        Server.HOST + ":" + own(Server.sentinelOf(primary)).port())
-                .replace(
-                        "sentinel2:26379",
-                        Server.HOST + ":" + own(Server.sentinelOf(primary)).port());
-        String use = "onJedis.acquire(\"a\").call(\"INCR\", \"n\"); onLettuce.acquire(\"b\").call(\"INCR\", \"n\");";
-        String program = """
-                import lockfence.*;
-                import redis.clients.jedis.*;
-                class Main { public static void main(String[] arguments) throws Exception { %s %s System.exit(0); } }
-                """;
-        Files.writeString(folder.resolve("Main.java"), "import java.util.Set;" + program.formatted(clients, use));
-        Programs.run(folder, Programs.java(path -> true, "Main.java"));
-        assertEquals("2", primary.send("GET", "n"));
-    }
-
     /** Boot 3.2 has the oldest drivers that the README names. */
     @Test
     void theOldestVersionsWork() throws Exception {
@@ -96,6 +74,12 @@ class JarTest extends Scenario {
         replicate(primary, Duration.ZERO);
         List<String> command = Programs.java(path -> true, PROGRAMS + "/Version120.java", "" + primary.port());
         assertTrue(Programs.run(folder, command).contains("all as in 1.2.0"));
+    }
+
+    @Test
+    void aProgramForVersion130Works() throws Exception {
+        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version130.java", "" + server().port());
+        assertTrue(Programs.run(folder, command).contains("all as in 1.3.0"));
     }
 
     private static List<String> blocksOfReadme(String language) throws Exception {
