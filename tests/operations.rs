@@ -83,6 +83,23 @@ server_tests! {
         }
     }
 
+    fn a_user_has_no_rights_after_a_restart_either(kind: ServerKind) {
+        let server = Server::builder(kind).config_line("user worker on >secret ~* +@all").start();
+        let [take_rights] = scripts("Take a user's rights away");
+        run(&take_rights, &server, &server);
+        server.restart();
+        cmd!(server.connect(), "AUTH", "worker", "secret").assert_err_prefix("WRONGPASS ");
+    }
+
+    fn a_user_with_commands_of_a_missing_module_has_a_remedy(kind: ServerKind) {
+        let server = Server::builder(kind).config_line("user worker +lock.acquire").may_die().start();
+        configure(&server, "");
+        assert!(server.try_restart().is_err());
+        let remedies = remedies_for(&server.log());
+        assert!(matches!(remedies[..], [remedy] if remedy.contains("`user` line")), "{}", server.log());
+        load(&module(), &server);
+    }
+
     fn a_full_queue_takes_more_clients(kind: ServerKind) {
         let server = Server::builder(kind).arg("lockfence.max-waiters", 1).start();
         let mut conn = server.connect();
@@ -248,12 +265,12 @@ server_tests! {
         let server = Server::start(kind);
         let mut conn = server.connect();
         let stale = cmd!(conn, "LOCK.ACQUIRE", LOCK, "stale/1", 1).token();
-        cmd!(conn, "FENCE.ADVANCE", "fence:{report}", 2 * stale).token();
+        cmd!(conn, "FENCE.ADVANCE", "fence:lock:{report}", 2 * stale).token();
         let [reset] = scripts("A fence is too high");
         run(&reset, &server, &server);
-        cmd!(conn, "FENCE.ADVANCE", "fence:{report}", stale).assert_err_prefix("FENCED ");
+        cmd!(conn, "FENCE.ADVANCE", "fence:lock:{report}", stale).assert_err_prefix("FENCED ");
         let next = cmd!(conn, "LOCK.ACQUIRE", LOCK, "next/2", LONG_MS).token();
-        cmd!(conn, "FENCE.ADVANCE", "fence:{report}", next).token();
+        cmd!(conn, "FENCE.ADVANCE", "fence:lock:{report}", next).token();
     }
 
     fn the_module_is_added_to_live_servers(kind: ServerKind) {
@@ -427,7 +444,7 @@ server_tests! {
         replica.wait_in_sync(&primary);
         run(&write_rdb, &primary, &primary);
         cmd!(primary.connect(), "SET", "data", "newer").ok();
-        primary.shutdown_saving();
+        primary.shutdown_clean();
         primary.restart();
         replica.wait_in_sync(&primary);
         assert_eq!(cmd!(replica.connect(), "GET", "data").text(), "newer");
@@ -464,13 +481,15 @@ fn every_checklist_is_run() {
     let tests = concat!(
         include_str!("operations.rs"),
         include_str!("advised_settings.rs"),
-        include_str!("backups.rs")
+        include_str!("backups.rs"),
+        include_str!("../crates/cli/tests/program/safe_operations.rs")
     );
     for section in PAGE.split("\n## ").filter(|section| !blocks(section, "sh").is_empty()) {
         let heading = section.lines().next().unwrap();
         assert!(tests.contains(&format!("scripts({heading:?})")), "{heading}");
     }
-    let tests = [tests, include_str!("network/test_year.py")].concat();
+    let on_machines = include_str!("machines/test_manual.py").replace(r#""maintenance.md", "#, "");
+    let tests = [tests, include_str!("network/test_year.py"), &on_machines].concat();
     for section in MAINTENANCE.split("\n## ").skip(1).filter(|section| !blocks(section, "sh").is_empty()) {
         let heading = section.lines().next().unwrap();
         assert!(tests.contains(&format!("({heading:?}")), "{heading}");

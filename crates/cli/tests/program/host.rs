@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpStream;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use lockfence_testkit::{PortLease, ServerKind, Service, module, redis_cli, wait_for, wait_until};
@@ -17,7 +18,7 @@ const FOLDERS: [&str; 5] = ["/etc/redis", "/etc/systemd", "/var/lib/redis", "/va
 pub(crate) struct Host {
     services: BTreeMap<String, Service>, // first: they must end before the folder is deleted
     root: TempDir,
-    kind: ServerKind,
+    pub(crate) kind: ServerKind,
     /// Stand for 6379 and 26379.
     ports: [u16; 2],
     /// As the manual writes it.
@@ -39,8 +40,7 @@ impl Host {
         FOLDERS.iter().for_each(|folder| fs::create_dir_all(host.path(folder)).unwrap());
         for file in ["redis.conf", "sentinel.conf"] {
             let shipped = fs::read_to_string(in_repository("packaging/safe-setup").join(file)).unwrap();
-            // The hosts share one loopback interface, so each needs a localhost and a source address of its own.
-            let shipped = shipped.replace("127.0.0.1", &format!("127.0.2.{number}"));
+            // The hosts share one loopback interface, so each needs a source address of its own.
             host.write(
                 &format!("{EXAMPLES}/{file}"),
                 &format!("{shipped}bind-source-addr {}\n", host.address),
@@ -49,6 +49,7 @@ impl Host {
         }
         let retry = in_repository("packaging/safe-setup/retry.conf");
         fs::copy(retry, host.path(EXAMPLES).join("retry.conf")).unwrap();
+        host.install_programs();
         host
     }
 
@@ -56,7 +57,8 @@ impl Host {
     pub(crate) fn localize(&self, text: &str) -> String {
         let [server, sentinel] = self.ports.map(|port| port.to_string());
         let parts = Vec::from_iter(text.split("26379").map(|part| part.replace("6379", &server)));
-        let mut text = parts.join(&sentinel).replace("10.0.0.", "127.0.1.");
+        let localhost = self.address.replace("10.0.0.", "127.0.2.");
+        let mut text = parts.join(&sentinel).replace("127.0.0.1", &localhost).replace("10.0.0.", "127.0.1.");
         for folder in FOLDERS {
             text = text.replace(folder, self.path(folder).to_str().unwrap());
         }
@@ -67,12 +69,23 @@ impl Host {
         fs::write(self.path(file), self.localize(text)).unwrap();
     }
 
-    /// Runs a block, whose first line may call `systemctl`.
+    /// Runs a block, whose first and last lines may start or stop units.
     #[track_caller]
     pub(crate) fn run(&mut self, block: &str) -> Ended {
-        let (first, rest) = block.split_once('\n').unwrap_or((block, ""));
-        let systemctl = first.strip_prefix("systemctl ").inspect(|arguments| self.systemctl(arguments));
-        self.bash(if systemctl.is_some() { rest } else { block }).code(0).clone()
+        let mut lines = Vec::from_iter(block.lines());
+        if let Some(arguments) = lines[0].strip_prefix("systemctl ") {
+            self.systemctl(arguments);
+            lines.remove(0);
+        }
+        let last = lines.last().and_then(|line| line.trim().strip_prefix("systemctl "));
+        if last.is_some() {
+            lines.pop();
+        }
+        let ended = self.bash(&lines.join("\n")).code(0).clone();
+        if let Some(arguments) = last {
+            self.systemctl(arguments);
+        }
+        ended
     }
 
     /// Repeats a block until it succeeds, and prints the lines that it shows after `# =>`.
@@ -94,18 +107,29 @@ impl Host {
         self.services.clear();
     }
 
-    fn bash(&self, script: &str) -> Ended {
-        let Self { address, variables, .. } = self;
+    /// Runs a script in the background.
+    pub(crate) fn spawn(&self, script: &str) -> Running {
+        let variables = &self.variables;
         let script = format!(
-            r#"redis-cli() {{ "$CLI" -h {address} -p 6379 "$@"; }}
-            lockfence() {{ "$PROGRAM" "$@"; }}
+            r#"PATH=$PWD/bin:$PATH
             systemctl() {{ [ "$*" = daemon-reload ]; }}
             {variables}
             {script}"#
         );
         let mut bash = with_usual_signals("bash");
-        bash.env("CLI", redis_cli().unwrap()).env("PROGRAM", PROGRAM).current_dir(&self.root);
-        end(bash.args(["-euc", &self.localize(&script)]))
+        bash.env("CLI", redis_cli().unwrap()).current_dir(&self.root);
+        start(bash.args(["-euc", &self.localize(&script)]))
+    }
+
+    fn bash(&self, script: &str) -> Ended {
+        self.spawn(script).end()
+    }
+
+    /// These are files, because `xargs` and `sh` cannot call a function.
+    fn install_programs(&self) {
+        let cli = format!("#!/bin/sh\nexec \"$CLI\" -h {} -p 6379 \"$@\"", self.address);
+        self.bash(&format!("install -D /dev/stdin bin/redis-cli <<<'{cli}'")).code(0);
+        symlink(PROGRAM, self.path("bin/lockfence")).unwrap();
     }
 
     fn systemctl(&mut self, arguments: &str) {
@@ -116,6 +140,7 @@ impl Host {
             ["enable", "--now", units @ ..] | ["start", units @ ..] => {
                 units.iter().for_each(|unit| self.start(unit))
             }
+            ["daemon-reload"] => {}
             _ => panic!("systemctl {arguments}"),
         }
     }
@@ -128,7 +153,8 @@ impl Host {
         };
         flags.extend(["--supervised", "systemd", "--daemonize", "no"]);
         let address = (self.localize(&self.address), port);
-        self.services.insert(unit.to_owned(), Service::start(self.kind, &self.path(file), &flags));
+        let file = self.path(file);
+        self.services.entry(unit.to_owned()).or_insert_with(|| Service::start(self.kind, &file, &flags));
         wait_for(unit, LONG, || TcpStream::connect(&address));
     }
 

@@ -26,6 +26,7 @@ mod patient;
 mod pause;
 mod released;
 mod run;
+mod safe_operations;
 mod safe_setup;
 mod show;
 mod slips;

@@ -21,6 +21,12 @@ pub(crate) fn blocks(page: &str, heading: &str, language: &str) -> Vec<String> {
     section.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().trim().to_owned()).collect()
 }
 
+/// The blocks of a section of docs/operations.md.
+#[track_caller]
+pub(crate) fn scripts<const N: usize>(heading: &str) -> [String; N] {
+    blocks("docs/operations.md", heading, "sh").try_into().unwrap()
+}
+
 pub(crate) fn turn_the_aof_on() -> String {
     blocks("docs/operations.md", "Turn the AOF on", "sh").remove(0)
 }

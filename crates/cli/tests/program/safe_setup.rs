@@ -7,43 +7,71 @@ use lockfence_testkit::{PortLease, ServerKind, client_library};
 
 use crate::common::*;
 use crate::host::Host;
-use crate::pages::{blocks, in_repository, turn_the_aof_on};
+use crate::pages::{blocks, in_repository, section, turn_the_aof_on};
 
 /// The blocks of "Set up three hosts".
-struct Steps {
+pub(crate) struct Steps {
     variables: String,
     configure: String,
-    start_server: String,
+    pub(crate) start_server: String,
     count: String,
     start_sentinel: String,
-    doctor: String,
-    lock: String,
+    pub(crate) doctor: String,
+    pub(crate) lock: String,
 }
 
 impl Steps {
-    fn read() -> Self {
+    pub(crate) fn read() -> Self {
         let [_apt, variables, configure, start_server, count, start_sentinel, doctor, lock] =
             blocks("docs/replicas.md", "Set up three hosts", "sh").try_into().unwrap();
         Self { variables, configure, start_server, count, start_sentinel, doctor, lock }
     }
 
-    fn configure(&self, hosts: &mut [Host], primary: &str) {
+    pub(crate) fn configure(&self, hosts: &mut [Host], primary: &str) {
         for host in hosts {
             let variables = self.variables.replace("host=10.0.0.1", &format!("host={}", host.address));
             host.variables = variables.replace("primary=10.0.0.1", &format!("primary={primary}"));
             host.run(&self.configure);
+            if host.kind.valkey_at_least(9, 1) {
+                let ms = down_after_ms_for_valkey();
+                host.run(&format!("sed -i '/^sentinel down-after/s/[0-9]*$/{ms}/' /etc/redis/sentinel.conf"));
+            }
         }
     }
 
     /// The steps after the servers' start. The first host has the primary.
-    fn finish(&self, hosts: &mut [Host]) {
+    pub(crate) fn finish(&self, hosts: &mut [Host]) {
         hosts[0].repeat(&self.count);
         run_on(hosts, &self.start_sentinel);
         hosts[0].repeat(&format!("{}\n{}", self.doctor, self.lock));
     }
 }
 
-fn run_on(hosts: &mut [Host], block: &str) {
+fn down_after_ms_for_valkey() -> u32 {
+    let steps = section("docs/replicas.md", "Set up three hosts");
+    let (_, rest) = steps.split_once("change `down-after-milliseconds` to ").unwrap();
+    rest.split(|letter: char| !letter.is_ascii_digit()).next().unwrap().parse().unwrap()
+}
+
+/// Crashes the first host, which has the primary, and starts it again after the failover.
+pub(crate) fn crash_the_primary(hosts: &mut [Host]) {
+    // After a split vote, the sentinels would wait for six minutes.
+    run_on(hosts, "redis-cli -e -p 26379 SENTINEL SET mymaster failover-timeout 10000");
+    hosts[0].crash();
+    let others = format!("{} {}", hosts[1].address, hosts[2].address);
+    hosts[1].repeat(&format!(
+        "for ip in {others}; do redis-cli -h $ip INFO lockfence; done # => lockfence_replicas_counted:1"
+    ));
+    hosts[0].run("systemctl start redis-server redis-sentinel");
+    hosts[0].repeat("redis-cli INFO replication # => master_link_status:up");
+}
+
+pub(crate) fn restart_all(hosts: &mut [Host]) {
+    run_on(hosts, "systemctl stop redis-sentinel redis-server");
+    run_on(hosts, "systemctl start redis-server redis-sentinel");
+}
+
+pub(crate) fn run_on(hosts: &mut [Host], block: &str) {
     for host in hosts {
         host.run(block);
     }
@@ -110,18 +138,12 @@ fn three_empty_hosts_outlast_a_failover_and_a_restart() {
         }
         hosts[0].repeat("redis-cli -e LOCK.ACQUIRE lock:kept ann 3600000 && echo held # => held");
 
-        // After a split vote, the sentinels would wait for six minutes.
-        run_on(&mut hosts, "redis-cli -e -p 26379 SENTINEL SET mymaster failover-timeout 10000");
-        hosts[0].crash();
-        hosts[1].repeat("for ip in 10.0.0.2 10.0.0.3; do redis-cli -h $ip INFO lockfence; done # => lockfence_replicas_counted:1");
-        hosts[0].run("systemctl start redis-server redis-sentinel");
-        hosts[0].repeat("redis-cli INFO replication # => master_link_status:up");
+        crash_the_primary(&mut hosts);
         hosts[0].repeat(&steps.doctor);
         run_the_readmes_program(&hosts[0]);
 
         // The failover has rewritten all six files.
-        run_on(&mut hosts, "systemctl stop redis-sentinel redis-server");
-        run_on(&mut hosts, "systemctl start redis-server redis-sentinel");
+        restart_all(&mut hosts);
         hosts[0].repeat(&steps.doctor);
         run_the_readmes_program(&hosts[0]);
         for host in &hosts {
