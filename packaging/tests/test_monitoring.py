@@ -32,15 +32,15 @@ def get(address, path):
 
 
 @contextmanager
-def exporter(usr, server, *options):
+def exporter(usr, server):
     address = f"127.0.0.1:{free_port()}"
     command = documented("prometheus-redis-exporter", PAGE).replace("6379", str(server.port)).replace("/usr", str(usr))
-    with running(*command.split(), "-web.listen-address", address, *options):
+    with running(*command.split(), "-web.listen-address", address):
         yield address
 
 
-def exported(usr, server, *options):
-    with exporter(usr, server, *options) as address:
+def exported(usr, server):
+    with exporter(usr, server) as address:
         metrics = wait_for(lambda: get(address, "/metrics"))
     assert "\nredis_up 1\n" in metrics
     return {key: float(value) for key, value in re.findall(r'redis_script_values{.*key="(\w+)"} (.+)', metrics)}
@@ -79,12 +79,20 @@ def test_a_server_without_the_module_says_so(usr, tmp_path):
         assert exported(usr, server) == {"lockfence_loaded": 0}
 
 
-def test_the_script_runs_on_a_full_replica_with_the_documented_permissions(usr, server, tmp_path):
+def test_the_exporter_logs_in_with_the_password_from_its_environment(usr, server, monkeypatch):
+    server.client.config_set("requirepass", "secret")
+    monkeypatch.setenv("REDIS_PASSWORD", "secret")
+    assert exported(usr, server)["lockfence_loaded"] == 1
+
+
+def test_the_script_runs_on_a_full_replica_with_the_documented_permissions(usr, server, tmp_path, monkeypatch):
+    monkeypatch.setenv("REDIS_USER", "exporter")
+    monkeypatch.setenv("REDIS_PASSWORD", "secret")
     with redis_server(tmp_path) as primary:
         server.client.replicaof("127.0.0.1", primary.port)
         server.client.config_set("maxmemory", 1)
         server.client.execute_command("ACL SETUSER", "exporter", "on", ">secret", "+eval", "+info")
-        assert exported(usr, server, "-redis.user=exporter", "-redis.password=secret")["lockfence_loaded"] == 1
+        assert exported(usr, server)["lockfence_loaded"] == 1
 
 
 def test_a_frozen_worker_is_fenced_fires_the_alert_and_is_named_in_the_log(usr, server, query):
