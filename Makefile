@@ -64,6 +64,11 @@ test-network: ## Test with partitions between hosts in network namespaces (needs
 	cargo build --workspace
 	tests/network/run-tests
 
+.PHONY: test-machines
+test-machines: ## Follow the manual on three Debian guests under qemu (needs root; a check before a release)
+	scripts/setup machines
+	tests/machines/run-tests
+
 .PHONY: test-drivers
 test-drivers: ## Test the libraries with the newest published drivers
 	scripts/setup test
@@ -102,6 +107,7 @@ lint-others:
 	clients/java/run-tests lint
 	clients/conformance/run-tests lint
 	tests/network/run-tests lint
+	tests/machines/run-tests lint
 	packaging/run-tests lint
 	crates/bench/run lint
 	scripts/deny
