@@ -18,9 +18,11 @@ from hosts import Network
 from manual import host_command
 from setups import observe
 from terminal import Stopped, Terminal
+from topologies import PATIENCE, installed_server
 
 SHORT_TTL = 14  # below the setting, so that a leader does not outlast a pause for a missing replica
 PAUSE = 3  # seconds: the longest that planned work may stop locks
+BACKUP = 15  # seconds; a sentinel looks for new replicas every 10 s
 PATCH = host_command("install the system's patches")
 REBOOT = host_command("reboot the host")
 
@@ -44,8 +46,14 @@ class Year:
         self.pauses[title] = longest_gap(self.business.grants, began)
         self.idle_tellers[title] = max(longest_gap(times, began) for times in self.business.transfers.values())
         self.business.check_leaders()
+        self.ask_doctor()
         now = self.fleet.full_syncs()
         assert sum(max(count - syncs.get(server, 0), 0) for server, count in now.items()) <= full_syncs, title
+
+    def ask_doctor(self) -> None:
+        if self.fleet.sentinels:
+            address = f"redis+sentinel://{','.join(self.fleet.addresses())}/main"
+            assert "loses no lock" in self.terminal.paste(f"lockfence doctor --node {address}")
 
     def restart(self, server: Unit, options: str = "") -> None:
         run = server.redis.info("server")["run_id"]
@@ -54,7 +62,7 @@ class Year:
         assert server in self.fleet.replicas()
 
     def lose_primary(self) -> Unit:
-        """The only fault of the year. Its failover needs all that the tasks have left in order."""
+        """The last fault of the year. Its failover needs all that the tasks have left in order."""
         self.fleet.slow_down(0)
         old = self.fleet.primary()
         self.fleet.crash(old.host)
@@ -66,7 +74,6 @@ class Year:
 @contextmanager
 def a_year(fleet: SentinelFleet | ClusterFleet, bounds: Bounds) -> Iterator[Year]:
     with closing(Terminal(fleet)) as terminal:
-        fleet.await_replicas(2 if fleet.sentinels else 1)
         year = Year(fleet, terminal, fleet.ttl if IS_FULL else SHORT_TTL)
         with year.business.running():
             yield year
@@ -78,8 +85,15 @@ def a_year(fleet: SentinelFleet | ClusterFleet, bounds: Bounds) -> Iterator[Year
         assert "lockfence.replica-wait-ms 100\n" not in server.config()
 
 
-def test_a_year_under_sentinel(network: Network, bounds: Bounds) -> None:
+@pytest.mark.parametrize("kind", ["system", "valkey-9.1"] if IS_FULL else ["system"])
+def test_a_year_under_sentinel(network: Network, bounds: Bounds, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+    if kind != "system":
+        monkeypatch.setenv("REDIS_SERVER", installed_server(kind))
     fleet = SentinelFleet(network)
+    fleet.await_replicas()
+    # Both leave traces in the sentinels, which the tasks must cope with.
+    assert fleet.begin_backup(BACKUP).wait(PATIENCE) == 0
+    fleet.crash_and_return()
 
     def install_successor(old: Unit) -> tuple[Unit, Unit]:
         new = fleet.install_host(fleet.primary())
@@ -102,10 +116,12 @@ def test_a_year_under_sentinel(network: Network, bounds: Bounds) -> None:
         year.terminal.follow("Replace a host under Sentinel", *install_successor(year.lose_primary()))
         year.business.await_transfers()
         assert len(fleet.replicas()) == 2
+        year.ask_doctor()
 
 
 def test_a_year_in_a_cluster(network: Network, bounds: Bounds) -> None:
     fleet = ClusterFleet(network, node_timeout=15 if IS_FULL else 8)
+    fleet.await_replicas(1)
 
     with a_year(fleet, bounds) as year:
         old, (first,) = fleet.primary(), fleet.replicas()
