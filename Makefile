@@ -41,20 +41,19 @@ package: ## Build the Debian package, the tarball and the libraries' packages in
 	packaging/build
 
 .PHONY: test
-test: ## Test the core, the module on the system's server, the program, Python and the documents
+test: ## Test the core, the module on the system's server, the program, Rust, Python and the documents
 	scripts/setup run
 	scripts/test
 
 .PHONY: test-long
-test-long: ## Test on all servers and in all languages, with faults, partitions, upgrades and the packages
+test-long: ## Test on the newest servers and in all languages, with faults, partitions, upgrades and the packages
 	scripts/setup test
 	scripts/test --long $(PARTS)
 
 # What test-long takes longest to compile. .ci/run builds it beside the linters.
 .PHONY: build-ahead
 build-ahead:
-	cargo build --workspace --all-targets --profile test
-	cargo build --release
+	scripts/test --build
 	clients/go/run-tests newest -short -run '^$$'
 	clients/go/run-tests worker
 
