@@ -53,7 +53,9 @@ def await_state(guest: Guest, state: str) -> None:
 def test_a_start_ends_with_debians_own_config(installed: SafeSetup) -> None:
     guest = installed.guests[2]
     repeat(lambda: guest.run(f"unset REDISCLI_AUTH SENTINEL_AUTH\n{ADD_CHECKS}"))
-    guest.run("systemctl restart redis-server; systemctl revert redis-server")
+    guest.run("systemctl restart redis-server")
+    guest.run(f"rm {DROP_INS}/rolling-update.conf; systemctl daemon-reload")
+    assert "lockfence" not in guest.run("systemctl show -p ExecStartPost,ExecStop redis-server")
 
 
 def test_a_restart_and_a_failover_after_a_backup(plain: SafeSetup) -> None:
