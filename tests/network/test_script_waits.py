@@ -10,6 +10,7 @@ import pytest
 
 from fleet import ClusterFleet, Fleet, SentinelFleet
 from hosts import Network, send_signal
+from setups import observe
 from topologies import PATIENCE, installed_server
 
 ENDLESS = 600  # seconds
@@ -22,7 +23,8 @@ class Task:
         arguments = replica or ["--sentinels", ",".join(fleet.addresses())]
         # A test that runs in the background inherits that SIGINT is ignored.
         command = ["env", "--default-signal", "lockfence-maintain", "failover", *arguments]
-        self.process = fleet.network.add_host().spawn(command, env=fleet.environment(), stdout=subprocess.PIPE)
+        host = fleet.network.add_host()
+        self.process = host.spawn(command, env=fleet.environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         self.printed = ""
 
     def await_text(self, text: str) -> None:
@@ -58,6 +60,30 @@ def test_a_failover_in_a_cluster_ends_during_a_backup(network: Network) -> None:
     (replica,) = fleet.replicas()
     fleet.begin_backup(ENDLESS)
     Task(fleet, replica.address).await_end()
+
+
+def test_a_failover_waits_for_a_sentinel_that_has_stalled(network: Network) -> None:
+    fleet = SentinelFleet(network)
+    fleet.await_replicas()
+    sentinel = fleet.sentinels[0]
+    with sentinel.paused():
+        time.sleep(2.5)  # a sentinel notices a stall of over 2 s
+    observe(lambda: sentinel.redis.info()["sentinel_tilt"])
+    task = Task(fleet)
+    task.await_text("TILT")
+    task.await_end()
+
+
+def test_a_wait_stops_when_its_primary_is_replaced(network: Network) -> None:
+    fleet = SentinelFleet(network)
+    fleet.await_replicas()
+    old, (replica, successor) = fleet.primary(), fleet.replicas()
+    replica.stop()
+    task = Task(fleet)
+    task.await_text("waiting until")
+    old.ask("FAILOVER", "TO", successor.host.address, successor.port)
+    task.await_text(f"STOPPED: {old} is no longer the primary")
+    assert task.process.wait(PATIENCE) == 1
 
 
 def test_a_wait_names_each_cause_once(network: Network) -> None:
