@@ -442,6 +442,9 @@ server_tests! {
         fs::remove_file(replica.dir().join("dump.rdb")).unwrap();
         replica.restart();
         replica.wait_in_sync(&primary);
+        primary.config_set("rdb-key-save-delay", "1000000");
+        cmd!(primary.connect(), "BGSAVE"); // refused only if the full sync still saves
+        primary.config_set("rdb-key-save-delay", "0");
         run(&write_rdb, &primary, &primary);
         cmd!(primary.connect(), "SET", "data", "newer").ok();
         primary.shutdown_clean();
