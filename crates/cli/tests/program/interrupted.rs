@@ -53,7 +53,10 @@ fn a_signal_to_the_whole_group_keeps_the_lock() {
 #[test]
 fn a_script_that_timeout_ends_keeps_the_lock() {
     let server = server();
-    let script = "exec timeout 1h sh -c '$WORKER & read x; kill -ALRM $PPID; wait'";
+    // timeout(1) passes a signal on only once it has returned from its fork, so the script waits until it sleeps.
+    let script = "exec timeout 1h sh -c '$WORKER & read x
+        while grep -q ^State:.[RD] /proc/$PPID/status; do sleep 0.02; done
+        kill -ALRM $PPID; wait'";
     working(&server, &mut run_sh([&server], "", script)).end().code(124).prints("stopped while held");
 }
 
