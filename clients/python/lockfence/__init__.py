@@ -27,7 +27,7 @@ from .protocol.info import LockInfo
 from .threads import Lock, Lockfence, LockGroup
 from .transaction import Transaction
 
-__version__ = "1.3.1"
+__version__ = "1.3.2"
 
 __all__ = [
     "Fence",
