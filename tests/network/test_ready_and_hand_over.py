@@ -161,3 +161,34 @@ def test_a_hand_over_that_fails_leaves_the_primary_working(network: Network, bou
     assert fault in printed
     observe(lambda: primary.try_lock("me/1"))
     assert primary.redis.config_get("repl-ping-replica-period") == {"repl-ping-replica-period": "1"}
+
+
+def test_a_hand_over_asks_no_sentinel_in_tilt_mode(network: Network, bounds: Bounds) -> None:
+    fleet = SentinelFleet(network, sentinel_password="other")
+    fleet.await_replicas()
+    old, (local, *others) = fleet.primary(), fleet.sentinels
+    token = observe(lambda: old.try_lock("me/1"))
+    for sentinel in fleet.sentinels:
+        sentinel.ask("SENTINEL", "DEBUG", "tilt-period", 600_000)
+    with local.paused(), others[0].paused(), others[1].paused():
+        time.sleep(2.5)  # a sentinel notices a stall of over 2 s
+    observe(lambda: all(sentinel.redis.info()["sentinel_tilt"] for sentinel in fleet.sentinels))
+
+    began = time.monotonic()
+    code, printed = fleet.run(old.host, HAND_OVER)
+    bounds.at_most(20 if IS_FULL else math.inf, "seconds", {"hand-over": time.monotonic() - began})
+    assert code == 1
+    assert "TILT" in printed
+    for sentinel in fleet.sentinels:
+        assert "failover" not in sentinel.redis.sentinel_master("main")["flags"]
+
+    # The sentinel that is tried first hangs.
+    first = local.redis.sentinel_sentinels("main")[0]["ip"]
+    able, hanging = sorted(others, key=lambda sentinel: sentinel.host.address == first)
+    able.ask("SENTINEL", "DEBUG", "tilt-period", 1)
+    observe(lambda: not able.redis.info()["sentinel_tilt"])
+    with hanging.paused():
+        code, printed = fleet.run(old.host, HAND_OVER)
+    assert code == 0, printed
+    observe(lambda: fleet.primary() is not old)
+    assert observe(lambda: fleet.primary().try_lock("me/1")) == token
