@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use self::acquire::{LAST_ANSWER, acquire, client, not_acquired};
 use self::grace::margin;
-use self::messages::{SILENCE, about, detail, lost};
+use self::messages::{SILENCE, about, detail, listed, lost, stopped, survivors};
 use self::release::{release, report, withdraw, withdraw_quickly};
 use self::work::Work;
 use crate::args::{Run, Servers};
@@ -72,7 +72,8 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     if !was_held || released == Released::NotHeld {
         work.stop(grace::full(args)).await;
         let why = loss.map_or_else(String::new, |why| format!(": {why}"));
-        return Err(lost(args, &format!("was lost before the command ended{why}")));
+        let rest = survivors(&work.rest());
+        return Err(lost(args, &format!("was lost before the command ended{why}{rest}")));
     }
     report(released, args);
     Ok(code)
@@ -111,12 +112,12 @@ async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signa
             let why = timeout(held.remaining().saturating_add(CHECK), held.lost());
             let (why, ()) = tokio::join!(why, stop_at_loss(work, held, args));
             let why = why.map_or_else(|_| "it could not be renewed".to_owned(), |why| why.to_string());
-            format!("was lost, and the command was stopped: {why}")
+            format!("was lost, and {}: {why}", stopped(&work.rest()))
         }
         never = renewing_early(held, args) => match never {},
         max_hold = near_max_hold(args) => {
             work.stop(margin(args, max_hold)).await;
-            format!("may be held for {} (--max-hold): the command was stopped", durations::shown(max_hold))
+            format!("may be held for {} (--max-hold): {}", durations::shown(max_hold), stopped(&work.rest()))
         }
     };
     // Processes that cannot be killed keep the lock, as long as the servers renew it.
@@ -124,7 +125,7 @@ async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signa
         _ = ended(work, args, signals) => {}
         () = losing(held, Duration::ZERO) => {}
     }
-    Err(lost(args, &what))
+    Err(lost(args, &format!("{what}{}", survivors(&work.rest()))))
 }
 
 async fn stop_at_loss(work: &mut Work, held: &Held, args: &Run) {
@@ -137,10 +138,10 @@ async fn stop_at_loss(work: &mut Work, held: &Held, args: &Run) {
 async fn ended(work: &mut Work, args: &Run, signals: &mut Signals) -> u8 {
     let code = work.command_ended(signals).await;
     if timeout(SILENCE, work.rest_ended(signals)).await.is_err() {
-        let rest: Vec<String> = work.rest().iter().map(ToString::to_string).collect();
+        let rest = work.rest();
         if !args.quiet && !rest.is_empty() {
             let message =
-                about(args, &format!("is kept until these processes have ended: {}", rest.join(" ")));
+                about(args, &format!("is kept until these processes have ended: {}", listed(&rest)));
             // A full pipe must not keep lockfence from stopping them.
             spawn_blocking(move || text::say(&message));
         }

@@ -4,6 +4,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
+use nix::unistd::Pid;
+
 use crate::args::Run;
 use crate::failure::{Failure, LOST, NOT_EXECUTABLE, NOT_FOUND, USE_A_SHELL};
 use crate::{misplaced, text};
@@ -13,6 +15,20 @@ pub(super) const SILENCE: Duration = Duration::from_secs(1);
 
 pub(super) fn lost(args: &Run, what: &str) -> Failure {
     Failure::new(LOST, about(args, what))
+}
+
+/// `rest` are the processes that have outlasted KILL, such as those of another user.
+pub(super) fn stopped(rest: &[Pid]) -> &'static str {
+    if rest.is_empty() { "the command was stopped" } else { "the command could not be stopped" }
+}
+
+/// The end of a message about a lost lock.
+pub(super) fn survivors(rest: &[Pid]) -> String {
+    if rest.is_empty() { String::new() } else { format!("; these processes still run: {}", listed(rest)) }
+}
+
+pub(super) fn listed(processes: &[Pid]) -> String {
+    processes.iter().map(Pid::to_string).collect::<Vec<_>>().join(" ")
 }
 
 pub(super) fn detail(args: &Run, what: &str) {
