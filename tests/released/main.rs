@@ -11,7 +11,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const RELEASES: [&str; 7] = ["7f1f49c", "2c75dc3", "47dda2c", "aafa747", "931e33a", "a58176a", "339a251"];
+const RELEASES: [&str; 8] =
+    ["7f1f49c", "2c75dc3", "47dda2c", "aafa747", "931e33a", "a58176a", "339a251", "55d336f"];
 /// A lease that does not end while a test runs.
 const LONG_MS: u64 = 600_000;
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -4,6 +4,7 @@
 mod at_2c75dc3;
 mod at_339a251;
 mod at_47dda2c;
+mod at_55d336f;
 mod at_7f1f49c;
 mod at_931e33a;
 mod at_a58176a;
@@ -66,5 +67,6 @@ server_tests! {
         let sentinel = Sentinel::watch(&server);
         let address = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
         run(at_339a251::inspection(&address));
+        run(at_55d336f::details(&address, kind.is_valkey()));
     }
 }
