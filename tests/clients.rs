@@ -12,6 +12,7 @@ const PAGE: &str = include_str!("../docs/clients/README.md");
 /// Longer than the timeouts of go-redis with all its retries, and than the TTL on the page.
 const WAIT: Duration = Duration::from_secs(31);
 const PATIENCE: Duration = Duration::from_secs(60);
+const REQUESTS_PER_SECOND: u64 = 2;
 
 // Each program sends the lines that it reads as commands, and prints their replies. An error ends it.
 const REDIS_PY: &str = r#"
@@ -121,7 +122,7 @@ impl Driver {
         let commands: Vec<&str> = block.lines().map(|line| line.split('#').next().unwrap().trim()).collect();
         let [acquire, extend, write, release] = commands.try_into().expect("four commands");
 
-        let mut replies = (0..(WAIT + PATIENCE).as_secs()).map(|_| self.ask(acquire));
+        let mut replies = (0..(WAIT + PATIENCE).as_secs() * REQUESTS_PER_SECOND).map(|_| self.ask(acquire));
         let token = replies.find(|reply| reply != "null").expect("a grant");
         assert_eq!(self.ask(extend), "1");
         assert_eq!(self.ask(&write.replace("token", &token).replace("value", self.name)), "OK");

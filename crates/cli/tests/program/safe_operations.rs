@@ -28,6 +28,7 @@ fn the_procedures_work_on_the_shipped_files() {
         ] {
             scope.spawn(move || on_oldest_and_newest(procedure));
         }
+        the_primary_goes_on_alone_and_gets_two_hosts_again(ServerKind::System);
     });
 }
 
@@ -114,11 +115,19 @@ fn new_passwords_end_no_lock_and_outlast_a_restart_and_a_failover(kind: ServerKi
 }
 
 fn the_last_replica_goes_on_alone_and_gets_two_hosts_again(kind: ServerKind) {
+    go_on_with_one_host(kind, 2);
+}
+
+fn the_primary_goes_on_alone_and_gets_two_hosts_again(kind: ServerKind) {
+    go_on_with_one_host(kind, 0);
+}
+
+fn go_on_with_one_host(kind: ServerKind, survivor: usize) {
     const HAS_LATER_WRITE: &str = "redis-cli GET {report}:text # => alone";
     let (steps, ports) = (Steps::read(), [PortLease::take(), PortLease::take()]);
     let mut hosts = hosts_in_use(kind, &ports);
     let [promote, wait_for_replicas] = scripts("Only one replica is left");
-    hosts.reverse();
+    hosts.swap(0, survivor);
     hosts[1..].iter_mut().for_each(Host::crash);
     let address = hosts[0].address.clone();
 
