@@ -26,6 +26,29 @@ test('a holder is told of its loss under fake timers that replace node:timers, a
     return 'done';`,
   ));
 
+const SINON = "require('@sinonjs/fake-timers')";
+for (const [name, install] of Object.entries({
+  "Sinon's fake timers": `require('lockfence') && ${SINON}.install({ toNotFake: ['nextTick'] })`,
+  "Sinon's fake clock from before the import": `${SINON}.install({ toFake: ['Date', 'hrtime', 'performance'] })`,
+})) {
+  test(`leases and waits follow the real clock under ${name}`, (t) =>
+    run(
+      t,
+      `const assert = require('node:assert');
+      const clock = ${install};
+      for (const Kind of [require('lockfence').Lockfence, require('lockfence/testing').FakeLockfence]) {
+        const locks = new Kind(redis);
+        const lock = await locks.acquire(Kind.name, { ttl: 600_000 });
+        clock.tick(3_600_000);
+        assert(lock.remaining > 0);
+        await assert.rejects(locks.acquire(Kind.name, { wait: 20 }), /LockHeld|NoQuorum/);
+        await lock.release();
+      }
+      clock.uninstall();
+      return 'done';`,
+    ));
+}
+
 test('works where built-in modules cannot be required, as in a bundle that is an ES module', (t) =>
   run(
     t,
