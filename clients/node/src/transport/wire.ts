@@ -112,6 +112,11 @@ export function isQueueFull(thrown: unknown): boolean {
   return errorOf(thrown).message === 'The queue is full';
 }
 
+/** Whether node-redis has not sent a command because its abort signal has fired. */
+export function isAborted(thrown: unknown): boolean {
+  return errorOf(thrown).message === 'The command was aborted';
+}
+
 export function isUnknownCommand(thrown: unknown): boolean {
   return /^(ERR )?(unknown|unsupported) command/i.test(errorOf(thrown).message);
 }

@@ -5,6 +5,7 @@ import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { Fenced, Lockfence } from 'lockfence';
+import { testAborts } from '../aborts.js';
 import { CASES } from '../confirmations.js';
 import {
   DRIVERS,
@@ -72,6 +73,7 @@ test('old drivers', async (t) => {
     });
   }
 
+  await testAborts(t, ofNodeRedis('node-redis 5.0.0', load('@redis/client')));
   await testViews(t, ofNodeRedis('node-redis 5.0.0', load('@redis/client')));
 
   await t.test('ioredis 5.0.0, all pairs of options', (t) => assertParity(t, 'ioredis', { Redis }, 5));
