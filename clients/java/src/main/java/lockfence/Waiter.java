@@ -62,7 +62,8 @@ final class Waiter {
         LocalQueues.Ticket ticket = session.queues.join(name, deadline);
         Optional<Renewal> granted = Optional.empty();
         try {
-            while (isWanted.getAsBoolean()) {
+            // isWanted is asked only after a wait, because a group checks all its leases for the answer.
+            do {
                 session.checkUsable();
                 if (Thread.interrupted()) {
                     throw new InterruptedException();
@@ -86,7 +87,7 @@ final class Waiter {
                 } catch (UnavailableException outage) {
                     pauseAfter(outage, ticket);
                 }
-            }
+            } while (isWanted.getAsBoolean());
             return Optional.empty();
         } finally {
             ticket.leave(granted.isPresent());

@@ -11,6 +11,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.stream.IntStream;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Proxy;
@@ -21,6 +22,7 @@ import lockfence.kit.Tuned;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import redis.clients.jedis.RedisClient;
 
 class WaitingTest extends Scenario {
     private static final int CROWD = 1000;
@@ -187,6 +189,28 @@ class WaitingTest extends Scenario {
         server.vacate("b");
         assertEquals(group.result().token("a"), server.count("a", "token"));
         assertEquals(2, server.count("a", "grants"));
+    }
+
+    /** Each check of a lease reads the clock. */
+    @Test
+    void aGroupDoesNotCheckAllItsLeasesForEachFreeLock() throws Exception {
+        RedisClient client = own(RedisClient.create(Server.HOST, server().port()));
+        Driver driver = new JedisDriver(client, JedisDriver.DEFAULT_POOL_SIZE, work -> work.apply(client));
+        Thread caller = Thread.currentThread();
+        AtomicLong readings = new AtomicLong();
+        Lockfence locks = own(new Lockfence(new Session(driver, new Clock() {
+            @Override
+            long nanoTime() {
+                if (Thread.currentThread().equals(caller)) {
+                    readings.incrementAndGet();
+                }
+                return super.nanoTime();
+            }
+        })));
+        List<String> names = IntStream.range(0, 300).mapToObj(String::valueOf).toList();
+        locks.acquireAll(names, LONG).close();
+        long forEach = readings.get() / names.size();
+        assertTrue(forEach < 100, forEach + " readings for each lock");
     }
 
     /** Otherwise each waiter of a backlog would reach the server just before its deadline. */
