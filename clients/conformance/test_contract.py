@@ -5,7 +5,14 @@ import re
 
 from worker import HERE, ROOT
 
-NOT_SCENARIOS = {"test_bank.py", "test_contract.py", "test_first_programs.py", "test_recipes.py", "test_script.py"}
+NOT_SCENARIOS = {
+    "test_bank.py",
+    "test_contract.py",
+    "test_first_programs.py",
+    "test_quorum_changes.py",
+    "test_recipes.py",
+    "test_script.py",
+}
 
 
 def test_the_rules_are_the_scenarios():

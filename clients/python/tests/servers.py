@@ -47,9 +47,12 @@ def eventually(check: Callable[[], Any], seconds: float = 60) -> Any:
 
 
 class Server:
-    def __init__(self, *options: str, sentinel: bool = False, plain: bool = False) -> None:
+    def __init__(
+        self, *options: str, sentinel: bool = False, plain: bool = False, environment: dict[str, str] | None = None
+    ) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="lockfence-python-"))
         self.options, self.sentinel, self.plain = options, sentinel, plain
+        self.environment = environment or {}
         self.port = 0
         self.start()
 
@@ -68,7 +71,9 @@ class Server:
             if shutil.which("setpriv"):
                 command = ["setpriv", "--pdeathsig", "KILL", *command]  # if the test itself is killed
             with open(self.folder / "log", "a") as log:
-                self.process = subprocess.Popen(command + ["--sentinel"] * self.sentinel, stdout=log, stderr=log)
+                self.process = subprocess.Popen(
+                    command + ["--sentinel"] * self.sentinel, stdout=log, stderr=log, env=os.environ | self.environment
+                )
             eventually(lambda: self.process.poll() is not None or self._answers())
             if self.process.returncode is None:
                 return
