@@ -94,14 +94,12 @@ impl Held {
     /// Waits until the lock is lost, and says why. If it is broken or taken this returns within about a second; if no node
     /// answers, when the lease expires.
     pub async fn lost(&self) -> Lost {
-        let mut lost = self.lease.lost.subscribe();
-        let reason = tokio::select! {
+        tokio::select! {
             biased;
-            reason = lost.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
+            reason = self.lease.ended() => reason,
             // The task that renews it has ended with its runtime.
-            () = self.orders.closed() => None,
-        };
-        reason.unwrap_or(Lost::Released)
+            () = self.orders.closed() => Lost::Released,
+        }
     }
 
     /// Why the lock is lost, if it is. To decide whether to go on, use [`Self::is_held`]: it notices an expired lease a

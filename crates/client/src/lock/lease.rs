@@ -42,6 +42,15 @@ impl Lease {
         });
     }
 
+    /// Waits for [`Self::end`], and returns the reason.
+    pub(super) fn ended(&self) -> impl Future<Output = Lost> + use<> {
+        let mut lost = self.lost.subscribe();
+        async move {
+            let reason = lost.wait_for(Option::is_some).await;
+            reason.ok().and_then(|reason| reason.clone()).unwrap_or(Lost::Released)
+        }
+    }
+
     pub(super) fn stays_until(&self) -> Option<Instant> {
         self.stays_until.get().copied()
     }

@@ -21,6 +21,7 @@ mod endings;
 mod examples;
 mod faults;
 mod given_up;
+mod large_groups;
 mod leases;
 mod modes;
 mod outages;
