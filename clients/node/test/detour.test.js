@@ -112,6 +112,17 @@ test("a view's requests keep their order when another line gets room", async () 
   assert.deepEqual(client.from('a'), words);
 });
 
+test('a view waits for a further connection only until its usual line has room', async () => {
+  const client = new Client();
+  await client.sendFromViews(32);
+  client.handshake = () => new Promise(() => {});
+  await client.sendFromViews(64);
+  for (let roundTrip = 0; roundTrip < 2; roundTrip++) {
+    await client.answer();
+    assert.deepEqual(client.loads.filter(Boolean), Array(8).fill(4));
+  }
+});
+
 for (const [fault, handshake, ticks] of [
   ['is refused', () => Promise.reject(new Error('ERR max number of clients reached')), 0],
   ['does not open', () => new Promise(() => {}), 1],
