@@ -1,5 +1,6 @@
 // The signal of a node-redis view fires. The client then refuses each command of that view, also a release.
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Lockfence } from 'lockfence';
 import Redlock from 'lockfence/redlock';
@@ -46,6 +47,19 @@ async function assertReleased(clients, proxies, { isOvertaken = true, wrap = (vi
     await until(async () => proxies[0].resets > 0 || stat(server, 'cmdstat_lock.acquire'));
     await until(() => isFree(server));
   }
+}
+
+/** A client that is offline would queue the release, and its `close` would wait for that. */
+export async function assertClosesInOutage(t, connect) {
+  const server = await serve(t);
+  const [redis, shutdown] = [await connect(t, server), new AbortController()];
+  const lock = await new Lockfence(redis.withAbortSignal(shutdown.signal)).acquire(NAME, { ttl: TTL });
+  await Promise.all([once(redis, 'error'), server.stop()]);
+  shutdown.abort();
+  await lock.release();
+  let isClosed = false;
+  redis.close().then(() => (isClosed = true));
+  await until(() => isClosed);
 }
 
 const CASES = {
@@ -100,6 +114,8 @@ const CASES = {
     await redis.close();
     await until(() => isFree(server));
   },
+
+  'whose client still closes in an outage': (t, { single }) => assertClosesInOutage(t, single),
 
   async "with redlock's keys"(t, { single }) {
     const server = await serve(t);

@@ -50,6 +50,7 @@ export async function startServer({ port, lines = [], isSentinel = false, hasMod
     freeze: () => process.kill(pid, 'SIGSTOP'),
     thaw: () => process.kill(pid, 'SIGCONT'),
     async stop() {
+      if (keeper.stdin.writableEnded) return;
       admin.destroy();
       keeper.stdin.end();
       await new Promise((done) => keeper.once('exit', done));
