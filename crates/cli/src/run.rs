@@ -105,21 +105,25 @@ fn start(held: &Held, args: &Run) -> Result<Work, Failure> {
 
 /// Returns the command's exit code, or stops the work if it may not go on.
 async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signals) -> Result<u8, Failure> {
-    let what = tokio::select! {
+    let (is_stopped, what) = tokio::select! {
         biased;
         code = ended(work, args, signals) => return Ok(code),
         () = losing(held, margin(args, args.ttl)) => {
             let why = timeout(held.remaining().saturating_add(CHECK), held.lost());
-            let (why, ()) = tokio::join!(why, stop_at_loss(work, held, args));
+            let (why, is_stopped) = tokio::join!(why, stop_at_loss(work, held, args));
             let why = why.map_or_else(|_| "it could not be renewed".to_owned(), |why| why.to_string());
-            format!("was lost, and {}: {why}", stopped(&work.rest()))
+            (is_stopped, format!("was lost, and {}: {why}", stopped(is_stopped)))
         }
         never = renewing_early(held, args) => match never {},
         max_hold = near_max_hold(args) => {
-            work.stop(margin(args, max_hold)).await;
-            format!("may be held for {} (--max-hold): {}", durations::shown(max_hold), stopped(&work.rest()))
+            let is_stopped = work.stop(margin(args, max_hold)).await;
+            let limit = durations::shown(max_hold);
+            (is_stopped, format!("may be held for {limit} (--max-hold): {}", stopped(is_stopped)))
         }
     };
+    if is_stopped {
+        return Err(lost(args, &what));
+    }
     // Processes that cannot be killed keep the lock, as long as the servers renew it.
     tokio::select! {
         _ = ended(work, args, signals) => {}
@@ -128,11 +132,12 @@ async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signa
     Err(lost(args, &format!("{what}{}", survivors(&work.rest()))))
 }
 
-async fn stop_at_loss(work: &mut Work, held: &Held, args: &Run) {
-    work.stop(grace::at_loss(args, held)).await;
+async fn stop_at_loss(work: &mut Work, held: &Held, args: &Run) -> bool {
+    let is_stopped = work.stop(grace::at_loss(args, held)).await;
     if !held.is_held() {
         grace::warn_of_overlap(args);
     }
+    is_stopped
 }
 
 async fn ended(work: &mut Work, args: &Run, signals: &mut Signals) -> u8 {

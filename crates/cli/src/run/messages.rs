@@ -17,9 +17,8 @@ pub(super) fn lost(args: &Run, what: &str) -> Failure {
     Failure::new(LOST, about(args, what))
 }
 
-/// `rest` are the processes that have outlasted KILL, such as those of another user.
-pub(super) fn stopped(rest: &[Pid]) -> &'static str {
-    if rest.is_empty() { "the command was stopped" } else { "the command could not be stopped" }
+pub(super) fn stopped(is_stopped: bool) -> &'static str {
+    if is_stopped { "the command was stopped" } else { "the command could not be stopped" }
 }
 
 /// The end of a message about a lost lock.

@@ -112,17 +112,21 @@ impl Work {
         rest
     }
 
-    /// Stops the command and everything it started: TERM first, KILL after the grace.
-    pub(crate) async fn stop(&mut self, grace: Duration) {
+    /// Stops the command and everything it started: TERM first, KILL after the grace. Returns whether all have ended.
+    pub(crate) async fn stop(&mut self, grace: Duration) -> bool {
         self.interrupt(Signal::SIGTERM);
         let begin = Instant::now();
-        while !self.processes().is_empty() && begin.elapsed() < grace.saturating_add(KILLED) {
+        while !self.processes().is_empty() {
+            if begin.elapsed() >= grace.saturating_add(KILLED) {
+                return false;
+            }
             let pause = grace.checked_sub(begin.elapsed()).unwrap_or_else(|| {
                 self.interrupt(Signal::SIGKILL);
                 KILL_AGAIN
             });
             let _ = timeout(pause, self.child_ended.recv()).await;
         }
+        true
     }
 
     fn pass_on(&mut self, Received { signal, from_keyboard }: Received) {
