@@ -1,4 +1,4 @@
-// oldest.test.js runs the same cases with the oldest drivers.
+// oldest.js runs the same cases with the oldest drivers.
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Lockfence } from 'lockfence';

@@ -1,4 +1,4 @@
-// A fenced write works wherever the driver's own command works. oldest.test.js does the same for older drivers.
+// A fenced write works wherever the driver's own command works. oldest.js does the same for older drivers.
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import * as ioredis from 'ioredis';

@@ -1,4 +1,4 @@
-// oldest.test.js runs the same cases with the oldest node-redis.
+// oldest.js runs the same cases with the oldest node-redis.
 import { test } from 'node:test';
 import { assertClosesInOutage, testAborts } from '../aborts.js';
 import { nodeRedis } from '../helpers.js';
