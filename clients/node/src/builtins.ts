@@ -11,13 +11,15 @@ export const EventEmitter: typeof import('node:events') = builtin('events') ?? r
 export const { setMaxListeners } = EventEmitter;
 export const { createConnection }: typeof import('node:net') = builtin('net') ?? require('node:net');
 export const { hostname }: typeof import('node:os') = builtin('os') ?? require('node:os');
-const { performance: clock }: typeof import('node:perf_hooks') = builtin('perf_hooks') ?? require('node:perf_hooks');
-/** Sinon puts a fake `now` on the object itself, perhaps before this runs. */
-export const performance: { now(): number } = { now: (Object.getPrototypeOf(clock).now ?? clock.now).bind(clock) };
 export const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout }: typeof import('node:timers') =
   builtin('timers') ?? require('node:timers');
 export const { setTimeout: sleep }: typeof import('node:timers/promises') =
   builtin('timers/promises') ?? require('node:timers/promises');
+const { performance: clock }: typeof import('node:perf_hooks') = builtin('perf_hooks') ?? require('node:perf_hooks');
+/** Sinon puts a fake `now` on the object itself, perhaps before this runs. */
+const realClock = { now: (Object.getPrototypeOf(clock).now ?? clock.now).bind(clock) };
+/** The clock that the timers follow. Sinon marks its fake timers with the property `clock`. */
+export const performance: { now(): number } = 'clock' in setTimeout ? clock : realClock;
 
 function builtin(name: string): object | undefined {
   return process.getBuiltinModule?.(name);

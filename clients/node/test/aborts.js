@@ -50,8 +50,8 @@ async function assertReleased(clients, proxies, { isOvertaken = true, wrap = (vi
 }
 
 /** A client that is offline would queue the release, and its `close` would wait for that. */
-export async function assertClosesInOutage(t, connect) {
-  const server = await serve(t);
+export async function assertClosesInOutage(t, connect, lines = []) {
+  const server = await serve(t, { lines });
   const [redis, shutdown] = [await connect(t, server), new AbortController()];
   const lock = await new Lockfence(redis.withAbortSignal(shutdown.signal)).acquire(NAME, { ttl: TTL });
   await Promise.all([once(redis, 'error'), server.stop()]);

@@ -49,6 +49,22 @@ for (const [name, install] of Object.entries({
     ));
 }
 
+test("leases and waits follow Sinon's clock if its timers are from before the import", (t) =>
+  run(
+    t,
+    `const assert = require('node:assert');
+    const clock = ${SINON}.install({ toNotFake: ['nextTick'] });
+    const locks = new (require('lockfence/testing').FakeLockfence)();
+    const lock = await locks.acquire('a', { ttl: 1000 });
+    let error;
+    locks.acquire('a', { wait: 5000 }).catch((thrown) => (error = thrown));
+    await clock.tickAsync(6000);
+    assert.equal(error?.name, 'LockHeld');
+    assert(lock.remaining > 0);
+    clock.uninstall();
+    return 'done';`,
+  ));
+
 test('works where built-in modules cannot be required, as in a bundle that is an ES module', (t) =>
   run(
     t,
