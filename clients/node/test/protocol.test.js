@@ -310,6 +310,23 @@ test('an expired lease blames the servers only if the process was running', () =
   assert.equal(machine.loss.kind, 'noQuorum');
 });
 
+for (const [name, replies] of Object.entries({
+  'a renewal': { extend: DENIED, check: CONFIRMED },
+  'a check': { extend: CONFIRMED, check: DENIED },
+})) {
+  test(`the servers are blamed if one has long been down, and ${name} finds no lease on another`, () => {
+    const { machine, open, answer } = hold();
+    for (let steps = 0; steps < 100 && !machine.loss; steps++) {
+      const now = machine.deadline;
+      machine.onTime(now);
+      answer(now, CONFIRMED, now < 10_000 ? CONFIRMED : replies[open[0]?.command.kind], DOWN);
+      machine.isHeld(now);
+    }
+    assert.equal(machine.loss.kind, 'noQuorum');
+    assert.deepEqual(machine.loss.failures.map(Boolean), [false, true, true]);
+  });
+}
+
 test('a server that has not answered gets no more checks, and a failed renewal is soon repeated', () => {
   const { machine, open, answer } = hold();
   machine.renew(60_000, 1);

@@ -8,6 +8,7 @@ import {
   type Failure,
   type Machine,
   NO_ANSWER,
+  NO_LEASE,
   type Owner,
   type Reply,
   type Request,
@@ -99,7 +100,10 @@ export class Hold implements Machine {
 
   /** Why each server has not confirmed the last renewal. */
   get failures(): (Failure | undefined)[] {
-    return this.#servers.map((at) => at.failure ?? (at.grantedAt === this.#renewedAt ? undefined : NO_ANSWER));
+    return this.#servers.map((at) => {
+      if (at.state === 'missing') return at.failure ?? NO_LEASE;
+      return at.failure ?? (at.grantedAt === this.#renewedAt ? undefined : NO_ANSWER);
+    });
   }
 
   /** Whether final refusals that came after these `failures` leave no majority. */
@@ -125,6 +129,8 @@ export class Hold implements Machine {
     else if (request.command.kind === 'check') this.#onCheck(at, reply, now);
     else if (request.command.kind === 'extend' && request.sentAt > at.grantedAt) this.#onRenewal(at, request, reply);
     this.#tally();
+    // A server has lost the lease, and the majority now needs one whose lease has ended. That is no stall.
+    if (this.renews && !this.loss && now >= this.endsAt) this.#lose({ kind: 'noQuorum', failures: this.failures });
   }
 
   /** Ends the hold if its time has passed. */

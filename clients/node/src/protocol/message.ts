@@ -69,6 +69,7 @@ export function failure(cause: Failure['cause'], message: string): Failure {
 }
 
 export const NO_ANSWER = failure('unknown', 'no answer');
+export const NO_LEASE = failure('temporary', 'this server does not have the lease');
 
 /** The owner of a lease. It is never used again after its release. */
 export class Owner {
