@@ -58,8 +58,8 @@ export class Deferral {
   /** Lock requests that wait for the answer, and their owners. */
   #waiting: (() => void)[] = [];
   readonly #waitingOwners = new Set<string | undefined>();
-  /** The results of writes reach their callers in order, although only some of them wait for a confirmation. */
-  #writes = new Turns();
+  /** The results of a view's writes reach their callers in order, although only some of them wait for a confirmation. */
+  #writes = new WeakMap<Driver, Turns>();
   #receipt?: string;
 
   constructor(driver: Driver, router: Router, receipts: Receipts, spares: SpareKeys | undefined) {
@@ -90,8 +90,9 @@ export class Deferral {
   }
 
   /** Asks again if the client has reconnected since a yes, so that a later burst of writes finds an answer. */
-  refresh(lockKey: string): void {
-    if (this.#answer?.mayDefer && this.#suitsClient && this.#answerFor(lockKey) === undefined) this.#askInfo(lockKey);
+  refresh(view: Driver, lockKey: string): void {
+    if (this.#answer?.mayDefer && this.#suitsClient && this.#answerFor(lockKey) === undefined)
+      this.#askInfo(view, lockKey);
   }
 
   /** A lone request to a server that holds no replies has no order to keep. Counting it would slow each lock down. */
@@ -109,7 +110,7 @@ export class Deferral {
     if (mayDefer !== undefined) return mayDefer && isAmongMany ? 'deferred' : 'held';
 
     if (words[0] === 'LOCK.ACQUIRE' && (!isAmongMany || this.#questions === 0)) return 'question';
-    if (isOfLock && (isAmongMany || this.#answer?.mayDefer)) this.#askInfo(key);
+    if (isOfLock && (isAmongMany || this.#answer?.mayDefer)) this.#askInfo(call.view, key);
     // Writes never wait here: they keep their order with the client's own commands.
     const isAnswerNear = this.#questions > 0 && !this.#router.isDelayed;
     return isAmongMany && isAnswerNear && !isForData(call) ? 'later' : 'held';
@@ -165,7 +166,7 @@ export class Deferral {
     dispatch(call.with(words.at(-1) === 'WITHINFO' ? words : [...words, 'WITHINFO'], onAnswer, onError));
   }
 
-  #askInfo(key: string): void {
+  #askInfo(view: Driver, key: string): void {
     if (this.#questions > 0 || performance.now() < this.#nextInfo || forbidden.has(this.#driver)) return;
     this.#questions++;
     const onAnswer = (map: unknown) => {
@@ -177,7 +178,7 @@ export class Deferral {
       if (codeOf(error) === undefined) this.#onMap(key, null);
       else onAnswer(null);
     };
-    this.#router.send(new Call('ask', key, ['LOCK.INFO', key], undefined, onAnswer, onError));
+    this.#router.send(new Call(view, 'ask', key, ['LOCK.INFO', key], undefined, onAnswer, onError));
   }
 
   #wait(call: Call, dispatch: Dispatch): void {
@@ -236,19 +237,26 @@ export class Deferral {
       return;
     }
     // After a failover, the former primary's results hold up no others.
-    if (String(receipt) !== this.#receipt) this.#writes = new Turns();
+    if (String(receipt) !== this.#receipt) this.#writes = new WeakMap();
     this.#receipt = String(receipt);
-    const inTurn = isForData(call) ? this.#writes.take() : (end: () => void) => end();
-    this.#receipts.confirm(confirmKey, this.#receipt, isForData(call), this.#spares, call.key).then(
+    const inTurn = isForData(call) ? this.#turnsOf(call.view).take() : (end: () => void) => end();
+    this.#receipts.confirm(confirmKey, this.#receipt, isForData(call), this.#spares, call.view, call.key).then(
       () => inTurn(() => this.#deliver(call.resolve, result)),
       (error) => inTurn(() => this.#deliver(call.reject, error)),
     );
   }
 
+  #turnsOf(view: Driver): Turns {
+    const turns = this.#writes.get(view) ?? new Turns();
+    this.#writes.set(view, turns);
+    return turns;
+  }
+
   /** Ends a call that needs no confirmation. */
   #end(call: Call, deliver: Deliver, value: unknown): void {
-    if (this.#writes.isEmpty || !isForData(call)) this.#deliver(deliver, value);
-    else this.#writes.take()(() => this.#deliver(deliver, value));
+    const turns = isForData(call) ? this.#writes.get(call.view) : undefined;
+    if (!turns || turns.isEmpty) this.#deliver(deliver, value);
+    else turns.take()(() => this.#deliver(deliver, value));
   }
 
   /** Many results come at once. They count as open until their callers have gone on, or the next 8 would be held. */
