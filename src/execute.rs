@@ -74,6 +74,7 @@ fn transact<R>(
     work: impl FnOnce(&mut Transaction<'_, BlockedClient>) -> R,
 ) -> R {
     let _half_changed = AbortOnPanic;
+    lock.set_expired_aside(now.mono);
     let quarantine_ends = state.no_grants_before(now.mono);
     let State { issuer, queues, .. } = state;
     let queue = queues.queue_mut(db, name);

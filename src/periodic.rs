@@ -23,7 +23,8 @@ const PAUSED_MS: u64 = 10;
 /// Delay before the next try if the server refuses writes (too few replicas, a failed save).
 const REFUSED_MS: u64 = 100;
 
-// Limits for one run of the timer: other clients wait meanwhile.
+// Limits for one run of the timer: other clients wait meanwhile. The timer runs once in a turn of the server's loop, and
+// pipelines can make more work than this in a turn. So while it is behind, each change or wait since its last run adds one.
 const MAX_QUEUES: usize = 200;
 const MAX_TIMEOUTS: usize = 1_000;
 const MAX_IDLE_RECORDS: usize = 500;
@@ -60,16 +61,21 @@ fn run(ctx: Ctx) {
     let now = clock::now().mono;
     let loading = raw::REDISMODULE_CTX_FLAGS_LOADING | raw::REDISMODULE_CTX_FLAGS_ASYNC_LOADING;
     let must_wait = ctx.flags() & loading != 0 || must_not_write();
+    let extra = state::with(|state| state.work_since_run.take()).unwrap_or(0);
     if !must_wait {
         if !state::with(|state| state.is_replica) {
             release_undelivered(ctx, now);
-            state::with(|state| state.queues.due_checks(now, MAX_QUEUES))
+            state::with(|state| state.queues.due_checks(now, MAX_QUEUES + extra))
                 .iter()
                 .for_each(|key| serve_queue(ctx, key, now));
         }
-        (0..MAX_IDLE_RECORDS).all(|_| check_next_record(ctx));
+        (0..MAX_IDLE_RECORDS + extra).all(|_| check_next_record(ctx));
     }
-    (0..MAX_TIMEOUTS).all(|_| waiters::time_out_next(ctx, now));
+    (0..MAX_TIMEOUTS + extra).all(|_| waiters::time_out_next(ctx, now));
+    state::with(|state| {
+        let is_behind = !must_wait && state.next_due().is_some_and(|due| due <= now);
+        state.work_since_run = is_behind.then_some(0);
+    });
     timer::arm_not_before(ctx, if must_wait { now.plus_ms(PAUSED_MS) } else { now });
 }
 
@@ -132,18 +138,22 @@ fn check_next_record(ctx: Ctx) -> bool {
                     && state.drops_idle_records()
                     && state.queues.queue(db, &name).is_none()
                     && state.issuer.can_forget(lock.counter(), now);
-                state.schedule_idle_check(db, &name, lock, now);
+                if !may_drop {
+                    state.schedule_idle_check(db, &name, lock, now);
+                }
                 may_drop.then(|| lock.holders().map(|holder| Notice::lost(&holder, now.mono)).collect())
             })
         })
     };
-    // In a cluster this fails while the record's slot is still being imported. Then the record stays.
-    if let Some(expired) = expired
-        && let Some(delete) = state::with(|state| state.server_commands.delete)
+    let Some(expired) = expired else { return true };
+    if let Some(delete) = state::with(|state| state.server_commands.delete)
         && ctx.call(c"E!", delete, &[key_name.get()]).error().is_none()
     {
         state::with(|state| state.stats.idle_dropped += 1);
         expired.iter().for_each(|notice| monitor::notify(ctx, key_name.get(), notice));
+    } else if let Value::Lock(record) = value(&mut Key::to_write(ctx, key_name.get())) {
+        // In a cluster, the deletion fails while the record's slot is still being imported.
+        record.change(|lock| state::with(|state| state.schedule_idle_check(db, &name, lock, now)));
     }
     true
 }

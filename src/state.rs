@@ -9,7 +9,7 @@ use std::ffi::CStr;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use lockfence_core::clock::{Instant, Now};
+use lockfence_core::clock::{Instant, Now, sooner};
 use lockfence_core::codec::Changes;
 use lockfence_core::histogram::Histogram;
 use lockfence_core::idle_schedule::IdleSchedule;
@@ -272,6 +272,8 @@ pub(crate) struct State {
     pub(crate) spare_changes: Changes,
     /// The one timer, and when it fires.
     pub(crate) timer: Option<(Timer, Instant)>,
+    /// While the timer is behind: how many changes and waits have been made since its last run.
+    pub(crate) work_since_run: Option<usize>,
     /// The context that subscribes to the event before sleep.
     pub(crate) subscriber: Option<Ctx>,
     pub(crate) turn: Turn,
@@ -356,8 +358,22 @@ impl State {
         }
     }
 
+    /// See [`crate::periodic`].
+    pub(crate) const fn count_work_for_timer(&mut self) {
+        if let Some(work) = &mut self.work_since_run {
+            *work += 1;
+        }
+    }
+
+    /// When the timer has work next.
+    pub(crate) fn next_due(&self) -> Option<Instant> {
+        let release = self.pending_grants.iter().filter_map(|grant| grant.release_at).min();
+        sooner(sooner(self.queues.next_due(), self.idle_schedule.next_due()), release)
+    }
+
     /// Schedules the next check whether a lock's record is idle, unless an earlier one is scheduled.
     pub(crate) fn schedule_idle_check(&mut self, db: u32, name: &[u8], lock: &mut Lock, now: Now) {
+        self.count_work_for_timer();
         let latest = now.mono.plus_ms(MAX_IDLE_CHECK_MS);
         // A record stays until the clock has passed its counter (see `Issuer::can_forget`).
         let clock_passes = now.mono.plus_us(lock.counter().saturating_sub(now.wall.micros()));

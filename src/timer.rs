@@ -2,7 +2,7 @@
 //!
 //! No lease depends on it: each command checks by itself which leases have expired.
 
-use lockfence_core::clock::{Instant, sooner};
+use lockfence_core::clock::Instant;
 use once_cell::sync::OnceCell;
 use redis_module::raw;
 
@@ -25,9 +25,7 @@ pub(crate) fn arm(ctx: Ctx) {
 pub(crate) fn arm_not_before(ctx: Ctx, soonest: Instant) {
     let Some(callback) = CALLBACK.get() else { return };
     state::with(|state| {
-        let release = state.pending_grants.iter().filter_map(|grant| grant.release_at).min();
-        let next = sooner(sooner(state.queues.next_due(), state.idle_schedule.next_due()), release);
-        let Some(due) = next.map(|due| due.max(soonest)) else { return };
+        let Some(due) = state.next_due().map(|due| due.max(soonest)) else { return };
         if state.timer.as_ref().is_some_and(|(_, set_for)| *set_for <= due) {
             return;
         }

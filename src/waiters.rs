@@ -54,10 +54,11 @@ pub(crate) fn enqueue(ctx: Ctx, name: ServerStr<'_>, request: &Acquire<'_>) -> R
         let quarantine_ends = state.no_grants_before(now);
         let next_check = |queue: &Queue<_>| next_check(lock, queue, now).max(quarantine_ends);
         state.queues.enqueue(db, name.bytes(), waiter, next_check);
+        state.count_work_for_timer();
     });
     if !is_blocked {
-        let found = state::with(|state| contention(lock, state.queues.queue(db, name.bytes()), now));
-        reply::not_granted(ctx, &found, request.with_info);
+        let find = || state::with(|state| contention(lock, state.queues.queue(db, name.bytes()), now));
+        reply::not_granted(ctx, &request.with_info.then(find).unwrap_or_default(), request.with_info);
     }
     timer::arm(ctx);
     Ok(())
@@ -201,7 +202,12 @@ fn not_granted(ctx: Ctx, at: &DbKey, request: &Request<BlockedClient>, now: Inst
     ctx.select_db(at.db);
     let name = ctx.string(&at.name);
     let mut key = Key::to_read(ctx, name.get());
-    let lock = if let Value::Lock(record) = value(&mut key) { Some(record.lock()) } else { None };
+    let lock = if let Value::Lock(record) = value(&mut key) {
+        record.change(|lock| lock.set_expired_aside(now));
+        Some(record.lock())
+    } else {
+        None
+    };
     let found = state::with(|state| contention(lock, state.queues.queue(at.db, &at.name), now));
     ctx.select_db(before);
     Outcome::NotGranted(found)

@@ -17,6 +17,7 @@ mod advised_settings;
 mod aof_permissions;
 mod backups;
 mod boundary;
+mod bounds;
 mod clients;
 mod cluster;
 mod commands;

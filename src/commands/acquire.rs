@@ -2,6 +2,7 @@
 
 use lockfence_core::error::Refusal;
 use lockfence_core::owner::OwnerName;
+use lockfence_core::queue::Contention;
 use lockfence_core::replicas::Pause;
 use lockfence_core::request::{Acquire, split_defer};
 
@@ -54,7 +55,10 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     };
     let answer = with_lock(call.ctx, call.key(), |transaction| {
         let granted = transaction.acquire(&request)?;
-        Ok::<_, Failure>(granted.ok_or_else(|| transaction.contention()))
+        // A request that queues gets its answer later.
+        let tells_why = request.with_info && !request.queues();
+        let contention = || if tells_why { transaction.contention() } else { Contention::default() };
+        Ok::<_, Failure>(granted.ok_or_else(contention))
     })??;
     match answer {
         Ok(grant) => {

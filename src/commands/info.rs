@@ -33,12 +33,15 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     let mut key = Key::to_read(call.ctx, call.key());
     // During the quarantine clients may wait for a lock that has no record.
     let none = Lock::default();
+    let (now, last) = (clock::now().mono, reply::defer_field());
     let (lock, exists) = match value(&mut key) {
-        Value::Lock(record) => (record.lock(), true),
+        Value::Lock(record) => {
+            record.change(|lock| lock.set_expired_aside(now));
+            (record.lock(), true)
+        }
         Value::Nothing => (&none, false),
         Value::Fence(_) | Value::Other => return Err(Failure::WrongType),
     };
-    let (now, last) = (clock::now().mono, reply::defer_field());
     state::with(|state| {
         let queue = state.queues.queue(call.ctx.db(), call.key().bytes());
         if !exists && queue.is_none() {

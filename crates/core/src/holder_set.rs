@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::ops::Bound;
 
 use crate::clock::Instant;
 use crate::defrag::Mover;
@@ -27,12 +28,18 @@ pub(crate) struct Index {
     by_token: BTreeMap<u64, StoredHolder>,
     tokens: BTreeMap<StoredName, u64>,
     ends: BTreeSet<(Instant, u64)>,
+    /// The tokens of the leases that end after `sorted_at`. Expired holders can stay for long, and no command may read them all.
+    live: BTreeSet<u64>,
+    sorted_at: Instant,
 }
 
 impl Index {
     fn insert(&mut self, holder: StoredHolder) {
         self.tokens.insert(holder.owner.clone(), holder.token);
         self.ends.insert((holder.lease.ends, holder.token));
+        if holder.lease.is_live(self.sorted_at) {
+            self.live.insert(holder.token);
+        }
         self.by_token.insert(holder.token, holder);
     }
 
@@ -40,6 +47,31 @@ impl Index {
         if let Some(holder) = self.by_token.remove(&token) {
             self.tokens.remove(&holder.owner);
             self.ends.remove(&(holder.lease.ends, token));
+            self.live.remove(&token);
+        }
+    }
+
+    /// The end and the token of each lease that ends after `time`, earliest first.
+    fn ends_after(&self, time: Instant) -> impl Iterator<Item = (Instant, u64)> {
+        self.ends.range((Bound::Excluded((time, u64::MAX)), Bound::Unbounded)).copied()
+    }
+
+    /// The tokens in `live` whose leases have expired at `now`.
+    fn newly_expired(&self, now: Instant) -> impl Iterator<Item = u64> {
+        self.ends_after(self.sorted_at).map_while(move |(ends, token)| (ends <= now).then_some(token))
+    }
+
+    fn set_expired_aside(&mut self, now: Instant) {
+        // If many leases have expired at once, it is quicker to collect the others.
+        let many = self.live.len() / 4;
+        let expired: Vec<u64> = self.newly_expired(now).take(many + 1).collect();
+        self.sorted_at = self.sorted_at.max(now);
+        if expired.len() > many {
+            self.live = self.ends_after(now).map(|(_, token)| token).collect();
+        } else {
+            for token in &expired {
+                self.live.remove(token);
+            }
         }
     }
 }
@@ -78,6 +110,37 @@ impl HolderSet {
                 Box::new(ends.into_iter())
             }
             Self::Indexed(index) => Box::new(index.ends.iter().copied()),
+        }
+    }
+
+    /// Makes the next three functions quick for times from `now` on. They must not be asked about an earlier time.
+    pub(crate) fn set_expired_aside(&mut self, now: Instant) {
+        if let Self::Indexed(index) = self {
+            index.set_expired_aside(now);
+        }
+    }
+
+    /// The holders whose lease is live at `now`, in the order of their tokens.
+    pub(crate) fn live(&self, now: Instant) -> impl Iterator<Item = &StoredHolder> {
+        let candidates: Box<dyn Iterator<Item = &StoredHolder>> = match self {
+            Self::List(list) => Box::new(list.iter()),
+            Self::Indexed(index) => Box::new(index.live.iter().filter_map(|token| index.by_token.get(token))),
+        };
+        candidates.filter(move |holder| holder.lease.is_live(now))
+    }
+
+    pub(crate) fn live_count(&self, now: Instant) -> usize {
+        match self {
+            Self::List(_) => self.live(now).count(),
+            Self::Indexed(index) => index.live.len() - index.newly_expired(now).count(),
+        }
+    }
+
+    /// When the next live lease ends.
+    pub(crate) fn next_end(&self, now: Instant) -> Option<Instant> {
+        match self {
+            Self::List(_) => self.live(now).map(|holder| holder.lease.ends).min(),
+            Self::Indexed(index) => index.ends_after(now).next().map(|(ends, _)| ends),
         }
     }
 
@@ -161,7 +224,7 @@ impl HolderSet {
         match self {
             Self::List(list) => list.capacity() * size_of::<StoredHolder>() + names,
             Self::Indexed(_) => {
-                let entries = size_of::<((u64, StoredHolder), (StoredName, u64), (Instant, u64))>();
+                let entries = size_of::<((u64, StoredHolder), (StoredName, u64), (Instant, u64), u64)>();
                 self.len() * entries * TREE_OVERHEAD + 2 * names
             }
         }

@@ -84,6 +84,37 @@ impl Holders {
         sole.into_iter().chain(self.several().into_iter().flat_map(HolderSet::ends))
     }
 
+    /// See [`crate::lock::Lock::set_expired_aside`].
+    pub(crate) fn set_expired_aside(&mut self, now: Instant) {
+        if let Self::Several(several) = self {
+            several.set_expired_aside(now);
+        }
+    }
+
+    /// Those whose lease is live at `now`, in the order of their tokens.
+    pub(crate) fn live(&self, counter: u64, now: Instant) -> impl Iterator<Item = Holder<'_>> {
+        let several = self.several().into_iter().flat_map(move |several| several.live(now));
+        self.sole(counter).filter(|sole| sole.is_live(now)).into_iter().chain(several.map(StoredHolder::get))
+    }
+
+    pub(crate) fn live_count(&self, now: Instant) -> usize {
+        match self {
+            Self::Several(several) => several.live_count(now),
+            _ => usize::from(self.next_end(now).is_some()),
+        }
+    }
+
+    /// When the next live lease ends.
+    pub(crate) fn next_end(&self, now: Instant) -> Option<Instant> {
+        match self {
+            Self::None(_) => None,
+            Self::One { term, .. } | Self::OneWithLongName { term, .. } => {
+                Some(term.lease().ends).filter(|ends| *ends > now)
+            }
+            Self::Several(several) => several.next_end(now),
+        }
+    }
+
     pub(crate) fn by_owner(&self, owner: OwnerName<'_>, counter: u64) -> Option<Holder<'_>> {
         match self {
             Self::Several(several) => several.by_owner(owner),

@@ -75,9 +75,15 @@ impl Lock {
         self.holders.len()
     }
 
-    /// The holders whose lease is live at `now`.
+    /// Lets later questions skip the holders that have expired at `now`, of which there can be a million. They stay in the
+    /// record. Afterwards, do not ask which holders were live before `now`.
+    pub fn set_expired_aside(&mut self, now: Instant) {
+        self.holders.set_expired_aside(now);
+    }
+
+    /// The holders whose lease is live at `now`, in the order of their tokens.
     pub fn live(&self, now: Instant) -> impl Iterator<Item = Holder<'_>> {
-        self.holders().filter(move |holder| holder.is_live(now))
+        self.holders.live(self.counter, now)
     }
 
     /// The holder of that name, if its lease is live at `now`.
@@ -97,28 +103,27 @@ impl Lock {
         self.holders.by_token(token.get(), self.counter)
     }
 
-    /// The names of the holders in the record whose lease has expired at `now`: the first [`limits::EXPIRED_AT_ONCE`].
+    /// The names of the holders in the record whose lease has expired at `now`. Of more than [`limits::EXPIRED_AT_ONCE`], only
+    /// the first [`limits::EXPIRED_OF_MANY`].
     #[must_use]
     pub fn expired(&self, now: Instant) -> Vec<Box<[u8]>> {
-        let tokens = self.expired_tokens(now).take(limits::EXPIRED_AT_ONCE);
-        let expired = tokens.filter_map(|token| self.holders.by_token(token, self.counter));
+        let all = self.expired_count(now);
+        let count = if all > limits::EXPIRED_AT_ONCE { limits::EXPIRED_OF_MANY } else { all };
+        let earliest = self.holders.ends(self.counter).take(count);
+        let expired = earliest.filter_map(|(_, token)| self.holders.by_token(token, self.counter));
         expired.map(|holder| (*holder.owner.bytes()).into()).collect()
     }
 
     /// How many holders are in the record whose lease has expired at `now`.
     #[must_use]
     pub fn expired_count(&self, now: Instant) -> usize {
-        self.expired_tokens(now).count()
-    }
-
-    fn expired_tokens(&self, now: Instant) -> impl Iterator<Item = u64> {
-        self.holders.ends(self.counter).map_while(move |(ends, token)| (ends <= now).then_some(token))
+        self.holder_count() - self.holders.live_count(now)
     }
 
     /// When the next live lease ends.
     #[must_use]
     pub fn next_end(&self, now: Instant) -> Option<Instant> {
-        self.holders.ends(self.counter).map(|(ends, _)| ends).find(|ends| *ends > now)
+        self.holders.next_end(now)
     }
 
     /// Whether a request of `mode` fits beside the live holders.

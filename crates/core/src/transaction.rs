@@ -130,7 +130,7 @@ impl<H> Transaction<'_, H> {
     pub fn break_holders(&mut self, request: Break) -> usize {
         let (counter, at) = (self.lock.counter(), self.now.mono);
         let max = request.max_token.map_or(counter, Token::get).min(counter);
-        let ended = self.lock.live(at).filter(|holder| holder.token <= max).count();
+        let ended = self.lock.live(at).take_while(|holder| holder.token <= max).count();
         if max < counter {
             // They are fenced already: a higher token was issued.
             if ended > 0 {

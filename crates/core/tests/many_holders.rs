@@ -43,6 +43,31 @@ fn many_holders_behave_like_a_list() {
     assert!(list.len() > 100, "only {} holders", list.len());
 }
 
+#[test]
+fn holders_that_were_set_aside_change_no_answer() {
+    let names: Vec<String> = (0..OWNERS).map(|n| n.to_string()).collect();
+    let steps = vec((0..1000, 0..OWNERS, 0..2000_i64), 4000);
+    let (mut lock, mut now, mode) = (Lock::default(), NOW, Mode::Shared);
+    let steps = steps.new_tree(&mut TestRunner::deterministic()).unwrap().current();
+    for (token, (action, name, left)) in (1..).zip(steps) {
+        now = now.plus_us(if action < 3 { 1500 } else { 1 });
+        let owner = OwnerName::new(names[name].as_bytes());
+        // A replica can get a lease that has ended already.
+        let lease = Lease { ends: Instant::from_micros(now.micros() + left - 10), length_ms: 2 };
+        match action % 10 {
+            0..3 => lock.set_expired_aside(now),
+            3 => lock.apply(&Event::Ended { owner, at: now }),
+            4 => lock.apply(&Event::Extended { owner, token, lease }),
+            _ => lock.apply(&Event::Granted { owner, token, mode, at: now, lease }),
+        }
+        let live: Vec<Holder<'_>> = lock.holders().filter(|holder| holder.is_live(now)).collect();
+        assert!(lock.live(now).eq(live.iter().copied()));
+        assert_eq!(lock.expired_count(now), lock.holder_count() - live.len());
+        assert_eq!(lock.next_end(now), live.iter().map(|holder| holder.lease.ends).min());
+    }
+    assert!(lock.holder_count() > 100, "only {} holders", lock.holder_count());
+}
+
 fn assert_same(lock: &Lock, list: &[Holder<'_>]) {
     assert!(lock.holders().eq(list.iter().copied()));
     for holder in list {
