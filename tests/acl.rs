@@ -1,7 +1,7 @@
 //! ACLs: the module's commands, their keys, and the commands that FENCE.CALL runs.
 
 use crate::common::{LONG_MS, SOON, hold, lock_state, release, wait_queue, words};
-use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, server_tests};
+use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, module, server_tests};
 
 /// The public commands, each with arguments.
 const COMMANDS: [&str; 10] = [
@@ -95,6 +95,28 @@ server_tests! {
         }
         cmd!(writer, "FENCE.WRITE", "lock", token, "data", "GET").ok();
         assert_eq!(lock_state(&mut admin, "lock"), before);
+    }
+
+    /// Redis 7.0 leaves modules out of all categories. There, `lockfence doctor` names such users.
+    fn the_categories_write_and_admin_have_the_commands_of_the_module(kind: ServerKind) {
+        let server = Server::builder(kind).without_module().start();
+        let mut earlier = user(&server, "~* +@all -@write -@admin");
+        server.connect().cmd(args!["MODULE", "LOAD", module().to_str().unwrap()]).ok();
+        let token = hold(&mut server.connect(), "lock", "me");
+        let writes = [&format!("FENCE.WRITE lock {token} data x"), "LOCK.ACQUIRE other me 1000", "LOCK.RELEASE other me"];
+        let of_admins = ["LOCK.BREAK other", "LOCK.LOG", "LF.RESUME", "LF.HANDOVER other"];
+        let is_refused = kind.is_valkey() || kind.redis_at_least(7, 2);
+        let check = |conn: &mut Conn, commands: &[&str]| {
+            if is_refused {
+                return assert_noperm(conn, commands);
+            }
+            commands.iter().for_each(|command| drop(conn.cmd(words(command)).no_err()));
+        };
+        check(&mut earlier, &[&writes[..], &of_admins].concat());
+        check(&mut user(&server, "~* +@all -@write"), &writes);
+        check(&mut user(&server, "~* +@all -@admin"), &of_admins);
+        check(&mut user(&server, "~* +@all -@dangerous"), &of_admins);
+        cmd!(user(&server, "~* +@all -@write +fence.write"), "FENCE.WRITE", "lock", token, "data", "x").ok();
     }
 
     /// Modules can add categories since Redis 7.4 and Valkey 8.0.

@@ -9,6 +9,7 @@ mod hosts;
 mod moved;
 mod remark;
 mod replicas;
+mod rights;
 mod risk;
 mod setup;
 mod valkey;

@@ -7,7 +7,7 @@ use lockfence_client::admin::{AtNode, Inspected, NoAnswer};
 
 use super::remark::{Problem, Remark, Verdict, finding, note, shown};
 use super::setup::{Server, Setup};
-use super::{data, durability, elections, failover, moved, replicas, valkey};
+use super::{data, durability, elections, failover, moved, replicas, rights, valkey};
 use crate::failure;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -35,6 +35,7 @@ pub(super) const REPLIES: &str = "replies";
 pub(super) const ROLE: &str = "role";
 pub(super) const SENTINEL: &str = "sentinel";
 const PAUSE: &str = "pause";
+const RIGHTS: &str = "rights";
 /// The check that is about an address, not about its server.
 pub(super) const DUPLICATE: &str = "duplicate";
 
@@ -95,11 +96,11 @@ pub(super) fn all<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) ->
     let mut seen = BTreeSet::new();
     for server in &setup.servers {
         let checks = if server.is_sentinel() { OF_SENTINEL } else { CHECKS };
-        for &(check, run) in checks {
+        let problems = checks.iter().filter_map(|&(check, run)| Some((check, run(server, setup).err()?)));
+        let of_users = rights::problems(server).into_iter().map(|problem| (RIGHTS, problem));
+        for (check, problem) in problems.chain(of_users) {
             let subject = server.info("run_id").ok().filter(|_| check != DUPLICATE).unwrap_or(server.address);
-            if let Err(problem) = run(server, setup)
-                && seen.insert((subject, check, problem.remedy))
-            {
+            if seen.insert((subject, check, problem.remedy.clone())) {
                 remarks.push(Remark { server: server.address, check, problem });
             }
         }
@@ -114,7 +115,7 @@ fn of_addresses<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) -> V
         let problem = Problem {
             verdict: Verdict::Finding,
             message: format!("this address leads to the same cluster as {earlier}"),
-            remedy: failure::ONE_CLUSTER,
+            remedy: failure::ONE_CLUSTER.into(),
         };
         remarks.push(Remark { server, check: DUPLICATE, problem });
     }
@@ -122,7 +123,7 @@ fn of_addresses<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) -> V
         let problem = Problem {
             verdict: Verdict::Note,
             message: "a quorum of two servers needs both, so locks stop when either fails".to_owned(),
-            remedy: "add a third independent server",
+            remedy: "add a third independent server".into(),
         };
         remarks.push(Remark { server: &first.node, check: "quorum", problem });
     }
@@ -130,7 +131,7 @@ fn of_addresses<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) -> V
 }
 
 fn silent<'a>(server: &'a str, why: &NoAnswer, verdict: Verdict) -> Remark<'a> {
-    let remedy = failure::hint(&why.cause).unwrap_or("check the address, and that the server runs");
+    let remedy = failure::hint(&why.cause).unwrap_or("check the address, and that the server runs").into();
     Remark { server, check: CONNECTION, problem: Problem { verdict, message: why.cause.clone(), remedy } }
 }
 

@@ -1,5 +1,6 @@
 //! What a check says about a server that does not pass it.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use lockfence_client::admin::NoAnswer;
@@ -15,7 +16,7 @@ pub(super) struct Remark<'a> {
 pub(super) struct Problem {
     pub(super) verdict: Verdict,
     pub(super) message: String,
-    pub(super) remedy: &'static str,
+    pub(super) remedy: Cow<'static, str>,
 }
 
 /// Only a finding changes the exit code.
@@ -28,15 +29,15 @@ pub(super) enum Verdict {
 }
 
 pub(super) fn finding(message: impl Into<String>, remedy: &'static str) -> Result<(), Problem> {
-    Err(Problem { verdict: Verdict::Finding, message: message.into(), remedy })
+    Err(Problem { verdict: Verdict::Finding, message: message.into(), remedy: remedy.into() })
 }
 
 pub(super) fn note(message: impl Into<String>, remedy: &'static str) -> Result<(), Problem> {
-    Err(Problem { verdict: Verdict::Note, message: message.into(), remedy })
+    Err(Problem { verdict: Verdict::Note, message: message.into(), remedy: remedy.into() })
 }
 
 pub(super) fn not_checked(why: impl ToString, remedy: &'static str) -> Problem {
-    Problem { verdict: Verdict::NotChecked, message: why.to_string(), remedy }
+    Problem { verdict: Verdict::NotChecked, message: why.to_string(), remedy: remedy.into() }
 }
 
 /// No permission helps if the server does not know the command.

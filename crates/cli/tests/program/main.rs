@@ -15,6 +15,7 @@ mod doctor_conditions;
 mod doctor_failover;
 mod doctor_remedies;
 mod doctor_replicas;
+mod doctor_rights;
 mod errors;
 mod host;
 mod interrupted;

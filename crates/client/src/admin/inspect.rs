@@ -59,6 +59,8 @@ pub struct Report {
     pub renamed: Result<Vec<String>, NoAnswer>,
     /// Whether a sentinel is connected to it.
     pub has_sentinel: Result<bool, NoAnswer>,
+    /// The lines of `ACL LIST`, without passwords. Only for Redis 7.0 with the module, where categories skip its commands.
+    pub users: Option<Result<Vec<Vec<u8>>, NoAnswer>>,
 }
 
 impl Report {
@@ -145,7 +147,29 @@ async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswe
     });
     let listeners = ask::<(String, u64)>(&pool, "PUBSUB NUMSUB __sentinel__:hello", within).await?;
     let has_sentinel = listeners.map(|(_, count)| count > 0);
-    Ok(Report { has_module, info: info.map(|text| fields(&text)), asked, settings, renamed, has_sentinel })
+    let info = info.map(|text| fields(&text));
+    let version = info.as_ref().ok().and_then(|info| info.get("redis_version"));
+    let needs_users = has_module && version.is_some_and(|version| version.starts_with("7.0."));
+    let users = if needs_users { Some(users(&pool, within).await?) } else { None };
+    Ok(Report { has_module, info, asked, settings, renamed, has_sentinel, users })
+}
+
+async fn users(pool: &Pool, within: Duration) -> Result<Result<Vec<Vec<u8>>, NoAnswer>, NoAnswer> {
+    // Redis 7.0 crashes when it lists a user whose rules name a command of an unloaded module.
+    let calls = ask::<String>(pool, "INFO commandstats", within).await?;
+    let unloads = calls.ok().and_then(|calls| fields(&calls).remove("cmdstat_module|unload"));
+    if unloads.is_some_and(|counts| !counts.starts_with("calls=0,")) {
+        let cause = "after MODULE UNLOAD, ACL LIST can crash this server until it restarts".to_owned();
+        return Ok(Err(NoAnswer { cause, lasting: true }));
+    }
+    let without_passwords = |line: &Vec<u8>| {
+        let words = line.split(|byte| *byte == b' ').enumerate();
+        // The second word is the user's name.
+        let kept = words.filter(|(index, word)| *index == 1 || !word.starts_with(b"#")).map(|(_, word)| word);
+        Vec::from_iter(kept).join(&b' ')
+    };
+    let lines = ask::<Vec<Vec<u8>>>(pool, "ACL LIST", within).await?;
+    Ok(lines.map(|lines| lines.iter().map(without_passwords).collect()))
 }
 
 fn replicas(primary: &Endpoint, info: &Fields) -> Vec<Endpoint> {
