@@ -323,6 +323,23 @@ def test_who_is_blamed_for_an_expiry():
     assert "stalled" in kept(port) and not port.sent
 
 
+@pytest.mark.parametrize(("to_acquire", "why"), [([b"token", 9], "too late"), (QUARANTINE, "QUARANTINE")])
+def test_an_expiry_beside_a_server_that_does_not_count_names_both_servers(to_acquire, why):
+    """Server 2 lacked the lease when server 1 stopped. Its new lease can never count."""
+
+    def answer(server, words):
+        if server == 1:
+            return NO_ANSWER
+        return to_acquire if words[0] == b"LOCK.ACQUIRE" else 1
+
+    port = Port(answer)
+    hold = Hold(THREE, Grant(b"me/1", 7, 1000.0, {0: 7, 1: 7}, {0, 1}), renews=True)
+    port.run(hold.keep(port, lambda: port.time < 1100, [hold]))
+    loss = hold.loss(port.time)
+    assert "b:2/0: no answer" in loss and why in loss.partition("c:3/0")[2]
+    assert "stalled" not in loss and "a:1/0" not in loss
+
+
 def test_replies_in_pieces_of_any_size():
     wire = b":1\r\n$4\r\na\r\nb\r\n>1\r\n+push\r\n%1\r\n+k\r\n*3\r\n_\r\n*0\r\n$0\r\n\r\n$-1\r\n-FENCED late\r\n"
     for size in range(1, len(wire) + 1):

@@ -13,7 +13,7 @@ from enum import Enum, auto
 from functools import partial
 from math import inf
 
-from .messages import NO_ANSWER, STALL, Cause, Command, Failures, Port, Request, Steps, ask, failures, gather
+from .messages import NO_ANSWER, STALL, Cause, Command, Failure, Failures, Port, Request, Steps, ask, failures, gather
 from .release import release, repeat, to_ask_again
 from .terms import DRIFT_FACTOR, DRIFT_SECONDS, Grant, Terms, granted_token, milliseconds
 
@@ -33,6 +33,8 @@ EARLY_RETAKES = 3
 
 BROKEN = "it was broken or deleted, or another client has it"
 HELD_TOO_LONG = "it was held for as long as max_hold allows"
+NOT_GRANTED = Failure(Cause.REFUSED, "it has not granted the lease")
+GRANTED_TOO_LATE = Failure(Cause.REFUSED, "it granted the lease too late to count")
 
 
 class Question(Enum):
@@ -277,6 +279,12 @@ class Hold:
         if not self.renews:
             return "its lease has expired"
         failed = self._failures.copy()
-        if len(self._leases.copy().keys() - failed.keys()) < self.terms.majority:
+        leases = self._leases.copy()
+        for server in self.terms.servers:
+            if server not in leases:
+                failed.setdefault(server, NOT_GRANTED)
+            elif not leases[server].counts:
+                failed.setdefault(server, GRANTED_TOO_LATE)
+        if self.terms.no_majority_without(len(failed)):
             return f"it was not renewed in time ({self.terms.explain(failed)})"
         return "it was not renewed in time: this process or its event loop was stalled"
