@@ -81,7 +81,7 @@ pub enum Error {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Lost {
-    /// The lease expired: it was not renewed, or this program stalled for too long.
+    /// The lease expired: this program stalled for too long, synchronous work blocked its runtime, or renewal is off.
     Expired,
     /// Too few nodes still have the lease: the lock was broken, another client has it, the key was deleted, or nodes lost
     /// their data.
@@ -114,7 +114,9 @@ impl Lost {
 impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Expired => f.write_str("the lease expired"),
+            Self::Expired => {
+                f.write_str("the lease expired: this program or its runtime stalled, or renewal is off")
+            }
             Self::Broken(_) => f.write_str("the lock was broken, or another client has it"),
             Self::NoQuorum(_) => f.write_str("too few nodes renewed it"),
             Self::Released => f.write_str("released"),

@@ -567,6 +567,29 @@ fn a_stalled_holder_does_not_blame_the_nodes() {
     }
 }
 
+/// Node 2 lacked the lease, as after a quarantine, when node 1 stopped. Its new lease can never count.
+#[test]
+fn a_lease_that_expires_beside_a_node_that_does_not_count_names_both_nodes() {
+    for to_acquire in [granted(), taken(0)] {
+        let mut story = Story::new();
+        let mut hold = story.held(Settings::new(3, TTL_MS));
+        while let Some(deadline) = hold.deadline() {
+            story.at = deadline;
+            story.step(|cx| hold.on_time(cx));
+            for (id, node, command) in sent(|| hold.effect()) {
+                let reply = match (node, command) {
+                    (NodeId(1), _) => failed(FailureKind::NotSent),
+                    (_, Command::Acquire { .. }) => to_acquire.clone(),
+                    _ => Reply::Done(true),
+                };
+                story.step(|cx| hold.on_reply(cx, id, reply));
+            }
+        }
+        let Some(Loss::NoQuorum(reasons)) = hold.loss() else { panic!("{hold:?}") };
+        assert_eq!([0, 1, 2].map(|node| reasons[NodeId(node)].is_some()), [false, true, true]);
+    }
+}
+
 #[test]
 fn a_wait_that_ends_during_a_round_does_not_blame_the_nodes() {
     let mut story = Story::new();

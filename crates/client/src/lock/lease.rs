@@ -9,6 +9,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::clock;
 use crate::error::{Error, Lost};
+use crate::mutex::Mutex;
 use crate::quorum::Released;
 
 /// What the program asks of the task.
@@ -24,6 +25,8 @@ pub(super) enum Order {
 pub(super) struct Lease {
     /// Until when the lock is held, on this machine's own clock; 0 while it is not held.
     valid_until_us: AtomicI64,
+    /// The reason if the lease runs out now. The program may notice that before the task does.
+    expiry: Mutex<Option<Lost>>,
     pub(super) lost: watch::Sender<Option<Lost>>,
     /// A release leaves the lease until then. Set only when the program has the lock: before that, no work was done.
     pub(super) stays_until: OnceLock<Instant>,
@@ -32,6 +35,10 @@ pub(super) struct Lease {
 impl Lease {
     pub(super) fn set_valid_until(&self, until: Option<Instant>) {
         self.valid_until_us.store(until.map_or(0, Instant::micros), Ordering::Release);
+    }
+
+    pub(super) fn set_expiry(&self, why: Option<Lost>) {
+        *self.expiry.lock() = why;
     }
 
     /// The first reason stays.
@@ -62,7 +69,8 @@ impl Lease {
 
     /// Why the lock is not held right now; `None` if it is.
     pub(super) fn why_not_held(&self) -> Option<Lost> {
-        self.remaining().is_zero().then(|| self.lost.borrow().clone().unwrap_or(Lost::Expired))
+        let known = || self.lost.borrow().clone().or_else(|| self.expiry.lock().clone());
+        self.remaining().is_zero().then(|| known().unwrap_or(Lost::Expired))
     }
 
     pub(super) fn ensure_held(&self) -> Result<(), Error> {

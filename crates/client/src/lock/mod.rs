@@ -21,6 +21,7 @@ mod in_flight;
 mod learned;
 mod lease;
 mod local_queue;
+mod nudge;
 mod renewal;
 mod requests;
 mod retry;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use lockfence_core::clock::{Instant, sooner};
 use tokio::sync::{mpsc, oneshot};
@@ -10,6 +11,7 @@ use super::acquisition::Acquisition;
 use super::held::Held;
 use super::in_flight::{InFlight, step};
 use super::lease::{Lease, Order};
+use super::nudge::Nudges;
 use super::release;
 use crate::clock;
 use crate::error::{Error, Lost};
@@ -51,6 +53,7 @@ impl Renewal {
 
     /// Holds the lock until it is lost, released or detached.
     pub(super) async fn run(mut self) {
+        let _nudges = Nudges::start(Duration::from_millis(self.acquisition.settings.ttl_ms));
         loop {
             while let Some(effect) = self.hold.effect() {
                 self.in_flight.carry_out(Action::Effect(effect));
@@ -84,6 +87,10 @@ impl Renewal {
     /// Tells the program how long the lease lasts, and how its calls of `extend` ended.
     fn publish(&mut self, now: Instant) {
         let until = self.hold.valid_until(now).and_then(|until| sooner(Some(until), self.gives_up_at));
+        self.lease.set_expiry(match until {
+            Some(_) if until == self.gives_up_at => Some(Lost::HeldTooLong),
+            _ => self.hold.looming_loss(now).map(|loss| self.acquisition.lost(loss)),
+        });
         self.lease.set_valid_until(until);
         for (began, tell) in std::mem::take(&mut self.extends) {
             match self.hold.extended(began, now) {

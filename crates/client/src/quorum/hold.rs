@@ -192,6 +192,11 @@ impl Hold {
         (self.nodes.count(is_open) == 0).then(|| Err(self.reasons(now)))
     }
 
+    /// The loss if the lease expires, once less than half of it is left. Renewals that succeed never let it get there.
+    pub(crate) fn looming_loss(&self, now: Instant) -> Option<Loss> {
+        (self.ends_at().since_us(now) < self.settings.ttl_us() / 2).then(|| self.expiry(now))
+    }
+
     /// Adapts the checks to the number of locks that the client holds.
     pub(crate) fn space_checks(&mut self, locks: u64) {
         self.check_every_us = CHECK_EVERY_US.max(locks.saturating_mul(CHECK_SPACING_US));
@@ -201,7 +206,7 @@ impl Hold {
     pub fn on_time(&mut self, cx: &mut Context<'_>) {
         let now = cx.mono();
         match self.phase {
-            Phase::Held if now >= self.ends_at() => self.expire(now),
+            Phase::Held if now >= self.ends_at() => self.end(Some(self.expiry(now))),
             Phase::Held if self.next_renewal.is_some_and(|at| at <= now) => {
                 self.renew(self.not_renewing(now), cx)
             }
@@ -365,18 +370,19 @@ impl Hold {
         self.settings.lease_end(self.granted_at)
     }
 
-    fn expire(&mut self, now: Instant) {
+    /// The loss if the lease expires before anything else happens.
+    fn expiry(&self, now: Instant) -> Loss {
         // If this program has stalled since its last deadline, the nodes are not to blame for that time.
-        let nodes = self.reasons(self.deadline().unwrap_or(now));
-        let silent = nodes.count(|reason| reason.is_some());
-        let loss = if self.next_renewal.is_some()
-            && self.settings.nodes.saturating_sub(silent) < self.settings.majority()
-        {
-            Loss::NoQuorum(nodes)
-        } else {
-            Loss::Expired
-        };
-        self.end(Some(loss));
+        let mut reasons = self.reasons(self.deadline().unwrap_or(now));
+        for (node, reason) in reasons.iter_mut().filter(|(_, reason)| reason.is_none()) {
+            *reason = match self.nodes[node].lease {
+                LeaseState::Counts => None,
+                LeaseState::New(_) => Some("it granted the lease too late to count".to_owned()),
+                LeaseState::Missing => Some("it has not granted the lease".to_owned()),
+            };
+        }
+        let could_renew = reasons.count(|reason| reason.is_none()) >= self.settings.majority();
+        if could_renew || self.next_renewal.is_none() { Loss::Expired } else { Loss::NoQuorum(reasons) }
     }
 
     /// Why each node does not have the lease, as far as it is known.
