@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, ToSocketAddrs as _};
 use std::os::unix::fs::FileTypeExt as _;
-use std::path::Path;
 use std::time::Duration;
 use std::{env, fs};
 
@@ -30,14 +29,15 @@ impl Servers {
         if let Some(name) = &self.tls_name {
             builder = builder.tls_name(name);
         }
-        if let Some(authorities) = &self.tls_ca {
-            builder = builder.tls_authorities(read(authorities)?).tls_lenient();
+        if self.tls_ca.is_some() {
+            builder = builder.tls_lenient();
         }
-        match (&self.tls_cert, &self.tls_key) {
-            (Some(certificate), Some(key)) => Ok(builder.tls_identity(read(certificate)?, read(key)?)),
-            (None, None) => Ok(builder),
-            _ => Err(Failure::new(USAGE, "use --tls-cert and --tls-key together")),
-        }
+        let identity = match (self.tls_cert.as_deref(), self.tls_key.as_deref()) {
+            (Some(certificate), Some(key)) => Some((certificate, key)),
+            (None, None) => None,
+            _ => return Err(Failure::new(USAGE, "use --tls-cert and --tls-key together")),
+        };
+        Ok(builder.tls_files(self.tls_ca.as_deref(), identity))
     }
 
     pub(crate) fn admin(&self) -> Result<Admin, Failure> {
@@ -199,10 +199,6 @@ fn is_relative_path(node: &str) -> bool {
     place
         .split_once('/')
         .is_some_and(|(first, _)| [".", "..", "~"].contains(&first) || place.ends_with(".sock"))
-}
-
-fn read(file: &Path) -> Result<Vec<u8>, Failure> {
-    fs::read(file).map_err(|error| Failure::new(USAGE, format!("cannot read {}: {error}", file.display())))
 }
 
 #[cfg(test)]

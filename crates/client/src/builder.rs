@@ -1,5 +1,7 @@
 //! Sets up a client. Settings that cannot work are refused before anything is sent.
 
+#[cfg(feature = "tls")]
+use std::path::Path;
 use std::time::Duration;
 
 use crate::client::Lockfence;
@@ -11,6 +13,8 @@ use crate::options::{MAX_TIME, MIN_TIME, check_time, check_ttl};
 use crate::transport::address::Address;
 use crate::transport::connect::{Access, Password};
 use crate::transport::server::Target;
+#[cfg(feature = "tls")]
+use crate::transport::tls::files::Paths;
 
 /// Each slice of a wait loses the place in the queue.
 const MIN_WAIT_SLICE: Duration = Duration::from_millis(100);
@@ -20,6 +24,8 @@ const MIN_WAIT_SLICE: Duration = Duration::from_millis(100);
 pub struct Builder {
     pub(crate) nodes: Vec<Address>,
     access: Access,
+    #[cfg(feature = "tls")]
+    tls_paths: Option<Paths>,
     pub(crate) config: Config,
 }
 
@@ -84,6 +90,20 @@ impl Builder {
     pub fn tls_identity(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         let identity = redis::ClientTlsConfig { client_cert: certificate.into(), client_key: key.into() };
         self.access.tls.identity = Some(identity);
+        self
+    }
+
+    /// As [`Self::tls_authorities`] and [`Self::tls_identity`], from files that may be renewed. `identity` is the certificate
+    /// and its key. A file takes the place of what those methods were given.
+    ///
+    /// [`Self::build`] reads the files, and each new connection reads them again. While a file is missing or damaged, or the key
+    /// does not match its certificate, the last good ones are used. A pipe is read only once.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn tls_files(mut self, authorities: Option<&Path>, identity: Option<(&Path, &Path)>) -> Self {
+        let identity = identity.map(|(certificate, key)| (certificate.to_owned(), key.to_owned()));
+        let paths = Paths { authorities: authorities.map(Path::to_owned), identity };
+        self.tls_paths = (paths.authorities.is_some() || paths.identity.is_some()).then_some(paths);
         self
     }
 
@@ -172,7 +192,9 @@ impl Builder {
     /// # Errors
     /// [`ConfigError`] says which setting cannot work, and why.
     pub fn build(self) -> Result<Lockfence, ConfigError> {
-        let Self { nodes, access, config } = self;
+        let Self { nodes, access, config, .. } = self;
+        #[cfg(feature = "tls")]
+        let access = access.with_files(self.tls_paths)?;
         if nodes.is_empty() {
             return Err(ConfigError::NoNodes);
         }

@@ -1,6 +1,7 @@
 //! What can go wrong, and what to do about it.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use lockfence_core::limits;
@@ -247,6 +248,14 @@ pub enum ConfigError {
     /// The slice of a wait is out of range.
     #[error("the slice of a wait must be from 100ms to 365 days, not {0:?}")]
     BadWaitSlice(Duration),
+    /// A file of `Builder::tls_files` cannot be read.
+    #[error("cannot read {}: {cause}", .file.display())]
+    UnreadableFile {
+        /// The file.
+        file: PathBuf,
+        /// What the system says.
+        cause: String,
+    },
     /// Never returned.
     #[deprecated(note = "reported as `BadTime`")]
     #[error("the ttl {0:?} is out of range")]

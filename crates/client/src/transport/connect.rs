@@ -17,9 +17,13 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 #[cfg(feature = "tls")]
+use super::tls::files::{Files, Paths};
+#[cfg(feature = "tls")]
 use super::tls::{Connector, Tls, install_provider};
 use super::wire::{Answer, command_of, without_arguments};
 use crate::clock;
+#[cfg(feature = "tls")]
+use crate::error::ConfigError;
 use crate::quorum::{Failure, FailureKind};
 
 /// The settings for all servers that are not part of an address.
@@ -27,7 +31,18 @@ use crate::quorum::{Failure, FailureKind};
 pub(crate) struct Access {
     #[cfg(feature = "tls")]
     pub(crate) tls: Tls,
+    #[cfg(feature = "tls")]
+    pub(crate) tls_files: Option<Arc<Files>>,
     pub(crate) fallback_password: Option<Password>,
+}
+
+#[cfg(feature = "tls")]
+impl Access {
+    /// Reads the certificates in these files.
+    pub(crate) fn with_files(mut self, paths: Option<Paths>) -> Result<Self, ConfigError> {
+        self.tls_files = paths.map(|paths| Files::open(paths, &mut self.tls)).transpose()?;
+        Ok(self)
+    }
 }
 
 #[derive(Clone)]
@@ -61,6 +76,8 @@ pub(crate) struct Endpoint {
     pub(super) info: ConnectionInfo,
     #[cfg(feature = "tls")]
     tls: Option<Connector>,
+    #[cfg(feature = "tls")]
+    tls_files: Option<Arc<Files>>,
     fallback_password: Option<Password>,
 }
 
@@ -70,6 +87,8 @@ impl From<ConnectionInfo> for Endpoint {
             info,
             #[cfg(feature = "tls")]
             tls: None,
+            #[cfg(feature = "tls")]
+            tls_files: None,
             fallback_password: None,
         }
     }
@@ -84,6 +103,8 @@ impl Endpoint {
                 ConnectionAddr::TcpTls { .. } => access.tls.connector()?,
                 _ => None,
             },
+            #[cfg(feature = "tls")]
+            tls_files: access.tls_files.clone(),
             fallback_password: access.fallback_password.clone(),
             info,
         })
@@ -146,6 +167,11 @@ impl Endpoint {
         #[cfg(feature = "tls")]
         if let (Some(tls), ConnectionAddr::TcpTls { host, port, .. }) = (&self.tls, self.addr()) {
             let socket = self.socket(host, *port, within).await?;
+            let renewed = match &self.tls_files {
+                Some(files) => files.renewed(within).await,
+                None => None,
+            };
+            let tls = renewed.as_ref().unwrap_or(tls);
             // The handshake of TLS 1.2 takes two round trips.
             let stream = step(within.saturating_mul(2), tls.connect(host, socket)).await?;
             return step(within, start(stream, login)).await;

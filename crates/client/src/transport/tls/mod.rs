@@ -1,6 +1,7 @@
 //! TLS with the user's authorities and certificate. redis-rs takes no verifier, so the handshake is made here.
 #![cfg(feature = "tls")]
 
+pub(crate) mod files;
 mod verifier;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tokio_rustls::client::TlsStream;
 use self::verifier::LenientVerifier;
 
 const NO_AUTHORITY: &str = "the authorities contain no certificate as BEGIN CERTIFICATE; `openssl x509 -in FILE` converts other forms";
+const FOREIGN_KEY: &str = "the client's key does not belong to its certificate";
 const UNSUPPORTED_KEY: &str =
     "the client's key must be RSA of 2048 to 4096 bits (not RSA-PSS), P-256, P-384 or Ed25519";
 
@@ -67,7 +69,9 @@ impl Tls {
             },
         };
         let config = match &self.identity {
-            Some(pem) => builder.with_client_cert_resolver(Arc::new(identity(pem, &provider)?)),
+            Some(pem) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(pem, &provider)?)))
+            }
             None => builder.with_no_client_auth(),
         };
         let name = self.name.clone().map(ServerName::try_from).transpose();
@@ -112,7 +116,7 @@ fn system_authorities() -> RootCertStore {
     roots
 }
 
-fn identity(pem: &redis::ClientTlsConfig, provider: &CryptoProvider) -> Result<SingleCertAndKey, String> {
+fn identity(pem: &redis::ClientTlsConfig, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     let chain = certificates(&pem.client_cert).ok_or("the client's certificate is not PEM")?;
     let key = PrivateKeyDer::from_pem_slice(without_bom(&pem.client_key));
     let key = key.map_err(|_| "the client's key is not PEM, or has a passphrase")?;
@@ -120,9 +124,9 @@ fn identity(pem: &redis::ClientTlsConfig, provider: &CryptoProvider) -> Result<S
     let identity = CertifiedKey::new(chain, key);
     // Any other error is for the server to judge: rustls cannot read a certificate of version 1.
     if identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {
-        return Err("the client's key does not belong to its certificate".to_owned());
+        return Err(FOREIGN_KEY.to_owned());
     }
-    Ok(identity.into())
+    Ok(identity)
 }
 
 fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
