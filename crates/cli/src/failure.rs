@@ -62,7 +62,7 @@ impl Failure {
     fn of_servers(code: u8, errors: &[NodeError]) -> Self {
         let what = if code == USAGE {
             "the servers refused the request"
-        } else if errors.iter().any(|error| FOR_NOW.iter().any(|code| error.cause.contains(code))) {
+        } else if errors.iter().any(|error| refuses_for_now(&error.cause)) {
             "the servers are down, or refuse for now"
         } else {
             "too few servers answered"
@@ -139,6 +139,10 @@ pub(crate) fn hint(error: &str) -> Option<&'static str> {
         return Some(SENTINEL_LOGIN);
     }
     HINTS.iter().find(|(part, _)| error.contains(part)).map(|(_, hint)| *hint)
+}
+
+pub(crate) fn refuses_for_now(error: &str) -> bool {
+    FOR_NOW.iter().any(|code| error.contains(code))
 }
 
 pub(crate) fn is_closed_connection(error: &str) -> bool {

@@ -3,6 +3,7 @@
 mod acquire;
 mod grace;
 mod messages;
+mod outages;
 mod parent;
 mod processes;
 mod release;
@@ -26,6 +27,7 @@ use self::release::{release, report, withdraw, withdraw_quickly};
 use self::work::Work;
 use crate::args::{Run, Servers};
 use crate::failure::Failure;
+use crate::servers::ANSWER;
 use crate::signals::{self, Signals};
 use crate::{durations, misplaced, text};
 
@@ -36,12 +38,13 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     let mut signals = Signals::listen()?;
     let client = client(servers, args)?;
     let admin = client.admin().within(servers.node_timeout.unwrap_or(LAST_ANSWER));
+    let watcher = client.admin().within(servers.node_timeout.unwrap_or(ANSWER));
     warn_of_slips(args);
     detail(args, "is requested");
     let asked = tokio::select! {
         biased;
         received = signals.next() => Err(received.signal),
-        asked = acquire(&client, args, &admin) => Ok(asked),
+        asked = acquire(&client, args, &admin, &watcher) => Ok(asked),
     };
     let held = match asked {
         Ok(Ok(held)) => held,

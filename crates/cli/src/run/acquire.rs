@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use lockfence_client::admin::Admin;
-use lockfence_client::{Error, Held, Lockfence, NodeError, Options, Owner, Wait};
+use lockfence_client::{Error, Held, Lockfence, Options, Owner, Wait};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::messages::{SILENCE, say};
-use super::parent;
+use super::{outages, parent};
 use crate::args::{Run, Servers};
 use crate::failure::{self, Failure};
 use crate::text;
@@ -54,7 +54,13 @@ fn options(args: &Run, wait: Wait) -> Options {
 }
 
 /// Asks once without waiting first. That answer says why lockfence waits, and stands if the wait is too short for another.
-pub(super) async fn acquire(client: &Lockfence, args: &Run, admin: &Admin) -> Result<Held, Error> {
+/// `watcher` looks for outages during the wait, and is more patient than `admin`.
+pub(super) async fn acquire(
+    client: &Lockfence,
+    args: &Run,
+    admin: &Admin,
+    watcher: &Admin,
+) -> Result<Held, Error> {
     let begin = Instant::now();
     let first = match try_once(client, args).await {
         Err(error) if !args.no_wait && (is_outage(&error) || matches!(error, Error::Held { .. })) => error,
@@ -77,12 +83,14 @@ pub(super) async fn acquire(client: &Lockfence, args: &Run, admin: &Admin) -> Re
         Ok(decided) => return decided,
         Err(_still_waiting) => {}
     }
+    if args.quiet {
+        return waiting.await;
+    }
     match &first {
-        _ if args.quiet => {}
         Error::Held { by, .. } => say(args, &format!("{}: waiting", held_by(by.as_ref()))),
         outage => say(args, &format!("is not available yet: {}", Failure::from(outage.clone()))),
     }
-    waiting.await
+    outages::reporting(waiting, is_silence(&first), watcher, args).await
 }
 
 /// When a pause begins, the server closes the connection without a reason. Only the next request learns the reason.
@@ -103,15 +111,13 @@ async fn try_once(client: &Lockfence, args: &Run) -> Result<Held, Error> {
 async fn silence_after(wait: Wait, admin: &Admin, args: &Run) -> Error {
     let Wait::UpTo(time) = wait else { return future::pending().await };
     sleep(time.saturating_add(OVERDUE)).await;
-    let silent = admin.look(args.lock.as_bytes(), 1).await.into_iter().filter_map(|at| {
-        let no = at.answer.err().filter(|no| !no.lasting)?;
-        Some(NodeError { node: at.node, cause: no.cause })
-    });
-    let silent: Vec<NodeError> = silent.collect();
-    if admin.nodes().len() - silent.len() >= admin.majority() {
-        return future::pending().await;
-    }
-    Error::NoQuorum(silent)
+    let Some(outage) = outages::outage(admin, args).await else { return future::pending().await };
+    outage
+}
+
+/// An outage in which no server has said that it refuses for now.
+fn is_silence(error: &Error) -> bool {
+    is_outage(error) && !failure::refuses_for_now(&error.to_string())
 }
 
 const fn is_outage(error: &Error) -> bool {
