@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use lockfence_client::quorum::{
-    Action, Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Hold, Loss, NodeId, Outcome,
-    OwnerId, Release, Released, Reply, SendId, Settings, WaitLimit,
+    Action, Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Hints, Hold, Loss, NodeId,
+    Outcome, OwnerId, Release, Released, Reply, SendId, Settings, WaitLimit,
 };
 use lockfence_core::clock::{Instant, Now, Wall};
 use lockfence_core::ids::Mode;
@@ -441,6 +441,30 @@ fn a_client_queues_where_others_wait() {
     story.answer(&mut attempt, &asked, [taken(0), taken(2), taken(1)]);
     let wait = sent(|| attempt.effect());
     assert!(matches!(wait[..], [(_, NodeId(1), command)] if waits(command)), "{wait:?}");
+}
+
+/// One late answer must not give a client a queue of its own for a second. A node that stays late costs one more round.
+#[test]
+fn a_waiter_that_missed_the_queue_node_looks_for_it_once_more() {
+    let (mut story, mut hints) = (Story::new(), Hints::default());
+    let mut begins_with_round = |story: &mut Story, answering: usize| {
+        let (settings, order) = (Settings::new(3, TTL_MS), (0..3).map(NodeId).collect());
+        let mut attempt =
+            story.step(|cx| Attempt::start_with(settings, order, WaitLimit::Forever, 0, hints.clone(), cx));
+        let asked = kept(&mut attempt);
+        let is_round = asked.len() == 3;
+        if is_round {
+            story.answer(&mut attempt, &asked[..answering], [taken(0), taken(0), taken(30)]);
+            if answering < 3 {
+                story.wait(&mut attempt);
+            }
+        }
+        hints = attempt.hints().clone();
+        is_round
+    };
+    assert_eq!([3, 3].map(|answering| begins_with_round(&mut story, answering)), [true, false]);
+    story.at = story.at.plus_ms(1_000);
+    assert_eq!([2, 2, 2].map(|answering| begins_with_round(&mut story, answering)), [true, true, false]);
 }
 
 #[test]

@@ -23,8 +23,11 @@ impl Hints {
         self.queue.filter(|(_, until)| now < *until).map(|(node, _)| node)
     }
 
-    pub(super) const fn queued_at(&mut self, node: NodeId, now: Instant) {
-        self.queue = Some((node, now.plus_ms(QUEUE_KNOWN_MS)));
+    /// If the last queue node `is_late` in this round, the other waiters may still be there. A client that stayed in a queue
+    /// of its own would get every second turn, so its next wait begins with a round.
+    pub(super) fn queued_at(&mut self, node: NodeId, is_late: impl Fn(NodeId) -> bool, now: Instant) {
+        let is_in_doubt = self.queue.is_some_and(|(last, _)| is_late(last));
+        self.queue = (!is_in_doubt).then(|| (node, now.plus_ms(QUEUE_KNOWN_MS)));
     }
 
     pub(super) const fn forget_queue(&mut self) {

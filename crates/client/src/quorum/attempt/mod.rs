@@ -21,7 +21,7 @@ use super::causes::Causes;
 use super::message::{Action, Effect, Outbox, OwnerId, Reply, SendId};
 use super::nodes::NodeId;
 use super::outcome::{Outcome, WaitLimit};
-use super::round::{Grant, Round, Verdict};
+use super::round::{Ballot, Grant, Round, Verdict};
 use super::settings::{Context, Settings};
 use head::{AfterLoss, Head};
 pub use hints::Hints;
@@ -246,8 +246,9 @@ impl Attempt {
         } else if self.plan.limit == WaitLimit::None {
             self.end(self.causes.outcome(Outcome::Held));
         } else if let Some(node) = queues_at {
+            let is_late = |node| matches!(round.ballots()[node], Ballot::Asked { .. });
+            self.hints.queued_at(node, is_late, cx.mono());
             self.let_go();
-            self.hints.queued_at(node, cx.mono());
             self.phase = Phase::Queued(Place::take(&self.plan, node, false, cx, &mut self.out));
         } else {
             self.begin_again(cx);
