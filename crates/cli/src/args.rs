@@ -266,7 +266,7 @@ pub(crate) struct Run {
     #[arg(allow_negative_numbers = true, value_parser = within(0..=u8::MAX))]
     pub(crate) conflict_exit_code: u8,
 
-    /// Do not say that another client holds the lock or that a wait meets an outage, and do not warn about options
+    /// Do not report a held lock or an outage during the wait, and do not warn about options
     #[arg(long, short)]
     pub(crate) quiet: bool,
 

@@ -41,6 +41,17 @@ fn a_signal_keeps_the_lock_until_the_worker_has_ended() {
 }
 
 #[test]
+fn a_hup_to_the_command_itself_spares_its_workers() {
+    let server = server();
+    let script = "sleep 600 & trap hup=1 HUP; echo $$
+        for _ in $(seq 3000); do [ $hup ] || sleep 0.02; done
+        kill $!; wait $!; echo worker $?";
+    let run = start(&mut run_sh([&server], "", script));
+    kill(pid(&run.line()), Signal::SIGHUP).unwrap();
+    run.end().code(0).prints("worker 143");
+}
+
+#[test]
 fn a_signal_to_the_whole_group_keeps_the_lock() {
     let server = server();
     let mut as_cron_does = with_usual_signals("setsid");
