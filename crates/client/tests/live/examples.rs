@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use lockfence_testkit::{Server, ServerKind, cmd, server_tests};
+use lockfence_testkit::{Server, ServerKind, cmd, module, redis_cli, server_tests};
 
 /// Cargo puts the examples beside the folder of this test program.
 fn example(name: &str) -> PathBuf {
@@ -43,6 +43,23 @@ server_tests! {
         let urls: Vec<String> = servers.iter().map(url).collect();
         servers[2].kill9();
         assert_eq!(lines("quorum", &urls), ["held, token above the last: true"; 3]);
+    }
+
+    /// As `make run-quorum` runs it.
+    fn quorum_tour(kind: ServerKind) {
+        let folder = tempfile::tempdir().unwrap();
+        let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/run-quorum"));
+        script.arg(example("quorum_tour")).env("TMPDIR", folder.path()).env("LOCKFENCE_MODULE", module());
+        let output = script.env("REDIS_SERVER", kind.path().unwrap()).env("REDIS_CLI", redis_cli().unwrap()).output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{printed}\n{}", String::from_utf8_lossy(&output.stderr));
+        let after = |start: &str| Vec::from_iter(printed.lines().filter_map(|line| line.strip_prefix(start)));
+        let token = |name: &str| after(&format!("{name}: token "))[0].parse::<u64>().unwrap();
+        assert!(token("alice") < token("bob"), "{printed}");
+        assert_eq!([after("alice: still holds the lock: "), after("bob: the stock is ")], [["true"], ["250"]]);
+        assert_eq!([after("kill -9 ").len(), after("bob: the lock is held by alice").len()], [1, 1], "{printed}");
+        assert!(after("alice: rejected: ")[0].contains("FENCED"), "{printed}");
+        assert_eq!(folder.path().read_dir().unwrap().count(), 0, "the servers have ended, and their folder is gone");
     }
 
     fn fenced_write(kind: ServerKind) {
