@@ -4,20 +4,21 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::thread;
 
 use lockfence_testkit::{
-    Cluster, Conn, Sentinel, Server, ServerKind, WallClock, cmd, module, redis_cli, released_module, send,
-    server_tests, wait_until,
+    Cluster, Conn, Reply, Sentinel, Server, ServerKind, WallClock, cmd, key_slot, module, on_servers_with,
+    redis_cli, released_module, send, server_tests, wait_until,
 };
 
 use crate::common::replicas::{FOREVER_MS, Group, SETTING, wait_state};
 use crate::common::{
-    LONG_MS, SOON, aof_tail, hold, pair, pair_of, put_tokens_ahead, queue, release, request, stat, waiter,
-    with_aof, words,
+    LONG_MS, SOON, aof_tail, hold, owner, pair, pair_of, put_tokens_ahead, queue, release, request, stat,
+    waiter, with_aof, words,
 };
 use crate::incomplete::with_unknown_change;
-use crate::readme::{blocks, run_shell};
+use crate::readme::{blocks, output_of, run_shell};
 
 const PAGE: &str = concat!(
     include_str!("../docs/operations.md"),
@@ -476,6 +477,35 @@ server_tests! {
         assert_eq!(cmd!(cluster.connect_for("data"), "GET", "data").text(), "kept");
         assert_eq!(cluster.nodes().iter().map(|node| cmd!(node.connect(), "DBSIZE").int()).sum::<i64>(), 1);
     }
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_target_that_passes_the_check_keeps_a_moved_lock() {
+    on_servers_with(
+        |kind| kind.redis_at_least(8, 4) && !kind.is_valkey(),
+        |kind| {
+            let check = |target: &Server| {
+                let script = procedure("Move slots").replace("-h target", &format!("-p {}", target.port()));
+                let printed = output_of(Command::new("bash").args(["-c", &script]));
+                printed.lines().eq(script.lines().filter_map(|line| line.strip_prefix("# => ")))
+            };
+            assert!(!check(&Server::builder(kind).without_module().start()));
+            let cluster = Cluster::builder(kind).primaries(2).start();
+            let (from, token) = (cluster.owner_index(LOCK), hold(&mut cluster.connect_for(LOCK), LOCK, "me"));
+            cmd!(cluster.connect_for(LOCK), "FENCE.WRITE", LOCK, token, "{report}:state", "kept").ok();
+            let target = cluster.node(1 - from);
+            target.config_set("min-replicas-to-write", "1");
+            assert!(!check(target));
+            target.config_set("min-replicas-to-write", "0");
+            assert!(check(target));
+            cluster.begin_atomic_move(key_slot(LOCK.as_bytes()), from, 1 - from);
+            let read = || cmd!(target.connect(), "FENCE.CALL", LOCK, token, "GET", "{report}:state");
+            let moved = |reply: &Reply| !reply.is_err() || !reply.err().starts_with("MOVED");
+            assert_eq!(wait_until("the migration", SOON, read, moved).text(), "kept");
+            assert_eq!(owner(&mut target.connect(), LOCK).as_deref(), Some("me"));
+        },
+    );
 }
 
 /// Each section with commands has a test.

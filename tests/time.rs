@@ -142,6 +142,7 @@ server_tests! {
         };
         let (mut conn, _waiting) = start_with_quarantine("600000");
         assert!(stat(&server, "quarantine_left_ms") > 0 && stat(&server, "waiters") == 2);
+        server.config_set("lockfence.quarantine-ms", "0"); // only for the next start
         cmd!(conn, "LOCK.ACQUIRE", "other", "x", LONG_MS).assert_err_prefix("QUARANTINE ");
         cmd!(conn, "LOCK.ACQUIRE", "other", "x", LONG_MS, "WAIT", 30).nil();
         assert_eq!(hold(&mut conn, "held", "me"), token);

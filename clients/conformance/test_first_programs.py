@@ -4,10 +4,13 @@ import os
 import re
 import subprocess
 import sys
+import textwrap
+from contextlib import ExitStack, closing
 
 import pytest
 import redis
 from safe_setup import safe_setup
+from servers import Server
 from worker import JAVA_TARGET, ROOT, TARGET
 
 pytestmark = pytest.mark.xdist_group("first programs")
@@ -103,6 +106,19 @@ def test_rust(hosts, data):
     address = hosts.addressed(blocks("crates/client/README.md", "text")[0].strip())
     assert output_of(TARGET / "debug/lockfence-first-program", env=os.environ | {"NODE": address}) == "balance: 1030"
     assert data.get(BALANCE) == b"1030"
+
+
+def test_rust_on_a_quorum():
+    (program,), (excerpt,) = blocks("docs/quorum.md", "rust"), blocks("README.md", "rust")
+    assert textwrap.indent(excerpt, "    ") in program
+    copy = (ROOT / "crates/conformance/src/bin/quorum_program.rs").read_text()
+    assert copy.endswith(re.sub(r'"redis://localhost:(\d+)"', r'std::env::var("AT_\1")?', program))
+    with ExitStack() as stack:
+        servers = {port: stack.enter_context(closing(Server())) for port in range(7379, 7383)}
+        addresses = {f"AT_{port}": f"redis://localhost:{server.port}" for port, server in servers.items()}
+        assert output_of(TARGET / "debug/lockfence-quorum-program", env=os.environ | addresses) == "stock: 5"
+        servers[7380].kill()
+        assert output_of(TARGET / "debug/lockfence-quorum-program", env=os.environ | addresses) == "stock: 10"
 
 
 @pytest.mark.parametrize("command", ["SET {} 0", "INCRBY {} 1", "DEL {}", "EVAL return 1 {}"])

@@ -1,16 +1,18 @@
-"""The manual's steps for a quorum: "Change a quorum's servers" in docs/choosing.md, and restarts in docs/upgrading.md.
+"""The manual's steps for a quorum: "Before you stop a server" and "Change the servers" in docs/quorum.md.
 
 Clients are cut off from servers, so that their majorities overlap as little as possible. The clocks differ by 10 s.
 Waits for leases take real time. Waits for the margins of tokens only advance the servers' wall clocks.
 """
 
+import os
+import re
 import subprocess
 import time
 from contextlib import ExitStack, closing
 
 import pytest
 from scenario import HOUR, raises
-from servers import SHORT_TTL, Proxy, Server, eventually, free_port
+from servers import ROOT, SHORT_TTL, Proxy, Server, eventually, free_port
 from topologies import HOST, Quorum, connect
 from wall_clocks import WallClocks
 from worker import TARGET, Failed
@@ -19,12 +21,12 @@ from lockfence.protocol.order import rank
 
 LIBRARIES = ("rust", "threads", "ioredis")
 QUARANTINE = f"lockfence.quarantine-ms {1000 * SHORT_TTL}"
+FSYNC = ("appendonly yes", "appendfsync always")
 CUT_OFF = None  # in a list, a server that these clients cannot reach
 
 # In seconds.
 SKEW = 10
 BETWEEN_CHANGES = 30
-BETWEEN_RESTARTS = 20
 TOKENS_AHEAD = 30  # after a start
 
 
@@ -107,9 +109,29 @@ def server(clocks):
         yield server
 
 
-def listing(servers):
-    nodes = [f"--node={HOST}:{server.port}" for server in servers]
-    return subprocess.run([TARGET / "debug/lockfence", "ls", *nodes], capture_output=True, text=True).stdout
+def take_the_check(servers, clocks, steps=5):
+    """Runs each command of the page until it prints what its step asks for."""
+    section = (ROOT / "docs/quorum.md").read_text().split("## Before you stop a server")[1].split("\n## ")[0]
+    doctor, uptimes, quarantines, listing, sleep = re.findall(r"```sh\n *(.*?)\n", section)
+    environment = os.environ | clocks.environment(0)
+    environment["PATH"] = f"{TARGET}/debug:{environment['PATH']}"
+    environment["LOCKFENCE_NODES"] = ",".join(f"redis://{HOST}:{server.port}" for server in servers)
+
+    def run(command):
+        return subprocess.run(["bash", "-c", command], env=environment, capture_output=True, text=True).stdout
+
+    def numbers(command):
+        found = [int(line.split(":")[1]) for line in run(command).split()]
+        assert len(found) == len(servers)
+        return found
+
+    assert "3 servers, no findings" in (report := run(doctor)), report
+    clocks.advance(max(0, BETWEEN_CHANGES - min(numbers(uptimes))))
+    eventually(lambda: min(numbers(uptimes)) >= BETWEEN_CHANGES)
+    if steps > 2:
+        eventually(lambda: max(numbers(quarantines)) == 0 or time.sleep(0.2))
+        eventually(lambda: run(listing).count("3/3") == len(LIBRARIES) or time.sleep(0.5))
+        run(sleep.replace("30", str(SHORT_TTL)))
 
 
 def queue_server(lock, servers):
@@ -192,28 +214,53 @@ def test_three_servers_become_five(clocks, server, clients):
     five.assert_tokens_above(idle_tokens)
 
 
-def test_servers_with_a_quarantine_restart(clocks, server, clients):
-    a, b, _ = servers = [server() for _ in range(3)]
-    a.options = b.options = (QUARANTINE,)
-    clocks.advance(TOKENS_AHEAD)
+def hold_with_waiters(servers, clients):
+    """Long holders of locks whose queue is at the first server, and clients that will wait for them."""
     holders, waiters = clients(*servers), clients(*servers)
-    queued_at_a = [lock for lock in map(str, range(1000)) if queue_server(lock, servers) is a]
-    holders.acquire(queued_at_a[: len(LIBRARIES)])
+    queued_there = [lock for lock in map(str, range(1000)) if queue_server(lock, servers) is servers[0]]
+    holders.acquire(queued_there[: len(LIBRARIES)])
+    return holders, waiters
+
+
+def begin_to_wait(waiters, holders):
+    for worker, lock in waiters.each(holders.locks):
+        worker.send("acquire", name=lock, ttl=1000 * SHORT_TTL)
+
+
+def assert_held_to_the_end(holders, waiters):
+    time.sleep(SHORT_TTL)
+    assert not any(worker.has_result() for worker in waiters.workers), "a waiter has got a holder's lock"
+    holders.release()
+    waiters.tokens = [worker.result() for worker in waiters.workers]
+    waiters.assert_tokens_above(holders.tokens)
+
+
+def test_servers_with_a_quarantine_restart(clocks, server, clients):
+    a, b, _ = servers = [server(QUARANTINE), server(QUARANTINE), server(*FSYNC)]
+    clocks.advance(TOKENS_AHEAD)
+    await_end_of_quarantine(b)
+    holders, waiters = hold_with_waiters(servers, clients)
 
     a.kill()
     a.start()
     await_end_of_quarantine(a)
     # At the worst moment: a waiter gets the lease on that server before the holder, and keeps it for one TTL.
-    for worker, lock in waiters.each(holders.locks):
-        worker.send("acquire", name=lock, ttl=1000 * SHORT_TTL)
-    eventually(lambda: listing(servers).count("3/3") == len(LIBRARIES) or time.sleep(0.5))
-    time.sleep(SHORT_TTL)
-    clocks.advance(BETWEEN_RESTARTS)
+    begin_to_wait(waiters, holders)
+    take_the_check(servers, clocks)
     b.kill()
     b.start()
-    time.sleep(SHORT_TTL / 3)  # until each holder has renewed its lock
+    assert_held_to_the_end(holders, waiters)
 
-    assert not any(worker.has_result() for worker in waiters.workers), "a waiter has got a holder's lock"
-    holders.release()
-    waiters.tokens = [worker.result() for worker in waiters.workers]
-    waiters.assert_tokens_above(holders.tokens)
+
+def test_servers_with_fsync_restart_after_the_first_two_steps(clocks, server, clients):
+    a, b, _ = servers = [server(*FSYNC) for _ in range(3)]
+    clocks.advance(TOKENS_AHEAD)
+    a.kill()  # so this server lacks the leases
+    holders, waiters = hold_with_waiters(servers, clients)
+    begin_to_wait(waiters, holders)
+    a.start()
+    for restarted in (b, a):
+        take_the_check(servers, clocks, steps=2)
+        restarted.kill()
+        restarted.start()
+    assert_held_to_the_end(holders, waiters)

@@ -7,6 +7,7 @@ import subprocess
 from contextlib import ExitStack, closing, redirect_stdout
 from types import SimpleNamespace
 
+import psycopg
 import pymysql
 import pytest
 from mariadb_server import MariaDb
@@ -40,7 +41,7 @@ def servers():
         def addressed(block):
             return re.sub("|".join(addresses), lambda address: addresses[address[0]], block)
 
-        yield SimpleNamespace(redis=redis, mariadb=mariadb, addressed=addressed)
+        yield SimpleNamespace(redis=redis, postgres=postgres, mariadb=mariadb, addressed=addressed)
 
 
 @pytest.fixture(scope="module")
@@ -115,6 +116,16 @@ def test_the_fence_in_mysql_orders_holders_and_rejects_the_old_one(page, servers
             second.commit()
         with pytest.raises(Fenced):
             page.fence_mysql(first.cursor(), old)
+
+
+def test_the_statements_for_a_plain_driver_share_the_fence_of_the_library(page, servers):
+    (statements,) = [block for block in blocks("sql") if "ON CONFLICT" in block]
+    create, advance = statements.split("\n\n")
+    with servers.postgres.connect(autocommit=True, cursor_factory=psycopg.RawCursor) as connection:
+        connection.execute(create)
+        [token] = connection.execute("SELECT token FROM lockfence_fences WHERE name = 'lock:ann'").fetchone()
+        rows = [connection.execute(advance, ["lock:ann", token + step]).fetchall() for step in (-1, 0, 1, 0)]
+    assert rows == [[], [(token,)], [(token + 1,)], []]
 
 
 def test_the_service_keeps_the_text_of_the_later_holder(page):

@@ -8,7 +8,7 @@ use lockfence_client::{Lockfence, Options};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let locks = Lockfence::builder().node(std::env::var("NODE")?.as_str()).build()?;
     let held = locks.acquire("lock:{acct:42}", Options::wait_up_to(Duration::from_secs(60))).await?;
-    let fenced = held.fence_here().ok_or("a quorum holds no data")?;
+    let fenced = held.fence_here().ok_or("on a quorum, use held.fence(&data)")?;
     let reply = fenced.call(redis::cmd("GET").arg("{acct:42}:balance")).await?;
     let balance = redis::from_redis_value::<Option<i64>>(reply)?.unwrap_or(0) + 30;
     // The server rejects this write if another client has got the lock since.

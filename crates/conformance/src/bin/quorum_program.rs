@@ -1,0 +1,21 @@
+//! The program of docs/quorum.md, with its addresses in variables. A test compares the two.
+
+use lockfence_client::{Lockfence, Options};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let locks = Lockfence::builder()
+        .node(std::env::var("AT_7380")?)
+        .node(std::env::var("AT_7381")?)
+        .node(std::env::var("AT_7382")?)
+        .build()?;
+    let data = redis::Client::open(std::env::var("AT_7379")?)?;
+    let held = locks.acquire("lock:stock", Options::wait_forever()).await?;
+    let fenced = held.fence(&data).await?;
+    let reply = fenced.call(redis::cmd("GET").arg("stock")).await?;
+    let stock = redis::from_redis_value::<Option<i64>>(reply)?.unwrap_or(0) + 5;
+    fenced.write("stock", stock).await?;
+    println!("stock: {stock}");
+    held.release().await;
+    Ok(())
+}
