@@ -10,10 +10,11 @@ import { optionsOf } from '../dist/transport/node-redis/signals.js';
 import { Receipts } from '../dist/transport/receipts.js';
 import { Call } from '../dist/transport/router.js';
 import { Transport } from '../dist/transport/transport.js';
-import { nodeRedis, serve, socketTimeoutOptions, startProxy, startReplicated, stat, times } from './helpers.js';
+import { nodeRedis, serve, socketTimeoutOptions, startProxy, startReplicated, stat, times, until } from './helpers.js';
 
 const LONG = { ttl: 600_000 };
 const ABORTED = new Error('The command was aborted');
+const ACQUIRE = ['LOCK.ACQUIRE', 'lock', 'owner', 1000];
 const WRITE = ['FENCE.WRITE', 'lock', 7, 'key', 'value'];
 
 const viewOf = (redis) => redis.withAbortSignal(new AbortController().signal);
@@ -59,10 +60,11 @@ test("the shared transport leaves the program's listeners on the client", async 
 });
 
 /** The way to a server whose requests stay open until the test answers them. */
-function scripted(t) {
+function scripted(t, traits) {
   const sent = [];
   const send = (words) => new Promise((resolve, reject) => sent.push({ words, resolve, reject }));
   const client = {
+    ...traits,
     hasHook: () => false,
     isClosed: () => false,
     route: () => 'primary',
@@ -88,7 +90,7 @@ test("a view's aborted write is no sign of a silent connection", async (t) => {
 
 test("a view's write times out, although an earlier one of another view waits for its confirmation", async (t) => {
   const { client, sent, request } = scripted(t);
-  const granted = request(client, 'ask', ['LOCK.ACQUIRE', 'lock', 'owner', 1000]);
+  const granted = request(client, 'ask', ACQUIRE);
   sent.pop().resolve({ granted: 1, token: 7, defer: 1 });
   await granted;
   await times(8, () => void request(client, 'write', WRITE).catch(ignore));
@@ -101,6 +103,22 @@ test("a view's write times out, although an earlier one of another view waits fo
   await assert.rejects(timedOut, ({ cause }) => cause.message === 'Command timed out');
   assert.equal(hasEnded, false);
 });
+
+for (const traits of [{ isPool: true }, { hasSocketTimeout: true }]) {
+  test(`with ${Object.keys(traits)}, only one view's replies are held on the connection that all share`, async (t) => {
+    const { client, sent, request } = scripted(t, traits);
+    const granted = request(client, 'ask', ACQUIRE);
+    await until(() => sent.length > 0);
+    sent.pop().resolve({ granted: 1, token: 7, defer: 1 });
+    await granted;
+    const [first, second] = [{ ...client }, { ...client }];
+    for (const view of [first, first, second, second]) request(view, 'ask', ACQUIRE).catch(ignore);
+    assert.deepEqual(
+      sent.map(({ words }) => words.includes('DEFER')),
+      [false, false, true, true],
+    );
+  });
+}
 
 /** Confirms one write of each view together. A view's `answer` is that of the requests that go through it. */
 async function confirmTogether(...views) {

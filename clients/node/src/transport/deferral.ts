@@ -51,6 +51,8 @@ export class Deferral {
   /** The requests whose callers wait, and how many of them have ended in this turn of the event loop. */
   #open = 0;
   #ended = 0;
+  /** The view whose request came when none was open. */
+  #firstView?: Driver;
   /** The open requests that will bring an answer. */
   #questions = 0;
   /** After a LOCK.INFO that has told nothing, the next one waits until then. */
@@ -82,7 +84,8 @@ export class Deferral {
       return;
     }
     if (this.#answer?.mayDefer !== false) this.#spares?.onUsed(call.key);
-    const way = this.#wayOf(call, isOfLock, this.#open++ >= HELD_MAX);
+    if (this.#open === 0) this.#firstView = call.view;
+    const way = this.#wayOf(call, isOfLock, this.#open++ >= HELD_MAX || this.#wouldHoldUpOtherViews(call));
     if (way === 'held') this.#sendHeld(call, dispatch);
     else if (way === 'deferred') this.#sendDeferred(call, dispatch, isOfLock ? call.key : this.#lockBeside(call.key));
     else if (way === 'question') this.#sendAsQuestion(call, dispatch);
@@ -99,6 +102,11 @@ export class Deferral {
   #needsNoCount({ kind }: Call): boolean {
     if (this.#open > 0 || this.#answer?.mayDefer !== false || !this.#router.isIdle) return false;
     return kind === 'release' || this.#hasJustRefused;
+  }
+
+  /** These clients send all lock requests on one line. With distant replicas, 8 held ones can outlast a view's `wait`. */
+  #wouldHoldUpOtherViews({ view }: Call): boolean {
+    return view !== this.#firstView && Boolean(view.isPool || view.hasSocketTimeout);
   }
 
   #wayOf(call: Call, isOfLock: boolean, isAmongMany: boolean): 'held' | 'deferred' | 'question' | 'later' {
