@@ -261,6 +261,7 @@ def test_servers_with_fsync_restart_after_the_first_two_steps(clocks, server, cl
     a.start()
     for restarted in (b, a):
         take_the_check(servers, clocks, steps=2)
+        time.sleep(SHORT_TTL / 2)  # for a renewal: the AOF's leases end by the wall clock, which the check has advanced
         restarted.kill()
         restarted.start()
     assert_held_to_the_end(holders, waiters)
