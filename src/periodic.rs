@@ -69,7 +69,13 @@ fn run(ctx: Ctx) {
                 .iter()
                 .for_each(|key| serve_queue(ctx, key, now));
         }
-        (0..MAX_IDLE_RECORDS + extra).all(|_| check_next_record(ctx));
+        let mut work = 0;
+        while work < MAX_IDLE_RECORDS + extra
+            && let Some(due) = state::with(|state| state.idle_schedule.take_due(now))
+        {
+            // Each holder of a dropped record is as much work as a record.
+            work += check_record(ctx, due).max(1);
+        }
     }
     (0..MAX_TIMEOUTS + extra).all(|_| waiters::time_out_next(ctx, now));
     state::with(|state| {
@@ -113,21 +119,17 @@ fn is_lost(line: &str) -> bool {
     line.contains("non local key") || line.starts_with("WRONGTYPE")
 }
 
-/// Checks the next record that may be idle, and drops it if it is. `false` if none is due.
-fn check_next_record(ctx: Ctx) -> bool {
+/// Checks a record that may be idle, and drops it if it is. Returns how many expired holders that idle record had.
+fn check_record(ctx: Ctx, Due { scheduled, db, name }: Due) -> usize {
     let now = clock::now();
-    let Some(Due { scheduled, db, name }) = state::with(|state| state.idle_schedule.take_due(now.mono))
-    else {
-        return false;
-    };
     ctx.select_db(db);
     let key_name = ctx.string(&name);
     // If the record may be dropped: the leases that have expired in it.
     let expired: Option<Vec<Notice>> = {
         let mut key = Key::to_write(ctx, key_name.get());
-        let Value::Lock(record) = value(&mut key) else { return true };
+        let Value::Lock(record) = value(&mut key) else { return 0 };
         if record.lock().scheduled != scheduled {
-            return true;
+            return 0;
         }
         record.change(|lock| {
             lock.scheduled = ScheduledTick::default();
@@ -145,7 +147,7 @@ fn check_next_record(ctx: Ctx) -> bool {
             })
         })
     };
-    let Some(expired) = expired else { return true };
+    let Some(expired) = expired else { return 0 };
     if let Some(delete) = state::with(|state| state.server_commands.delete)
         && ctx.call(c"E!", delete, &[key_name.get()]).error().is_none()
     {
@@ -155,5 +157,5 @@ fn check_next_record(ctx: Ctx) -> bool {
         // In a cluster, the deletion fails while the record's slot is still being imported.
         record.change(|lock| state::with(|state| state.schedule_idle_check(db, &name, lock, now)));
     }
-    true
+    expired.len()
 }

@@ -8,6 +8,9 @@ use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, server_tests
 const BATCH: u64 = 6000;
 const BATCHES: u64 = 3;
 
+/// The client goes on only in a later turn of the server's loop, after the timers.
+const NEXT_TURN: &str = "BLPOP nothing 0.001";
+
 /// Sends `LOCK.ACQUIRE` for the locks from ARGV[1] to ARGV[2]. The other arguments follow the lock's name.
 const ACQUIRE_MANY: &str = "for n = ARGV[1], ARGV[2] do redis.call('LOCK.ACQUIRE', n, unpack(ARGV, 3)) end";
 
@@ -18,12 +21,10 @@ fn acquire_many(first: u64, count: u64, rest: &str) -> Vec<Vec<u8>> {
 /// Makes a backlog for the timer, and then more such work in each turn of the server's loop. Returns the field of INFO before
 /// each batch. All is sent at once, so the server is never idle.
 fn progress_under_load(conn: &mut Conn, request: &str, field: &str) -> Vec<u64> {
-    // The client goes on only in a later turn, after the timers.
-    let next_turn = args!["BLPOP", "nothing", "0.001"];
     let mut commands = vec![acquire_many(0, BATCH * BATCHES, request), args!["DEBUG", "SLEEP", "0.4"]];
     for batch in BATCHES..2 * BATCHES {
         commands.extend([
-            next_turn.clone(),
+            words(NEXT_TURN),
             args!["INFO", "lockfence"],
             acquire_many(batch * BATCH, BATCH, request),
         ]);
@@ -56,6 +57,16 @@ server_tests! {
         shifted.step(60); // past the restart floor
         let dropped = progress_under_load(&mut shifted.server.connect(), "me 1", "lockfence_idle_records_dropped_total:");
         assert!(dropped.last() >= Some(&((BATCHES - 1) * BATCH)), "{dropped:?}");
+    }
+
+    fn one_run_drops_only_a_few_records_with_many_holders(kind: ServerKind) {
+        const READERS: &str = "for lock = 1, 30 do for n = 1, 500 do redis.call('LOCK.ACQUIRE', lock, n, 60000, 'SHARED') end end
+            for lock = 1, 30 do for n = 1, 500 do redis.call('LOCK.EXTEND', lock, n, 1) end end";
+        let shifted = Shifted::start(Server::builder(kind).arg("lockfence.idle-ttl-ms", 100));
+        shifted.step(60); // past the restart floor
+        let commands = [args!["EVAL", READERS, 0], args!["DEBUG", "SLEEP", "0.4"], words(NEXT_TURN), args!["DBSIZE"]];
+        let left = shifted.server.connect().pipeline(&commands)[3].int();
+        assert!((15..30).contains(&left), "{left} records are left");
     }
 
     fn places_end_as_fast_as_new_ones_come(kind: ServerKind) {
