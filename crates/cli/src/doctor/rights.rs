@@ -6,9 +6,9 @@ use super::setup::Server;
 /// A category that an operator may have taken from a user with `+@all`.
 struct Category {
     name: &'static str,
-    /// The server lists other rules than it was given, so the category counts as taken if at most one of these commands is
-    /// left. They are rare, so few users get or lose one by name. Each is followed by its categories.
-    samples: [&'static str; 5],
+    /// The server lists other rules than it was given, and users get parts of a category back. So it counts as taken if most
+    /// of these commands are, which are rare and have little else in common. Each is followed by the other rules that include it.
+    samples: &'static [&'static str],
     /// The module's commands in it that a client can use.
     usable: &'static str,
     /// Its internal ones. No client needs the first, so an operator who has taken that one has chosen the user's commands.
@@ -18,33 +18,44 @@ struct Category {
 const CATEGORIES: [Category; 2] = [
     Category {
         name: "@write",
-        samples: [
+        samples: &[
             "psetex @write @string @slow",
             "lpushx @write @list @fast",
             "smove @write @set @fast",
             "hincrbyfloat @write @hash @fast",
             "zremrangebylex @write @sortedset @slow",
+            "xsetid @write @stream @fast",
+            "bitop @write @bitmap @slow",
+            "pfmerge @write @hyperloglog @slow",
+            "geosearchstore @write @geo @slow",
+            "move @write @keyspace @fast",
+            "function|restore function @write @scripting @slow",
         ],
         usable: "lock.acquire lock.extend lock.release lock.break fence.write fence.call fence.advance lf.handover lf.resume",
         internal: "lf.log lf.incomplete",
     },
     Category {
         name: "@admin",
-        samples: [
+        samples: &[
             "bgrewriteaof @admin @dangerous @slow",
             "failover @admin @dangerous @slow",
-            "sync @admin @dangerous @slow",
             "lastsave @admin @dangerous @fast",
             "pfselftest @admin @dangerous @slow @hyperloglog",
+            "acl|deluser acl @admin @dangerous @slow",
+            "client|no-evict client @admin @dangerous @slow @connection",
+            "cluster|bumpepoch cluster @admin @dangerous @slow",
+            "latency|graph latency @admin @dangerous @slow",
+            "slowlog|reset slowlog @admin @dangerous @slow",
         ],
         usable: "lock.break lock.log lf.handover lf.resume",
         internal: "lf.run lf.probe lf.incomplete",
     },
 ];
 
-const SEND: &str = "send this line to redis-cli, and then CONFIG REWRITE, or ACL SAVE with an ACL file";
+const SEND: &str =
+    "enter this line at the prompt of redis-cli, and then CONFIG REWRITE, or ACL SAVE with an ACL file";
 const FOR_WORKERS: &str = ". If the user is a worker, append its commands from permissions.md to the line";
-const BY_HAND: &str = "allow +acl|list for this user, or follow \"On Redis 7.0\" in permissions.md";
+const BY_HAND: &str = "follow \"On Redis 7.0\" in permissions.md without this check, which needs +acl|list";
 /// Without the module's own writes, the user `default` would skip still more of the AOF.
 const AOF_FIRST: &str = "follow the remedy of the check aof, which also ends this finding";
 
@@ -53,7 +64,7 @@ const AOF_FIRST: &str = "follow the remedy of the check aof, which also ends thi
 struct Selector<'a>(Vec<&'a [u8]>);
 
 impl Selector<'_> {
-    /// `command` is a name, followed by its categories.
+    /// `command` is a name, followed by the other rules that include it.
     fn allows(&self, command: &str) -> bool {
         let names = |rule: &[u8]| command.split(' ').chain(["@all"]).any(|name| name.as_bytes() == rule);
         let mut rules = self.0.iter().filter_map(|rule| rule.split_first());
@@ -63,7 +74,7 @@ impl Selector<'_> {
     /// The categories that it lacks, except for the module's commands.
     fn gaps(&self) -> impl Iterator<Item = &'static Category> {
         CATEGORIES.iter().filter(|category| {
-            category.samples.iter().filter(|sample| self.allows(sample)).count() <= 1
+            category.samples.iter().filter(|sample| self.allows(sample)).count() <= category.samples.len() / 2
                 && category.internal.split(' ').take(1).all(|command| self.allows(command))
                 && category.usable.split(' ').any(|command| self.allows(command))
         })
@@ -155,7 +166,7 @@ fn set_user(name: &[u8], selectors: &[Selector]) -> String {
     words.join(" ")
 }
 
-/// As redis-cli reads it. It stays text in a shell and on a terminal, too.
+/// As the prompt of redis-cli reads it. It can control neither a shell nor a terminal.
 fn argument(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.:@/".contains(byte);
     let spell = |byte: &u8| {

@@ -1,6 +1,7 @@
 //! On Redis 7.0, `doctor` names the users who get the module's commands past their categories, and its lines take them away.
 
 use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use lockfence_testkit::{Conn, Server, ServerKind, cmd, redis_cli, server_tests};
@@ -10,10 +11,12 @@ use crate::doctor::{finds, sound_of};
 use crate::pages::blocks;
 
 /// Each with whether it may write.
-const SURPRISED: [(&str, &str, bool); 7] = [
+const SURPRISED: [(&str, &str, bool); 9] = [
     ("ad$hoc\"é", "~* +@all -@write -@dangerous", false),
     ("app", "~* +@all -@admin", true),
+    ("backup", "~* +@all -@dangerous +sync +psync +replconf +lastsave +bgsave +bgrewriteaof", true),
     ("careful", "~* +@all -@dangerous +keys +info", true),
+    ("consumer", "~* +@all -@write +@list +@sortedset +@set +@stream", false),
     ("mostly", "~* +@all -@write +lpush +hset", false),
     ("own", "~* +@all -@write (~own:* +@all)", false),
     ("reader", "~* +@all -@write", false),
@@ -21,7 +24,10 @@ const SURPRISED: [(&str, &str, bool); 7] = [
 ];
 const AS_MEANT: [(&str, &str); 5] = [
     ("admin", "~* +@all"),
-    ("by-name", "~* +@all -set -flushall -config -shutdown -@geo -@bitmap -@hyperloglog"),
+    (
+        "by-name",
+        "~* +@all -set -flushall -config -shutdown -acl -cluster -failover -@stream -@geo -@bitmap -@hyperloglog",
+    ),
     ("listed", "~* -@all +@read +fence.write +lock.acquire +lock.break"),
     ("none", "-@all"),
     ("selective", "-@all (~* +@all)"),
@@ -105,6 +111,24 @@ fn follow_the_remedies(server: &Server, save: &str) {
     assert_rights(server);
 }
 
+/// Builds a module that has one command, and can be unloaded.
+fn another_module(folder: &Path) -> PathBuf {
+    const SOURCE: &str = r#"
+        int RedisModule_OnLoad(void **ctx) {
+            int (*get)(const char *, void *) = ctx[0];
+            void (*set_name)(void *, const char *, int, int);
+            int (*add_command)(void *, const char *, void *, const char *, int, int, int);
+            get("RedisModule_SetModuleAttribs", &set_name);
+            get("RedisModule_CreateCommand", &add_command);
+            set_name(ctx, "other", 1, 1);
+            return add_command(ctx, "other.command", RedisModule_OnLoad, "readonly", 0, 0, 0);
+        }"#;
+    std::fs::write(folder.join("other.c"), SOURCE).unwrap();
+    end(Command::new("cc").args(["-shared", "-fPIC", "-o", "other.so", "other.c"]).current_dir(folder))
+        .code(0);
+    folder.join("other.so")
+}
+
 server_tests! {
     fn the_lines_for_users_of_redis_conf(kind: ServerKind) {
         let builder = user_lines().iter().fold(sound_of(kind), |builder, line| builder.config_line(line));
@@ -148,10 +172,16 @@ server_tests! {
             let report = finds(lockfence([&server]), &[]);
             Vec::from_iter(report["notes"].as_array().unwrap().iter().map(|note| note["message"].to_string()))
         };
-        // After a module has been unloaded, ACL LIST can crash Redis 7.0. A failed attempt counts too.
-        cmd!(server.connect(), "MODULE", "UNLOAD", "other").assert_err_prefix("ERR");
+        cmd!(server.connect(), "MODULE", "UNLOAD", "lockfence").assert_err_prefix("ERR");
+        assert!(notes().is_empty());
+        cmd!(server.connect(), "MODULE", "LOAD", another_module(server.dir()).to_str().unwrap()).ok();
+        // After the unload, ACL LIST would crash Redis 7.0. With such a user, Redis 7.2 crashes in the unload itself.
+        if has_the_fault(kind) {
+            set_user(&server, "app", "+@all -other.command");
+        }
+        cmd!(server.connect(), "MODULE", "UNLOAD", "other").ok();
         let after_unload = notes();
-        cmd!(server.connect(), "CONFIG", "RESETSTAT").ok();
+        server.restart();
         cmd!(server.connect(), "ACL", "SETUSER", "default", "-acl").ok();
         for (notes, cause) in [(after_unload, "MODULE UNLOAD"), (notes(), "NOPERM")] {
             assert_eq!(notes.len(), usize::from(has_the_fault(kind)), "{notes:?}");

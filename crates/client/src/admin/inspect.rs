@@ -158,7 +158,8 @@ async fn users(pool: &Pool, within: Duration) -> Result<Result<Vec<Vec<u8>>, NoA
     // Redis 7.0 crashes when it lists a user whose rules name a command of an unloaded module.
     let calls = ask::<String>(pool, "INFO commandstats", within).await?;
     let unloads = calls.ok().and_then(|calls| fields(&calls).remove("cmdstat_module|unload"));
-    if unloads.is_some_and(|counts| !counts.starts_with("calls=0,")) {
+    let count = |name| unloads.as_ref()?.split(',').find_map(|part| part.strip_prefix(name));
+    if count("calls=") != count("failed_calls=") {
         let cause = "after MODULE UNLOAD, ACL LIST can crash this server until it restarts".to_owned();
         return Ok(Err(NoAnswer { cause, lasting: true }));
     }
