@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
+import { Detour } from '../dist/transport/detour.js';
 import { ignore } from '../dist/transport/driver.js';
-import { Line } from '../dist/transport/line.js';
 import { Call, Router } from '../dist/transport/router.js';
 
 const MANY = 200;
@@ -13,23 +13,25 @@ function openRouter(t, traits) {
   const answers = [];
   const send = () => new Promise((resolve) => answers.push(resolve));
   const connect = () => ({ send, close: ignore, isClosed: () => false });
-  const driver = { ...traits, send, connect, route: ignore, isClosed: () => false };
-  const callOf = (kind, key) =>
-    new Call(driver, kind, key, [kind, key], kind === 'write' ? undefined : `owner of ${key}`, ignore, ignore);
+  const router = new Router({ ...traits, send, connect, route: ignore, isClosed: () => false });
   t.after(() => answers.map((answer) => answer(1)));
-  return { router: new Router(driver), answers, callOf };
+  return { router, answers };
 }
 
 async function routerInBacklog(t) {
-  const { router, answers, callOf } = openRouter(t);
+  const { router, answers } = openRouter(t);
   router.send(Object.assign(callOf('ask', 'late'), { ticks: 3 }));
   answers.shift()(1);
   await nextTurn();
-  return { router, answers, callOf };
+  return { router, answers };
+}
+
+function callOf(kind, key) {
+  return new Call(kind, key, [kind, key], kind === 'write' ? undefined : `owner of ${key}`, ignore, ignore);
 }
 
 /** Sends calls for other locks. The result counts how often the router looks at one of them. */
-function sendOthers(router, callOf, kind) {
+function sendOthers(router, kind) {
   const looks = { count: 0 };
   const get = (call, name) => {
     looks.count++;
@@ -40,8 +42,8 @@ function sendOthers(router, callOf, kind) {
 }
 
 test('in a backlog, a further renewal looks only at the requests of its owner', async (t) => {
-  const { router, callOf } = await routerInBacklog(t);
-  const looks = sendOthers(router, callOf, 'extend');
+  const { router } = await routerInBacklog(t);
+  const looks = sendOthers(router, 'extend');
   assert(router.hasBacklog);
 
   assert.equal(router.mayOvertake(callOf('extend', 'lock')), false);
@@ -52,8 +54,8 @@ test('in a backlog, a further renewal looks only at the requests of its owner', 
 });
 
 test('a further release that avoids the client looks only at the writes under its lock', (t) => {
-  const { router, callOf } = openRouter(t, { isPool: true });
-  const looks = sendOthers(router, callOf, 'write');
+  const { router } = openRouter(t, { isPool: true });
+  const looks = sendOthers(router, 'write');
   router.send(callOf('release', 'first'));
 
   looks.count = 0;
@@ -62,14 +64,14 @@ test('a further release that avoids the client looks only at the writes under it
 });
 
 test('a renewal that overtakes a backlog holds back only the requests of its owner', async (t) => {
-  const { router, answers, callOf } = await routerInBacklog(t);
+  const { router, answers } = await routerInBacklog(t);
   const [first, overtaking] = [callOf('extend', 'lock'), callOf('extend', 'lock')];
   router.send(first);
   router.send(overtaking);
   const answerPing = answers.pop();
   answerPing('PONG');
   await nextTurn();
-  assert(overtaking.via instanceof Line);
+  assert(overtaking.via instanceof Detour);
 
   const [other, release] = [callOf('extend', 'other'), callOf('release', 'lock')];
   const answerOvertaking = answers.pop();

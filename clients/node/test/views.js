@@ -9,7 +9,7 @@ import { startCluster } from './servers.js';
 const REQUESTS = 30;
 /** One more than are sent without a confirmation. */
 const WRITES = 9;
-/** Fewer than one for each request. */
+/** Eight for confirmations, eight for locks if the client is silent for a moment, and those of the client and a sentinel. */
 const CONNECTIONS_MAX = 24;
 const LONG = { ttl: 600_000, wait: 60_000 };
 

@@ -108,7 +108,7 @@ export class ScriptRunner {
     const replies = (await this.#eval(kind, first, [...args, ...commands.flatMap(counted)])) as unknown[];
     const hasReceipt = mode !== 'keys' && mode !== 'find' && replies.length > commands.length;
     // A script cannot wait for replicas, so a server that waits for them adds a receipt to its reply.
-    if (hasReceipt) await this.#server.confirm(first, String(replies.pop()), spares);
+    if (hasReceipt) await this.#server.receipts.confirm(first, String(replies.pop()), true, spares);
     return replies;
   }
 

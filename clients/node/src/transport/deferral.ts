@@ -51,8 +51,6 @@ export class Deferral {
   /** The requests whose callers wait, and how many of them have ended in this turn of the event loop. */
   #open = 0;
   #ended = 0;
-  /** The view whose request came when none was open. */
-  #firstView?: Driver;
   /** The open requests that will bring an answer. */
   #questions = 0;
   /** After a LOCK.INFO that has told nothing, the next one waits until then. */
@@ -60,8 +58,8 @@ export class Deferral {
   /** Lock requests that wait for the answer, and their owners. */
   #waiting: (() => void)[] = [];
   readonly #waitingOwners = new Set<string | undefined>();
-  /** The results of a view's writes reach their callers in order, although only some of them wait for a confirmation. */
-  #writes = new WeakMap<Driver, Turns>();
+  /** The results of writes reach their callers in order, although only some of them wait for a confirmation. */
+  #writes = new Turns();
   #receipt?: string;
 
   constructor(driver: Driver, router: Router, receipts: Receipts, spares: SpareKeys | undefined) {
@@ -84,8 +82,7 @@ export class Deferral {
       return;
     }
     if (this.#answer?.mayDefer !== false) this.#spares?.onUsed(call.key);
-    if (this.#open === 0) this.#firstView = call.view;
-    const way = this.#wayOf(call, isOfLock, this.#open++ >= HELD_MAX || this.#wouldHoldUpOtherViews(call));
+    const way = this.#wayOf(call, isOfLock, this.#open++ >= HELD_MAX);
     if (way === 'held') this.#sendHeld(call, dispatch);
     else if (way === 'deferred') this.#sendDeferred(call, dispatch, isOfLock ? call.key : this.#lockBeside(call.key));
     else if (way === 'question') this.#sendAsQuestion(call, dispatch);
@@ -93,20 +90,14 @@ export class Deferral {
   }
 
   /** Asks again if the client has reconnected since a yes, so that a later burst of writes finds an answer. */
-  refresh(view: Driver, lockKey: string): void {
-    if (this.#answer?.mayDefer && this.#suitsClient && this.#answerFor(lockKey) === undefined)
-      this.#askInfo(view, lockKey);
+  refresh(lockKey: string): void {
+    if (this.#answer?.mayDefer && this.#suitsClient && this.#answerFor(lockKey) === undefined) this.#askInfo(lockKey);
   }
 
   /** A lone request to a server that holds no replies has no order to keep. Counting it would slow each lock down. */
   #needsNoCount({ kind }: Call): boolean {
     if (this.#open > 0 || this.#answer?.mayDefer !== false || !this.#router.isIdle) return false;
     return kind === 'release' || this.#hasJustRefused;
-  }
-
-  /** These clients send all lock requests on one line. With distant replicas, 8 held ones can outlast a view's `wait`. */
-  #wouldHoldUpOtherViews({ view }: Call): boolean {
-    return view !== this.#firstView && Boolean(view.isPool || view.hasSocketTimeout);
   }
 
   #wayOf(call: Call, isOfLock: boolean, isAmongMany: boolean): 'held' | 'deferred' | 'question' | 'later' {
@@ -118,7 +109,7 @@ export class Deferral {
     if (mayDefer !== undefined) return mayDefer && isAmongMany ? 'deferred' : 'held';
 
     if (words[0] === 'LOCK.ACQUIRE' && (!isAmongMany || this.#questions === 0)) return 'question';
-    if (isOfLock && (isAmongMany || this.#answer?.mayDefer)) this.#askInfo(call.view, key);
+    if (isOfLock && (isAmongMany || this.#answer?.mayDefer)) this.#askInfo(key);
     // Writes never wait here: they keep their order with the client's own commands.
     const isAnswerNear = this.#questions > 0 && !this.#router.isDelayed;
     return isAmongMany && isAnswerNear && !isForData(call) ? 'later' : 'held';
@@ -174,7 +165,7 @@ export class Deferral {
     dispatch(call.with(words.at(-1) === 'WITHINFO' ? words : [...words, 'WITHINFO'], onAnswer, onError));
   }
 
-  #askInfo(view: Driver, key: string): void {
+  #askInfo(key: string): void {
     if (this.#questions > 0 || performance.now() < this.#nextInfo || forbidden.has(this.#driver)) return;
     this.#questions++;
     const onAnswer = (map: unknown) => {
@@ -186,7 +177,7 @@ export class Deferral {
       if (codeOf(error) === undefined) this.#onMap(key, null);
       else onAnswer(null);
     };
-    this.#router.send(new Call(view, 'ask', key, ['LOCK.INFO', key], undefined, onAnswer, onError));
+    this.#router.send(new Call('ask', key, ['LOCK.INFO', key], undefined, onAnswer, onError));
   }
 
   #wait(call: Call, dispatch: Dispatch): void {
@@ -245,26 +236,19 @@ export class Deferral {
       return;
     }
     // After a failover, the former primary's results hold up no others.
-    if (String(receipt) !== this.#receipt) this.#writes = new WeakMap();
+    if (String(receipt) !== this.#receipt) this.#writes = new Turns();
     this.#receipt = String(receipt);
-    const inTurn = isForData(call) ? this.#turnsOf(call.view).take() : (end: () => void) => end();
-    this.#receipts.confirm(confirmKey, this.#receipt, isForData(call), this.#spares, call.view, call.key).then(
+    const inTurn = isForData(call) ? this.#writes.take() : (end: () => void) => end();
+    this.#receipts.confirm(confirmKey, this.#receipt, isForData(call), this.#spares, call.key).then(
       () => inTurn(() => this.#deliver(call.resolve, result)),
       (error) => inTurn(() => this.#deliver(call.reject, error)),
     );
   }
 
-  #turnsOf(view: Driver): Turns {
-    const turns = this.#writes.get(view) ?? new Turns();
-    this.#writes.set(view, turns);
-    return turns;
-  }
-
   /** Ends a call that needs no confirmation. */
   #end(call: Call, deliver: Deliver, value: unknown): void {
-    const turns = isForData(call) ? this.#writes.get(call.view) : undefined;
-    if (!turns || turns.isEmpty) this.#deliver(deliver, value);
-    else turns.take()(() => this.#deliver(deliver, value));
+    if (this.#writes.isEmpty || !isForData(call)) this.#deliver(deliver, value);
+    else this.#writes.take()(() => this.#deliver(deliver, value));
   }
 
   /** Many results come at once. They count as open until their callers have gone on, or the next 8 would be held. */

@@ -5,10 +5,10 @@ import { Context } from '../context.js';
 import { NO_ANSWER } from '../protocol/message.js';
 import { ANSWER_MS, TIMER_MAX_MS } from '../protocol/timeout.js';
 import { slotOf } from './cluster.js';
-import { type Driver, ignore, type Kind, type Words } from './driver.js';
+import { type Driver, ignore, type Send, type Words } from './driver.js';
 import { headStartOf } from './router.js';
 import type { SpareKeys } from './spare-keys.js';
-import { codeOf, isAborted, isErrorReply, isForeignReceipt, isQueueFull, isStatus, outcomeUnknown } from './wire.js';
+import { codeOf, isErrorReply, isForeignReceipt, isQueueFull, isStatus, outcomeUnknown } from './wire.js';
 
 /** CONFIRM ignores the token. */
 const ANY_TOKEN = 1;
@@ -18,10 +18,7 @@ const ATTEMPTS = { ask: 2, confirm: 3 };
 /** A stall of this process uses up only one step of the time for an answer. */
 const APART_STEPS = 8;
 
-type Send = (view: Driver, kind: Kind, key: string, words: Words) => Promise<unknown>;
-
 interface Result {
-  readonly view: Driver;
   readonly key: string;
   /** The request's own key, which is tried if the user may not check `key`. */
   readonly ownKey: string;
@@ -59,24 +56,23 @@ export class Receipts {
     return this.#hasDeferred && !this.#driver.hasHook?.();
   }
 
-  /** Every failure means "may or may not have run". A result `isForData` has its view's timeout, and no other. */
+  /** Every failure means "may or may not have run". A result `isForData` has the user's timeout, and no other. */
   async confirm(
     key: string,
     receipt: string,
     isForData: boolean,
     spares: SpareKeys | undefined,
-    view = this.#driver,
     ownKey = key,
   ): Promise<void> {
-    const timeout = isForData ? view.timeout : undefined;
+    const timeout = isForData ? this.#driver.timeout : undefined;
     let timer: NodeJS.Timeout | undefined;
     try {
       await new Promise<void>((resolve, reject) => {
         if (timeout !== undefined) {
-          const headStart = this.#avoidsClient ? headStartOf(view) : 0;
+          const headStart = this.#avoidsClient ? headStartOf(this.#driver) : 0;
           timer = setTimeout(() => reject(new Error('Command timed out')), Math.min(timeout + headStart, TIMER_MAX_MS));
         }
-        const result = { view, key, ownKey, isForData, spares, context: new Context(), resolve, reject };
+        const result = { key, ownKey, isForData, spares, context: new Context(), resolve, reject };
         const gathered = this.#gathered.get(receipt);
         if (gathered) gathered.push(result);
         else void this.#drain(receipt, [result]);
@@ -107,30 +103,23 @@ export class Receipts {
     this.#gathered.delete(receipt);
   }
 
-  /**
-   * Writes outlast a silent server, as they do when they are held. They wait apart, so that they hold up no renewal.
-   * Each view asks for itself, so that its signal and its timeout end only its own writes.
-   */
+  /** Writes outlast a silent server, as they do when they are held. They wait apart, so that they hold up no renewal. */
   #onFailure(batch: readonly Result[], receipt: string, error: unknown): void {
     if (codeOf(error) === 'NOPERM') this.#isForbidden = true;
-    const mayWait = error === NO_ANSWER.error || isAborted(error);
-    const repeats = new Map<Driver, Promise<unknown>>();
-    for (const { view, key, isForData, context, resolve, reject } of batch) {
-      if (isForData && mayWait) {
-        const repeat = repeats.get(view) ?? context.run(() => this.#send(view, 'fence', key, wordsOf(key, receipt)));
-        repeats.set(view, repeat);
-        repeat.then(requireOk).then(resolve, reject);
-      } else {
-        reject(error);
-      }
+    const patient: Result[] = [];
+    for (const result of batch) {
+      if (result.isForData && error === NO_ANSWER.error) patient.push(result);
+      else result.reject(error);
     }
+    const [first] = patient;
+    const confirmed = first?.context.run(() => this.#send('fence', first.key, wordsOf(first.key, receipt)));
+    for (const { resolve, reject } of patient) confirmed?.then(requireOk).then(resolve, reject);
   }
 
   /** A key only routes the CONFIRM. If its slot has moved, other keys still lead to the receipt's server. */
   async #confirmByAny(results: readonly Result[], receipt: string, tries: number): Promise<void> {
     const { key, ownKey, spares, context } = results.at(-1) as Result;
-    const { view } = results.reduce(morePatient);
-    const confirmBy = (by: string) => context.run(() => this.#ask(view, by, wordsOf(by, receipt))).then(requireOk);
+    const confirmBy = (by: string) => context.run(() => this.#ask(by, wordsOf(by, receipt))).then(requireOk);
     try {
       await confirmBy(key);
     } catch (error) {
@@ -144,20 +133,20 @@ export class Receipts {
   }
 
   /** If a connection is silent or blocked, or a detour breaks, the router gives the repeat another one. */
-  async #ask(view: Driver, key: string, words: Words, attempt = 1): Promise<unknown> {
+  async #ask(key: string, words: Words, attempt = 1): Promise<unknown> {
     // A command behind QUIT makes the server reset the connection, which discards the replies that are on their way.
     if (this.#driver.isQuitting?.()) return this.#askApart(key, words);
     const kind = this.#avoidsClient ? 'confirm' : 'ask';
     const route = this.#driver.route(key);
     try {
-      const answer = await this.#send(view, kind, key, words);
+      const answer = await this.#send(kind, key, words);
       return isStatus(answer, 'QUEUED') ? this.#askApart(key, words) : answer;
     } catch (error) {
       if (isErrorReply(error)) throw error;
       if (isQueueFull(error) || this.#driver.isClosed()) return this.#askApart(key, words);
       const hasMoved = this.#driver.isCluster && this.#driver.route(key) !== route;
       const hasOtherWay = kind === 'confirm' || error === NO_ANSWER.error || hasMoved;
-      if (hasOtherWay && attempt < ATTEMPTS[kind]) return this.#ask(view, key, words, attempt + 1);
+      if (hasOtherWay && attempt < ATTEMPTS[kind]) return this.#ask(key, words, attempt + 1);
       throw error;
     }
   }
@@ -174,12 +163,6 @@ export class Receipts {
       connection.close();
     }
   }
-}
-
-/** A CONFIRM serves many views, so it has the longest of their timeouts. */
-function morePatient(one: Result, other: Result): Result {
-  const limitOf = ({ view }: Result) => view.timeout ?? Number.POSITIVE_INFINITY;
-  return limitOf(one) > limitOf(other) ? one : other;
 }
 
 function requireOk(answer: unknown): void {

@@ -1,12 +1,14 @@
-// The server, Sentinel group or cluster behind one of the user's clients or views, and all that its locks share.
+// The server, Sentinel group or cluster behind one of the user's clients, and all that its locks share.
 import { failure, keepsPlace, type Reply, type Request } from '../protocol/message.js';
 import type { Settings } from '../protocol/settings.js';
 import { driverOf, type Redis } from './clients.js';
+import { Deferral } from './deferral.js';
 import { type Driver, ignore, type Send, type Words } from './driver.js';
 import { Identity } from './identity.js';
-import { Call } from './router.js';
-import type { SpareKeys } from './spare-keys.js';
-import { Transport } from './transport.js';
+import { Receipts } from './receipts.js';
+import { Replicas } from './replicas.js';
+import { Call, Router } from './router.js';
+import { SpareKeys } from './spare-keys.js';
 import { type Abandon, Waiting } from './waiting.js';
 import { decode, decodeError, encode, isProbeUnknown } from './wire.js';
 
@@ -23,17 +25,31 @@ const RETRY_OPTION_MS = 60_000;
 
 const NO_KEEP = failure('noKeep', 'the module does not know KEEP');
 
+/** The ways to one primary. */
+interface Primary {
+  readonly router: Router;
+  readonly deferral: Deferral;
+  /** Only in a cluster. */
+  readonly spares: SpareKeys | undefined;
+}
+
 const servers = new WeakMap<Redis, Server>();
 
 export class Server {
   readonly identity: Identity;
+  readonly receipts: Receipts;
   readonly #waiting: Waiting;
+  readonly #replicas: Replicas;
+  /** In a cluster one for each primary, by its route. */
+  readonly #primaries = new Map<unknown, Primary>();
   /** Until when each option is left out. */
   readonly #without = { keep: 0, probe: 0 };
 
   private constructor(readonly driver: Driver) {
     this.identity = new Identity(driver, this.send);
+    this.receipts = new Receipts(driver, this.send);
     this.#waiting = new Waiting(driver, this.sendDeferrable);
+    this.#replicas = new Replicas(driver);
   }
 
   /** The same for each use of a client. */
@@ -65,35 +81,30 @@ export class Server {
   /** While this is called, the sentinels stay watched. A write then need not wait for them, and keeps its turn. */
   readonly keepWatch = (): void => void this.driver.isAtPrimary?.();
 
-  readonly send: Send = (kind, key, words, owner) => this.#transport.send(this.driver, kind, key, words, owner);
+  readonly send: Send = (kind, key, words, owner) =>
+    new Promise((resolve, reject) => this.#routerOf(key).send(new Call(kind, key, words, owner, resolve, reject)));
 
   /** As `send`, for a request whose reply a server may hold. `isOfLock`: its key is a lock, and not a fence. */
   readonly sendDeferrable = (...[kind, key, words, owner, isOfLock = true]: [...Parameters<Send>, boolean?]) =>
     new Promise((resolve, reject) => {
-      const { deferral } = this.#transport.primaryOf(key);
-      deferral.send(new Call(this.driver, kind, key, words, owner, resolve, reject), isOfLock);
+      this.#primaryOf(key).deferral.send(new Call(kind, key, words, owner, resolve, reject), isOfLock);
     });
-
-  /** Resolves when the replicas have the transaction that has got this receipt. */
-  confirm(key: string, receipt: string, spares: SpareKeys | undefined): Promise<void> {
-    return this.#transport.receipts.confirm(key, receipt, true, spares, this.driver);
-  }
 
   /** In a cluster, other keys of the primary that has `key` now. */
   sparesFor(key: string): SpareKeys | undefined {
-    const { spares } = this.#transport.primaryOf(key);
+    const { spares } = this.#primaryOf(key);
     spares?.onUsed(key);
     return spares;
   }
 
   /** Whether the server of this lock answers, but late, because the library's earlier requests are ahead. */
   hasBacklog(name: string): boolean {
-    return this.#transport.routerOf(this.keyOf(name)).hasBacklog;
+    return this.#routerOf(this.keyOf(name)).hasBacklog;
   }
 
   /** Whether the server of this lock is known to wait for its replicas, so that it can pause. */
   canPause(name: string): boolean {
-    return this.#transport.primaryOf(this.keyOf(name)).deferral.waitsForReplicas;
+    return this.#primaryOf(this.keyOf(name)).deferral.waitsForReplicas;
   }
 
   /** Calls `onReply` later, also if the driver throws. Only a WAIT can be abandoned. */
@@ -120,18 +131,18 @@ export class Server {
     const { command, owner, sentAt } = request;
     const words = encode(command, key, owner.text, subject);
     const kind = command.kind === 'extend' || command.kind === 'release' ? command.kind : 'ask';
-    const { router, deferral } = this.#transport.primaryOf(key);
+    const { router, deferral } = this.#primaryOf(key);
     if (command.kind === 'check') {
-      deferral.refresh(this.driver, key);
+      deferral.refresh(key);
       this.#probe(key, words, sentAt).then(onAnswer, onError);
     } else if (kind === 'extend' && subject.minReplicas > 0) {
-      router.putBehindStuck(new Call(this.driver, kind, key, words, owner.text, ignore, ignore));
-      deferral.send(new Call(this.driver, kind, key, words, owner.text, onAnswer, onError), true, (call) => {
-        this.#transport.replicas.renew(key, call.words, subject.minReplicas).then(call.resolve, call.reject);
+      router.putBehindStuck(new Call(kind, key, words, owner.text, ignore, ignore));
+      deferral.send(new Call(kind, key, words, owner.text, onAnswer, onError), true, (call) => {
+        this.#replicas.renew(key, call.words, subject.minReplicas).then(call.resolve, call.reject);
       });
     } else {
       const changed = command.kind === 'holders' ? undefined : owner.text;
-      deferral.send(new Call(this.driver, kind, key, words, changed, onAnswer, onError), true);
+      deferral.send(new Call(kind, key, words, changed, onAnswer, onError), true);
     }
   }
 
@@ -146,7 +157,17 @@ export class Server {
     return this.send('ask', key, check);
   }
 
-  get #transport(): Transport {
-    return Transport.of(this.driver);
+  readonly #routerOf = (key: string): Router => this.#primaryOf(key).router;
+
+  #primaryOf(key: string): Primary {
+    const node = this.driver.isCluster ? this.driver.route(key) : undefined;
+    let primary = this.#primaries.get(node);
+    if (!primary) {
+      const router = new Router(this.driver, node, this.#routerOf);
+      const spares = this.driver.isCluster ? new SpareKeys((spare) => this.driver.route(spare) === node) : undefined;
+      primary = { router, spares, deferral: new Deferral(this.driver, router, this.receipts, spares) };
+      this.#primaries.set(node, primary);
+    }
+    return primary;
   }
 }

@@ -11,8 +11,6 @@ const FINAL_CODES = new Set(['ERR', 'WRONGTYPE', 'NOAUTH', 'NOPERM', 'WRONGPASS'
 const OFFLINE = /enableOfflineQueue|^The client is offline/;
 /** How node-redis rejects a command that it has sent. */
 const UNANSWERED = /^(Socket closed|Socket timeout|Disconnects client|(read|write) E[A-Z]+)|may have been executed/;
-/** How node-redis rejects a command whose signal has fired, before and after it is sent. */
-const ABORTED = /^(The command was|Command) aborted/;
 const IN_DOUBT = 'the commands may or may not have run';
 /** A sentinel refuses the module's commands in the same words as a server without it. */
 const NO_MODULE =
@@ -114,8 +112,9 @@ export function isQueueFull(thrown: unknown): boolean {
   return errorOf(thrown).message === 'The queue is full';
 }
 
+/** Whether node-redis has not sent a command because its abort signal has fired. */
 export function isAborted(thrown: unknown): boolean {
-  return ABORTED.test(errorOf(thrown).message);
+  return errorOf(thrown).message === 'The command was aborted';
 }
 
 export function isUnknownCommand(thrown: unknown): boolean {

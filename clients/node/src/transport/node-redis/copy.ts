@@ -23,12 +23,12 @@ export class Copy implements Connection {
     this.#ready.catch(() => this.close());
   }
 
-  async send(words: Words, replyOptions?: object): Promise<unknown> {
+  async send(words: Words): Promise<unknown> {
     this.#open++;
     try {
       const client = await this.#ready;
       this.#checkOpen();
-      return await client.sendCommand(argsOf(words), replyOptions ?? client._commandOptions);
+      return await client.sendCommand(argsOf(words), client._commandOptions);
     } finally {
       this.#open--;
     }

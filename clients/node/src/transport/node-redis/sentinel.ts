@@ -11,9 +11,9 @@ import {
   checkMembers,
   isWrapped,
   ON_PRIMARY,
+  optionsOf,
 } from './client.js';
 import { Copy } from './copy.js';
-import { onceOptionsOf, optionsOf } from './signals.js';
 import { type Question, type Steered, Steering } from './steering.js';
 
 export interface Sentinel extends Base, Steered {
@@ -123,16 +123,17 @@ function optionsOfClient(redis: Sentinel): SentinelOptions | undefined {
 /** The client runs a task again after READONLY, and if the connection breaks. */
 function send(redis: Sentinel, words: Words, ticket: Ticket): Promise<unknown> {
   // Behind a hook, the reason for a second run is not known.
-  if (isWrapped(redis)) {
-    const usual = redis.commandOptions;
-    const options = ticket.kind === 'write' ? onceOptionsOf(ticket, usual) : optionsOf(ticket, usual);
-    return redis.sendCommand(ON_PRIMARY, argsOf(words), options);
-  }
+  if (isWrapped(redis))
+    return redis.sendCommand(
+      ON_PRIMARY,
+      argsOf(words),
+      optionsOf(ticket, redis.commandOptions, ticket.kind === 'write'),
+    );
   let failure: unknown;
   return redis._execute(ON_PRIMARY, async (client) => {
     if (failure && ticket.kind === 'write' && codeOf(failure) !== 'READONLY') throw outcomeUnknown(failure);
     try {
-      return await client.sendCommand(argsOf(words), optionsOf(ticket, redis.commandOptions, client));
+      return await client.sendCommand(argsOf(words), optionsOf(ticket, redis.commandOptions));
     } catch (error) {
       failure = error;
       throw error;
