@@ -36,6 +36,7 @@ pub use self::log::LogEntry;
 pub use self::members::{ClusterReport, Listed, SentinelDetails, SentinelReport};
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::client::Lockfence;
+use crate::lock::nudge::sharing_woken_tasks;
 use crate::transport::request::Request;
 use crate::transport::server::Server;
 use crate::transport::wire::{not_understood, number};
@@ -174,7 +175,7 @@ impl Admin {
     where
         Work: Future<Output = Result<T, NoAnswer>>,
     {
-        let answers = join_all(self.client.0.servers.iter().map(work)).await;
+        let answers = sharing_woken_tasks(join_all(self.client.0.servers.iter().map(work))).await;
         self.nodes().into_iter().zip(answers).map(|(node, answer)| AtNode { node, answer }).collect()
     }
 }

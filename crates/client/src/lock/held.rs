@@ -14,6 +14,7 @@ use super::detached::Detached;
 use super::fenced::Fenced;
 use super::guard::{Check, Guard};
 use super::lease::{Lease, Order};
+use super::nudge::sharing_woken_tasks;
 use super::release;
 use super::transaction::Transaction;
 use crate::clock;
@@ -122,7 +123,7 @@ impl Held {
     pub async fn extend(&self) -> Result<(), Error> {
         let (tell, result) = oneshot::channel();
         self.orders.send(Order::Extend(tell)).map_err(|_| self.ended())?;
-        result.await.map_err(|_| self.ended())?
+        sharing_woken_tasks(result).await.map_err(|_| self.ended())?
     }
 
     /// Renews the lease once, stops renewing, and returns a string for [`resume`](crate::Lockfence::resume) in another process,

@@ -21,7 +21,7 @@ mod in_flight;
 mod learned;
 mod lease;
 mod local_queue;
-mod nudge;
+pub(crate) mod nudge;
 mod renewal;
 mod requests;
 mod retry;

@@ -4,7 +4,9 @@
 //! renewed. So one thread gives each runtime that holds a lock an empty task now and then. The worker that wakes for the task
 //! takes over the polling.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::LazyLock;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -77,6 +79,24 @@ impl Drop for Nudges {
             holding.locks > 0
         });
     }
+}
+
+/// Awaits a request of the program that wakes a task on which renewals depend.
+///
+/// tokio keeps the task that a worker has woken last for that worker alone, even if the worker then blocks. An empty task takes
+/// that place, so that another worker can run the woken one.
+pub(crate) async fn sharing_woken_tasks<T>(request: impl Future<Output = T>) -> T {
+    let mut request = pin!(request);
+    poll_fn(|cx| {
+        let polled = request.as_mut().poll(cx);
+        if polled.is_pending()
+            && let Ok(handle) = Handle::try_current()
+        {
+            handle.spawn(async {});
+        }
+        polled
+    })
+    .await
 }
 
 fn run() {

@@ -41,6 +41,37 @@ fn a_lock_is_renewed_while_its_task_blocks_a_worker() {
     });
 }
 
+/// A request wakes a task of the library, which tokio then keeps for the worker that is about to block.
+#[test]
+fn a_lock_is_renewed_while_its_task_blocks_beside_an_open_request() {
+    async fn works_beside(locks: Lockfence, request: &'static str) -> bool {
+        let held = locks.acquire(request, Options::wait_up_to(LONG)).await.unwrap();
+        let fenced = held.fence_here().unwrap();
+        fenced.check().await.unwrap();
+        tokio::time::sleep(ms(200)).await;
+        let open = async {
+            match request {
+                "extend" => held.extend().await,
+                "info" => locks.info("other").await.map(drop),
+                _ => fenced.write("data", 1).await,
+            }
+        };
+        tokio::join!(biased; open, async { blocks_until_renewed(&held) }).1
+    }
+    let servers = [Server::start(ServerKind::System)];
+    thread::scope(|scope| {
+        for request in ["extend", "info", "write"] {
+            let (locks, runtime) = (
+                client(&servers),
+                Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap(),
+            );
+            scope.spawn(move || {
+                assert!(runtime.block_on(runtime.spawn(works_beside(locks, request))).unwrap(), "{request}")
+            });
+        }
+    });
+}
+
 #[test]
 fn a_runtime_that_ends_with_a_held_lock_is_freed() {
     let servers = [Server::start(ServerKind::System)];
