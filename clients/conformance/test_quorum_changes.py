@@ -118,6 +118,7 @@ def take_the_check(servers, clocks, steps=5):
     environment["LOCKFENCE_NODES"] = ",".join(f"redis://{HOST}:{server.port}" for server in servers)
 
     def run(command):
+        command = command.replace("a b c", " ".join(str(server.port) for server in servers)).replace(" -h ", " -p ")
         return subprocess.run(["bash", "-c", command], env=environment, capture_output=True, text=True).stdout
 
     def numbers(command):
