@@ -133,6 +133,7 @@ export const ALL_DRIVERS = [...DRIVERS, ofIoredis('ioredis-5', ioredis5), ofNode
  * If `before` is set, each request waits for the promise that this function returns for its bytes.
  * If `beforeReply` is set, it is called with the bytes of each reply.
  * Connections that are made while `replyDelay` is set get their replies that many ms late.
+ * After `refuse()`, it takes no new connections.
  * `stall()` holds back what the open connections send, as TCP does after a partition, until its result is called.
  * A connection that is reset meanwhile loses that, and counts in `resets`. The first `spared` connections go on.
  */
@@ -145,6 +146,7 @@ export async function startProxy(t, server) {
       listener.close();
       for (const { client } of links) client.destroy();
     },
+    refuse: () => listener.close(),
     stall({ spared = 0 } = {}) {
       const stalled = [...links].slice(spared);
       for (const link of stalled) link.held = [];
