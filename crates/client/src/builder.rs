@@ -210,6 +210,7 @@ impl Builder {
         if targets.len() > 1 && targets.len().is_multiple_of(2) {
             tracing::warn!(nodes = targets.len(), "one node fewer would survive as many failures");
         }
+        crate::logging::write_before_exit();
         Ok(Lockfence(ClientState::new(targets, config).into()))
     }
 }

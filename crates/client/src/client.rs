@@ -5,6 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::{Instant, timeout};
+
 use crate::error::{ConfigError, Error};
 use crate::lock::acquire::{self, Start};
 use crate::lock::acquisition::Acquisition;
@@ -13,6 +15,7 @@ use crate::lock::data::DataServer;
 use crate::lock::detached::Detached;
 use crate::lock::group::Group;
 use crate::lock::held::Held;
+use crate::logging;
 use crate::options::Options;
 use crate::stats::Stats;
 use crate::transport::wire::Owners;
@@ -116,7 +119,10 @@ impl Lockfence {
     /// Waits until all locks of this client are released, for at most `within`. Returns whether they are. Locks that are still
     /// held stay held: drop or release them first. Does not wait for a node that does not answer.
     pub async fn settled(&self, within: Duration) -> bool {
-        tokio::time::timeout(within, self.0.busy.closed()).await.is_ok()
+        let began = Instant::now();
+        let is_settled = timeout(within, self.0.busy.closed()).await.is_ok();
+        let _ = timeout(within.saturating_sub(began.elapsed()), logging::written()).await;
+        is_settled
     }
 
     /// What this client and its clones have done so far.

@@ -46,6 +46,7 @@ mod deprecated;
 mod error;
 mod info;
 mod lock;
+mod logging;
 mod mutex;
 mod options;
 mod owner;

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use crate::logging;
 use crate::mutex::Mutex;
 
 /// Their `tracing` target. The program prints them by it.
@@ -16,20 +17,22 @@ pub(crate) struct OddNames(Mutex<HashSet<Vec<u8>>>);
 
 impl OddNames {
     /// Warns once of a name that looks like another, such as one that was read with its line end.
-    pub(crate) fn check(&self, name: &[u8]) {
-        if !is_odd(name) {
-            return;
-        }
-        let mut warned = self.0.lock();
-        let is_new = warned.len() < NAMES_MAX && warned.insert(name.to_vec());
-        drop(warned);
-        if is_new {
-            tracing::warn!(
+    pub(crate) async fn check(&self, name: &[u8]) {
+        if is_odd(name) && self.is_new(name) {
+            logging::event!(
                 target: TARGET,
-                "the lock name {:?} has white space at an end, or a control character: it is used as it is",
-                String::from_utf8_lossy(name)
+                WARN,
+                [name = String::from_utf8_lossy(name).into_owned()],
+                "the lock name {name:?} has white space at an end, or a control character: it is used as it is"
             );
+            // The warning comes before anything that the program says about the lock.
+            logging::written().await;
         }
+    }
+
+    fn is_new(&self, name: &[u8]) -> bool {
+        let mut warned = self.0.lock();
+        warned.len() < NAMES_MAX && warned.insert(name.to_vec())
     }
 }
 

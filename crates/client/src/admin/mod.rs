@@ -115,7 +115,7 @@ impl Admin {
     /// One lock at each node, with at most `count` holders and waiters (0: all). `None` if the node does not know it: it is
     /// free there.
     pub async fn look(&self, lock: impl AsRef<[u8]>, count: u64) -> Vec<AtNode<Option<LockState>>> {
-        self.client.0.odd_names.check(lock.as_ref());
+        self.client.0.odd_names.check(lock.as_ref()).await;
         let (lock, within) = (&[lock.as_ref().to_vec()], self.within);
         let look = |node| async move { states(node, lock, count, within).await.pop().unwrap_or(Ok(None)) };
         self.at_all(look).await
@@ -160,7 +160,7 @@ impl Admin {
         lock: &[u8],
         request: impl Fn(&str) -> Result<Option<Break>, NoAnswer>,
     ) -> Vec<AtNode<u64>> {
-        self.client.0.odd_names.check(lock);
+        self.client.0.odd_names.check(lock).await;
         let request = &request;
         let carry_out = |node: &'s Server| async move {
             let Some(request) = request(node.name())? else { return Ok(0) };

@@ -41,7 +41,6 @@ impl Acquisition {
         if name.is_empty() {
             return Err(ConfigError::NoLockName);
         }
-        client.odd_names.check(name);
         options.check(nodes.len())?;
         let ttl = options.ttl.unwrap_or(config.ttl);
         let mut settings = Settings { mode: options.mode, ..Settings::new(nodes.len(), micros(ttl) / 1000) };

@@ -156,7 +156,10 @@ impl Held {
     /// Releases the lock at all nodes, and returns when a majority has answered. [`Released::Unconfirmed`] also if the
     /// runtime that renewed the lock has ended.
     pub async fn release(self) -> Released {
-        self.release_at(self.lease.stays_until()).await
+        let released = self.release_at(self.lease.stays_until()).await;
+        // The program may end its log next.
+        crate::logging::written().await;
+        released
     }
 
     /// Releases the lock after work that has ended. An error unless it was held all the time.

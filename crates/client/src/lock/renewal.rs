@@ -110,7 +110,8 @@ impl Renewal {
     }
 
     fn lose(&self, why: Lost) {
-        tracing::warn!(lock = %self.acquisition.request.lock.escape_ascii(), %why, "the lock was lost");
+        let lock = self.acquisition.request.lock.escape_ascii();
+        crate::logging::event!(WARN, [lock = lock.to_string(), why = why.clone()], %lock, %why, "the lock was lost");
         self.acquisition.client.count(|stats| &mut stats.lost);
         self.lease.end(why);
     }

@@ -95,7 +95,7 @@ impl Acquisition {
             && failure.kind.is_final()
         {
             let lock = self.request.lock.escape_ascii();
-            tracing::warn!(%lock, why = failure.text, "the lock does not stay for its minimum time");
+            crate::logging::event!(WARN, [lock = lock.to_string(), why = failure.text.clone()], %lock, why, "the lock does not stay for its minimum time");
         }
         reply
     }

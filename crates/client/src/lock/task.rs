@@ -38,7 +38,7 @@ impl Task {
             Ok(grant) => grant,
             Err(error) => return drop(self.tell.send(Err(error))),
         };
-        tracing::debug!(token = grant.token, "granted");
+        crate::logging::event!(DEBUG, [token = grant.token], token, "granted");
         let (renewal, held) = Renewal::new(self.acquisition, &grant, self.in_flight);
         // If the program has dropped its future, `held` is dropped here, which releases the lock.
         drop(self.tell.send(Ok(held)));
@@ -85,8 +85,8 @@ impl Task {
                 && let Some(outage) = attempt.outage()
             {
                 warns_from = None;
-                let why = self.acquisition.error(outage);
-                tracing::warn!(lock = %request.lock.escape_ascii(), %why, "still waiting for the nodes");
+                let (lock, why) = (request.lock.escape_ascii().to_string(), self.acquisition.error(outage));
+                crate::logging::event!(WARN, [], %lock, %why, "still waiting for the nodes");
             }
             tokio::select! {
                 biased;

@@ -11,7 +11,7 @@ use redis::{FromRedisValue as _, Value};
 use crate::error::ConfigError;
 use crate::mutex::Mutex;
 use crate::quorum::{Failure, FailureKind};
-use crate::warnings;
+use crate::{logging, warnings};
 
 /// The servers of a quorum.
 #[derive(Debug)]
@@ -44,7 +44,8 @@ impl Identities {
         for name in names {
             if let Some(other) = names.iter().find(|other| *other != name && address(other) == address(name))
             {
-                all.warn_of_one_server(name, other);
+                all.warning
+                    .call_once(|| tracing::warn!(target: warnings::TARGET, "{}", one_server(name, other)));
             }
         }
         Arc::new(all)
@@ -64,10 +65,7 @@ impl Identities {
 
     fn warn_of_one_server(&self, name: &str, other: &str) {
         self.warning.call_once(|| {
-            tracing::warn!(
-                target: warnings::TARGET,
-                "{name} and {other} are databases of the same server: both votes fail with it"
-            );
+            logging::event!(target: warnings::TARGET, WARN, [warning = one_server(name, other)], "{warning}");
         });
     }
 }
@@ -78,12 +76,12 @@ impl Identity {
         let info = String::from_redis_value(info).unwrap_or_default();
         let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned);
         if run_id.is_none() {
-            tracing::debug!("a node does not say which server it is (INFO)");
+            logging::event!(DEBUG, [], "a node does not say which server it is (INFO)");
         }
         match self.enter(run_id) {
             None => Ok(()),
             Some(other) => {
-                tracing::error!(%other, "two nodes of a quorum lead to the same server");
+                logging::event!(ERROR, [other = other.clone()], %other, "two nodes of a quorum lead to the same server");
                 let text = format!("the same server as {other}: one server has one vote");
                 Err(Failure::new(FailureKind::Fatal, text))
             }
@@ -116,6 +114,10 @@ impl Identity {
         seen.same_as.clone_from(&same_as);
         same_as
     }
+}
+
+fn one_server(name: &str, other: &str) -> String {
+    format!("{name} and {other} are databases of the same server: both votes fail with it")
 }
 
 /// A name is an address, a slash and the database.

@@ -285,7 +285,7 @@ impl Pool {
             let next = epoch.wrapping_add(1);
             // Another request may have done so already.
             let _ = self.epoch.compare_exchange(epoch, next, Ordering::AcqRel, Ordering::Acquire);
-            tracing::debug!(?answer, "connections given up");
+            crate::logging::event!(DEBUG, [answer = answer.clone()], ?answer, "connections given up");
         }
     }
 

@@ -154,7 +154,14 @@ impl Primary {
                 // A sentinel that is cut off with the old primary must not lead back to it while the others are slow.
                 Some((known, _)) if latest.epoch < known.epoch && !has_majority => return,
                 Some((known, _)) if known.address == latest.address => return *known = latest,
-                Some(_) => tracing::info!(address = ?latest.address, "the sentinels name a new primary"),
+                Some(_) => {
+                    crate::logging::event!(
+                        INFO,
+                        [address = latest.address.clone()],
+                        ?address,
+                        "the sentinels name a new primary"
+                    );
+                }
                 None => view.awaited_until = Some(Instant::now() + PATIENCE),
             }
             let (host, port) = &latest.address;

@@ -126,6 +126,12 @@ fn check_pair(pem: &ClientTlsConfig) -> Result<(), String> {
 
 fn warn_if_unusable(file: &Path, reloaded: Result<(), String>) {
     if let Err(why) = reloaded {
-        tracing::warn!(?file, why, "the last good certificates stay in use");
+        crate::logging::event!(
+            WARN,
+            [file = file.to_owned()],
+            ?file,
+            why,
+            "the last good certificates stay in use"
+        );
     }
 }
