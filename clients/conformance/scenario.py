@@ -1,12 +1,14 @@
 """What scenarios are written with."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 from topologies import Cluster, Quorum, Sentinel, Single
 from worker import LARGE, LIBRARIES, Failed
 
 HOUR = 3_600_000  # no test can pass because such a lease expires
+STOPPING = 0.3  # seconds that a holder takes to stop after a loss
 EVERYWHERE = (Single, Sentinel, Cluster, Quorum)
 WITH_DATA = (Single, Sentinel, Cluster)
 
@@ -23,6 +25,12 @@ def libraries_for(topology, only=tuple(LIBRARIES)):
 
 def raises(error):
     return pytest.raises(Failed, match=error)
+
+
+def let_go(worker):
+    """Releases a lost lock. Most workers report the loss again."""
+    with suppress(Failed):
+        worker.release()
 
 
 def assert_bursts_work(worker, **arguments):

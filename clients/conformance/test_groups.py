@@ -2,7 +2,7 @@
 
 import time
 
-from scenario import EVERYWHERE, HOUR, at_once, on, raises
+from scenario import EVERYWHERE, HOUR, STOPPING, at_once, let_go, on, raises
 from servers import eventually
 from stand_ins import STAND_INS
 from topologies import Quorum, Single
@@ -44,6 +44,35 @@ def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, work
         me.result()
         assert not me.lost()
         me.release()
+
+
+@on(Single, Quorum, *STAND_INS)
+def test_a_lost_group_keeps_its_other_locks(topology, workers, name):
+    """If a group loses a member, its other locks stay taken until the holder lets go."""
+
+    @at_once(workers, name)
+    def _(me, name):
+        broken, kept = names = [name + "1", name + "2"]
+        me.acquire_all(names=names, ttl=HOUR)
+        eventually(lambda: topology.count(kept, "holders") == len(topology.primaries))
+        topology.take_away(broken)
+        eventually(me.lost)
+        time.sleep(STOPPING)
+        assert topology.count(kept, "holders") == len(topology.primaries)
+        let_go(me)
+        eventually(lambda: topology.count(kept, "holders") == 0)
+
+
+@on(Single, *STAND_INS)
+def test_max_hold_releases_a_whole_group(topology, workers, name):
+    """After `max_hold`, a lock is lost and released. `hold_at_least` still applies."""
+
+    @at_once(workers, name)
+    def _(me, name):
+        names = [f"{name}{number}" for number in range(3)]
+        me.acquire_all(names=names, ttl=HOUR, max_hold=300)
+        eventually(lambda: not any(topology.count(member, "holders") for member in names))
+        assert me.lost()
 
 
 @on(Single, *STAND_INS)

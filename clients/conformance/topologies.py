@@ -8,6 +8,8 @@ import redis
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS
 from servers import ROOT, Server, eventually, free_port
 
+from lockfence.protocol.order import rank
+
 HOST = "127.0.0.1"
 PATIENCE = 60  # seconds, for a result that must come
 
@@ -112,6 +114,16 @@ class Quorum(Topology):
 
     def build(self):
         self.entries = self.primaries = [self.start() for _ in range(3)]
+
+    def in_order(self, name):
+        """The servers, in the order of that lock."""
+        return sorted(self.primaries, key=lambda server: rank(name.encode(), f"{HOST}:{server.port}/0"))
+
+    def at(self, server, *command):
+        return self.clients[server].execute_command(*command)
+
+    def state(self, server, name):
+        return as_map(self.at(server, "LOCK.INFO", name))
 
 
 class WithReplicaWait(Topology):

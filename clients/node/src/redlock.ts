@@ -233,7 +233,7 @@ export class Redlock extends EventEmitter {
       const sorted = [...new Set(resources)].sort();
       for (const resource of sorted) checkName(String(resource));
       renewals = await acquireAll(this.#quorum, sorted.map(lockNameOf), { ...terms, ownerPrefix });
-      for (const [index, renewal] of renewals.entries()) held.set(sorted[index] as string, new Held(renewal));
+      for (const [index, renewal] of renewals.entries()) held.set(sorted[index] as string, heldOf(renewal));
       await this.#takeKeys({ resources, value }, duration, given);
     } catch (error) {
       await Promise.all(renewals.map((renewal) => renewal.discard()));
@@ -282,6 +282,14 @@ export class Redlock extends EventEmitter {
 
 export default Redlock;
 
+const renewalOf = new WeakMap<Held, Renewal>();
+
+function heldOf(renewal: Renewal): Held {
+  const held = new Held(renewal);
+  renewalOf.set(held, renewal);
+  return held;
+}
+
 function isHeld({ resources, held }: Lock): boolean {
   return resources.every((resource) => (held.get(resource)?.remaining ?? 0) > 0);
 }
@@ -289,7 +297,9 @@ function isHeld({ resources, held }: Lock): boolean {
 /** Finds the leases of a lock by its value, and throws a `Gone` if they have ended. They keep their time. */
 async function takeOver(quorum: Quorum, lock: Lock, Gone: new (message: string) => Error = Error): Promise<void> {
   for (const resource of lock.resources) {
-    if (lock.held.get(resource)?.remaining) continue;
+    const own = lock.held.get(resource);
+    if (own?.remaining) continue;
+    if (own && renewalOf.get(own)?.hasLeftLeases) throw new Gone(EXPIRED); // They must not revive a lost lock.
     const name = lockNameOf(resource);
     const holding = await holdingOf(quorum, name);
     if (!holding?.owner.includes(`/${lock.value}.`)) throw new Gone(EXPIRED);
@@ -300,6 +310,6 @@ async function takeOver(quorum: Quorum, lock: Lock, Gone: new (message: string) 
       if (minTtl === 0) throw error;
       return resumeFor(minTtl);
     });
-    lock.held.set(resource, new Held(renewal));
+    lock.held.set(resource, heldOf(renewal));
   }
 }

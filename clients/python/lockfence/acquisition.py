@@ -196,6 +196,7 @@ class Acquisition:
             hold.lose(f"its renewal failed: {error!r}")
         driver.kept.discard(hold)
         stray = hold.stop_retaking()
+        hold.may_have_lease = hold.may_have_lease | stray
         if not hold.is_kept:
             if not self._leaves_lease:
                 yield from release_later(port, hold.terms, hold.owner, [*stray])
@@ -205,9 +206,12 @@ class Acquisition:
         if use and use.is_running() and not (use.is_gathering or use.was_told) and (lost := self.lost):
             use.was_told = True
             notify(partial(use.tell, lost))
+        is_too_long = hold.loss(port.now()) == HELD_TOO_LONG
+        if self.is_wanted() and not is_too_long:
+            return  # the leases that remain keep others out until `give_back`
         if port.now() >= self._not_before:
-            yield from release_later(port, hold.terms, hold.owner, [*stray | hold.may_have_lease])
-        elif hold.loss(port.now()) == HELD_TOO_LONG:
+            yield from release_later(port, hold.terms, hold.owner, [*hold.may_have_lease])
+        elif is_too_long:
             yield from hold.linger(port, self._not_before)
 
     def _stop_keeping(self, hold: Hold, leaves_lease: bool) -> None:

@@ -224,7 +224,7 @@ def test_with_the_last_server_down_two_queues_merge_at_the_earlier_server(own):
         return NO_ANSWER if server == order[2] else [b"waiters", 2]
 
     port, memory = Port(answer), Memory()
-    memory.note_queue(THREE.name, order[own], port.time)
+    memory.note_queue(THREE.name, order[own], port.time, late=[])
     attempt = Attempt(THREE, b"me", Deadline(port.time, inf), memory)
     for _ in range(2):
         assert port.run(attempt.run(port, may_block=True)) is None

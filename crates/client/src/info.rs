@@ -37,7 +37,7 @@ impl Lockfence {
     /// arrives.
     ///
     /// # Errors
-    /// [`Error::NoQuorum`], [`Error::RefusedByNodes`].
+    /// [`Error::NoQuorum`], also if the answer depends on a node that has failed; [`Error::RefusedByNodes`].
     pub async fn info(&self, name: impl AsRef<[u8]>) -> Result<Option<LockInfo>, Error> {
         let admin = self.admin().within(self.0.config.node_timeout.unwrap_or(WITHIN));
         let (mut states, mut failures, mut is_lasting) = (Vec::new(), Vec::new(), true);
@@ -54,7 +54,13 @@ impl Lockfence {
             return Err(if is_lasting { Error::RefusedByNodes(failures) } else { Error::NoQuorum(failures) });
         }
         let states: Vec<LockState> = states.into_iter().flatten().collect();
-        Ok(held_by_majority(&states, admin.majority()))
+        let held = held_by_majority(&states, admin.majority());
+        // The nodes that have failed may complete a holder's majority.
+        let others_needed = admin.majority().saturating_sub(failures.len());
+        if held.is_none() && !failures.is_empty() && held_by_majority(&states, others_needed).is_some() {
+            return Err(Error::NoQuorum(failures));
+        }
+        Ok(held)
     }
 }
 

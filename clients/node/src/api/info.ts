@@ -25,30 +25,34 @@ export interface Holding {
   readonly info: LockInfo;
 }
 
-/** Undefined if the lock is free. */
+/** Undefined if the lock is free. Rejects if the answer depends on a server that has failed. */
 export async function holdingOf(quorum: Quorum, name: string): Promise<Holding | undefined> {
   const { servers } = quorum;
   const majority = majorityOf(servers.length);
+  const isOpen = (answers: (Holding | undefined)[]) => {
+    const { length } = mostThatAgree(answers);
+    return length < majority && length + servers.length - answers.length >= majority;
+  };
   // Only one server has the queue, so a majority is enough only if the lock is free.
   const { answers, failures } = await gather(
     quorum,
     name,
     servers.map((server) => ask(server, name)),
     (sofar) => sofar.filter((answer) => !answer).length >= majority,
+    isOpen,
   );
-  if (answers.length < majority) throw noQuorum(quorum, name, 'looked up', failures);
+  if (answers.length < majority || isOpen(answers)) throw noQuorum(quorum, name, 'looked up', failures);
 
+  const middle = mostThatAgree(answers).sort((a, b) => a.info.token - b.info.token)[majority - 1];
+  if (!middle) return undefined;
+  const waiters = Math.max(...answers.map((answer) => answer?.info.waiters ?? 0));
+  return { owner: middle.owner, info: { ...middle.info, waiters } };
+}
+
+function mostThatAgree(answers: readonly (Holding | undefined)[]): Holding[] {
   const held = answers.filter((answer) => answer !== undefined);
-  const [agreeing = []] = held
-    .map((one) => held.filter((other) => agree(one, other)))
-    .sort((a, b) => b.length - a.length);
-  const silent = servers.length - answers.length;
-  const middle = agreeing
-    .sort((a, b) => a.info.token - b.info.token)
-    .slice(0, majority)
-    .at(-1);
-  if (!middle || agreeing.length + silent < majority) return undefined;
-  return { owner: middle.owner, info: { ...middle.info, waiters: Math.max(...held.map(({ info }) => info.waiters)) } };
+  const groups = held.map((one) => held.filter((other) => agree(one, other)));
+  return groups.sort((a, b) => b.length - a.length)[0] ?? [];
 }
 
 /** Shared holders may have reached the servers in different orders. */

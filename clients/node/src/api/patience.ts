@@ -38,12 +38,16 @@ export interface Gathered<T> {
   readonly failures: ({ readonly error: Error } | undefined)[];
 }
 
-/** Collects the servers' answers until they are enough, so that a server that hangs does not hold up the others. */
+/**
+ * Collects the servers' answers until they are enough, so that a server that hangs does not hold up the others. Once a
+ * majority has answered, the others get little time, unless the result `needsThem`.
+ */
 export async function gather<T>(
   quorum: Quorum,
   name: string,
   requests: readonly Promise<T>[],
   isEnough: (answers: T[]) => boolean,
+  needsThem: (answers: T[]) => boolean = () => false,
 ): Promise<Gathered<T>> {
   const answers: T[] = [];
   const failures: Gathered<T>['failures'] = requests.map(() => NO_ANSWER);
@@ -55,7 +59,7 @@ export async function gather<T>(
         answers.push(await request);
         failures[server] = undefined;
         if (isEnough(answers)) resolve();
-        else if (answers.length === majorityOf(requests.length))
+        else if (answers.length >= majorityOf(requests.length) && !needsThem(answers))
           grace.set(now() + Math.max(now() - start, GRACE_MS), false);
       } catch (error) {
         failures[server] = { error: errorOf(error) };

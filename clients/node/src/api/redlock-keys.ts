@@ -97,7 +97,9 @@ export class RedlockKeys {
       count(votes, (vote) => vote === on) >= majorityOf(servers.length);
     const isDecided = (votes: boolean[]) => isAgreed(votes, true) || isAgreed(votes, false);
     const { answers, failures } = await gather(this.#quorum, resources[0] ?? '', servers.map(change), isDecided);
-    if (answers.length < majorityOf(servers.length)) {
+    // A server that has failed may still have the keys.
+    const isOpen = kind === 'extend' && answers.length < servers.length && !isDecided(answers);
+    if (answers.length < majorityOf(servers.length) || isOpen) {
       const outage = noQuorum(this.#quorum, resources.join(), kind === 'ask' ? 'acquired' : 'extended', failures);
       this.#outages.add(outage);
       throw outage;

@@ -69,6 +69,15 @@ export class Renewal {
     return this.#hold.isRefusedSince([]);
   }
 
+  /**
+   * Whether it is lost, and its remaining leases wait for the release. Not after an expiry without renewal: another
+   * process may have taken that lease over.
+   */
+  get hasLeftLeases(): boolean {
+    const kind = this.#hold.loss?.kind;
+    return this.#lost !== undefined && kind !== 'expired' && kind !== 'heldTooLong';
+  }
+
   get signal(): AbortSignal {
     this.#controller ??= new AbortController();
     if (this.lost) this.#controller.abort(this.#lost);
@@ -140,6 +149,10 @@ export class Renewal {
   /** Rejects with LockLost if the lock was lost before. */
   release(): Promise<void> {
     const { lost } = this;
+    if (!this.#ended && this.hasLeftLeases) {
+      this.#runner.stop();
+      this.#runner.release(this.#hold.owner);
+    }
     this.#ended ??= lost ? Promise.reject(lost) : this.#release();
     this.#notify();
     return this.#ended;
@@ -151,11 +164,10 @@ export class Renewal {
     await this.release().catch(() => {});
   }
 
-  /** Gives the lock up as lost, as when another one of its group is. */
+  /** Counts the lock as lost, as when another one of its group is. Its lease stays until the release or `maxHold`. */
   forfeit(reason: LockLost): void {
     if (!this.isHeld) return;
-    this.#runner.stop();
-    this.#runner.release(this.#hold.owner);
+    this.stopRenewing();
     this.#lose(reason);
   }
 

@@ -11,7 +11,7 @@ import { isTimeUp, type WaitLimit, within } from './limit.js';
 import { type Effects, type Failure, failure, type Owner, type Reply, type Request } from './message.js';
 import { WAIT_MS, waitInQueue } from './place.js';
 import { Procedure, type Steps } from './procedure.js';
-import { failureOf, type Grant, Round } from './round.js';
+import { type Ahead, failureOf, type Grant, Round, serverAhead } from './round.js';
 import { count, FIRST_PAUSE_MS, longestPause, majorityOf, type Settings } from './settings.js';
 import { StrayWatch } from './stray.js';
 import { ANSWER_MS } from './timeout.js';
@@ -57,6 +57,8 @@ export class Attempt extends Procedure<Outcome> {
   #pauses = 0;
   /** Why each server failed when the lock was last refused. Until that has happened once, time does not run out. */
   #failures?: (Failure | undefined)[];
+  /** In that round, the server whose token others refused as too far ahead. */
+  #ahead: Ahead | undefined;
   /** Whether the queue server has failed since then. */
   #isOutage = false;
   /** Whether a round has found the lock held. */
@@ -146,6 +148,7 @@ export class Attempt extends Procedure<Outcome> {
         continue;
       }
       this.#failures = verdict === 'late' ? ballots.map(() => TOO_LATE) : ballots.map(failureOf);
+      this.#ahead = serverAhead(ballots);
       this.#isOutage = false;
       this.#hasTried = hasQuorum;
       this.#roundFailures = hasQuorum ? undefined : this.#failures;
@@ -201,8 +204,8 @@ export class Attempt extends Procedure<Outcome> {
     // If the server has granted the lock and its reply was lost, the same owner gets that lease.
     if (this.settings.servers === 1) return 0;
     if (queueServer === undefined) return yield* this.#retreat(pauseFrom);
+    this.#plan.hints?.onQueued(queueServer, this.#round?.ballots ?? [], this.now);
     this.#withdraw();
-    this.#plan.hints?.onQueued(queueServer, this.now);
     return queueServer;
   }
 
@@ -259,7 +262,11 @@ export class Attempt extends Procedure<Outcome> {
 
   /** If a majority has answered, the lock is held, regardless of the other servers' errors. */
   #refusal(): Outcome {
-    if (this.#leaveNoMajority(Boolean)) return { kind: 'noQuorum', failures: this.#failures ?? [] };
+    if (this.#leaveNoMajority(Boolean)) {
+      const failures = [...(this.#failures ?? [])];
+      if (this.#ahead) failures[this.#ahead.server] ??= this.#ahead.failure;
+      return { kind: 'noQuorum', failures };
+    }
     const isPause = this.#roundFailures?.some((failed) => failed?.error.message.startsWith('NOREPLICAS'));
     return isPause ? { kind: 'held', failures: this.#roundFailures } : { kind: 'held' };
   }

@@ -3,7 +3,7 @@
 import { isTimeUp, timeoutOf } from './limit.js';
 import type { Request } from './message.js';
 import type { Answer, Waiter } from './procedure.js';
-import type { Ballot } from './round.js';
+import { type Ballot, failureOf } from './round.js';
 import { FIRST_PAUSE_MS, longestPause, majorityOf } from './settings.js';
 
 /** How often it repeats its round with no server to wait at; the same if it does not wait. */
@@ -11,6 +11,9 @@ const HEAD_REPEATS = 8;
 const TRY_REPEATS = 3;
 /** A try also goes on for this part of the longest pause, so that one of many simultaneous tries wins. */
 const TRY_TIME_FACTOR = 1 / 4;
+
+/** How long it repeats while a server fails and an earlier one refuses. The head there may be waiting for this one. */
+const MERGES_AFTER_MS = 100;
 
 /** Shorter pauses would let a repeat overtake the grant of its WAIT, whose connection would then be closed. */
 const WAITING_PAUSE_MS = 4;
@@ -41,7 +44,8 @@ export class Head {
     const next = refusing.find((server) => order.indexOf(server) > last);
     const atQueue = ballots[this.queuesAt(order, refusing) ?? this.server];
     // Two queues whose heads need each other's server merge at the earlier one.
-    if (next === undefined && atQueue?.kind === 'taken' && atQueue.waiters > 0) return false;
+    const hasLasted = this.#repeats > 0 && now - this.#since >= MERGES_AFTER_MS && ballots.some(failureOf);
+    if (next === undefined && atQueue?.kind === 'taken' && (atQueue.waiters > 0 || hasLasted)) return false;
     const isStuck = next === undefined || !hasLease(ballots[this.server]);
     if ((isStuck && this.#repeats >= HEAD_REPEATS) || now - this.#since >= ttl) return false;
 

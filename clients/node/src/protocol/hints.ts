@@ -13,8 +13,10 @@ export class Hints {
     return this.#queue && now < this.#queue.until ? this.#queue.server : undefined;
   }
 
-  onQueued(server: number, now: number): void {
-    this.#queue = { server, until: now + QUEUE_MS };
+  /** If the last queue server is late in this round, the others may still wait there. The next wait then looks again. */
+  onQueued(server: number, ballots: readonly Ballot[], now: number): void {
+    const isInDoubt = this.#queue && ballots[this.#queue.server]?.kind === 'asked';
+    this.#queue = isInDoubt ? undefined : { server, until: now + QUEUE_MS };
   }
 
   onFailure(): void {

@@ -3,6 +3,8 @@
 //
 // If a server loses the lease, another client may get the lock there. So that server is asked for a new lease, but
 // counts again only after a renewal that is sent after that grant, and succeeds without it.
+//
+// A loss releases nothing, except at the time limit: the leases that remain keep others out while the holder stops.
 import {
   type Effects,
   type Failure,
@@ -24,6 +26,8 @@ const RECHECK_MS = 3000;
 const RENEWAL_FACTOR = 1 / 3;
 const RESEND_FACTOR = 1 / 4;
 const RETRY_FACTOR = 1 / 12;
+/** A server that has refused the lease is first asked again after this time. A rival's failed try is released by then. */
+const FIRST_RETAKE_MS = 100;
 /** The pause after a failure is at most this part of the lease that is left, down to the shortest pause. */
 const LEFT_FACTOR = 1 / 4;
 const SHORTEST_PAUSE_MS = 10;
@@ -40,6 +44,8 @@ interface AtServer {
   state: 'counts' | 'retaken' | 'missing';
   /** When the grant of a lease that was missing arrived. */
   retakenAt: number;
+  /** Since when it has refused the lease because another client has the lock there. */
+  refusesSince: number | undefined;
   /** This owner's token there, if it can be checked. */
   token: number | undefined;
   /** When the last request that it granted was sent, and when that lease ends. */
@@ -115,7 +121,7 @@ export class Hold implements Machine {
 
   onTime(now: number): void {
     if (!this.isHeld(now)) return;
-    if (this.renews && this.#nextRenewal <= now) this.renew(this.ttl, now);
+    if (this.renews && this.#renewsAt <= now) this.renew(this.ttl, now);
     else if (this.#nextCheck <= now) this.#check(now);
   }
 
@@ -144,7 +150,6 @@ export class Hold implements Machine {
   /** EXTEND where the lease is, ACQUIRE where it is missing. Later renewals keep this ttl. */
   renew(ttl: number, now: number): void {
     this.#servers.forEach((at, server) => {
-      if (at.state === 'retaken' && this.grantedAt > at.retakenAt) at.state = 'counts';
       if (at.state === 'missing') {
         const minToken = at.failure?.cause === 'tooFarAhead' ? undefined : this.token;
         at.claim = this.#effects.send(server, this.owner, { kind: 'acquire', ttl, minToken }, now);
@@ -167,7 +172,21 @@ export class Hold implements Machine {
 
   get #nextStep(): number {
     const next = Math.min(this.endsAt, this.givesUpAt, this.#nextCheck);
-    return this.renews ? Math.min(next, this.#nextRenewal) : next;
+    return this.renews ? Math.min(next, this.#renewsAt) : next;
+  }
+
+  /** When the next renewal is due. After a success it comes early if that can make another server count. */
+  get #renewsAt(): number {
+    const renewedAt = this.#renewedAt ?? this.grantedAt;
+    let due = this.#nextRenewal;
+    if (this.grantedAt < renewedAt) return due;
+    for (const { state, retakenAt, refusesSince, claim } of this.#servers) {
+      if (state === 'retaken') due = Math.min(due, retakenAt + 1);
+      // The pauses double. A server that fails or is silent causes no further request.
+      else if (refusesSince !== undefined && !claim)
+        due = Math.min(due, renewedAt + Math.max(renewedAt - refusesSince, FIRST_RETAKE_MS));
+    }
+    return due;
   }
 
   #check(now: number): void {
@@ -185,6 +204,7 @@ export class Hold implements Machine {
   #onClaim(at: AtServer, request: Request, reply: Reply, now: number): void {
     at.claim = undefined;
     at.failure = reply.kind === 'failed' ? reply : undefined;
+    at.refusesSince = reply.kind === 'taken' ? (at.refusesSince ?? now) : undefined;
     if (reply.kind !== 'granted' && reply.kind !== 'confirmed') return;
     at.state = this.#renewedAt === undefined ? 'counts' : 'retaken';
     at.retakenAt = now;
@@ -226,7 +246,9 @@ export class Hold implements Machine {
     const isRenewed = grantedAt > this.grantedAt;
     this.grantedAt = grantedAt;
     this.endsAt = endsAt;
-    if (isRenewed) this.#nextRenewal = this.#afterSuccess();
+    if (!isRenewed) return;
+    for (const at of this.#servers) if (at.state === 'retaken' && grantedAt > at.retakenAt) at.state = 'counts';
+    this.#nextRenewal = this.#afterSuccess();
   }
 
   /** The latest time that a majority has reached; undefined if too few servers count. */
@@ -252,9 +274,7 @@ export class Hold implements Machine {
 
   #lose(loss: Loss): void {
     this.loss = loss;
-    // A lease that is not renewed here ends by itself, unless another process has taken it over.
-    if (loss.kind === 'expired') return;
-    this.#effects.release(this.owner, loss.kind === 'heldTooLong' ? this.keepUntil : undefined);
+    if (loss.kind === 'heldTooLong') this.#effects.release(this.owner, this.keepUntil);
   }
 }
 
@@ -262,7 +282,19 @@ function atServer(ballot: Ballot, grantedAt: number, endsAt: number): AtServer {
   const token = 'token' in ballot ? ballot.token : undefined;
   const state = token !== undefined || ballot.kind === 'resumed' ? 'counts' : 'missing';
   const claim = ballot.kind === 'asked' ? ballot.request : undefined;
-  return { state, retakenAt: 0, token, grantedAt, endsAt, claim, firstId: 0, askedAt: undefined, failure: undefined };
+  const refusesSince = ballot.kind === 'taken' ? grantedAt : undefined;
+  return {
+    state,
+    retakenAt: 0,
+    refusesSince,
+    token,
+    grantedAt,
+    endsAt,
+    claim,
+    firstId: 0,
+    askedAt: undefined,
+    failure: undefined,
+  };
 }
 
 /** The server has granted this request. */

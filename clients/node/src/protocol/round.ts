@@ -1,7 +1,16 @@
 // One round: ACQUIRE at all servers under one owner, then one token, T, for a majority of them.
 // A round counts only replies to its own requests: a lease that began earlier proves nothing.
 import { isTimeUp } from './limit.js';
-import { type Command, type Failure, NO_ANSWER, type Owner, type Reply, type Request, type Taken } from './message.js';
+import {
+  type Command,
+  type Failure,
+  failure,
+  NO_ANSWER,
+  type Owner,
+  type Reply,
+  type Request,
+  type Taken,
+} from './message.js';
 import type { Answer, Waiter } from './procedure.js';
 import { count, leaseEnd, longestPause, majorityOf, perServer } from './settings.js';
 import { Timeout } from './timeout.js';
@@ -193,6 +202,20 @@ export function failureOf(ballot: Ballot): Failure | undefined {
   if (ballot.kind === 'asked') return ballot.raise ? undefined : NO_ANSWER;
   if (ballot.kind === 'below') return ballot.refusal;
   return ballot.kind === 'failed' ? ballot : undefined;
+}
+
+export interface Ahead {
+  readonly server: number;
+  readonly failure: Failure;
+}
+
+/** The server whose token another has refused as too far ahead. */
+export function serverAhead(ballots: readonly Ballot[]): Ahead | undefined {
+  const below = ballots.find((ballot) => ballot.kind === 'below');
+  const server = ballots.findIndex((ballot) => ballot.kind === 'granted' && ballot.token === below?.refused);
+  if (!below || server < 0) return undefined;
+  const seconds = Math.floor((below.refused - below.token) / 1e6);
+  return { server, failure: failure('tooFarAhead', `its tokens are ${seconds} s ahead of another server's`) };
 }
 
 function canRise(ballot: Ballot, token: number): boolean {

@@ -5,7 +5,7 @@ from __future__ import annotations
 from .deadline import Deadline
 from .head import Head
 from .memory import Memory
-from .messages import Cause, Failure, Failures, Port, Steps, ask, failures, jittered
+from .messages import NO_ANSWER, Cause, Failure, Failures, Port, Steps, ask, failures, jittered
 from .place import WAIT_SLICE, Place
 from .release import release
 from .round import Round
@@ -107,7 +107,8 @@ class Attempt:
             return grant
         yield from self.give_up(port)
         if server is not None and self._has_time(port):
-            self._memory.note_queue(self.terms.name, server, port.now())
+            late = [each for each, failure in self.failures.items() if failure is NO_ANSWER]
+            self._memory.note_queue(self.terms.name, server, port.now(), late)
             self._take_place(port, server)
         else:
             self._memory.forget_queue(self.terms.name)

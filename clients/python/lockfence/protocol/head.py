@@ -15,6 +15,8 @@ TRY_SECONDS = 0.25
 """A client that does not wait repeats at least this often and this long: of several that try at once, one must win."""
 
 # In seconds.
+MERGES_AFTER = 0.1
+"""How long it repeats while a server fails and an earlier one refuses. The head there may be waiting for this one."""
 SHORTEST_PAUSE = 0.0001
 LONGEST_PAUSE = 1.0
 MOST_DOUBLINGS = 14
@@ -35,7 +37,8 @@ class Head:
         if not self._deadline.has_time(now):
             return self._repeats >= TRY_REPEATS and now >= self._since + TRY_SECONDS
         # Two queues whose heads need each other's server merge at the earlier one.
-        merges = queues_at is not None and lost.waiters.get(queues_at, 0) > 0
+        has_lasted = self._repeats > 0 and now >= self._since + MERGES_AFTER and bool(lost.failures)
+        merges = queues_at in lost.waiters and (lost.waiters[queues_at] > 0 or has_lasted)
         is_stuck = lost.next_server() is None and (merges or self._repeats >= REPEATS)
         return is_stuck or now >= self._since + self._terms.ttl
 

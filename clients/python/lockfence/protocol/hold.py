@@ -74,6 +74,7 @@ class Hold:
         self._leases = {server: Lease(token, grant.sent, end) for server, token in grant.tokens.items()}
         self._open: list[Asked] = []
         self._early_retakes = EARLY_RETAKES
+        self._retake_ticks = 1  # the pause after the next refusal
         self._failures: Failures = {}
         self._wanted_until = grant.sent  # renewals do not cut short what `refresh` has asked for
         self._tick = min(CHECK_INTERVAL, terms.ttl * LATEST_RENEWAL) / TICKS_PER_INTERVAL
@@ -268,6 +269,11 @@ class Hold:
             if not lease and (token := granted_token(request)):
                 self._leases[server] = Lease(token, now, asked.lease_end, counts=False)
                 self.due = now
+            elif not lease and self._retake_ticks < TICKS_PER_INTERVAL:
+                # A rival's failed try is soon released. These repeats come on top of the early retakes.
+                self.due = min(self.due, self._ticks_after(asked.sent, self._retake_ticks))
+                self._retake_ticks *= 2
+                self._early_retakes += 1
         elif lease and asked.sent >= lease.confirmed:
             lease.end = asked.lease_end
             if lease.counts:

@@ -26,14 +26,15 @@ class LockInfo:
 
 
 def read_info(port: Port, terms: Terms) -> Steps[LockInfo | Failures | None]:
-    """Returns None if the lock is free, and the failures if no majority has answered."""
+    """Returns None if the lock is free, and the failures if the answer depends on a server that has failed."""
     requests = yield from ask(port, terms.servers, terms.info(), terms.majority)
+    if _is_open(terms, requests) and not terms.no_majority_without(len(failures(requests))):
+        requests = yield from ask(port, terms.servers, terms.info())  # the slower servers decide
     failed = failures(requests)
-    if terms.no_majority_without(len(failed)):
+    if terms.no_majority_without(len(failed)) or _is_open(terms, requests):
         return failed
     held = _held_alike(requests)
-    # A server that does not answer may be part of the holder's majority.
-    if len(held) + len(failed) < terms.majority:
+    if len(held) < terms.majority:
         return None
     state = sorted(held, key=lambda state: state[b"token"])[(len(held) - 1) // 2]
     return LockInfo(
@@ -46,6 +47,12 @@ def read_info(port: Port, terms: Terms) -> Steps[LockInfo | Failures | None]:
         ttl=state[b"ttl-ms"] / 1000,
         held_for=state[b"held-ms"] / 1000,
     )
+
+
+def _is_open(terms: Terms, requests: list[Request]) -> bool:
+    """Whether a holder has a majority only with the servers that have failed."""
+    held = len(_held_alike(requests))
+    return held < terms.majority <= held + len(failures(requests))
 
 
 def _held_alike(requests: list[Request]) -> list[dict[bytes, Any]]:

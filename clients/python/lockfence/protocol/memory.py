@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import TypeVar
 
 K = TypeVar("K")
@@ -22,8 +23,13 @@ class Memory:
         known = self._queues.get(lock)
         return known[0] if known and now < known[1] else None
 
-    def note_queue(self, lock: bytes, server: int, now: float) -> None:
-        _put(self._queues, lock, (server, now + QUEUE_KNOWN_FOR))
+    def note_queue(self, lock: bytes, server: int, now: float, late: Container[int]) -> None:
+        """If the last queue server is `late`, the others may still wait there. The next wait then looks again."""
+        last = self._queues.get(lock)
+        if last and last[0] in late:
+            self.forget_queue(lock)
+        else:
+            _put(self._queues, lock, (server, now + QUEUE_KNOWN_FOR))
 
     def forget_queue(self, lock: bytes) -> None:
         self._queues.pop(lock, None)

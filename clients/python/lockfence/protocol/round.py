@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from .deadline import Deadline
 from .memory import Memory
-from .messages import GRACE, NO_ANSWER, Cause, Failures, Port, Request, Steps, ask, fields, gather
+from .messages import GRACE, NO_ANSWER, Cause, Failure, Failures, Port, Request, Steps, ask, fields, gather
 from .order import rank
 from .terms import MAX_TOKEN, Grant, Terms, granted_token
 
@@ -130,7 +132,7 @@ class Round:
                 self.tokens[server] = token
                 self._raised.add(server)
             elif request.cause is Cause.TOO_FAR_AHEAD:
-                refused[server] = request.reply
+                refused[server] = self._naming_server_ahead(request.reply, server, token)
             elif request.lease_is_gone:
                 del self.tokens[server]
                 self.waiters[server] = 0
@@ -138,6 +140,11 @@ class Round:
                 del self.tokens[server]
                 self.failures[server] = request.reply
         return refused
+
+    def _naming_server_ahead(self, refusal: Failure, server: int, token: int) -> Failure:
+        ahead = self._terms.server_names[max(self.tokens, key=lambda other: self.tokens[other] == token)]
+        seconds = (token - self.tokens[server]) // 1_000_000
+        return replace(refusal, text=f"{refusal.text} (the tokens of {ahead} are {seconds} s ahead of this server's)")
 
     def _rank(self, server: int) -> int:
         return rank(self._terms.name, self._terms.server_names[server])

@@ -39,20 +39,17 @@ impl Drop for Held {
     fn drop(&mut self) {
         // The borrow keeps the task from ending the lease, and so from releasing it, in between.
         let lost = self.lease.lost.borrow();
-        if lost.is_some() {
-            return;
-        }
-        let Acquisition { client, request, options, .. } = &*self.acquisition;
-        let (client, request, options) = (client.clone(), request.clone(), *options);
-        let (owner, lease) = (self.owner, self.lease.clone());
-        // If the program dropped its future before the grant, a try may be waiting for that ending already.
-        let mut slot = self.acquisition.ending.lock();
-        let ending = slot.take().unwrap_or_else(|| client.endings.begin(&request.lock));
-        *slot = Some(ending.with_fallback(move || {
-            if let Ok(acquisition) = Acquisition::new(&client, &request.lock, request.owners, options) {
-                release::without_runtime(&acquisition, owner, lease.stays_until());
+        match (&*lost, self.lease.releases_on.get()) {
+            (None, _) => release::even_at_exit(&self.acquisition, self.owner, self.lease.stays_until()),
+            (Some(lost), Some(runtime)) => {
+                // After other losses the nodes may be silent, and a program that must stop cannot wait for them.
+                if matches!(lost, Lost::Broken(_)) {
+                    release::even_at_exit(&self.acquisition, self.owner, None);
+                }
+                release::after_loss(&self.acquisition, self.owner, runtime);
             }
-        }));
+            (Some(_), None) => {}
+        }
     }
 }
 
@@ -93,7 +90,7 @@ impl Held {
     }
 
     /// Waits until the lock is lost, and says why. If it is broken or taken this returns within about a second; if no node
-    /// answers, when the lease expires.
+    /// answers, when the lease expires. Leases that remain keep others out until you release or drop this, or they expire.
     pub async fn lost(&self) -> Lost {
         tokio::select! {
             biased;

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use lockfence_core::clock::Instant;
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
 use crate::clock;
@@ -30,6 +31,8 @@ pub(super) struct Lease {
     pub(super) lost: watch::Sender<Option<Lost>>,
     /// A release leaves the lease until then. Set only when the program has the lock: before that, no work was done.
     pub(super) stays_until: OnceLock<Instant>,
+    /// Set before a loss that leaves leases behind. The program's handle releases them on this runtime.
+    pub(super) releases_on: OnceLock<Handle>,
 }
 
 impl Lease {

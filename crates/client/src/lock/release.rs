@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use lockfence_core::clock::Instant;
-use tokio::runtime::{self, Runtime};
+use tokio::runtime::{self, Handle, Runtime};
 use tokio::sync::oneshot;
 
 use super::acquisition::Acquisition;
@@ -81,9 +81,35 @@ pub(super) fn start(
     }
 }
 
+/// As [`start`], from any thread, for the leases that a lost lock has left.
+pub(super) fn after_loss(acquisition: &Arc<Acquisition>, owner: OwnerId, runtime: &Handle) {
+    // The client's next try, and its end, must wait until the requests are queued.
+    let client = &acquisition.client;
+    let until_queued = (client.endings.begin(&acquisition.request.lock), client.busy.subscribe());
+    let acquisition = acquisition.clone();
+    runtime.spawn(async move {
+        start(&acquisition, owner, &acquisition.order, None, None);
+        drop(until_queued);
+    });
+}
+
+/// Marks a dropped lock as ending, and releases it [`without_runtime`] if its runtime ends before the release does.
+pub(super) fn even_at_exit(acquisition: &Acquisition, owner: OwnerId, stays_until: Option<Instant>) {
+    let Acquisition { client, request, options, .. } = acquisition;
+    let (client, request, options) = (client.clone(), request.clone(), *options);
+    // If the program dropped its future before the grant, a try may be waiting for that ending already.
+    let mut slot = acquisition.ending.lock();
+    let ending = slot.take().unwrap_or_else(|| client.endings.begin(&request.lock));
+    *slot = Some(ending.with_fallback(move || {
+        if let Ok(acquisition) = Acquisition::new(&client, &request.lock, request.owners, options) {
+            without_runtime(&acquisition, owner, stays_until);
+        }
+    }));
+}
+
 /// As [`start`], for a lock whose runtime has ended, as it does when `main` returns. This blocks until the outcome is known,
 /// unless the last such release got no answer.
-pub(super) fn without_runtime(acquisition: &Arc<Acquisition>, owner: OwnerId, stays_until: Option<Instant>) {
+fn without_runtime(acquisition: &Arc<Acquisition>, owner: OwnerId, stays_until: Option<Instant>) {
     /// It starts when it is first needed, and ends with the process.
     static LATE: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
         // This thread may be inside `tokio::spawn`, which drops its task if the runtime has ended. A build there panics.

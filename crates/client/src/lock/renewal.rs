@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use lockfence_core::clock::{Instant, sooner};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use super::acquisition::Acquisition;
@@ -59,7 +60,7 @@ impl Renewal {
                 self.in_flight.carry_out(Action::Effect(effect));
             }
             if let Some(loss) = self.hold.loss() {
-                return self.lose(self.acquisition.lost(loss));
+                return self.leave_leases(self.acquisition.lost(loss));
             }
             let now = clock::mono();
             if self.gives_up_at.is_some_and(|at| at <= now) {
@@ -107,6 +108,16 @@ impl Renewal {
             self.hold.extend(cx);
             self.extends.push((cx.now.mono, tell));
         });
+    }
+
+    /// The leases that remain keep others out until the program has stopped, and drops its handle.
+    fn leave_leases(&self, why: Lost) {
+        self.lease.releases_on.get_or_init(Handle::current);
+        self.lose(why);
+        let is_dropped = self.acquisition.ending.lock().is_some();
+        if is_dropped {
+            self.release(None, None);
+        }
     }
 
     fn lose(&self, why: Lost) {

@@ -1,5 +1,7 @@
 //! Why the nodes have not granted the lock so far.
 
+use lockfence_core::limits;
+
 use super::message::{Contention, Failure, FailureKind, Reply};
 use super::nodes::{NodeId, PerNode};
 use super::outcome::Outcome;
@@ -10,16 +12,21 @@ use super::settings::Settings;
 const BELOW: &str = "granted, but another node's tokens are more than 10 s ahead of its clock, as they are for 20 s after \
                      a start: try again then";
 
+/// The same if no start explains the distance.
+const FAR_BELOW: &str = "granted, but another node's tokens are too far ahead of its clock";
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Causes {
     settings: Settings,
     failures: PerNode<Option<Failure>>,
+    /// The node whose tokens are far ahead of another's, and by how many seconds.
+    far_ahead: Option<(NodeId, u64)>,
     contention: Option<Contention>,
 }
 
 impl Causes {
     pub(super) fn new(settings: Settings) -> Self {
-        Self { settings, failures: PerNode::new(settings.nodes, |_| None), contention: None }
+        Self { settings, failures: PerNode::new(settings.nodes, |_| None), far_ahead: None, contention: None }
     }
 
     pub(super) fn not_answered_yet(&mut self, node: NodeId) {
@@ -29,17 +36,26 @@ impl Causes {
     pub(super) fn note_reply(&mut self, node: NodeId, reply: &Reply) {
         (self.failures[node], self.contention) = match reply {
             Reply::Failed(failure) if !failure.lacks_keep() => (Some(failure.clone()), None),
-            Reply::Taken(contention) => (None, Some(contention.clone())),
+            Reply::Taken(contention) => (None, Some(self.as_far_as_proven(contention))),
             _ => (None, self.contention.take()),
         };
     }
 
+    /// While a node fails, the queue node alone names no holder that the last round has left in doubt.
+    fn as_far_as_proven(&self, refusal: &Contention) -> Contention {
+        let was_in_doubt = self.contention.as_ref().is_some_and(|last| last.owner.is_none());
+        let is_in_doubt = was_in_doubt && self.settings.nodes > 1 && self.has_failures();
+        Contention { owner: refusal.owner.clone().filter(|_| !is_in_doubt), ..*refusal }
+    }
+
     pub(super) fn note_round(&mut self, round: &Round) {
+        self.far_ahead = far_ahead(round);
+        let below = if self.far_ahead.is_some() { FAR_BELOW } else { BELOW };
         let failure = |node| match &round.ballots()[node] {
             Ballot::Failed(failure) => Some(failure.clone()),
             // An earlier round may know more.
             Ballot::Asked { .. } => self.failures[node].clone().or_else(|| Some(Failure::timed_out())),
-            Ballot::Below { .. } => Some(Failure::new(FailureKind::TooFarAhead, BELOW)),
+            Ballot::Below { .. } => Some(Failure::new(FailureKind::TooFarAhead, below)),
             Ballot::Granted(_) | Ballot::Taken(_) => None,
         };
         self.failures = PerNode::new(self.settings.nodes, failure);
@@ -65,7 +81,30 @@ impl Causes {
         if self.failures.count(|failure| failure.is_none()) >= self.settings.majority() {
             held(self.contention.clone())
         } else {
-            Outcome::NoQuorum(self.failures.clone())
+            self.no_quorum()
         }
     }
+
+    pub(super) fn has_failures(&self) -> bool {
+        self.failures.count(|failure| failure.is_some()) > 0
+    }
+
+    pub(super) fn no_quorum(&self) -> Outcome {
+        let mut failures = self.failures.clone();
+        if let Some((node, seconds)) = self.far_ahead {
+            let text = format!("its tokens are {seconds} s ahead of another node's: run `lockfence doctor`");
+            failures[node] = Some(Failure::new(FailureKind::TooFarAhead, text));
+        }
+        Outcome::NoQuorum(failures)
+    }
+}
+
+/// The node whose token another has refused, if it is further ahead than a start explains.
+fn far_ahead(round: &Round) -> Option<(NodeId, u64)> {
+    round.ballots().iter().find_map(|(_, ballot)| {
+        let Ballot::Below { own, refused } = *ballot else { return None };
+        let (node, _) = round.ballots().iter().find(|(_, other)| **other == Ballot::Granted(refused))?;
+        let ahead_us = refused.saturating_sub(own);
+        (ahead_us > limits::RESTORE_AHEAD_US).then_some((node, ahead_us / 1_000_000))
+    })
 }

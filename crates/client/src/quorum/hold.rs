@@ -7,6 +7,9 @@
 //! # Only nodes that never lost the lease count
 //! If a node loses the lease, another client may get the lock there. So this node gets a new ACQUIRE, but counts again only
 //! after a later renewal has succeeded without it. If too few nodes count, the lock is lost.
+//!
+//! # A loss releases nothing
+//! The leases that remain keep others out while the holder stops. [`Hold::release`] ends them.
 
 use lockfence_core::clock::{Instant, sooner};
 
@@ -27,6 +30,9 @@ const RENEWAL_PART: u64 = 3;
 /// The same after a renewal that failed, and while a node lacks the lease.
 const URGENT_RENEWAL_PART: u64 = 12;
 
+/// A node that has refused the lease is first asked again after this time. A rival's failed try is released by then.
+const FIRST_RETAKE_US: u64 = 100_000;
+
 /// The pause after a renewal that failed is at most this part of the rest of the lease.
 const PART_OF_REST: u64 = 4;
 
@@ -45,7 +51,9 @@ pub enum Loss {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Held,
-    Ended(Option<Loss>),
+    /// The reason, until it is fetched.
+    Lost(Option<Loss>),
+    Released,
 }
 
 /// The state of the lease at one node.
@@ -80,6 +88,8 @@ struct AtNode {
     open: Vec<(SendId, Question)>,
     /// When it last answered.
     answered_at: Instant,
+    /// Since when it has refused the lease because another client has the lock there.
+    refuses_since: Option<Instant>,
     failure: Option<Failure>,
 }
 
@@ -112,6 +122,7 @@ impl Hold {
             granted_at: grant.tokens[node].map(|_| grant.started),
             open: grant.asked[node].iter().map(|id| (*id, Question::Won)).collect(),
             answered_at: grant.started,
+            refuses_since: grant.refused[node].then_some(grant.started),
             failure: None,
         };
         let mut hold = Self {
@@ -152,22 +163,23 @@ impl Hold {
 
     /// Why it was lost, if it was. Returned only once.
     pub fn loss(&mut self) -> Option<Loss> {
-        if let Phase::Ended(loss) = &mut self.phase { loss.take() } else { None }
+        if let Phase::Lost(loss) = &mut self.phase { loss.take() } else { None }
     }
 
     /// When to call [`Self::on_time`]; `None` after the end.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         match self.phase {
-            Phase::Held => sooner(self.next_renewal, Some(self.ends_at().min(self.next_check()))),
-            Phase::Ended(_) => None,
+            Phase::Held => sooner(self.renews_at(), Some(self.ends_at().min(self.next_check()))),
+            Phase::Lost(_) | Phase::Released => None,
         }
     }
 
-    /// Releases it.
+    /// Releases it, or the leases that remain after a loss.
     pub fn release(&mut self) {
-        if !matches!(self.phase, Phase::Ended(_)) {
-            self.end(None);
+        if self.phase != Phase::Released {
+            self.phase = Phase::Released;
+            self.out.release(self.owner, self.all_nodes());
         }
     }
 
@@ -206,12 +218,12 @@ impl Hold {
     pub fn on_time(&mut self, cx: &mut Context<'_>) {
         let now = cx.mono();
         match self.phase {
-            Phase::Held if now >= self.ends_at() => self.end(Some(self.expiry(now))),
-            Phase::Held if self.next_renewal.is_some_and(|at| at <= now) => {
+            Phase::Held if now >= self.ends_at() => self.lose(self.expiry(now)),
+            Phase::Held if self.renews_at().is_some_and(|at| at <= now) => {
                 self.renew(self.not_renewing(now), cx)
             }
             Phase::Held if self.next_check() <= now => self.check(now),
-            Phase::Held | Phase::Ended(_) => {}
+            Phase::Held | Phase::Lost(_) | Phase::Released => {}
         }
     }
 
@@ -224,7 +236,7 @@ impl Hold {
             Some((node, at.open.swap_remove(place).1))
         });
         if let Some((node, question)) = asked
-            && !matches!(self.phase, Phase::Ended(_))
+            && self.phase == Phase::Held
         {
             self.take(node, question, reply, cx.mono());
             self.proceed(cx);
@@ -238,6 +250,7 @@ impl Hold {
         }
         if question != Question::Check {
             at.failure = None;
+            at.refuses_since = matches!(reply, Reply::Taken(_)).then(|| at.refuses_since.unwrap_or(now));
         }
         match (question, reply) {
             (Question::Won, Reply::Granted { token }) => {
@@ -273,7 +286,7 @@ impl Hold {
 
     fn proceed(&mut self, cx: &mut Context<'_>) {
         let Some(at) = self.granted_by_majority() else {
-            return self.end(Some(Loss::Broken(self.reasons(cx.mono()))));
+            return self.lose(Loss::Broken(self.reasons(cx.mono())));
         };
         let is_renewed = at > self.granted_at;
         self.granted_at = at;
@@ -327,6 +340,24 @@ impl Hold {
         let could = |at: &&AtNode| at.lease != LeaseState::Counts && at.failure.is_none();
         let part = if self.nodes.count(could) > 0 { URGENT_RENEWAL_PART } else { RENEWAL_PART };
         self.granted_at.plus_us(cx.jittered(self.settings.ttl_us() / part))
+    }
+
+    /// When the next renewal is due. After a success it comes early if that can make another node count.
+    fn renews_at(&self) -> Option<Instant> {
+        let usual = self.next_renewal?;
+        if self.granted_at < self.renewed_at {
+            return Some(usual);
+        }
+        let early = self.nodes.iter().filter_map(|(_, at)| match at.lease {
+            LeaseState::New(since) => Some(since.plus_us(1)),
+            // The pauses double. A node that fails or is silent causes no further request.
+            LeaseState::Missing if at.open.is_empty() => {
+                let refused_for_us = self.renewed_at.since_us(at.refuses_since?);
+                Some(self.renewed_at.plus_us(refused_for_us.max(FIRST_RETAKE_US)))
+            }
+            LeaseState::Missing | LeaseState::Counts => None,
+        });
+        sooner(Some(usual), early.min())
     }
 
     const fn next_check(&self) -> Instant {
@@ -409,8 +440,7 @@ impl Hold {
         })
     }
 
-    fn end(&mut self, loss: Option<Loss>) {
-        self.phase = Phase::Ended(loss);
-        self.out.release(self.owner, self.all_nodes());
+    fn lose(&mut self, loss: Loss) {
+        self.phase = Phase::Lost(Some(loss));
     }
 }

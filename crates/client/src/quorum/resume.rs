@@ -49,7 +49,11 @@ impl Resume {
             Verdict::Lost => {
                 let mut causes = Causes::new(self.settings);
                 causes.note_round(&self.round);
-                Some(causes.refused_for_good().unwrap_or_else(|| causes.outcome(Outcome::Held)))
+                // A node that has failed may have the lease.
+                let may_have_lease = self.settings.nodes.saturating_sub(self.round.refusals());
+                let is_open = may_have_lease >= self.settings.majority() && causes.has_failures();
+                let outcome = if is_open { causes.no_quorum() } else { Outcome::Held(None) };
+                Some(causes.refused_for_good().unwrap_or(outcome))
             }
         }
     }

@@ -56,6 +56,8 @@ pub(super) enum Question {
     Raise { own: u64, to: u64 },
     /// EXTEND of a lease that another process took.
     Resume,
+    /// The same without `MINTOKEN`. A node that cannot reach the token still keeps others out.
+    ResumeAnyToken,
 }
 
 impl Ballot {
@@ -83,6 +85,8 @@ pub struct Grant {
     pub tokens: PerNode<Option<u64>>,
     /// Whether a node may have a higher token for this owner than `tokens` says.
     pub(super) tokens_may_be_higher: bool,
+    /// The nodes at which another client had the lock.
+    pub(super) refused: PerNode<bool>,
     /// Requests of that round that slower nodes have not answered yet. Hand in the answers to the [`Hold`](super::Hold).
     pub(super) asked: PerNode<Option<SendId>>,
     pub(super) out: Outbox,
@@ -104,6 +108,7 @@ impl Grant {
             valid_until: settings.lease_end(sent),
             tokens: PerNode::new(1, |_| Some(token)),
             tokens_may_be_higher: false,
+            refused: PerNode::new(1, |_| false),
             asked: PerNode::new(1, |_| None),
             out,
         }
@@ -205,10 +210,12 @@ impl Round {
         });
         let Some((node, question)) = asked else { return };
         self.ballots[node] = match (question, reply) {
-            (Question::Raise { .. } | Question::Resume, Reply::Done(is_held)) => match self.token {
-                Some(token) if is_held => Ballot::Granted(token),
-                _ => Ballot::Taken(Contention::default()),
-            },
+            (Question::Raise { .. } | Question::Resume | Question::ResumeAnyToken, Reply::Done(is_held)) => {
+                match self.token {
+                    Some(token) if is_held => Ballot::Granted(token),
+                    _ => Ballot::Taken(Contention::default()),
+                }
+            }
             (Question::Raise { own, to }, Reply::Failed(failure))
                 if failure.kind == FailureKind::TooFarAhead =>
             {
@@ -219,6 +226,11 @@ impl Round {
                 let command = Command::Acquire { owner: self.owner, min_token: None, wait_ms: None };
                 let id = out.send(node, command, Some(self.settings.node_deadline(now)));
                 Ballot::Asked { id, question: Question::GrantAnyToken }
+            }
+            (Question::Resume, Reply::Failed(failure)) if failure.kind == FailureKind::TooFarAhead => {
+                let command = Command::Extend { owner: self.owner, min_token: None };
+                let id = out.send(node, command, Some(self.settings.node_deadline(now)));
+                Ballot::Asked { id, question: Question::ResumeAnyToken }
             }
             (Question::Grant | Question::GrantAnyToken, Reply::Granted { token }) => Ballot::Granted(token),
             (Question::Grant | Question::GrantAnyToken, Reply::Taken(contention)) => {
@@ -328,6 +340,7 @@ impl Round {
             tokens: PerNode::new(self.settings.nodes, |node| self.ballots[node].token()),
             // A node does not give a shared lease the token of another reader, but a higher one.
             tokens_may_be_higher: self.settings.mode == Mode::Shared && self.settings.nodes > 1,
+            refused: PerNode::new(self.settings.nodes, |node| is_taken(&&self.ballots[node])),
             asked: PerNode::new(self.settings.nodes, asked),
             out,
         }
@@ -335,16 +348,25 @@ impl Round {
 
     /// Whether a majority has granted or refused the lock.
     pub(super) fn has_quorum(&self) -> bool {
-        let answered =
-            self.ballots.count(|ballot| !matches!(ballot, Ballot::Asked { .. } | Ballot::Failed(_)));
-        answered >= self.settings.majority()
+        self.answers() >= self.settings.majority()
+    }
+
+    /// How many nodes have granted or refused the lock.
+    pub(super) fn answers(&self) -> usize {
+        self.ballots.count(|ballot| !matches!(ballot, Ballot::Asked { .. } | Ballot::Failed(_)))
+    }
+
+    /// How many nodes have said that another client has the lock, or that this owner's lease is lost.
+    pub(super) fn refusals(&self) -> usize {
+        self.ballots.count(is_taken)
     }
 
     pub(super) fn has_granted(&self, node: NodeId) -> bool {
         self.ballots[node].token().is_some()
     }
 
-    /// The holder that most nodes name, and the longest lease and queue that any of them reports.
+    /// The holder that most nodes name, and the longest lease and queue that any of them reports. The refusals of a minority
+    /// prove no holder.
     pub(super) fn contention(&self) -> Option<Contention> {
         let taken = || {
             self.ballots.iter().filter_map(|(_, ballot)| match ballot {
@@ -355,7 +377,8 @@ impl Round {
         let named = |owner: &Option<Owner>| taken().filter(|other| other.owner == *owner).count();
         let most = taken().max_by_key(|contention| (named(&contention.owner), contention.ttl_ms))?;
         let waiters = taken().map(|contention| contention.waiters).max().unwrap_or(0);
-        Some(Contention { waiters, ..most.clone() })
+        let owner = most.owner.clone().filter(|_| self.refusals() >= self.settings.majority());
+        Some(Contention { owner, waiters, ttl_ms: most.ttl_ms })
     }
 
     /// The nodes at which the owner may have a lease: all but those that refused it or were not reached.
@@ -415,6 +438,10 @@ impl Round {
             }
         }
     }
+}
+
+fn is_taken(ballot: &&Ballot) -> bool {
+    matches!(ballot, Ballot::Taken(_))
 }
 
 fn is_asked(ballot: &&Ballot) -> bool {

@@ -24,6 +24,7 @@ mod faults;
 mod given_up;
 mod large_groups;
 mod leases;
+mod losses;
 mod modes;
 mod outages;
 mod permissions;

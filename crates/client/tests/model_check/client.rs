@@ -143,6 +143,7 @@ impl Client {
         effects.extend(attempt.map(|effect| (LOCK, effect)));
         self.outcome(step);
         self.note_timeouts(step, &effects);
+        self.hold.iter_mut().filter(|hold| hold.deadline().is_none()).for_each(Hold::release);
         let hold = self.hold.as_mut().into_iter().flat_map(|it| std::iter::from_fn(|| it.effect()));
         effects.extend(hold.map(|effect| (LOCK, Action::Effect(effect))));
         if self.hold.as_ref().is_some_and(|hold| hold.deadline().is_none()) {

@@ -388,7 +388,7 @@ impl Client {
                 }
                 let Doing::Holding(holding) = &mut self.doing else { return };
                 if let Some(loss) = holding.hold.loss() {
-                    self.doing = Doing::Nothing;
+                    self.release(now, did);
                     did.push(Did::Lost(loss));
                 }
             }

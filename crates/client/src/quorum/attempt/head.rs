@@ -17,6 +17,9 @@ use crate::quorum::settings::Context;
 /// How often it repeats the round if it has no next node.
 const REPEATS: u32 = 8;
 
+/// How long it repeats the round while a node fails and an earlier one refuses. The head there may be waiting for this one.
+const MERGES_AFTER_US: u64 = 100_000;
+
 /// The least for a client that does not wait.
 const TRY_REPEATS: u32 = 3;
 
@@ -90,8 +93,12 @@ impl Head {
         let queues_at =
             plan.order.iter().copied().find(|node| refuses(node) || (*node == self.node && !is_outvoted));
         // Two queues whose heads need each other's node merge at the earlier one.
-        let has_waiters = |node| matches!(&round.ballots()[node], Ballot::Taken(it) if it.waiters > 0);
-        let merges = plan.limit != WaitLimit::None && next.is_none() && queues_at.is_some_and(has_waiters);
+        let has_lasted = self.has_lost_before()
+            && now.since_us(self.since) >= MERGES_AFTER_US
+            && round.answers() < plan.settings.nodes;
+        let has_queue =
+            |node| matches!(&round.ballots()[node], Ballot::Taken(it) if it.waiters > 0 || has_lasted);
+        let merges = plan.limit != WaitLimit::None && next.is_none() && queues_at.is_some_and(has_queue);
         if merges || !self.goes_on(plan, next, now) {
             return AfterLoss::GivesUp { queues_at };
         }
