@@ -1,4 +1,4 @@
-//! Follows "Backups" and "Restore a backup" of docs/operations.md. Only addresses, paths and passwords are put in.
+//! Follows "Backups" and "Restore a backup" of docs/administration.md. Only addresses, paths and passwords are put in.
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,6 @@
-//! Runs the checklists of docs/operations.md, docs/server-faults.md and docs/older-releases.md as an operator would, on servers in
-//! the state that each one is for. Only addresses and paths are put in. It also runs the tasks of docs/maintenance.md that need
-//! no host of their own. tests/network runs the others.
+//! Runs the checklists of administration.md, operations.md, server-faults.md and older-releases.md as an operator would, on
+//! servers in the state that each one is for. Only addresses and paths are put in. It also runs the tasks of docs/maintenance.md
+//! that need no host of their own. tests/network runs the others.
 
 use std::fs;
 use std::path::Path;
@@ -21,9 +21,10 @@ use crate::incomplete::with_unknown_change;
 use crate::readme::{blocks, output_of, run_shell};
 
 const PAGE: &str = concat!(
+    include_str!("../docs/administration.md"),
     include_str!("../docs/operations.md"),
     include_str!("../docs/server-faults.md"),
-    include_str!("../docs/older-releases.md")
+    include_str!("../docs/internals/older-releases.md")
 );
 const MAINTENANCE: &str = include_str!("../docs/maintenance.md");
 const LOCK: &str = "lock:{report}";
@@ -486,7 +487,8 @@ fn a_target_that_passes_the_check_keeps_a_moved_lock() {
         |kind| kind.redis_at_least(8, 4) && !kind.is_valkey(),
         |kind| {
             let check = |target: &Server| {
-                let script = procedure("Move slots").replace("-h target", &format!("-p {}", target.port()));
+                let [script, _] = procedures("Move slots");
+                let script = script.replace("-h target", &format!("-p {}", target.port()));
                 let printed = output_of(Command::new("bash").args(["-c", &script]));
                 printed.lines().eq(script.lines().filter_map(|line| line.strip_prefix("# => ")))
             };
@@ -504,6 +506,29 @@ fn a_target_that_passes_the_check_keeps_a_moved_lock() {
             let moved = |reply: &Reply| !reply.is_err() || !reply.err().starts_with("MOVED");
             assert_eq!(wait_until("the migration", SOON, read, moved).text(), "kept");
             assert_eq!(owner(&mut target.connect(), LOCK).as_deref(), Some("me"));
+        },
+    );
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn the_command_that_moves_slots_keeps_their_locks() {
+    on_servers_with(
+        |_| true,
+        |kind| {
+            // The command takes the source's lowest slots.
+            let mut names = (0..10_000).map(|number| format!("lock:{number}"));
+            let lock = names.find(|name| key_slot(name.as_bytes()) < 100).unwrap();
+            let cluster = Cluster::builder(kind).primaries(2).start();
+            let from = cluster.owner_index(&lock);
+            let (source, target) = (cluster.node(from), cluster.node(1 - from));
+            let token = hold(&mut source.connect(), &lock, "me");
+            let id = |node: &Server| cmd!(node.connect(), "CLUSTER", "MYID").text();
+            let [_, script] = procedures("Move slots");
+            let script = script.replace("10.0.0.1:6379", &address(source));
+            run_shell(&script.replace("SOURCE-ID", &id(source)).replace("TARGET-ID", &id(target)));
+            cmd!(target.connect(), "FENCE.CHECK", &lock, token).int();
+            assert_eq!(owner(&mut target.connect(), &lock).as_deref(), Some("me"));
         },
     );
 }
@@ -532,6 +557,11 @@ fn every_checklist_is_run() {
 /// The scripts in a section of the page.
 pub(crate) fn scripts<const N: usize>(heading: &str) -> [String; N] {
     blocks(section(PAGE, heading), "sh").try_into().expect("the number of scripts in this section")
+}
+
+/// The scripts in a section of docs/maintenance.md.
+fn procedures<const N: usize>(heading: &str) -> [String; N] {
+    blocks(section(MAINTENANCE, heading), "sh").try_into().expect("the number of scripts in this section")
 }
 
 /// A command of docs/maintenance.md.

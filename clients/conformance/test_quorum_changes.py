@@ -112,14 +112,16 @@ def server(clocks):
 def take_the_check(servers, clocks, steps=5):
     """Runs each command of the page until it prints what its step asks for."""
     section = (ROOT / "docs/quorum.md").read_text().split("## Before you stop a server")[1].split("\n## ")[0]
-    doctor, uptimes, quarantines, listing, sleep = re.findall(r"```sh\n *(.*?)\n", section)
+    export, doctor, uptimes, quarantines, listing, sleep = re.findall(r"```sh\n *(.*?)\n", section)
     environment = os.environ | clocks.environment(0)
     environment["PATH"] = f"{TARGET}/debug:{environment['PATH']}"
-    environment["LOCKFENCE_NODES"] = ",".join(f"redis://{HOST}:{server.port}" for server in servers)
+    for name, server in zip("abc", servers, strict=True):
+        export = export.replace(f"//{name}:6379", f"//{HOST}:{server.port}")
 
     def run(command):
         command = command.replace("a b c", " ".join(str(server.port) for server in servers)).replace(" -h ", " -p ")
-        return subprocess.run(["bash", "-c", command], env=environment, capture_output=True, text=True).stdout
+        script = f"{export}\n{command}"
+        return subprocess.run(["bash", "-c", script], env=environment, capture_output=True, text=True).stdout
 
     def numbers(command):
         found = [int(line.split(":")[1]) for line in run(command).split()]

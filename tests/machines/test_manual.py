@@ -16,7 +16,7 @@ from safe_setup import CONFIGURE, SafeSetup
 from worker import ROOT
 
 (ADD_CHECKS,) = blocks("maintenance.md", "Rolling updates")
-(BACKUP,) = blocks("operations.md", "Backups")
+(BACKUP,) = blocks("administration.md", "Backups")
 RESTART, FAILOVER = "Restart the servers", "Fail over with Sentinel"
 DROP_INS = "/etc/systemd/system/redis-server.service.d"
 SLOW = 20  # seconds: longer than lockfence.replica-wait-ms, and than a sentinel needs to notice a backup
@@ -144,7 +144,7 @@ def test_all_hosts_lose_their_power(setup: SafeSetup) -> None:
 
 
 def test_a_restore(setup: SafeSetup) -> None:
-    save_today, find_files, replace_files = blocks("operations.md", "Restore a backup")
+    save_today, find_files, replace_files = blocks("administration.md", "Restore a backup")
     primary, *replicas = setup.by_role()
     setup.ask(primary, "SET day yesterday")
     primary.run(BACKUP)

@@ -125,7 +125,7 @@ class Fleet(Setup, ABC):
 
     def begin_backup(self, seconds: float) -> Process:
         """The manual's backup of the primary, which takes that long. Returns when all sentinels have noticed it."""
-        primary, (command,) = self.primary(), blocks("operations.md", "Backups")
+        primary, (command,) = self.primary(), blocks("administration.md", "Backups")
         self.slow_down(seconds)
         backup = primary.host.spawn(["sh", "-c", f"cd {self.network.folder} && {command}"], env=self.environment())
         observe(lambda: primary.redis.info("persistence")["rdb_bgsave_in_progress"])

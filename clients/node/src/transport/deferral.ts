@@ -1,4 +1,4 @@
-// When a request to one primary gets DEFER, and how the library learns that it may (docs/commands.md).
+// When a request to one primary gets DEFER, and how the library learns that it may (docs/internals/libraries.md).
 //
 // With lockfence.replica-wait-ms, a server holds each reply, and the connection with it, for a round trip to the replicas.
 // So a request among many asks for its reply at once. Its result is then kept here until its receipt is confirmed.

@@ -1,4 +1,4 @@
-//! Turns the figures into tables and a chart, for the terminal and for docs/performance.md.
+//! Turns the figures into tables and a chart, for the terminal and for the manual.
 
 mod chart;
 mod goals;
@@ -18,9 +18,11 @@ use crate::results::{Part, Results};
 
 pub(crate) const JSON: &str = "performance.json";
 const CHART: &str = "performance.svg";
-const PAGE: &str = "performance.md";
+const SUMMARY_PAGE: &str = "performance.md";
+const TABLES_PAGE: &str = "internals/benchmark.md";
+const SUMMARY: &str = "summary";
 
-/// The page has each section between `<!-- its name -->` and this line.
+/// A page has each of its sections between `<!-- its name -->` and this line.
 const END: &str = "<!-- end -->";
 
 pub(crate) fn print(results: &Results) {
@@ -47,15 +49,21 @@ pub(crate) fn save(results: &Results, folder: &Path) -> Result<(), Box<dyn Error
 }
 
 pub(crate) fn publish(results: &Results, docs: &Path) -> Result<(), Box<dyn Error>> {
-    let page = fill(fs::read_to_string(docs.join(PAGE))?, results)?;
-    fs::write(docs.join(PAGE), page)?;
+    for file in [SUMMARY_PAGE, TABLES_PAGE] {
+        let page = fill(file, fs::read_to_string(docs.join(file))?, results)?;
+        fs::write(docs.join(file), page)?;
+    }
     save(results, docs)
 }
 
-fn fill(mut page: String, results: &Results) -> Result<String, String> {
-    for (name, text) in sections(results) {
+fn page_of(section: &str) -> &'static str {
+    if section == SUMMARY { SUMMARY_PAGE } else { TABLES_PAGE }
+}
+
+fn fill(file: &str, mut page: String, results: &Results) -> Result<String, String> {
+    for (name, text) in sections(results).into_iter().filter(|(name, _)| page_of(name) == file) {
         let mark = format!("<!-- {name} -->");
-        let missing = || format!("{PAGE} needs {mark} and then {END}");
+        let missing = || format!("{file} needs {mark} and then {END}");
         let start = page.find(&mark).ok_or_else(missing)? + mark.len();
         let end = start + page[start..].find("<!--").ok_or_else(missing)?;
         if !page[end..].starts_with(END) {
@@ -68,7 +76,7 @@ fn fill(mut page: String, results: &Results) -> Result<String, String> {
 
 /// The name of each section, and its text if it was measured.
 fn sections(results: &Results) -> Vec<(String, Option<String>)> {
-    let mut sections = vec![("summary".to_owned(), results.race(Part::Single).and_then(tables::summary))];
+    let mut sections = vec![(SUMMARY.to_owned(), results.race(Part::Single).and_then(tables::summary))];
     for &part in Part::value_variants().iter().filter(|part| **part != Part::Released) {
         let table = results.race(part).map(tables::race).or_else(|| tables::columns(results.columns(part)));
         sections.push((format!("{part:?}").to_lowercase(), table));
@@ -79,7 +87,8 @@ fn sections(results: &Results) -> Vec<(String, Option<String>)> {
 
 fn machines(results: &Results) -> String {
     let machines = results.0.values().map(|part| &part.machine);
-    let kinds: BTreeSet<String> =
-        machines.map(|machine| format!("{} cores ({})", machine.cores, machine.processor)).collect();
-    format!("Each table comes from one machine, which has {}.\n", Vec::from_iter(kinds).join(" or "))
+    let kinds: BTreeSet<_> = machines.map(|machine| (&machine.processor, machine.cores)).collect();
+    let list: Vec<_> =
+        kinds.iter().map(|(processor, cores)| format!("* {processor}, with {cores} cores\n")).collect();
+    format!("Each table was measured on one machine of this list:\n\n{}", list.concat())
 }

@@ -1,7 +1,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{CHART, END, JSON, PAGE, chart, check, fill, goals, tables, text};
+use super::{CHART, END, JSON, SUMMARY_PAGE, TABLES_PAGE, chart, check, fill, goals, tables, text};
 use crate::results::{Entry, Figures, Machine, Measured, OURS, Part, Race, Results, Score, Series};
 
 fn published(file: &str) -> String {
@@ -37,7 +37,9 @@ fn race(rates: &[(&str, &str, f64)]) -> Results {
 fn the_page_and_the_chart_show_the_published_figures() {
     let results = serde_json::from_str(&published(JSON)).unwrap();
     let remedy = "run: crates/bench/run --publish docs/performance.json";
-    assert_eq!(fill(published(PAGE), &results).unwrap(), published(PAGE), "{remedy}");
+    for file in [SUMMARY_PAGE, TABLES_PAGE] {
+        assert_eq!(fill(file, published(file), &results).unwrap(), published(file), "{remedy}");
+    }
     assert_eq!(chart::draw(&results), published(CHART), "{remedy}");
 }
 
@@ -64,7 +66,7 @@ fn go_has_its_goal_beside_redsync_but_the_page_shows_the_fastest_peer() {
         ("Go", "etcd", 10.0),
     ]);
     assert_eq!(check(&results), Ok(()));
-    let page = fill(published(PAGE), &results).unwrap();
+    let page = fill(SUMMARY_PAGE, published(SUMMARY_PAGE), &results).unwrap();
     assert!(page.contains("| longest wait | 1.00× |\n| rate alone | 0.50× |"), "{page}");
 }
 
@@ -87,7 +89,8 @@ fn each_java_driver_has_its_goals_and_the_chart_shows_the_first() {
 
 #[test]
 fn a_page_that_lacks_a_mark_is_refused() {
-    assert!(fill(published(PAGE).replacen(END, "", 1), &Results::default()).unwrap_err().contains(END));
+    let page = published(TABLES_PAGE).replacen(END, "", 1);
+    assert!(fill(TABLES_PAGE, page, &Results::default()).unwrap_err().contains(END));
 }
 
 #[test]

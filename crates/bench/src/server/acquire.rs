@@ -7,7 +7,7 @@ use lockfence_testkit::{Server, ServerKind};
 
 use super::wire::{OWNER, PLAIN_OWNER, TTL_MS, Wire, cpu_ns, encode};
 use crate::results::{Goal, Row};
-use crate::rounds::{Effort, median_pair};
+use crate::rounds::Effort;
 
 /// Connections that keep the server busy in the pipelined rounds.
 const CONNECTIONS: usize = 8;
@@ -161,13 +161,25 @@ fn one_by_one(kind: ServerKind, rounds: usize) -> [Seen; 2] {
     [lockfence, set]
 }
 
+/// Both rows come from the round with the median ratio of rates, because a machine's speed can differ tenfold between rounds.
 fn rows(how: &str, [ours, theirs]: [Seen; 2]) -> [Row; 2] {
-    let row = |what: &str, unit, rounds| {
-        let (ours, theirs) = median_pair(rounds);
-        Row::new(format!("{how}: {what}"), unit, ours, theirs)
-    };
-    [
-        row("locks", "/s", zip(ours.rates, theirs.rates)),
-        row("processor time", "ns", zip(ours.cpu, theirs.cpu)),
-    ]
+    let mut rounds: Vec<_> = zip(zip(ours.rates, theirs.rates), zip(ours.cpu, theirs.cpu)).collect();
+    let ratio = |(ours, theirs): (f64, f64)| ours / theirs;
+    rounds.sort_by(|(one, _), (other, _)| ratio(*one).total_cmp(&ratio(*other)));
+    let (rates, cpu) = rounds[rounds.len() / 2];
+    let row = |what: &str, unit, (ours, theirs)| Row::new(format!("{how}: {what}"), unit, ours, theirs);
+    [row("locks", "/s", rates), row("processor time", "ns", cpu)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Seen, rows};
+
+    #[test]
+    fn a_rate_and_its_processor_time_come_from_one_round() {
+        let ours = Seen { rates: vec![80.0, 900.0, 100.0], cpu: vec![11.0, 1.2, 10.0] };
+        let theirs = Seen { rates: vec![100.0, 1000.0, 100.0], cpu: vec![10.0, 1.0, 10.0] };
+        let [rate, time] = rows("one by one", [ours, theirs]);
+        assert_eq!([(rate.ours, rate.theirs), (time.ours, time.theirs)], [(900.0, 1000.0), (1.2, 1.0)]);
+    }
 }

@@ -1,4 +1,4 @@
-//! Breaks each condition of docs/replicas.md that `doctor` can see, and follows the remedy on servers that have data.
+//! Breaks each condition of docs/internals/doctor.md, and follows the remedy on servers that have data.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -49,11 +49,10 @@ struct Table {
 
 impl Table {
     fn read() -> Self {
-        let section = section(PAGE, "The conditions");
+        let section = section("docs/internals/doctor.md", "The conditions of the safe setup");
         let rows = section.lines().filter(|line| line.starts_with("| ")).skip(1);
         let rows = rows.filter(|row| !OF_VALKEY.iter().any(|setting| row.contains(setting)));
-        let rows =
-            BTreeSet::from_iter(rows.filter(|row| !row.contains("| cannot see it")).map(str::to_owned));
+        let rows = BTreeSet::from_iter(rows.map(str::to_owned));
         Self { unbroken: Mutex::new(rows.clone()), rows }
     }
 
@@ -143,7 +142,7 @@ fn down_after_ms(kind: ServerKind) -> u64 {
 fn settings(table: &Table, trio: &Trio) {
     let (url, replica) = (&trio.url, &trio.servers[2]);
     for (condition, name, wrong, remedy, right) in [
-        ("has the setting", "lockfence.replica-wait-ms", "0", "on every server, with CONFIG SET", "15000"),
+        ("has `lockfence", "lockfence.replica-wait-ms", "0", "on every server, with CONFIG SET", "15000"),
         ("at least 15000", "lockfence.replica-wait-ms", "14999", "on every server, with CONFIG SET", "15000"),
         ("allkeys", "maxmemory-policy", "allkeys-lru", "noeviction with CONFIG SET", "noeviction"),
         ("ignore-maxmemory", "replica-ignore-maxmemory", "no", "yes with CONFIG SET", "yes"),

@@ -1,4 +1,5 @@
-//! Follows docs/operations.md on the three hosts of the safe setup, which have data and have had a backup and a failover.
+//! Follows docs/operations.md and docs/administration.md on the three hosts of the safe setup, which have data and have had a
+//! backup and a failover.
 
 use std::thread;
 
@@ -6,7 +7,7 @@ use lockfence_testkit::{PortLease, ServerKind};
 
 use crate::common::*;
 use crate::host::Host;
-use crate::pages::{scripts, turn_the_aof_on};
+use crate::pages::{planned_scripts, scripts, turn_the_aof_on};
 use crate::safe_setup::{Steps, crash_the_primary, on_oldest_and_newest, restart_all, run_on};
 
 const SENTINELS: &str = "10.0.0.1:26379,10.0.0.2:26379,10.0.0.3:26379";
@@ -41,7 +42,7 @@ fn hosts_in_use(kind: ServerKind, ports: &[PortLease; 2]) -> [Host; 3] {
     steps.finish(&mut hosts);
     hosts[0].run("redis-cli -e -n 1 MSET $(seq 2000)");
     hosts[0].repeat(&format!("redis-cli -e LOCK.ACQUIRE lock:kept ann 3600000\n{HAS_LOCK}"));
-    let [back_up] = scripts("Backups");
+    let [back_up] = planned_scripts("Backups");
     hosts[0].run(&back_up);
     crash_the_primary(&mut hosts);
     hosts[0].repeat(&steps.doctor);
@@ -85,7 +86,7 @@ fn assert_logins(host: &Host, prefix: &str, reply: &str) {
 fn new_passwords_end_no_lock_and_outlast_a_restart_and_a_failover(kind: ServerKind) {
     let (steps, ports) = (Steps::read(), [PortLease::take(), PortLease::take()]);
     let mut hosts = hosts_in_use(kind, &ports);
-    let [prepare, add_new, use_new, remove_old] = scripts("Change the passwords");
+    let [prepare, add_new, use_new, remove_old] = planned_scripts("Change the passwords");
 
     let old_holder = holder(&hosts[0]);
     assert_all_ok(&hosts[0].run(&format!("{prepare}\n{add_new}")));
@@ -172,7 +173,8 @@ fn replace_a_high_fence(primary: &Host) {
 }
 
 fn change_a_limit_and_a_user(hosts: &mut [Host]) {
-    let ([_, allow_more], [take_rights]) = (scripts("A queue grows"), scripts("Take a user's rights away"));
+    let ([_, allow_more], [take_rights]) =
+        (scripts("A queue grows"), planned_scripts("Take a user's rights away"));
     run_on(hosts, &allow_more);
     run_on(hosts, &take_rights);
     restart_all(hosts);
@@ -189,7 +191,7 @@ fn change_a_limit_and_a_user(hosts: &mut [Host]) {
 fn remove_the_module(hosts: &mut [Host]) {
     const EDIT: &str =
         r"sed -Ei '/^(loadmodule|lockfence\.)/d; s/ \+(lock|fence)\.\w+//gi' /etc/redis/redis.conf";
-    let [delete, turn_the_aof_off] = scripts("Remove the module");
+    let [delete, turn_the_aof_off] = planned_scripts("Remove the module");
     hosts[0].run(&delete).prints("done");
     run_on(hosts, "systemctl stop redis-sentinel");
     run_on(&mut hosts[1..], "systemctl stop redis-server");
