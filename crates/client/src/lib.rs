@@ -49,6 +49,7 @@ mod lock;
 mod logging;
 mod mutex;
 mod options;
+mod outages;
 mod owner;
 mod stats;
 mod transport;

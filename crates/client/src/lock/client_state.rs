@@ -13,6 +13,7 @@ use super::learned::Learned;
 use super::local_queue::LocalQueues;
 use crate::error::ConfigError;
 use crate::mutex::Mutex;
+use crate::outages::Outages;
 use crate::stats::Stats;
 use crate::transport::identity::Identities;
 use crate::transport::server::{Server, Target};
@@ -59,6 +60,8 @@ fn host_and_process() -> String {
 #[derive(Debug)]
 pub(crate) struct ClientState {
     pub(crate) servers: Vec<Server>,
+    /// In the order of `servers`.
+    pub(super) outages: Vec<Outages>,
     /// Which servers the nodes of a quorum lead to.
     pub(crate) identities: Arc<Identities>,
     /// Connections for data beside the locks, if there is one server for both.
@@ -91,6 +94,7 @@ impl ClientState {
             targets.into_iter().enumerate().map(|(node, target)| Server::new(target, identity(node)));
         Self {
             servers: servers.collect(),
+            outages: names.iter().map(|_| Outages::default()).collect(),
             identities,
             data: OnceLock::new(),
             config,

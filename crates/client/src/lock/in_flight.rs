@@ -31,15 +31,22 @@ impl InFlight {
             Action::Effect(Effect::Send { id, node, command, answer_by }) => {
                 let waits = matches!(command, Command::Acquire { wait_ms: Some(_), .. });
                 let requests = if waits { &self.wait } else { &self.replies };
-                requests.push(Box::pin(async move { (id, acquisition.ask(node, command, answer_by).await) }));
+                requests.push(Box::pin(async move {
+                    let reply = acquisition.ask(node, command, answer_by).await;
+                    (id, acquisition.noted(node, Some(command), reply))
+                }));
             }
             Action::Keep { id, node, command, answer_by } => {
                 self.wait.push(Box::pin(async move {
-                    (id, acquisition.ask_keeping(node, command, answer_by).await)
+                    let reply = acquisition.ask_keeping(node, command, answer_by).await;
+                    (id, acquisition.noted(node, Some(command), reply))
                 }));
             }
             Action::Look { id, node, .. } => {
-                self.replies.push(Box::pin(async move { (id, acquisition.look(node).await) }));
+                self.replies.push(Box::pin(async move {
+                    let reply = acquisition.look(node).await;
+                    (id, acquisition.noted(node, None, reply))
+                }));
             }
             // This closes its connection.
             Action::Effect(Effect::Abandon(_)) => self.wait.clear(),

@@ -35,10 +35,12 @@ pub(super) fn start(
         let (mut replies, mut permit, mut has_outcome) = (FuturesUnordered::new(), None, false);
         let mut ending = None;
         loop {
-            while let Some(Effect::Send { id, node, .. }) = release.effect() {
+            while let Some(Effect::Send { id, node, command, .. }) = release.effect() {
                 // The first poll queues the request. All must be queued before the outcome lets the program try again.
-                let mut request =
-                    Box::pin(async move { (id, acquisition.end_lease(node, owner, stays_until).await) });
+                let mut request = Box::pin(async move {
+                    let reply = acquisition.end_lease(node, owner, stays_until).await;
+                    (id, acquisition.noted(node, Some(command), reply))
+                });
                 match (&mut request).now_or_never() {
                     Some((id, reply)) => release.on_reply(clock::mono(), id, &reply),
                     None => replies.push(request),

@@ -100,6 +100,14 @@ impl Acquisition {
         reply
     }
 
+    /// Passes a reply on, and notes what it says about an outage of its node.
+    pub(super) fn noted(&self, node: NodeId, command: Option<Command>, reply: Reply) -> Reply {
+        if let Some(outages) = self.client.outages.get(node.0) {
+            outages.note(self.server(node).name(), command, &reply);
+        }
+        reply
+    }
+
     /// A renewal succeeds only if replicas and disk acknowledge it, if they must.
     async fn extend(&self, node: NodeId, command: Command, cmd: Cmd) -> Reply {
         if !self.client.config.durability.is_asked() {
