@@ -81,12 +81,12 @@ class Server:
 
 
 @contextmanager
-def redis_server(folder, module=None):
+def redis_server(folder, module=None, **options):
     port = free_port()
     program = os.environ.get("REDIS_SERVER", "redis-server")
     load = ["--loadmodule", module] if module else []
     with (
-        running(program, "--bind", "127.0.0.1", "--port", port, "--dir", folder, "--save", "", *load) as process,
+        running(program, "--bind", "127.0.0.1", "--port", port, "--dir", folder, "--save", "", *load, **options) as process,
         redis.Redis("127.0.0.1", port, decode_responses=True) as client,
     ):
         wait_for(client.ping)
@@ -94,9 +94,10 @@ def redis_server(folder, module=None):
 
 
 def untar(dist, usr):
-    command = documented("tar -xf")
-    assert command.endswith(" /usr")
-    sh(command.removesuffix("/usr") + '"$USR"', dist, USR=usr)
+    """Installs the tarball under the strictest usual umask."""
+    command = documented("(umask")
+    assert command.count("/usr") == 1
+    sh("umask 077; " + command.replace("/usr", '"$USR"'), dist, USR=usr)
 
 
 def assert_program_writes(usr, server):

@@ -4,10 +4,13 @@ import os
 import platform
 import re
 import shutil
+import subprocess
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
-from support import MODULE, VERSION, assert_program_writes, documented, redis_server, sh, untar
+from support import MODULE, ROOT, VERSION, WAIT_SECONDS, assert_program_writes, documented, free_port, redis_server, sh, untar
 
 
 def dpkg(action, dist, root):
@@ -54,6 +57,28 @@ def test_the_tarball_is_removed(dist, tmp_path):
     (tmp_path / "bin/other").touch()
     sh(documented("tar -tf").replace("/usr", '"$USR"'), dist, USR=tmp_path)
     assert [file.name for file in tmp_path.rglob("*") if file.is_file()] == ["other"]
+
+
+def test_the_tarball_makes_readable_folders_and_changes_no_other(dist, tmp_path):
+    (tmp_path / "bin").mkdir(0o700)
+    untar(dist, tmp_path)
+    folders = [path for path in tmp_path.rglob("*") if path.is_dir()]
+    assert [folder.name for folder in folders if folder.stat().st_mode & 0o777 != 0o755] == ["bin"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="the server must run as another user")
+def test_the_remedy_for_a_module_that_the_server_may_not_read(dist):
+    row = re.search(r"\| `(.*Permission denied)` \|.*`(chmod .*)`", (ROOT / "docs/operations.md").read_text())
+    with TemporaryDirectory() as folder:
+        usr = Path(folder)
+        untar(dist, usr)
+        sh("chmod 755 . && chmod 700 lib/redis lib/redis/modules", usr)
+        command = ["redis-server", "--bind", "127.0.0.1", "--port", str(free_port()), "--loadmodule", usr / MODULE]
+        failed = subprocess.run(command, cwd=usr, user="nobody", capture_output=True, timeout=WAIT_SECONDS, check=False)
+        assert row[1] in failed.stdout.decode()
+        sh(row[2].replace("/usr", '"$USR"'), USR=usr)
+        with redis_server(usr, usr / MODULE, user="nobody") as server:
+            assert_program_writes(usr, server)
 
 
 def test_package_names_have_the_version_and_the_architecture(dist):
