@@ -28,7 +28,7 @@ use crate::terminal::{Terminal, Tone};
 use crate::text::{self, one_line};
 
 pub(crate) async fn run(admin: &Admin, as_json: bool) -> Result<u8, Failure> {
-    let nodes = admin.inspect().await;
+    let nodes = admin.inspect_fully().await;
     let mut setup = Setup::of(&nodes);
     // Several nodes may lead to one server.
     let mut seen = BTreeSet::new();

@@ -1,5 +1,6 @@
 //! On Redis 7.0, `doctor` names the users who get the module's commands past their categories, and its lines take them away.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -22,7 +23,7 @@ const SURPRISED: [(&str, &str, bool); 9] = [
     ("reader", "~* +@all -@write", false),
     ("selected", "-@all (~other -@all +get) (~* +@all -@write)", false),
 ];
-const AS_MEANT: [(&str, &str); 5] = [
+const AS_MEANT: [(&str, &str); 8] = [
     ("admin", "~* +@all"),
     (
         "by-name",
@@ -31,6 +32,9 @@ const AS_MEANT: [(&str, &str); 5] = [
     ("listed", "~* -@all +@read +fence.write +lock.acquire +lock.break"),
     ("none", "-@all"),
     ("selective", "-@all (~* +@all)"),
+    ("tenant", "~own:* +@all"),
+    ("reads-keys", "%R~* +@all"),
+    ("writes-keys", "%W~* +@all"),
 ];
 
 fn has_the_fault(kind: ServerKind) -> bool {
@@ -64,7 +68,13 @@ fn lines_of_doctor(server: &Server, users: usize) -> Vec<String> {
     let report = finds(lockfence([server]), &vec![("rights", server.port()); count]);
     let remedies =
         report["findings"].as_array().unwrap().iter().map(|found| found["remedy"].as_str().unwrap());
-    remedies.map(|remedy| remedy[remedy.find("ACL SETUSER").unwrap()..].to_owned()).collect()
+    remedies.map(|remedy| with_selectors(&remedy[remedy.find("ACL SETUSER").unwrap()..])).collect()
+}
+
+/// What the manual says to do if a selector lacks the category.
+fn with_selectors(line: &str) -> String {
+    let Some(rules) = line.strip_prefix("ACL SETUSER selected ") else { return line.to_owned() };
+    format!("ACL SETUSER selected clearselectors (~other -@all +get) (~* +@all -@write {rules})")
 }
 
 /// Also with a hand-over by the timer, which runs an internal command.
@@ -129,6 +139,35 @@ fn another_module(folder: &Path) -> PathBuf {
     folder.join("other.so")
 }
 
+#[test]
+fn no_user_is_described_and_only_doctor_asks_about_users() {
+    let users = (0..200).map(|number| format!("user tenant{number} on >pw ~{number}:* -@all +get"));
+    let builder = users.fold(sound_of(ServerKind::System), |builder, line| builder.config_line(&line));
+    let server = builder
+        .config_line("rename-command BGREWRITEAOF hidden")
+        .config_line("user unused off +@all -@write")
+        .start();
+    let asked =
+        || BTreeSet::from_iter(server.info("commandstats").into_keys().filter(|name| name.contains("acl|")));
+    // The space makes the program inspect the servers.
+    end(at(&format!("redis+cluster://127.0.0.1:1, 127.0.0.1:{}", server.port())).args([
+        "run",
+        "-l",
+        "lock",
+        "--no-wait",
+        "true",
+    ]));
+    assert!(server.info("commandstats").contains_key("cmdstat_pubsub|numsub"));
+    assert_eq!(asked(), BTreeSet::new());
+    let ended = end(lockfence([&server]).args(["doctor", "--node-timeout", "1m"]));
+    if has_the_fault(server.kind()) {
+        ended.prints("the user unused lacks @write, but has write commands").prints("1 finding\n");
+        assert_eq!(Vec::from_iter(asked()), ["cmdstat_acl|dryrun", "cmdstat_acl|users"]);
+    } else {
+        assert_eq!(asked(), BTreeSet::new());
+    }
+}
+
 server_tests! {
     fn the_lines_for_users_of_redis_conf(kind: ServerKind) {
         let builder = user_lines().iter().fold(sound_of(kind), |builder, line| builder.config_line(line));
@@ -172,20 +211,22 @@ server_tests! {
             let report = finds(lockfence([&server]), &[]);
             Vec::from_iter(report["notes"].as_array().unwrap().iter().map(|note| note["message"].to_string()))
         };
-        cmd!(server.connect(), "MODULE", "UNLOAD", "lockfence").assert_err_prefix("ERR");
-        assert!(notes().is_empty());
         cmd!(server.connect(), "MODULE", "LOAD", another_module(server.dir()).to_str().unwrap()).ok();
         // After the unload, ACL LIST would crash Redis 7.0. With such a user, Redis 7.2 crashes in the unload itself.
         if has_the_fault(kind) {
             set_user(&server, "app", "+@all -other.command");
         }
         cmd!(server.connect(), "MODULE", "UNLOAD", "other").ok();
-        let after_unload = notes();
+        cmd!(server.connect(), "CONFIG", "RESETSTAT").ok();
+        assert!(notes().is_empty());
         server.restart();
-        cmd!(server.connect(), "ACL", "SETUSER", "default", "-acl").ok();
-        for (notes, cause) in [(after_unload, "MODULE UNLOAD"), (notes(), "NOPERM")] {
+        cmd!(server.connect(), "ACL", "SETUSER", "default", "-acl", "+acl|setuser").ok();
+        for permission in ["acl|users", "acl|dryrun"] {
+            let notes = notes();
             assert_eq!(notes.len(), usize::from(has_the_fault(kind)), "{notes:?}");
-            assert!(notes.iter().all(|note| note.contains(cause)), "{notes:?}");
+            assert!(notes.iter().all(|note| note.contains(permission)), "{notes:?}");
+            cmd!(server.connect(), "ACL", "SETUSER", "default", format!("+{permission}")).ok();
         }
+        assert!(notes().is_empty());
     }
 }

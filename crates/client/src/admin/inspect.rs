@@ -10,6 +10,7 @@ use redis::{ConnectionAddr, Value};
 
 use super::ask::{Fields, ask, fields, primaries};
 use super::members::{self, ClusterReport, SentinelReport};
+use super::rights::{self, ExcessRights};
 use super::state::NoAnswer;
 use crate::transport::connect::Endpoint;
 use crate::transport::pool::{Checks, Pool};
@@ -22,6 +23,13 @@ const COMMANDS: &str = "ROLE WAIT REPLCONF CLUSTER";
 const SECTIONS: &str = "server memory persistence stats replication lockfence";
 const SETTINGS: &str =
     "*append* databases io-threads replica-* cluster-* repl-ping-replica-period lockfence.*";
+
+/// Whether to ask what only a check of the setup needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    Quick,
+    Full,
+}
 
 /// A server that a node leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,8 +67,11 @@ pub struct Report {
     pub renamed: Result<Vec<String>, NoAnswer>,
     /// Whether a sentinel is connected to it.
     pub has_sentinel: Result<bool, NoAnswer>,
-    /// The lines of `ACL LIST`, without passwords. Only for Redis 7.0 with the module, where categories skip its commands.
+    /// Always `None`: a list of the users' rules can stall or crash a server.
     pub users: Option<Result<Vec<Vec<u8>>, NoAnswer>>,
+    /// Only from [`inspect_fully`](super::Admin::inspect_fully), and only for Redis 7.0 with the module, where categories skip
+    /// its commands. The entries of one user follow each other.
+    pub excess_rights: Option<Result<Vec<ExcessRights>, NoAnswer>>,
 }
 
 impl Report {
@@ -73,7 +84,7 @@ impl Report {
     }
 }
 
-pub(super) async fn all(server: &Server, within: Duration) -> Result<Vec<Inspected>, NoAnswer> {
+pub(super) async fn all(server: &Server, depth: Depth, within: Duration) -> Result<Vec<Inspected>, NoAnswer> {
     // The node itself refuses to connect to a server that another node leads to.
     let server = Server::new(server.target().clone(), None);
     let mut endpoints: Vec<(Endpoint, Option<String>)> =
@@ -86,7 +97,7 @@ pub(super) async fn all(server: &Server, within: Duration) -> Result<Vec<Inspect
     };
     let mut found = Vec::new();
     for generation in 0..GENERATIONS {
-        let reports = join_all(endpoints.iter().map(|(endpoint, _)| report(endpoint, within))).await;
+        let reports = join_all(endpoints.iter().map(|(endpoint, _)| report(endpoint, depth, within))).await;
         for ((endpoint, replica_of), report) in std::mem::take(&mut endpoints).into_iter().zip(reports) {
             let address = endpoint.addr().to_string();
             let info = report.as_ref().ok().and_then(|report| report.info.as_ref().ok());
@@ -127,11 +138,13 @@ async fn ask_unconnected(
         Some(primary.at(host, port.parse().ok()?))
     });
     let others = endpoints.filter(|one| connected.iter().all(|other| other.addr() != one.addr()));
-    let ask = |one: Endpoint| async move { Some((one.addr().to_string(), report(&one, within).await.ok()?)) };
+    let ask = |one: Endpoint| async move {
+        Some((one.addr().to_string(), report(&one, Depth::Quick, within).await.ok()?))
+    };
     join_all(others.map(ask)).await.into_iter().flatten().collect()
 }
 
-async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswer> {
+async fn report(endpoint: &Endpoint, depth: Depth, within: Duration) -> Result<Report, NoAnswer> {
     let pool = Pool::new(endpoint.clone(), Checks::default());
     // A server says that it does not know a command before it checks any permission.
     let probe = ask::<Value>(&pool, "LOCK.INFO lockfence", within).await?;
@@ -149,28 +162,10 @@ async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswe
     let has_sentinel = listeners.map(|(_, count)| count > 0);
     let info = info.map(|text| fields(&text));
     let version = info.as_ref().ok().and_then(|info| info.get("redis_version"));
-    let needs_users = has_module && version.is_some_and(|version| version.starts_with("7.0."));
-    let users = if needs_users { Some(users(&pool, within).await?) } else { None };
-    Ok(Report { has_module, info, asked, settings, renamed, has_sentinel, users })
-}
-
-async fn users(pool: &Pool, within: Duration) -> Result<Result<Vec<Vec<u8>>, NoAnswer>, NoAnswer> {
-    // Redis 7.0 crashes when it lists a user whose rules name a command of an unloaded module.
-    let calls = ask::<String>(pool, "INFO commandstats", within).await?;
-    let unloads = calls.ok().and_then(|calls| fields(&calls).remove("cmdstat_module|unload"));
-    let count = |name| unloads.as_ref()?.split(',').find_map(|part| part.strip_prefix(name));
-    if count("calls=") != count("failed_calls=") {
-        let cause = "after MODULE UNLOAD, ACL LIST can crash this server until it restarts".to_owned();
-        return Ok(Err(NoAnswer { cause, lasting: true }));
-    }
-    let without_passwords = |line: &Vec<u8>| {
-        let words = line.split(|byte| *byte == b' ').enumerate();
-        // The second word is the user's name.
-        let kept = words.filter(|(index, word)| *index == 1 || !word.starts_with(b"#")).map(|(_, word)| word);
-        Vec::from_iter(kept).join(&b' ')
-    };
-    let lines = ask::<Vec<Vec<u8>>>(pool, "ACL LIST", within).await?;
-    Ok(lines.map(|lines| lines.iter().map(without_passwords).collect()))
+    let skips_module = has_module && version.is_some_and(|version| version.starts_with("7.0."));
+    let excess_rights =
+        if skips_module && depth == Depth::Full { Some(rights::excess(&pool, within).await) } else { None };
+    Ok(Report { has_module, info, asked, settings, renamed, has_sentinel, users: None, excess_rights })
 }
 
 fn replicas(primary: &Endpoint, info: &Fields) -> Vec<Endpoint> {

@@ -21,6 +21,7 @@ mod ask;
 mod inspect;
 mod log;
 mod members;
+mod rights;
 mod state;
 
 use std::time::Duration;
@@ -31,9 +32,11 @@ use lockfence_core::ids::Token;
 use lockfence_core::request::Break;
 
 use self::ask::{answered, is_of_that_key, names, states};
+use self::inspect::Depth;
 pub use self::inspect::{Inspected, Report};
 pub use self::log::LogEntry;
 pub use self::members::{ClusterReport, Listed, SentinelDetails, SentinelReport};
+pub use self::rights::ExcessRights;
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::client::Lockfence;
 use crate::lock::nudge::sharing_woken_tasks;
@@ -151,7 +154,12 @@ impl Admin {
     /// The state and settings of each node's primaries, and of the replicas that are connected to them. Replicas are asked
     /// with the node's login.
     pub async fn inspect(&self) -> Vec<AtNode<Vec<Inspected>>> {
-        self.at_all(|node| inspect::all(node, self.within)).await
+        self.at_all(|node| inspect::all(node, Depth::Quick, self.within)).await
+    }
+
+    /// As [`Admin::inspect`], but also finds [`Report::excess_rights`], with several requests for each user.
+    pub async fn inspect_fully(&self) -> Vec<AtNode<Vec<Inspected>>> {
+        self.at_all(|node| inspect::all(node, Depth::Full, self.within)).await
     }
 
     /// Sends each node its request, and returns how many holders it had. 0 for nodes without a request.

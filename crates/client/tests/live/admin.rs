@@ -29,6 +29,7 @@ fn requests_can_run_in_tasks_of_their_own() {
     is_send(admin.log(1));
     is_send(admin.reset_log());
     is_send(admin.inspect());
+    is_send(admin.inspect_fully());
     is_send(admin.look("lock", 0));
     is_send(admin.break_lock("lock"));
     is_send(admin.break_seen("lock", &[]));
