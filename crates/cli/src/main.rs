@@ -26,6 +26,7 @@ mod shorten;
 mod show;
 mod signals;
 mod spaced;
+mod stderr;
 mod table;
 mod terminal;
 mod text;

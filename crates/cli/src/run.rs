@@ -2,6 +2,7 @@
 
 mod acquire;
 mod grace;
+mod lease;
 mod messages;
 mod outages;
 mod parent;
@@ -12,30 +13,40 @@ mod work;
 
 use std::convert::Infallible;
 use std::ffi::OsString;
-use std::future;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
+use std::{future, mem};
 
-use lockfence_client::{Held, Released, Wait};
-use tokio::task::spawn_blocking;
+use lockfence_client::{Held, Lockfence, Lost, Released, Wait};
 use tokio::time::{sleep, timeout};
 
 use self::acquire::{LAST_ANSWER, acquire, client, not_acquired};
-use self::grace::margin;
-use self::messages::{SILENCE, about, detail, listed, lost, stopped, survivors};
+use self::grace::{lease_margin, margin};
+use self::lease::{CHECK, Lease};
+use self::messages::{SILENCE, detail, listed, lost, say, stopped, survivors};
 use self::release::{release, report, withdraw, withdraw_quickly};
 use self::work::Work;
 use crate::args::{Run, Servers};
 use crate::failure::Failure;
 use crate::servers::ANSWER;
 use crate::signals::{self, Signals};
-use crate::{durations, misplaced, text};
+use crate::{durations, misplaced, stderr};
 
-/// How often to compare the lease with the clock. Timers stop while the machine is suspended, leases do not.
-const CHECK: Duration = Duration::from_secs(1);
+/// How long the command's start, and the program's end after a signal, wait for messages that are not yet written.
+const MESSAGES: Duration = Duration::from_millis(250);
 
 pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
     let mut signals = Signals::listen()?;
+    stderr::queue_from_now_on();
+    let code = acquire_and_work(servers, args, &mut signals).await.unwrap_or_else(Failure::report);
+    tokio::select! {
+        () = stderr::written() => {}
+        () = signals.interrupted() => drop(timeout(MESSAGES, stderr::written()).await),
+    }
+    Ok(code)
+}
+
+async fn acquire_and_work(servers: &Servers, args: &Run, signals: &mut Signals) -> Result<u8, Failure> {
     let client = client(servers, args)?;
     let admin = client.admin().within(servers.node_timeout.unwrap_or(LAST_ANSWER));
     let watcher = client.admin().within(servers.node_timeout.unwrap_or(ANSWER));
@@ -61,22 +72,37 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
             return Ok(signals::exit_code(signal as i32));
         }
     };
-    let mut work = match start(&held, args) {
+    work_and_release(held, &client, args, signals).await
+}
+
+async fn work_and_release(
+    held: Held,
+    client: &Lockfence,
+    args: &Run,
+    signals: &mut Signals,
+) -> Result<u8, Failure> {
+    let mut work = match start(&held, args).await {
         Ok(work) => work,
         Err(failure) => {
-            release(held, Held::release_now, &client).await;
+            release(held, Held::release_now, client).await;
             return Err(failure);
         }
     };
-    let outcome = supervise(&mut work, &held, args, &mut signals).await;
-    let (was_held, loss) = (held.is_held(), held.loss());
-    let released = release(held, Held::release, &client).await;
+    let lease = Lease::of(&held, args.ttl);
+    let mut outcome = supervise(&mut work, &lease, args, signals).await;
+    let grace = grace::at_loss(args, lease.left());
+    if outcome.is_ok() && !held.is_held() {
+        outcome = Err(stop_the_rest(&mut work, grace, held.loss(), args).await);
+    }
+    if outcome.is_err() && !work.rest().is_empty() {
+        // The lock is lost, and processes could not be killed. The remaining leases keep others out until they expire.
+        mem::forget(held);
+        return outcome;
+    }
+    let released = release(held, Held::release, client).await;
     let code = outcome?;
-    if !was_held || released == Released::NotHeld {
-        work.stop(grace::full(args)).await;
-        let why = loss.map_or_else(String::new, |why| format!(": {why}"));
-        let rest = survivors(&work.rest());
-        return Err(lost(args, &format!("was lost before the command ended{why}{rest}")));
+    if released == Released::NotHeld {
+        return Err(stop_the_rest(&mut work, grace, None, args).await);
     }
     report(released, args);
     Ok(code)
@@ -93,8 +119,10 @@ fn warn_of_slips(args: &Run) {
     }
 }
 
-fn start(held: &Held, args: &Run) -> Result<Work, Failure> {
+async fn start(held: &Held, args: &Run) -> Result<Work, Failure> {
     detail(args, &format!("is acquired with token {}", held.token()));
+    // The messages so far come before the command's output.
+    let _ = timeout(MESSAGES, stderr::written()).await;
     // lockfence may have stalled since it acquired the lock.
     if !held.is_held() {
         return Err(lost(args, "was lost before the command began"));
@@ -107,19 +135,28 @@ fn start(held: &Held, args: &Run) -> Result<Work, Failure> {
 }
 
 /// Returns the command's exit code, or stops the work if it may not go on.
-async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signals) -> Result<u8, Failure> {
+async fn supervise(
+    work: &mut Work,
+    lease: &Lease<'_>,
+    args: &Run,
+    signals: &mut Signals,
+) -> Result<u8, Failure> {
+    let held = lease.held;
     let (is_stopped, what) = tokio::select! {
         biased;
         code = ended(work, args, signals) => return Ok(code),
-        () = losing(held, margin(args, args.ttl)) => {
+        () = lease.losing(lease_margin(args)) => {
             let why = timeout(held.remaining().saturating_add(CHECK), held.lost());
-            let (why, is_stopped) = tokio::join!(why, stop_at_loss(work, held, args));
-            let why = why.map_or_else(|_| "it could not be renewed".to_owned(), |why| why.to_string());
-            (is_stopped, format!("was lost, and {}: {why}", stopped(is_stopped)))
+            let (why, is_stopped) = tokio::join!(why, stop_at_loss(work, lease, args));
+            let what = match why {
+                Ok(why) => format!("was lost, and {}: {why}", stopped(is_stopped)),
+                Err(_still_held) => format!("could not be renewed in time, and {}", stopped(is_stopped)),
+            };
+            (is_stopped, what)
         }
         never = renewing_early(held, args) => match never {},
         max_hold = near_max_hold(args) => {
-            let is_stopped = work.stop(margin(args, max_hold)).await;
+            let is_stopped = work.stop(grace_at_max_hold(max_hold, lease, args)).await;
             let limit = durations::shown(max_hold);
             (is_stopped, format!("may be held for {limit} (--max-hold): {}", stopped(is_stopped)))
         }
@@ -130,14 +167,34 @@ async fn supervise(work: &mut Work, held: &Held, args: &Run, signals: &mut Signa
     // Processes that cannot be killed keep the lock, as long as the servers renew it.
     tokio::select! {
         _ = ended(work, args, signals) => {}
-        () = losing(held, Duration::ZERO) => {}
+        () = lease.losing(Duration::ZERO) => {}
     }
     Err(lost(args, &format!("{what}{}", survivors(&work.rest()))))
 }
 
-async fn stop_at_loss(work: &mut Work, held: &Held, args: &Run) -> bool {
-    let is_stopped = work.stop(grace::at_loss(args, held)).await;
-    if !held.is_held() {
+/// A loss during this grace can shorten it.
+async fn grace_at_max_hold(max_hold: Duration, lease: &Lease<'_>, args: &Run) {
+    let after_loss = async {
+        lease.losing(lease_margin(args)).await;
+        sleep(grace::at_loss(args, lease.left())).await;
+    };
+    tokio::select! {
+        () = sleep(margin(args, max_hold)) => {}
+        () = after_loss => {}
+        never = renewing_early(lease.held, args) => match never {},
+    }
+}
+
+/// For a loss that shows when the command has ended: stops its background processes.
+async fn stop_the_rest(work: &mut Work, grace: Duration, why: Option<Lost>, args: &Run) -> Failure {
+    work.stop(sleep(grace)).await;
+    let why = why.map_or_else(String::new, |why| format!(": {why}"));
+    lost(args, &format!("was lost before the command ended{why}{}", survivors(&work.rest())))
+}
+
+async fn stop_at_loss(work: &mut Work, lease: &Lease<'_>, args: &Run) -> bool {
+    let is_stopped = work.stop(sleep(grace::at_loss(args, lease.left()))).await;
+    if !lease.held.is_held() {
         grace::warn_of_overlap(args);
     }
     is_stopped
@@ -148,10 +205,7 @@ async fn ended(work: &mut Work, args: &Run, signals: &mut Signals) -> u8 {
     if timeout(SILENCE, work.rest_ended(signals)).await.is_err() {
         let rest = work.rest();
         if !args.quiet && !rest.is_empty() {
-            let message =
-                about(args, &format!("is kept until these processes have ended: {}", listed(&rest)));
-            // A full pipe must not keep lockfence from stopping them.
-            spawn_blocking(move || text::say(&message));
+            say(args, &format!("is kept until these processes have ended: {}", listed(&rest)));
         }
         work.rest_ended(signals).await;
     }
@@ -161,7 +215,7 @@ async fn ended(work: &mut Work, args: &Run, signals: &mut Signals) -> u8 {
 /// The margin shortens the lease. With these renewals, the command still outlasts a pause of the servers of half the ttl.
 async fn renewing_early(held: &Held, args: &Run) -> Infallible {
     // A third each for the age of the lease, for the time until the next try, and to spare.
-    let every = (args.ttl / 2).saturating_sub(margin(args, args.ttl)) / 3;
+    let every = (args.ttl / 2).saturating_sub(lease_margin(args)) / 3;
     loop {
         sleep(every).await;
         // `losing` reports a failure that lasts.
@@ -174,17 +228,4 @@ async fn near_max_hold(args: &Run) -> Duration {
     let Some(max_hold) = args.max_hold else { return future::pending().await };
     sleep(max_hold - margin(args, max_hold)).await;
     max_hold
-}
-
-/// Waits until the lock is lost, or expires within `margin` because no server renews it.
-async fn losing(held: &Held, margin: Duration) {
-    let expiring = async {
-        while let Some(left) = held.remaining().checked_sub(margin).filter(|left| !left.is_zero()) {
-            sleep(left.min(CHECK)).await;
-        }
-    };
-    tokio::select! {
-        _ = held.lost() => {}
-        () = expiring => {}
-    }
 }

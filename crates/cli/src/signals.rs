@@ -26,7 +26,10 @@ pub(crate) struct Received {
 }
 
 /// Receives the signals that are meant for the command. Those of tokio arrive a moment late, and without their sender.
-pub(crate) struct Signals(SignalDelivery<UnixStream, WithRawSiginfo>);
+pub(crate) struct Signals {
+    delivery: SignalDelivery<UnixStream, WithRawSiginfo>,
+    was_interrupted: bool,
+}
 
 impl Signals {
     pub(crate) fn listen() -> io::Result<Self> {
@@ -34,15 +37,24 @@ impl Signals {
         let ignored = ignored();
         let wanted = PASSED_ON.into_iter().map(|signal| signal as i32).filter(|n| ignored >> n & 1 == 0);
         let (read, write) = UnixStream::pair()?;
-        SignalDelivery::with_pipe(read, write.into_std()?, WithRawSiginfo, wanted).map(Self)
+        let delivery = SignalDelivery::with_pipe(read, write.into_std()?, WithRawSiginfo, wanted)?;
+        Ok(Self { delivery, was_interrupted: false })
     }
 
     /// A signal that has already arrived.
     pub(crate) fn pending(&mut self) -> Option<Received> {
-        let info = self.0.pending().next()?;
+        let info = self.delivery.pending().next()?;
         let signal = Signal::try_from(info.si_signo).ok()?;
+        self.was_interrupted |= !matches!(signal, Signal::SIGUSR1 | Signal::SIGUSR2);
         let has_a_key = matches!(signal, Signal::SIGINT | Signal::SIGQUIT);
         Some(Received { signal, from_keyboard: has_a_key && info.si_code == libc::SI_KERNEL })
+    }
+
+    /// Waits until a signal has asked lockfence to end, now or earlier.
+    pub(crate) async fn interrupted(&mut self) {
+        while !self.was_interrupted {
+            self.next().await;
+        }
     }
 
     pub(crate) async fn next(&mut self) -> Received {
@@ -50,7 +62,7 @@ impl Signals {
             if let Some(received) = self.pending() {
                 return received;
             }
-            let wakeups = self.0.get_read();
+            let wakeups = self.delivery.get_read();
             // Only a read tells tokio that the socket is empty again.
             let _ = wakeups.readable().await.and_then(|()| wakeups.try_read(&mut [0]));
         }

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use lockfence_client::Owner;
 use lockfence_client::admin::Mode;
 
-use crate::secrets;
+use crate::{secrets, stderr};
 
 /// Prints data. A closed pipe is an error, not a panic.
 pub(crate) fn print(text: &str) -> io::Result<()> {
@@ -14,8 +14,7 @@ pub(crate) fn print(text: &str) -> io::Result<()> {
 
 /// Prints a message for people.
 pub(crate) fn say(message: &str) {
-    let line = format!("lockfence: {}\n", readable(&secrets::hide(message)));
-    let _ = io::stderr().lock().write_all(line.as_bytes());
+    stderr::write(format!("lockfence: {}\n", readable(&secrets::hide(message))));
 }
 
 /// Text that cannot control a terminal.

@@ -40,7 +40,7 @@ pub(super) fn say(args: &Run, what: &str) {
     text::say(&about(args, what));
 }
 
-pub(super) fn about(args: &Run, what: &str) -> String {
+fn about(args: &Run, what: &str) -> String {
     format!("lock \"{}\" {what}", misplaced::shown(&args.lock))
 }
 

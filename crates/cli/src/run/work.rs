@@ -112,21 +112,28 @@ impl Work {
         rest
     }
 
-    /// Stops the command and everything it started: TERM first, KILL after the grace. Returns whether all have ended.
-    pub(crate) async fn stop(&mut self, grace: Duration) -> bool {
+    /// Stops the command and everything it started: TERM first, KILL when `grace` ends. Returns whether all have ended.
+    pub(crate) async fn stop(&mut self, grace: impl Future<Output = ()>) -> bool {
         self.interrupt(Signal::SIGTERM);
-        let begin = Instant::now();
-        while !self.processes().is_empty() {
-            if begin.elapsed() >= grace.saturating_add(KILLED) {
-                return false;
-            }
-            let pause = grace.checked_sub(begin.elapsed()).unwrap_or_else(|| {
-                self.interrupt(Signal::SIGKILL);
-                KILL_AGAIN
-            });
-            let _ = timeout(pause, self.child_ended.recv()).await;
+        tokio::select! {
+            biased;
+            () = grace => {}
+            () = self.all_ended() => return true,
         }
-        true
+        let begin = Instant::now();
+        while begin.elapsed() < KILLED {
+            self.interrupt(Signal::SIGKILL);
+            if timeout(KILL_AGAIN, self.all_ended()).await.is_ok() {
+                return true;
+            }
+        }
+        self.processes().is_empty()
+    }
+
+    async fn all_ended(&mut self) {
+        while !self.processes().is_empty() {
+            let _ = timeout(LOOK_AGAIN, self.child_ended.recv()).await;
+        }
     }
 
     fn pass_on(&mut self, Received { signal, from_keyboard }: Received) {

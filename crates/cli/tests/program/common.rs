@@ -114,9 +114,14 @@ pub(crate) struct Running {
 
 #[track_caller]
 pub(crate) fn start(command: &mut Command) -> Running {
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let (out, err) = (lines(child.stdout.take().unwrap()), lines(child.stderr.take().unwrap()));
+    start_with_errors_to(command, Stdio::piped())
+}
+
+#[track_caller]
+pub(crate) fn start_with_errors_to(command: &mut Command, errors: Stdio) -> Running {
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors).spawn().unwrap();
+    let out = lines(child.stdout.take().unwrap());
+    let err = child.stderr.take().map_or_else(|| channel().1, lines);
     Running { child, out, err }
 }
 

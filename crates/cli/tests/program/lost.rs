@@ -1,12 +1,70 @@
 //! A lock that is lost: the command and everything it started are stopped.
 
-use lockfence_testkit::{Proxy, cmd};
+use lockfence_testkit::{Proxy, Server, cmd, wait_until};
 use nix::sys::signal::Signal;
 
 use crate::common::*;
 
 /// Prints its number and does not react to TERM.
 const STUBBORN: &str = "sh -c 'trap \"\" TERM; echo $$; while :; do sleep 0.02; done'";
+
+/// Leaves the holder only its lease on the last server.
+pub(crate) fn take_two_of(servers: &[Server; 3]) {
+    wait_until("the lock at all servers", LONG, || servers.iter().any(is_free), |free| !free);
+    let script =
+        "redis.call('LOCK.BREAK', KEYS[1]) redis.call('LOCK.ACQUIRE', KEYS[1], 'build8/secret', 600000)";
+    for server in &servers[..2] {
+        cmd!(server.connect(), "EVAL", script, 1, "lock").no_err();
+    }
+}
+
+#[test]
+fn the_last_lease_stays_until_all_processes_have_ended() {
+    let servers = three();
+    let script = format!("{} & wait", slow_worker(&servers[2]));
+    let run = start(&mut run_sh(&servers, "--ttl 10m --grace 1m", &script));
+    run.line();
+    take_two_of(&servers);
+    run.end().code(118).prints("stopped while held");
+    assert!(is_free(&servers[2]));
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn the_default_grace_ends_before_the_last_lease_of_a_lost_lock() {
+    let servers = three();
+    let run = start(&mut run_sh(&servers, "--ttl 4s", &format!("exec {STUBBORN}")));
+    let command = run.line();
+    take_two_of(&servers);
+    end(&mut run_sh([&servers[2]], "", &format!("test ! -e /proc/{command}"))).code(0);
+    run.end().code(118);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_loss_shortens_the_grace_of_max_hold() {
+    let server = server();
+    let proxy = Proxy::to(&server);
+    let script = "trap 'echo $$' TERM; for _ in $(seq 600); do sleep 0.1; done";
+    let run =
+        start(at(&proxy.url()).args("run -l lock --ttl 4s --max-hold 15s -- sh -c".split(' ')).arg(script));
+    let command = run.line();
+    proxy.black_hole();
+    end(&mut run_sh([&server], "", &format!("test ! -e /proc/{command}"))).code(0);
+    run.end().code(118);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_lock_that_is_renewed_after_all_is_not_called_lost() {
+    let server = server();
+    let run = start(&mut run_sh([&server], "--ttl 9s", "echo $$; exec sleep 600"));
+    let command = run.line();
+    server.pause();
+    wait_gone(&command);
+    server.resume();
+    run.end().code(118).says("\"lock\" could not be renewed in time, and the command was stopped");
+}
 
 #[test]
 fn a_lock_that_is_taken_stops_everything_that_the_command_started() {

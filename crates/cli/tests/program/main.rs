@@ -31,6 +31,7 @@ mod safe_operations;
 mod safe_setup;
 mod show;
 mod slips;
+mod stalled;
 mod standby;
 mod tables;
 mod terminal;
