@@ -25,12 +25,20 @@ pub(crate) async fn run(admin: &Admin, args: &Break) -> Result<u8, Failure> {
         1 => ", and 1 client waits for it".to_owned(),
         clients => format!(", and {clients} clients wait for it"),
     };
-    if !args.yes && !confirmed(&format!("{holder} holds \"{name}\"{waiting}. Break the lock? [y/N] "))? {
+    let holds = if lock.state == State::Held { "holds" } else { "may hold" };
+    if !args.yes && !confirmed(&format!("{holder} {holds} \"{name}\"{waiting}. Break the lock? [y/N] "))? {
         return Err(Failure::new(NOT_HELD, "the lock was not broken"));
     }
     // A client that got the lock since `look` keeps it.
-    if report(args, &admin.break_seen(lock.name, &seen).await)? == 0 {
-        return Err(Failure::new(NOT_HELD, "the holder has changed: the lock was not broken"));
+    let answers = admin.break_seen(lock.name, &seen).await;
+    if report(args, &answers)? == 0 {
+        let has_fallen_silent = locks::answered(&answers).count() < locks::answered(&seen).count();
+        let why = if has_fallen_silent {
+            "no server that answered has that lease"
+        } else {
+            "the holder has changed: the lock was not broken"
+        };
+        return Err(Failure::new(NOT_HELD, why));
     }
     if !args.json {
         let left = durations::shown(lock.leases.iter().map(|lease| lease.left).max().unwrap_or_default());

@@ -34,7 +34,8 @@ pub(super) const REPLICAS: &str = "replicas";
 pub(super) const REPLIES: &str = "replies";
 pub(super) const ROLE: &str = "role";
 pub(super) const SENTINEL: &str = "sentinel";
-const PAUSE: &str = "pause";
+pub(super) const PAUSE: &str = "pause";
+pub(super) const TOKENS: &str = "tokens";
 const RIGHTS: &str = "rights";
 /// The check that is about an address, not about its server.
 pub(super) const DUPLICATE: &str = "duplicate";
@@ -55,7 +56,7 @@ const CHECKS: &[(&str, Check)] = &[
     (AOF, aof),
     (DUPLICATE, duplicate),
     (CLOCK, clock),
-    ("tokens", tokens),
+    (TOKENS, tokens),
     (INCOMPLETE, incomplete),
     (DATA, data::refused_commands),
     (DATA, data::unwritten_aof),

@@ -2,7 +2,7 @@
 
 use super::checks::{
     AOF, CLOCK, CONNECTION, DATA, DUPLICATE, DURABILITY, EVICTION, FAILOVER, INCOMPLETE, MIGRATION, MODULE,
-    REPLICAS, REPLIES, ROLE, SENTINEL,
+    PAUSE, REPLICAS, REPLIES, ROLE, SENTINEL, TOKENS,
 };
 use super::remark::{Remark, Verdict, shown};
 use super::setup::{Server, Setup};
@@ -50,7 +50,7 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
         return UNKNOWN.to_owned();
     }
     if setup.is_quorum {
-        return of_quorum(setup);
+        return of_quorum(setup, has(Verdict::Finding, &[PAUSE, TOKENS]));
     }
     if setup.primaries().all(|primary| primary.replica_count() == 0) {
         return "A crash loses no lock and no write, but locks stop until the server is back.".to_owned();
@@ -84,7 +84,7 @@ fn loss_by_design(setup: &Setup) -> Option<String> {
     })
 }
 
-fn of_quorum(setup: &Setup) -> String {
+fn of_quorum(setup: &Setup, lacks_a_vote: bool) -> String {
     if setup.primaries().any(|primary| primary.replica_count() > 0 && !setup.waits_for_replicas(primary)) {
         return "A failover to a replica can lose a server's vote, and so give a lock a second holder."
             .to_owned();
@@ -93,6 +93,7 @@ fn of_quorum(setup: &Setup) -> String {
         .map(|ms| format!(" if no TTL is longer than {}", shown(ms)))
         .unwrap_or_default();
     let availability = match setup.votes {
+        _ if lacks_a_vote => "but until the findings are fixed, locks can stop although most servers are up",
         2 => "but locks stop while either server is down",
         _ => "and locks work while a majority of the servers is up",
     };

@@ -5,12 +5,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::{env, future, str};
 
 use lockfence_client::Error;
-use lockfence_client::admin::{Admin, LockState};
+use lockfence_client::admin::Admin;
 
 use super::messages::say;
 use super::processes;
 use crate::args::Run;
-use crate::locks;
+use crate::locks::{self, Lease, State};
 
 /// Says so also with `--quiet`, because the wait may never end.
 pub(super) async fn say_if_it_holds(refusal: &Error, admin: &Admin, args: &Run) -> Infallible {
@@ -30,12 +30,16 @@ async fn holds(admin: &Admin, args: &Run) -> bool {
     if tokens.is_empty() {
         return false;
     }
-    let is_in_the_way = |lock: &LockState| {
-        let parents = lock.holder_list.iter().filter(|holder| tokens.contains(&holder.token)).count();
-        // With a limit, any other holder can make room.
-        parents >= args.limit.unwrap_or(1) as usize
+    let answers = admin.look(args.lock.as_bytes(), ALL_HOLDERS).await;
+    let lock = locks::one(args.lock.as_bytes(), &answers);
+    // A server that granted the lease late has another token for it.
+    let is_of_parent = |lease: &&Lease| {
+        let mut holders = locks::answered(&answers).flatten().flat_map(|state| &state.holder_list);
+        holders.any(|holder| holder.owner == *lease.owner && tokens.contains(&holder.token))
     };
-    locks::answered(&admin.look(args.lock.as_bytes(), ALL_HOLDERS).await).flatten().any(is_in_the_way)
+    // With a limit, any other holder can make room.
+    lock.state == State::Held
+        && lock.leases.iter().filter(is_of_parent).count() >= args.limit.unwrap_or(1) as usize
 }
 
 /// The tokens of this lock in this process's environment, and in those above it: a `run` in between replaces the variables.

@@ -185,7 +185,9 @@ fn clocks_that_are_apart_and_the_tokens_that_they_leave() {
     finds(lockfence([last]), &[("clock", port)]);
     take(last, "build7/secret");
     clocks[2].set_shift(0);
-    assert!(finds(lockfence(&servers), &[("tokens", port)]).to_string().contains("count in a quorum"));
+    let report = finds(lockfence(&servers), &[("tokens", port)]);
+    assert!(report.to_string().contains("count in a quorum"));
+    concludes(&report, "locks can stop although most servers are up", &[]);
     assert!(finds(lockfence([last]), &[("tokens", port)]).to_string().contains("MIGRATE cannot"));
     clocks[2].set_shift(-3600);
     finds(lockfence(&servers), &[("clock", port), ("tokens", port)]);

@@ -159,3 +159,15 @@ fn a_reader_may_close_the_pipe() {
     let ended = end(with_usual_signals("bash").env("LOCKFENCE_NODES", server.url()).args(["-c", &script]));
     assert!(ended.out.ends_with("\n0\n") && ended.err.is_empty(), "{ended:?}");
 }
+
+#[test]
+fn a_lease_that_depends_on_a_silent_server_is_neither_held_nor_free() {
+    let servers = three();
+    let token = cmd!(servers[0].connect(), "LOCK.ACQUIRE", "lock", "build7/secret", 600_000).token();
+    servers[1].kill9();
+    assert_eq!(end(lockfence(&servers).args(["info", "lock", "--json"])).code(0).json()["state"], "partly");
+    assert_eq!(cells(&table(&servers, "ls")[1])[1], "partly");
+    let mut child = run_sh(&servers, "--wait 1500ms", "true");
+    let ended = end(child.env("LOCKFENCE_LOCK", "lock").env("LOCKFENCE_TOKEN", token.to_string()));
+    assert!(!ended.code(117).err.contains("build7") && !ended.err.contains("parent"), "{ended:?}");
+}

@@ -156,6 +156,18 @@ fn break_asks_first() {
 }
 
 #[test]
+fn break_names_no_certain_holder_without_a_majority() {
+    let server = server();
+    take(&server, "build7/secret");
+    let other = crate::common::server();
+    let shell = Shell::open(&server);
+    let command =
+        format!("{PROGRAM} --node {},{},redis://127.0.0.1:1 break lock\n", server.url(), other.url());
+    shell.keys(&command, "build7 may hold \"lock\". Break the lock? [y/N] ");
+    shell.keys("y\n", "was taken from build7");
+}
+
+#[test]
 fn q_ends_watch_and_the_terminal_gets_its_settings_back() {
     let server = server();
     let shell = Shell::open(&server);
