@@ -4,6 +4,7 @@ mod checks;
 mod data;
 mod durability;
 mod elections;
+mod empty_shards;
 mod failover;
 mod hosts;
 mod moved;
@@ -28,19 +29,25 @@ use crate::terminal::{Terminal, Tone};
 use crate::text::{self, one_line};
 
 pub(crate) async fn run(admin: &Admin, as_json: bool) -> Result<u8, Failure> {
-    let nodes = admin.inspect_fully().await;
-    let mut setup = Setup::of(&nodes);
+    let all_nodes = admin.inspect_fully().await;
+    let nodes = empty_shards::left_out(&all_nodes);
+    let (whole, mut setup) = (Setup::of(&all_nodes), Setup::of(&nodes));
     // Several nodes may lead to one server.
     let mut seen = BTreeSet::new();
-    let addresses = setup.servers.iter().map(|server| server.address);
+    let addresses = whole.servers.iter().map(|server| server.address);
     let servers: Vec<&str> = addresses.filter(|address| seen.insert(*address)).collect();
-    let modules = Vec::from_iter(setup.servers.iter().filter_map(module_version).collect::<BTreeSet<_>>());
+    let modules = Vec::from_iter(whole.servers.iter().filter_map(module_version).collect::<BTreeSet<_>>());
     // This scans all keys, so it is done only if a check depends on it.
     if setup.servers.iter().any(|server| durability::vote_depends_on_quarantine(server, &setup)) {
         setup.locks = admin.list("*", 0).await;
     }
-    let remarks = checks::all(&nodes, &setup);
+    let mut remarks = checks::all(&nodes, &setup);
+    let of_empty_shards = empty_shards::remarks(&all_nodes, &whole).into_iter();
+    let (grave, harmless): (Vec<_>, Vec<_>) =
+        of_empty_shards.partition(|remark| remark.problem.verdict == Verdict::Finding);
+    remarks.extend(grave);
     let risk = risk::sentence(&setup, &remarks);
+    remarks.extend(harmless);
     let [findings, notes, not_checked] = [Verdict::Finding, Verdict::Note, Verdict::NotChecked]
         .map(|verdict| Vec::from_iter(remarks.iter().filter(|remark| remark.problem.verdict == verdict)));
     if as_json {

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use lockfence_testkit::{
-    Cluster, Sentinel, Server, ServerBuilder, ServerKind, cmd, redis_cli, server_tests, wait_until,
+    Cluster, PortLease, Sentinel, Server, ServerBuilder, ServerKind, cmd, redis_cli, server_tests, wait_until,
 };
 use serde_json::Value;
 
@@ -55,6 +55,34 @@ fn durable_cluster(kind: ServerKind) -> Cluster {
     fill(cluster.node(0));
     (0..3).for_each(|index| turn_on(cluster.node(index), &cluster.replicas_of(index), "30000"));
     cluster
+}
+
+#[test]
+fn a_shard_without_slots_has_a_finding_only_if_its_replica_would_drop_locks() {
+    let buses = [(); 3].map(|()| PortLease::take());
+    let [old, target, replica] = buses.each_ref().map(|bus| {
+        let node = sound().without_module().arg("cluster-enabled", "yes").arg("cluster-port", bus.port());
+        node.arg("repl-diskless-sync-delay", 0).start()
+    });
+    let load = |node: &Server| {
+        cmd!(node.connect(), "MODULE", "LOAD", lockfence_testkit::module().to_str().unwrap()).ok()
+    };
+    load(&old);
+    send(&old, "CLUSTER ADDSLOTSRANGE 0 16383");
+    let id = cmd!(target.connect(), "CLUSTER", "MYID").text();
+    for node in [&old, &replica] {
+        cmd!(node.connect(), "CLUSTER", "MEET", "127.0.0.1", target.port(), buses[1].port()).ok();
+        wait_reply(node, "CLUSTER NODES", |nodes| nodes.contains(&id));
+    }
+    send(&replica, &format!("CLUSTER REPLICATE {id}"));
+    replica.wait_in_sync(&target);
+    wait_reply(&old, "CLUSTER INFO", |info| info.contains("cluster_state:ok"));
+    concludes(&finds(lockfence([&old]), &[]), "loses no lock", &["module", "module"]);
+    load(&target);
+    finds(lockfence([&old]), &[("module", replica.port())]);
+    load(&replica);
+    set(&target, "maxmemory-policy", "allkeys-lru");
+    notes(&finds(lockfence([&old]), &[]), "may evict locks that are held; its shard has no slots yet");
 }
 
 #[test]

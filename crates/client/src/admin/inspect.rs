@@ -49,6 +49,8 @@ pub struct Inspected {
     pub cluster: Option<Result<ClusterReport, NoAnswer>>,
     /// For a primary of a cluster: the replicas in that table that are not connected to it, but answer.
     pub unconnected: Vec<(String, Report)>,
+    /// Whether its shard of a cluster has no slots. Only [`inspect_fully`](super::Admin::inspect_fully) finds such servers.
+    pub in_empty_shard: bool,
 }
 
 /// What a server says about itself. A part is an error if the server refuses it.
@@ -87,14 +89,48 @@ impl Report {
 pub(super) async fn all(server: &Server, depth: Depth, within: Duration) -> Result<Vec<Inspected>, NoAnswer> {
     // The node itself refuses to connect to a server that another node leads to.
     let server = Server::new(server.target().clone(), None);
-    let mut endpoints: Vec<(Endpoint, Option<String>)> =
-        primaries(&server, within).await?.iter().map(|pool| (pool.endpoint().clone(), None)).collect();
-    let mut sentinels = match &server.target().topology {
+    let primaries =
+        Vec::from_iter(primaries(&server, within).await?.iter().map(|pool| pool.endpoint().clone()));
+    let sentinels = match &server.target().topology {
         Topology::Sentinel(group) => {
             Some(members::of_sentinels(&group.sentinels, &group.primary, within).await)
         }
         Topology::Single(_) | Topology::Cluster(_) => None,
     };
+    let mut found = with_replicas(&primaries, depth, within).await;
+    if let Some(first) = found.first_mut() {
+        first.sentinels = sentinels;
+    }
+    if depth == Depth::Full {
+        let empty = with_replicas(&empty_primaries(&primaries, &found), depth, within).await;
+        // For a moment, the table still lists a new replica as a primary.
+        let empty = empty.into_iter().filter(|server| server.replica || !says_it_is_replica(server));
+        found.extend(empty.map(|server| Inspected { in_empty_shard: true, ..server }));
+    }
+    Ok(found)
+}
+
+/// The primaries without slots, from the first table of nodes.
+fn empty_primaries(primaries: &[Endpoint], found: &[Inspected]) -> Vec<Endpoint> {
+    let table = found.iter().find_map(|server| server.cluster.as_ref()?.as_ref().ok());
+    let addresses = table.into_iter().flat_map(|table| &table.empty);
+    let endpoints = addresses.filter_map(|address| listed_at(primaries.first()?, address));
+    endpoints.filter(|one| found.iter().all(|other| other.address != one.addr().to_string())).collect()
+}
+
+fn says_it_is_replica(server: &Inspected) -> bool {
+    let info = server.report.as_ref().ok().and_then(|report| report.info.as_ref().ok());
+    info.and_then(|info| info.get("role")).is_some_and(|role| role != "master")
+}
+
+/// The server at `host:port`, with the login of `known`.
+fn listed_at(known: &Endpoint, address: &str) -> Option<Endpoint> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some(known.at(host, port.parse().ok()?))
+}
+
+async fn with_replicas(primaries: &[Endpoint], depth: Depth, within: Duration) -> Vec<Inspected> {
+    let mut endpoints = Vec::from_iter(primaries.iter().map(|primary| (primary.clone(), None)));
     let mut found = Vec::new();
     for generation in 0..GENERATIONS {
         let reports = join_all(endpoints.iter().map(|(endpoint, _)| report(endpoint, depth, within))).await;
@@ -115,13 +151,14 @@ pub(super) async fn all(server: &Server, depth: Depth, within: Duration) -> Resu
                 replica: generation > 0,
                 replica_of,
                 report,
-                sentinels: sentinels.take(),
+                sentinels: None,
                 cluster,
                 unconnected,
+                in_empty_shard: false,
             });
         }
     }
-    Ok(found)
+    found
 }
 
 async fn ask_unconnected(
@@ -133,10 +170,8 @@ async fn ask_unconnected(
     if table.replicas.len() <= connected.len() {
         return Vec::new();
     }
-    let endpoints = table.replicas.iter().filter(|replica| !replica.is_down).filter_map(|replica| {
-        let (host, port) = replica.address.rsplit_once(':')?;
-        Some(primary.at(host, port.parse().ok()?))
-    });
+    let running = table.replicas.iter().filter(|replica| !replica.is_down);
+    let endpoints = running.filter_map(|replica| listed_at(primary, &replica.address));
     let others = endpoints.filter(|one| connected.iter().all(|other| other.addr() != one.addr()));
     let ask = |one: Endpoint| async move {
         Some((one.addr().to_string(), report(&one, Depth::Quick, within).await.ok()?))

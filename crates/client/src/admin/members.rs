@@ -65,6 +65,8 @@ pub struct ClusterReport {
     pub down: Vec<String>,
     /// How many primaries have slots. Only those vote.
     pub voters: usize,
+    /// The primaries that have no slots, and are not down.
+    pub(super) empty: Vec<String>,
 }
 
 /// A sentinel lists only the others. So its own address, as the servers' network sees it, comes from a second one.
@@ -192,7 +194,10 @@ pub(super) async fn of_cluster(primary: &Endpoint, within: Duration) -> Result<C
     let primaries = nodes.iter().filter(|node| node.flags.contains(&"master")).map(Node::listed);
     let down = primaries.filter(|node| node.is_down).map(|node| node.address).collect();
     let voters = nodes.iter().filter(|node| node.has_slots).count();
-    Ok(ClusterReport { replicas, down, voters })
+    let empty =
+        nodes.iter().filter(|node| node.flags.contains(&"master") && !node.has_slots).map(Node::listed);
+    let empty = empty.filter(|node| !node.is_down).map(|node| node.address).collect();
+    Ok(ClusterReport { replicas, down, voters, empty })
 }
 
 /// A line of `CLUSTER NODES`: `id host:port@bus-port flag,flag primary ping pong epoch link slots…`.

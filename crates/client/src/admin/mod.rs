@@ -157,7 +157,8 @@ impl Admin {
         self.at_all(|node| inspect::all(node, Depth::Quick, self.within)).await
     }
 
-    /// As [`Admin::inspect`], but also finds [`Report::excess_rights`], with several requests for each user.
+    /// As [`Admin::inspect`], but also asks a cluster's shards without slots, and finds [`Report::excess_rights`] with several
+    /// requests for each user.
     pub async fn inspect_fully(&self) -> Vec<AtNode<Vec<Inspected>>> {
         self.at_all(|node| inspect::all(node, Depth::Full, self.within)).await
     }
