@@ -36,6 +36,8 @@ pub(crate) struct Client {
     /// The highest token that others had confirmed before the last round began.
     pub(crate) above: u64,
     pub(crate) granted: Option<Granted>,
+    /// The end of its last lease. After a loss, its program goes on until then. `None` once it has let go.
+    works_until: Option<Instant>,
     /// Whether it ended without the lock.
     pub(crate) lost: bool,
     /// After a LOCK.BREAK at all nodes: the latest end that requests sent before it can lead to.
@@ -63,6 +65,7 @@ impl Client {
 
     pub(crate) fn release(&mut self, step: Step<'_>) -> Effects {
         self.hold.iter_mut().for_each(Hold::release);
+        self.works_until = None;
         self.collect(step)
     }
 
@@ -114,6 +117,11 @@ impl Client {
         self.hold.as_ref().and_then(|hold| hold.valid_until(now.mono))
     }
 
+    /// Whether it has lost the lock, and its program has not stopped yet.
+    pub(crate) fn is_stopping(&self, now: Now) -> bool {
+        self.hold.is_none() && self.works_until.is_some_and(|until| now.mono < until)
+    }
+
     /// Whether its round began after the other client had got the lock.
     pub(crate) fn came_after(&self) -> bool {
         self.granted.is_some_and(|granted| granted.above > 0)
@@ -143,7 +151,11 @@ impl Client {
         effects.extend(attempt.map(|effect| (LOCK, effect)));
         self.outcome(step);
         self.note_timeouts(step, &effects);
-        self.hold.iter_mut().filter(|hold| hold.deadline().is_none()).for_each(Hold::release);
+        self.works_until =
+            self.holds_until(step.now).or(self.works_until).filter(|until| step.now.mono < *until);
+        if self.works_until.is_none() || step.setup.client_bug == Some(ClientBug::ReleasesAtLoss) {
+            self.hold.iter_mut().filter(|hold| hold.deadline().is_none()).for_each(Hold::release);
+        }
         let hold = self.hold.as_mut().into_iter().flat_map(|it| std::iter::from_fn(|| it.effect()));
         effects.extend(hold.map(|effect| (LOCK, Action::Effect(effect))));
         if self.hold.as_ref().is_some_and(|hold| hold.deadline().is_none()) {

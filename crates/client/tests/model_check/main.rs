@@ -9,6 +9,8 @@
 //!
 //! Checked in every state:
 //! - at most one client regards the lock as held, unless a fault ended its lease early;
+//! - under the same condition, no client holds it while the lease of a lost lock would still run;
+//! - where messages and timers are on time, the crash of one node costs no lock;
 //! - the tokens of two confirmed grants differ;
 //! - a grant whose round began after another was confirmed has the higher token;
 //! - after a LOCK.BREAK at all nodes no later request prolongs the hold. (Not checked if an ACQUIRE was still on its
@@ -46,7 +48,8 @@ use std::time::{Duration, Instant};
 use stateright::{Checker, CheckerBuilder, HasDiscoveries, Model};
 
 use rules::{
-    BOTH, CONFIRMS, HEAD_WAITS, ONE_HOLDER, PROLONGS, QUEUES, RESERVES, RISE, STAYS_BROKEN, UNIQUE, World,
+    BOTH, CONFIRMS, HEAD_WAITS, NO_LOSS, ONE_HOLDER, PROLONGS, QUEUES, RESERVES, RISE, STAYS_BROKEN, STOPS,
+    STOPS_FIRST, UNIQUE, World,
 };
 use setup::{Chances, ClientBug, Counters, NodeBug, READS, RENEWS, Setup, TRIES, WAITS};
 
@@ -62,7 +65,7 @@ fn holds(name: &str, setup: Setup, seen: &[&str]) {
     let (states, took) = (checker.unique_state_count(), began.elapsed());
     println!("{name}: {states} states, longest way {}, {:.1} s", checker.max_depth(), took.as_secs_f64());
     let found = checker.discoveries();
-    for rule in [UNIQUE, RISE, ONE_HOLDER, STAYS_BROKEN] {
+    for rule in [UNIQUE, RISE, ONE_HOLDER, STAYS_BROKEN, STOPS_FIRST, NO_LOSS] {
         let way = found.get(rule).map(|path| path.clone().into_actions());
         assert!(way.is_none(), "{name}, broken: {rule}: {way:#?}");
     }
@@ -126,6 +129,16 @@ const WAITS_FIRST: Setup =
     Setup { behaviours: [WAITS, TRIES], in_turn: true, taken: [true, true, false], ..AT_ONCE };
 /// The same, from the moment at which its first wait is due to end.
 const IN_QUEUE: Setup = Setup { begins_in_queue: true, ttl: 2, ticks: 1, ..WAITS_FIRST };
+/// One client, which may get only two nodes. Any node may lose its data.
+const LACKS_A_NODE: Setup = Setup {
+    behaviours: [RENEWS, TRIES],
+    contenders: 1,
+    taken: [false, false, true],
+    chances: CRASH,
+    calm_until: Some(0),
+    ttl: 60,
+    ..LOW
+};
 
 const fn with_client_bug(setup: Setup, bug: ClientBug) -> Setup {
     Setup { client_bug: Some(bug), ..setup }
@@ -250,6 +263,22 @@ fn the_rules_hold_when_nodes_refuse_each_others_tokens() {
 fn in_larger_worlds_the_rules_hold_when_nodes_refuse_each_others_tokens() {
     holds("out of reach, LOCK.BREAK", Setup { chances: BREAK, ..OUT_OF_REACH }, &[BOTH, CONFIRMS]);
     holds("two ahead, LOCK.BREAK", Setup { chances: BREAK, ..TWO_AHEAD }, &[BOTH, CONFIRMS]);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_lost_lock_keeps_others_out_while_its_holder_stops() {
+    let setup = Setup { contenders: 2, after_loss: true, ..LACKS_A_NODE };
+    holds("lost to a crash", setup, &[STOPS]);
+    finds(with_client_bug(setup, ClientBug::ReleasesAtLoss), STOPS_FIRST);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn one_crash_costs_no_lock_unless_it_comes_right_after_the_grant() {
+    // The client needs one tick to take the third node, and one for a renewal without that node.
+    holds("a rival at the grant", Setup { calm_until: Some(3), ticks: 5, ..LACKS_A_NODE }, &[PROLONGS]);
+    finds(LACKS_A_NODE, NO_LOSS);
 }
 
 /// Why a majority must have exactly the token.

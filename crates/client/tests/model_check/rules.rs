@@ -9,7 +9,10 @@ pub(crate) const ONE_HOLDER: &str = "one holder";
 pub(crate) const UNIQUE: &str = "tokens are unique";
 pub(crate) const RISE: &str = "tokens rise";
 pub(crate) const STAYS_BROKEN: &str = "what was broken is not prolonged";
+pub(crate) const STOPS_FIRST: &str = "a holder has stopped before the next one starts";
+pub(crate) const NO_LOSS: &str = "one failure costs no lock";
 
+pub(crate) const STOPS: &str = "a lock is lost while its lease would still run";
 pub(crate) const BOTH: &str = "one got it after the other";
 pub(crate) const CONFIRMS: &str = "a token is raised";
 pub(crate) const PROLONGS: &str = "a renewal makes it last longer";
@@ -45,12 +48,17 @@ impl Model for World {
             Property::sometimes(HEAD_WAITS, |_, state: &State| state.head_waits()),
             Property::sometimes(RESERVES, |_, state: &State| state.is_reserved()),
             Property::sometimes(PROLONGS, prolongs),
+            Property::sometimes(STOPS, |world, state| is_stopping(world, state, 0)),
             Property::sometimes(QUEUES, |_, state: &State| {
                 state.nodes.iter().any(|node| !node.waiting.is_empty())
             }),
         ];
         if self.0.leases_last() {
             rules.push(Property::always(ONE_HOLDER, one_holder));
+            rules.push(Property::always(STOPS_FIRST, stops_first));
+        }
+        if self.0.calm_until.is_some() && !self.0.after_loss {
+            rules.push(Property::always(NO_LOSS, no_loss));
         }
         if self.0.chances.breaks_all > 0 {
             rules.push(Property::always(STAYS_BROKEN, stays_broken));
@@ -62,6 +70,20 @@ impl Model for World {
 /// At most one client regards the lock as held.
 fn one_holder(world: &World, state: &State) -> bool {
     !(state.holds(&world.0, 0) && state.holds(&world.0, 1))
+}
+
+fn is_stopping(world: &World, state: &State, client: usize) -> bool {
+    state.clients[client].is_stopping(state.client_now(&world.0, client))
+}
+
+/// No client holds the lock while the lease of a lost one would still run.
+fn stops_first(world: &World, state: &State) -> bool {
+    !(0..2).any(|client| is_stopping(world, state, client) && state.holds(&world.0, 1 - client))
+}
+
+/// The first client, which never releases, holds what it was granted.
+fn no_loss(world: &World, state: &State) -> bool {
+    state.clients[0].granted.is_none() || state.holds(&world.0, 0)
 }
 
 fn prolongs(world: &World, state: &State) -> bool {

@@ -29,6 +29,8 @@ pub(crate) enum ClientBug {
     LongerLeases,
     /// It uses the wall clock instead of the monotonic one.
     WallClock,
+    /// It releases a lost lock before its program has stopped.
+    ReleasesAtLoss,
 }
 
 /// A deliberate bug in a node.
@@ -97,6 +99,8 @@ pub(crate) struct Setup {
     pub(crate) contenders: usize,
     /// Whether the second begins only once the first has got the lock.
     pub(crate) in_turn: bool,
+    /// Whether the second begins only once the first has lost it.
+    pub(crate) after_loss: bool,
     pub(crate) chances: Chances,
     pub(crate) ttl: u64,
     /// The end of the world.
@@ -107,6 +111,8 @@ pub(crate) struct Setup {
     pub(crate) begins_in_queue: bool,
     /// Whether a node that lost its data refuses grants for one ttl.
     pub(crate) quarantine: bool,
+    /// If set, no message or timer is late, the third client leaves in the first tick, and no node crashes before this tick.
+    pub(crate) calm_until: Option<u64>,
     pub(crate) client_bug: Option<ClientBug>,
     pub(crate) node_bug: Option<NodeBug>,
 }
@@ -130,12 +136,14 @@ impl Setup {
             behaviours: [TRIES; 2],
             contenders: 2,
             in_turn: false,
+            after_loss: false,
             chances: Chances { crashes: 0, breaks: 0, breaks_all: 0, doubles: 0, cuts: 0, steps: 0 },
             ttl: 1,
             ticks: 1,
             taken: [false; 3],
             begins_in_queue: false,
             quarantine: true,
+            calm_until: None,
             client_bug: None,
             node_bug: None,
         }

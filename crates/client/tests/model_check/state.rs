@@ -146,8 +146,9 @@ impl State {
         }
         let closed = self.closing.iter().filter(|(key, _)| !self.messages.contains_key(key));
         actions.extend(closed.map(|(key, node)| Action::Closed(*key, *node)));
-        self.faults(actions);
-        if self.tick < setup.ticks {
+        self.faults(setup, actions);
+        let is_due = |action: &Action| setup.calm_until.is_some() && !matches!(action, Action::Forgets(_));
+        if self.tick < setup.ticks && !actions.iter().any(is_due) {
             actions.push(Action::Tick);
         }
     }
@@ -156,7 +157,8 @@ impl State {
     fn may_begin(&self, setup: &Setup, client: usize) -> bool {
         let first = &self.clients[0];
         let may_second = if setup.in_turn { first.granted.is_some() } else { first.began || !setup.alike() };
-        client == 0 || (setup.contenders == 2 && may_second)
+        let is_early = setup.after_loss && !first.is_stopping(self.client_now(setup, 0));
+        client == 0 || (setup.contenders == 2 && may_second && !is_early)
     }
 
     /// Whether no rule can be broken any more: no client holds the lock or can still get it.
@@ -170,7 +172,7 @@ impl State {
         over || self.clients.iter().any(|client| client.lost)
     }
 
-    fn faults(&self, actions: &mut Vec<Action>) {
+    fn faults(&self, setup: &Setup, actions: &mut Vec<Action>) {
         for (node, it) in self.nodes.iter().enumerate() {
             if it.is_due(self.node_now()) {
                 actions.push(Action::NodeTimer(node));
@@ -178,7 +180,7 @@ impl State {
             if it.is_taken() {
                 actions.push(Action::Leaves(node));
             }
-            if self.left.crashes > 0 {
+            if self.left.crashes > 0 && self.tick >= setup.calm_until.unwrap_or(0) {
                 actions.push(Action::Forgets(node));
             }
             if self.left.breaks > 0 {

@@ -65,7 +65,7 @@ impl World {
         }
     }
 
-    /// Reports another client whose hold excludes this one.
+    /// Reports another client whose hold excludes this one, also if that hold is lost.
     fn one_holder(&mut self, client: usize) {
         let (now, mode) = (self.now, self.clients[client].mode());
         let others: Vec<usize> = (0..self.clients.len())
@@ -77,6 +77,10 @@ impl World {
         }
         if let Some(other) = others.iter().find(|other| exclude(mode, self.clients[**other].mode())) {
             self.fail(format!("two holders: {other} and now {client}"));
+        }
+        let mut stopping = self.clients.iter().filter(|other| other.may_work(now) && !other.holds(now));
+        if let Some(other) = stopping.find(|other| exclude(mode, other.mode())) {
+            self.fail(format!("too early: {client} holds it while {} still stops", other.id));
         }
     }
 

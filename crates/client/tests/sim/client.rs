@@ -27,6 +27,8 @@ pub(crate) enum ClientBug {
     LongerLeases,
     /// It uses the wall clock where the monotonic one belongs.
     WallClock,
+    /// It releases a lost lock before its program has stopped.
+    ReleasesAtLoss,
 }
 
 impl ClientBug {
@@ -184,6 +186,11 @@ impl Client {
             Doing::Holding(holding) => holding.hold.valid_until(self.now(now).mono).is_some(),
             _ => false,
         }
+    }
+
+    /// Whether its program may still be at work: it has not let go, and its last lease would still run.
+    pub(crate) fn may_work(&self, now: u64) -> bool {
+        matches!(&self.doing, Doing::Holding(holding) if self.now(now).mono < holding.valid_until)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -366,6 +373,7 @@ impl Client {
                         let began = self.true_time(grant.started).saturating_sub(2);
                         did.push(Did::Won { began, token: grant.token });
                         self.hold(now, key, &grant);
+                        self.collect(now, did);
                     }
                     Some(outcome) => {
                         if overdue {
@@ -388,8 +396,12 @@ impl Client {
                 }
                 let Doing::Holding(holding) = &mut self.doing else { return };
                 if let Some(loss) = holding.hold.loss() {
-                    self.release(now, did);
+                    // The program lets go with its next step.
                     did.push(Did::Lost(loss));
+                    if self.bug == Some(ClientBug::ReleasesAtLoss) {
+                        holding.hold.release();
+                        self.collect(now, did);
+                    }
                 }
             }
             Doing::Nothing => {}

@@ -6,10 +6,11 @@
 //! Checked in every world:
 //! - the tokens of confirmed grants that exclude each other are unique and rise in real time;
 //! - at any time the lock has one writer or several readers, and no renewal keeps it after a LOCK.BREAK;
+//! - no grant comes while the lease of a lost lock would still run, unless its holder has let go;
 //! - a waiter gets the lock while a majority is up, and every wait ends by its deadline;
 //! - one ttl after the end of a world, and one more for each dead waiter, no lease and no waiter is left.
 //!
-//! [`waiting`] checks shares, delays and costs in worlds that are made for that.
+//! [`waiting`] checks shares, delays and costs in worlds that are made for that, and [`one_failure`] checks that locks last.
 //!
 //! `LOCKFENCE_SIM_PERCENT=n` runs n % of all worlds, `LOCKFENCE_SIM_SEEDS=n` runs n worlds with faults, and
 //! `LOCKFENCE_SIM_SEED=n` runs world n and prints its events on stderr.
@@ -28,6 +29,7 @@ mod dropped;
 mod faults;
 mod network;
 mod node;
+mod one_failure;
 mod rng;
 mod stats;
 mod waiting;
@@ -173,6 +175,7 @@ fn deliberate_bugs_are_found() {
         (client(ClientBug::OneOwner), "two holders"),
         (client(ClientBug::LongerLeases), "two holders"),
         (client(ClientBug::WallClock), "two holders"),
+        (client(ClientBug::ReleasesAtLoss), "too early"),
         (client(ClientBug::NeverTimesOut), "no progress"),
         (node(NodeBug::ExtendReacquires), "broken"),
         (node(NodeBug::ForgetsAndGrants), "two holders"),

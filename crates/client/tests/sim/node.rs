@@ -124,10 +124,14 @@ impl Node {
 
     /// Whether there is no lease except that of `owner`, and no waiter.
     pub(crate) fn is_clear_but_for(&self, owner: Option<OwnerId>) -> bool {
+        self.waiters() == 0 && self.has_no_lease_but(owner)
+    }
+
+    pub(crate) fn has_no_lease_but(&self, owner: Option<OwnerId>) -> bool {
         let is_owner = |holder: Holder<'_>| {
             owner.is_some_and(|owner| *holder.owner.bytes() == *owner.to_string().as_bytes())
         };
-        self.waiters() == 0 && self.memory.lock.holders().all(is_owner)
+        self.memory.lock.holders().all(is_owner)
     }
 
     pub(crate) fn waiters(&self) -> usize {
