@@ -11,12 +11,12 @@ from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from releases import V1_0, V1_1, V1_2, V1_3, V1_3_1, V1_3_2
+from releases import V1_0, V1_1, V1_2, V1_3, V1_3_1, V1_3_2, V1_4
 from worker import JAVA_TARGET, ROOT, TARGET, class_archive
 
 IS_FULL = os.environ.get("LOCKFENCE_TABLE") == "full"
-IN_TABLE = (V1_1, V1_2, V1_3, V1_3_1, V1_3_2) if IS_FULL else (V1_3_2,)
-RELEASES = (V1_0, V1_1, V1_2, V1_3, V1_3_1, V1_3_2) if IS_FULL else (V1_0, V1_1, V1_3_2)
+IN_TABLE = (V1_1, V1_2, V1_3, V1_3_1, V1_3_2, V1_4) if IS_FULL else (V1_4,)
+RELEASES = (V1_0, *IN_TABLE) if IS_FULL else (V1_0, V1_1, V1_4)
 WITH_RUST = IN_TABLE  # it takes longer to build than all others together
 SCRIPT_WORKERS = "clients/conformance/workers"
 GO_WORKER = "clients/go/tests/worker"

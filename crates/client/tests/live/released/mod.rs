@@ -9,6 +9,7 @@ mod at_7f1f49c;
 mod at_931e33a;
 mod at_a58176a;
 mod at_aafa747;
+mod at_bbb6234;
 
 use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, server_tests};
 
@@ -68,5 +69,10 @@ server_tests! {
         let address = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
         run(at_339a251::inspection(&address));
         run(at_55d336f::details(&address, kind.is_valkey()));
+    }
+
+    fn a_program_of_version_1_4_works(kind: ServerKind) {
+        let server = Server::start(kind);
+        assert!(run(at_bbb6234::users(&server.url())).is_empty());
     }
 }
