@@ -10,6 +10,7 @@ mod break_lock;
 mod doctor;
 mod durations;
 mod failure;
+mod health;
 mod help;
 mod json;
 mod keyboard;

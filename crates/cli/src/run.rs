@@ -28,9 +28,8 @@ use self::release::{release, report, withdraw, withdraw_quickly};
 use self::work::Work;
 use crate::args::{Run, Servers};
 use crate::failure::Failure;
-use crate::servers::ANSWER;
 use crate::signals::{self, Signals};
-use crate::{durations, misplaced, stderr};
+use crate::{durations, health, misplaced, stderr};
 
 /// How long the command's start, and the program's end after a signal, wait for messages that are not yet written.
 const MESSAGES: Duration = Duration::from_millis(250);
@@ -49,13 +48,18 @@ pub(crate) async fn run(servers: &Servers, args: &Run) -> Result<u8, Failure> {
 async fn acquire_and_work(servers: &Servers, args: &Run, signals: &mut Signals) -> Result<u8, Failure> {
     let client = client(servers, args)?;
     let admin = client.admin().within(servers.node_timeout.unwrap_or(LAST_ANSWER));
-    let watcher = client.admin().within(servers.node_timeout.unwrap_or(ANSWER));
-    warn_of_slips(args);
+    if has_reader(args) {
+        warn_of_slips(args);
+        // The wait itself reports the outage of a single server.
+        if admin.nodes().len() > 1 {
+            health::print_from_now_on();
+        }
+    }
     detail(args, "is requested");
     let asked = tokio::select! {
         biased;
         received = signals.next() => Err(received.signal),
-        asked = acquire(&client, args, &admin, &watcher) => Ok(asked),
+        asked = acquire(&client, args, &admin) => Ok(asked),
     };
     let held = match asked {
         Ok(Ok(held)) => held,
@@ -88,6 +92,9 @@ async fn work_and_release(
             return Err(failure);
         }
     };
+    if has_reader(args) {
+        health::print_from_now_on();
+    }
     let lease = Lease::of(&held, args.ttl);
     let mut outcome = supervise(&mut work, &lease, args, signals).await;
     let grace = grace::at_loss(args, lease.left());
@@ -108,11 +115,12 @@ async fn work_and_release(
     Ok(code)
 }
 
-/// Only for a person: cron would mail these warnings for each job.
+/// Some warnings are only for a person: cron would mail them for each job.
+fn has_reader(args: &Run) -> bool {
+    !args.quiet && (args.verbose || io::stderr().is_terminal())
+}
+
 fn warn_of_slips(args: &Run) {
-    if args.quiet || !(args.verbose || io::stderr().is_terminal()) {
-        return;
-    }
     grace::warn_if_too_long(args);
     if misplaced::has_login(&args.lock) {
         misplaced::warn(&args.lock);

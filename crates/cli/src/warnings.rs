@@ -1,4 +1,4 @@
-//! Prints the library's warnings about the setup.
+//! Prints the library's warnings about the setup, and passes on those about failing servers.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::text;
+use crate::{health, text};
 
 pub(crate) const TARGET: &str = "lockfence_client::warnings";
 /// A part of each warning about an option without effect.
@@ -24,10 +24,13 @@ struct Printer {
 
 impl Subscriber for Printer {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target() == TARGET
+        [TARGET, health::TARGET].contains(&metadata.target())
     }
 
     fn event(&self, event: &Event<'_>) {
+        if event.metadata().target() == health::TARGET {
+            return health::note(event);
+        }
         event.record(&mut |_: &Field, message: &dyn fmt::Debug| {
             let warning = format!("warning: {message:?}");
             if !(self.quiet && warning.contains(NO_EFFECT)) {
@@ -36,7 +39,7 @@ impl Subscriber for Printer {
         });
     }
 
-    // The target has no spans.
+    // The targets have no spans.
     fn new_span(&self, _: &Attributes<'_>) -> Id {
         Id::from_u64(1)
     }

@@ -2,6 +2,8 @@
 //!
 //! Locks outlast one such node, so nothing else tells that the next failure would end them. This sends no request of its own.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use lockfence_core::clock::Instant;
 
 use crate::mutex::Mutex;
@@ -17,7 +19,10 @@ const ABOUT_ONE_LOCK: [&str; 5] =
 
 /// The outage of one node, if it has one.
 #[derive(Debug, Default)]
-pub(crate) struct Outages(Mutex<Option<Outage>>);
+pub(crate) struct Outages {
+    current: Mutex<Option<Outage>>,
+    has_served: AtomicBool,
+}
 
 #[derive(Debug)]
 struct Outage {
@@ -49,6 +54,11 @@ impl Outages {
             Some(News::IsBack) => logging::event!(WARN, [node = node.to_owned()], node, "the node is back"),
             None => {}
         }
+        // From this, `lockfence run` learns the end of an outage at its start that was too short for a warning.
+        if !self.has_served.load(Ordering::Relaxed) && asks_for_lease && shows_lease(reply) {
+            self.has_served.store(true, Ordering::Relaxed);
+            logging::event!(TRACE, [node = node.to_owned()], node, "the node serves locks");
+        }
     }
 
     fn news<'r>(
@@ -57,7 +67,7 @@ impl Outages {
         reply: &'r Reply,
         now: impl FnOnce() -> Instant,
     ) -> Option<News<'r>> {
-        let mut outage = self.0.lock();
+        let mut outage = self.current.lock();
         let Reply::Failed(failure) = reply else {
             let ended = outage.take_if(|outage| outage.ends_with(asks_for_lease, reply))?;
             return ended.is_reported.then_some(News::IsBack);
@@ -81,11 +91,16 @@ impl Outages {
 impl Outage {
     /// A node that refuses locks, as in a quarantine, still answers checks and releases, and keeps a waiter's place.
     fn ends_with(&self, asks_for_lease: bool, reply: &Reply) -> bool {
-        let shows_lease = match reply {
-            Reply::Taken(contention) => contention.owner.is_some(),
-            reply => *reply != Reply::Done(false),
-        };
+        let shows_lease = shows_lease(reply);
         if self.is_refusal { asks_for_lease && shows_lease } else { shows_lease || !self.is_reported }
+    }
+}
+
+const fn shows_lease(reply: &Reply) -> bool {
+    match reply {
+        Reply::Taken(contention) => contention.owner.is_some(),
+        Reply::Failed(_) | Reply::Done(false) => false,
+        Reply::Granted { .. } | Reply::Done(true) => true,
     }
 }
 

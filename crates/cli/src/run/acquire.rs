@@ -10,7 +10,8 @@ use lockfence_client::{Error, Held, Lockfence, Options, Owner, Wait};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::messages::{SILENCE, say};
-use super::{outages, parent};
+use super::outages::{self, is_outage};
+use super::parent;
 use crate::args::{Run, Servers};
 use crate::failure::{self, Failure};
 use crate::text;
@@ -54,13 +55,7 @@ fn options(args: &Run, wait: Wait) -> Options {
 }
 
 /// Asks once without waiting first. That answer says why lockfence waits, and stands if the wait is too short for another.
-/// `watcher` looks for outages during the wait, and is more patient than `admin`.
-pub(super) async fn acquire(
-    client: &Lockfence,
-    args: &Run,
-    admin: &Admin,
-    watcher: &Admin,
-) -> Result<Held, Error> {
+pub(super) async fn acquire(client: &Lockfence, args: &Run, admin: &Admin) -> Result<Held, Error> {
     let begin = Instant::now();
     let first = match try_once(client, args).await {
         Err(error) if !args.no_wait && (is_outage(&error) || matches!(error, Error::Held { .. })) => error,
@@ -90,7 +85,7 @@ pub(super) async fn acquire(
         Error::Held { by, .. } => say(args, &format!("{}: waiting", held_by(by.as_ref()))),
         outage => say(args, &format!("is not available yet: {}", Failure::from(outage.clone()))),
     }
-    outages::reporting(waiting, is_silence(&first), watcher, args).await
+    outages::reporting(waiting, &first, admin, args).await
 }
 
 /// When a pause begins, the server closes the connection without a reason. Only the next request learns the reason.
@@ -113,15 +108,6 @@ async fn silence_after(wait: Wait, admin: &Admin, args: &Run) -> Error {
     sleep(time.saturating_add(OVERDUE)).await;
     let Some(outage) = outages::outage(admin, args).await else { return future::pending().await };
     outage
-}
-
-/// An outage in which no server has said that it refuses for now.
-fn is_silence(error: &Error) -> bool {
-    is_outage(error) && !failure::refuses_for_now(&error.to_string())
-}
-
-const fn is_outage(error: &Error) -> bool {
-    matches!(error, Error::NoQuorum(_) | Error::Indeterminate(_))
 }
 
 pub(super) fn not_acquired(error: Error, args: &Run) -> Result<u8, Failure> {

@@ -2,18 +2,14 @@
 
 use std::convert::Infallible;
 use std::os::unix::ffi::OsStrExt as _;
-use std::time::Duration;
 
 use lockfence_client::admin::Admin;
 use lockfence_client::{Error, Held, NodeError};
-use tokio::time::sleep;
 
 use super::messages::say;
 use crate::args::Run;
-use crate::failure::Failure;
-
-/// The pause between two questions to the servers.
-const PAUSE: Duration = Duration::from_secs(1);
+use crate::failure::{self, Failure};
+use crate::health;
 
 const BACK: &str = "can be reached again: the servers are back";
 
@@ -27,41 +23,69 @@ pub(super) async fn outage(admin: &Admin, args: &Run) -> Option<Error> {
     (admin.nodes().len() - silent.len() < admin.majority()).then_some(Error::NoQuorum(silent))
 }
 
-/// Awaits `waiting`, and says when an outage begins and when it ends. `is_reported` if the last message was about one.
+pub(super) const fn is_outage(error: &Error) -> bool {
+    matches!(error, Error::NoQuorum(_) | Error::Indeterminate(_))
+}
+
+/// What the last message has said about the servers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Said {
+    Working,
+    /// They run, but refuse for now.
+    Refusing,
+    Gone,
+}
+
+impl Said {
+    fn by(error: &Error) -> Self {
+        let text = error.to_string();
+        if !is_outage(error) {
+            Self::Working
+        } else if failure::refuses_for_now(&text) || text.contains("tokens are") {
+            Self::Refusing
+        } else {
+            Self::Gone
+        }
+    }
+}
+
+/// Awaits `waiting`, and says when an outage begins and when it ends. The last message was about the error `first`.
 pub(super) async fn reporting(
     waiting: impl Future<Output = Result<Held, Error>>,
-    mut is_reported: bool,
+    first: &Error,
     admin: &Admin,
     args: &Run,
 ) -> Result<Held, Error> {
+    let mut said = Said::by(first);
     let decided = tokio::select! {
         biased;
         decided = waiting => decided,
-        never = watch(&mut is_reported, admin, args) => match never {},
+        never = watch(&mut said, admin, args) => match never {},
     };
-    if is_reported && decided.is_ok() {
+    if said == Said::Gone && decided.is_ok() {
         say(args, BACK);
     }
     decided
 }
 
-async fn watch(is_reported: &mut bool, admin: &Admin, args: &Run) -> Infallible {
-    // One question can fail because a connection was closed, or because lockfence itself was suspended.
-    let mut has_failed_before = false;
+async fn watch(said: &mut Said, admin: &Admin, args: &Run) -> Infallible {
+    let mut changes = health::watch();
     loop {
-        sleep(PAUSE).await;
-        let outage = outage(admin, args).await;
-        match &outage {
-            Some(error) if has_failed_before && !*is_reported => {
-                say(args, &format!("cannot be reached: {}", Failure::from(error.clone())));
-                *is_reported = true;
-            }
-            None if *is_reported => {
+        let health = changes.borrow_and_update().clone();
+        let failing = Vec::from_iter(admin.nodes().iter().filter_map(|node| health.get(node)?.clone().err()));
+        if health.values().flatten().count() >= admin.majority() {
+            if *said == Said::Gone {
                 say(args, BACK);
-                *is_reported = false;
             }
-            _ => {}
+            *said = Said::Working;
+        } else if admin.nodes().len() - failing.len() < admin.majority() {
+            let error = Error::NoQuorum(failing);
+            if *said != Said::Gone && *said != Said::by(&error) {
+                say(args, &format!("cannot be reached: {}", Failure::from(error)));
+                *said = Said::Gone;
+            }
         }
-        has_failed_before = outage.is_some();
+        // The sender lasts as long as the program.
+        let _ = changes.changed().await;
     }
 }
