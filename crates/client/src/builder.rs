@@ -1,6 +1,6 @@
 //! Sets up a client. Settings that cannot work are refused before anything is sent.
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::options::{MAX_TIME, MIN_TIME, check_time, check_ttl};
 use crate::transport::address::Address;
 use crate::transport::connect::{Access, Password};
 use crate::transport::server::Target;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use crate::transport::tls::files::Paths;
 
 /// Each slice of a wait loses the place in the queue.
@@ -24,7 +24,7 @@ const MIN_WAIT_SLICE: Duration = Duration::from_millis(100);
 pub struct Builder {
     pub(crate) nodes: Vec<Address>,
     access: Access,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     tls_paths: Option<Paths>,
     pub(crate) config: Config,
 }
@@ -35,7 +35,7 @@ impl Builder {
     /// | address | node |
     /// |---|---|
     /// | `redis://[user:password@]host[:port][/database]` | a server |
-    /// | `rediss://…` | the same with TLS; needs the cargo feature `tls` |
+    /// | `rediss://…` | the same with TLS; needs the cargo feature `tls` or `tls-no-provider` |
     /// | `redis+unix:///path[?db=database&user=name&pass=password]` | a server, by its Unix socket |
     /// | `redis+sentinel://[user:password@]host[:port],…/name[/database]` | the primary `name` of these sentinels |
     /// | `redis+cluster://[user:password@]host[:port],…` | a cluster, by some of its servers |
@@ -64,7 +64,7 @@ impl Builder {
     }
 
     /// Trusts these certificate authorities (PEM) instead of the system's, for all nodes with TLS.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls_authorities(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.access.tls.authorities = Some(pem.into());
@@ -77,7 +77,7 @@ impl Builder {
     ///
     /// **A certificate that names no host, such as `CN=redis`, is then accepted for any host.** So is a client's certificate
     /// of that kind that states no purpose. [`Self::tls_name`] prevents both.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls_lenient(mut self) -> Self {
         self.access.tls.lenient = true;
@@ -85,7 +85,7 @@ impl Builder {
     }
 
     /// Presents this certificate (PEM, with its chain, and its private key) to all nodes with TLS that ask for one.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls_identity(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         let identity = redis::ClientTlsConfig { client_cert: certificate.into(), client_key: key.into() };
@@ -98,7 +98,7 @@ impl Builder {
     ///
     /// [`Self::build`] reads the files, and each new connection reads them again. While a file is missing or damaged, or the key
     /// does not match its certificate, the last good ones are used. A pipe is read only once.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls_files(mut self, authorities: Option<&Path>, identity: Option<(&Path, &Path)>) -> Self {
         let identity = identity.map(|(certificate, key)| (certificate.to_owned(), key.to_owned()));
@@ -108,7 +108,7 @@ impl Builder {
     }
 
     /// The name that the certificates of all nodes must have, instead of the host in their address.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls_name(mut self, name: impl Into<String>) -> Self {
         self.access.tls.name = Some(name.into());
@@ -193,7 +193,7 @@ impl Builder {
     /// [`ConfigError`] says which setting cannot work, and why.
     pub fn build(self) -> Result<Lockfence, ConfigError> {
         let Self { nodes, access, config, .. } = self;
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         let access = access.with_files(self.tls_paths)?;
         if nodes.is_empty() {
             return Err(ConfigError::NoNodes);

@@ -74,6 +74,8 @@ pub use options::{Options, Wait};
 pub use owner::Owner;
 #[doc(inline)]
 pub use quorum::Released;
+/// The version of redis-rs whose types this crate takes and returns.
+pub use redis;
 pub use stats::Stats;
 
 /// The README's examples compile.

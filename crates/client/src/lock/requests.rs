@@ -18,7 +18,18 @@ impl Acquisition {
     pub(super) async fn ask(&self, node: NodeId, command: Command, answer_by: Option<Instant>) -> Reply {
         let (learned, cmd) = (&self.client.learned, self.request.command(self.sliced(command)));
         let answer = match command {
-            Command::Acquire { wait_ms: Some(_), .. } => self.send_waiting(node, cmd, answer_by).await,
+            Command::Acquire { owner, min_token, wait_ms: Some(_) } => {
+                match self.send_waiting(node, cmd, answer_by).await {
+                    // As in `ask_keeping`, for a module that keeps no places.
+                    Err(Failure { kind: FailureKind::Refused, .. })
+                        if learned.lack(node, Feature::Keep).is_some() =>
+                    {
+                        let poll = Command::Acquire { owner, min_token, wait_ms: None };
+                        self.send(node, Role::of(poll), self.request.command(poll)).await
+                    }
+                    answer => answer,
+                }
+            }
             Command::Extend { .. } => return self.extend(node, command, cmd).await,
             Command::Check { .. } if learned.lack(node, Feature::Probe).is_none() => {
                 match wire::reply(

@@ -226,7 +226,7 @@ fn name(info: &ConnectionInfo) -> String {
 
 fn endpoint(url: &str, shown: &str, also_known: &[&str], access: &Access) -> Result<Endpoint, ConfigError> {
     let bad = |cause: String| ConfigError::BadNode { node: shown.to_owned(), cause };
-    if cfg!(not(feature = "tls")) && (url.starts_with("rediss:") || url.starts_with("valkeys:")) {
+    if cfg!(not(feature = "tls-no-provider")) && (url.starts_with("rediss:") || url.starts_with("valkeys:")) {
         return Err(bad("TLS needs the feature `tls` of lockfence-client".to_owned()));
     }
     let info = url.into_connection_info().map_err(|error| {

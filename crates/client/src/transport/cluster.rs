@@ -29,6 +29,8 @@ const EXPLORE_EVERY: Duration = Duration::from_secs(30);
 const LOOK_BEYOND_EVERY: Duration = Duration::from_millis(200);
 const ASKED_AT_ONCE: usize = 8;
 const EXPLORE_WITHIN: Duration = Duration::from_secs(2);
+/// How long it is not explored after the user was refused that: each refusal adds to the server's `ACL LOG`.
+const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(600);
 
 /// The servers of a cluster, as far as they are known.
 #[derive(Debug)]
@@ -36,6 +38,10 @@ pub(crate) struct Cluster {
     map: Mutex<Map>,
     /// How many of the first pools are from the address. They stay: their host names may lead to new servers.
     seeds: usize,
+    /// For writes: the same cluster as the locks know it. A standby may first write long after its seeds have died.
+    locks: Option<Arc<Self>>,
+    /// When `CLUSTER SLOTS` was last refused, to locks or writes.
+    refused_at: Arc<Mutex<Option<Instant>>>,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +55,10 @@ struct Map {
     explored_at: Option<Instant>,
     /// How many servers were asked to look beyond another, so that each gets its turn.
     asked: usize,
+    /// Rises when `pools` or `turn` change.
+    version: u64,
+    /// The version of the locks' map that this one has caught up with.
+    version_of_locks: u64,
 }
 
 impl Map {
@@ -60,13 +70,47 @@ impl Map {
         }
         is_due
     }
+
+    /// The index of that server's pool, which may be a new one.
+    fn add(&mut self, server: &Endpoint, like: &Pool) -> usize {
+        self.pools.iter().position(|pool| pool.endpoint().addr() == server.addr()).unwrap_or_else(|| {
+            self.version += 1;
+            self.pools.push(Arc::new(like.beside(server.clone())));
+            self.pools.len() - 1
+        })
+    }
 }
 
 impl Cluster {
     /// A cluster with those servers, and perhaps others.
     pub(crate) fn new(seeds: &[Endpoint], checks: &Checks) -> Self {
         let pools = seeds.iter().map(|seed| Arc::new(Pool::new(seed.clone(), checks.clone()))).collect();
-        Self { map: Mutex::new(Map { pools, ..Map::default() }), seeds: seeds.len() }
+        Self {
+            map: Mutex::new(Map { pools, ..Map::default() }),
+            seeds: seeds.len(),
+            locks: None,
+            refused_at: Arc::default(),
+        }
+    }
+
+    pub(crate) fn learning_from(self, locks: &Arc<Self>) -> Self {
+        Self { locks: Some(locks.clone()), refused_at: locks.refused_at.clone(), ..self }
+    }
+
+    /// Adds the servers that the locks have found, and turns to the one that they would ask.
+    pub(crate) fn catch_up(&self) {
+        let Some(locks) = &self.locks else { return };
+        let (mut map, known) = (self.map.lock(), locks.map.lock());
+        if map.version_of_locks == known.version {
+            return;
+        }
+        map.version_of_locks = known.version;
+        for (index, pool) in known.pools.iter().enumerate() {
+            let own = map.add(pool.endpoint(), pool);
+            if index == known.turn {
+                map.turn = own;
+            }
+        }
     }
 
     pub(crate) fn has_several_servers(&self) -> bool {
@@ -113,6 +157,7 @@ impl Cluster {
         map.owners.retain(|_, owner| !Arc::ptr_eq(owner, pool));
         if map.pools.get(map.turn).is_some_and(|asked| Arc::ptr_eq(asked, pool)) {
             map.turn = (map.turn + 1) % map.pools.len();
+            map.version += 1;
         }
         drop(map);
         let other = self.pool(slot).filter(|other| !Arc::ptr_eq(other, pool));
@@ -122,15 +167,39 @@ impl Cluster {
 
     /// Asks `from` for the other servers, now and then and in the background: they can redirect when the known ones fail.
     pub(crate) fn explore(self: &Arc<Self>, from: &Arc<Pool>) {
-        if !self.map.lock().is_due(EXPLORE_EVERY) {
+        if !self.is_exploring_due() {
             return;
         }
         let (cluster, from) = (self.clone(), from.clone());
         tokio::spawn(async move {
-            if let Some((from, shards)) = ask_for_shards(from).await {
+            if let Some((from, shards)) = cluster.clone().ask_for_shards(from).await {
                 cluster.learn_servers(&shards, &from);
             }
         });
+    }
+
+    /// As [`Self::explore`], for a plain address that has never redirected. Behind a tunnel, it may be the only one that
+    /// the client can reach. So the other servers count only if one of them answers.
+    pub(crate) fn discover(self: &Arc<Self>, from: &Arc<Pool>) {
+        if !self.is_exploring_due() {
+            return;
+        }
+        let (cluster, from) = (self.clone(), from.clone());
+        tokio::spawn(async move {
+            let Some((from, shards)) = cluster.clone().ask_for_shards(from).await else { return };
+            let named = shards.iter().flat_map(Shard::servers).filter_map(|to| endpoint(to, &from));
+            let others: Vec<_> = named.filter(|other| other.addr() != from.endpoint().addr()).collect();
+            for other in others.into_iter().take(ASKED_AT_ONCE) {
+                if cluster.clone().ask_for_shards(from.beside(other).into()).await.is_some() {
+                    return cluster.learn_servers(&shards, &from);
+                }
+            }
+        });
+    }
+
+    fn is_exploring_due(&self) -> bool {
+        self.map.lock().is_due(EXPLORE_EVERY)
+            && self.refused_at.lock().is_none_or(|at| at.elapsed() >= REFUSAL_COUNTS_FOR)
     }
 
     /// Asks other servers, in the background, who has `slot` and the other slots of `suspect`, which fails or hangs.
@@ -142,7 +211,8 @@ impl Cluster {
         let count = map.pools.len().min(ASKED_AT_ONCE);
         let pools = map.pools.iter().cycle().skip(map.asked % map.pools.len()).take(count);
         let others = pools.filter(|pool| !Arc::ptr_eq(pool, suspect)).cloned();
-        let mut answers: FuturesUnordered<_> = others.map(ask_for_shards).collect();
+        let mut answers: FuturesUnordered<_> =
+            others.map(|other| self.clone().ask_for_shards(other)).collect();
         map.asked = map.asked.wrapping_add(count);
         drop(map);
         let (cluster, suspect) = (self.clone(), suspect.clone());
@@ -169,7 +239,7 @@ impl Cluster {
 
     /// Adds the servers that `from` names, forgets those that have left, and turns to `from`.
     fn learn_servers(&self, shards: &[Shard], from: &Arc<Pool>) {
-        let addresses = shards.iter().flat_map(|shard| shard.replicas.iter().chain([&shard.primary]));
+        let addresses = shards.iter().flat_map(Shard::servers);
         let named = addresses.filter_map(|address| self.pool_to(address, from));
         let mut kept: HashSet<_> = named.map(|pool| Arc::as_ptr(&pool)).collect();
         let primaries = shards.iter().filter_map(|shard| self.pool_to(&shard.primary, from)).collect();
@@ -179,6 +249,7 @@ impl Cluster {
         kept.extend(map.pools.iter().take(self.seeds).map(Arc::as_ptr));
         map.pools.retain(|pool| kept.contains(&Arc::as_ptr(pool)));
         map.turn = map.pools.iter().position(|pool| Arc::ptr_eq(pool, from)).unwrap_or(0);
+        map.version += 1;
     }
 
     fn learn_successors(&self, shards: &[Shard], from: &Pool, suspect: &Arc<Pool>, slot: u16) {
@@ -193,31 +264,33 @@ impl Cluster {
         }
     }
 
-    /// `to` is `host:port`. An empty host means that of `from`.
     fn pool_to(&self, to: &str, from: &Pool) -> Option<Arc<Pool>> {
-        let (host, port) = to.rsplit_once(':')?;
-        let host = match host.trim_start_matches('[').trim_end_matches(']') {
-            "" => match from.endpoint().addr() {
-                ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => host,
-                _ => return None,
-            },
-            "?" => return None, // the endpoint does not know it
-            host => host,
-        };
-        let info = from.endpoint().at(host, port.parse().ok()?);
-        let mut map = self.map.lock();
-        if let Some(pool) = map.pools.iter().find(|pool| pool.endpoint().addr() == info.addr()) {
-            return Some(pool.clone());
+        let (server, mut map) = (endpoint(to, from)?, self.map.lock());
+        let index = map.add(&server, from);
+        map.pools.get(index).cloned()
+    }
+
+    async fn ask_for_shards(self: Arc<Self>, from: Arc<Pool>) -> Option<(Arc<Pool>, Vec<Shard>)> {
+        let answer = from.send(&Request::plain(["CLUSTER", "SLOTS"], EXPLORE_WITHIN)).await.ok()?;
+        if matches!(&answer, Value::ServerError(error) if error.code() == "NOPERM") {
+            *self.refused_at.lock() = Some(Instant::now());
         }
-        let pool = Arc::new(from.beside(info));
-        map.pools.push(pool.clone());
-        Some(pool)
+        Some((from, slots::shards(&answer).filter(|shards| !shards.is_empty())?))
     }
 }
 
-async fn ask_for_shards(from: Arc<Pool>) -> Option<(Arc<Pool>, Vec<Shard>)> {
-    let answer = from.send(&Request::plain(["CLUSTER", "SLOTS"], EXPLORE_WITHIN)).await.ok()?;
-    Some((from, slots::shards(&answer).filter(|shards| !shards.is_empty())?))
+/// `to` is `host:port`. An empty host means that of `from`.
+fn endpoint(to: &str, from: &Pool) -> Option<Endpoint> {
+    let (host, port) = to.rsplit_once(':')?;
+    let host = match host.trim_start_matches('[').trim_end_matches(']') {
+        "" => match from.endpoint().addr() {
+            ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => host,
+            _ => return None,
+        },
+        "?" => return None, // the endpoint does not know it
+        host => host,
+    };
+    Some(from.endpoint().at(host, port.parse().ok()?))
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! Opening one connection. Each step has its own time: a distant server needs many round trips, and a silent one fails the first.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -12,31 +14,38 @@ use redis::{
     RedisError, RedisResult, ServerErrorKind,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-#[cfg(feature = "tls")]
+use super::lookup::{self, Found};
+#[cfg(feature = "tls-no-provider")]
 use super::tls::files::{Files, Paths};
-#[cfg(feature = "tls")]
-use super::tls::{Connector, Tls, install_provider};
+#[cfg(feature = "tls-no-provider")]
+use super::tls::{Connector, Tls, ensure_provider};
 use super::wire::{Answer, command_of, without_arguments};
 use crate::clock;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use crate::error::ConfigError;
 use crate::quorum::{Failure, FailureKind};
+
+/// How the system, redis-rs and rustls say that the server has closed a connection.
+const CLOSED: [&str; 4] = ["broken pipe", "connection reset", "end of file", "handshake eof"];
+/// A server says why it closes a new connection, but redis-rs discards those words.
+const WHY_CLOSED: &str =
+    "check the server's maxclients and protected-mode; rediss:// uses TLS, redis:// does not";
 
 /// The settings for all servers that are not part of an address.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Access {
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) tls: Tls,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) tls_files: Option<Arc<Files>>,
     pub(crate) fallback_password: Option<Password>,
 }
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 impl Access {
     /// Reads the certificates in these files.
     pub(crate) fn with_files(mut self, paths: Option<Paths>) -> Result<Self, ConfigError> {
@@ -68,15 +77,28 @@ impl Connection {
         let answer = step(within, self.requests.send_packed_command(&command_of(words))).await;
         answer.map_err(|error| Failure::new(FailureKind::NotSent, error.to_string()))
     }
+
+    /// Whether the connection is still open. A request on a closed one would have an unknown outcome.
+    ///
+    /// On a closed connection, this PING fails at once. On an open one it is dropped before redis-rs sends it.
+    pub(super) fn is_open(&mut self) -> bool {
+        let ping = redis::cmd("PING");
+        // Otherwise tokio may return Pending only because this task has used up its budget.
+        let ping = pin!(tokio::task::unconstrained(self.requests.send_packed_command(&ping)));
+        match ping.poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(answer) => answer.is_ok(),
+            Poll::Pending => true,
+        }
+    }
 }
 
 /// How to reach one server: its address, login, database and TLS settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     pub(super) info: ConnectionInfo,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     tls: Option<Connector>,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     tls_files: Option<Arc<Files>>,
     fallback_password: Option<Password>,
 }
@@ -85,9 +107,9 @@ impl From<ConnectionInfo> for Endpoint {
     fn from(info: ConnectionInfo) -> Self {
         Self {
             info,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: None,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls_files: None,
             fallback_password: None,
         }
@@ -97,13 +119,13 @@ impl From<ConnectionInfo> for Endpoint {
 impl Endpoint {
     pub(super) fn new(info: ConnectionInfo, access: &Access) -> Result<Self, String> {
         Ok(Self {
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: match info.addr() {
                 ConnectionAddr::TcpTls { insecure: true, .. } if access.tls.is_default() => None,
                 ConnectionAddr::TcpTls { .. } => access.tls.connector()?,
                 _ => None,
             },
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls_files: access.tls_files.clone(),
             fallback_password: access.fallback_password.clone(),
             info,
@@ -164,7 +186,7 @@ impl Endpoint {
         if let ConnectionAddr::Tcp(host, port) = self.addr() {
             return step(within, start(self.socket(host, *port, within).await?, login)).await;
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if let (Some(tls), ConnectionAddr::TcpTls { host, port, .. }) = (&self.tls, self.addr()) {
             let socket = self.socket(host, *port, within).await?;
             let renewed = match &self.tls_files {
@@ -176,25 +198,28 @@ impl Endpoint {
             let stream = step(within.saturating_mul(2), tls.connect(host, socket)).await?;
             return step(within, start(stream, login)).await;
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if matches!(self.addr(), ConnectionAddr::TcpTls { .. }) {
-            install_provider();
+            ensure_provider().map_err(|why| (ErrorKind::InvalidClientConfig, why))?;
+        }
+        let mut config = without_limits();
+        if let ConnectionAddr::TcpTls { host, port, .. } = self.addr() {
+            config = config.set_dns_resolver(lookup::find(host, *port, within).await?);
         }
         let tcp = self.info.tcp_settings().clone().set_linger_time(Duration::ZERO);
         let client = Client::open(self.info.clone().set_redis_settings(login.clone()).set_tcp_settings(tcp))?;
-        let requests =
-            step(within, client.get_multiplexed_async_connection_with_config(&without_limits())).await?;
+        let requests = step(within, client.get_multiplexed_async_connection_with_config(&config)).await?;
         Ok(Connection { requests, _driver: None })
     }
 
     async fn socket(&self, host: &str, port: u16, within: Duration) -> io::Result<TcpStream> {
+        let Found { addresses, failure } = lookup::find(host, port, within).await?;
         // All addresses at once, as redis-rs does: one that hangs costs no time.
-        let addresses = step(within, lookup_host((host, port))).await?;
-        let attempts: Vec<_> = addresses.map(TcpStream::connect).map(Box::pin).collect();
-        if attempts.is_empty() {
-            return Err(io::ErrorKind::AddrNotAvailable.into());
-        }
-        let (socket, _) = step(within, select_ok(attempts)).await?;
+        let attempts = addresses.into_iter().map(TcpStream::connect).map(Box::pin);
+        let (socket, _) = step(within, select_ok(attempts)).await.map_err(|error| match failure {
+            Some(why) => io::Error::new(error.kind(), format!("{why}; at its last address: {error}")),
+            None => error,
+        })?;
         let (settings, options) = (self.info.tcp_settings(), SockRef::from(&socket));
         socket.set_nodelay(settings.nodelay())?;
         // A normal close would leave the kernel to deliver requests that were given up, when a partition ends.
@@ -246,7 +271,16 @@ fn not_sent(error: &RedisError) -> Failure {
             "this program always verifies certificates: remove #insecure from the address",
         );
     }
-    Failure::new(kind, without_arguments(&text))
+    let text = without_arguments(&text);
+    if CLOSED.iter().any(|words| text.to_ascii_lowercase().contains(words)) {
+        return Failure::new(kind, format!("{text} ({WHY_CLOSED})"));
+    }
+    Failure::new(kind, text)
+}
+
+/// Whether the server has closed a new connection, as it does at `maxclients`.
+pub(super) fn is_turned_away(failure: &Failure) -> bool {
+    failure.text.contains(WHY_CLOSED)
 }
 
 /// Whether the server will refuse it again: a wrong login, or a database that does not exist or is not allowed. redis-rs

@@ -11,7 +11,10 @@ pub(crate) mod wire;
 
 mod cluster;
 mod deferral;
+mod greeting;
 mod group_commit;
+mod idle;
+mod lookup;
 mod query;
 mod receipts;
 mod sentinel;

@@ -11,25 +11,24 @@
 //! The `ConnectionManager` of redis-rs cannot check a new connection before its first use, and keeps a connection that has
 //! stopped answering.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use redis::{ServerError, Value};
-use tokio::runtime::{self, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::connect::{Connection, Endpoint, no_connection};
+use super::connect::{Connection, Endpoint, is_turned_away, no_connection};
 use super::deferral::{HELD_MAX, OpenRequests, Read, Traffic, deferred};
 use super::group_commit::GroupCommit;
 use super::identity::Identity;
+use super::idle::{Epoch, Idle, SURELY_OPEN};
 use super::receipts::{Route, in_doubt};
-use super::request::{Request, deadline, no_answer};
+use super::request::{Kind, Request, deadline, no_answer};
 use super::shared::{Exchange, SharedConnection};
 use super::wire::{Answer, bytes, line, refusal};
 use crate::mutex::Mutex;
@@ -39,10 +38,6 @@ use crate::quorum::{Failure, FailureKind};
 const WAITING_MAX: usize = 48;
 /// How long a further one waits for a connection. Then it fails with `Refused`.
 const WAITING_PATIENCE: Duration = Duration::from_millis(50);
-/// How long an idle connection is used again: servers and routers may close it.
-const IDLE_FOR: Duration = Duration::from_secs(60);
-/// A connection that was used this recently is not checked.
-const SURELY_OPEN: Duration = Duration::from_millis(10);
 
 /// What a new shared connection must confirm before its first request, and the traffic that it joins.
 #[derive(Clone, Debug, Default)]
@@ -55,8 +50,7 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    async fn open(&self, endpoint: &Endpoint, within: Duration) -> Result<Connection, Failure> {
-        let mut connection = endpoint.open(within).await?;
+    async fn pass(&self, mut connection: Connection, within: Duration) -> Result<Connection, Failure> {
         if self.is_primary {
             check_primary(connection.ask(&["ROLE"], within).await?)?;
         }
@@ -69,24 +63,6 @@ impl Checks {
 
 type Connecting = Shared<BoxFuture<'static, Result<Arc<SharedConnection>, Failure>>>;
 
-/// A connection of an earlier epoch is not used again.
-struct Epoch<T> {
-    epoch: u64,
-    runtime: runtime::Id,
-    connection: T,
-    used_at: Instant,
-}
-
-impl<T> Epoch<T> {
-    fn new(epoch: u64, connection: T) -> Self {
-        Self { epoch, runtime: Handle::current().id(), connection, used_at: Instant::now() }
-    }
-
-    fn is_recent(&self, epoch: u64) -> bool {
-        self.epoch == epoch && self.used_at.elapsed() < IDLE_FOR
-    }
-}
-
 /// The connections to one server.
 pub(crate) struct Pool {
     endpoint: Endpoint,
@@ -98,7 +74,7 @@ pub(crate) struct Pool {
     epoch: AtomicU64,
     /// One for each runtime.
     shared: Mutex<Vec<Epoch<Connecting>>>,
-    idle: Mutex<Vec<Epoch<Connection>>>,
+    idle: Idle,
 }
 
 impl Pool {
@@ -111,7 +87,7 @@ impl Pool {
             commits: GroupCommit::new(),
             epoch: AtomicU64::new(0),
             shared: Mutex::default(),
-            idle: Mutex::default(),
+            idle: Idle::default(),
         }
     }
 
@@ -261,17 +237,37 @@ impl Pool {
     /// Sends `request` on a connection of its own, which closes if this future is dropped.
     async fn send_alone(&self, request: &Request, within: Duration) -> Answer {
         let epoch = self.epoch();
-        let mut connection = match self.idle() {
+        let mut connection = match self.idle.take(epoch) {
             Some(idle) => idle,
-            None => Box::pin(self.endpoint.open(request.within)).await?,
+            None => Box::pin(self.open_alone(request)).await?,
         };
         let answer = timeout_at(deadline(within), request.exchange(&mut connection.requests)).await;
         let answer = answer.unwrap_or_else(|_| Err(no_answer(within)));
         self.give_up_if_broken(&answer, epoch);
         if answer.is_ok() && epoch == self.epoch() {
-            self.idle.lock().push(Epoch::new(epoch, connection));
+            self.idle.put(Epoch::new(epoch, connection));
         }
         answer
+    }
+
+    /// A waiter that gets no connection fails with `Refused` if it can poll on the shared one instead.
+    async fn open_alone(&self, request: &Request) -> Result<Connection, Failure> {
+        // The limit is for all runtimes together: make room for a new connection.
+        self.idle.close_one_if_more_than(self.waiting.available_permits());
+        self.endpoint.open(request.within).await.map_err(|failure| match (request.kind, failure.kind) {
+            (Kind::Waiting(_), FailureKind::NotSent) if self.is_connected() => {
+                Failure::new(FailureKind::Refused, failure.text)
+            }
+            _ => failure,
+        })
+    }
+
+    /// Whether this runtime's shared connection is open.
+    fn is_connected(&self) -> bool {
+        let own = (self.epoch(), Handle::current().id());
+        self.shared.lock().iter().any(|shared| {
+            (shared.epoch, shared.runtime) == own && shared.connection.peek().is_some() && is_usable(shared)
+        })
     }
 
     fn epoch(&self) -> u64 {
@@ -301,17 +297,22 @@ impl Pool {
             return (epoch, shared.connection.clone());
         }
         // Some time must be left to turn to another server of a cluster.
-        let connection = self.connect(within.mul_f32(0.875));
+        let connection = self.connect(epoch, within.mul_f32(0.875));
         shared.retain(|other| other.runtime != runtime && other.is_recent(epoch) && is_usable(other));
         shared.push(Epoch::new(epoch, connection.clone()));
         (epoch, connection)
     }
 
     /// Opens a shared connection in the background: the request that starts it may be dropped before.
-    fn connect(&self, within: Duration) -> Connecting {
-        let (endpoint, checks) = (self.endpoint.clone(), self.checks.clone());
+    fn connect(&self, epoch: u64, within: Duration) -> Connecting {
+        let (endpoint, checks, idle) = (self.endpoint.clone(), self.checks.clone(), self.idle.clone());
         let connecting = tokio::spawn(async move {
-            let opened = checks.open(&endpoint, within).await;
+            let opened = match endpoint.open(within).await {
+                // A wait may have got the last connection that the server takes, and its lock needs renewals.
+                Err(failure) if is_turned_away(&failure) => idle.take(epoch).ok_or(failure),
+                opened => opened,
+            };
+            let opened = async { checks.pass(opened?, within).await }.await;
             if let (Err(Failure { kind: FailureKind::NotSent, .. }), Some(identity)) =
                 (&opened, checks.identity)
             {
@@ -322,24 +323,10 @@ impl Pool {
         let connected = async {
             connecting.await.unwrap_or_else(|_| Err(Failure::new(FailureKind::NotSent, "the runtime ended")))
         };
-        connected.boxed().shared()
-    }
-
-    fn idle(&self) -> Option<Connection> {
-        let (epoch, runtime) = (self.epoch(), Handle::current().id());
-        let mut idle = self.idle.lock();
-        idle.retain(|idle| idle.is_recent(epoch));
-        while let Some(last) = idle.iter().rposition(|idle| idle.runtime == runtime) {
-            let mut idle = idle.remove(last);
-            if idle.used_at.elapsed() < SURELY_OPEN || is_open(&mut idle.connection) {
-                return Some(idle.connection);
-            }
-        }
-        // The limit is for all runtimes together: make room for a new connection.
-        if idle.len() > self.waiting.available_permits() {
-            idle.remove(0);
-        }
-        None
+        let connected = connected.boxed().shared();
+        // If nobody awaited it, it would still seem to be connecting, and a later request would get its old result.
+        tokio::spawn(connected.clone().map(drop));
+        connected
     }
 }
 
@@ -366,20 +353,7 @@ fn is_usable(shared: &Epoch<Connecting>) -> bool {
         None => true,
         Some(Ok(open)) => open
             .connection()
-            .is_some_and(|mut connection| shared.used_at.elapsed() < SURELY_OPEN || is_open(&mut connection)),
+            .is_some_and(|mut connection| shared.used_at.elapsed() < SURELY_OPEN || connection.is_open()),
         Some(Err(_)) => false,
-    }
-}
-
-/// Whether the connection is still open. A request on a closed one would have an unknown outcome.
-///
-/// On a closed connection, this PING fails at once. On an open one it is dropped before redis-rs sends it.
-fn is_open(connection: &mut Connection) -> bool {
-    let ping = redis::cmd("PING");
-    // Otherwise tokio may return Pending only because this task has used up its budget.
-    let ping = pin!(tokio::task::unconstrained(connection.requests.send_packed_command(&ping)));
-    match ping.poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(answer) => answer.is_ok(),
-        Poll::Pending => true,
     }
 }

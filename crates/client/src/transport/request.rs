@@ -7,6 +7,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{Arg, Cmd, ErrorKind, Pipeline, RedisResult, ToRedisArgs, Value};
 use tokio::time::Instant;
 
+use super::greeting::Greeting;
 use super::wire::{Answer, UNREADABLE_ERROR, command_of};
 use crate::clock;
 use crate::quorum::{Command, Failure, FailureKind};
@@ -86,6 +87,8 @@ pub(crate) struct Request {
     pub(super) cmds: Vec<Cmd>,
     /// Whether to send ASKING first: the key is being moved to this server.
     pub(super) asking: bool,
+    /// Set while `HELLO` may have to be sent first.
+    pub(super) greeting: Option<Arc<Greeting>>,
     pub(super) kind: Kind,
     pub(super) role: Role,
     /// How long a round trip may take, also each of connecting.
@@ -94,7 +97,7 @@ pub(crate) struct Request {
 
 impl Request {
     pub(crate) const fn new(cmds: Vec<Cmd>, kind: Kind, within: Duration) -> Self {
-        Self { cmds, asking: false, kind, role: Role::Other, within }
+        Self { cmds, asking: false, greeting: None, kind, role: Role::Other, within }
     }
 
     pub(crate) fn with_role(self, role: Role) -> Self {
@@ -150,6 +153,9 @@ impl Request {
 
     pub(super) async fn exchange(&self, connection: &mut MultiplexedConnection) -> Answer {
         if let (false, [cmd]) = (self.asking, self.cmds.as_slice()) {
+            if let Some(greeting) = self.greeting.as_ref().filter(|greeting| greeting.is_due()) {
+                return outcome(Box::pin(greeting.send_before(cmd, connection)).await);
+            }
             return outcome(connection.send_packed_command(cmd).await);
         }
         let asking = usize::from(self.asking);

@@ -8,6 +8,7 @@ use redis::Value;
 use super::cluster::Cluster;
 use super::connect::Endpoint;
 use super::deferral::Traffic;
+use super::greeting::Greeting;
 use super::identity::Identity;
 use super::pool::{Checks, Pool};
 use super::request::{Kind, Limit, Request, deadline, left};
@@ -56,6 +57,8 @@ pub(crate) struct Server {
     target: Target,
     router: Router,
     traffic: Arc<Traffic>,
+    /// For a single server that may be part of a cluster.
+    greeting: Option<Arc<Greeting>>,
 }
 
 /// What to do about an answer that is not final.
@@ -71,16 +74,23 @@ enum Next {
 impl Server {
     /// `identity` is set for the nodes of a quorum.
     pub(crate) fn new(target: Target, identity: Option<Identity>) -> Self {
-        Self::with_traffic(target, identity, Arc::default())
+        Self::sharing(target, identity, None)
     }
 
     /// The same server, with connections of its own.
     pub(crate) fn beside(&self) -> Self {
-        Self::with_traffic(self.target.clone(), None, self.traffic.clone())
+        Self::sharing(self.target.clone(), None, Some(self))
     }
 
-    fn with_traffic(target: Target, identity: Option<Identity>, traffic: Arc<Traffic>) -> Self {
+    /// It knows what the connections for `locks` learn.
+    fn sharing(target: Target, identity: Option<Identity>, locks: Option<&Self>) -> Self {
+        let traffic = locks.map(|locks| locks.traffic.clone()).unwrap_or_default();
         let checks = Checks { identity, is_primary: false, traffic: traffic.clone() };
+        let cluster = |seeds| match locks.map(|locks| &locks.router) {
+            Some(Router::Cluster(locks)) => Cluster::new(seeds, &checks).learning_from(locks),
+            _ => Cluster::new(seeds, &checks),
+        };
+        let mut greeting = None;
         let router = match &target.topology {
             // Redirects could lead several nodes of a quorum to one server.
             Topology::Single(endpoint) if checks.identity.is_some() => {
@@ -88,12 +98,13 @@ impl Server {
             }
             // It may turn out to be part of a cluster.
             Topology::Single(endpoint) => {
-                Router::Cluster(Cluster::new(std::slice::from_ref(endpoint), &checks).into())
+                greeting = Some(locks.and_then(|locks| locks.greeting.clone()).unwrap_or_default());
+                Router::Cluster(cluster(std::slice::from_ref(endpoint)).into())
             }
-            Topology::Cluster(seeds) => Router::Cluster(Cluster::new(seeds, &checks).into()),
+            Topology::Cluster(seeds) => Router::Cluster(cluster(seeds).into()),
             Topology::Sentinel(sentinels) => Router::Sentinel(Arc::new(Primary::new(sentinels, checks))),
         };
-        Self { target, router, traffic }
+        Self { target, router, traffic, greeting }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -141,6 +152,7 @@ impl Server {
             Router::Fixed(pool) => Ok(pool.clone()),
             Router::Sentinel(primary) => primary.pool(request).await,
             Router::Cluster(cluster) => {
+                cluster.catch_up();
                 cluster.pool(slot).ok_or_else(|| Failure::new(FailureKind::NotSent, "no server is known"))
             }
         }
@@ -151,6 +163,7 @@ impl Server {
         // After `until`, it tries no other server.
         let (slot, mut until) = (slot(key), deadline(request.within));
         let mut pool = self.pool(&request, slot).await?;
+        self.add_greeting(&mut request);
         let mut answer = self.send_to(&pool, &request, key, slot).await;
         for hop in 0..HOPS_MAX {
             // A redirect is a step of connecting, and so has its own time.
@@ -171,10 +184,12 @@ impl Server {
             };
             answer = self.send_to(&pool, &request, key, slot).await;
         }
-        if let (Router::Cluster(cluster), Ok(_)) = (&self.router, &answer)
-            && self.is_cluster()
-        {
-            cluster.explore(&pool);
+        if let (Router::Cluster(cluster), Ok(_)) = (&self.router, &answer) {
+            if self.is_cluster() {
+                cluster.explore(&pool);
+            } else if self.greeting.as_ref().is_some_and(|greeting| greeting.is_cluster() == Some(true)) {
+                cluster.discover(&pool);
+            }
         }
         match (&self.router, answer) {
             // The servers of one cluster were given as a quorum.
@@ -186,6 +201,16 @@ impl Server {
                 Err(Failure::new(failure.kind, format!("{}: {}", pool.endpoint().addr(), failure.text)))
             }
             (_, answer) => answer,
+        }
+    }
+
+    /// Only the module's commands get one: a proxy that passes only scripts may close the connection after `HELLO`.
+    fn add_greeting(&self, request: &mut Request) {
+        if let Some(greeting) = &self.greeting
+            && greeting.is_cluster().is_none()
+            && (request.role.can_be_deferred() || matches!(request.kind, Kind::Waiting(_)))
+        {
+            request.greeting = Some(greeting.clone());
         }
     }
 

@@ -236,13 +236,13 @@ async fn send(request: &Request, defers: bool, connection: &mut MultiplexedConne
         return request.exchange(connection).await;
     }
     let cmds = request.cmds.iter().map(|cmd| deferred(&request.role, cmd)).collect();
-    Request { cmds, role: request.role.clone(), ..*request }.exchange(connection).await
+    Request { cmds, role: request.role.clone(), greeting: None, ..*request }.exchange(connection).await
 }
 
 /// Asks whether the server can defer, by the same route as `request` and as patiently.
 fn question(lock: &[u8], request: &Request) -> Request {
     let cmds = vec![command_of([b"LOCK.INFO", lock])];
-    Request { cmds, kind: Kind::Plain(request.patience()), role: Role::Info, ..*request }
+    Request { cmds, kind: Kind::Plain(request.patience()), role: Role::Info, greeting: None, ..*request }
 }
 
 /// Counts a request, and ensures that a write does not run after its limit, even if its future is dropped.

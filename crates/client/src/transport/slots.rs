@@ -19,6 +19,12 @@ pub(super) struct Shard {
     pub(super) replicas: Vec<String>,
 }
 
+impl Shard {
+    pub(super) fn servers(&self) -> impl Iterator<Item = &String> {
+        self.replicas.iter().chain([&self.primary])
+    }
+}
+
 /// The shards in an answer to `CLUSTER SLOTS`.
 pub(super) fn shards(answer: &Value) -> Option<Vec<Shard>> {
     answer.as_sequence()?.iter().map(shard).collect()

@@ -15,6 +15,7 @@ mod cancel;
 mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
+mod connecting;
 mod deferral;
 mod distance;
 mod durable;
@@ -35,6 +36,7 @@ mod released;
 mod replica_wait;
 mod round_trips;
 mod runtimes;
+mod seeds;
 mod sentinel;
 mod soak;
 mod transactions;

@@ -1,5 +1,5 @@
 //! TLS with the user's authorities and certificate. redis-rs takes no verifier, so the handshake is made here.
-#![cfg(feature = "tls")]
+#![cfg(feature = "tls-no-provider")]
 
 pub(crate) mod files;
 mod verifier;
@@ -19,6 +19,8 @@ use tokio_rustls::client::TlsStream;
 use self::verifier::LenientVerifier;
 
 const NO_AUTHORITY: &str = "the authorities contain no certificate as BEGIN CERTIFICATE; `openssl x509 -in FILE` converts other forms";
+const NO_PROVIDER: &str =
+    "with the feature `tls-no-provider`, call `CryptoProvider::install_default` of rustls first";
 const FOREIGN_KEY: &str = "the client's key does not belong to its certificate";
 const UNSUPPORTED_KEY: &str =
     "the client's key must be RSA of 2048 to 4096 bits (not RSA-PSS), P-256, P-384 or Ed25519";
@@ -49,7 +51,7 @@ impl Tls {
 
     /// `None` without settings on a system without authorities: redis-rs may have its own.
     pub(super) fn connector(&self) -> Result<Option<Connector>, String> {
-        install_provider();
+        ensure_provider()?;
         let builder = ClientConfig::builder();
         let provider = builder.crypto_provider().clone();
         let builder = match &self.authorities {
@@ -93,9 +95,11 @@ impl fmt::Debug for Connector {
     }
 }
 
-/// rustls panics if it cannot choose a provider of cryptography. Unless the program has set one, it is ring.
-pub(super) fn install_provider() {
+/// rustls panics if it cannot choose a provider of cryptography. With the feature `tls` it is ring, unless the program has set one.
+pub(super) fn ensure_provider() -> Result<(), &'static str> {
+    #[cfg(feature = "tls")]
     let _ = rustls::crypto::ring::default_provider().install_default();
+    CryptoProvider::get_default().map(drop).ok_or(NO_PROVIDER)
 }
 
 fn roots(authorities: &[CertificateDer<'_>]) -> Result<RootCertStore, String> {
