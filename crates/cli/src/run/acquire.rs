@@ -18,6 +18,8 @@ use crate::text;
 
 /// A server that has closed a connection because a replica lags calls that replica missing within this time.
 const PAUSE_BEGINS: Duration = Duration::from_millis(200);
+/// How long `--no-wait` gives DNS. A name server that is down costs 5 s.
+const SLOW_LOOKUP: Duration = Duration::from_secs(7);
 /// How long after the end of a wait lockfence asks whether the servers answer at all.
 const OVERDUE: Duration = Duration::from_millis(50);
 /// How long they may take for each round trip then, unless the user has chosen a timeout.
@@ -91,7 +93,12 @@ pub(super) async fn acquire(client: &Lockfence, args: &Run, admin: &Admin) -> Re
 /// When a pause begins, the server closes the connection without a reason. Only the next request learns the reason.
 async fn try_once(client: &Lockfence, args: &Run) -> Result<Held, Error> {
     let ask = || client.acquire(args.lock.as_bytes(), options(args, Wait::No));
-    let closed = match ask().await {
+    let (begin, mut answer) = (Instant::now(), ask().await);
+    // Each job is a new process, and so has no addresses from an earlier lookup.
+    while args.no_wait && begin.elapsed() < SLOW_LOOKUP && answer.as_ref().is_err_and(awaits_lookup) {
+        answer = ask().await;
+    }
+    let closed = match answer {
         Err(Error::Indeterminate(cause)) if failure::is_closed_connection(&cause) => {
             Error::Indeterminate(cause)
         }
@@ -100,6 +107,11 @@ async fn try_once(client: &Lockfence, args: &Run) -> Result<Held, Error> {
     sleep(PAUSE_BEGINS).await;
     // The holder may be the first request, which is still being released.
     ask().await.map_err(|error| if matches!(error, Error::NoQuorum(_)) { error } else { closed })
+}
+
+fn awaits_lookup(error: &Error) -> bool {
+    let Error::NoQuorum(nodes) = error else { return false };
+    nodes.iter().any(|node| node.cause.contains("DNS lookup of") && !node.cause.contains("last address"))
 }
 
 /// Returns if the wait has ended and the servers do not answer. The client would give them several timeouts more.
