@@ -57,6 +57,14 @@ def locks(client: redis.Redis) -> Lockfence:
 
 
 @pytest.fixture
+def mistakes(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> pytest.LogCaptureFixture:
+    """The log, complete even on a busy machine. It leaves out the outages of earlier tests' quorums."""
+    monkeypatch.setattr("lockfence.transport.log.PATIENCE", 60)
+    monkeypatch.setattr(caplog.handler, "filters", [lambda record: record.module != "outages"])
+    return caplog
+
+
+@pytest.fixture
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """For tests that need every server of a quorum in each step. Otherwise a slow one is left out."""
     for constant in ("round.GRACE", "messages.CONNECT_GRACE", "terms.SHORT_TIMEOUT"):

@@ -230,7 +230,7 @@ def test_clients_of_one_pool_keep_their_own_ways(server: Server, client: redis.R
         single.select(0)
 
 
-def test_a_write_that_passes_no_hook_is_reported_once(server: Server, name: str, caplog: Any) -> None:
+def test_a_write_that_passes_no_hook_is_reported_once(server: Server, name: str, mistakes: Any) -> None:
     class Packing(redis.Redis):
         """As a later driver might send."""
 
@@ -241,10 +241,10 @@ def test_a_write_that_passes_no_hook_is_reported_once(server: Server, name: str,
     private.warn_once.cache_clear()
     with Lockfence(Packing(port=server.port)).lock(name) as lock:
         assert [lock.call("INCR", data(name)) for _ in range(2)] == [1, 2]
-    assert ["can run twice" in record.message for record in caplog.records] == [True]
+    assert ["can run twice" in record.message for record in mistakes.records] == [True]
 
 
-def test_a_write_through_an_unknown_client_is_reported_once(client: redis.Redis, name: str, caplog: Any) -> None:
+def test_a_write_through_an_unknown_client_is_reported_once(client: redis.Redis, name: str, mistakes: Any) -> None:
     class Router:
         """As redis-py's `MultiDBClient`, which repeats a command whose reply is lost."""
 
@@ -259,15 +259,15 @@ def test_a_write_through_an_unknown_client_is_reported_once(client: redis.Redis,
         Fence(pipeline, name, 1).call("INCR", data(name))
         pipeline.execute()
     Fence(Router(), name, 1).check()
-    assert not caplog.records
+    assert not mistakes.records
     assert [Fence(Router(), name, 1).call("INCR", data(name)) for _ in range(2)] == [2, 3]
-    assert ["can run twice" in record.message for record in caplog.records] == [True]
+    assert ["can run twice" in record.message for record in mistakes.records] == [True]
 
 
-def test_a_missing_private_name_is_reported_once(caplog: Any) -> None:
+def test_a_missing_private_name_is_reported_once(mistakes: Any) -> None:
     private.warn_once.cache_clear()
     client = redis.Sentinel([("127.0.0.1", 1)]).master_for("main")
     del client.connection_pool.sentinel_manager._force_master_ip
     for _ in range(2):
         Lockfence(client)
-    assert ["has no _force_master_ip" in record.message for record in caplog.records] == [True]
+    assert ["has no _force_master_ip" in record.message for record in mistakes.records] == [True]

@@ -156,7 +156,7 @@ def any_server_has_a_cache(server: Server, monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.long
 @pytest.mark.usefixtures("any_server_has_a_cache")
 @pytest.mark.parametrize("row", cover(OPTIONS, is_possible), ids=lambda row: ",".join(map(str, row.values())))
-def test_the_same_outcome(server: Server, name: str, row: Row, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_same_outcome(server: Server, name: str, row: Row, mistakes: pytest.LogCaptureFixture) -> None:
     private.warn_once.cache_clear()
     client, admin = client_for(row, server.port, name), server.client()
     prefix = PREFIX if row["subclass"] == "prefixes" else ""
@@ -193,7 +193,7 @@ def test_the_same_outcome(server: Server, name: str, row: Row, caplog: pytest.Lo
 
     run(client, name, work)
     eventually(lambda: name not in [each["name"] for each in admin.client_list()])
-    assert is_stubbed or not caplog.records
+    assert is_stubbed or not mistakes.records
 
 
 @pytest.mark.usefixtures("any_server_has_a_cache")

@@ -65,12 +65,12 @@ def test_a_wrong_option_is_named(locks, name, options):
         locks.lock(name, **options).acquire()
 
 
-def test_loose_values_keep_their_meaning(locks, name, caplog):
+def test_loose_values_keep_their_meaning(locks, name, mistakes):
     for shared, mode in [(0, "exclusive"), ("", "exclusive"), (1, "shared"), ("True", "shared")]:
         with locks.lock(name, shared=shared, blocking_timeout=1):
             assert locks.info(name).mode == mode
     assert [locks.lock(name, timeout).timeout for timeout in (1, True, True)] == [1, 1, 1]
-    assert caplog.messages == ["lockfence: timeout is a time, and True counts as 1 second"]
+    assert mistakes.messages == ["lockfence: timeout is a time, and True counts as 1 second"]
 
 
 @pytest.mark.parametrize("option", ["limit", "min_replicas"])
@@ -186,12 +186,12 @@ def test_max_hold(anywhere, name):
         eventually(lambda: anywhere.info(name).ttl > 500)
 
 
-def test_an_odd_name_gets_one_warning(locks, name, caplog):
+def test_an_odd_name_gets_one_warning(locks, name, mistakes):
     odd = [name + "\r", name + "\r", f" {name}".encode(), "\ufeff" + name]
     for given in [*odd, name + " ü\u00a0x", b"\xff\x00" + name.encode()]:
         with locks.lock(given) as lock:
             assert lock.name == given
-    assert [message.isprintable() and name in message for message in caplog.messages] == [True] * 3
+    assert [message.isprintable() and name in message for message in mistakes.messages] == [True] * 3
 
 
 def test_errors_name_their_cause(start):

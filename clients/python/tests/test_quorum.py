@@ -163,13 +163,13 @@ def test_a_server_has_one_vote(servers: list[Server], name: str) -> None:
 @pytest.mark.usefixtures("patient")
 @pytest.mark.parametrize("hosts", [["localhost"] * 3, ["localhost", "127.0.0.1", "localhost"]])
 def test_databases_of_one_server_get_one_warning(
-    server: Server, name: str, hosts: list[str], caplog: pytest.LogCaptureFixture
+    server: Server, name: str, hosts: list[str], mistakes: pytest.LogCaptureFixture
 ) -> None:
     locks = Lockfence([server.client(host=host, db=db) for db, host in enumerate(hosts)])
     for _ in range(2):
         with locks.lock(name) as lock:
             assert lock.owned()
-    assert ["same server" in message for message in caplog.messages] == [True]
+    assert ["same server" in message for message in mistakes.messages] == [True]
 
 
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])

@@ -67,6 +67,10 @@ class Attempt:
         if self.deadline.has_time(port.now()):
             place = Place(self.terms, self._owner, 0, self.deadline)
             token = yield from self._queue(port, place, may_block)
+            if may_block and place.lacks_connection and self._has_time(port):
+                # The shared connection may be open. If not, it goes on opening, however slow the name server is.
+                may_block = False
+                token = yield from self._queue(port, place, may_block)
             if token is None and (
                 self.failures or self.deadline.is_called_off or (not may_block and self._has_time(port))
             ):

@@ -32,6 +32,7 @@ class Cause(Enum):
 
 
 FINAL_CODES = frozenset({"ERR", "WRONGTYPE", "NOAUTH", "NOPERM", "WRONGPASS", "EXHAUSTED"})
+TOO_MANY_CLIENTS = "ERR max number of clients"
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +49,7 @@ class Failure:
         code = line.partition(" ")[0]
         if line.startswith("ERR MINTOKEN") and "too far ahead" in line:
             return cls(Cause.TOO_FAR_AHEAD, line, code)
-        is_final = code in FINAL_CODES and not line.startswith("ERR max number of clients")
+        is_final = code in FINAL_CODES and not line.startswith(TOO_MANY_CLIENTS)
         return cls(Cause.FINAL if is_final else Cause.REFUSED, line, code)
 
 
@@ -119,6 +120,13 @@ class Request:
     def is_in_doubt(self) -> bool:
         """Whether the server may have run it without saying so."""
         return self.cause is not None and (self.was_cut_off or (self.is_sent and self.cause is Cause.SILENT))
+
+    @property
+    def found_no_connection(self) -> bool:
+        """A connection without a handshake is refused in the reply to its first request."""
+        if self.cause is Cause.REFUSED:
+            return bool(self.reply.text.startswith(TOO_MANY_CLIENTS))
+        return self.cause is Cause.SILENT and not self.is_sent
 
     @property
     def lease_is_gone(self) -> bool:

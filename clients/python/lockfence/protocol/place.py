@@ -22,6 +22,7 @@ class Place:
     may_exist = False  # or have become a lease
     asked = 0.0  # when the latest request was sent
     was_renewed = False  # during the last `wait`
+    lacks_connection = False  # the latest request found none
     _suspect: tuple[bytes, int] | None = None  # an owner that the others deny, and its highest ttl-ms meanwhile
 
     def __init__(self, terms: Terms, owner: bytes, server: int, deadline: Deadline) -> None:
@@ -51,6 +52,7 @@ class Place:
         request = yield from deliver(port, self.server, command, deadline.latest, deadline.is_wanted)
         if not isinstance(request.reply, Failure) or request.is_in_doubt:
             self.may_exist = True
+        self.lacks_connection = request.found_no_connection
         return request
 
     def _look_for_stray(self, port: Port, lease: dict[bytes, Any]) -> Steps[None]:

@@ -73,7 +73,7 @@ class Terms:
         return self.no_majority_without(sum(failure.cause is Cause.FINAL for failure in failures.values()))
 
     def explain(self, failures: Failures) -> str:
-        return "; ".join(f"{self.server_names[server]}: {_why(failure)}" for server, failure in failures.items())
+        return "; ".join(f"{self.server_names[server]}: {reason(failure)}" for server, failure in failures.items())
 
     def acquire(self, owner: bytes, timeout: float, min_token: int | None = None) -> Command:
         return Command(self.name, (*self._acquire(owner), *_at_least(min_token), b"WITHINFO"), timeout)
@@ -154,7 +154,7 @@ def milliseconds(seconds: float) -> int:
     return max(ceil(min(round(seconds * 1000, 3), MAX_TTL_MS)), 1)
 
 
-def _why(failure: Failure) -> str:
+def reason(failure: Failure) -> str:
     if NO_MODULE.match(failure.text):  # the rest of the reply repeats the owner
         return f"the lockfence module is not loaded on this server ({failure.text.partition(',')[0]}); {SENTINEL_HINT}"
     if "unknown command 'SELECT'" in failure.text:

@@ -9,6 +9,7 @@ The files here serve those folders, and import none of them:
     clients, private   the user's clients of redis-py or valkey-py
     coroutines         the same code for threads and for asyncio
     local_queue        waiting within the process
+    log                warnings that no handler can hold up
     resp               the wire format
     clock, host, tcp   time, threads and sockets
 """

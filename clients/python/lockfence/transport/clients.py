@@ -30,6 +30,9 @@ CLASS_NAMES = {"redis": ("Redis", "RedisCluster"), "valkey": ("Valkey", "ValkeyC
 NATIVE_PACKERS = {"redis": "hiredis", "valkey": "libvalkey"}
 CODES = {"NoScriptError": "NOSCRIPT", "NoPermissionError": "NOPERM", "ClusterCrossSlotError": "CROSSSLOT"}
 CONNECT_TIMEOUT = 5.0
+CONNECT_TIMEOUT_WITH_LOOKUP = 6.0
+"""asyncio's timeout includes the lookup of a name, and glibc waits 5 seconds for a name server that is down."""
+IP_ADDRESS = re.compile(r"[\d.]+|.*:.*")
 FAILOVER_RETRIES = 3
 MOST_RETRIES = 100
 KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPALIVE": 5, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}  # each system knows some
@@ -118,13 +121,25 @@ class Adapter:
     async def node_at(self, address: Address) -> Any:
         """The cluster client's node. After a failover it may not know that address yet."""
         if self.is_async:
-            await self._client.initialize()
+            await self._initialize(address)
         if (node := self._client.get_node(*address)) is None:
             nodes = self._client.nodes_manager
-            kind = import_module(f"{self._package}{'.asyncio' * self.is_async}.cluster").ClusterNode
-            node = kind(*address, "primary", **(nodes.connection_kwargs if self.is_async else {}))
+            node = self._new_node(address)
             nodes.nodes_cache = {**nodes.nodes_cache, node.name: node}
         return node
+
+    async def _initialize(self, primary: Address) -> None:
+        """Locks do not use the client, so its seeds may have died before its first command."""
+        try:
+            await self._client.initialize()
+        except getattr(self.errors, f"{CLASS_NAMES[self._package][1]}Exception"):
+            nodes, node = self._client.nodes_manager, self._new_node(primary)
+            nodes.startup_nodes = {node.name: node, **nodes.startup_nodes}
+            await self._client.initialize()
+
+    def _new_node(self, address: Address) -> Any:
+        kind = import_module(f"{self._package}{'.asyncio' * self.is_async}.cluster").ClusterNode
+        return kind(*address, "primary", **(self._client.nodes_manager.connection_kwargs if self.is_async else {}))
 
     def pool_of(self, node: object) -> Any:
         """For threads."""
@@ -237,6 +252,8 @@ class Adapter:
             settings |= keepalive_settings()
         if address:
             settings["host"], settings["port"] = address
+        if self.is_async and not IP_ADDRESS.fullmatch(str(settings.get("host"))):
+            settings["socket_connect_timeout"] = CONNECT_TIMEOUT_WITH_LOOKUP
         return (users.get("connection_class") or self._pool.connection_class)(**settings)
 
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import logging
 from functools import cache
 from typing import Any
 
-log = logging.getLogger("lockfence")
+from . import log
 
 
 def attribute(target: object, name: str, default: Any, consequence: str) -> Any:
@@ -19,7 +18,7 @@ def attribute(target: object, name: str, default: Any, consequence: str) -> Any:
 
 @cache
 def warn_once(problem: str) -> None:
-    log.warning("lockfence: %s. Upgrade lockfence, or use a version of the driver that it was tested with", problem)
+    log.warn("lockfence: %s. Upgrade lockfence, or use a version of the driver that it was tested with", problem)
 
 
 def is_mock(target: object) -> bool:

@@ -8,7 +8,9 @@ client were chosen for other commands.
     aio                        the driver for asyncio
     router                     which connection a request takes
     link, exchange             one pipelined connection
+    idle                       closing those that are no longer used
     deferral, receipts         many requests on it share a round trip to the replicas
     quorum                     all servers of one `Lockfence`. One server is a quorum of one
+    outages                    the warning that one of them keeps failing
     voter, sentinel, cluster   one of those servers, and its address
 """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Hashable
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import TypeVar
@@ -12,6 +13,7 @@ from ...protocol.messages import Procedure
 from .. import clock, host
 from ..local_queue import LocalQueues
 from .driver import Driver, Drivers, NewRouter
+from .idle import Sweeper
 from .loop import Loop, RenewalLoop
 from .quorum import Servers
 from .router import Job, Router, reporting
@@ -44,13 +46,13 @@ def renewal_loop() -> RenewalLoop:
 class Pool:
     def __init__(self, background: Router, new_router: NewRouter) -> None:
         self._loop = Loop()
-        self._used = clock.now()
+        self.used = clock.now()
         self.router = new_router(background.servers, self._loop, background)
 
     def run(self, procedure: Procedure[T]) -> T:
         job: Job[T] = Job(self.router)
         try:
-            if clock.now() > self._used + JUST_USED:
+            if clock.now() > self.used + JUST_USED:
                 self._loop.read(0)  # late replies, and connections that were closed meanwhile
             job.start(procedure)
             while not job.is_done:
@@ -61,7 +63,7 @@ class Pool:
             job.cancel()
             self.router.close_idle()
             raise
-        self._used = clock.now()
+        self.used = clock.now()
         return job.result
 
 
@@ -70,7 +72,8 @@ class BlockingDriver(Driver):
         super().__init__(new_router(servers, renewals, None), WAITING_POOLS)
         self._renewals, self._new_router = renewals, new_router
         self._pools = LocalQueues(POOLS)
-        self._idle: list[Pool] = []
+        self._idle: list[Pool] = []  # the latest is last
+        self._sweeper = Sweeper(renewals, self._close_unused_since)
 
     async def run(self, procedure: Procedure[T], may_block: bool = False) -> T:
         waiter = object()
@@ -83,6 +86,8 @@ class BlockingDriver(Driver):
             pool = self._idle_pool() or Pool(self.background, self._new_router)
             result = pool.run(procedure)
             self._idle.append(pool)
+            if len(self._idle) > 1 and not self._sweeper.is_due:
+                self._renewals.post(self._sweeper.start)
             self._pools.leave(waiter)
         except BaseException:  # not `finally`, which a signal handler could interrupt
             self._pools.leave(waiter)
@@ -96,6 +101,14 @@ class BlockingDriver(Driver):
             return self._idle.pop()
         except IndexError:
             return None
+
+    def _close_unused_since(self, time: float) -> bool:
+        for pool in self._idle[:-1]:
+            if pool.used < time:
+                with suppress(ValueError):  # a caller has just taken it
+                    self._idle.remove(pool)
+                    pool.router.close_idle()
+        return len(self._idle) > 1
 
     async def run_with_renewals(self, procedure: Procedure[T]) -> T:
         if not self._renewals.is_running or self._renewals.is_current_thread:

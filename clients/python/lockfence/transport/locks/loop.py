@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import heapq
-import logging
 import os
 import socket
 import ssl
@@ -14,7 +13,7 @@ from contextlib import suppress
 from itertools import count
 
 from ...protocol.messages import Cause, Failure
-from .. import clock, host, tcp
+from .. import clock, host, log, tcp
 from ..coroutines import complete
 from .link import Link, State
 from .quorum import Servers
@@ -25,8 +24,6 @@ CHUNK = 65536
 TIMERS_PER_TURN = 1000
 """With more work than time, requests must still be sent and answers read."""
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-
-log = logging.getLogger("lockfence")
 
 
 class Timer:
@@ -133,7 +130,7 @@ class RenewalLoop(Loop):
             try:
                 self.turn()
             except Exception:
-                log.exception("unexpected error in the renewal thread, which goes on")
+                log.exception_soon("unexpected error in the renewal thread, which goes on")
 
 
 class SocketLink(Link):

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from ...protocol.memory import Memory
 from ...protocol.messages import Cause, Failure, Failures
+from .. import log
 from ..clients import Adapter, Cluster, Sentinels
 from .cluster import ClusterServer
+from .outages import Outages
 from .sentinel import SentinelServer
 from .voter import Endpoint, Server
-
-log = logging.getLogger("lockfence")
 
 
 class Servers:
@@ -26,6 +25,7 @@ class Servers:
         self.voters = [_server_of(client) for client in self.clients]
         self.names = tuple(f"{client.place}/{client.database}" for client in self.clients)
         self.memory = Memory()
+        self.outages = Outages(self.names) if len(clients) > 1 else None
         self.were_reached = False
         self.forbidden: defaultdict[Adapter, set[bytes]] = defaultdict(set)  # commands that were refused with NOPERM
         self._identities: dict[Endpoint, str] = {}
@@ -48,7 +48,7 @@ class Servers:
         twins = self._twins(endpoint, identity)
         if len(twins) > 0 and next(self._warnings, False):
             names = [self.names[self.clients.index(client)] for client in (twins[0], endpoint.client)]
-            log.warning("lockfence: %s and %s are databases of the same server: if it fails, both votes do", *names)
+            log.warn("lockfence: %s and %s are databases of the same server: if it fails, both votes do", *names)
         return None
 
     def second_votes(self) -> Failures:

@@ -14,7 +14,9 @@ from .. import clock
 from ..resp import pack
 from .cluster import ClusterServer
 from .deferral import ACQUIRE
-from .link import Link, Reactor, State, Timer
+from .idle import Sweeper
+from .link import DISCONNECTED, Link, Reactor, State, Timer
+from .outages import Outages
 from .quorum import Servers
 from .voter import FRESH_FOR, Endpoint, MovingServer
 
@@ -115,7 +117,8 @@ class Call(Request):
 
     def __init__(self, job: Job[Any], server: int, command: Command) -> None:
         self._job, self.server, self.command = job, server, command
-        self.timeout, self.silent_since = command.timeout, clock.now()
+        self.timeout = command.timeout
+        self._asked = self.silent_since = clock.now()
 
     def pack_for(self, link: Link) -> None:
         if self.command.older and self.command.words[0] in link.is_older_for:
@@ -178,9 +181,22 @@ class Call(Request):
         self.failed(failure)
 
     def finish(self, reply: object) -> None:
+        if outages := self._job.router.servers.outages:
+            self._tell(outages, reply)
         if self.is_open:
             self.close(reply)
             (self.on_reply or self._job.step)()
+
+    def _tell(self, outages: Outages, reply: object) -> None:
+        """Also after it was given up: a late answer shows a server that is only slow."""
+        command = self.command
+        is_lookup = not command.key
+        if is_lookup or reply is DISCONNECTED:  # the library closes connections too
+            return
+        if command.then and isinstance(reply, list):
+            reply = reply[0]
+        connecting = clock.now() - self._asked if not self.is_sent and self.is_wanted else 0.0
+        outages.note(self.server, command.words[0], reply, self._asked, connecting)
 
     def leave_if_replaced(self) -> None:
         """A primary that has vanished closes no connection."""
@@ -221,6 +237,7 @@ class Router:
         self.lookups: dict[int, list[Call]] = {}  # by server: the requests of its running lookup
         self._links: Links = {}
         self._parked: dict[int, list[Callable[[], None]]] = {}  # by server, while it is being looked up
+        self._sweeper = Sweeper(reactor, self._close_unused_since)
 
     def __del__(self) -> None:
         with suppress(Exception):  # half built, or the interpreter is ending
@@ -306,7 +323,16 @@ class Router:
                 return link
         links[:] = [link for link in links if link.state is not State.CLOSED]
         links.append(self.reactor.open(self.servers, endpoint))
+        if len(links) > 1:
+            self._sweeper.start()
         return links[-1]
+
+    def _close_unused_since(self, time: float) -> bool:
+        spare = [link for links in self._links.values() for link in links[1:]]
+        for link in spare:
+            if link.state is State.OPEN and not link.pending and link.silent_since < time:
+                link.close()
+        return any(link.state is not State.CLOSED for link in spare)
 
     def _shared_link(self, endpoint: Endpoint, channel: Channel, now: float) -> Link:
         links = self._links.setdefault((endpoint, channel), [])
