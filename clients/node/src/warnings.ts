@@ -3,11 +3,16 @@ const WARNINGS_MAX = 1000;
 
 const given = new Set<string>();
 
+/** Node.js calls the listeners later, and does not wait for a full pipe. */
+export function warn(text: string): void {
+  process.emitWarning(text, 'LockfenceWarning');
+}
+
 /** Gives each warning once. */
 export function warnOnce(text: string): void {
   if (given.has(text) || given.size >= WARNINGS_MAX) return;
   given.add(text);
-  process.emitWarning(text, 'LockfenceWarning');
+  warn(text);
 }
 
 /** The library relies on a private name of a driver, and this version has changed it. */

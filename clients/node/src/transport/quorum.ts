@@ -1,10 +1,12 @@
 // The servers of a lock. One server is a quorum of one.
+import { performance } from '../builtins.js';
 import type { Plan } from '../protocol/attempt.js';
 import { Hints } from '../protocol/hints.js';
 import { type Failure, failure, type Reply, type Request } from '../protocol/message.js';
 import { orderOf } from '../protocol/order.js';
 import { count, majorityOf } from '../protocol/settings.js';
 import { warnOnce } from '../warnings.js';
+import { Outages } from './outages.js';
 import { type Redis, Server, type Subject } from './server.js';
 import type { Abandon } from './waiting.js';
 import { explained } from './wire.js';
@@ -32,6 +34,7 @@ export class Quorum {
   readonly servers: readonly Server[];
   readonly first: Server;
   readonly #memories = new Map<string, Memory>();
+  readonly #outages: readonly Outages[];
   #highestToken = 0;
   #hasWarned = false;
 
@@ -39,6 +42,8 @@ export class Quorum {
     this.servers = servers;
     if (!this.servers[0]) throw new TypeError('expected at least one client');
     this.first = this.servers[0];
+    // The name of a pool or a cluster has no address, so the number tells which it is.
+    this.#outages = servers.map(({ driver }, at) => new Outages(`server ${at + 1} of the quorum (${driver.name})`));
   }
 
   /** The same for each use of these clients. */
@@ -86,12 +91,14 @@ export class Quorum {
   ask(subject: Subject, request: Request, onReply: (reply: Reply) => void): Abandon | undefined {
     const server = this.servers[request.server];
     if (!server) throw new RangeError(`there is no server ${request.server}`);
-    const { kind } = request.command;
-    if (this.only || kind === 'holders' || kind === 'check' || kind === 'release')
-      return server.ask(subject, request, onReply);
+    if (this.only) return server.ask(subject, request, onReply);
 
-    void server.identity.learn();
+    const { kind } = request.command;
+    const isVote = kind !== 'holders' && kind !== 'check' && kind !== 'release';
+    if (isVote) void server.identity.learn();
     return server.ask(subject, request, (reply) => {
+      this.#outages[request.server]?.note(request, reply, performance.now());
+      if (!isVote) return onReply(reply);
       const vote = () => onReply(this.#doubleVote() ?? reply);
       const learning = reply.kind === 'failed' ? undefined : server.identity.learn();
       if (learning) void learning.then(vote);

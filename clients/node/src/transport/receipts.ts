@@ -2,13 +2,12 @@
 // the results for the next one gather here: a CONFIRM covers only what was answered before it was sent.
 import { clearInterval, clearTimeout, setInterval, setTimeout } from '../builtins.js';
 import { Context } from '../context.js';
-import { NO_ANSWER } from '../protocol/message.js';
 import { ANSWER_MS, TIMER_MAX_MS } from '../protocol/timeout.js';
 import { slotOf } from './cluster.js';
 import { type Driver, ignore, type Send, type Words } from './driver.js';
 import { headStartOf } from './router.js';
 import type { SpareKeys } from './spare-keys.js';
-import { codeOf, isErrorReply, isForeignReceipt, isQueueFull, isStatus, outcomeUnknown } from './wire.js';
+import { codeOf, isErrorReply, isForeignReceipt, isNoAnswer, isQueueFull, isStatus, outcomeUnknown } from './wire.js';
 
 /** CONFIRM ignores the token. */
 const ANY_TOKEN = 1;
@@ -108,7 +107,7 @@ export class Receipts {
     if (codeOf(error) === 'NOPERM') this.#isForbidden = true;
     const patient: Result[] = [];
     for (const result of batch) {
-      if (result.isForData && error === NO_ANSWER.error) patient.push(result);
+      if (result.isForData && isNoAnswer(error)) patient.push(result);
       else result.reject(error);
     }
     const [first] = patient;
@@ -145,7 +144,7 @@ export class Receipts {
       if (isErrorReply(error)) throw error;
       if (isQueueFull(error) || this.#driver.isClosed()) return this.#askApart(key, words);
       const hasMoved = this.#driver.isCluster && this.#driver.route(key) !== route;
-      const hasOtherWay = kind === 'confirm' || error === NO_ANSWER.error || hasMoved;
+      const hasOtherWay = kind === 'confirm' || isNoAnswer(error) || hasMoved;
       if (hasOtherWay && attempt < ATTEMPTS[kind]) return this.#ask(key, words, attempt + 1);
       throw error;
     }

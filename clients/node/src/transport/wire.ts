@@ -1,5 +1,5 @@
 // Encodes the protocol's commands, and reads the answers in every form that drivers give them.
-import { type Command, type Failure, failure, keepsPlace, type Reply } from '../protocol/message.js';
+import { type Command, type Failure, failure, keepsPlace, NO_ANSWER, type Reply } from '../protocol/message.js';
 import type { Settings } from '../protocol/settings.js';
 import type { Ticket, Value, Words } from './driver.js';
 
@@ -86,6 +86,21 @@ export function isForeignReceipt(thrown: unknown): boolean {
 
 export function outcomeUnknown(cause?: unknown, why = 'the connection broke'): Error {
   return new Error(`${why}: ${IN_DOUBT}`, cause ? { cause } : {});
+}
+
+/** A client that cannot log in keeps its commands, so only the failure of another connection shows the cause. */
+export function unanswered(ofNewConnection: Error | undefined): Error {
+  if (!ofNewConnection || !refusesConnection(ofNewConnection)) return NO_ANSWER.error;
+  const cause = NO_ANSWER.error;
+  return new Error(`${cause.message} (a new connection gets: ${ofNewConnection.message})`, { cause });
+}
+
+export function isNoAnswer(error: unknown): boolean {
+  return error === NO_ANSWER.error || Object(error).cause === NO_ANSWER.error;
+}
+
+export function refusesConnection({ message }: Error): boolean {
+  return /^(NOAUTH|WRONGPASS|DENIED|ERR max number of clients)/.test(message);
 }
 
 /** A client's error for a write. If the write was sent and got no answer, a copy of the same class says so. */
