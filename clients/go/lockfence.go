@@ -88,7 +88,7 @@ func (l *Lockfence) acquire(ctx context.Context, names []string, how patience, o
 			h.begin()
 			return h, nil
 		}
-		wasLost := h.Err() != nil
+		loss, wasLost := as[*LostError](h.Err())
 		h.abandon()
 		switch {
 		case errors.Is(err, ErrUnavailable) && how == waiting && ctx.Err() == nil && l.server.reached.Load():
@@ -96,11 +96,19 @@ func (l *Lockfence) acquire(ctx context.Context, names []string, how patience, o
 		case !wasLost:
 			return nil, err
 		case ctx.Err() != nil:
-			return nil, fmt.Errorf("%w: %w", held(names[0]), ended(ctx))
+			return nil, fmt.Errorf("%w: %w", explainLoss(loss, err, names[0]), ended(ctx))
 		case how == trying:
-			return nil, held(names[0])
+			return nil, explainLoss(loss, err, names[0])
 		}
 	}
+}
+
+// explainLoss is the error of a group that lost a member while it was gathered. An expired lease shows no other holder.
+func explainLoss(loss *LostError, gathering error, first string) error {
+	if loss.Reason == Expired && !errors.Is(gathering, ErrHeld) {
+		return fmt.Errorf("%w: lock %q: %s", ErrUnavailable, loss.Name, loss.Reason)
+	}
+	return held(first)
 }
 
 // gather takes the locks in order. It fails if one of them is lost before the last one is granted.

@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"strings"
 	"sync"
@@ -154,6 +153,6 @@ func warnOnce(name string) {
 	defer warnedMutex.Unlock()
 	if !warned[name] && len(warned) < maxWarnings {
 		warned[name] = true
-		slog.Warn("lockfence: this name has white space at an end or a control character, and is used as it is", "lock", name)
+		warn("lockfence: this name has white space at an end or a control character, and is used as it is", "lock", name)
 	}
 }

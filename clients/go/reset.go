@@ -2,7 +2,6 @@ package lockfence
 
 import (
 	"context"
-	"log/slog"
 	"net"
 	"reflect"
 	"time"
@@ -44,7 +43,7 @@ func (p *pool) resetOlderConnections() {
 		resetOnClose(connection)
 	}
 	if !ok {
-		slog.Warn("lockfence: with this go-redis, a write that times out on a connection from before New can still run later; "+
+		warn("lockfence: with this go-redis, a write that times out on a connection from before New can still run later; "+
 			"call New before the client's first command, and leave MinIdleConns at 0", "version", redis.Version())
 		p.resetsAll.Store(true)
 	}

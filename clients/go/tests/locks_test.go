@@ -1,9 +1,10 @@
 package lockfence_test
 
 import (
-	"bytes"
+	"bufio"
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"strings"
@@ -148,16 +149,37 @@ func TestBadInputIsRefusedWithoutAServer(t *testing.T) {
 
 func TestAStrangeNameGetsOneWarning(t *testing.T) {
 	s := startBare(t, withModule())
-	var logged bytes.Buffer
+	logged, err := os.CreateTemp(t.TempDir(), "log")
+	must(t, err)
+	defer logged.Close()
 	defer slog.SetDefault(slog.Default())
-	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, nil)))
+	slog.SetDefault(slog.New(slog.NewTextHandler(logged, nil)))
 	locks, strange := s.locks(t), s.address+"\r"
 	for _, name := range []string{strange, strange, "plain name"} {
 		lock := take(t, locks, name)
 		equal(t, s.count(name, "holders"), 1)
 		must(t, lock.Release(background))
 	}
-	equal(t, strings.Count(logged.String(), "white space"), 1)
+	eventually(t, "the log has one warning", func() bool {
+		text, _ := os.ReadFile(logged.Name())
+		return strings.Count(string(text), "white space") == 1
+	})
+}
+
+func TestAStalledLogHoldsUpNoLock(t *testing.T) {
+	s := startBare(t, withModule())
+	unread, output := io.Pipe()
+	defer unread.Close()
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(slog.New(slog.NewTextHandler(output, nil)))
+	names := []string{s.address + " ", s.address + "\t"}
+	for _, name := range names {
+		must(t, take(t, s.locks(t), name).Release(background))
+	}
+	lines := bufio.NewScanner(unread)
+	for range names {
+		equal(t, lines.Scan() && strings.Contains(lines.Text(), "white space"), true)
+	}
 }
 
 func TestAMistakeInTheSetupEndsAWait(t *testing.T) {
