@@ -1,6 +1,5 @@
 package lockfence;
 
-import java.lang.System.Logger.Level;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executor;
@@ -12,13 +11,9 @@ import java.util.concurrent.TimeUnit;
 
 /** Threads for work that may block. A task never waits for another, so a server that hangs delays only its own. */
 final class Background {
-    static final System.Logger LOG = System.getLogger("lockfence");
-
     /** Idle threads end after three seconds, so there is nothing to shut down. */
     static final Executor THREADS = new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, 3, TimeUnit.SECONDS, new SynchronousQueue<>(), daemons("lockfence-worker"));
-
-    private static final Executor WARNINGS = oneThread("lockfence-log");
 
     private Background() {}
 
@@ -33,29 +28,6 @@ final class Background {
             thread.setDaemon(true);
             return thread;
         };
-    }
-
-    /** When the JVM exits, a hook of the JDK removes the log's handlers. Then the warning goes to standard error. */
-    static void warn(String message) {
-        if (isExiting()) {
-            System.err.println("lockfence: WARNING: " + message);
-        } else {
-            LOG.log(Level.WARNING, message);
-        }
-    }
-
-    /** For a thread that must not wait for the log. */
-    static void warnSoon(String message) {
-        WARNINGS.execute(() -> warn(message));
-    }
-
-    private static boolean isExiting() {
-        try {
-            Runtime.getRuntime().removeShutdownHook(Thread.currentThread());
-            return false;
-        } catch (IllegalStateException exiting) {
-            return true;
-        }
     }
 
     /** The error with which a future was completed, without the wrapper that its later stages add. */

@@ -77,7 +77,7 @@ public final class HeldLock implements AutoCloseable {
                         message -> listener.accept(new LockLostException((String) message)), Background.THREADS)
                 .whenComplete((nothing, failure) -> {
                     if (failure != null) {
-                        Background.LOG.log(Level.ERROR, "a listener of onLoss failed", Background.unwrap(failure));
+                        Log.add(Level.ERROR, "a listener of onLoss failed", Background.unwrap(failure));
                     }
                 });
     }

@@ -125,7 +125,8 @@ final class JedisInternals {
             field.setAccessible(true);
             return Optional.of(field);
         } catch (NoSuchFieldException | RuntimeException hidden) {
-            Background.LOG.log(Level.WARNING, "cannot read Jedis's field " + name + ", so " + otherwise, hidden);
+            Log.add(Level.WARNING, "cannot read Jedis's field " + name + ", so " + otherwise, hidden);
+            Log.flush();
             return Optional.empty();
         }
     }

@@ -67,7 +67,8 @@ final class LettuceInternals {
             field.setAccessible(true);
             return Optional.of(field);
         } catch (NoSuchFieldException | RuntimeException hidden) {
-            Background.LOG.log(Level.WARNING, "cannot read Lettuce's field " + name + ", so " + otherwise, hidden);
+            Log.add(Level.WARNING, "cannot read Lettuce's field " + name + ", so " + otherwise, hidden);
+            Log.flush();
             return Optional.empty();
         }
     }

@@ -28,6 +28,7 @@ import java.util.function.Supplier;
  */
 final class LettucePool {
     private static final int MAX_BLOCKING = 16;
+    private static final long IDLE_SECONDS = 20;
     private static final Duration REDIAL = Duration.ofSeconds(1);
     /** By then, the requests on a replaced connection have their replies or have timed out. */
     private static final Executor AFTER_LAST_REPLY =
@@ -42,11 +43,14 @@ final class LettucePool {
 
     private final Supplier<AbstractRedisClient> clients;
     private final Consumer<Link> onOpen;
+    private final Executor afterIdleTime;
     private final LettuceSentinels sentinels = new LettuceSentinels(this::follow);
     /** Also those that are borrowed or replaced. The client's shutdown can hang on one that is left open. */
     private final Set<Link> open = ConcurrentHashMap.newKeySet();
 
+    /** The latest is first, so that those which are not needed stay unused. */
     private final Deque<Link> idle = new ArrayDeque<>();
+
     private CompletableFuture<Link> shared = CompletableFuture.failedFuture(new IllegalStateException("not yet open"));
     private CompletableFuture<Link> successor = shared;
     private Deadline redialAt = Deadline.now();
@@ -57,10 +61,19 @@ final class LettucePool {
     /** The primary that a sentinel has announced, until it fails. Another sentinel may still name the former one. */
     private RedisURI announced;
 
+    /** So many idle connections have not been borrowed since the next sweep was scheduled. */
+    private int unneeded;
+
+    private boolean isSweepDue;
     private int blocking;
     private boolean isClosed;
 
     LettucePool(Supplier<AbstractRedisClient> clients, Consumer<Link> onOpen) {
+        this(clients, onOpen, CompletableFuture.delayedExecutor(IDLE_SECONDS, TimeUnit.SECONDS, Background.THREADS));
+    }
+
+    LettucePool(Supplier<AbstractRedisClient> clients, Consumer<Link> onOpen, Executor afterIdleTime) {
+        this.afterIdleTime = afterIdleTime;
         this.onOpen = onOpen;
         this.clients = clients;
     }
@@ -128,6 +141,7 @@ final class LettucePool {
     /** Never waits. If no connection is idle, it opens one for the next time. */
     synchronized Optional<Link> borrow() {
         for (Link link = idle.poll(); link != null; link = idle.poll()) {
+            unneeded = Math.min(unneeded, idle.size());
             if (link.isUsable() && link.generation == generation) {
                 return Optional.of(link);
             }
@@ -144,6 +158,7 @@ final class LettucePool {
     synchronized void giveBack(Link link, boolean isSound) {
         if (isSound && !isClosed) {
             idle.push(link);
+            scheduleSweep();
         } else {
             blocking--;
             close(link);
@@ -156,6 +171,23 @@ final class LettucePool {
         open.forEach(link -> closing.add(closeSoon(link.connection)));
         idle.clear();
         return CompletableFuture.allOf(closing.toArray(CompletableFuture<?>[]::new));
+    }
+
+    private void scheduleSweep() {
+        if (!isSweepDue && idle.size() > 1) {
+            isSweepDue = true;
+            unneeded = idle.size();
+            afterIdleTime.execute(this::sweep);
+        }
+    }
+
+    /** Closes the connections that a burst of waits has left behind. One stays, so that the next wait need not poll. */
+    private synchronized void sweep() {
+        for (; unneeded > 0 && idle.size() > 1; unneeded--) {
+            giveBack(idle.removeLast(), false);
+        }
+        isSweepDue = false;
+        scheduleSweep();
     }
 
     private void close(Link link) {

@@ -93,7 +93,7 @@ final class LettuceSentinels {
         });
         var unused = connection.async().subscribe("+switch-master").exceptionally(failure -> {
             if (failure instanceof RedisCommandExecutionException) {
-                Background.warnSoon("cannot hear of failovers from the sentinel at " + sentinel.getHost() + ":"
+                Log.warn("cannot hear of failovers from the sentinel at " + sentinel.getHost() + ":"
                         + sentinel.getPort() + ", so a former primary may go on granting locks. Allow its user"
                         + " +subscribe and the channel &+switch-master, and restart this program: "
                         + failure.getMessage());

@@ -3,7 +3,6 @@ package lockfence;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.IOException;
-import java.lang.System.Logger.Level;
 import java.net.InetAddress;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -48,10 +47,10 @@ final class Names {
             throw new IllegalArgumentException("the lock's name " + quoted(name) + " has half of a surrogate pair");
         }
         if (looksMistyped(name) && warned.size() < MAX_WARNINGS && warned.add(name)) {
-            Background.LOG.log(
-                    Level.WARNING,
+            Log.warn(
                     "the lock's name " + quoted(name)
                             + " has white space at an end, or a control character. It is another lock than the name without it");
+            Log.flush();
         }
         return name;
     }

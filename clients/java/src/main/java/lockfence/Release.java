@@ -77,9 +77,9 @@ final class Release {
     /** Warns first: the program may end as soon as the release is done. */
     private void giveUp(CompletableFuture<Void> done, Throwable failure) {
         if (isGivenUp.compareAndSet(false, true)) {
-            Background.warn(
+            Log.warn(
                     "lock " + Names.quoted(name) + " was not released, and ends with its TTL: " + failure.getMessage());
-            done.complete(null);
+            var unused = Log.written().thenRun(() -> done.complete(null));
         }
     }
 

@@ -94,6 +94,10 @@ final class Renewal {
         if (!stopped) {
             stop();
             report(reason);
+            if (!holdUntil.hasPassed() && holdUntil.isBefore(validUntil)) {
+                // The server may still have the lease, as that of a group's other member.
+                timer = session.schedule(holdUntil, this::releaseInBackground);
+            }
         }
     }
 
@@ -239,6 +243,6 @@ final class Renewal {
     private void report(String reason) {
         String message = "lock " + Names.quoted(name) + " is lost: " + reason;
         loss.complete(message);
-        Background.warnSoon(message);
+        Log.warn(message);
     }
 }

@@ -49,10 +49,11 @@ final class RunningJobs {
             method.setAccessible(true);
             return Optional.of(method);
         } catch (NoSuchMethodException | RuntimeException hidden) {
-            Background.LOG.log(
+            Log.add(
                     Level.WARNING,
                     "cannot ask ShedLock which job runs, so currentLock() is a thread's latest lock",
                     hidden);
+            Log.flush();
             return Optional.empty();
         }
     }

@@ -1,6 +1,5 @@
 package lockfence;
 
-import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -107,8 +106,7 @@ class Session {
     void warnOfOutage(String name, UnavailableException outage) {
         Deadline quiet = quietUntil.get();
         if (quiet.hasPassed() && quietUntil.compareAndSet(quiet, Deadline.after(WARNING_INTERVAL))) {
-            Background.LOG.log(
-                    Level.WARNING, "still waiting for lock " + Names.quoted(name) + ": " + outage.getMessage());
+            Log.warn("still waiting for lock " + Names.quoted(name) + ": " + outage.getMessage());
         }
     }
 
@@ -145,5 +143,6 @@ class Session {
         timer.shutdownNow();
         unfinished.forEach(work -> work.completeExceptionally(new IllegalStateException(CLOSED)));
         driver.close();
+        Log.flush();
     }
 }

@@ -48,6 +48,16 @@ class RenewalTest extends Scenario {
     }
 
     @EachDriver
+    void aFencedGroupKeepsItsOtherLockUntilMaxHold(String driver) throws Exception {
+        Server server = server();
+        HeldLock group = connect(driver, server).acquireAll(List.of("a", "b"), LONG.maxHold(Duration.ofSeconds(2)));
+        server.send("LOCK.BREAK", "a");
+        assertThrows(FencedException.class, () -> group.write("key", 1));
+        assertTrue(server.count("b", "holders") == 1 || group.hasReachedMaxHold());
+        eventually(() -> server.count("b", "holders") == 0);
+    }
+
+    @EachDriver
     void aNodeThatHangsCostsOnlyItsOwnLocks(String driver) throws Exception {
         List<Server> nodes = cluster();
         Lockfence locks = connect(driver, "cluster", nodes.get(0).port());
