@@ -1,6 +1,7 @@
 """The steps of monitoring.md, with the packaged files, a real exporter and a real Prometheus."""
 
 import json
+import os
 import re
 import signal
 import sys
@@ -108,6 +109,13 @@ def test_a_frozen_worker_is_fenced_fires_the_alert_and_is_named_in_the_log(usr, 
 
     wait_for(lambda: query(firing) == [1, 1])
     assert re.search(r"fenced.*worker-7", sh(f"bin/lockfence --node {server.url} log", usr))
+
+
+def test_a_server_that_is_down_starts_the_alert_for_missing_metrics(server, query):
+    missing = 'ALERTS{alertname="LockfenceMetricsMissing", instance!=""}'
+    assert query(missing) == []
+    os.kill(server.pid, signal.SIGKILL)
+    wait_for(lambda: query(missing) == [1])
 
 
 def test_the_documented_queries_show_grants_waits_and_holds(server, query):
