@@ -179,7 +179,7 @@ impl Cluster {
     }
 
     /// As [`Self::explore`], for a plain address that has never redirected. Behind a tunnel, it may be the only one that
-    /// the client can reach. So the other servers count only if one of them answers.
+    /// the client can reach, and the announced ones may lead elsewhere. So they count only if this cluster answers there.
     pub(crate) fn discover(self: &Arc<Self>, from: &Arc<Pool>) {
         if !self.is_exploring_due() {
             return;
@@ -190,8 +190,11 @@ impl Cluster {
             let named = shards.iter().flat_map(Shard::servers).filter_map(|to| endpoint(to, &from));
             let others: Vec<_> = named.filter(|other| other.addr() != from.endpoint().addr()).collect();
             for other in others.into_iter().take(ASKED_AT_ONCE) {
-                if cluster.clone().ask_for_shards(from.beside(other).into()).await.is_some() {
-                    return cluster.learn_servers(&shards, &from);
+                if let Some((_, there)) = cluster.clone().ask_for_shards(from.beside(other).into()).await {
+                    if slots::is_same_cluster(&shards, &there) {
+                        cluster.learn_servers(&shards, &from);
+                    }
+                    return;
                 }
             }
         });
@@ -312,7 +315,12 @@ mod tests {
         let cluster = Cluster::new(&[seed()], &Checks::default());
         let first = cluster.pool(0).unwrap();
         for (primary, replica) in [("a:1", "b:1"), ("c:1", "d:1")] {
-            let shard = Shard { slots: 0..=16_383, primary: primary.into(), replicas: vec![replica.into()] };
+            let shard = Shard {
+                slots: 0..=16_383,
+                primary: primary.into(),
+                primary_id: None,
+                replicas: vec![replica.into()],
+            };
             cluster.learn_servers(&[shard], &first);
             let known: Vec<String> = cluster.map.lock().pools.iter().map(address).collect();
             assert_eq!(known, ["first:7000", replica, primary]);

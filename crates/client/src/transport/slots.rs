@@ -1,6 +1,6 @@
 //! A cluster's slots: that of a key, and the answer to `CLUSTER SLOTS`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::{Range, RangeInclusive};
 
 use crc::{CRC_16_XMODEM, Crc};
@@ -16,6 +16,7 @@ const SPARES_PER_PRIMARY: usize = 3;
 pub(super) struct Shard {
     pub(super) slots: RangeInclusive<u16>,
     pub(super) primary: String,
+    pub(super) primary_id: Option<Vec<u8>>,
     pub(super) replicas: Vec<String>,
 }
 
@@ -35,6 +36,12 @@ pub(super) fn is_complete(shards: &[Shard]) -> bool {
     shards.iter().map(|shard| shard.slots.len()).sum::<usize>() == usize::from(SLOTS)
 }
 
+/// Whether two answers have a primary in common. Its address proves nothing: two containers may announce the same one.
+pub(super) fn is_same_cluster(one: &[Shard], other: &[Shard]) -> bool {
+    let ids: HashSet<_> = one.iter().flat_map(|shard| &shard.primary_id).collect();
+    other.iter().flat_map(|shard| &shard.primary_id).any(|id| ids.contains(id))
+}
+
 fn shard(range: &Value) -> Option<Shard> {
     let [Value::Int(first), Value::Int(last), primary, replicas @ ..] = range.as_sequence()? else {
         return None;
@@ -42,6 +49,7 @@ fn shard(range: &Value) -> Option<Shard> {
     Some(Shard {
         slots: u16::try_from(*first).ok()?..=u16::try_from(*last).ok()?,
         primary: address(primary)?,
+        primary_id: primary.as_sequence()?.get(2).and_then(bytes).map(<[u8]>::to_vec),
         replicas: replicas.iter().filter_map(address).collect(),
     })
 }
@@ -87,7 +95,12 @@ mod tests {
     fn a_primary_with_one_slot_has_a_spare_key() {
         for key in ["job", "lock:{acct:42}:a", "{}a", "a{", "}{"] {
             for only in [0, 9_999, SLOTS - 1] {
-                let shards = [Shard { slots: only..=only, primary: "a:1".into(), replicas: Vec::new() }];
+                let shards = [Shard {
+                    slots: only..=only,
+                    primary: "a:1".into(),
+                    primary_id: None,
+                    replicas: Vec::new(),
+                }];
                 let slots: Vec<u16> = spare_keys(key.as_bytes(), &shards).map(|spare| slot(&spare)).collect();
                 assert_eq!(slots, [only], "{key}");
             }

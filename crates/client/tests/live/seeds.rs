@@ -79,6 +79,23 @@ fn behind_a_tunnel_no_request_goes_to_the_announced_address() {
     assert_eq!(count(cluster.node(0), "lock.acquire", "rejected_calls"), 1, "it has asked around");
 }
 
+#[test]
+fn another_cluster_at_the_announced_address_grants_no_lock() {
+    let [own, other] = [(); 2].map(|()| Cluster::builder(ServerKind::System).primaries(1).start());
+    own.node(0).config_set("cluster-announce-port", &other.node(0).port().to_string());
+    let locks = client_of([own.node(0).url().as_str()]).build().unwrap();
+    reset_counts(&other);
+    run(async {
+        let held = get(&locks, Options::try_once()).await;
+        wait_asked_for_slots(other.nodes(), "calls", 1);
+        held.release().await;
+        cmd!(own.node(0).connect(), "CLUSTER", "DELSLOTS", key_slot(b"lock").to_string()).ok();
+        let error = locks.try_acquire("lock").await.unwrap_err();
+        assert!(error.to_string().contains("CLUSTERDOWN"), "{error}");
+    });
+    assert_eq!(count(other.node(0), "lock.acquire", "calls"), 0);
+}
+
 server_tests! {
     fn a_server_without_a_cluster_gets_one_hello_that_needs_no_permission(kind: ServerKind) {
         let server = Server::start(kind);
