@@ -86,7 +86,9 @@ def redis_server(folder, module=None, **options):
     program = os.environ.get("REDIS_SERVER", "redis-server")
     load = ["--loadmodule", module] if module else []
     with (
-        running(program, "--bind", "127.0.0.1", "--port", port, "--dir", folder, "--save", "", *load, **options) as process,
+        running(
+            program, "--bind", "127.0.0.1", "--port", port, "--dir", folder, "--save", "", *load, **options
+        ) as process,
         redis.Redis("127.0.0.1", port, decode_responses=True) as client,
     ):
         wait_for(client.ping)

@@ -10,7 +10,18 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from support import MODULE, ROOT, VERSION, WAIT_SECONDS, assert_program_writes, documented, free_port, redis_server, sh, untar
+from support import (
+    MODULE,
+    ROOT,
+    VERSION,
+    WAIT_SECONDS,
+    assert_program_writes,
+    documented,
+    free_port,
+    redis_server,
+    sh,
+    untar,
+)
 
 
 def dpkg(action, dist, root):
