@@ -40,6 +40,7 @@ def test_an_odd_name_gets_one_warning_and_is_used_as_it_is(single, launch, stder
         me.acquire(name=name)
         assert single.count(name, "holders") == 1
         me.release()
+    eventually(lambda: lines_with("odd4", stderr))
     assert not lines_with("usual", stderr)
     for odd in ("odd1", "odd2", "odd3", "odd4"):
         [warning] = lines_with(odd, stderr)
@@ -76,7 +77,7 @@ def test_two_databases_of_one_server_get_one_warning(with_module, launch, stderr
     for _ in range(3):
         me.acquire(name="lock")
         me.release()
-    assert len(lines_with("database", stderr)) == 1
+    assert len(eventually(lambda: lines_with("database", stderr))) == 1
 
 
 @pytest.mark.parametrize("library", LARGE)
