@@ -1,0 +1,52 @@
+# What the scripts of a pod share. Their variables in capitals come from templates/_helpers.tpl.
+#
+# The settings live in the chart and the image, and each start writes them again. The volume keeps the roles and the passwords.
+# shellcheck shell=bash disable=SC2034
+set -euo pipefail
+shopt -s inherit_errexit
+umask 077
+export LC_ALL=C
+cd /data
+
+shipped=/usr/share/doc/lockfence/safe-setup
+server=$(command -v valkey-server || command -v redis-server)
+client=$(command -v valkey-cli || command -v redis-cli)
+
+# A pod is known by its number, because a new installation changes the addresses.
+read -ra addresses <<<"${ADDRESSES:?}"
+release=${POD%-*}
+me=${POD##*-}
+others=($(((me + 1) % 3)) $(((me + 2) % 3)))
+
+# A pod logs in with the passwords on its volume, which the others know. It also accepts those of the Secret.
+new_admin=$REDISCLI_AUTH new_worker=$WORKER_PASSWORD
+admin=$new_admin worker=$new_worker
+[ ! -e passwords ] || read -r admin worker <passwords
+export REDISCLI_AUTH=$admin SENTINEL_AUTH=$admin
+
+say() { echo "lockfence: $*" >&2; }
+
+fail() {
+    say "$@"
+    exit 1
+}
+
+# ask <host> <port> <word ...>
+ask() { timeout 2 "$client" -e --raw -h "$1" -p "$2" "${@:3}" | tr -d '\r'; }
+
+named_by() { ask "$1" 26379 SENTINEL GET-MASTER-ADDR-BY-NAME mymaster 2>/dev/null | sed -n 1p; }
+
+# save <file> <text>: a crash leaves the old file or the new one.
+save() {
+    printf '%s\n' "$2" >"$1.new"
+    sync "$1.new"
+    mv "$1.new" "$1"
+    sync .
+}
+
+# Other characters could break a config file or an address.
+need_plain_passwords() {
+    local plain='^[A-Za-z0-9_.-]+$' rule="needs a password of letters, digits and _.- without a line break"
+    [[ $new_admin =~ $plain ]] || fail "the key admin of the Secret $rule"
+    [[ $new_worker =~ $plain ]] || fail "the key worker of the Secret $rule"
+}

@@ -1,0 +1,89 @@
+# What the starts of the server and of the sentinel share.
+# shellcheck shell=bash source-path=SCRIPTDIR
+source "${0%/*}/common.sh"
+
+# The first process of a container ignores a signal without a handler.
+trap 'exit 143' TERM
+
+# await <check ...>: repeats a check until it succeeds, and leaves its output in $answer. Bash ignores `set -e` in that check.
+await() {
+    local said=''
+    until answer=$("$@" 2>&1); do
+        [ "$answer" = "$said" ] || say "waiting: ${answer#lockfence: }"
+        said=$answer
+        sleep 1
+    done
+}
+
+# number_of <address> <three addresses>
+number_of() {
+    local all=("${@:2}") n
+    for n in "${!all[@]}"; do
+        [ "${all[n]}" != "$1" ] || { echo "$n" && return; }
+    done
+    return 1
+}
+
+empty_port=6380 # open while a pod with an empty volume looks for the primary
+
+is_empty() (
+    unset REDISCLI_AUTH
+    [ "$(ask "${addresses[$1]}" $empty_port PING 2>&1)" = PONG ]
+)
+
+need_volume() { flock --nonblock 9 || fail "an earlier pod still uses this volume"; }
+
+need_same_addresses() {
+    local n named
+    for n in "${others[@]}"; do
+        named=$(named_by "${addresses[n]}") || continue
+        number_of "$named" "${addresses[@]}" >/dev/null ||
+            fail "$release-$n still runs with the addresses of earlier Services"
+    done
+}
+
+# prepare <server | sentinel>
+prepare() {
+    [ "$me" -le 2 ] || fail "there must be exactly three pods"
+    [ -d $shipped ] || fail "this image was not built from packaging/Dockerfile"
+    # After a deletion by force, the old pod can run beside the new one. The program inherits this lock.
+    exec 9>".$1.lock"
+    await need_volume
+    if [ -e redis.conf ] && ! grep -qx "# setup $SETUP" redis.conf; then
+        fail "this volume was not made with setup=$SETUP"
+    fi
+    if ! (need_plain_passwords); then
+        [ -e passwords ] || exit 1
+        say "only the earlier passwords are valid"
+        new_admin=$admin new_worker=$worker
+    fi
+    if [ "$SETUP" = safe ]; then
+        [[ ${addresses[*]} != *SERVICE_HOST* ]] || fail "the Services $release-0 to $release-2 do not all exist yet"
+        await need_same_addresses
+    fi
+}
+
+# recorded_primary <file> <the words before its address>: prints a pod's number. Without such a line, it is this pod.
+recorded_primary() {
+    local address earlier
+    address=$(sed -n "s/^$2 \([^ ]*\) .*/\1/p" "$1")
+    read -ra earlier <<<"$(sed -n 's/^# addresses //p' "$1")"
+    number_of "${address:-${earlier[me]}}" "${earlier[@]}" || fail "$1 names the primary $address, which is none of the pods"
+}
+
+# The server logs a line that it refuses, so the users' lines have no plain passwords.
+hashed() { printf %s "$1" | sha256sum | sed 's/^/#/; s/ .*//'; }
+
+# shipped_settings <file> [further rights of the worker]
+shipped_settings() {
+    local settings user
+    # A rewrite by the server keeps comments.
+    echo "# setup $SETUP"
+    echo "# addresses ${addresses[*]}"
+    echo "dir /data"
+    settings=$(grep -vE "^(#|$|(bind|dir|logfile|user) )" "$shipped/$1")
+    echo "${settings//CHANGE-ME-ADMIN/$admin}"
+    echo "user default on $(hashed "$admin") $(hashed "$new_admin") ~* &* +@all"
+    user=$(grep '^user worker ' "$shipped/$1")
+    echo "${user/>CHANGE-ME-WORKER/$(hashed "$worker") $(hashed "$new_worker")} ${2:-}"
+}

@@ -1,0 +1,20 @@
+{{- range until 3 }}
+---
+# This address outlasts the pod. With a headless Service, DNS would keep the old address of a pod that has restarted.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $.Release.Name }}-{{ . }}
+  labels: {{- include "lockfence.labels" $ | nindent 4 }}
+spec:
+  # A server must be reached before it is ready, and while it hands its role over.
+  publishNotReadyAddresses: true
+  selector:
+    statefulset.kubernetes.io/pod-name: {{ $.Release.Name }}-{{ . }}
+  ports:
+    - { name: server, port: 6379 }
+    {{- if eq $.Values.setup "safe" }}
+    - { name: sentinel, port: 26379 }
+    - { name: empty, port: 6380 }
+    {{- end }}
+{{- end }}

@@ -1,0 +1,114 @@
+"""An installation of the chart, as helm and kubectl show it."""
+
+import base64
+import json
+import re
+import shlex
+from dataclasses import dataclass
+from typing import Any
+
+import yaml
+
+from cluster import TODAY, Cluster, image, until
+
+PODS = range(3)
+
+
+@dataclass
+class Release:
+    cluster: Cluster
+    name: str
+    setup: str
+    server: str
+    chart: str = "packaging/helm"
+
+    @property
+    def is_safe(self) -> bool:
+        return self.setup == "safe"
+
+    @property
+    def ttl(self) -> int:
+        """What the page asks for."""
+        return 60 if self.is_safe else 30
+
+    @property
+    def selector(self) -> str:
+        return f"-l app.kubernetes.io/instance={self.name}"
+
+    def install(self, commit: str = TODAY) -> None:
+        values = {
+            "image": image(self.server, commit),
+            "setup": self.setup,
+            "longestTtlSeconds": self.ttl,
+            "workerKeys": ["{log}:*"],
+            "workerCommands": ["rpush"],
+            "config": {"rdb-key-save-delay": 10_000},
+        }
+        self.cluster.sh(f"helm install {self.name} {self.chart} --values -", json.dumps(values))
+
+    def uninstall(self) -> None:
+        self.cluster.sh(f"helm uninstall {self.name}")
+
+    def upgrade(self, options: str) -> None:
+        self.cluster.sh(f"helm upgrade {self.name} {self.chart} --reuse-values {options}")
+
+    def restart(self) -> None:
+        self.cluster.sh(f"kubectl rollout restart statefulset/{self.name}")
+
+    def pods(self) -> list[dict[str, Any]]:
+        return json.loads(self.cluster.sh(f"kubectl get pods {self.selector} -o json"))["items"]
+
+    def pod_on(self, node: str) -> int:
+        return [pod["spec"]["nodeName"] for pod in self.pods()].index(node)
+
+    def exec(self, n: int, command: str, container: str = "server") -> str:
+        return self.cluster.sh(f"kubectl exec {self.name}-{n} -c {container} -- bash -ec {shlex.quote(command)}")
+
+    def ask(self, n: int, command: str) -> str:
+        return self.exec(n, f"{self.server.partition('-')[0]}-cli -e {command}")
+
+    def printed_env(self) -> list[dict[str, Any]]:
+        return yaml.safe_load(self.cluster.sh(f"helm get notes {self.name}").split("\n\n")[1])["env"]
+
+    def passwords(self) -> dict[str, str]:
+        secret = json.loads(self.cluster.sh(f"kubectl get secret {self.name}-passwords -o json"))
+        return {key: base64.b64decode(value).decode() for key, value in secret["data"].items()}
+
+    def primary(self) -> int:
+        """In a quorum, that is pod 0."""
+        return next(n for n in PODS if self.ask(n, "ROLE").startswith("master"))
+
+    def make_primary(self, n: int) -> None:
+        if not self.is_safe or self.primary() == n:
+            return
+        self.ask(n, "CONFIG SET replica-priority 1")
+        until("Sentinel sees that", lambda: "priority\n1\n" in self.ask(0, "-p 26379 SENTINEL REPLICAS mymaster"), 60)
+        sentinels = ",".join(f"{self.name}-{each}" for each in PODS)
+        self.exec(n, f"SENTINEL_AUTH=$REDISCLI_AUTH lockfence-maintain failover --sentinels {sentinels}")
+        self.ask(n, "CONFIG SET replica-priority 100")
+        assert self.primary() == n
+
+    def slow_down_full_syncs(self, seconds: int) -> None:
+        """Each key takes 10 ms to save. Real bulk would take the processor from the cluster."""
+        fill = f"for n = 1, {seconds * 100} do redis.call('SET', n, n) end"
+        self.ask(self.primary(), f'-n 1 EVAL "{fill}" 0')
+
+    def wait_until_ready(self) -> None:
+        self.cluster.sh(f"kubectl rollout status statefulset/{self.name} --timeout 10m")
+        until(f"the pods of {self.name} are ready", lambda: sum(map(is_ready, self.pods())) == 3)
+
+    def check_that_sentinels_idle(self) -> None:
+        for n in PODS:
+            samples = self.ask(n, "-p 26379 -r 2 -i 1 INFO cpu")
+            before, after = map(float, re.findall(r"used_cpu_sys:(\S+)", samples))
+            assert after - before < 0.08, f"the sentinel of {self.name}-{n} is in a busy loop"
+
+    def check_with_doctor(self) -> None:
+        report = self.cluster.sh(f"helm test {self.name} --logs")
+        assert "3 servers, no findings" in report, report
+        assert "note:" not in report and "not checked" not in report, report
+
+
+def is_ready(pod: dict[str, Any]) -> bool:
+    conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions", [])}
+    return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]

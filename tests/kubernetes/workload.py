@@ -1,0 +1,101 @@
+"""The pod with a release's workers, and the checks of what they have printed."""
+
+import itertools
+import logging
+import shutil
+import sysconfig
+import time
+from typing import NamedTuple
+
+from cluster import HERE, ROOT, Cluster, image, until
+from release import PODS, Release
+
+LEADERS = "program", "library"
+LOCKS = *LEADERS, "writer"
+
+
+class Hold(NamedTuple):
+    time: float
+    token: int
+    rival: str
+
+
+def prepare_workers(cluster: Cluster) -> None:
+    shutil.copytree(sysconfig.get_path("purelib"), cluster.home / "worker")
+    shutil.copytree(ROOT / "clients/python/lockfence", cluster.home / "worker/lockfence")
+    shutil.copy(HERE / "worker.py", cluster.home / "worker")
+    # The servers' namespace forbids a volume from the host.
+    cluster.sh("kubectl create namespace workers")
+    cluster.sh("kubectl wait --namespace workers --for create serviceaccount/default")
+
+
+class Workload:
+    def __init__(self, release: Release) -> None:
+        self.release, self.cluster = release, release.cluster
+        metadata = {"name": release.name, "namespace": "workers"}
+        container = {
+            "name": "worker",
+            "image": image("redis-7.0"),
+            "command": ["python3", "/worker/worker.py", str(release.ttl)],
+            "env": release.printed_env(),
+            "volumeMounts": [{"name": "code", "mountPath": "/worker", "readOnly": True}],
+        }
+        spec = {
+            "nodeName": "node4",
+            "restartPolicy": "Never",
+            "terminationGracePeriodSeconds": 1,
+            "containers": [container],
+            "volumes": [{"name": "code", "hostPath": {"path": str(self.cluster.home / "worker")}}],
+        }
+        secret = {"metadata": metadata | {"name": f"{release.name}-passwords"}, "stringData": release.passwords()}
+        self.cluster.create(
+            {"apiVersion": "v1", "kind": "Secret", **secret},
+            {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec},
+        )
+        self.cluster.sh(f"kubectl wait --namespace workers --for condition=Ready pod/{release.name} --timeout 2m")
+        self.wait_for_work()
+
+    def stop(self) -> None:
+        self.cluster.sh(f"kubectl delete --namespace workers pod/{self.release.name}")
+
+    def printed(self, kind: str) -> list[list[str]]:
+        log = self.cluster.sh(f"kubectl logs --namespace workers {self.release.name}")
+        assert "Exception in thread" not in log, log[log.find("Exception in thread") :][:4000]
+        return [line.split()[1:] for line in log.splitlines() if line.startswith(f"{kind} ")]
+
+    def holds(self) -> dict[str, list[Hold]]:
+        found = {lock: [] for lock in LOCKS}
+        for moment, lock, token, rival in self.printed("holds"):
+            found[lock].append(Hold(float(moment), int(token), rival))
+        return {lock: sorted(holds) for lock, holds in found.items()}
+
+    def wait_for_work(self) -> None:
+        now = time.time()
+        until(
+            f"each lock of {self.release.name} has a holder",
+            lambda: all(holds and holds[-1].time > now for holds in self.holds().values()),
+            180,
+        )
+
+    def check(self, start: float, leaders_stay: bool = True) -> None:
+        self.wait_for_work()
+        name = self.release.name
+        for lock, holds in self.holds().items():
+            pairs = list(itertools.pairwise(holds))
+            for earlier, later in pairs:
+                is_same = (earlier.token, earlier.rival) == (later.token, later.rival)
+                assert is_same or earlier.token < later.token, f"{name}: {lock} has a second holder or a lower token"
+            recent = [(earlier, later) for earlier, later in pairs if later.time > start]
+            if lock not in LEADERS:
+                logging.info("%s: the longest pause was %.0f s", name, max(b.time - a.time for a, b in recent))
+            elif leaders_stay:
+                assert all(a.token == b.token for a, b in recent), f"{name}: the {lock}'s leader has lost its lock"
+        if self.release.is_safe:
+            self.check_writes()
+
+    def check_writes(self) -> None:
+        written = {token for (token,) in self.printed("wrote")}
+        assert written
+        for n in PODS:
+            lost = written - set(self.release.ask(n, "LRANGE {log}:tokens 0 -1").split())
+            assert not lost, f"{self.release.name}-{n} has lost {len(lost)} of {len(written)} writes"
