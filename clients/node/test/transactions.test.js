@@ -10,6 +10,7 @@ import {
   ALL_DRIVERS,
   DRIVERS,
   ioredis,
+  nodeRedis,
   serve,
   startProxy,
   stat,
@@ -220,6 +221,18 @@ describe('transactions', { concurrency: 4 }, () => {
     await assert.rejects(both.release(), LockLost);
     assert.equal(await redis.exists('{a}1', 'fence:a'), 0);
     assert.equal(await locks.info('a'), null);
+  });
+
+  test('a lost group is freed even if the client is closed right after its release', async (t) => {
+    const server = await serve(t);
+    const redis = await nodeRedis.single(t, server);
+    const both = await new Lockfence(redis).acquireAll(['a', 'b'], { ttl: 600_000 });
+    await server.run('LOCK.BREAK b');
+    await until(() => both.signal.aborted);
+    await assert.rejects(both.release(), LockLost);
+    redis.destroy();
+    const other = new Lockfence(await ioredis.single(t, server));
+    await until(async () => !(await other.info('a')));
   });
 
   test('a group is sorted by bytes, taken whole or not at all, and never deadlocks', async (t) => {

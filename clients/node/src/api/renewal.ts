@@ -12,6 +12,9 @@ import type { Terms } from './options.js';
 import { patiently } from './patience.js';
 import type { Runner } from './runner.js';
 
+/** The servers of a lost lock may be down, so its release waits no longer than this. */
+const LOST_RELEASE_MS = 100;
+
 const WHY_LOST = {
   heldTooLong: 'it was held for as long as maxHold allows',
   broken: 'it was broken or deleted, or another client has it',
@@ -149,11 +152,7 @@ export class Renewal {
   /** Rejects with LockLost if the lock was lost before. */
   release(): Promise<void> {
     const { lost } = this;
-    if (!this.#ended && this.hasLeftLeases) {
-      this.#runner.stop();
-      this.#runner.release(this.#hold.owner);
-    }
-    this.#ended ??= lost ? Promise.reject(lost) : this.#release();
+    this.#ended ??= lost ? this.#releaseLost(lost) : this.#release();
     this.#notify();
     return this.#ended;
   }
@@ -191,6 +190,16 @@ export class Renewal {
         else if (release.result) resolve();
       });
     });
+  }
+
+  /** Waits a moment for the servers, because the program may exit or close its client next. */
+  async #releaseLost(lost: LockLost): Promise<never> {
+    if (this.hasLeftLeases) {
+      this.#runner.stop();
+      this.#runner.release(this.#hold.owner);
+      if (this.#runner.released) await patiently(this.#runner.released, LOST_RELEASE_MS);
+    }
+    throw lost;
   }
 
   #onStep(): void {
