@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import threading
+from contextvars import ContextVar
 
 import pytest
 import redis.asyncio
@@ -95,6 +96,23 @@ def test_each_failing_server_is_reported_once_and_a_slow_one_is_not(start, name,
         for server, cause in causes.items():
             failing, back = lines(server, db)
             assert cause in failing and BACK in back
+
+
+def test_a_record_factory_that_needs_its_context_costs_no_lock(start, name, caplog, monkeypatch):
+    monkeypatch.setattr("lockfence.transport.locks.outages.WARNS_AFTER", 0.5)
+    servers, request = [start() for _ in range(3)], ContextVar("request")
+    request.set("mine")
+
+    def with_request(*parts):
+        record = logging.LogRecord(*parts)
+        record.request = request.get()
+        return record
+
+    monkeypatch.setattr(logging, "_logRecordFactory", with_request)
+    servers[0].kill()
+    with Lockfence([redis.Redis(port=server.port) for server in servers]).lock(name, SHORT_TTL) as lock:
+        eventually(lambda: f":{servers[0].port}/0 keeps failing" in caplog.text)
+        lock.extend()
 
 
 def test_a_stalled_log_costs_no_lock(start, name, caplog, monkeypatch):

@@ -49,7 +49,11 @@ def _log(level: int, message: str, arguments: tuple[object, ...], has_traceback:
     if _logger.isEnabledFor(level):
         file, line, function, _ = _logger.findCaller(stacklevel=3)
         error = sys.exc_info() if has_traceback else None
-        record = _logger.makeRecord(_logger.name, level, file, line, message, arguments, error, function)
+        parts = (_logger.name, level, file, line, message, arguments, error, function)
+        try:
+            record = _logger.makeRecord(*parts)
+        except Exception:  # the program's record factory may need a context that the renewal thread lacks
+            record = logging.LogRecord(*parts)
         _queue_of(os.getpid()).add(partial(copy_context().run, _logger.handle, record))
 
 
