@@ -115,6 +115,13 @@ def test_a_record_factory_that_needs_its_context_costs_no_lock(start, name, capl
         lock.extend()
 
 
+def test_an_odd_name_is_logged_on_the_callers_thread(locks, name, monkeypatch):
+    threads = []
+    monkeypatch.setattr(logging.getLogger("lockfence"), "filters", [lambda _: threads.append(threading.get_ident())])
+    locks.lock(f"{name} ")
+    assert threads == [threading.get_ident()]
+
+
 def test_a_stalled_log_costs_no_lock(start, name, caplog, monkeypatch):
     monkeypatch.setattr("lockfence.transport.locks.outages.WARNS_AFTER", 0.5)
     server, dead, flows = start(), start(), threading.Event()
@@ -124,13 +131,13 @@ def test_a_stalled_log_costs_no_lock(start, name, caplog, monkeypatch):
 
     async def main():
         locks = lockfence.asyncio.Lockfence([redis.asyncio.Redis(**place) for place in places])
-        with Lockfence([redis.Redis(**place) for place in places]).lock(f"{name} ", SHORT_TTL):
-            async with locks.lock(f" {name}", SHORT_TTL):
+        with Lockfence([redis.Redis(**place) for place in places]).lock(name, SHORT_TTL):
+            async with locks.lock(f"{name}2", SHORT_TTL):
                 await asyncio.sleep(SHORT_TTL + 0.2)
 
     try:
         asyncio.run(main())
     finally:
         flows.set()
-    for words in ("white space", "same server", f":{dead.port}/0 keeps failing"):
+    for words in ("same server", f":{dead.port}/0 keeps failing"):
         eventually(lambda words=words: caplog.text.count(words) == 2)
