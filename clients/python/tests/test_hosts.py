@@ -51,6 +51,15 @@ def test_gevent_patches_after_the_import(server, name):
 
 
 @pytest.mark.long
+def test_gevent_gets_warnings_on_its_own_thread(start):
+    first, second, dead = start(), start(), start()
+    dead.kill()
+    command = ["-W", "ignore", "-m", "logged", str(second.port), str(dead.port)]
+    with running(first, *command, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout.read() == "True\n"
+
+
+@pytest.mark.long
 def test_celery_with_a_time_limit(start):
     from celery import Celery
 

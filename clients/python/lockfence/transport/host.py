@@ -60,6 +60,11 @@ def notifier() -> Callable[[Callback], object]:
     return _in_new_thread
 
 
+def starter() -> Callable[[Callback], object]:
+    """As `notifier`, but also for signal handlers. The function raises `RuntimeError` if there are no more threads."""
+    return notifier() if _gevent() else start_real_thread
+
+
 def _in_new_thread(work: Callback) -> None:
     try:
         threading.Thread(target=work, daemon=True).start()

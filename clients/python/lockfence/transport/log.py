@@ -1,6 +1,7 @@
 """Gives records to the program's handlers on a thread of their own.
 
 A handler blocks while its output is full. On the renewal thread or an event loop, that would cost all locks.
+With gevent it is a greenlet of the program, because a handler's locks and sockets fail on another thread.
 """
 
 from __future__ import annotations
@@ -23,6 +24,11 @@ MOST_QUEUED = 1000
 """Further records are dropped."""
 
 _logger = logging.getLogger("lockfence")
+
+
+def prepare() -> None:
+    """Call it on the program's thread, before the renewal thread can log."""
+    _queue_of(os.getpid())
 
 
 def warn(message: str, *arguments: object) -> None:
@@ -63,13 +69,14 @@ class _Queue:
     def __init__(self) -> None:
         self._work: deque[tuple[float, host.Callback]] = deque()  # each stays until it is done
         self._turn = [True]  # only one thread gets the item
+        self._start = host.starter()
 
     def add(self, work: host.Callback) -> None:
         if len(self._work) < MOST_QUEUED:
             self._work.append((clock.now(), work))
         if self._turn:
             try:
-                host.start_real_thread(self._run)
+                self._start(self._run)
             except RuntimeError:  # there are no more threads, as in an exit handler
                 self._run()
 

@@ -10,7 +10,7 @@ from math import inf
 from typing import TypeVar
 
 from ...protocol.messages import Procedure
-from .. import clock, host
+from .. import clock, host, log
 from ..local_queue import LocalQueues
 from .driver import Driver, Drivers, NewRouter
 from .idle import Sweeper
@@ -74,6 +74,7 @@ class BlockingDriver(Driver):
         self._pools = LocalQueues(POOLS)
         self._idle: list[Pool] = []  # the latest is last
         self._sweeper = Sweeper(renewals, self._close_unused_since)
+        log.prepare()
 
     async def run(self, procedure: Procedure[T], may_block: bool = False) -> T:
         waiter = object()
