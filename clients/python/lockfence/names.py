@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from typing import Any
+
+from .transport import log
 
 ODD = re.compile(r"^[\s\ufeff]|\s$|[\x00-\x1f\x7f-\x9f]")  # a file from Windows may begin with U+FEFF
 MOST_WARNINGS = 100
 
-log = logging.getLogger("lockfence")
 _warned: set[str] = set()
 
 
@@ -40,4 +40,4 @@ def warn_if_odd(name: object) -> None:
     if ODD.search(text) and text not in _warned and len(_warned) < MOST_WARNINGS:
         _warned.add(text)
         why = "has white space at an end or a control character in its name, and is another lock than without"
-        log.warning("lockfence: %s %s", about(text), why)
+        log.warn_caller("lockfence: %s %s", about(text), why)

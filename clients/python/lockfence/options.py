@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,7 +16,7 @@ from redis.exceptions import LockError
 from .errors import LockLost
 from .protocol.deadline import Deadline
 from .protocol.terms import EXCLUSIVE, MAX_TTL_MS, OWNER_RANDOM_BYTES, Mode, owner_of
-from .transport import clock
+from .transport import clock, log
 
 Duration = float | timedelta
 """A number is in seconds."""
@@ -37,8 +36,6 @@ NAMES_ELSEWHERE = {
     "renew, which is on by default": ("auto_renewal", "auto_renew", "auto_extend"),
 }  # fmt: skip
 """By our option: what other libraries call it."""
-
-log = logging.getLogger("lockfence")
 
 
 class LockOptions(TypedDict, total=False):
@@ -136,7 +133,7 @@ def _flag(what: str, value: object) -> bool:
 
 @cache
 def _warn_of_true(what: str) -> None:
-    log.warning("lockfence: %s is a time, and True counts as 1 second", what)
+    log.warn_caller("lockfence: %s is a time, and True counts as 1 second", what)
 
 
 def _mode(shared: bool, limit: int | None, servers: int) -> Mode:

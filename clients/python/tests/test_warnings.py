@@ -132,7 +132,7 @@ def test_a_stalled_log_costs_no_lock(start, name, caplog, monkeypatch):
     async def main():
         locks = lockfence.asyncio.Lockfence([redis.asyncio.Redis(**place) for place in places])
         with Lockfence([redis.Redis(**place) for place in places]).lock(name, SHORT_TTL):
-            async with locks.lock(f"{name}2", SHORT_TTL):
+            async with locks.lock(f"{name}2", SHORT_TTL), locks.lock(f"{name} odd "):
                 await asyncio.sleep(SHORT_TTL + 0.2)
 
     try:

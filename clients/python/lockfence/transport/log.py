@@ -6,6 +6,7 @@ With gevent it is a greenlet of the program, because a handler's locks and socke
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import logging
 import os
@@ -35,6 +36,17 @@ def warn(message: str, *arguments: object) -> None:
     """For a mistake that is reported once. Unless the log has stalled, it has the record when this returns."""
     _log(logging.WARNING, message, arguments)
     flush()
+
+
+def warn_caller(message: str, *arguments: object) -> None:
+    """For a wrong argument. Handlers may need the caller's thread, and get it unless its event loop may renew locks."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        _logger.warning(message, *arguments, stacklevel=2)
+    else:
+        _log(logging.WARNING, message, arguments)
+        flush()
 
 
 def warn_soon(message: str, *arguments: object) -> None:
