@@ -16,7 +16,7 @@ def helm(*words, **values):
 
 
 def rendered(**values):
-    done = helm("template", "locks", **values)
+    done = helm("template", "locks", "--namespace", "team", **values)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
@@ -28,11 +28,23 @@ def test_a_setup_passes_the_linter_and_renders(setup):
     text = rendered(setup=setup)
     kinds = ["ConfigMap", "Pod", "PodDisruptionBudget", "Secret", *["Service"] * 3, "StatefulSet"]
     assert sorted(re.findall("^kind: (.*)", text, re.MULTILINE)) == kinds
+    assert text.count('\n  namespace: "team"\n') == len(kinds)
     assert ("command: [/chart/start-sentinel]" in text) == (setup == "safe")
 
 
 def test_with_a_secret_of_your_own_each_rendering_is_the_same():
     assert rendered(passwordSecret="mine") == rendered(passwordSecret="mine")
+
+
+def test_the_options_of_the_page_work():
+    text = helm("template", "locks", "--skip-tests", "--set", "workerCommands={rpush,hset}").stdout
+    assert " +rpush +hset\n" in text
+    assert "\nkind: Pod\n" not in text
+
+
+def test_yes_and_no_need_no_quotes():
+    text = rendered(config={"activedefrag": True, "rdbcompression": False})
+    assert "\n    activedefrag yes\n    rdbcompression no\n" in text
 
 
 def test_settings_become_lines_and_restart_the_pods():

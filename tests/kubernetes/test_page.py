@@ -114,6 +114,8 @@ def test_the_passwords_are_changed(cluster, release):
     assert old_logins() == 0
     assert "leader:" in release.ask(release.primary(), "LOCK.INFO lock:leader")
     release.check_with_doctor()
+    with pytest.raises(AssertionError, match="there is no Secret lockfence-passwords"):
+        release.upgrade("--set passwordSecret=")
 
 
 def test_one_value_gives_a_quorum(background):

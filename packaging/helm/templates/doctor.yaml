@@ -3,6 +3,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: {{ .Release.Name }}-doctor
+  namespace: {{ .Release.Namespace | quote }}
   annotations:
     helm.sh/hook: test
 spec:

@@ -4,6 +4,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "lockfence.labels" . | nindent 4 }}
   annotations:
     # No upgrade, rollback or uninstall touches what a hook has made.

@@ -5,6 +5,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $.Release.Name }}-{{ . }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "lockfence.labels" $ | nindent 4 }}
 spec:
   # A server must be reached before it is ready, and while it hands its role over.

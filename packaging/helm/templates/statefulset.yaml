@@ -2,6 +2,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ .Release.Name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "lockfence.labels" . | nindent 4 }}
   annotations:
     lockfence/setup: {{ .Values.setup }}
