@@ -14,21 +14,29 @@ fn limit(server: &Server, open: usize, more: usize) -> Conn {
     control
 }
 
+fn waits_at_maxclients(servers: &[Server]) {
+    let locks = client(servers);
+    run(async {
+        let _connected = locks.try_acquire("other").await.unwrap();
+        let mut controls: Vec<Conn> = servers.iter().map(|server| limit(server, 1, 0)).collect();
+        locks.acquire("free", Options::wait_forever()).await.unwrap();
+        for control in &mut controls {
+            cmd!(control, "LOCK.ACQUIRE", "lock", "other", 300).token();
+        }
+        assert_eq!(get(&locks, Options::wait_forever()).await.release().await, Released::Ended);
+    });
+}
+
 #[test]
 fn a_wait_at_maxclients_uses_the_connection_that_a_try_would() {
-    let without_keep = Server::builder(ServerKind::System).module(released_module("47dda2c")).start();
-    for servers in [vec![Server::start(ServerKind::System)], vec![without_keep], three(ServerKind::System)] {
-        let locks = client(&servers);
-        run(async {
-            let _connected = locks.try_acquire("other").await.unwrap();
-            let mut controls: Vec<Conn> = servers.iter().map(|server| limit(server, 1, 0)).collect();
-            locks.acquire("free", Options::wait_forever()).await.unwrap();
-            for control in &mut controls {
-                cmd!(control, "LOCK.ACQUIRE", "lock", "other", 300).token();
-            }
-            assert_eq!(get(&locks, Options::wait_forever()).await.release().await, Released::Ended);
-        });
-    }
+    waits_at_maxclients(&[Server::start(ServerKind::System)]);
+    waits_at_maxclients(&three(ServerKind::System));
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_wait_at_maxclients_works_with_a_module_that_keeps_no_places() {
+    waits_at_maxclients(&[Server::builder(ServerKind::System).module(released_module("47dda2c")).start()]);
 }
 
 #[test]
