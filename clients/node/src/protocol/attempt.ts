@@ -161,7 +161,8 @@ export class Attempt extends Procedure<Outcome> {
       // With the queue server's lease it is the head of the queue, even if it has not waited there.
       head ??= new Head(this, server);
       const refusing = order.filter((at) => ballots[at]?.kind === 'taken' && !hints?.isStray(at, ballots[at]));
-      if (!head.goesOn(ballots, order, refusing)) return yield* this.#afterLoss(head.queuesAt(order, refusing));
+      if (!head.goesOn(ballots, order, refusing))
+        return yield* this.#afterLoss(head.queuesAt(ballots, order, refusing));
       const pauseEnd = this.now + this.#pause(head.nextPause(this.now - startedAt));
       while (this.now < pauseEnd) if (head.isGrant(yield pauseEnd)) break;
     }

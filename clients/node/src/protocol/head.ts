@@ -42,7 +42,7 @@ export class Head {
 
     const last = order.findLastIndex((server) => server === this.server || hasLease(ballots[server]));
     const next = refusing.find((server) => order.indexOf(server) > last);
-    const atQueue = ballots[this.queuesAt(order, refusing) ?? this.server];
+    const atQueue = ballots[this.queuesAt(ballots, order, refusing) ?? this.server];
     // Two queues whose heads need each other's server merge at the earlier one.
     const hasLasted = this.#repeats > 0 && now - this.#since >= MERGES_AFTER_MS && ballots.some(failureOf);
     if (next === undefined && atQueue?.kind === 'taken' && (atQueue.waiters > 0 || hasLasted)) return false;
@@ -62,9 +62,11 @@ export class Head {
   }
 
   /** Where to queue after giving up: the first that refused, or its own server unless a majority refused. */
-  queuesAt(order: readonly number[], refusing: readonly number[]): number | undefined {
+  queuesAt(ballots: readonly Ballot[], order: readonly number[], refusing: readonly number[]): number | undefined {
     const isOutvoted = refusing.length >= majorityOf(order.length);
-    return order.find((server) => refusing.includes(server) || (server === this.server && !isOutvoted));
+    // If its servers refuse each other's tokens, its leases only block the head that could win.
+    const moves = isOutvoted || (refusing.length > 0 && ballots.some(({ kind }) => kind === 'below'));
+    return order.find((server) => refusing.includes(server) || (server === this.server && !moves));
   }
 
   /** The pause before the next repeat, without jitter. The first is as long as the round that was lost. */

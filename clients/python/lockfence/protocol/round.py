@@ -80,7 +80,9 @@ class Round:
     def server_to_queue_at(self, head_of: int | None) -> int | None:
         """For a head that gives up: the first that refused, or its own server unless a majority refused."""
         servers = self.refusing()
-        if head_of is not None and len(servers) < self._terms.majority:
+        # If its servers refuse each other's tokens, its leases only block the head that could win.
+        is_blocking = bool(servers) and any(server in self.failures for server in self.tokens)
+        if head_of is not None and len(servers) < self._terms.majority and not is_blocking:
             servers.append(head_of)
         return min(servers, key=self._rank, default=None)
 

@@ -296,7 +296,7 @@ impl Round {
             && self.level() < self.settings.majority()
     }
 
-    fn is_any_below(&self) -> bool {
+    pub(super) fn is_any_below(&self) -> bool {
         self.ballots.count(|ballot| matches!(ballot, Ballot::Below { .. })) > 0
     }
 

@@ -3,6 +3,7 @@
 use lockfence_client::quorum::{Command, KEEP_MS, NodeId, OwnerId, SendId};
 use lockfence_core::ids::Mode;
 
+use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::stats::Stats;
 use crate::world::{Broken, Event, Plan, World};
@@ -209,5 +210,31 @@ fn a_hand_over_on_three_nodes_costs_at_most_eight_requests() {
                 "world {seed}, {contenders}: {requests} for {grants}"
             );
         }
+    }
+}
+
+/// After a restart, the other nodes refuse that node's tokens. A head there can have a majority of leases, and still not win.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_queue_at_a_restarted_node_does_not_block_the_other() {
+    for seed in 0..worlds(400) {
+        let mut world = calm(seed, 3, 8);
+        world.network.fast();
+        for client in 0..8 {
+            world.clients[client].once = false;
+            world.act_at(client, 0);
+        }
+        let [first, second, _] = world.clients[0].order[..] else { panic!("three nodes") };
+        let (crash, stalls_at) =
+            (Fault::Crash { node: first, forgets: false }, 1_000_000 + seed % 20 * 50_000);
+        world.at(200_000, Event::Fault(crash));
+        world.at(400_000, Event::Mend(crash));
+        world.at(stalls_at, Event::Fault(Fault::Stall { node: second, for_us: 50_000 }));
+        world.run_until(stalls_at + 500_000, |_| false);
+        let wanted = world.stats.of("grants") + 50;
+        assert!(
+            world.run_until(world.now + 2_000_000, |world| world.stats.of("grants") >= wanted),
+            "world {seed}"
+        );
     }
 }

@@ -90,8 +90,10 @@ impl Head {
         let next = after_leases.and_then(|nodes| nodes.iter().copied().find(refuses));
         let next = next.filter(|_| plan.limit != WaitLimit::None);
         let is_outvoted = plan.order.iter().copied().filter(refuses).count() >= plan.settings.majority();
+        // If its nodes refuse each other's tokens, its leases only block the head that could win.
+        let moves = is_outvoted || (round.is_any_below() && plan.order.iter().any(refuses));
         let queues_at =
-            plan.order.iter().copied().find(|node| refuses(node) || (*node == self.node && !is_outvoted));
+            plan.order.iter().copied().find(|node| refuses(node) || (*node == self.node && !moves));
         // Two queues whose heads need each other's node merge at the earlier one.
         let has_lasted = self.has_lost_before()
             && now.since_us(self.since) >= MERGES_AFTER_US
