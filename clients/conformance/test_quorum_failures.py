@@ -121,9 +121,8 @@ def test_a_silent_server_is_no_evidence(quorum, workers, fault):
     detached = {}
     for library, me in workers.items():
         name = last_at(quorum, missing, library)
-        free = acquire_without(quorum, missing, me, name)
+        acquire_without(quorum, missing, me, name)  # the rival stays, or the last renewal could still take that server
         detached[me] = name, me.detach()
-        free()
     quorum.at(silent, "SAVE")
     getattr(silent, fault)()
 
