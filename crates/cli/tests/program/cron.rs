@@ -29,22 +29,6 @@ fn machines_that_start_together_or_later_run_the_job_once() {
 }
 
 #[test]
-fn a_job_runs_although_dns_is_slower_than_the_node_timeout() {
-    let server = server();
-    let library = server.dir().join("slow_dns.so");
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/slow_dns.c");
-    end(Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(&library)).code(0);
-    let address = format!("redis://localhost:{}", server.port());
-    let lines = ["run --no-wait -l lock echo ran", "--node-timeout 30s ls", "--node-timeout 30s doctor"];
-    let running = lines.map(|line| start(at(&address).env("LD_PRELOAD", &library).args(line.split(' '))));
-    let [job, list, doctor] = running.map(Running::end);
-    assert_eq!(job.code(0).prints("ran").err, "");
-    list.code(0);
-    doctor.prints(env!("CARGO_PKG_VERSION"));
-    assert!(!doctor.out.contains("DNS"), "{}", doctor.out);
-}
-
-#[test]
 fn the_lease_stays_for_the_rest_of_the_time_with_any_ttl() {
     let (long, short) = (server(), server());
     end(&mut run_sh([&long], "--hold-at-least 1h", "exit 3")).code(3);

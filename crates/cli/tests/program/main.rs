@@ -10,6 +10,7 @@
 
 mod common;
 mod cron;
+mod dns;
 mod doctor;
 mod doctor_conditions;
 mod doctor_failover;

@@ -1,10 +1,11 @@
-//! Looks up host names: one lookup for each host at a time, in the whole process.
+//! Looks up host names. The connections of the whole process share one lookup for each host, and repeat it if it stalls.
 //!
 //! The system's resolver blocks, and cannot be cancelled. So a lookup has a thread of its own, where it delays neither the
 //! program's `spawn_blocking` nor the end of a runtime. An answer that is too late for one connection serves the next.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -16,6 +17,9 @@ use crate::mutex::Mutex;
 
 /// Without it, each lock of a quorum would ask for the name of a node that is gone.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(200);
+/// After a lost packet, the resolver asks again only after 5 s. This many lookups, this far apart, fill that time.
+const LOOKUPS_MAX: usize = 12;
+const PAUSE_BETWEEN_REPEATS: Duration = Duration::from_millis(400);
 /// With more hosts than this, their last addresses are forgotten.
 const HOSTS_MAX: usize = 4_096;
 /// How glibc and musl say that a name has no address. The standard library keeps only the text of their errors.
@@ -36,7 +40,10 @@ struct Host(watch::Sender<Lookups>);
 
 #[derive(Default)]
 struct Lookups {
-    running_since: Option<Instant>,
+    /// When the running lookups began, the oldest first.
+    running_since: Vec<Instant>,
+    /// When the lookup began that gave or cleared `last_good`.
+    known_since: Option<Instant>,
     last_good: Vec<SocketAddr>,
     /// When and why the last lookup failed, if it did.
     failed: Option<(Instant, String)>,
@@ -48,8 +55,16 @@ pub(super) async fn find(name: &str, port: u16, within: Duration) -> io::Result<
         return Ok(Found { addresses: vec![(address, port).into()], failure: None });
     }
     let (host, name) = (Host::named(name), name.to_owned());
-    host.start_if_due(move || Ok((name, 0).to_socket_addrs()?.collect()));
-    let mut found = host.found(within).await?;
+    let look_up = move || Ok((name, 0).to_socket_addrs()?.collect());
+    let late = within / 2;
+    host.start_if_due(late, look_up.clone());
+    let mut found = pin!(host.found(within));
+    let mut found = if let Ok(found) = timeout(late, &mut found).await {
+        found?
+    } else {
+        host.start_if_due(late, look_up);
+        found.await?
+    };
     found.addresses.iter_mut().for_each(|address| address.set_port(port));
     Ok(found)
 }
@@ -63,37 +78,34 @@ impl Host {
         hosts.entry(name.to_owned()).or_default().clone()
     }
 
-    fn start_if_due(&self, look_up: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Send + 'static) {
-        if !self.0.send_if_modified(Lookups::begin) {
+    fn start_if_due(
+        &self,
+        late: Duration,
+        look_up: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Send + 'static,
+    ) {
+        let began = Instant::now();
+        if !self.0.send_if_modified(|lookups| lookups.begin(began, late)) {
             return;
         }
         let (host, thread) = (self.clone(), thread::Builder::new().name("lockfence-dns".to_owned()));
-        if let Err(error) = thread.spawn(move || host.record(look_up())) {
-            self.record(Err(io::Error::other(format!("no thread for the DNS lookup: {error}"))));
+        if let Err(error) = thread.spawn(move || host.record(began, look_up())) {
+            self.record(began, Err(io::Error::other(format!("no thread for the DNS lookup: {error}"))));
         }
     }
 
-    fn record(&self, answer: io::Result<Vec<SocketAddr>>) {
-        self.0.send_modify(|lookups| {
-            lookups.running_since = None;
-            match answer.map_err(|error| error.to_string()) {
-                Ok(addresses) => (lookups.last_good, lookups.failed) = (addresses, None),
-                Err(why) => {
-                    // The address of a container that is gone soon belongs to another server, with other locks.
-                    if NO_SUCH_NAME.iter().any(|words| why.contains(words)) {
-                        lookups.last_good.clear();
-                    }
-                    lookups.failed = Some((Instant::now(), why));
-                }
-            }
-        });
+    fn record(&self, began: Instant, answer: io::Result<Vec<SocketAddr>>) {
+        self.0.send_modify(|lookups| lookups.end(began, answer));
     }
 
     async fn found(&self, within: Duration) -> io::Result<Found> {
         let mut lookups = self.0.subscribe();
-        let patience = lookups.borrow_and_update().patience(within);
+        let (patience, oldest) = {
+            let lookups = lookups.borrow();
+            (lookups.patience(within), lookups.awaited().first().copied())
+        };
+        let has_ended = |lookups: &Lookups| lookups.awaited().first() != oldest.as_ref();
         let is_late = match patience {
-            Some(patience) => timeout(patience, lookups.changed()).await.is_err(),
+            Some(patience) => timeout(patience, lookups.wait_for(has_ended)).await.is_err(),
             None => false,
         };
         let lookups = lookups.borrow();
@@ -111,20 +123,53 @@ impl Host {
 }
 
 impl Lookups {
+    /// The running lookups that no later one has overtaken.
+    fn awaited(&self) -> &[Instant] {
+        let overtaken = self.running_since.partition_point(|began| Some(*began) < self.known_since);
+        self.running_since.split_at(overtaken).1
+    }
+
     /// Whether a lookup is due. If so, it counts as running.
-    fn begin(&mut self) -> bool {
-        let is_due = self.running_since.is_none()
+    fn begin(&mut self, now: Instant, late: Duration) -> bool {
+        let is_needed = match *self.awaited() {
+            // Another thread's lookup may have begun and ended since `now`.
+            [] => Some(now) > self.known_since,
+            [only] => now.duration_since(only) > late,
+            [.., newest] => now.duration_since(newest) > PAUSE_BETWEEN_REPEATS,
+        };
+        let is_due = is_needed
+            && self.running_since.len() < LOOKUPS_MAX
             && self.failed.as_ref().is_none_or(|(at, _)| at.elapsed() >= PAUSE_AFTER_FAILURE);
         if is_due {
-            self.running_since = Some(Instant::now());
+            self.running_since.push(now);
         }
         is_due
     }
 
+    /// Keeps the answer, unless a later lookup has overtaken it.
+    fn end(&mut self, began: Instant, answer: io::Result<Vec<SocketAddr>>) {
+        self.running_since.retain(|since| *since != began);
+        if Some(began) < self.known_since {
+            return;
+        }
+        match answer.map_err(|error| error.to_string()) {
+            Ok(addresses) => (self.last_good, self.known_since, self.failed) = (addresses, Some(began), None),
+            Err(why) => {
+                // The address of a container that is gone soon belongs to another server, with other locks.
+                if NO_SUCH_NAME.iter().any(|words| why.contains(words)) {
+                    (self.last_good, self.known_since) = (Vec::new(), Some(began));
+                }
+                self.failed = Some((Instant::now(), why));
+            }
+        }
+    }
+
     /// How long to wait for the lookup, if one runs. One that is late already delays no caller that has other addresses.
+    /// A new repeat gets a moment, because DNS may have recovered and the server may have moved.
     fn patience(&self, within: Duration) -> Option<Duration> {
-        let spent = self.running_since?.elapsed();
-        Some(if self.last_good.is_empty() { within } else { within.saturating_sub(spent) })
+        let for_oldest = within.saturating_sub(self.awaited().first()?.elapsed());
+        let for_newest = (within / 4).saturating_sub(self.awaited().last()?.elapsed());
+        Some(if self.last_good.is_empty() { within } else { for_oldest.max(for_newest) })
     }
 }
 
@@ -153,42 +198,104 @@ mod tests {
     }
 
     /// Starts a lookup that ends when it is sent its answer.
-    fn stalled(host: &Host) -> mpsc::Sender<Vec<SocketAddr>> {
+    fn stalled(host: &Host, late: Duration) -> mpsc::Sender<Vec<SocketAddr>> {
         let (tell, answer) = mpsc::channel();
-        host.start_if_due(move || answer.recv().map_err(io::Error::other));
+        host.start_if_due(late, move || answer.recv().map_err(io::Error::other));
         tell
     }
 
     #[tokio::test]
     async fn one_lookup_runs_at_a_time_and_its_late_answer_serves() {
         let host = Host::default();
-        let first = stalled(&host);
+        let first = stalled(&host, LONG);
         assert!(host.found(SHORT).await.unwrap_err().to_string().contains("DNS lookup"));
-        assert!(stalled(&host).send(at(9)).is_err(), "a second lookup runs");
+        assert!(stalled(&host, LONG).send(at(9)).is_err(), "a second lookup runs");
         first.send(at(1)).unwrap();
-        host.0.subscribe().wait_for(|lookups| lookups.running_since.is_none()).await.unwrap();
+        host.0.subscribe().wait_for(|lookups| lookups.running_since.is_empty()).await.unwrap();
 
-        let second = stalled(&host);
+        let second = stalled(&host, LONG);
         assert_eq!(host.found(SHORT).await.unwrap().addresses, at(1));
         second.send(at(2)).unwrap();
         assert_eq!(host.found(LONG).await.unwrap().addresses, at(2), "the server has moved");
     }
 
     #[tokio::test]
+    async fn a_second_lookup_overtakes_one_that_is_late() {
+        let host = Host::default();
+        let first = stalled(&host, SHORT);
+        host.found(SHORT).await.unwrap_err();
+        let second = stalled(&host, SHORT);
+        second.send(at(2)).unwrap();
+        assert_eq!(host.found(LONG).await.unwrap().addresses, at(2));
+
+        first.send(at(1)).unwrap();
+        host.0.subscribe().wait_for(|lookups| lookups.running_since.is_empty()).await.unwrap();
+        assert_eq!(
+            host.found(LONG).await.unwrap().addresses,
+            at(2),
+            "the older answer has replaced the newer"
+        );
+    }
+
+    #[tokio::test]
+    async fn an_overtaken_lookup_does_not_hide_that_the_server_has_moved() {
+        let mut lookups = Lookups::default();
+        let first = Instant::now();
+        let (second, third) = (first + LONG, first + 2 * LONG);
+        assert!(lookups.begin(first, SHORT) && lookups.begin(second, SHORT));
+        lookups.end(second, Ok(at(1)));
+        assert!(lookups.begin(third, 3 * LONG));
+        tokio::time::sleep(SHORT).await;
+        assert_eq!(lookups.patience(SHORT), Some(SHORT));
+    }
+
+    #[tokio::test]
+    async fn a_caller_with_addresses_waits_for_a_new_repeat_but_not_for_a_late_lookup() {
+        let mut lookups = Lookups { last_good: at(1), ..Lookups::default() };
+        assert!(lookups.begin(Instant::now(), SHORT));
+        tokio::time::sleep(SHORT).await;
+        assert_eq!(lookups.patience(SHORT), Some(Duration::ZERO));
+        assert!(lookups.begin(Instant::now() + LONG, SHORT));
+        assert_eq!(lookups.patience(SHORT), Some(SHORT / 4));
+    }
+
+    #[tokio::test]
+    async fn a_repeat_that_fails_does_not_end_the_wait_for_the_first_lookup() {
+        let host = Host::default();
+        let first = stalled(&host, SHORT);
+        let mut found = pin!(host.found(LONG));
+        timeout(SHORT, &mut found).await.unwrap_err();
+        drop(stalled(&host, SHORT));
+        host.0.subscribe().wait_for(|lookups| lookups.failed.is_some()).await.unwrap();
+        timeout(SHORT, &mut found).await.unwrap_err();
+        first.send(at(1)).unwrap();
+        assert_eq!(found.await.unwrap().addresses, at(1));
+    }
+
+    #[test]
+    fn a_silent_name_server_gets_a_few_lookups_over_several_seconds() {
+        let (mut lookups, start) = (Lookups::default(), Instant::now());
+        let times = (0..10_000).map(|step| step * SHORT);
+        let begun: Vec<_> = times.filter(|time| lookups.begin(start + *time, SHORT)).collect();
+        assert_eq!(begun.len(), LOOKUPS_MAX);
+        assert_eq!(begun.last().unwrap().as_secs(), 4);
+    }
+
+    #[tokio::test]
     async fn the_last_addresses_serve_until_the_name_is_gone() {
         let host = Host::default();
-        host.record(Ok(at(1)));
-        host.record(Err(io::Error::other("Temporary failure in name resolution")));
+        host.record(Instant::now(), Ok(at(1)));
+        host.record(Instant::now(), Err(io::Error::other("Temporary failure in name resolution")));
         assert_eq!(host.found(LONG).await.unwrap().addresses, at(1));
         // The system refuses this name without asking a name server.
-        host.record(("", 0).to_socket_addrs().map(Iterator::collect));
+        host.record(Instant::now(), ("", 0).to_socket_addrs().map(Iterator::collect));
         assert!(host.found(LONG).await.unwrap_err().to_string().contains("lookup"));
     }
 
     #[test]
     fn a_failure_is_followed_by_a_pause() {
         let failed = |at| Lookups { failed: Some((at, String::new())), ..Lookups::default() };
-        assert!(!failed(Instant::now() + LONG).begin());
-        assert!(failed(Instant::now() - PAUSE_AFTER_FAILURE).begin());
+        assert!(!failed(Instant::now() + LONG).begin(Instant::now(), LONG));
+        assert!(failed(Instant::now() - PAUSE_AFTER_FAILURE).begin(Instant::now(), LONG));
     }
 }
