@@ -88,7 +88,7 @@ impl Report {
 
 pub(super) async fn all(server: &Server, depth: Depth, within: Duration) -> Result<Vec<Inspected>, NoAnswer> {
     // The node itself refuses to connect to a server that another node leads to.
-    let server = Server::new(server.target().clone(), None);
+    let server = Server::new(server.target().clone());
     let primaries =
         Vec::from_iter(primaries(&server, within).await?.iter().map(|pool| pool.endpoint().clone()));
     let sentinels = match &server.target().topology {

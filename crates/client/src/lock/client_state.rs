@@ -91,7 +91,7 @@ impl ClientState {
         // Only the nodes of a quorum must be different servers.
         let identity = |node| (names.len() > 1).then(|| identities.node(node));
         let servers =
-            targets.into_iter().enumerate().map(|(node, target)| Server::new(target, identity(node)));
+            targets.into_iter().enumerate().map(|(node, target)| Server::for_locks(target, identity(node)));
         Self {
             servers: servers.collect(),
             outages: names.iter().map(|_| Outages::default()).collect(),

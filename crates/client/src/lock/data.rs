@@ -40,7 +40,7 @@ impl From<&redis::Client> for DataServer {
     fn from(client: &redis::Client) -> Self {
         let info = client.get_connection_info().clone();
         let target = Target { name: info.addr().to_string(), topology: Topology::Single(info.into()) };
-        Self { state: Ok(DataState::new(Server::new(target, None))), expiry: None }
+        Self { state: Ok(DataState::new(Server::new(target))), expiry: None }
     }
 }
 

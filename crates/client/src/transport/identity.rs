@@ -6,8 +6,6 @@
 
 use std::sync::{Arc, Once};
 
-use redis::{FromRedisValue as _, Value};
-
 use crate::error::ConfigError;
 use crate::mutex::Mutex;
 use crate::quorum::{Failure, FailureKind};
@@ -71,10 +69,8 @@ impl Identities {
 }
 
 impl Identity {
-    /// Refuses a server that has a vote already, by its answer to `INFO server`.
-    pub(super) fn check(&self, info: Value) -> Result<(), Failure> {
-        let info = String::from_redis_value(info).unwrap_or_default();
-        let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned);
+    /// Refuses a server that has a vote already.
+    pub(super) fn check(&self, run_id: Option<String>) -> Result<(), Failure> {
         if run_id.is_none() {
             logging::event!(DEBUG, [], "a node does not say which server it is (INFO)");
         }

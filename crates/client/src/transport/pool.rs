@@ -46,16 +46,26 @@ pub(crate) struct Checks {
     pub(crate) identity: Option<Identity>,
     /// The server is a primary.
     pub(crate) is_primary: bool,
+    /// Each new connection asks which server its host's name has led to.
+    pub(super) remembers_server: bool,
     pub(super) traffic: Arc<Traffic>,
 }
 
 impl Checks {
+    async fn open(&self, endpoint: &Endpoint, within: Duration) -> Result<Connection, Failure> {
+        let connection = endpoint.open(within).await?;
+        if self.remembers_server {
+            endpoint.remember(&connection);
+        }
+        Ok(connection)
+    }
+
     async fn pass(&self, mut connection: Connection, within: Duration) -> Result<Connection, Failure> {
         if self.is_primary {
             check_primary(connection.ask(&["ROLE"], within).await?)?;
         }
         if let Some(identity) = &self.identity {
-            identity.check(connection.ask(&["INFO", "server"], within).await?)?;
+            identity.check(connection.run_id(within).await?)?;
         }
         Ok(connection)
     }
@@ -254,7 +264,8 @@ impl Pool {
     async fn open_alone(&self, request: &Request) -> Result<Connection, Failure> {
         // The limit is for all runtimes together: make room for a new connection.
         self.idle.close_one_if_more_than(self.waiting.available_permits());
-        self.endpoint.open(request.within).await.map_err(|failure| match (request.kind, failure.kind) {
+        let opened = self.checks.open(&self.endpoint, request.within).await;
+        opened.map_err(|failure| match (request.kind, failure.kind) {
             (Kind::Waiting(_), FailureKind::NotSent) if self.is_connected() => {
                 Failure::new(FailureKind::Refused, failure.text)
             }
@@ -307,7 +318,7 @@ impl Pool {
     fn connect(&self, epoch: u64, within: Duration) -> Connecting {
         let (endpoint, checks, idle) = (self.endpoint.clone(), self.checks.clone(), self.idle.clone());
         let connecting = tokio::spawn(async move {
-            let opened = match endpoint.open(within).await {
+            let opened = match checks.open(&endpoint, within).await {
                 // A wait may have got the last connection that the server takes, and its lock needs renewals.
                 Err(failure) if is_turned_away(&failure) => idle.take(epoch).ok_or(failure),
                 opened => opened,

@@ -72,20 +72,31 @@ enum Next {
 }
 
 impl Server {
+    pub(crate) fn new(target: Target) -> Self {
+        Self::sharing(target, Checks::default(), None)
+    }
+
     /// `identity` is set for the nodes of a quorum.
-    pub(crate) fn new(target: Target, identity: Option<Identity>) -> Self {
-        Self::sharing(target, identity, None)
+    pub(crate) fn for_locks(target: Target, identity: Option<Identity>) -> Self {
+        // On a single server, a user needs no permission for INFO, and must not fill the ACL log with refusals.
+        let may_lack_info = identity.is_none()
+            && matches!(&target.topology, Topology::Single(endpoint) if endpoint.has_user());
+        Self::sharing(
+            target,
+            Checks { identity, remembers_server: !may_lack_info, ..Checks::default() },
+            None,
+        )
     }
 
     /// The same server, with connections of its own.
     pub(crate) fn beside(&self) -> Self {
-        Self::sharing(self.target.clone(), None, Some(self))
+        let checks = Checks { traffic: self.traffic.clone(), ..Checks::default() };
+        Self::sharing(self.target.clone(), checks, Some(self))
     }
 
     /// It knows what the connections for `locks` learn.
-    fn sharing(target: Target, identity: Option<Identity>, locks: Option<&Self>) -> Self {
-        let traffic = locks.map(|locks| locks.traffic.clone()).unwrap_or_default();
-        let checks = Checks { identity, is_primary: false, traffic: traffic.clone() };
+    fn sharing(target: Target, checks: Checks, locks: Option<&Self>) -> Self {
+        let traffic = checks.traffic.clone();
         let cluster = |seeds| match locks.map(|locks| &locks.router) {
             Some(Router::Cluster(locks)) => Cluster::new(seeds, &checks).learning_from(locks),
             _ => Cluster::new(seeds, &checks),
