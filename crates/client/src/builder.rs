@@ -131,6 +131,7 @@ impl Builder {
 
     /// How long a node may take for a round trip, also for each of connecting: by default a tenth of the ttl, from 10 ms to
     /// 1 s. By default, an only node has 1.5 s for an answer, or a quarter of a shorter ttl: it may wait for its replicas.
+    /// And by default, a try waits for up to 7 s for DNS.
     #[must_use]
     pub const fn node_timeout(mut self, timeout: Duration) -> Self {
         self.config.node_timeout = Some(timeout);

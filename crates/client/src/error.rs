@@ -7,9 +7,13 @@ use std::time::Duration;
 use lockfence_core::limits;
 
 use crate::owner::Owner;
+use crate::quorum;
 
 /// Longest client name: an owner consists of it, a slash and 32 digits.
 pub(crate) const NAME_BYTES_MAX: usize = limits::OWNER_BYTES_MAX - 33;
+
+/// A [`NodeError`] knows its kind by its words. A field for the kind would break programs that build that struct.
+pub(crate) const SLOW_LOOKUP: &str = "the DNS lookup of its host takes longer than";
 
 /// Why a lock was not acquired, or a fenced command not carried out.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -138,6 +142,20 @@ pub struct NodeError {
     pub node: String,
     /// What happened.
     pub cause: String,
+}
+
+impl NodeError {
+    /// Whether DNS has not answered yet. The lookup goes on, so the next request may succeed.
+    #[must_use]
+    pub fn is_slow_lookup(&self) -> bool {
+        self.cause.contains(SLOW_LOOKUP)
+    }
+
+    /// Whether the node answers, but its tokens and another node's are too far apart.
+    #[must_use]
+    pub fn is_token_gap(&self) -> bool {
+        quorum::is_token_gap(&self.cause)
+    }
 }
 
 impl fmt::Display for NodeError {

@@ -38,10 +38,11 @@ enum Said {
 
 impl Said {
     fn by(error: &Error) -> Self {
-        let text = error.to_string();
+        let has_token_gap =
+            matches!(error, Error::NoQuorum(nodes) if nodes.iter().any(NodeError::is_token_gap));
         if !is_outage(error) {
             Self::Working
-        } else if failure::refuses_for_now(&text) || text.contains("tokens are") {
+        } else if has_token_gap || failure::refuses_for_now(&error.to_string()) {
             Self::Refusing
         } else {
             Self::Gone

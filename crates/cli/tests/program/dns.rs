@@ -1,8 +1,12 @@
 //! The program reaches a server by its name while DNS is in trouble.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
+use std::{env, fs, thread};
 
+use lockfence_client::{Lockfence, Options, blocking};
 use lockfence_testkit::{Conn, Server, cmd, wait_until};
 
 use crate::common::*;
@@ -15,22 +19,29 @@ fn resolver(server: &Server, name: &str) -> PathBuf {
     library
 }
 
-/// `lockfence` with the server's name. Its lookups take that long, and fail after [`break_dns`].
-fn by_name(server: &Server, delay_ms: u32) -> Command {
-    let mut command = at(&format!("redis://localhost:{}", server.port()));
-    command.env("LD_PRELOAD", resolver(server, "failing_dns"));
-    command.env("DNS_TROUBLE", server.dir().join("trouble")).env("DNS_DELAY_MS", delay_ms.to_string());
-    command
+/// The variables with which a process reaches the server by its name. Its lookups go as [`set_dns`] says.
+fn scripted_dns(server: &Server) -> [(&'static str, OsString); 3] {
+    [
+        ("LOCKFENCE_NODES", format!("redis://locks.test:{}", server.port()).into()),
+        ("LD_PRELOAD", resolver(server, "scripted_dns").into()),
+        ("DNS_FOLDER", server.dir().into()),
+    ]
 }
 
-fn break_dns(server: &Server) {
-    std::fs::write(server.dir().join("trouble"), "").unwrap();
+/// Starts `lockfence` with these variables, and a line of arguments.
+fn by_name(server: &Server) -> impl Fn(&str) -> Running {
+    let variables = scripted_dns(server);
+    move |line| start(lockfence([server]).envs(variables.clone()).args(line.split(' ')))
 }
 
-fn is_looking_up(program: &Running) -> bool {
-    let threads = std::fs::read_dir(format!("/proc/{}/task", program.pid())).unwrap().flatten();
-    let mut names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
-    names.any(|name| name.trim() == "lockfence-dns")
+fn set_dns(server: &Server, delay_ms: u32, address: &str) {
+    let draft = server.dir().join("draft");
+    fs::write(&draft, format!("{delay_ms} {address}")).unwrap();
+    fs::rename(draft, server.dir().join("answer")).unwrap();
+}
+
+fn lookups(server: &Server) -> u64 {
+    fs::metadata(server.dir().join("lookups")).unwrap().len()
 }
 
 fn connections_received(admin: &mut Conn) -> u32 {
@@ -39,29 +50,103 @@ fn connections_received(admin: &mut Conn) -> u32 {
     count.unwrap().parse().unwrap()
 }
 
-/// With port 0, the server takes no new connection.
-#[track_caller]
-fn listen_on(admin: &mut Conn, port: u16) {
-    assert_eq!(cmd!(admin, "CONFIG", "SET", "port", port).text(), "OK");
-}
-
-#[track_caller]
-fn disconnect_others(admin: &mut Conn) {
-    assert!(cmd!(admin, "CLIENT", "KILL", "TYPE", "normal").int() > 0);
-}
-
 #[test]
 fn a_job_runs_although_dns_is_slower_than_the_node_timeout() {
     let server = server();
-    let library = resolver(&server, "slow_dns");
-    let address = format!("redis://localhost:{}", server.port());
-    let lines = ["run --no-wait -l lock echo ran", "--node-timeout 30s ls", "--node-timeout 30s doctor"];
-    let running = lines.map(|line| start(at(&address).env("LD_PRELOAD", &library).args(line.split(' '))));
-    let [job, list, doctor] = running.map(Running::end);
-    assert_eq!(job.code(0).prints("ran").err, "");
+    set_dns(&server, 1_200, "127.0.0.1");
+    let lines = [
+        "--node-timeout 30s ls",
+        "--node-timeout 30s doctor",
+        "run --no-wait -l first echo ran",
+        "--node-timeout 1s run --no-wait -l second echo ran",
+        "--node-timeout 1s run --quiet -l third echo ran",
+    ];
+    let [list, doctor, jobs @ ..] = lines.map(by_name(&server)).map(Running::end);
+    for job in jobs {
+        assert_eq!(job.code(0).prints("ran").err, "");
+    }
     list.code(0);
     doctor.prints(env!("CARGO_PKG_VERSION"));
     assert!(!doctor.out.contains("DNS"), "{}", doctor.out);
+}
+
+/// The test runs itself again, with the resolver.
+#[test]
+fn a_try_of_the_library_outlasts_slow_dns() {
+    if env::var_os("DNS_FOLDER").is_some() {
+        let builder = Lockfence::builder().node(env::var("LOCKFENCE_NODES").unwrap());
+        let locks = blocking::Lockfence::new(builder).unwrap();
+        return drop(locks.try_acquire("lock").unwrap());
+    }
+    let (server, mut test) = (server(), Command::new(env::current_exe().unwrap()));
+    set_dns(&server, 1_200, "127.0.0.1");
+    end(test.arg("a_try_of_the_library_outlasts_slow_dns").envs(scripted_dns(&server)))
+        .code(0)
+        .prints("1 passed");
+}
+
+/// Each lookup ends between two waits. The test runs itself again, with the resolver.
+#[test]
+#[ignore = "long: make test-all"]
+fn waits_that_are_shorter_than_a_lookup_reach_the_queue() {
+    if env::var_os("DNS_FOLDER").is_some() {
+        let builder = Lockfence::builder().node(env::var("LOCKFENCE_NODES").unwrap());
+        let locks = blocking::Lockfence::new(builder).unwrap();
+        for _ in 0..10 {
+            if locks.acquire("lock", Options::wait_up_to(Duration::from_millis(1_200))).is_ok() {
+                return;
+            }
+            thread::sleep(Duration::from_secs(2));
+        }
+        panic!("no wait got the lock");
+    }
+    let (server, mut test) = (server(), Command::new(env::current_exe().unwrap()));
+    take(&server, "holder");
+    set_dns(&server, 2_800, "127.0.0.1");
+    let waiter = start(test.args(["--ignored", "waits_that_are_shorter"]).envs(scripted_dns(&server)));
+    server.wait_blocked_clients(1);
+    assert_eq!(cmd!(server.connect(), "LOCK.RELEASE", "lock", "holder").int(), 1);
+    waiter.end().code(0).prints("1 passed");
+}
+
+/// The name may have moved during the lookup. The test runs itself again, with the resolver.
+#[test]
+#[ignore = "long: make test-all"]
+fn an_idle_client_does_not_return_to_a_server_that_has_closed_its_connections() {
+    if env::var_os("DNS_FOLDER").is_some() {
+        let builder = Lockfence::builder().node(env::var("LOCKFENCE_NODES").unwrap());
+        let locks = blocking::Lockfence::new(builder).unwrap();
+        drop(locks.try_acquire("connects").unwrap());
+        // On a busy machine, one wait can end before it asks for a connection.
+        for _ in 0..2 {
+            locks.acquire("lock", Options::wait_up_to(Duration::from_millis(1_200))).unwrap_err();
+        }
+        assert!(locks.settled(LONG));
+        eprintln!("idle");
+        return thread::sleep(LONG);
+    }
+    let (server, mut test) = (server(), Command::new(env::current_exe().unwrap()));
+    let mut admin = server.connect();
+    take(&server, "holder");
+    set_dns(&server, 4_000, "127.0.0.1");
+    let before = connections_received(&mut admin);
+    let client = start(test.args(["--ignored", "--nocapture", "an_idle_client"]).envs(scripted_dns(&server)));
+    assert_eq!(client.message(), "idle");
+
+    cmd!(admin, "CLIENT", "KILL", "TYPE", "normal").no_err();
+    wait_until("the lookup's end", LONG, || connections_received(&mut admin), |count| *count >= before + 2);
+    let clients = || cmd!(admin, "CLIENT", "LIST").text();
+    wait_until("only this connection", LONG / 2, clients, |list| list.lines().count() == 1);
+}
+
+/// A connection would still wait for this answer.
+#[test]
+fn a_time_limit_ends_the_wait_for_dns() {
+    let server = server();
+    set_dns(&server, 6_500, "127.0.0.1");
+    for running in ["ls", "run --wait 500ms -l lock echo ran"].map(by_name(&server)) {
+        running.end().code(119).says("DNS lookup");
+    }
 }
 
 #[test]
@@ -78,64 +163,33 @@ fn a_job_runs_although_the_first_lookup_never_ends() {
     list.code(0);
 }
 
-/// DNS stays broken to the end, so the waiter also needs the last address to get back to its own server.
-fn a_waiter_passes_over_another_server(delay_ms: u32, its_password: &str) {
-    let (own, other) = (server(), server());
-    let (mut at_own, mut at_other) = (own.connect(), other.connect());
-    take(&own, "holder");
-    let waiter = start(by_name(&own, delay_ms).args("run -l lock echo ran".split(' ')));
-    wait_waiters(&own, 1);
-
-    break_dns(&own);
-    wait_until("the last good lookup has ended", LONG, || is_looking_up(&waiter), |is| !is);
-    assert_eq!(cmd!(at_other, "CONFIG", "SET", "requirepass", its_password).text(), "OK");
-    listen_on(&mut at_own, 0);
-    listen_on(&mut at_other, own.port());
-    let before = connections_received(&mut at_other);
-    disconnect_others(&mut at_own);
-    wait_until("three tries", LONG, || connections_received(&mut at_other) - before, |tries| *tries >= 3);
-
-    listen_on(&mut at_other, other.port());
-    listen_on(&mut at_own, own.port());
-    assert_eq!(cmd!(at_own, "LOCK.RELEASE", "lock", "holder").int(), 1);
-    waiter.end().code(0).prints("ran");
-    assert_eq!(cmd!(at_other, "DBSIZE").int(), 0);
-}
-
+/// The name may have moved meanwhile, although the same server still runs at the old address.
 #[test]
-fn another_server_at_the_last_address_grants_no_lock_while_dns_fails() {
-    a_waiter_passes_over_another_server(0, "");
-}
-
-#[test]
-fn another_server_at_the_last_address_grants_no_lock_soon_after_a_late_answer() {
-    a_waiter_passes_over_another_server(1_200, "");
-}
-
-#[test]
-fn another_server_at_the_last_address_ends_no_wait_by_its_refusal() {
-    a_waiter_passes_over_another_server(0, "secret");
-}
-
-#[test]
-fn a_holder_reconnects_to_its_server_while_dns_fails() {
+fn a_waiter_returns_to_its_server_only_when_dns_names_it_again() {
     let server = server();
     let mut admin = server.connect();
-    let holder = start(by_name(&server, 0).args(["run", "-l", "lock", "sh", "-c", "echo working; cat"]));
-    assert_eq!(holder.line(), "working");
-    break_dns(&server);
-    disconnect_others(&mut admin);
-    assert_eq!(holder.end().code(0).err, "");
-    assert!(is_free(&server));
+    take(&server, "holder");
+    set_dns(&server, 0, "127.0.0.1");
+    let waiter = by_name(&server)("run -l lock echo ran");
+    wait_waiters(&server, 1);
+
+    set_dns(&server, 0, "fail");
+    let (connected, asked) = (connections_received(&mut admin), lookups(&server));
+    assert!(cmd!(admin, "CLIENT", "KILL", "TYPE", "normal").int() > 0);
+    let has_tried = || lookups(&server) >= asked + 3 || connections_received(&mut admin) > connected;
+    wait_until("three lookups", LONG, has_tried, |has| *has);
+    assert_eq!(connections_received(&mut admin), connected);
+
+    set_dns(&server, 1_200, "127.0.0.1");
+    assert_eq!(cmd!(admin, "LOCK.RELEASE", "lock", "holder").int(), 1);
+    waiter.end().code(0).prints("ran");
 }
 
 #[test]
-fn a_user_who_may_only_lock_is_refused_no_question_about_the_server() {
+fn a_name_needs_no_permission_for_info() {
     let server = server();
-    let rules =
-        "ACL SETUSER app on >secret ~* +lock.acquire +lock.extend +lock.release +lock.info +fence.check";
-    assert_eq!(server.connect().cmd(Vec::from_iter(rules.split(' '))).text(), "OK");
-    let address = format!("redis://app:secret@localhost:{}", server.port());
+    cmd!(server.connect(), "ACL", "SETUSER", "default", "-info").no_err();
+    let address = format!("redis://localhost:{}", server.port());
     end(at(&address).args("run -l lock echo ran".split(' '))).code(0).prints("ran");
     let refused = server.cli(&["ACL", "LOG"]);
     assert!(refused.lines().all(|line| line != "info"), "{refused}");

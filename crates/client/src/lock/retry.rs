@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use super::task::{Task, abandoned};
 use crate::clock;
-use crate::error::Error;
+use crate::error::{Error, NodeError};
+use crate::options::Wait;
 use crate::quorum::{Grant, WaitLimit};
+use crate::transport::lookup;
 
 /// The pause after a grant whose confirmation met an outage.
 pub(super) const OUTAGE_PAUSE: Duration = Duration::from_millis(100);
@@ -23,10 +25,24 @@ pub(super) async fn acquire(task: &mut Task, limit: WaitLimit) -> Result<Grant, 
     }
 }
 
+/// Outlasts slow DNS, unless the program has set a limit: a node timeout, or a wait of zero.
+async fn try_once(task: &mut Task) -> Result<Grant, Error> {
+    let is_patient =
+        task.acquisition.client.config.node_timeout.is_none() && task.acquisition.options.wait == Wait::No;
+    let until = clock::after(lookup::PATIENCE);
+    loop {
+        match task.attempt(WaitLimit::None).await {
+            Err(Error::NoQuorum(nodes))
+                if is_patient && nodes.iter().any(NodeError::is_slow_lookup) && clock::mono() < until => {}
+            result => return result,
+        }
+    }
+}
+
 /// Waits behind this client's other waiters for the lock, and then at the nodes.
 async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Error> {
     if limit == WaitLimit::None {
-        return task.attempt(limit).await;
+        return try_once(task).await;
     }
     let acquisition = task.acquisition.clone();
     let (mut waiter, turn) = acquisition.client.queues.join(&acquisition.request.lock, limit);

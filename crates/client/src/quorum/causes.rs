@@ -15,6 +15,13 @@ const BELOW: &str = "granted, but another node's tokens are more than 10 s ahead
 /// The same if no start explains the distance.
 const FAR_BELOW: &str = "granted, but another node's tokens are too far ahead of its clock";
 
+/// The end of the text for that other node.
+const FAR_AHEAD: &str = "ahead of another node's: run `lockfence doctor`";
+
+pub(crate) fn is_token_gap(cause: &str) -> bool {
+    [BELOW, FAR_BELOW, FAR_AHEAD].iter().any(|words| cause.ends_with(words))
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Causes {
     settings: Settings,
@@ -92,7 +99,7 @@ impl Causes {
     pub(super) fn no_quorum(&self) -> Outcome {
         let mut failures = self.failures.clone();
         if let Some((node, seconds)) = self.far_ahead {
-            let text = format!("its tokens are {seconds} s ahead of another node's: run `lockfence doctor`");
+            let text = format!("its tokens are {seconds} s {FAR_AHEAD}");
             failures[node] = Some(Failure::new(FailureKind::TooFarAhead, text));
         }
         Outcome::NoQuorum(failures)

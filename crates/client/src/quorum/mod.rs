@@ -25,6 +25,7 @@ mod round;
 mod settings;
 
 pub use attempt::{Attempt, Hints};
+pub(crate) use causes::is_token_gap;
 pub use hold::{Hold, Loss};
 pub(crate) use message::WAIT_FOREVER_MS;
 pub use message::{

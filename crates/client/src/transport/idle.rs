@@ -117,7 +117,8 @@ mod tests {
         let endpoint = Endpoint::from(server.url().into_connection_info().unwrap());
         for _ in 0..2 {
             for left in [100, 200].map(Duration::from_millis) {
-                let connection = Epoch::new(0, endpoint.open(IDLE_FOR).await.unwrap());
+                let found = endpoint.find(IDLE_FOR, IDLE_FOR).await.unwrap();
+                let connection = Epoch::new(0, endpoint.open(&found, IDLE_FOR).await.unwrap());
                 idle.put(Epoch { used_at: Instant::now() + left - IDLE_FOR, ..connection });
             }
             let clients = || server.info("clients")["connected_clients"].clone();

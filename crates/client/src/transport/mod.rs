@@ -14,7 +14,7 @@ mod deferral;
 mod greeting;
 mod group_commit;
 mod idle;
-mod lookup;
+pub(crate) mod lookup;
 mod query;
 mod receipts;
 mod sentinel;
