@@ -4,9 +4,9 @@
 //! use std::time::Duration;
 //! use lockfence_client::{Error, Options, blocking::Lockfence};
 //!
-//! fn nightly() -> Result<(), Error> {
+//! fn export() -> Result<(), Error> {
 //!     let locks = Lockfence::new(lockfence_client::Lockfence::builder().node("redis://localhost"))?;
-//!     locks.with_lock("nightly", Options::wait_up_to(Duration::from_secs(60)), |held| {
+//!     locks.with_lock("lock:export", Options::wait_up_to(Duration::from_secs(60)), |held| {
 //!         for part in 0..10 {
 //!             if !held.is_held() {
 //!                 return; // another client may have begun
@@ -266,7 +266,9 @@ impl Held {
     #[must_use]
     pub fn wait_lost(&self, within: Duration) -> Option<Lost> {
         // The timer must be made inside the runtime.
-        self.inner.run(async { tokio::time::timeout(within, self.held.lost()).await.ok() })
+        let lost = self.inner.run(async { tokio::time::timeout(within, self.held.lost()).await.ok() });
+        // The time may have ended during the wait for the log.
+        lost.or_else(|| self.loss())
     }
 
     /// As [`crate::Held::fence`].

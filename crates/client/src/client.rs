@@ -110,7 +110,7 @@ impl Lockfence {
         let held = self.acquire(name, options).await?;
         let done = tokio::select! {
             biased;
-            lost = held.lost() => Err(Error::Lost(lost)),
+            lost = held.lost_at_once() => Err(Error::Lost(lost)),
             value = body(&held) => Ok(value),
         };
         held.release_after_work().await.and(done)

@@ -3,16 +3,16 @@
 //! A subscriber blocks while its output is full. On a thread of the runtime, that would stop renewals and hide a loss.
 //! Only the warnings of `build` are logged directly: that call is the program's own, and is not async.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::Condvar;
+use std::sync::{Condvar, PoisonError};
 use std::time::{Duration, Instant};
-use std::{mem, thread};
+use std::{mem, process, thread};
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::subscriber::NoSubscriber;
-use tracing::{Dispatch, Span, dispatcher};
+use tracing::{Dispatch, Level, Span, dispatcher};
 
 use crate::mutex::Mutex;
 
@@ -20,9 +20,22 @@ use crate::mutex::Mutex;
 const QUEUED_MAX: usize = 16_384;
 /// Nobody waits for a log that is further behind than this.
 const PATIENCE: Duration = Duration::from_millis(250);
+/// At DEBUG each lock has an event, so the threads wait this long for the next one. After other events they end at once:
+/// a thread keeps the captured output of the test that started it.
+const LINGER: Duration = Duration::from_secs(5);
 
-static QUEUE: Mutex<Queue> =
-    Mutex::new(Queue { events: VecDeque::new(), dropped: 0, busy_since: None, waiters: Vec::new() });
+static QUEUE: Mutex<Queue> = Mutex::new(Queue {
+    events: VecDeque::new(),
+    queued: 0,
+    logged: 0,
+    dropped: 0,
+    busy_since: None,
+    waiters: BTreeMap::new(),
+    writer: Thread::ENDED,
+    timer: Thread::ENDED,
+});
+static WAKE_WRITER: Condvar = Condvar::new();
+static WAKE_TIMER: Condvar = Condvar::new();
 static EMPTIED: Condvar = Condvar::new();
 
 /// As `tracing::event!`, but never blocks. The values in brackets are computed only if the event may be logged.
@@ -42,7 +55,8 @@ macro_rules! event {
         let is_traced = tracing::Level::$level <= tracing_core::LevelFilter::current() && !SITE.interest().is_never();
         if is_traced || $crate::logging::is_for_log(&ABOUT) {
             $(let $name = $value;)*
-            $crate::logging::queue(move || tracing::event!(target: $target, tracing::Level::$level, $($fields)+));
+            let emit = move || tracing::event!(target: $target, tracing::Level::$level, $($fields)+);
+            $crate::logging::queue(tracing::Level::$level, emit);
         }
     }};
     ($level:ident, $($rest:tt)+) => {
@@ -53,11 +67,16 @@ pub(crate) use event;
 
 struct Queue {
     events: VecDeque<Event>,
+    /// How many events were queued and logged since the program's start.
+    queued: u64,
+    logged: u64,
     dropped: u64,
-    /// When the oldest event that is not yet logged happened. A thread runs for as long as this is set.
+    /// When the oldest event that is not yet logged happened.
     busy_since: Option<Instant>,
-    /// The calls of [`written`]. Dropping a sender ends its wait.
-    waiters: Vec<oneshot::Sender<()>>,
+    /// The calls of [`written_up_to`], by their counts. Dropping a sender ends its wait.
+    waiters: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
+    writer: Thread,
+    timer: Thread,
 }
 
 impl Queue {
@@ -67,9 +86,29 @@ impl Queue {
     }
 }
 
+struct Thread {
+    /// The id of its process, because the child of a fork lacks the thread.
+    runs_in: Option<u32>,
+}
+
+impl Thread {
+    const ENDED: Self = Self { runs_in: None };
+
+    /// Returns whether it runs.
+    fn start_if_ended(&mut self, work: fn()) -> bool {
+        let own = Some(process::id());
+        if self.runs_in != own && thread::Builder::new().name("lockfence-log".to_owned()).spawn(work).is_ok()
+        {
+            self.runs_in = own;
+        }
+        self.runs_in == own
+    }
+}
+
 /// An event, and all that a subscriber would have seen of the thread on which it happened.
 struct Event {
     emit: Box<dyn FnOnce() + Send>,
+    level: Level,
     at: Instant,
     subscriber: Dispatch,
     span: Span,
@@ -77,9 +116,10 @@ struct Event {
 }
 
 impl Event {
-    fn new(emit: impl FnOnce() + Send + 'static) -> Self {
+    fn new(level: Level, emit: impl FnOnce() + Send + 'static) -> Self {
         Self {
             emit: Box::new(emit),
+            level,
             at: Instant::now(),
             subscriber: dispatcher::get_default(Dispatch::clone),
             span: Span::current(),
@@ -100,47 +140,66 @@ impl Event {
     }
 }
 
-/// Whether the program's logger for the crate `log` wants the event. With its feature `log`, `tracing` passes events on.
+/// Whether the program's logger for the crate `log` may want the event. With its feature `log`, `tracing` passes events on.
 pub(crate) fn is_for_log(event: &tracing::Metadata<'_>) -> bool {
     let level = match *event.level() {
-        tracing::Level::ERROR => log::Level::Error,
-        tracing::Level::WARN => log::Level::Warn,
-        tracing::Level::INFO => log::Level::Info,
+        Level::ERROR => log::Level::Error,
+        Level::WARN => log::Level::Warn,
+        Level::INFO => log::Level::Info,
         _ => log::Level::Debug,
     };
-    log::log_enabled!(target: event.target(), level)
+    if tracing_core::LevelFilter::current() == tracing_core::LevelFilter::OFF {
+        return log::log_enabled!(target: event.target(), level);
+    }
+    // The logger may be the subscriber's bridge. If its filters said no, they would drop this thread's next event instead.
+    // So the rare events go on unasked, for a program with the feature `log-always`.
+    level <= log::max_level().min(log::LevelFilter::Info)
 }
 
-pub(crate) fn queue(emit: impl FnOnce() + Send + 'static) {
-    let event = Event::new(emit);
+pub(crate) fn queue(level: Level, emit: impl FnOnce() + Send + 'static) {
+    let event = Event::new(level, emit);
     let mut queue = QUEUE.lock();
     if queue.events.len() >= QUEUED_MAX {
         queue.dropped += 1;
         return;
     }
     // If no thread can be started, the next event tries again.
-    if queue.busy_since.is_none() && spawn(log_all) {
-        queue.busy_since = Some(event.at);
-    }
+    queue.writer.start_if_ended(log_all);
+    queue.busy_since.get_or_insert(event.at);
     queue.events.push_back(event);
-}
-
-fn spawn(work: fn()) -> bool {
-    thread::Builder::new().name("lockfence-log".to_owned()).spawn(work).is_ok()
+    queue.queued += 1;
+    WAKE_WRITER.notify_one();
 }
 
 fn log_all() {
-    while let Some(event) = next() {
+    let mut linger = Duration::ZERO;
+    while let Some(event) = next(linger) {
+        linger = if event.level == Level::DEBUG { LINGER } else { Duration::ZERO };
         // A subscriber may panic, as `println!` does on a closed pipe.
         let _ = panic::catch_unwind(AssertUnwindSafe(|| event.log()));
+        drop(count_as_logged());
     }
-    EMPTIED.notify_all();
 }
 
-fn next() -> Option<Event> {
-    let mut queue = QUEUE.lock();
+/// Returns the waiters for that event.
+fn count_as_logged() -> Option<Vec<oneshot::Sender<()>>> {
+    let queue = &mut *QUEUE.lock();
+    queue.logged += 1;
+    queue.busy_since = queue.events.front().map(|event| event.at);
+    if queue.events.is_empty() {
+        EMPTIED.notify_all();
+    }
+    queue.waiters.remove(&queue.logged)
+}
+
+fn next(within: Duration) -> Option<Event> {
+    let waited = WAKE_WRITER.wait_timeout_while(QUEUE.lock(), within, |queue| queue.events.is_empty());
+    let (mut queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
     let mut event = queue.events.pop_front();
-    queue.busy_since = event.as_ref().map(|event| event.at);
+    if event.is_none() {
+        queue.writer = Thread::ENDED;
+        WAKE_TIMER.notify_one();
+    }
     if queue.events.is_empty() && queue.dropped > 0 {
         let dropped = mem::take(&mut queue.dropped);
         event = event.map(|last| {
@@ -154,28 +213,54 @@ fn next() -> Option<Event> {
     event
 }
 
+/// How many events were queued so far.
+pub(crate) fn count() -> u64 {
+    QUEUE.lock().queued
+}
+
 /// Waits until the queued events are logged, unless the log has stalled. No lease may depend on the caller meanwhile.
 pub(crate) async fn written() {
-    if let Some(told) = join_waiters() {
+    written_up_to(count()).await;
+}
+
+/// The same for the events before an earlier [`count`].
+pub(crate) async fn written_up_to(count: u64) {
+    if let Some(told) = join_waiters(count) {
         let _ = told.await;
     }
 }
 
-/// A thread keeps the time for all waiters: a lock can be released where no timer of tokio runs.
-fn join_waiters() -> Option<oneshot::Receiver<()>> {
-    fn wake_waiters() {
-        block_until_written();
-        let waiters = mem::take(&mut QUEUE.lock().waiters);
-        drop(waiters);
-    }
+fn join_waiters(count: u64) -> Option<oneshot::Receiver<()>> {
     let mut queue = QUEUE.lock();
-    queue.patience()?;
-    if queue.waiters.is_empty() && !spawn(wake_waiters) {
+    if count <= queue.logged
+        || queue.patience().is_none()
+        || !queue.timer.start_if_ended(end_waits_at_a_stall)
+    {
         return None;
     }
     let (tell, told) = oneshot::channel();
-    queue.waiters.push(tell);
+    queue.waiters.entry(count).or_default().push(tell);
+    WAKE_TIMER.notify_one();
     Some(told)
+}
+
+/// A thread keeps the time for all waiters: a lock can be released where no timer of tokio runs.
+fn end_waits_at_a_stall() {
+    loop {
+        let is_idle = |queue: &mut Queue| queue.waiters.is_empty() && queue.writer.runs_in.is_some();
+        let mut queue = WAKE_TIMER.wait_while(QUEUE.lock(), is_idle).unwrap_or_else(PoisonError::into_inner);
+        if queue.waiters.is_empty() {
+            queue.timer = Thread::ENDED;
+            return;
+        }
+        if let Some(patience) = queue.patience() {
+            drop(queue);
+            thread::sleep(patience);
+        } else {
+            let _waiters = mem::take(&mut queue.waiters);
+            drop(queue);
+        }
+    }
 }
 
 fn block_until_written() {
@@ -207,13 +292,13 @@ mod tests {
     fn a_stalled_log_keeps_its_first_events_in_order_and_outlives_a_panic() {
         let ((tell, logged), (resume, resumed)) = (mpsc::channel(), mpsc::channel::<()>());
         let tell_stalled = tell.clone();
-        queue(move || {
+        queue(Level::WARN, move || {
             tell_stalled.send(0).unwrap();
             resumed.recv().unwrap();
         });
         assert_eq!(logged.recv(), Ok(0));
         for (number, tell) in (1..2 * QUEUED_MAX).zip(std::iter::repeat(tell)) {
-            queue(move || tell.send(number).unwrap());
+            queue(Level::WARN, move || tell.send(number).unwrap());
         }
         drop(resume);
         assert!(logged.iter().eq(1..=QUEUED_MAX));

@@ -2,30 +2,38 @@
 //! tests are a program of their own, and take turns.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
-mod common;
-
+use std::collections::HashSet;
 use std::io::{self, Write};
 use std::process::{self, Command};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use lockfence_client::{Error, Lockfence, Options, Released};
 use lockfence_testkit::{Server, ServerKind, cmd, wait_until};
 use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
-use common::LONG;
+const LONG: Duration = Duration::from_secs(60);
+
+fn on_this_thread(test: impl Future<Output = ()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(LONG, test).await.unwrap() });
+}
 
 /// The output of a subscriber. It blocks while `stall` is locked.
 #[derive(Clone, Default)]
 struct Log {
     text: Arc<Mutex<String>>,
     stall: Arc<Mutex<()>>,
+    threads: Arc<Mutex<HashSet<thread::ThreadId>>>,
 }
 
 impl Write for Log {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         wait_until("the log's reader", LONG, || self.stall.try_lock().is_ok(), |is_read| *is_read);
+        self.threads.lock().unwrap().insert(thread::current().id());
         self.text.lock().unwrap().push_str(str::from_utf8(bytes).unwrap());
         Ok(bytes.len())
     }
@@ -42,9 +50,8 @@ impl Log {
         let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let log = self.clone();
         let subscriber = tracing_subscriber::fmt().with_max_level(level).without_time();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tracing::subscriber::with_default(subscriber.with_writer(move || log.clone()).finish(), || {
-            runtime.block_on(async { tokio::time::timeout(LONG, test).await.unwrap() });
+            on_this_thread(test);
         });
     }
 
@@ -88,24 +95,78 @@ fn a_stalled_log_holds_up_no_loss_renewal_or_release() {
 }
 
 #[test]
-#[cfg(target_env = "gnu")]
+fn one_thread_logs_all_grants() {
+    let (server, log) = (Server::start(ServerKind::System), Log::default());
+    log.of(Level::DEBUG, async {
+        let locks = Lockfence::builder().node(server.url()).build().unwrap();
+        for _ in 0..10 {
+            let held = locks.acquire("job", Options::wait_forever()).await.unwrap();
+            log.shows(&held.token().to_string()).await;
+        }
+    });
+    assert_eq!(log.threads.lock().unwrap().len(), 1);
+}
+
+async fn lose(locks: &Lockfence) {
+    let options = Options::wait_forever().max_hold(Duration::from_millis(1));
+    locks.acquire("job", options).await.unwrap().lost().await;
+}
+
+/// Runs `program` in a process of its own, as the test `name`, and returns its error output.
+fn log_of_program(name: &str, program: impl AsyncFnOnce(Lockfence)) -> String {
+    if let Ok(url) = env::var(name) {
+        on_this_thread(program(Lockfence::builder().node(url).build().unwrap()));
+        process::exit(0);
+    }
+    let (server, mut test) = (Server::start(ServerKind::System), Command::new(env::current_exe().unwrap()));
+    String::from_utf8(test.args([name, "--nocapture"]).env(name, server.url()).output().unwrap().stderr)
+        .unwrap()
+}
+
+#[test]
 fn a_program_that_exits_at_a_loss_has_logged_it() {
-    const NAME: &str = "a_program_that_exits_at_a_loss_has_logged_it";
-    let Ok(url) = env::var(NAME) else {
-        let (server, mut program) =
-            (Server::start(ServerKind::System), Command::new(env::current_exe().unwrap()));
-        let ended = program.args([NAME, "--nocapture"]).env(NAME, server.url()).output().unwrap();
-        return assert!(String::from_utf8_lossy(&ended.stderr).contains("the lock was lost"), "{ended:?}");
-    };
-    let slow_output = || {
-        thread::sleep(Duration::from_millis(5));
-        io::stderr()
-    };
-    tracing_subscriber::fmt().with_writer(slow_output).init();
-    common::run(async {
-        let locks = Lockfence::builder().node(url).build().unwrap();
-        let options = Options::wait_forever().max_hold(Duration::from_millis(1));
-        locks.acquire("job", options).await.unwrap().lost().await;
-        process::exit(0)
-    })
+    let log = log_of_program("a_program_that_exits_at_a_loss_has_logged_it", async |locks| {
+        let slow_output = || {
+            thread::sleep(Duration::from_millis(5));
+            io::stderr()
+        };
+        tracing_subscriber::fmt().with_writer(slow_output).init();
+        let began = Instant::now();
+        lose(&locks).await;
+        // On a busy machine, even this log can count as stalled.
+        if began.elapsed() >= Duration::from_millis(250) {
+            thread::sleep(Duration::from_secs(2));
+        }
+        // As a watchdog does: this thread has never used the client.
+        thread::spawn(|| process::exit(0)).join().unwrap();
+    });
+    assert!(log.contains("the lock was lost"), "{log}");
+}
+
+#[test]
+fn a_filter_on_a_layer_passes_the_programs_own_lines() {
+    let log = log_of_program("a_filter_on_a_layer_passes_the_programs_own_lines", async |locks| {
+        let filter: Targets = "warn,app=debug".parse().unwrap();
+        let layer = tracing_subscriber::fmt::layer().with_writer(io::stderr);
+        tracing_subscriber::registry().with(layer.with_filter(filter)).init();
+        for _ in 0..5 {
+            let _held = locks.acquire("job", Options::wait_forever()).await.unwrap();
+            tracing::error!(target: "app", "payment failed");
+        }
+    });
+    assert_eq!(log.matches("payment failed").count(), 5, "{log}");
+}
+
+#[test]
+fn lost_returns_although_the_log_has_stalled() {
+    let log = log_of_program("lost_returns_although_the_log_has_stalled", async |locks| {
+        let stalled_output = || {
+            thread::sleep(2 * LONG);
+            io::sink()
+        };
+        tracing_subscriber::fmt().with_writer(stalled_output).init();
+        lose(&locks).await;
+        io::stderr().write_all(b"heard").unwrap();
+    });
+    assert_eq!(log, "heard");
 }

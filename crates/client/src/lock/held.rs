@@ -91,7 +91,18 @@ impl Held {
 
     /// Waits until the lock is lost, and says why. If it is broken or taken this returns within about a second; if no node
     /// answers, when the lease expires. Leases that remain keep others out until you release or drop this, or they expire.
+    ///
+    /// The loss is in the log by then, so the program may exit. A stalled log delays this by at most 250 ms.
     pub async fn lost(&self) -> Lost {
+        let reason = self.lost_at_once().await;
+        if let Some(count) = self.lease.logged_at.get() {
+            crate::logging::written_up_to(*count).await;
+        }
+        reason
+    }
+
+    /// As [`Self::lost`], but does not wait for the log.
+    pub(crate) async fn lost_at_once(&self) -> Lost {
         tokio::select! {
             biased;
             reason = self.lease.ended() => reason,

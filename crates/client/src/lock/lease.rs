@@ -29,6 +29,8 @@ pub(super) struct Lease {
     /// The reason if the lease runs out now. The program may notice that before the task does.
     expiry: Mutex<Option<Lost>>,
     pub(super) lost: watch::Sender<Option<Lost>>,
+    /// Set before a loss: the count of the log's events, including the one about that loss.
+    pub(super) logged_at: OnceLock<u64>,
     /// A release leaves the lease until then. Set only when the program has the lock: before that, no work was done.
     pub(super) stays_until: OnceLock<Instant>,
     /// Set before a loss that leaves leases behind. The program's handle releases them on this runtime.

@@ -123,6 +123,7 @@ impl Renewal {
     fn lose(&self, why: Lost) {
         let lock = self.acquisition.request.lock.escape_ascii();
         crate::logging::event!(WARN, [lock = lock.to_string(), why = why.clone()], %lock, %why, "the lock was lost");
+        self.lease.logged_at.get_or_init(crate::logging::count);
         self.acquisition.client.count(|stats| &mut stats.lost);
         self.lease.end(why);
     }
