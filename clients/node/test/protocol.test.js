@@ -385,3 +385,32 @@ test('a try that a rival has just beaten waits a moment for the queue server', (
     assert.equal(machine.outcome?.kind, expected);
   }
 });
+
+for (const kind of ['check', 'extend']) {
+  test(`the answer to "${kind}" from before the last renewal is no evidence, but the next answer is`, () => {
+    const { machine, open, answer } = hold();
+    if (kind === 'check') machine.onTime(800);
+    else machine.renew(3000, 800);
+    const old = open.splice(0);
+    assert.equal(old.filter(({ command }) => command.kind === kind).length, 3);
+    machine.renew(3000, 900);
+    answer(910, CONFIRMED, CONFIRMED, CONFIRMED);
+    for (const request of old) machine.onReply(request, DENIED, 920);
+    assert(machine.isHeld(920));
+    machine.onTime(1700);
+    answer(1710, DENIED, DENIED);
+    assert.equal(machine.loss?.kind, 'broken');
+  });
+}
+
+test('a renewal that is confirmed late does not outdate a check that was sent after it', () => {
+  const { machine, open, answer } = hold();
+  machine.renew(30_000, 10);
+  answer(20, CONFIRMED, CONFIRMED, CONFIRMED);
+  machine.renew(30_000, 100);
+  const renewals = open.splice(0);
+  machine.onTime(3100);
+  for (const request of renewals) machine.onReply(request, CONFIRMED, 3110);
+  answer(3120, DENIED, DENIED);
+  assert.equal(machine.loss?.kind, 'broken');
+});

@@ -83,6 +83,28 @@ test('an error is no answer: a slow server has time to make a majority', async (
   await (await new Redlock(servers).acquire(['slow'], 5000, { retryCount: 0 })).release();
 });
 
+test('info asks again while the answers are open, and a slow server can still decide', async () => {
+  const held = ['state', 'held', 'owner', 'me/1', 'token', 7, 'mode', 'exclusive'];
+  const server = (answer) => ({ options: {}, call: async () => answer() });
+  for (const [reply, holder] of [[held, 'me'], [null, undefined]]) {
+    let questions = 0;
+    const free = server(() => void questions++);
+    const slow = server(() => until(() => questions >= 3).then(() => reply));
+    assert.equal((await new Lockfence([server(() => held), free, slow]).info('open'))?.holder, holder);
+  }
+});
+
+test('info keeps the answer of a server that hangs at the next question', async () => {
+  const held = ['state', 'held', 'owner', 'me/1', 'token', 7, 'mode', 'exclusive'];
+  let questions = 0;
+  const calls = [
+    async () => held,
+    async () => (++questions === 1 ? null : new Promise(() => {})),
+    () => until(() => questions >= 2).then(() => held),
+  ];
+  assert.equal((await new Lockfence(calls.map((call) => ({ options: {}, call }))).info('open')).holder, 'me');
+});
+
 test('one server that hangs causes no delay, and two leave no majority', async () => {
   servers[2].freeze();
   try {

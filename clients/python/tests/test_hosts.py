@@ -85,7 +85,7 @@ def test_the_leader_election_example(server, client):
         assert alice.stdout.readline() == "leading\n"
         with candidate("bob") as bob:
             assert bob.stdout.readline() == "following alice\n"
-            eventually(lambda: Lockfence(client).info("lock:{scheduler}").waiters)
-            client.execute_command("LOCK.BREAK", "lock:{scheduler}")
+            eventually(lambda: Lockfence(client).info("lock:{report}:leader").waiters)
+            client.execute_command("LOCK.BREAK", "lock:{report}:leader")
             assert bob.stdout.readline() == "leading\n"
             assert [alice.stdout.readline() for _ in range(2)] == ["stepping down\n", "following bob\n"]

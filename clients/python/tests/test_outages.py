@@ -129,6 +129,7 @@ def test_a_cluster_whose_primary_hangs(start):
     bus = free_port()
     old, new = (start("cluster-enabled yes", f"cluster-port {port}") for port in (bus, free_port()))
     old.client().execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    old.client().execute_command("CLUSTER", "SET-CONFIG-EPOCH", 1)  # after a collision, the takeover could only tie
     new.client().execute_command("CLUSTER", "MEET", "127.0.0.1", old.port, bus)
     eventually(lambda: new.client().execute_command("CLUSTER", "SLOTS"))
     new.client().execute_command("CLUSTER", "REPLICATE", old.client().execute_command("CLUSTER", "MYID"))

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::admin::{Holder, LockState, Mode};
+use tokio::time::{Instant, sleep};
+
+use crate::admin::{AtNode, Holder, LockState, Mode};
 use crate::client::Lockfence;
 use crate::error::{Error, NodeError};
 use crate::owner::Owner;
@@ -13,6 +15,10 @@ const HOLDERS_COMPARED: u64 = 16;
 
 /// How long a node may take, unless the client has a node timeout.
 const WITHIN: Duration = Duration::from_secs(1);
+
+/// The pauses between the looks at a lock whose state is open double from the first to the longest.
+const FIRST_PAUSE: Duration = Duration::from_millis(1);
+const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
 /// A lock that is held, as [`Lockfence::info`] saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,34 +43,55 @@ impl Lockfence {
     /// arrives.
     ///
     /// # Errors
-    /// [`Error::NoQuorum`], also if the answer depends on a node that has failed; [`Error::RefusedByNodes`].
+    /// [`Error::NoQuorum`], also if the answer keeps depending on a node that has failed; [`Error::RefusedByNodes`].
     pub async fn info(&self, name: impl AsRef<[u8]>) -> Result<Option<LockInfo>, Error> {
-        let admin = self.admin().within(self.0.config.node_timeout.unwrap_or(WITHIN));
-        let (mut states, mut failures, mut is_lasting) = (Vec::new(), Vec::new(), true);
-        for at in admin.look(name, HOLDERS_COMPARED).await {
-            match at.answer {
-                Ok(state) => states.push(state),
-                Err(no) => {
-                    is_lasting &= no.lasting;
-                    failures.push(NodeError { node: at.node, cause: with_hint(no.cause) });
+        let (name, within) = (name.as_ref(), self.0.config.node_timeout.unwrap_or(WITHIN));
+        let admin = self.admin().within(within);
+        let mut seen = admin.look(name, HOLDERS_COMPARED).await;
+        let (began, mut pause) = (Instant::now(), FIRST_PAUSE);
+        loop {
+            match judge(&seen, admin.majority())? {
+                Verdict::Known(held) => return Ok(held),
+                Verdict::Open(failures) if began.elapsed() >= within.min(WITHIN) => {
+                    return Err(Error::NoQuorum(failures));
                 }
+                // A grant or a release may be on its way.
+                Verdict::Open(_) => sleep(pause).await,
             }
+            pause = LONGEST_PAUSE.min(pause.saturating_mul(2));
+            admin.look_again(name, HOLDERS_COMPARED, &mut seen).await;
         }
-        if states.len() < admin.majority() {
-            return Err(if is_lasting { Error::RefusedByNodes(failures) } else { Error::NoQuorum(failures) });
-        }
-        let states: Vec<LockState> = states.into_iter().flatten().collect();
-        let held = held_by_majority(&states, admin.majority());
-        // The nodes that have failed may complete a holder's majority.
-        let others_needed = admin.majority().saturating_sub(failures.len());
-        if held.is_none() && !failures.is_empty() && held_by_majority(&states, others_needed).is_some() {
-            return Err(Error::NoQuorum(failures));
-        }
-        Ok(held)
     }
 }
 
-fn held_by_majority(states: &[LockState], majority: usize) -> Option<LockInfo> {
+enum Verdict {
+    Known(Option<LockInfo>),
+    /// These nodes have failed, and may complete a holder's majority.
+    Open(Vec<NodeError>),
+}
+
+fn judge(seen: &[AtNode<Option<LockState>>], majority: usize) -> Result<Verdict, Error> {
+    let (mut states, mut failures, mut is_lasting) = (Vec::new(), Vec::new(), true);
+    for at in seen {
+        match &at.answer {
+            Ok(state) => states.push(state),
+            Err(no) => {
+                is_lasting &= no.lasting;
+                failures.push(NodeError { node: at.node.clone(), cause: with_hint(no.cause.clone()) });
+            }
+        }
+    }
+    if states.len() < majority {
+        return Err(if is_lasting { Error::RefusedByNodes(failures) } else { Error::NoQuorum(failures) });
+    }
+    let states: Vec<&LockState> = states.into_iter().flatten().collect();
+    let held = held_by_majority(&states, majority);
+    let others_needed = majority.saturating_sub(failures.len());
+    let is_open = held.is_none() && held_by_majority(&states, others_needed).is_some();
+    Ok(if is_open { Verdict::Open(failures) } else { Verdict::Known(held) })
+}
+
+fn held_by_majority(states: &[&LockState], majority: usize) -> Option<LockInfo> {
     let leases =
         || states.iter().flat_map(|state| state.holder_list.iter().map(move |holder| (state, holder)));
     leases().find_map(|(state, Holder { owner, .. })| {

@@ -151,6 +151,31 @@ fn a_slow_renewal_counts_and_is_not_repeated() {
     }
 }
 
+/// A frozen primary answers them when it thaws, long after its successor has renewed the lease.
+#[test]
+fn answers_to_requests_from_before_a_confirmed_renewal_end_no_lock() {
+    let mut story = Story::new();
+    let mut hold = story.held(Settings::new(1, TTL_MS));
+    let mut asked: Vec<Sent> = Vec::new();
+    while asked.iter().filter(|(.., command)| matches!(command, Command::Extend { .. })).count() < 2 {
+        story.at = hold.deadline().unwrap();
+        story.step(|cx| hold.on_time(cx));
+        asked.extend(sent(|| hold.effect()));
+    }
+    let (renewal, ..) = asked.pop().unwrap();
+    story.step(|cx| hold.on_reply(cx, renewal, Reply::Done(true)));
+    for (id, ..) in asked {
+        story.step(|cx| hold.on_reply(cx, id, Reply::Done(false)));
+    }
+    assert_eq!(hold.loss(), None);
+
+    story.at = hold.deadline().unwrap();
+    story.step(|cx| hold.on_time(cx));
+    let (check, ..) = sent(|| hold.effect()).pop().unwrap();
+    story.step(|cx| hold.on_reply(cx, check, Reply::Done(false)));
+    assert!(matches!(hold.loss(), Some(Loss::Broken(_))));
+}
+
 /// Until a majority has renewed the lock without it: another client may have had the lock there and at the silent node.
 #[test]
 fn a_lease_that_was_taken_later_does_not_count_at_once() {

@@ -1,10 +1,18 @@
 // Who holds a lock, as a majority of the servers sees it.
+import { sleep } from '../builtins.js';
+import { NO_ANSWER } from '../protocol/message.js';
 import { majorityOf } from '../protocol/settings.js';
+import { Timeout } from '../protocol/timeout.js';
 import type { Quorum } from '../transport/quorum.js';
 import type { Server } from '../transport/server.js';
 import { fieldsOf } from '../transport/wire.js';
+import { now } from './clock.js';
 import { noQuorum } from './errors.js';
 import { gather } from './patience.js';
+
+/** Between the questions while the answers are open. */
+const FIRST_PAUSE_MS = 1;
+const LONGEST_PAUSE_MS = 20;
 
 /** A lock that is held. Of several holders, it describes the first. */
 export interface LockInfo {
@@ -27,6 +35,19 @@ export interface Holding {
 
 /** Undefined if the lock is free. Rejects if the answer depends on a server that has failed. */
 export async function holdingOf(quorum: Quorum, name: string): Promise<Holding | undefined> {
+  const majority = majorityOf(quorum.servers.length);
+  const answers = await askUntilDecided(quorum, name);
+  const middle = mostThatAgree(answers).sort((a, b) => a.info.token - b.info.token)[majority - 1];
+  if (!middle) return undefined;
+  const waiters = Math.max(...answers.map((answer) => answer?.info.waiters ?? 0));
+  return { owner: middle.owner, info: { ...middle.info, waiters } };
+}
+
+/**
+ * The answers are open if a holder has a majority only with the servers that have not answered. A grant or a release may
+ * be on its way then, so the quick servers are asked again. Each server's latest answer counts, because any may hang.
+ */
+async function askUntilDecided(quorum: Quorum, name: string): Promise<(Holding | undefined)[]> {
   const { servers } = quorum;
   const majority = majorityOf(servers.length);
   const isOpen = (answers: (Holding | undefined)[]) => {
@@ -34,19 +55,32 @@ export async function holdingOf(quorum: Quorum, name: string): Promise<Holding |
     return length < majority && length + servers.length - answers.length >= majority;
   };
   // Only one server has the queue, so a majority is enough only if the lock is free.
-  const { answers, failures } = await gather(
-    quorum,
-    name,
-    servers.map((server) => ask(server, name)),
-    (sofar) => sofar.filter((answer) => !answer).length >= majority,
-    isOpen,
-  );
-  if (answers.length < majority || isOpen(answers)) throw noQuorum(quorum, name, 'looked up', failures);
+  const isFree = (answers: (Holding | undefined)[]) => answers.filter((answer) => !answer).length >= majority;
 
-  const middle = mostThatAgree(answers).sort((a, b) => a.info.token - b.info.token)[majority - 1];
-  if (!middle) return undefined;
-  const waiters = Math.max(...answers.map((answer) => answer?.info.waiters ?? 0));
-  return { owner: middle.owner, info: { ...middle.info, waiters } };
+  const timeout = new Timeout(now());
+  const latest = servers.map((server) => ask(server, name));
+  let { answers, failures } = await gather(quorum, name, latest, isFree);
+  const hasAnswered = failures.map((failure) => !failure);
+  const askAgain = async (server: Server, at: number) => {
+    if (!hasAnswered[at]) return;
+    hasAnswered[at] = false;
+    latest[at] = Promise.resolve(await ask(server, name));
+    hasAnswered[at] = true;
+  };
+  let pause = FIRST_PAUSE_MS;
+  while (answers.length >= majority && isOpen(answers) && !timeout.hasPassed(now())) {
+    void Promise.allSettled(servers.map(askAgain));
+    await sleep(pause);
+    pause = Math.min(2 * pause, LONGEST_PAUSE_MS);
+    ({ answers, failures } = await gather(quorum, name, latest.map(withoutWaiting), isFree));
+  }
+  if (answers.length < majority || isOpen(answers)) throw noQuorum(quorum, name, 'looked up', failures);
+  return answers;
+}
+
+/** Rejects unless the request already has its answer. */
+function withoutWaiting<T>(request: T): Promise<Awaited<T>> {
+  return Promise.race([request, Promise.reject(NO_ANSWER.error)]);
 }
 
 function mostThatAgree(answers: readonly (Holding | undefined)[]): Holding[] {

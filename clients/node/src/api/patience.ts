@@ -40,14 +40,13 @@ export interface Gathered<T> {
 
 /**
  * Collects the servers' answers until they are enough, so that a server that hangs does not hold up the others. Once a
- * majority has answered, the others get little time, unless the result `needsThem`.
+ * majority has answered, the others get little time.
  */
 export async function gather<T>(
   quorum: Quorum,
   name: string,
   requests: readonly Promise<T>[],
   isEnough: (answers: T[]) => boolean,
-  needsThem: (answers: T[]) => boolean = () => false,
 ): Promise<Gathered<T>> {
   const answers: T[] = [];
   const failures: Gathered<T>['failures'] = requests.map(() => NO_ANSWER);
@@ -59,7 +58,7 @@ export async function gather<T>(
         answers.push(await request);
         failures[server] = undefined;
         if (isEnough(answers)) resolve();
-        else if (answers.length >= majorityOf(requests.length) && !needsThem(answers))
+        else if (answers.length >= majorityOf(requests.length))
           grace.set(now() + Math.max(now() - start, GRACE_MS), false);
       } catch (error) {
         failures[server] = { error: errorOf(error) };

@@ -132,6 +132,8 @@ export class Hold implements Machine {
     at.askedAt = undefined;
     if (request === at.claim) this.#onClaim(at, request, reply, now);
     else if (at.state === 'missing' || request.id < at.firstId) return;
+    // A later renewal says more: this reply may be from a frozen primary that has been replaced.
+    else if (request.sentAt < at.grantedAt) return;
     else if (request.command.kind === 'check') this.#onCheck(at, reply, now);
     else if (request.command.kind === 'extend' && request.sentAt > at.grantedAt) this.#onRenewal(at, request, reply);
     this.#tally();

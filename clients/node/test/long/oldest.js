@@ -21,6 +21,7 @@ import {
 } from '../helpers.js';
 import { assertParity } from '../parity.js';
 import { startCluster, startSentinel } from '../servers.js';
+import { testLostReplies, testSilence, testTimeouts } from '../silence.js';
 import { testViews } from '../views.js';
 
 /** Waits, writes and hands over. */
@@ -67,6 +68,14 @@ test('old drivers', async (t) => {
       const deliver = proxy.stall();
       assert.equal(await new Lockfence(redis).using('b', () => 'done'), 'done');
       deliver();
+    });
+    await t.test(`${driver.name} 5.0.0, on a connection that fails`, { concurrency: true }, async (t) => {
+      const running = [];
+      const subtest = (name, run) => running.push(t.test(name, run));
+      testSilence(subtest, driver);
+      testLostReplies(subtest, driver);
+      if (driver.name === 'ioredis') testTimeouts(subtest, driver); // node-redis 5.0.0 has no timeouts
+      await Promise.all(running);
     });
     await t.test(`${driver.name} 5.0.0, before a confirmation`, { concurrency: 4 }, async (t) => {
       await Promise.all(Object.entries(CASES).map(([name, run]) => t.test(name, (t) => run(t, driver))));

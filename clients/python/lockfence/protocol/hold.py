@@ -139,7 +139,9 @@ class Hold:
         yield from gather(port, requests, timeout, self.terms.majority, counts=self._confirms)
         self._read_replies(port.now())
         failed = failures(requests)
-        if sum(lease.counts for server, lease in self._leases.items() if server not in failed) >= self.terms.majority:
+        # A lease that is still here after "gone" has been renewed since.
+        unknown = failed.keys() - {request.server for request in requests if request.lease_is_gone}
+        if sum(lease.counts for server, lease in self._leases.items() if server not in unknown) >= self.terms.majority:
             return {}
         self._wanted_until = earlier  # it may be over the server's limit
         return failed
@@ -256,6 +258,8 @@ class Hold:
             self.terms.judge_extension(request)
         elif asked.question is Question.RETAKE and (request.is_in_doubt or granted_token(request)):
             self.may_have_lease = self.may_have_lease | {server}
+        if lease and asked.sent < lease.confirmed:
+            return  # a later renewal says more: this answer may be from a frozen primary that has been replaced
         self._failures.pop(server, None)
         if request.lease_is_gone:
             if self._leases.pop(server, None):
@@ -274,7 +278,7 @@ class Hold:
                 self.due = min(self.due, self._ticks_after(asked.sent, self._retake_ticks))
                 self._retake_ticks *= 2
                 self._early_retakes += 1
-        elif lease and asked.sent >= lease.confirmed:
+        elif lease:
             lease.end = asked.lease_end
             if lease.counts:
                 lease.confirmed = asked.sent

@@ -5,10 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from .messages import Failures, Port, Request, Steps, ask, failures, fields
+from .messages import Failures, Port, Request, Steps, ask, failures, fields, pause
 from .terms import Terms
 
 SHOWN_BYTES = 8
+FIRST_PAUSE, LONGEST_PAUSE = 0.001, 0.02
+"""Seconds between the questions while the answers are open."""
 
 
 @dataclass(frozen=True)
@@ -29,7 +31,7 @@ def read_info(port: Port, terms: Terms) -> Steps[LockInfo | Failures | None]:
     """Returns None if the lock is free, and the failures if the answer depends on a server that has failed."""
     requests = yield from ask(port, terms.servers, terms.info(), terms.majority)
     if _is_open(terms, requests) and not terms.no_majority_without(len(failures(requests))):
-        requests = yield from ask(port, terms.servers, terms.info())  # the slower servers decide
+        requests = yield from _ask_until_decided(port, terms, failures(requests))
     failed = failures(requests)
     if terms.no_majority_without(len(failed)) or _is_open(terms, requests):
         return failed
@@ -49,10 +51,41 @@ def read_info(port: Port, terms: Terms) -> Steps[LockInfo | Failures | None]:
     )
 
 
+def _ask_until_decided(port: Port, terms: Terms, failed: Failures) -> Steps[list[Request]]:
+    """A grant or a release may be on its way, so this keeps asking the servers that have answered.
+
+    The others get one more request, which decides if they are only slow. No round waits for it, because they may hang.
+    """
+    quick = [server for server in terms.servers if server not in failed]
+    slow = [port.send(server, terms.info()) for server in failed]
+    end, seconds = port.now() + terms.timeout, FIRST_PAUSE
+    looked, was_stalled = port.now(), False
+    latest: dict[int, Request] = {}
+    try:
+        while True:
+            yield from pause(port, seconds)
+            # As in `gather`, the servers get their time again if this process has stalled.
+            if port.now() > looked + terms.timeout / 2 and not was_stalled:
+                end, was_stalled = port.now() + terms.timeout, True
+            looked = port.now()
+            is_last = port.now() >= max([end, *(request.due for request in slow if request.is_open)])
+            for request in (yield from ask(port, quick, terms.info())):
+                # A server that fails now keeps its earlier answer.
+                if request.is_answered or request.server not in latest:
+                    latest[request.server] = request
+            requests = [*latest.values(), *slow]
+            if is_last or not _is_open(terms, requests) or terms.no_majority_without(len(failures(requests))):
+                return requests
+            seconds = min(2 * seconds, LONGEST_PAUSE)
+    finally:
+        for request in slow:
+            port.abandon(request)
+
+
 def _is_open(terms: Terms, requests: list[Request]) -> bool:
-    """Whether a holder has a majority only with the servers that have failed."""
+    """Whether a holder has a majority only with the servers that have not answered."""
     held = len(_held_alike(requests))
-    return held < terms.majority <= held + len(failures(requests))
+    return held < terms.majority <= held + sum(not request.is_answered for request in requests)
 
 
 def _held_alike(requests: list[Request]) -> list[dict[bytes, Any]]:

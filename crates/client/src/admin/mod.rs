@@ -119,9 +119,20 @@ impl Admin {
     /// free there.
     pub async fn look(&self, lock: impl AsRef<[u8]>, count: u64) -> Vec<AtNode<Option<LockState>>> {
         self.client.0.odd_names.check(lock.as_ref()).await;
-        let (lock, within) = (&[lock.as_ref().to_vec()], self.within);
-        let look = |node| async move { states(node, lock, count, within).await.pop().unwrap_or(Ok(None)) };
-        self.at_all(look).await
+        let lock = lock.as_ref();
+        self.at_all(|node| self.look_at(node, lock, count)).await
+    }
+
+    /// Repeats a look at the nodes that have answered it. The others keep their failures, and cost no further timeout.
+    pub(crate) async fn look_again(&self, lock: &[u8], count: u64, seen: &mut [AtNode<Option<LockState>>]) {
+        let answered = self.client.0.servers.iter().zip(seen).filter(|(_, at)| at.answer.is_ok());
+        let looks =
+            answered.map(|(node, at)| async move { at.answer = self.look_at(node, lock, count).await });
+        sharing_woken_tasks(join_all(looks)).await;
+    }
+
+    async fn look_at(&self, node: &Server, lock: &[u8], count: u64) -> Result<Option<LockState>, NoAnswer> {
+        states(node, &[lock.to_vec()], count, self.within).await.pop().unwrap_or(Ok(None))
     }
 
     /// Takes the lock away from its holders at each node, and returns how many there were. Their tokens are stale at once, they

@@ -245,6 +245,10 @@ impl Hold {
 
     fn take(&mut self, node: NodeId, question: Question, reply: Reply, now: Instant) {
         let at = &mut self.nodes[node];
+        // The node has granted a later renewal, so this answer may be from a primary that was replaced.
+        if matches!(question, Question::Extend(sent) if Some(sent) < at.granted_at) {
+            return;
+        }
         if !matches!(reply, Reply::Failed(_)) {
             at.answered_at = now;
         }
@@ -261,7 +265,7 @@ impl Hold {
                 (at.lease, at.token) = (LeaseState::Counts, Some(self.token));
                 at.granted_at = Some(self.renewed_at);
             }
-            (Question::Extend(sent), Reply::Done(true)) => at.granted_at = at.granted_at.max(Some(sent)),
+            (Question::Extend(sent), Reply::Done(true)) => at.granted_at = Some(sent),
             // The lease may have a higher token. A renewal tells whether it is still there.
             (Question::Check, Reply::Done(false)) if self.tokens_may_be_higher => {
                 at.token = None;
