@@ -142,7 +142,8 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 		words = append(words, "LIMIT", a.options.limit)
 	}
 	sent := time.Now()
-	token, err := a.server.ask(ctx, "LOCK.ACQUIRE", a.name, words...).Int64()
+	reply := a.server.ask(ctx, "LOCK.ACQUIRE", a.name, words...)
+	token, err := reply.Int64()
 	if errors.Is(err, redis.Nil) {
 		a.leftTrace = a.leftTrace || len(queueing) > 0
 		return held(a.name)
@@ -154,6 +155,7 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 		a.leftTrace = a.leftTrace || mayHaveRun(err)
 		return err
 	}
+	a.key = keyAsSent(reply, a.name)
 	a.token, a.renewed, a.leftTrace = token, sent, true
 	if time.Now().Before(a.renewalDue()) {
 		return nil

@@ -22,7 +22,8 @@ var (
 	ErrHeld = errors.New("lockfence: another client holds the lock")
 	// ErrLost means that the lock is lost. Stop working: another client may have begun. [LostError] has the reason.
 	ErrLost = errors.New("lockfence: the lock is lost")
-	// ErrFenced means that the lock is lost and the write was rejected. Nothing was changed. It comes with [ErrLost].
+	// ErrFenced means that the lock is lost and the write was rejected. Nothing was changed. It comes with [ErrLost],
+	// unless the key of a [Fence] is missing.
 	ErrFenced = errors.New("lockfence: the write was rejected")
 	// ErrUnavailable means that the server did not answer, or refuses requests for now. A write may or may not have run.
 	ErrUnavailable = errors.New("lockfence: the server is unavailable")
@@ -30,7 +31,7 @@ var (
 	ErrNotRun = errors.New("the request did not run")
 	// ErrPartlyApplied means that a command of a transaction failed after others had run. See [PartlyAppliedError].
 	ErrPartlyApplied = errors.New("lockfence: the transaction was partly applied")
-	// ErrReleased means that this program has released the lock.
+	// ErrReleased means that this program has released or detached the lock.
 	ErrReleased = errors.New("lockfence: the lock was released")
 	// ErrModule means that the server has no lockfence module, or one that is too old.
 	ErrModule = errors.New("lockfence: the server needs the lockfence module, version 1.0 or later")
@@ -173,6 +174,9 @@ func isTimeout(err error) bool {
 
 // mayHaveRun tells a classified error that leaves the outcome of its request open.
 func mayHaveRun(err error) bool { return errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrNotRun) }
+
+// metSilence tells a classified error of a request that had a connection, and timed out there.
+func metSilence(err error) bool { return mayHaveRun(err) && isFromNetwork(err) && isTimeout(err) }
 
 // as is errors.AsType, which Go 1.24 lacks.
 func as[Kind error](err error) (Kind, bool) {

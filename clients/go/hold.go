@@ -96,6 +96,9 @@ func (h *hold) abandon() {
 func (h *hold) startRelease(ctx context.Context) *task {
 	h.releaseOnce.Do(func() {
 		h.releasing = start(ctx, func() error {
+			if errors.Is(context.Cause(h.ctx), errDetached) {
+				return nil
+			}
 			values := context.WithoutCancel(ctx)
 			var failures []error
 			for _, r := range h.renewals {

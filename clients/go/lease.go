@@ -5,12 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/redis/go-redis/v9"
 )
 
 // lease is one grant of one lock.
 type lease struct {
 	server  *server
 	name    string
+	key     string // the name as the client's hooks send it
 	owner   string
 	ttl     time.Duration
 	token   int64
@@ -26,7 +29,11 @@ func (l *lease) renewalDue() time.Time { return l.renewed.Add(l.ttl / 4) }
 
 // extend makes the lease end after ttl, and reports whether the server still had it.
 func (l *lease) extend(ctx context.Context, ttl time.Duration) (bool, error) {
-	return wasHeld(l.server.ask(ctx, "LOCK.EXTEND", l.name, l.owner, ttl.Milliseconds()).Bool())
+	return wasHeld(l.askToExtend(ctx, ttl).Bool())
+}
+
+func (l *lease) askToExtend(ctx context.Context, ttl time.Duration) *redis.Cmd {
+	return l.server.ask(ctx, "LOCK.EXTEND", l.name, l.owner, ttl.Milliseconds())
 }
 
 // release ends the lease, at the given time if that is in the future, and reports whether the server still had it.
@@ -55,11 +62,15 @@ func (l *lease) releaseOnce(ctx context.Context, notBefore time.Time) (bool, err
 	if rest <= 0 {
 		return wasHeld(l.server.ask(ctx, "LOCK.RELEASE", l.name, l.owner).Bool())
 	}
-	isHeld, err := l.extend(ctx, (rest + time.Millisecond - 1).Truncate(time.Millisecond))
+	isHeld, err := l.extend(ctx, roundUp(rest))
 	if least, ok := minimumTTL(err); ok {
 		return l.extend(ctx, least)
 	}
 	return isHeld, err
+}
+
+func roundUp(duration time.Duration) time.Duration {
+	return (duration + time.Millisecond - 1).Truncate(time.Millisecond)
 }
 
 // minimumTTL reads the server's setting from its refusal of a shorter TTL.

@@ -18,7 +18,7 @@ import (
 )
 
 // Lockfence takes locks through one go-redis client. Create one for each client, and share it between goroutines.
-// It needs no Close.
+// It needs no Close. For [Lock.Fence], it stands for the server with the data.
 type Lockfence struct {
 	server   *server
 	queues   localQueues

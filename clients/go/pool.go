@@ -25,6 +25,7 @@ const (
 type pool struct {
 	client    *redis.Client
 	sentinels *sentinels // nil without Sentinel
+	size      int
 	blocking  semaphore
 	polling   semaphore
 	pollers   atomic.Int64
@@ -35,6 +36,11 @@ type pool struct {
 	resetsAll     atomic.Bool // no connection from before New is left to look for
 	nodeHookOnce  sync.Once   // adds the nodeHook if the client is a node of a cluster
 	pauseQuestion sharedQuestion
+
+	passing  semaphore // of one renewal that passes a hanging request
+	dropping sync.Mutex
+	dropped  time.Time // when the idle connections were last closed
+	spared   time.Time // when they last stayed, because no new connection worked
 }
 
 // semaphore is acquired by sending to it.
@@ -48,7 +54,8 @@ func newPool(client *redis.Client) *pool {
 	if settings.MaxActiveConns > 0 {
 		size = min(size, settings.MaxActiveConns)
 	}
-	p := &pool{client: client, sentinels: sentinelsOf(client), polling: make(semaphore, max(size/4, 1)), waitSlice: maxWaitSlice}
+	p := &pool{client: client, sentinels: sentinelsOf(client), size: size, polling: make(semaphore, max(size/4, 1)), waitSlice: maxWaitSlice}
+	p.passing = make(semaphore, 1)
 	if settings.ReadTimeout > 0 {
 		p.waitSlice = min(maxWaitSlice, settings.ReadTimeout/3)
 	}
@@ -97,6 +104,13 @@ func (p *pool) reserve(ctx context.Context, isFirst bool) semaphore {
 			return nil
 		}
 	}
+}
+
+// canSpare reports whether a further request would leave a connection for the application.
+func (p *pool) canSpare() bool {
+	stats := p.client.PoolStats()
+	busy := int(stats.TotalConns) - int(stats.IdleConns) + int(stats.PendingRequests)
+	return busy+1 < p.size
 }
 
 // waitFor returns how long a request may block.

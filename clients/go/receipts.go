@@ -19,20 +19,19 @@ const (
 var errNotOK = errors.New("CONFIRM was not answered with OK")
 
 // confirm waits until the replicas have a transaction. A script cannot wait, so it returns a receipt if the server wants that.
-func (h *hold) confirm(ctx context.Context, receipt any) error {
+func (g guard) confirm(ctx context.Context, first *renewal, receipt any) error {
 	ctx = context.WithoutCancel(ctx)
-	first := h.renewals[0]
 	confirmBy := func(key string) error {
-		reply, err := h.server.ask(ctx, "FENCE.CHECK", key, first.token, "CONFIRM", receipt).Result()
+		reply, err := g.server.ask(ctx, "FENCE.CHECK", key, first.token, "CONFIRM", receipt).Result()
 		if err == nil && reply != "OK" {
 			return errNotOK
 		}
 		return err
 	}
-	err := confirmBy(first.name)
-	if h.server.cluster != nil && leadsElsewhere(err) {
+	err := confirmBy(g.keyOf(first))
+	if g.server.cluster != nil && leadsElsewhere(err) {
 		// A key only routes the request, and only the receipt's primary accepts it.
-		for spare := range spareKeys(ctx, h.server.cluster.client, first.name) {
+		for spare := range spareKeys(ctx, g.server.cluster.client, g.keyOf(first)) {
 			if err = confirmBy(spare); !leadsElsewhere(err) {
 				break
 			}

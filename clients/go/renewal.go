@@ -18,8 +18,10 @@ type renewal struct {
 	ctx context.Context
 	end context.CancelCauseFunc
 
-	// sending is held during LOCK.EXTEND, so that the last request to be sent is also the last to run.
-	sending sync.Mutex
+	// sending is shared by the renewals that are under way. When the context ends, it may be locked for good.
+	sending sync.RWMutex
+	// turn lets all calls of Renew use one connection.
+	turn sync.Mutex
 
 	mutex sync.Mutex // guards lease.renewed and what follows
 	lease
@@ -87,34 +89,50 @@ func (r *renewal) takeStep() {
 	isDue := r.failure != nil || !time.Now().Before(due)
 	r.mutex.Unlock()
 
-	if isDue || r.seemsLost(due) {
-		_ = r.renew(r.ctx) // it records its outcome
+	if !isDue {
+		// Only a renewal decides: a cluster's client may have asked a replica, and the user may lack the permission.
+		isOvertaken, err := r.check(due)
+		if isOvertaken {
+			return
+		}
+		if err == nil {
+			r.schedule()
+			return
+		}
 	}
-	r.schedule()
+	r.renewAndSchedule()
 }
 
-// seemsLost asks with a command that is not replicated. Only a renewal decides: a cluster's client may have asked a
-// replica, and the user may lack the permission.
-func (r *renewal) seemsLost(due time.Time) bool {
+func (r *renewal) renewAndSchedule() {
+	if isOvertaken, _ := r.supervise(r.renew); !isOvertaken {
+		r.schedule()
+	}
+}
+
+// check asks with a command that is not replicated. Its results are those of supervise.
+func (r *renewal) check(due time.Time) (isOvertaken bool, err error) {
 	ctx, cancel := context.WithDeadline(r.ctx, due)
 	defer cancel()
 	pool, err := r.server.poolOf(ctx, r.name)
 	if err != nil {
-		return true
+		return false, err
 	}
 	select {
 	case pool.polling <- struct{}{}:
 		defer pool.polling.release()
-		return r.server.probe(r.ctx, pool, r.name, r.token) != nil
+		return r.supervise(func(step context.Context) error { return r.server.probe(step, pool, r.name, r.token) })
 	case <-ctx.Done():
-		return true
+		return false, ctx.Err()
 	}
 }
 
 // renew returns nil if the lease now lasts for another TTL.
 func (r *renewal) renew(ctx context.Context) error {
-	r.sending.Lock()
-	defer r.sending.Unlock()
+	if !r.sending.TryRLock() {
+		<-r.ctx.Done() // Detach locks just before it ends the context
+		return context.Cause(r.ctx)
+	}
+	defer r.sending.RUnlock()
 	if r.checkDeadline(); r.ctx.Err() != nil {
 		return context.Cause(r.ctx)
 	}
@@ -122,13 +140,15 @@ func (r *renewal) renew(ctx context.Context) error {
 	isHeld, err := r.extend(ctx, r.ttl)
 	// A reply that arrives after the lease has ended proves nothing.
 	r.checkDeadline()
-	if err == nil && !isHeld {
-		r.end(&LostError{Name: r.name, Reason: Broken})
-	}
 
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	if r.ctx.Err() != nil {
+	// Once a later renewal is confirmed, this reply is outdated. It may come from a former primary.
+	if r.ctx.Err() != nil || r.renewed.After(sent) {
+		return context.Cause(r.ctx)
+	}
+	if err == nil && !isHeld {
+		r.end(&LostError{Name: r.name, Reason: Broken})
 		return context.Cause(r.ctx)
 	}
 	if r.failure = err; err == nil {
@@ -156,20 +176,29 @@ func (r *renewal) checkDeadline() {
 	}
 }
 
-// finish releases the lease. The renewal's own context must have ended.
-func (r *renewal) finish(ctx context.Context, notBefore time.Time) error {
+// stopTimers is for a renewal whose context has ended.
+func (r *renewal) stopTimers() {
 	r.mutex.Lock()
+	defer r.mutex.Unlock()
 	if r.step != nil {
 		r.step.Stop()
 	}
 	r.watchDeadline()
-	r.mutex.Unlock()
-	if time.Now().Before(notBefore) {
-		// A renewal that is under way would replace the minimum time with the TTL.
-		r.sending.Lock()
-		defer r.sending.Unlock()
-	}
+}
+
+// finish releases the lease. The renewal's own context must have ended.
+func (r *renewal) finish(ctx context.Context, notBefore time.Time) error {
+	r.stopTimers()
+	// A renewal that is under way can replace the minimum time with the TTL. It can also hang, so that time is set twice.
+	mayBeCut := time.Now().Before(notBefore) && !r.sending.TryLock()
 	isHeld, err := r.release(ctx, notBefore)
+	if mayBeCut {
+		spawn(func() error {
+			r.sending.Lock()
+			_, err := r.release(ctx, notBefore)
+			return err
+		}).awaitFor(r.patience())
+	}
 	if err == nil && !isHeld {
 		go r.repeatRelease(ctx, notBefore) // it may have overtaken a request of this owner that had timed out
 		return &LostError{Name: r.name, Reason: Broken}
@@ -184,7 +213,10 @@ func renewAll(ctx context.Context, renewals []*renewal) error {
 	}
 	renewing := start(ctx, func() error {
 		for _, r := range renewals {
-			if err := r.renew(context.WithoutCancel(ctx)); err != nil {
+			r.turn.Lock()
+			err := r.renew(context.WithoutCancel(ctx))
+			r.turn.Unlock()
+			if err != nil {
 				return err
 			}
 		}

@@ -35,11 +35,26 @@ func (r request) command(ctx context.Context) (context.Context, *unrepeated) {
 
 type commandKey struct{}
 
+// keyAsSent returns what the hooks have made of the key that was given to a command of the module.
+func keyAsSent(reply *redis.Cmd, given string) string {
+	if words := reply.Args(); len(words) > 1 {
+		switch key := words[1].(type) {
+		case string:
+			return key
+		case []byte:
+			return string(key)
+		}
+	}
+	return given
+}
+
 // needsOtherConnection reports whether a failure is the fault of one connection, and the request may go out again. After a
 // switch behind one address, idle connections lead to a replica. On TLS, go-redis can lend one that the server has closed.
+// A connection that a failover closes during its login gives the error of a closed client, but only once.
 func (r request) needsOtherConnection(err error) bool {
 	code, _ := errorReply(err)
-	return code == "READONLY" || r.isRepeatable && mayHaveRun(err) && isFromNetwork(err) && !isTimeout(err)
+	isClosed := errors.Is(err, redis.ErrClosed) || mayHaveRun(err) && isFromNetwork(err) && !isTimeout(err)
+	return code == "READONLY" || r.isRepeatable && isClosed
 }
 
 // unrepeated is a command that go-redis does not send again when its reply is lost. It still follows a cluster's redirections.
@@ -99,6 +114,9 @@ func followSends(p *pool, next redis.ProcessHook) redis.ProcessHook {
 		}
 		reads := own.reads.Load()
 		err := next(ctx, command)
+		if errors.Is(err, redis.ErrClosed) && own.reads.Load() == reads {
+			err = next(ctx, command) // it was not sent, and perhaps only its connection was closed
+		}
 		if own.reads.Load() == reads {
 			own.sends.Add(-1)
 		}

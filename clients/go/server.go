@@ -30,6 +30,10 @@ type server struct {
 	young     youngLeases
 	reached   atomic.Bool  // whether a server with the module has ever answered
 	roundTrip atomic.Int64 // the shortest so far; 0 before the first answer
+
+	// What fences have learned. Their script also works once the server has the module.
+	lacksModule   atomic.Bool
+	isBehindProxy atomic.Bool
 }
 
 func newServer(client redis.UniversalClient) (*server, error) {
@@ -91,6 +95,12 @@ func (s *server) sendOnce(ctx context.Context, r request) *redis.Cmd {
 		}
 	}
 	command.SetErr(s.failure(ctx, err, err != nil && command.abandon()))
+	if err != nil && r.isRepeatable && metSilence(command.Err()) && time.Since(sent) >= overdue {
+		dropping := s.dropIdle(context.WithoutCancel(ctx), r.lock, sent)
+		if ctx.Value(stepKey{}) == nil {
+			dropping.awaitFor(s.grace())
+		}
+	}
 	return command.Cmd
 }
 

@@ -2,89 +2,99 @@ package lockfence
 
 import (
 	"context"
-	"crypto/sha1"
-	_ "embed"
 	"encoding"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 )
 
-//go:embed transaction.lua
-var script string
-
-var scriptHash = fmt.Sprintf("%x", sha1.Sum([]byte(script)))
-
 // Write is go-redis's Set, but returns [ErrFenced] once another client has had the lock. The expiration may be 0 or
 // [redis.KeepTTL]. A write never runs twice. After [ErrUnavailable] without [ErrNotRun], it may or may not have run.
 func (l *Lock) Write(ctx context.Context, key string, value any, expiration time.Duration) error {
-	words := []any{"FENCE.WRITE", l.Name(), l.Token(), key, value}
-	switch {
-	case expiration == redis.KeepTTL:
-		words = append(words, "KEEPTTL")
-	case expiration != 0:
-		if expiration < time.Millisecond {
-			return fmt.Errorf("lockfence: the expiration must be 0, redis.KeepTTL or at least 1ms, not %v", expiration)
-		}
-		words = append(words, "PX", expiration.Milliseconds())
-	}
-	return l.write(ctx, request{words: words}).Err()
+	return l.guard().write(ctx, key, value, expiration)
 }
 
 // Call is go-redis's Do for any data command, fenced and run at most once as [Lock.Write] is.
 func (l *Lock) Call(ctx context.Context, command ...any) *redis.Cmd {
-	return l.write(ctx, request{words: append([]any{"FENCE.CALL", l.Name(), l.Token()}, command...)})
+	return l.guard().call(ctx, command)
 }
 
 // Transaction checks every token and runs the commands in one step, or returns [ErrFenced] and changes nothing. It returns
 // the commands' replies. As in MULTI, a command's own error does not undo the commands before it: see [PartlyAppliedError].
 // A transaction never runs twice. After [ErrUnavailable] without [ErrNotRun], it may or may not have run.
 func (h *hold) Transaction(ctx context.Context, commands ...[]any) ([]any, error) {
-	arguments := []any{len(h.renewals)}
-	for _, r := range h.renewals {
-		arguments = append(arguments, r.name)
-	}
-	arguments = append(arguments, "lock", "")
-	for _, r := range h.renewals {
-		arguments = append(arguments, r.token)
-	}
-	for _, command := range commands {
-		arguments = append(append(arguments, len(command)), command...)
-	}
-	reply := h.write(ctx, request{words: append([]any{"EVALSHA", scriptHash}, arguments...), isScript: true})
-	if code, _ := errorReply(reply.Err()); code == "NOSCRIPT" {
-		reply = h.write(ctx, request{words: append([]any{"EVAL", script}, arguments...), isScript: true})
-	}
-	replies, err := reply.Slice()
-	if len(replies) <= len(commands) {
-		return replies, err
-	}
-	if err := h.confirm(ctx, replies[len(commands)]); err != nil {
-		return nil, err
-	}
-	return replies[:len(commands)], nil
+	return h.guard().commit(ctx, h.renewals, scriptCall{mode: "lock", commands: commands})
 }
 
-// write waits for go-redis even if ctx ends. If it returned earlier, the write could run after the caller's next one.
-func (h *hold) write(ctx context.Context, r request) *redis.Cmd {
-	if err := h.checkUsable(ctx); err != nil {
+// guard is the keys that check a hold's tokens: its locks, or their fences on another server.
+type guard struct {
+	hold   *hold
+	server *server
+	prefix string // empty for the locks
+}
+
+func (h *hold) guard() guard { return guard{hold: h, server: h.server} }
+
+func (g guard) keyOf(r *renewal) string {
+	if g.prefix == "" {
+		return r.name // the hooks make it the key
+	}
+	return g.prefix + r.key
+}
+
+func (g guard) write(ctx context.Context, key string, value any, expiration time.Duration) error {
+	only := g.hold.renewals[0]
+	words, err := withExpiration([]any{"FENCE.WRITE", g.keyOf(only), only.token, key, value}, expiration)
+	if err != nil {
+		return err
+	}
+	return g.send(ctx, only, request{words: words}).Err()
+}
+
+func (g guard) call(ctx context.Context, command []any) *redis.Cmd {
+	only := g.hold.renewals[0]
+	return g.send(ctx, only, request{words: append([]any{"FENCE.CALL", g.keyOf(only), only.token}, command...)})
+}
+
+func withExpiration(words []any, expiration time.Duration) ([]any, error) {
+	switch {
+	case expiration == 0:
+		return words, nil
+	case expiration == redis.KeepTTL:
+		return append(words, "KEEPTTL"), nil
+	case expiration < time.Millisecond:
+		return nil, fmt.Errorf("lockfence: the expiration must be 0, redis.KeepTTL or at least 1ms, not %v", expiration)
+	}
+	return append(words, "PX", expiration.Milliseconds()), nil
+}
+
+// send waits for go-redis even if ctx ends. If it returned earlier, the write could run after the caller's next one.
+func (g guard) send(ctx context.Context, first *renewal, r request) *redis.Cmd {
+	if err := g.hold.checkUsable(ctx); err != nil {
 		return redis.NewCmdResult(nil, err)
 	}
-	r.lock = h.renewals[0].name
-	r.writesThrough, _ = h.server.poolOf(ctx, r.lock) // send reports the failure
-	reply := h.server.send(ctx, r)
+	r.lock = g.keyOf(first)
+	r.writesThrough, _ = g.server.poolOf(ctx, r.lock) // send reports the failure
+	reply := g.server.send(ctx, r)
 	switch err := reply.Err(); {
-	case errors.Is(err, ErrFenced):
-		h.end(&LostError{Name: r.lock, Reason: Overtaken, detail: err})
-		reply.SetErr(fmt.Errorf("%w: %w", err, &LostError{Name: r.lock, Reason: Overtaken}))
-	case mayHaveRun(err):
+	case errors.Is(err, ErrFenced) && !g.lacksFence(err):
+		g.hold.end(&LostError{Name: first.name, Reason: Overtaken, detail: err})
+		reply.SetErr(fmt.Errorf("%w: %w", err, &LostError{Name: first.name, Reason: Overtaken}))
+	case mayHaveRun(err) && !r.isRepeatable:
 		reply.SetErr(inDoubt(err, r.words))
 	case errors.Is(err, context.Canceled) && ctx.Err() != nil:
 		reply.SetErr(ended(ctx))
 	}
 	return reply
+}
+
+// lacksFence tells a rejection that shows no later holder: the fence has expired, or a proxy has chosen another shard.
+func (g guard) lacksFence(rejection error) bool {
+	_, reason := errorReply(rejection)
+	return g.prefix != "" && strings.HasPrefix(reason, "there is no lock or fence")
 }
 
 // inDoubt explains a write that go-redis began to send. It did not finish if a value cannot be encoded.
@@ -101,8 +111,8 @@ func inDoubt(failure error, words []any) error {
 
 // checkUsable lets a lost lock pass: the fence decides about its writes.
 func (h *hold) checkUsable(ctx context.Context) error {
-	if context.Cause(h.ctx) == ErrReleased {
-		return ErrReleased
+	if cause := context.Cause(h.ctx); errors.Is(cause, ErrReleased) {
+		return cause
 	}
 	if ctx.Err() != nil {
 		return ended(ctx)

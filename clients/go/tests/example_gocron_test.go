@@ -20,8 +20,13 @@ import (
 type cronLocker struct{ locks *lockfence.Lockfence }
 
 func (c cronLocker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
-	// Without HoldAtLeast, an instance whose clock is late would run a short job again. Keep it below the job's interval.
-	lock, err := c.locks.TryAcquire(ctx, "job:"+job, lockfence.HoldAtLeast(5*time.Minute))
+	// The wait outlasts a pause or a failover. Without it, no instance would run a job that starts then.
+	wait, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	// This outlasts the other instances' waits, so they skip the job. Keep it below the job's interval.
+	const hold = 5 * time.Minute
+	// With a longer TTL, the lock stays even if the release fails.
+	lock, err := c.locks.Acquire(wait, "lock:job:"+job, lockfence.TTL(hold+time.Minute), lockfence.HoldAtLeast(hold))
 	if err != nil {
 		return nil, err
 	}
@@ -40,27 +45,31 @@ func Example_gocron() {
 		log.Fatal(err)
 	}
 
-	events := make(chan string)
-	for instance := 1; instance <= 2; instance++ {
-		scheduler, err := gocron.NewScheduler(gocron.WithDistributedLocker(cronLocker{locks}))
-		if err != nil {
-			log.Fatal(err)
-		}
-		defer scheduler.Shutdown()
-		_, err = scheduler.NewJob(
-			gocron.DurationJob(time.Hour),
-			gocron.NewTask(func() { events <- "ran the job" }),
-			gocron.WithName("report"),
-			gocron.WithStartAt(gocron.WithStartImmediately()),
-			gocron.WithEventListeners(gocron.AfterLockError(func(_ uuid.UUID, _ string, err error) { events <- err.Error() })),
-		)
-		if err != nil {
-			log.Fatal(err)
-		}
-		scheduler.Start()
-		fmt.Println(instance, <-events)
+	scheduler, err := gocron.NewScheduler(gocron.WithDistributedLocker(cronLocker{locks}))
+	if err != nil {
+		log.Fatal(err)
 	}
+	events := make(chan string)
+	_, err = scheduler.NewJob(
+		gocron.DurationJob(time.Hour),
+		gocron.NewTask(func() { events <- "ran the job" }),
+		gocron.WithName("report"),
+		gocron.WithStartAt(gocron.WithStartImmediately()),
+		gocron.WithEventListeners(gocron.AfterLockError(func(_ uuid.UUID, _ string, err error) { events <- err.Error() })),
+	)
+	if err != nil {
+		log.Fatal(err)
+	}
+	scheduler.Start()
+	fmt.Println(<-events)
+	if err := scheduler.Shutdown(); err != nil {
+		log.Fatal(err)
+	}
+
+	// The lock stays taken after the job.
+	_, err = locks.TryAcquire(context.Background(), "lock:job:report")
+	fmt.Println(err)
 	// Output:
-	// 1 ran the job
-	// 2 lockfence: another client holds the lock "job:report"
+	// ran the job
+	// lockfence: another client holds the lock "lock:job:report"
 }

@@ -13,7 +13,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/redis/go-redis/v9"
 )
+
+func TestTheDriverIsTheOldest(t *testing.T) { equal(t, redis.Version(), oldestDriver) }
 
 // codeInReadme returns the README's blocks in one language.
 func codeInReadme(t *testing.T, language string) (blocks []string) {
@@ -49,26 +53,36 @@ func init() {
 	if os.Getenv("OTHERS") != "" {
 		locks, _ := lockfence.New(redis.NewUniversalClient(&redis.UniversalOptions{Addrs: os.Args[1:]}))
 		ctx := context.Background()
+		data, _ := lockfence.New(redis.NewClient(&redis.Options{Addr: os.Getenv("DATA")}))
+		text, err := begin(ctx, locks)
+		if err := errors.Join(err, finish(ctx, locks, text), restock(ctx, locks, data)); err != nil {
+			log.Fatal(err)
+		}
 		fmt.Println(read(ctx, locks), export(ctx, locks), transfer(ctx, locks))
 	}
 }`
 	folder := buildOutside(t, strings.Join(blocks, "\n")+callOthers)
 	for s, addresses := range map[*server][]string{single: {single.address}, nodes[0]: {nodes[1].address, nodes[0].address}} {
+		plain := startBare(t) // the tokens of two servers cannot share a fence
 		for others, want := range []string{"balance: 10\n", "<nil> <nil> <nil>\nbalance: 20\n"} {
 			program := exec.Command(filepath.Join(folder, "example"), addresses...)
-			program.Env = append(os.Environ(), "OTHERS="+strings.Repeat("1", others))
-			printed, err := program.Output()
-			must(t, err)
+			program.Env = append(os.Environ(), "OTHERS="+strings.Repeat("1", others), "DATA="+plain.address)
+			printed, err := program.CombinedOutput()
+			if err != nil {
+				t.Fatalf("%v\n%s", err, printed)
+			}
 			equal(t, strings.HasSuffix(string(printed), want), true)
 		}
 		equal(t, fmt.Sprint(s.do(t, "MGET", "{bank}:a", "{bank}:b")), "[-30 30]")
+		equal(t, s.do(t, "GET", "{video:7}:state"), "done")
+		equal(t, plain.do(t, "GET", "{item:7}:stock"), "5")
 	}
 
 	list := exec.Command("go", "list", "-m", "all")
 	list.Dir = folder
 	modules, err := list.Output()
 	must(t, err)
-	equal(t, strings.Contains(string(modules), "go-redis/v9 v9.19.0"), true)
+	equal(t, strings.Contains(string(modules), "go-redis/v9 v"+oldestDriver), true)
 	for _, ofTests := range []string{"pgx", "gocron", "goleak"} {
 		equal(t, strings.Contains(string(modules), ofTests), false)
 	}

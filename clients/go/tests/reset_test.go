@@ -124,7 +124,7 @@ func TestAWriteResetsAConnectionThatArrivesAtTheLastMoment(t *testing.T) {
 }
 
 func TestARedirectedWriteResetsItsConnection(t *testing.T) {
-	long(t)
+	longOnEachDriver(t)
 	t.Parallel()
 	nodes := startCluster(t, 2)
 	from, to := nodes[0], nodes[1]

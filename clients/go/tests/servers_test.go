@@ -311,3 +311,12 @@ func long(t *testing.T) {
 		t.Skip("a long test")
 	}
 }
+
+const oldestDriver = "9.19.0"
+
+// longOnEachDriver is for writes under faults. They also run on the oldest go-redis, which gets no other long test.
+func longOnEachDriver(t *testing.T) {
+	if redis.Version() != oldestDriver {
+		long(t)
+	}
+}

@@ -80,7 +80,7 @@ func followsFailover(t *testing.T, primary, replica *server, connect func() redi
 }
 
 func TestSentinelFailover(t *testing.T) {
-	long(t)
+	longOnEachDriver(t)
 	primary := startServer(t, "repl-diskless-sync-delay 0")
 	replica := startReplica(t, primary)
 	sentinel := startBare(t, fmt.Sprintf("sentinel monitor main 127.0.0.1 %d 1", primary.port))
@@ -150,7 +150,7 @@ func TestASentinelThatForgetsThePrimaryIsAnOutage(t *testing.T) {
 }
 
 func TestClusterFailover(t *testing.T) {
-	long(t)
+	longOnEachDriver(t)
 	t.Parallel()
 	nodes := startCluster(t, 2)
 	primary, replica := nodes[0], nodes[1]
@@ -174,7 +174,7 @@ func migrate(t *testing.T, key string, from, to *server) (end func()) {
 }
 
 func TestAWriteFollowsAMovedSlot(t *testing.T) {
-	long(t)
+	longOnEachDriver(t)
 	t.Parallel()
 	nodes := startCluster(t, 2)
 	from, to := nodes[0], nodes[1]

@@ -23,9 +23,11 @@ import (
 
 type arguments struct {
 	Name, Key, Value, URL  string
-	Names                  []string
+	Text, Topology         string
+	Port                   int
+	Names, Servers         []string
 	TTL, Wait, Every, Hold *float64
-	Cancel                 *float64
+	Cancel, Expiry         *float64
 	HoldAtLeast            *float64 `json:"hold_at_least"`
 	MaxHold                *float64 `json:"max_hold"`
 	Limit                  *int
@@ -40,8 +42,19 @@ type arguments struct {
 type held interface {
 	Err() error
 	Release(context.Context) error
-	Transaction(context.Context, ...[]any) ([]any, error)
 	FenceSQL(context.Context, *sql.Tx) error
+}
+
+// writer is a Lock, a Group or a Fence.
+type writer interface {
+	Transaction(context.Context, ...[]any) ([]any, error)
+}
+
+// caller is a Lock or a Fence.
+type caller interface {
+	writer
+	Write(context.Context, string, any, time.Duration) error
+	Call(context.Context, ...any) *redis.Cmd
 }
 
 // outcome is what a request of a burst was told.
@@ -55,6 +68,7 @@ type worker struct {
 	client redis.UniversalClient
 	locks  *lockfence.Lockfence
 	held   held
+	writer writer
 	url    string
 	db     *sql.DB
 	tx     *sql.Tx
@@ -146,14 +160,16 @@ func (w *worker) serve(ctx context.Context, request string, given arguments) (an
 		if err != nil {
 			return nil, err
 		}
-		w.held = lock
+		w.held, w.writer = lock, lock
 		return lock.Token(), nil
 	case "acquire_all":
 		group, err := acquire(ctx, given.Names, given, w.locks.AcquireAll, w.locks.TryAcquireAll)
 		if err == nil {
-			w.held = group
+			w.held, w.writer = group, group
 		}
 		return nil, err
+	case "resume":
+		return w.resume(ctx, given.Text)
 	case "retake":
 		return w.retake(ctx, given.Name, given.Times)
 	case "rush":
@@ -200,23 +216,31 @@ func (w *worker) serveHolder(ctx context.Context, request string, given argument
 		return nil, w.held.Release(ctx)
 	case "lost":
 		return errors.Is(w.held.Err(), lockfence.ErrLost), nil
-	case "write":
-		if lock, ok := w.held.(*lockfence.Lock); ok {
-			return nil, lock.Write(ctx, given.Key, given.Value, 0)
+	case "detach":
+		return w.detach(ctx)
+	case "fence":
+		fence, err := w.fence(ctx, w.held, given)
+		if err == nil {
+			w.writer = fence
 		}
-		return w.held.Transaction(ctx, []any{"SET", given.Key, given.Value})
+		return nil, err
+	case "write":
+		if through, ok := w.writer.(caller); ok {
+			return nil, through.Write(ctx, given.Key, given.Value, 0)
+		}
+		return w.writer.Transaction(ctx, []any{"SET", given.Key, given.Value})
 	case "call":
-		lock, ok := w.held.(*lockfence.Lock)
+		through, ok := w.writer.(caller)
 		if !ok {
 			return nil, errors.New("a group has no Call")
 		}
-		reply, err := lock.Call(ctx, given.Words...).Result()
+		reply, err := through.Call(ctx, given.Words...).Result()
 		if errors.Is(err, redis.Nil) {
 			return nil, nil
 		}
 		return reply, err
 	case "transaction":
-		return w.held.Transaction(ctx, given.Commands...)
+		return w.writer.Transaction(ctx, given.Commands...)
 	case "begin":
 		return nil, w.begin(ctx, given.URL, given.Fenced)
 	case "commit":
@@ -322,7 +346,7 @@ func (w *worker) burst(ctx context.Context, given arguments) []outcome {
 			lock, err := acquire(ctx, name, given, w.locks.Acquire, w.locks.TryAcquire)
 			if err == nil {
 				outcomes[i].Token = lock.Token()
-				outcomes[i].Count, err = lock.Call(ctx, "INCR", name+":count").Int64()
+				outcomes[i].Count, err = w.count(ctx, lock, given)
 				err = errors.Join(err, lock.Release(ctx))
 			}
 			if err != nil {
@@ -332,4 +356,14 @@ func (w *worker) burst(ctx context.Context, given arguments) []outcome {
 	}
 	all.Wait()
 	return outcomes
+}
+
+func (w *worker) count(ctx context.Context, lock *lockfence.Lock, given arguments) (count int64, err error) {
+	var through caller = lock
+	if given.Port != 0 {
+		if through, err = w.fence(ctx, lock, given); err != nil {
+			return 0, err
+		}
+	}
+	return through.Call(ctx, "INCR", lock.Name()+":count").Int64()
 }

@@ -1,0 +1,201 @@
+package lockfence
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha1"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+)
+
+const maxToken = 1<<53 - 1
+
+var (
+	errDetached = fmt.Errorf("%w to another process by Detach", ErrReleased)
+	// It does not show the string, which is enough to release the lock.
+	errDamaged = errors.New("lockfence: this is not a string from Detach: it is damaged, cut short, or of a newer format")
+)
+
+// Detach renews the lock once, stops renewing it, and returns a string for [Lockfence.Resume] in any of the libraries. The
+// next process has one TTL to resume it. Keep the string out of logs: it is enough to release the lock.
+//
+// Afterwards the lock's context and its writes report [ErrReleased], and Release sends nothing. If Detach fails with
+// [ErrUnavailable], this process still holds the lock.
+func (l *Lock) Detach(ctx context.Context) (string, error) {
+	if ctx.Err() != nil {
+		return "", ended(ctx)
+	}
+	if err := l.renewLast(ctx); err != nil {
+		return "", err
+	}
+	// Each call has a cause of its own, so that only one of two concurrent calls gets a string.
+	own := fmt.Errorf("%w", errDetached)
+	l.end(own)
+	if cause := context.Cause(l.ctx); cause != own {
+		return "", cause
+	}
+	if l.limit != nil {
+		l.limit.Stop()
+	}
+	r := l.renewals[0]
+	r.stopTimers()
+	rest := l.options
+	rest.holdAtLeast = roundUp(max(time.Until(l.notBefore), 0))
+	return detached{name: r.key, owner: r.owner, token: r.token, servers: 1, options: rest}.String(), nil
+}
+
+// renewLast renews until no other renewal is under way that could replace the minimum time, which the next holder's release
+// sets. If it returns nil, the caller must end the lock's context.
+func (l *Lock) renewLast(ctx context.Context) error {
+	var pauses backoff
+	for began := time.Now(); time.Since(began) < l.options.ttl; {
+		if err := l.Renew(ctx); err != nil {
+			return err
+		}
+		if !time.Now().Before(l.notBefore) || l.renewals[0].sending.TryLock() {
+			return nil
+		}
+		if pauses.sleep(ctx); ctx.Err() != nil {
+			return cmp.Or(l.Err(), unanswered(ctx))
+		}
+	}
+	return errNoAnswer
+}
+
+// Resume continues a lock from the string of [Lock.Detach], with the same token. It never acquires: if the lease has ended, it
+// returns [ErrLost]. After [ErrUnavailable] you can try again. Give a string to one process only: two that resume it both hold
+// the lock.
+//
+// Of the options, only [MaxHold] applies, and it counts from now. The string sets the others.
+func (l *Lockfence) Resume(ctx context.Context, text string, options ...Option) (*Lock, error) {
+	chosen, err := l.defaults.with(options)
+	if err != nil {
+		return nil, err
+	}
+	d, err := parseDetached(text)
+	if err != nil {
+		return nil, err
+	}
+	if d.servers != 1 {
+		return nil, fmt.Errorf("lockfence: lock %q was taken on a quorum of %d servers, and the Go library has no quorum", d.name, d.servers)
+	}
+	if ctx.Err() != nil {
+		return nil, ended(ctx)
+	}
+	granted := lease{server: l.server, name: d.name, key: d.name, owner: d.owner, ttl: d.ttl, token: d.token}
+	resuming := start(ctx, func() error { return granted.resume(ctx) })
+	if !resuming.await(ctx) {
+		return nil, unanswered(ctx)
+	}
+	if resuming.err != nil {
+		return nil, resuming.err
+	}
+	d.maxHold = chosen.maxHold
+	h := newHold(ctx, l.server, d.options)
+	h.add(granted)
+	h.begin()
+	return &Lock{h}, nil
+}
+
+// resume renews a lease that another process has had.
+func (l *lease) resume(ctx context.Context) error {
+	if _, err := l.server.prepare(ctx, l.name); err != nil {
+		return err
+	}
+	l.renewed = time.Now()
+	reply := l.askToExtend(ctx, l.ttl)
+	// Only a request shows the prefix that a hook adds. The key has it already.
+	if prefix, ok := strings.CutSuffix(keyAsSent(reply, l.name), l.key); ok && prefix != "" && strings.HasPrefix(l.key, prefix) {
+		l.name = l.key[len(prefix):]
+		reply = l.askToExtend(ctx, l.ttl)
+	}
+	isHeld, err := wasHeld(reply.Bool())
+	switch sent := keyAsSent(reply, l.name); {
+	case err != nil:
+		return err
+	case sent != l.key:
+		return fmt.Errorf("lockfence: this client cannot resume lock %q, because a hook changes its key to %q", l.key, sent)
+	case !isHeld:
+		return &LostError{Name: l.name, Reason: Broken}
+	case !time.Now().Before(l.deadline()):
+		return &LostError{Name: l.name, Reason: Expired}
+	}
+	return nil
+}
+
+// detached is a lock as a string. docs/internals/libraries.md has the format.
+type detached struct {
+	name    string
+	owner   string
+	token   int64
+	servers int64
+	options
+}
+
+var detachedFormat = sync.OnceValue(func() *regexp.Regexp {
+	const bytes, number = `(?:[0-9a-f]{2})`, `[1-9][0-9]{0,15}`
+	return regexp.MustCompile(`^(?P<body>lockfence1` +
+		`\.(?P<name>` + bytes + `*)` +
+		`\.(?P<owner>` + bytes + `+)` +
+		`\.(?P<token>` + number + `)` +
+		`\.(?P<ttl>` + number + `)` +
+		`\.(?P<mode>exclusive|shared|limit(?P<limit>` + number + `))` +
+		`\.(?P<servers>` + number + `)` +
+		`\.(?P<hold>0|` + number + `))` +
+		`\.(?P<checksum>[0-9a-f]{8})$`)
+})
+
+func (d detached) String() string {
+	mode := "exclusive"
+	if d.shared {
+		mode = "shared"
+	} else if d.limit > 0 {
+		mode = fmt.Sprint("limit", d.limit)
+	}
+	body := fmt.Sprintf("lockfence1.%x.%x.%d.%d.%s.%d.%d",
+		d.name, d.owner, d.token, d.ttl.Milliseconds(), mode, d.servers, d.holdAtLeast.Milliseconds())
+	return body + "." + checksum(body)
+}
+
+func parseDetached(text string) (detached, error) {
+	format := detachedFormat()
+	found := format.FindStringSubmatch(strings.TrimSpace(text))
+	if found == nil {
+		return detached{}, errDamaged
+	}
+	// The pattern has checked the digits. A limit that is missing reads as 0.
+	field := func(name string) string { return found[format.SubexpIndex(name)] }
+	number := func(name string) int64 {
+		value, _ := strconv.ParseInt(field(name), 10, 64)
+		return value
+	}
+	name, _ := hex.DecodeString(field("name"))
+	owner, _ := hex.DecodeString(field("owner"))
+	if field("checksum") != checksum(field("body")) || number("token") > maxToken || number("limit") > maxLimit ||
+		max(number("ttl"), number("hold")) > maxDuration.Milliseconds() {
+		return detached{}, errDamaged
+	}
+	return detached{
+		name:    string(name),
+		owner:   string(owner),
+		token:   number("token"),
+		servers: number("servers"),
+		options: options{
+			ttl:         time.Duration(number("ttl")) * time.Millisecond,
+			shared:      field("mode") == "shared",
+			limit:       int(number("limit")),
+			holdAtLeast: time.Duration(number("hold")) * time.Millisecond,
+		},
+	}, nil
+}
+
+func checksum(body string) string {
+	sum := sha1.Sum([]byte(body))
+	return hex.EncodeToString(sum[:4])
+}

@@ -1,0 +1,197 @@
+package lockfence
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// Fence reads and writes data on another Redis, until a later holder makes its own fence there. It is safe for concurrent use.
+//
+// Its methods have the errors of [Lock.Write], with one difference. If the fence's key is missing, as after its expiry,
+// [ErrFenced] comes without [ErrLost], because the lock may still be held.
+type Fence struct {
+	guard      guard
+	usesScript bool // for single commands too: the module's commands check only one fence, and only one of their own type
+}
+
+// FenceOption changes how a [Fence] is made.
+type FenceOption func(*fenceOptions) error
+
+type fenceOptions struct {
+	expiry time.Duration // 0 for none
+}
+
+// FenceExpiry deletes the fence's key this long after the fence is made. Without it, the key stays forever, or keeps the
+// expiry that an earlier holder set. Choose a time far longer than any hold: an expired fence rejects all writes.
+func FenceExpiry(expiry time.Duration) FenceOption {
+	return func(o *fenceOptions) error {
+		o.expiry = expiry
+		return checkDuration("FenceExpiry", expiry)
+	}
+}
+
+// A proxy has its own words for it.
+var lacksCommand = regexp.MustCompile(`(?i)^(ERR )?(unknown|unsupported) command`)
+
+// Fence protects the data on another Redis, from version 6.2, which needs no module. From now on, that server rejects the
+// fenced commands of all earlier holders. Pass its client to [New] once, and the result to each call of Fence.
+//
+// A fence's key is "fence:" and the lock's whole key. A lost lock gets no fence, and neither does one with [Shared] or [Limit].
+func (h *hold) Fence(ctx context.Context, data *Lockfence, options ...FenceOption) (*Fence, error) {
+	var chosen fenceOptions
+	for _, change := range options {
+		if err := change(&chosen); err != nil {
+			return nil, err
+		}
+	}
+	if data == nil {
+		return nil, errors.New("lockfence: Fence needs the result of New for the client of your data, not nil")
+	}
+	if h.options.shared || h.options.limit > 0 {
+		return nil, errors.New("lockfence: a Shared lock or one with a Limit has no fence elsewhere: its holders would reject each other")
+	}
+	f := &Fence{guard: guard{hold: h, server: data.server, prefix: "fence:"}, usesScript: len(h.renewals) > 1}
+	advancing := start(ctx, func() error {
+		// One by one, because their keys may be on different shards.
+		for _, r := range h.renewals {
+			// A fence may have expired, and a later holder's token with it. A lost lock must not create it again.
+			if err := h.Err(); err != nil {
+				return err
+			}
+			if err := f.advance(ctx, r, chosen.expiry); err != nil {
+				return err
+			}
+		}
+		return h.Err()
+	})
+	if !advancing.await(ctx) {
+		return nil, cmp.Or(h.Err(), unanswered(ctx))
+	}
+	if advancing.err != nil {
+		return nil, advancing.err
+	}
+	return f, nil
+}
+
+// advance raises one fence to its lock's token.
+func (f *Fence) advance(ctx context.Context, r *renewal, expiry time.Duration) error {
+	g := f.guard
+	words, call := []any{"FENCE.ADVANCE", g.keyOf(r), r.token}, scriptCall{mode: "advance", isRepeatable: true}
+	if expiry > 0 {
+		words, call.option = append(words, "PX", expiry.Milliseconds()), expiry.Milliseconds()
+	}
+	if !g.server.lacksModule.Load() {
+		reply := g.send(ctx, r, request{words: words, isRepeatable: true})
+		if sent := keyAsSent(reply, g.keyOf(r)); sent != g.keyOf(r) {
+			return fmt.Errorf("lockfence: a hook changes the fence's key to %q: give Fence a client without that hook", sent)
+		}
+		err := reply.Err()
+		switch code, rest := errorReply(err); {
+		case lacksCommand.MatchString(code + " " + rest):
+			if err := g.server.noteMissingModule(ctx); err != nil {
+				return err
+			}
+		case code == "NOPERM", code == "WRONGTYPE":
+			// The user may only run scripts, or the fence is from before the server got the module.
+		default:
+			return err
+		}
+	}
+	f.usesScript = true
+	_, err := g.commit(ctx, []*renewal{r}, call)
+	return err
+}
+
+// noteMissingModule also looks for a proxy that shards by key, which cannot route a script without keys.
+func (s *server) noteMissingModule(ctx context.Context) error {
+	if s.cluster == nil {
+		err := s.send(ctx, request{words: []any{"EVAL", "return 1", 0}, isScript: true, isRepeatable: true}).Err()
+		code, _ := errorReply(err)
+		if err != nil && (code == "" || errors.Is(err, ErrUnavailable)) {
+			return err
+		}
+		s.isBehindProxy.Store(err != nil && code != "NOPERM")
+	}
+	s.lacksModule.Store(true)
+	return nil
+}
+
+// Write is [Lock.Write] on the fence's server.
+func (f *Fence) Write(ctx context.Context, key string, value any, expiration time.Duration) error {
+	if !f.usesScript {
+		return f.guard.write(ctx, key, value, expiration)
+	}
+	command, err := withExpiration([]any{"SET", key, value}, expiration)
+	if err != nil {
+		return err
+	}
+	return f.Call(ctx, command...).Err()
+}
+
+// Call is [Lock.Call] on the fence's server. For a group, and without the module, the reply is that of a transaction: it has
+// the form of RESP2, and integers above 2^53 are rounded.
+func (f *Fence) Call(ctx context.Context, command ...any) *redis.Cmd {
+	if !f.usesScript {
+		return f.guard.call(ctx, command)
+	}
+	replies, err := f.Transaction(ctx, command)
+	if err != nil {
+		return redis.NewCmdResult(nil, err)
+	}
+	if len(replies) == 0 || replies[0] == nil {
+		return redis.NewCmdResult(nil, redis.Nil)
+	}
+	return redis.NewCmdResult(replies[0], nil)
+}
+
+// Transaction is [Lock.Transaction] on the fence's server. For a group, it checks every fence.
+func (f *Fence) Transaction(ctx context.Context, commands ...[]any) ([]any, error) {
+	g, call := f.guard, scriptCall{mode: "fence", commands: commands}
+	if g.server.cluster != nil || len(commands) == 0 {
+		return g.commit(ctx, g.hold.renewals, call)
+	}
+	if !g.server.isBehindProxy.Load() {
+		// A proxy that went unnoticed sends the script to the shard of its first key, where a missing fence rejects it.
+		replies, err := g.commit(ctx, g.hold.renewals, call.declaring(secondWords(commands)...))
+		// After these two errors nothing has run, and a second word may be no key.
+		if code, _ := errorReply(err); code != "NOPERM" && code != "CROSSSLOT" {
+			return replies, err
+		}
+	}
+	if err := f.checkShards(ctx, commands); err != nil {
+		return nil, err
+	}
+	return g.commit(ctx, g.hold.renewals, call)
+}
+
+// checkShards fails unless each key of the commands leads to the shard of the fences.
+func (f *Fence) checkShards(ctx context.Context, commands [][]any) error {
+	g := f.guard
+	keys, err := g.runScript(ctx, g.hold.renewals, scriptCall{mode: "keys", commands: commands, isRepeatable: true})
+	if err != nil {
+		return err
+	}
+	for _, key := range keys {
+		_, err := g.runScript(ctx, g.hold.renewals, scriptCall{mode: "find", isRepeatable: true}.declaring(key))
+		// A script may declare only keys that its user can both read and write.
+		if code, _ := errorReply(err); err != nil && code != "NOPERM" {
+			return err
+		}
+	}
+	return nil
+}
+
+func secondWords(commands [][]any) (words []any) {
+	for _, command := range commands {
+		if len(command) > 1 {
+			words = append(words, command[1])
+		}
+	}
+	return words
+}

@@ -1,0 +1,128 @@
+package lockfence_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"lockfence.invalid/lockfence"
+)
+
+func TestADetachedLockBelongsToTheNextProcess(t *testing.T) {
+	s := startServer(t)
+	first := take(t, s.locks(t), "a", anHour, lockfence.HoldAtLeast(3*time.Hour))
+	text, err := first.Detach(first.Context())
+	must(t, err)
+	failsWith(t, first.Err(), lockfence.ErrReleased)
+	failsWith(t, first.Write(background, "data", 1, 0), lockfence.ErrReleased)
+	must(t, first.Release(background))
+	equal(t, s.calls("lock.extend")+s.calls("lock.release"), 1)
+
+	next, err := s.locks(t).Resume(background, text)
+	must(t, err)
+	equal(t, next.Token(), first.Token())
+	equal(t, s.count("a", "ttl-ms") > (time.Hour/2).Milliseconds(), true)
+	must(t, next.Write(background, "data", 2, 0))
+	must(t, next.Release(background))
+	equal(t, s.count("a", "ttl-ms") > (2*time.Hour).Milliseconds(), true)
+}
+
+func TestOnlyOneCallDetachesALock(t *testing.T) {
+	lock := take(t, startServer(t).locks(t), "a")
+	var texts atomic.Int64
+	crowd(10, func(int) {
+		if _, err := lock.Detach(background); err == nil {
+			texts.Add(1)
+		}
+	}).Wait()
+	equal(t, texts.Load(), 1)
+}
+
+func TestAFailedDetachOrResumeCanBeRepeated(t *testing.T) {
+	s := startServer(t)
+	locks := s.locks(t, anHour)
+	lock := take(t, locks, "a", lockfence.Limit(2))
+	s.do(t, "CONFIG", "SET", "min-replicas-to-write", 1)
+	_, err := lock.Detach(background)
+	failsWith(t, err, lockfence.ErrUnavailable)
+	s.do(t, "CONFIG", "SET", "min-replicas-to-write", 0)
+	text, err := lock.Detach(background)
+	must(t, err)
+
+	s.do(t, "CONFIG", "SET", "min-replicas-to-write", 1)
+	_, err = locks.Resume(background, text)
+	failsWith(t, err, lockfence.ErrUnavailable)
+	s.do(t, "CONFIG", "SET", "min-replicas-to-write", 0)
+	next, err := locks.Resume(background, text, lockfence.MaxHold(time.Millisecond))
+	must(t, err)
+	_, err = next.Fence(background, locks)
+	mentions(t, err, "Limit")
+	awaitLoss(t, next.Context(), lockfence.HeldTooLong)
+	_, err = next.Detach(background)
+	failsWith(t, err, lockfence.ErrLost)
+}
+
+func TestAStringFromAQuorumIsRefused(t *testing.T) {
+	const text = "lockfence1.7ac3a4682e0af09f9492.6162616261626162616261626162616261626162616261626162616261626162" +
+		".9007199254740991.100.shared.3.299000.238be84d"
+	_, err := startServer(t).locks(t).Resume(background, text)
+	failsWith(t, err)
+	mentions(t, err, "a quorum of 3 servers")
+}
+
+func TestDetachWaitsForARenewalThatCouldCutTheMinimumTime(t *testing.T) {
+	s := startServer(t)
+	renewInsteadOfChecking(t, s)
+	hanging := newHangingRenewal(t, s, passOn)
+	lock := take(t, hanging.locks, "a", anHour, lockfence.HoldAtLeast(3*time.Hour))
+	eventually(t, "the renewal hangs", hanging.began.Load)
+	_, err := lock.Detach(within(t, 500*time.Millisecond))
+	failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
+	must(t, lock.Err())
+
+	hanging.end()
+	text, err := lock.Detach(background)
+	must(t, err)
+	next, err := s.locks(t).Resume(background, text)
+	must(t, err)
+	must(t, next.Release(background))
+	equal(t, s.count("a", "ttl-ms") > (2*time.Hour).Milliseconds(), true)
+}
+
+func TestFencesAndDetachedLocksHaveTheWholeKey(t *testing.T) {
+	s := startServer(t)
+	withPrefix := func(prefix string) *lockfence.Lockfence {
+		add := func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+			if strings.Contains(command.Name(), ".") {
+				command.Args()[1] = fmt.Sprint(prefix, command.Args()[1])
+			}
+			return next(ctx, command)
+		}
+		return hookedLocks(t, redis.Options{Addr: s.address}, "before New", add)
+	}
+	plain, prefixed := s.locks(t), withPrefix("app:")
+	lock := take(t, prefixed, "a")
+	for _, next := range []*lockfence.Lockfence{plain, prefixed, prefixed} {
+		fence, err := lock.Fence(background, plain)
+		must(t, err)
+		must(t, fence.Write(background, "data", 1, 0))
+		equal(t, s.do(t, "DEL", "fence:app:a"), any(int64(1)))
+
+		text, err := lock.Detach(background)
+		must(t, err)
+		_, err = withPrefix("other:").Resume(background, text)
+		failsWith(t, err)
+		mentions(t, err, "a hook")
+		lock, err = next.Resume(background, text)
+		must(t, err)
+	}
+	equal(t, lock.Name(), "a")
+	_, err := lock.Fence(background, prefixed)
+	mentions(t, err, "a hook")
+	must(t, lock.Release(background))
+}
