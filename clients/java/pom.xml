@@ -4,7 +4,7 @@
 
   <groupId>lockfence</groupId>
   <artifactId>lockfence</artifactId>
-  <version>1.5.0</version>
+  <version>1.6.0</version>
   <name>lockfence</name>
   <description>Distributed locks with fencing tokens, on Redis or Valkey with the lockfence module</description>
   <licenses>
@@ -182,6 +182,10 @@
         <version>3.11.0</version>
         <configuration>
           <java>
+            <includes>
+              <include>src/*/java/**/*.java</include>
+              <include>examples/*.java</include>
+            </includes>
             <palantirJavaFormat>
               <version>2.103.0</version>
             </palantirJavaFormat>
@@ -214,6 +218,7 @@
                 <configuration>
                   <compileSourceRoots>
                     <root>${project.basedir}/src/test/java</root>
+                    <root>${project.basedir}/examples</root>
                     <root>${project.basedir}/../../crates/bench/workers/java</root>
                   </compileSourceRoots>
                 </configuration>

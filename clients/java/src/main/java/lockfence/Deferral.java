@@ -144,7 +144,7 @@ final class Deferral {
 
     private synchronized Decision enter(Request request) {
         boolean isAmongMany = open++ >= MAX_HELD;
-        if (defers && isAmongMany && request.isDeferrable() && !receipts.isForbidden()) {
+        if (defers && isAmongMany && request.isDeferrable() && !request.isAtFence() && !receipts.isForbidden()) {
             return new Decision(Form.DEFERRED, connection, null);
         }
         return request.isAcquire() && needsAnswer()

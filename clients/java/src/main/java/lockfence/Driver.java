@@ -1,7 +1,9 @@
 package lockfence;
 
+import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.BooleanSupplier;
 
 /**
  * What the library needs of a Redis client. A reply is null, a Long, a String, a byte[] or a List of these; RESP3 also
@@ -24,6 +26,19 @@ interface Driver {
     /** As {@link #call}, but returns at once. */
     CompletableFuture<Object> send(Request request);
 
+    /** A renewal on its way. {@code hangs} does not block, and says whether a new renewal could get past this one. */
+    record OpenRenewal(CompletableFuture<Object> reply, BooleanSupplier hangs) {}
+
+    /** As {@link #send}. No renewal hangs in a driver that has short timeouts of its own. */
+    default OpenRenewal renew(Request request, Duration patience) {
+        return new OpenRenewal(send(request), () -> false);
+    }
+
+    /** Watches a renewal that goes through {@link #call}. The result says whether a new one could get past it, once it is overdue. */
+    default BooleanSupplier watchCall(Request request, Duration patience, CompletableFuture<?> end) {
+        return () -> true;
+    }
+
     /** Sends the request with a {@code WAIT} of at most this long, if a connection can be spared for it now. */
     Optional<CompletableFuture<Object>> block(Request request, long maxWaitMs);
 
@@ -37,6 +52,11 @@ interface Driver {
 
     /** Whether the current thread may be the one that reads the replies, and so must not wait for one. */
     default boolean isOnEventLoop() {
+        return false;
+    }
+
+    /** Whether the client is known to be a cluster's. The first request shows that. */
+    default boolean isCluster() {
         return false;
     }
 

@@ -15,7 +15,11 @@ final class Group {
             Session session, List<String> names, LockOptions options, Consumer<String> onRefusal)
             throws InterruptedException {
         Deadline deadline = session.after(options.maxWait);
-        Function<String, Waiter> waiterFor = name -> new Waiter(session, name, options, deadline, onRefusal);
+        Function<String, Waiter> waiterFor = name -> {
+            // A thread that is stuck in the log could not give back the group's earlier locks.
+            Consumer<String> log = name.equals(names.get(0)) ? Log::warnOnThisThread : Log::warn;
+            return new Waiter(session, name, options, deadline, onRefusal, log);
+        };
         while (true) {
             List<Renewal> leases = new ArrayList<>(names.size());
             boolean isWhole = false;

@@ -6,6 +6,7 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Comparator;
 import java.util.List;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -20,18 +21,19 @@ import java.util.function.Function;
  * of a String that would not be UTF-8. A write is never sent twice. It throws {@link FencedException} if the token is stale.
  */
 public final class HeldLock implements AutoCloseable {
-    private static final Duration MIGRATION_PATIENCE = Duration.ofSeconds(2);
-    private static final Duration MIGRATION_PAUSE = Duration.ofMillis(20);
+    private static final Duration LOG_PATIENCE = Duration.ofMillis(250);
 
     private final Session session;
     private final List<Renewal> leases;
-    private final boolean isExclusive;
+    private final LockOptions grantedWith;
     private final AtomicBoolean released = new AtomicBoolean();
+    private volatile boolean isDetached;
+    private volatile boolean hasAwaitedLog;
 
     HeldLock(Session session, List<Renewal> leases, LockOptions options) {
         this.session = session;
         this.leases = List.copyOf(leases);
-        this.isExclusive = options.isExclusive();
+        this.grantedWith = options;
         leases.forEach(lease -> lease.limit(options));
     }
 
@@ -52,9 +54,9 @@ public final class HeldLock implements AutoCloseable {
                 .token;
     }
 
-    /** False once the lock is lost or released. This does not ask the server. */
+    /** False once the lock is lost, released or detached. This does not ask the server. */
     public boolean isHeld() {
-        return leases.stream().allMatch(Renewal::isHeld);
+        return !isLost() && !isReleased();
     }
 
     /** Throws {@link LockLostException}, with the reason, if the lock is lost. This does not ask the server. */
@@ -74,7 +76,11 @@ public final class HeldLock implements AutoCloseable {
     /** Calls the listener once, on a thread of its own, within a second of a loss. If the lock is lost already, at once. */
     public void onLoss(Consumer<? super LockLostException> listener) {
         var unused = loss().thenAcceptAsync(
-                        message -> listener.accept(new LockLostException((String) message)), Background.THREADS)
+                        message -> {
+                            awaitLog();
+                            listener.accept(new LockLostException((String) message));
+                        },
+                        Background.THREADS)
                 .whenComplete((nothing, failure) -> {
                     if (failure != null) {
                         Log.add(Level.ERROR, "a listener of onLoss failed", Background.unwrap(failure));
@@ -104,9 +110,7 @@ public final class HeldLock implements AutoCloseable {
      * @throws PartlyAppliedException if a command failed after others had run
      */
     public List<Object> transaction(Consumer<Transaction> commands) {
-        Transaction transaction = new Transaction();
-        commands.accept(transaction);
-        return transaction.run(leases, this::send, session.driver::call);
+        return Script.of("lock", claims(), Transaction.collect(commands)).run(this::send, session.driver::call);
     }
 
     /**
@@ -121,15 +125,31 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
+     * Protects data on another Redis, with or without the module. From now on, that server rejects the fenced reads and
+     * writes of all earlier holders. The fence is a key there, which stays forever.
+     *
+     * @param data a Lockfence on your client for the server with the data
+     * @throws FencedException if a later holder has been there
+     * @throws LockLostException if the lock is lost
+     */
+    public Fence fence(Lockfence data) {
+        return advanceFence(data, Optional.empty());
+    }
+
+    /** As {@link #fence(Lockfence)}, but the fence's key expires. Choose more time than a holder can work or stay frozen. */
+    public Fence fence(Lockfence data, Duration expiry) {
+        LockOptions.check("expiry", expiry, Duration.ofMillis(1));
+        return advanceFence(data, Optional.of(expiry));
+    }
+
+    /**
      * Protects the rest of a PostgreSQL transaction. Call it before you read, and roll back if it throws.
      *
      * @throws FencedException if a later holder has been here
      * @see SqlFence#createTable
      */
     public void fenceSql(Connection connection) throws SQLException {
-        if (!isExclusive) {
-            throw new IllegalStateException("a fence needs an exclusive lock: several holders would fence each other");
-        }
+        checkExclusive();
         ensureHeld();
         for (Renewal lease : leases) {
             if (!SqlFence.advance(connection, lease.name, lease.token)) {
@@ -138,6 +158,34 @@ public final class HeldLock implements AutoCloseable {
             }
         }
         ensureHeld(); // the statements may have waited long for an earlier holder's transaction
+    }
+
+    /**
+     * Renews the lock once more, and hands it over: another process has one TTL to pass the string to
+     * {@link Lockfence#resume}. Then {@link #close} does nothing. Keep the string secret: it is enough to release the lock.
+     *
+     * @throws LockLostException if the lock is lost
+     * @throws UnavailableException if the server did not confirm the renewal. You then still have the lock
+     */
+    public String detach() {
+        if (leases.size() > 1) {
+            throw new IllegalStateException("a group cannot be detached: take and detach its locks one by one");
+        }
+        ensureHeld();
+        session.checkUsable();
+        Renewal lease = leases.get(0);
+        lease.extendForHandover();
+        if (!released.compareAndSet(false, true)) {
+            throw alreadyReleased();
+        }
+        Optional<Duration> minimumTime = lease.detach();
+        if (minimumTime.isEmpty()) {
+            lease.release();
+            throw new LockLostException(lossMessage().orElseThrow());
+        }
+        isDetached = true;
+        LockOptions rest = grantedWith.ttl(lease.ttl()).holdAtLeast(minimumTime.get());
+        return new Detached(lease.name, lease.owner, lease.token, /* servers= */ 1, rest).format();
     }
 
     /**
@@ -169,7 +217,7 @@ public final class HeldLock implements AutoCloseable {
     }
 
     boolean isLost() {
-        return leases.stream().anyMatch(lease -> lease.lossMessage().isPresent());
+        return lossMessage().isPresent();
     }
 
     boolean hasReachedMaxHold() {
@@ -178,6 +226,25 @@ public final class HeldLock implements AutoCloseable {
 
     boolean isReleased() {
         return released.get();
+    }
+
+    private Fence advanceFence(Lockfence data, Optional<Duration> expiry) {
+        Objects.requireNonNull(data, "data");
+        checkExclusive();
+        ensureHeld();
+        Fence fence = Fence.advance(data.dataServer(), claims(), expiry, this::checkNotReleased);
+        ensureHeld(); // the process may have stalled for longer than a later holder's fence lasted
+        return fence;
+    }
+
+    private List<Claim> claims() {
+        return leases.stream().map(lease -> new Claim(lease.name, lease.token)).toList();
+    }
+
+    private void checkExclusive() {
+        if (!grantedWith.isExclusive()) {
+            throw new IllegalStateException("a fence needs an exclusive lock: several holders would fence each other");
+        }
     }
 
     /** The server's words alone would puzzle a caller who has sent one command with one key. */
@@ -205,39 +272,53 @@ public final class HeldLock implements AutoCloseable {
 
     private Object send(Request request, Function<Request, Object> sender) {
         checkNotReleased();
-        session.checkUsable();
-        Deadline deadline = session.after(MIGRATION_PATIENCE);
-        while (true) {
-            try {
-                return sender.apply(request);
-            } catch (FencedException rejection) {
-                throw fenced(rejection);
-            } catch (UnavailableException refusal) {
-                if (!ServerErrors.isSlotMoving(refusal) || deadline.hasPassed()) {
-                    throw refusal;
-                }
-                session.after(MIGRATION_PAUSE).sleepUninterruptibly();
-            }
+        try {
+            return session.sendPastMigration(request, sender);
+        } catch (FencedException rejection) {
+            throw fenced(rejection);
         }
     }
 
     private FencedException fenced(FencedException rejection) {
         leases.forEach(lease -> lease.lose(rejection.getMessage()));
+        awaitLog();
         return rejection;
     }
 
     private void throwIfLost() {
+        Optional<String> message = lossMessage();
+        if (message.isPresent()) {
+            throw new LockLostException(message.get());
+        }
+    }
+
+    private Optional<String> lossMessage() {
         for (Renewal lease : leases) {
             Optional<String> message = lease.lossMessage();
             if (message.isPresent()) {
-                throw new LockLostException(message.get());
+                awaitLog();
+                return message;
             }
+        }
+        return Optional.empty();
+    }
+
+    /** A program may exit as soon as it hears of the loss, so the log gets its line first. */
+    private void awaitLog() {
+        if (!hasAwaitedLog && !session.driver.isOnEventLoop()) {
+            Log.written(LOG_PATIENCE).join();
+            hasAwaitedLog = true;
         }
     }
 
     private void checkNotReleased() {
         if (isReleased()) {
-            throw new IllegalStateException("lock " + Names.quoted(leases.get(0).name) + " has been released");
+            throw alreadyReleased();
         }
+    }
+
+    private IllegalStateException alreadyReleased() {
+        return new IllegalStateException(
+                "lock " + Names.quoted(leases.get(0).name) + " has been " + (isDetached ? "detached" : "released"));
     }
 }

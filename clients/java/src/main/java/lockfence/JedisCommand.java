@@ -52,6 +52,11 @@ final class JedisCommand {
         }
     }
 
+    /** A node that redirects a command has not run it. */
+    void redirected() {
+        isSent = false;
+    }
+
     Object toReply(Object raw) {
         if (releasesSent > 1 && Long.valueOf(0).equals(raw)) {
             // This shows no loss: the first one may have released the lock.

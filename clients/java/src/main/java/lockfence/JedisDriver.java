@@ -6,17 +6,20 @@ import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Optional;
 import java.util.WeakHashMap;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import redis.clients.jedis.CommandArguments;
 import redis.clients.jedis.Connection;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.Jedis;
+import redis.clients.jedis.Protocol;
 import redis.clients.jedis.UnifiedJedis;
+import redis.clients.jedis.exceptions.JedisAskDataException;
 import redis.clients.jedis.exceptions.JedisConnectionException;
 import redis.clients.jedis.exceptions.JedisDataException;
 import redis.clients.jedis.exceptions.JedisException;
@@ -71,8 +74,7 @@ final class JedisDriver implements Driver {
     private final Share share;
     private final SlotRefresh slots = new SlotRefresh();
     private final SpareKeys spareKeys = new SpareKeys(this::callAsConfigured, JedisClusterCRC16::getSlot);
-    /** Null outside of a cluster, and before the first request. */
-    private volatile ClusterConnectionProvider cluster;
+    private final JedisPools pools = new JedisPools();
     /** Null until a waiter needs it. */
     private volatile Integer timeoutMs;
     /** If new connections lead to a replica too, replacing them does not help for now. */
@@ -85,7 +87,9 @@ final class JedisDriver implements Driver {
 
     @Override
     public Object call(Request request) {
-        return cluster != null && request.isConfirmation() ? spareKeys.confirm(request) : callAsConfigured(request);
+        return pools.cluster() != null && request.isConfirmation()
+                ? spareKeys.confirm(request)
+                : callAsConfigured(request);
     }
 
     private Object callAsConfigured(Request request) {
@@ -100,12 +104,27 @@ final class JedisDriver implements Driver {
     @Override
     public Object ask(Request request, Optional<Deadline> waitEnds) throws InterruptedException {
         Retries retries = waitEnds.isPresent() ? Retries.BY_LIBRARY : Retries.AS_CONFIGURED;
-        return share.asking.pass(nodeOf(request), waitEnds, () -> runOnSoundConnection(request, retries));
+        return share.asking.pass(pools.nodeOf(request), waitEnds, () -> runOnSoundConnection(request, retries));
     }
 
     @Override
     public CompletableFuture<Object> send(Request request) {
-        return (request.isCheck() ? share.checking : share.renewing).passLater(nodeOf(request), () -> start(request));
+        return (request.isCheck() ? share.checking : share.renewing)
+                .passLater(pools.nodeOf(request), () -> start(request));
+    }
+
+    @Override
+    public OpenRenewal renew(Request request, Duration patience) {
+        JedisRenewal renewal = new JedisRenewal(pools, request, patience);
+        CompletableFuture<Object> reply = share.renewing.passLater(renewal.node, () -> renewal.watch(start(request)));
+        return new OpenRenewal(reply, renewal::hangs);
+    }
+
+    @Override
+    public BooleanSupplier watchCall(Request request, Duration patience, CompletableFuture<?> end) {
+        JedisRenewal renewal = new JedisRenewal(pools, request, patience);
+        var unused = renewal.watch(end);
+        return renewal::hangs;
     }
 
     /** On another thread, because an interrupt does not end the read of a socket. */
@@ -124,6 +143,11 @@ final class JedisDriver implements Driver {
     }
 
     @Override
+    public boolean isCluster() {
+        return pools.cluster() != null;
+    }
+
+    @Override
     public void close() {}
 
     private CompletableFuture<Object> start(Request request) {
@@ -137,7 +161,7 @@ final class JedisDriver implements Driver {
         UnavailableException outage = null;
         for (int attempt = 0; attempt <= share.poolSize + 1; attempt++) {
             Deadline atOnce = Deadline.after(AT_ONCE);
-            String asked = nodeOf(request);
+            String asked = pools.nodeOf(request);
             Object reply;
             try {
                 reply = run(request, retries);
@@ -148,12 +172,15 @@ final class JedisDriver implements Driver {
                 if (foundReplica || (retries != Retries.NONE && foundClosed(request, failure) && !atOnce.hasPassed())) {
                     continue;
                 }
-                String failed = asked.isEmpty() ? nodeOf(request) : asked; // the first request shows the cluster
-                if (cluster != null
+                String failed = asked.isEmpty() ? pools.nodeOf(request) : asked; // the first request shows the cluster
+                if (!failure.mayHaveRun() && pools.isRetired(failed)) {
+                    continue;
+                }
+                if (pools.cluster() != null
                         ? SlotRefresh.isNeededAfter(failure)
                         : ServerErrors.hasCode(failure, "CLUSTERDOWN")) {
                     slots.request(() -> refreshSlots(failed));
-                    if (mayRepeat && slots.shows(() -> !failed.equals(nodeOf(request)))) {
+                    if (mayRepeat && slots.shows(() -> !failed.equals(pools.nodeOf(request)))) {
                         continue;
                     }
                 }
@@ -182,10 +209,10 @@ final class JedisDriver implements Driver {
         // With the flag set, the pool refuses to wait, and a virtual thread closes its socket.
         boolean interrupted = Thread.interrupted();
         try {
-            return command.toReply(lender.lend(client -> {
+            return command.toReply(withClient(request, client -> {
                 try {
                     return client instanceof UnifiedJedis unified
-                            ? execute(unified, command.arguments, request.key(), retries)
+                            ? execute(unified, command, request, retries)
                             : ((Jedis) client).getConnection().executeCommand(command.arguments);
                 } catch (JedisDataException refusal) {
                     if (ServerErrors.hasCode(command.toException(refusal), "READONLY") && sweepAt.hasPassed()) {
@@ -195,7 +222,6 @@ final class JedisDriver implements Driver {
                 }
             }));
         } catch (RuntimeException failure) {
-            interrupted |= Causes.find(failure, InterruptedException.class).isPresent();
             throw command.toException(failure);
         } finally {
             if (interrupted) {
@@ -204,26 +230,71 @@ final class JedisDriver implements Driver {
         }
     }
 
-    private Object execute(UnifiedJedis client, CommandArguments arguments, byte[] key, Retries retries) {
-        if (JedisInternals.providerOf(client).orElse(null) instanceof ClusterConnectionProvider provider) {
-            cluster = provider;
-        }
+    /** Jedis turns an interrupt into a failure. This sets the flag again, if the interrupt was the program's. */
+    private Object withClient(Request request, Function<Object, Object> work) {
+        AtomicReference<String> node = new AtomicReference<>("");
         try {
-            if (cluster != null
-                    && JedisInternals.isPlainCluster(client)
-                    && !(retries == Retries.AS_CONFIGURED && JedisInternals.hasMoreAttempts(client))) {
+            return lender.lend(client -> {
+                pools.learnFrom(client);
+                node.set(pools.nodeOf(request));
+                return work.apply(client);
+            });
+        } catch (RuntimeException failure) {
+            Causes.find(failure, InterruptedException.class)
+                    .filter(interrupt -> !pools.isOfFailover(interrupt, node.get()))
+                    .ifPresent(interrupt -> Thread.currentThread().interrupt());
+            throw failure;
+        }
+    }
+
+    private Object execute(UnifiedJedis client, JedisCommand command, Request request, Retries retries) {
+        CommandArguments arguments = command.arguments;
+        ClusterConnectionProvider cluster = pools.cluster();
+        try {
+            if (cluster != null && goesStraightToNode(client, retries)) {
                 try (Connection connection = cluster.getConnection(arguments)) {
                     return connection.executeCommand(arguments);
                 }
             }
             return retries == Retries.NONE ? executeOnce(client, arguments) : client.executeCommand(arguments);
-        } catch (JedisRedirectionException moved) {
-            // Only the client's own way follows a redirection, and renews the map of slots.
+        } catch (JedisRedirectionException redirection) {
+            // The client's own way follows a redirection, and renews the map of slots.
             if (retries != Retries.NONE) {
                 return client.executeCommand(arguments);
             }
-            client.executeCommand(new JedisCommand(Request.of("LOCK.INFO", key)).arguments);
-            throw moved;
+            command.redirected();
+            if (cluster != null) {
+                return follow(redirection, cluster, arguments);
+            }
+            String harmless = request.isAtFence() ? "TYPE" : "LOCK.INFO"; // a fence's server may lack the module
+            client.executeCommand(new JedisCommand(Request.of(harmless, request.key())).arguments);
+            throw redirection;
+        }
+    }
+
+    private static boolean goesStraightToNode(UnifiedJedis client, Retries retries) {
+        return switch (retries) {
+            case NONE -> !JedisInternals.isUsersSubclass(client); // a cluster's pipeline can swallow an interrupt
+            case BY_LIBRARY -> JedisInternals.isPlainCluster(client);
+            case AS_CONFIGURED -> JedisInternals.isPlainCluster(client) && !JedisInternals.hasMoreAttempts(client);
+        };
+    }
+
+    /** Follows one redirection. After a second one, the holder sends its write again. */
+    private static Object follow(
+            JedisRedirectionException redirection, ClusterConnectionProvider cluster, CommandArguments write) {
+        boolean isSlotMoving = redirection instanceof JedisAskDataException;
+        if (!isSlotMoving) {
+            // Apart from the write, because Jedis hides a failure of this connection.
+            try (Connection connection = cluster.getConnection(redirection.getTargetNode())) {
+                cluster.renewSlotCache(connection);
+            }
+        }
+        try (Connection connection = cluster.getConnection(redirection.getTargetNode())) {
+            if (isSlotMoving) {
+                connection.executeCommand(Protocol.Command.ASKING);
+            }
+            return connection.executeCommand(write);
         }
     }
 
@@ -244,13 +315,9 @@ final class JedisDriver implements Driver {
         }
     }
 
-    /** Empty outside of a cluster. */
-    private String nodeOf(Request request) {
-        return cluster == null ? "" : Objects.toString(cluster.getNode(JedisClusterCRC16.getSlot(request.key())), "");
-    }
-
     /** Jedis would ask its first node, which may be the one that hangs, or that has been cut off and replaced. */
     private void refreshSlots(String failed) {
+        ClusterConnectionProvider cluster = pools.cluster();
         if (cluster == null) {
             lender.lend(client -> JedisInternals.invokeIfPresent(client, "refreshClusterTopology"));
             return;
@@ -271,13 +338,10 @@ final class JedisDriver implements Driver {
     private int timeoutMs(Request request) {
         try {
             if (timeoutMs == null) {
-                timeoutMs = (Integer) lender.lend(client -> timeoutOf(client, request));
+                timeoutMs = (Integer) withClient(request, client -> timeoutOf(client, request));
             }
             return timeoutMs;
         } catch (RuntimeException unavailable) {
-            if (Causes.find(unavailable, InterruptedException.class).isPresent()) {
-                Thread.currentThread().interrupt();
-            }
             return ASSUMED_TIMEOUT_MS;
         }
     }

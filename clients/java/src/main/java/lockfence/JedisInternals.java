@@ -11,6 +11,9 @@ import java.lang.reflect.Method;
 import java.util.List;
 import java.util.Optional;
 import redis.clients.jedis.CommandArguments;
+import redis.clients.jedis.Connection;
+import redis.clients.jedis.Jedis;
+import redis.clients.jedis.Pipeline;
 import redis.clients.jedis.Response;
 import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.commands.ProtocolCommand;
@@ -32,6 +35,10 @@ final class JedisInternals {
             find(ClusterCommandExecutor.class, "maxAttempts", "a cluster's raised maxAttempts does not apply to locks");
     private static final Optional<Field> SENTINELS_POOL =
             find(SentineledConnectionProvider.class, "pool", "connections to a former primary may stay in use");
+    private static final Optional<Field> LENDING_POOL =
+            find(Jedis.class, "dataSource", "dead connections of a JedisPool can delay renewals");
+    private static final Optional<Field> PIPELINES_CONNECTION =
+            find(Pipeline.class, "connection", "a failed write keeps its connection before Jedis 5.1.4");
     /** Before Jedis 8, a cluster's client accepts only arguments of this class. Other clients accept them too. */
     private static final Optional<Constructor<?>> CLUSTER_ARGUMENTS = findClusterArguments();
 
@@ -54,13 +61,37 @@ final class JedisInternals {
     }
 
     static Response<?> sendInPipeline(UnifiedJedis client, CommandArguments arguments) {
-        return reflect(() -> {
-            try (var pipeline = (Closeable) PIPELINED.invoke(client)) {
-                return (Response<?>) SEND.invoke(pipeline, arguments);
-            } catch (IOException impossible) {
-                throw new UncheckedIOException(impossible);
+        Closeable pipeline = (Closeable) reflect(() -> PIPELINED.invoke(client));
+        try (pipeline) {
+            return (Response<?>) reflect(() -> SEND.invoke(pipeline, arguments));
+        } catch (IOException impossible) {
+            throw new UncheckedIOException(impossible);
+        } catch (RuntimeException failure) {
+            closeBrokenConnection(pipeline, failure);
+            throw failure;
+        }
+    }
+
+    /** Before Jedis 5.1.4, a pipeline whose reply fails leaves its socket open, and keeps its place in the pool. */
+    private static void closeBrokenConnection(Closeable pipeline, RuntimeException failure) {
+        if (pipeline instanceof Pipeline
+                && read(PIPELINES_CONNECTION, pipeline).orElse(null) instanceof Connection connection
+                && connection.isBroken()) {
+            try {
+                connection.close();
+            } catch (RuntimeException noReplacement) {
+                failure.addSuppressed(noReplacement);
             }
-        });
+        }
+    }
+
+    /** Spring's factory does not show its pool. */
+    static Optional<Object> poolOf(Jedis borrowed) {
+        return read(LENDING_POOL, borrowed);
+    }
+
+    static boolean isUsersSubclass(UnifiedJedis client) {
+        return !client.getClass().getPackageName().equals(UnifiedJedis.class.getPackageName());
     }
 
     /** Empty for a proxy of a client. */
@@ -70,7 +101,7 @@ final class JedisInternals {
 
     /** Whether the client's commands pass Jedis's own retries for a cluster, and no subclass or executor of the user. */
     static boolean isPlainCluster(UnifiedJedis client) {
-        return client.getClass().getPackageName().equals(UnifiedJedis.class.getPackageName())
+        return !isUsersSubclass(client)
                 && read(EXECUTOR, client)
                         .filter(executor -> executor.getClass() == ClusterCommandExecutor.class)
                         .isPresent();

@@ -1,8 +1,5 @@
 package lockfence;
 
-import static java.util.concurrent.TimeUnit.MILLISECONDS;
-import static java.util.concurrent.TimeUnit.NANOSECONDS;
-
 import io.lettuce.core.AbstractRedisClient;
 import io.lettuce.core.TimeoutOptions;
 import io.lettuce.core.api.StatefulConnection;
@@ -111,9 +108,19 @@ final class LettuceDriver implements Driver {
     }
 
     @Override
+    public boolean isCluster() {
+        return connected instanceof RedisClusterClient;
+    }
+
+    @Override
     public void close() {
         // The client's shutdown may be next, and Lettuce warns of a connection that both close.
         Deadline.after(TIMEOUT).awaitUninterruptibly(pool.close());
+    }
+
+    /** As {@link #close}, but the next request connects again. */
+    void disconnect() {
+        Deadline.after(TIMEOUT).awaitUninterruptibly(pool.disconnect());
     }
 
     private Deadline connectDeadline() {
@@ -182,7 +189,7 @@ final class LettuceDriver implements Driver {
     }
 
     private Object confirm(Request request) {
-        return connected instanceof RedisClusterClient ? spareKeys.confirm(request) : routeAndDeliver(request);
+        return isCluster() ? spareKeys.confirm(request) : routeAndDeliver(request);
     }
 
     private Object routeAndDeliver(Request request) {
@@ -233,8 +240,7 @@ final class LettuceDriver implements Driver {
 
     private CompletableFuture<Object> start(Request request) {
         return CompletableFuture.supplyAsync(() -> route(request), courier)
-                .thenCompose(route ->
-                        route.link.orTimeout(TIMEOUT.toMillis(), MILLISECONDS).handle((link, failure) -> route))
+                .thenCompose(route -> Background.orTimeout(route.link, TIMEOUT).handle((link, failure) -> route))
                 .thenComposeAsync(route -> start(request, route), courier);
     }
 
@@ -300,34 +306,27 @@ final class LettuceDriver implements Driver {
 
     /** At the end of the timeout, {@code extension} says how much longer the command may take. */
     private void abandonAfter(Duration timeout, Supplier<Duration> extension, Link link, LettuceCommand command) {
-        var unused = command.reply
-                .handle((reply, failure) -> false)
-                .completeOnTimeout(true, timeout.toNanos(), NANOSECONDS)
-                .thenAccept(isLate -> {
-                    if (!isLate) {
-                        return;
-                    }
-                    Duration timeLeft = extension.get();
-                    if (!timeLeft.isZero()) {
-                        abandonAfter(timeLeft, extension, link, command);
-                    } else if (!command.reply.isDone()) {
-                        abandon(link, command);
-                    }
-                });
+        Background.ifLate(command.reply, timeout, () -> {
+            Duration timeLeft = extension.get();
+            if (!timeLeft.isZero()) {
+                abandonAfter(timeLeft, extension, link, command);
+            } else if (!command.reply.isDone()) {
+                abandon(link, command);
+            }
+        });
     }
 
     /** The socket is reset first, so that nothing that follows the failure can be overtaken by this command. */
     private void abandon(Link link, LettuceCommand command) {
         command.holdBack();
-        var unused = CompletableFuture.completedFuture(link.client())
-                .thenCompose(client -> LettuceInternals.resetSocketOf(command, client))
-                .orTimeout(TIMEOUT.toMillis(), MILLISECONDS)
-                .whenComplete((reset, failure) -> {
-                    if (!(link.client() instanceof RedisClusterClient)) {
-                        pool.discardShared(link);
-                    }
-                    command.giveUp(new TimeoutException("no reply in time"));
-                });
+        CompletableFuture<Void> resetting = CompletableFuture.completedFuture(link.client())
+                .thenCompose(client -> LettuceInternals.resetSocketOf(command, client));
+        var unused = Background.orTimeout(resetting, TIMEOUT).whenComplete((reset, failure) -> {
+            if (!(link.client() instanceof RedisClusterClient)) {
+                pool.discardShared(link);
+            }
+            command.giveUp(new TimeoutException("no reply in time"));
+        });
     }
 
     private void lookForPrimary(Request request) {

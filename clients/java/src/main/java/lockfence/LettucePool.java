@@ -17,9 +17,9 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.Executor;
-import java.util.concurrent.TimeUnit;
+import java.util.concurrent.Future;
 import java.util.function.Consumer;
+import java.util.function.Function;
 import java.util.function.Supplier;
 
 /**
@@ -28,11 +28,10 @@ import java.util.function.Supplier;
  */
 final class LettucePool {
     private static final int MAX_BLOCKING = 16;
-    private static final long IDLE_SECONDS = 20;
+    private static final Duration IDLE_TIME = Duration.ofSeconds(20);
     private static final Duration REDIAL = Duration.ofSeconds(1);
     /** By then, the requests on a replaced connection have their replies or have timed out. */
-    private static final Executor AFTER_LAST_REPLY =
-            CompletableFuture.delayedExecutor(4, TimeUnit.SECONDS, Background.THREADS);
+    private static final Duration LAST_REPLY = Duration.ofSeconds(4);
 
     record Link(AbstractRedisClient client, StatefulConnection<byte[], byte[]> connection, long generation) {
         /** A cluster's connection stands for those to all nodes: see {@link #successorOf}. */
@@ -43,7 +42,7 @@ final class LettucePool {
 
     private final Supplier<AbstractRedisClient> clients;
     private final Consumer<Link> onOpen;
-    private final Executor afterIdleTime;
+    private final Function<Runnable, Future<?>> afterIdleTime;
     private final LettuceSentinels sentinels = new LettuceSentinels(this::follow);
     /** Also those that are borrowed or replaced. The client's shutdown can hang on one that is left open. */
     private final Set<Link> open = ConcurrentHashMap.newKeySet();
@@ -64,15 +63,18 @@ final class LettucePool {
     /** So many idle connections have not been borrowed since the next sweep was scheduled. */
     private int unneeded;
 
-    private boolean isSweepDue;
+    /** Null unless one is due. */
+    private Future<?> nextSweep;
+
     private int blocking;
     private boolean isClosed;
 
     LettucePool(Supplier<AbstractRedisClient> clients, Consumer<Link> onOpen) {
-        this(clients, onOpen, CompletableFuture.delayedExecutor(IDLE_SECONDS, TimeUnit.SECONDS, Background.THREADS));
+        this(clients, onOpen, task -> Background.after(IDLE_TIME, task));
     }
 
-    LettucePool(Supplier<AbstractRedisClient> clients, Consumer<Link> onOpen, Executor afterIdleTime) {
+    LettucePool(
+            Supplier<AbstractRedisClient> clients, Consumer<Link> onOpen, Function<Runnable, Future<?>> afterIdleTime) {
         this.afterIdleTime = afterIdleTime;
         this.onOpen = onOpen;
         this.clients = clients;
@@ -167,17 +169,31 @@ final class LettucePool {
 
     synchronized CompletableFuture<Void> close() {
         isClosed = true;
+        if (nextSweep != null) {
+            nextSweep.cancel(false);
+        }
         List<CompletableFuture<Void>> closing = new ArrayList<>(sentinels.close());
-        open.forEach(link -> closing.add(closeSoon(link.connection)));
-        idle.clear();
+        closing.add(closeAll());
         return CompletableFuture.allOf(closing.toArray(CompletableFuture<?>[]::new));
     }
 
+    /** Closes all connections to the servers. */
+    synchronized CompletableFuture<Void> disconnect() {
+        shared = CompletableFuture.failedFuture(new IllegalStateException("disconnected"));
+        generation++;
+        return closeAll();
+    }
+
+    private CompletableFuture<Void> closeAll() {
+        blocking -= idle.size();
+        idle.clear();
+        return CompletableFuture.allOf(open.stream().map(this::closeAndForget).toArray(CompletableFuture<?>[]::new));
+    }
+
     private void scheduleSweep() {
-        if (!isSweepDue && idle.size() > 1) {
-            isSweepDue = true;
+        if (nextSweep == null && idle.size() > 1) {
             unneeded = idle.size();
-            afterIdleTime.execute(this::sweep);
+            nextSweep = afterIdleTime.apply(this::sweep);
         }
     }
 
@@ -186,12 +202,16 @@ final class LettucePool {
         for (; unneeded > 0 && idle.size() > 1; unneeded--) {
             giveBack(idle.removeLast(), false);
         }
-        isSweepDue = false;
+        nextSweep = null;
         scheduleSweep();
     }
 
     private void close(Link link) {
-        var unused = closeSoon(link.connection).whenComplete((closed, failure) -> open.remove(link));
+        var unused = closeAndForget(link);
+    }
+
+    private CompletableFuture<Void> closeAndForget(Link link) {
+        return closeSoon(link.connection).whenComplete((closed, failure) -> open.remove(link));
     }
 
     private synchronized void follow(RedisURI primary) {
@@ -244,7 +264,7 @@ final class LettucePool {
         }
         Link replaced = sharedLink();
         if (replaced != null) {
-            AFTER_LAST_REPLY.execute(() -> close(replaced));
+            var unused = Background.after(LAST_REPLY, () -> close(replaced));
             shared = result;
             generation++;
         }

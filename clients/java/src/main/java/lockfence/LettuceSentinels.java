@@ -5,12 +5,11 @@ import io.lettuce.core.RedisCommandExecutionException;
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.pubsub.RedisPubSubAdapter;
 import io.lettuce.core.pubsub.StatefulRedisPubSubConnection;
+import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Executor;
-import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 
 /**
@@ -18,7 +17,7 @@ import java.util.function.Consumer;
  * writing to a former primary that still answers.
  */
 final class LettuceSentinels {
-    private static final Executor LATER = CompletableFuture.delayedExecutor(1, TimeUnit.SECONDS, Background.THREADS);
+    private static final Duration CHECK_INTERVAL = Duration.ofSeconds(1);
 
     private final Consumer<RedisURI> onFailover;
     private final Map<RedisURI, CompletableFuture<StatefulRedisPubSubConnection<String, String>>> subscriptions =
@@ -60,7 +59,7 @@ final class LettuceSentinels {
                     sentinel,
                     key -> CompletableFuture.supplyAsync(() -> subscribe(client, uri, sentinel), Background.THREADS));
         }
-        LATER.execute(() -> keepSubscribed(client, uri));
+        var unused = Background.after(CHECK_INTERVAL, () -> keepSubscribed(client, uri));
     }
 
     /** One that the client's shutdown has closed stays closed. */

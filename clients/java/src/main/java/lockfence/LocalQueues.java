@@ -24,12 +24,7 @@ final class LocalQueues {
 
     Ticket join(String name, Deadline deadline) {
         Ticket ticket = new Ticket(name, deadline);
-        queues.compute(name, (key, found) -> {
-            Deque<Ticket> queue = found == null ? new ArrayDeque<>() : found;
-            ticket.first = queue.isEmpty();
-            queue.add(ticket);
-            return queue;
-        });
+        ticket.enter();
         return ticket;
     }
 
@@ -57,6 +52,7 @@ final class LocalQueues {
 
         private volatile CompletableFuture<Void> wakeup = new CompletableFuture<>();
         private volatile boolean first;
+        private volatile boolean hasSteppedOut;
 
         private Ticket(String name, Deadline deadline) {
             this.name = name;
@@ -74,6 +70,29 @@ final class LocalQueues {
             if (until.await(wakeup)) {
                 wakeup = new CompletableFuture<>();
             }
+        }
+
+        /** Lets the others go ahead in their order, while this ticket's thread is stuck. */
+        void stepOut() {
+            leave(/* wasGranted= */ true);
+            first = false;
+            hasSteppedOut = true;
+        }
+
+        void returnIfSteppedOut() {
+            if (hasSteppedOut) {
+                hasSteppedOut = false;
+                enter();
+            }
+        }
+
+        private void enter() {
+            queues.compute(name, (key, found) -> {
+                Deque<Ticket> queue = found == null ? new ArrayDeque<>() : found;
+                first = queue.isEmpty();
+                queue.add(this);
+                return queue;
+            });
         }
 
         /** Further calls do nothing. */

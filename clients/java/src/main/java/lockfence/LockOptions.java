@@ -117,7 +117,7 @@ public final class LockOptions {
         return new LockOptions(ttl, maxWait, holdAtLeast, maxHold, newMode, holder, renewing);
     }
 
-    private static void check(String option, Duration value, Duration least) {
+    static void check(String option, Duration value, Duration least) {
         if (value == null || value.compareTo(least) < 0 || value.compareTo(Deadline.FOREVER) > 0) {
             throw new IllegalArgumentException(
                     option + " must be from " + least.toMillis() + " ms to 100 years, not " + value);

@@ -18,8 +18,9 @@ import java.util.concurrent.atomic.AtomicReference;
  * }
  * }</pre>
  */
-public final class Lockfence implements AutoCloseable {
+public class Lockfence implements AutoCloseable {
     private final Session session;
+    private final DataServer dataServer;
     private final LocalLocks localLocks = new LocalLocks();
 
     Lockfence(Driver driver) {
@@ -28,6 +29,7 @@ public final class Lockfence implements AutoCloseable {
 
     Lockfence(Session session) {
         this.session = session;
+        this.dataServer = new DataServer(session);
     }
 
     /** Waits for the lock without limit, also through outages. */
@@ -82,6 +84,21 @@ public final class Lockfence implements AutoCloseable {
         }
     }
 
+    /**
+     * Takes over a lock from {@link HeldLock#detach}, or from that of another language, with the same token. Give a string
+     * to one process only: two that resume it both hold the lock.
+     *
+     * @throws LockLostException if the lease has ended
+     * @throws IllegalArgumentException if the string is damaged, or is from a quorum
+     * @throws UnavailableException if the server is unavailable. You can try again
+     */
+    public HeldLock resume(String detached) {
+        Detached lock = Detached.parse(detached);
+        HeldLock held = new HeldLock(session, List.of(lock.resume(session)), lock.options());
+        held.ensureHeld();
+        return held;
+    }
+
     /** The lock as a reentrant {@link java.util.concurrent.locks.Lock}. This takes nothing yet. */
     public FencedLock getLock(String name) {
         return getLock(name, LockOptions.defaults());
@@ -105,6 +122,10 @@ public final class Lockfence implements AutoCloseable {
     @Override
     public void close() {
         session.close();
+    }
+
+    DataServer dataServer() {
+        return dataServer;
     }
 
     void checkUsable() {

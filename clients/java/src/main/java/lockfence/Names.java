@@ -47,10 +47,9 @@ final class Names {
             throw new IllegalArgumentException("the lock's name " + quoted(name) + " has half of a surrogate pair");
         }
         if (looksMistyped(name) && warned.size() < MAX_WARNINGS && warned.add(name)) {
-            Log.warn(
+            Log.warnOnThisThread(
                     "the lock's name " + quoted(name)
                             + " has white space at an end, or a control character. It is another lock than the name without it");
-            Log.flush();
         }
         return name;
     }

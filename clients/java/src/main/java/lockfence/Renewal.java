@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import java.util.function.BooleanSupplier;
 
 /** Drives one lease: renews it, checks it in between, and notices its loss. It never blocks the timer. */
 final class Renewal {
@@ -11,25 +12,28 @@ final class Renewal {
     private static final String NOT_THE_HOLDER = "the server no longer has its lease: it expired, or was broken";
 
     final String name;
+    final String owner;
     final long token;
     /** Completes with the message of a loss. Its listeners run under this object's monitor, and must not block. */
     final CompletableFuture<String> loss = new CompletableFuture<>();
 
     private final Session session;
-    private final String owner;
     private final LockOptions.Renewing renewing;
+    private final HangingRenewals hanging;
 
     private Duration ttl;
     private Deadline validUntil;
     private Deadline renewAt;
     private Deadline checkAt;
+    /** The answer to an earlier request proves nothing: a later renewal is confirmed, or has another TTL. */
+    private Deadline evidenceFrom;
     /** The end of {@code maxHold}. */
     private Deadline holdUntil;
     /** The end of {@code holdAtLeast}. */
     private Deadline keepUntil;
 
     private Future<?> timer;
-    /** There is one renewal at a time, so that an old one cannot overtake a newer TTL. */
+    /** The latest renewal, until it ends or hangs. A request that sets a TTL waits for it, to keep their order. */
     private CompletableFuture<?> pending = CompletableFuture.completedFuture(null);
 
     private CompletableFuture<?> pendingCheck = CompletableFuture.completedFuture(null);
@@ -43,6 +47,7 @@ final class Renewal {
         this.token = token;
         this.ttl = options.ttl;
         this.renewing = options.renewing;
+        this.hanging = new HangingRenewals(session, this::retrySoon);
         this.holdUntil = session.after(Deadline.FOREVER);
         this.keepUntil = session.now();
     }
@@ -50,7 +55,7 @@ final class Renewal {
     /** The server began the lease after {@code sent}. */
     static Renewal start(Session session, String name, String owner, long token, LockOptions options, Deadline sent) {
         Renewal renewal = new Renewal(session, name, owner, token, options);
-        renewal.countFrom(sent);
+        renewal.countFrom(sent, options.ttl);
         session.add(renewal);
         return renewal;
     }
@@ -104,24 +109,53 @@ final class Renewal {
     /** Renews the lease now, with a new TTL. Says whether it is still held. */
     boolean extend(Duration newTtl) {
         CompletableFuture<Void> mine = new CompletableFuture<>();
+        CompletableFuture<Void> ended = new CompletableFuture<>();
         try {
             session.await(replacePending(mine));
             Deadline sent = session.now();
+            Duration certain = hanging.certainPartOf(newTtl);
             synchronized (this) {
                 if (!isHeld()) {
                     return false;
                 }
                 ttl = newTtl;
+                evidenceFrom = sent;
                 // A shorter TTL counts also without a reply.
-                validUntil = validUntil.orEarlier(endOfLease(sent));
+                validUntil = validUntil.orEarlier(endOfLease(sent, ttl));
                 renewAt = renewAt.orEarlier(sent.plus(ttl.dividedBy(4)));
                 schedule();
             }
-            renewed(session.driver.call(Request.of("LOCK.EXTEND", name, owner, newTtl.toMillis())), sent);
+            Request request = Request.of("LOCK.EXTEND", name, owner, newTtl.toMillis());
+            Duration patience = HangingRenewals.patienceFor(newTtl);
+            BooleanSupplier canBePassed = session.driver.watchCall(request, patience, ended);
+            BooleanSupplier hangs = () -> sent.plus(patience).hasPassed() && canBePassed.getAsBoolean();
+            var unused = hanging.watch(ended, newTtl, hangs).thenRun(() -> mine.complete(null));
+            renewed(session.driver.call(request), sent, certain);
             return isHeld();
         } finally {
+            ended.complete(null);
             mine.complete(null);
         }
+    }
+
+    /** Renews the lease, and leaves no renewal on its way that could cut the minimum time after another process's release. */
+    void extendForHandover() {
+        while (extend(ttl()) && isMinimumTimeAtRisk()) {
+            awaitHangingRenewals();
+        }
+    }
+
+    synchronized Duration ttl() {
+        return ttl;
+    }
+
+    /** Stops renewing, and leaves the lease to another process. Returns the rest of its minimum time, unless it is lost. */
+    synchronized Optional<Duration> detach() {
+        if (!isHeld()) {
+            return Optional.empty();
+        }
+        stop();
+        return Optional.of(Duration.ofMillis(keepUntil.millisLeft()));
     }
 
     /** Call this once. A lost lease is released too: the server may have accepted a renewal whose reply was lost. */
@@ -133,21 +167,51 @@ final class Renewal {
             wasHeld = isHeld();
             stop();
             last = keepUntil.hasPassed() ? CompletableFuture.completedFuture(null) : pending;
-            release = new Release(session, name, owner, ttl, keepUntil);
+            release = newRelease();
         }
         if (session.driver.isOnEventLoop()) {
             releaseInBackground();
             return;
         }
         session.await(last); // a renewal that arrived later would cut the minimum time
+        boolean mayBeCut = isMinimumTimeAtRisk();
+        // This does not wait for a renewal that hangs, because the lease could end meanwhile.
         if (!release.now() && wasHeld) {
             report(NOT_THE_HOLDER);
+        } else if (mayBeCut) {
+            awaitHangingRenewals();
+            newRelease().now();
         }
     }
 
     private synchronized void releaseInBackground() {
-        Release release = new Release(session, name, owner, ttl, keepUntil);
-        session.finishBeforeClose(pending.thenCompose(done -> release.inBackground()));
+        Release release = newRelease();
+        session.finishBeforeClose(pending.thenCompose(done -> {
+            if (isMinimumTimeAtRisk()) {
+                // A copy, so that the release still follows if the Lockfence has stopped waiting for it.
+                session.finishBeforeClose(hanging.end()
+                        .thenCompose(ended -> newRelease().inBackground())
+                        .copy());
+            }
+            return release.inBackground();
+        }));
+    }
+
+    /** A renewal that arrives after the release replaces the minimum time with its TTL. */
+    private synchronized boolean isMinimumTimeAtRisk() {
+        return !keepUntil.hasPassed() && !hanging.end().isDone();
+    }
+
+    private void awaitHangingRenewals() {
+        Deadline harmlessFrom;
+        synchronized (this) {
+            harmlessFrom = keepUntil;
+        }
+        harmlessFrom.awaitUninterruptibly(hanging.end());
+    }
+
+    private synchronized Release newRelease() {
+        return new Release(session, name, owner, ttl, keepUntil);
     }
 
     private synchronized CompletableFuture<?> replacePending(CompletableFuture<?> next) {
@@ -166,7 +230,8 @@ final class Renewal {
         if (checkAt.hasPassed()) {
             checkAt = session.after(CHECK_INTERVAL);
             if (pendingCheck.isDone()) {
-                pendingCheck = session.probe(name, token).exceptionally(this::failed);
+                Deadline sent = session.now();
+                pendingCheck = session.probe(name, token).exceptionally(failure -> failed(failure, sent));
             }
         }
         schedule();
@@ -178,25 +243,34 @@ final class Renewal {
             retrySoon();
         } else if (renewing.isWanted().getAsBoolean()) {
             Deadline sent = session.now();
-            pending = session.driver
-                    .send(Request.of("LOCK.EXTEND", name, owner, ttl.toMillis()))
-                    .thenAccept(reply -> renewed(reply, sent))
+            Duration certain = hanging.certainPartOf(ttl);
+            Driver.OpenRenewal renewal = session.driver.renew(
+                    Request.of("LOCK.EXTEND", name, owner, ttl.toMillis()), HangingRenewals.patienceFor(ttl));
+            CompletableFuture<Void> ended = renewal.reply()
+                    .thenAccept(reply -> renewed(reply, sent, certain))
                     .exceptionally(failure -> {
                         retrySoon();
-                        return failed(failure);
+                        return failed(failure, sent);
                     });
+            pending = hanging.watch(ended, ttl, renewal.hangs());
         }
     }
 
-    private synchronized void renewed(Object reply, Deadline sent) {
+    private synchronized void renewed(Object reply, Deadline sent, Duration lease) {
+        if (sent.isBefore(evidenceFrom)) {
+            return;
+        }
         if (Long.valueOf(0).equals(reply)) {
             lose(NOT_THE_HOLDER);
         } else if (isHeld()) { // a reply that arrives after the lease has ended proves nothing
-            countFrom(sent);
+            countFrom(sent, lease);
         }
     }
 
-    private synchronized Void failed(Throwable wrapped) {
+    private synchronized Void failed(Throwable wrapped, Deadline sent) {
+        if (sent.isBefore(evidenceFrom)) {
+            return null;
+        }
         Throwable failure = Background.unwrap(wrapped);
         if (failure instanceof FencedException || ServerErrors.hasCode(failure, "WRONGTYPE")) {
             lose(failure.getMessage());
@@ -211,16 +285,17 @@ final class Renewal {
         schedule();
     }
 
-    private synchronized void countFrom(Deadline sent) {
-        validUntil = endOfLease(sent);
-        renewAt = sent.plus(ttl.dividedBy(4));
+    private synchronized void countFrom(Deadline sent, Duration lease) {
+        evidenceFrom = sent;
+        validUntil = endOfLease(sent, lease);
+        renewAt = sent.plus(lease.dividedBy(4));
         checkAt = session.after(CHECK_INTERVAL);
         lastFailure = "";
         schedule();
     }
 
     /** 1 % and 2 ms early, because the server's clock may run faster than ours, and counts whole milliseconds. */
-    private Deadline endOfLease(Deadline sent) {
+    private static Deadline endOfLease(Deadline sent, Duration ttl) {
         return sent.plus(ttl.minus(ttl.dividedBy(100)).minusMillis(2));
     }
 
@@ -242,7 +317,7 @@ final class Renewal {
 
     private void report(String reason) {
         String message = "lock " + Names.quoted(name) + " is lost: " + reason;
-        loss.complete(message);
         Log.warn(message);
+        loss.complete(message);
     }
 }

@@ -6,8 +6,16 @@ import java.math.BigDecimal;
 import java.util.ArrayList;
 import java.util.List;
 
-/** A command and its arguments. A cluster routes it by the argument at {@code keyIndex}. */
-record Request(String command, List<byte[]> arguments, int keyIndex) {
+/**
+ * A command and its arguments. A cluster routes it by the argument at {@code keyIndex}.
+ *
+ * @param isAtFence whether its key is a fence. Its server may lack the module, so it takes no part in {@link Deferral}
+ */
+record Request(String command, List<byte[]> arguments, int keyIndex, boolean isAtFence) {
+    Request(String command, List<byte[]> arguments, int keyIndex) {
+        this(command, arguments, keyIndex, false);
+    }
+
     /** A command whose first argument is its key. */
     static Request of(String command, Object... arguments) {
         return new Request(command, encode(arguments), 0);
@@ -21,13 +29,17 @@ record Request(String command, List<byte[]> arguments, int keyIndex) {
     Request with(Object... more) {
         List<byte[]> all = new ArrayList<>(arguments);
         all.addAll(encode(more));
-        return new Request(command, all, keyIndex);
+        return new Request(command, all, keyIndex, isAtFence);
     }
 
     Request withKey(byte[] key) {
         List<byte[]> all = new ArrayList<>(arguments);
         all.set(keyIndex, key);
-        return new Request(command, all, keyIndex);
+        return new Request(command, all, keyIndex, isAtFence);
+    }
+
+    Request atFence() {
+        return new Request(command, arguments, keyIndex, true);
     }
 
     boolean isCheck() {
@@ -68,7 +80,7 @@ record Request(String command, List<byte[]> arguments, int keyIndex) {
 
     /** Whether the key is a lock that this process has been granted. */
     boolean isOfHolder() {
-        return !isAcquire() && !isRelease() && !command.equals("LOCK.INFO");
+        return !isAtFence && !isAcquire() && !isRelease() && !command.equals("LOCK.INFO");
     }
 
     boolean isRelease() {

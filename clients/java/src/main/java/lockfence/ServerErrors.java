@@ -26,6 +26,11 @@ final class ServerErrors {
     private static final String NEEDS_CLUSTER_CLIENT = " (this is a cluster: use your driver's client for clusters)";
     private static final String MAY_BE_SENTINEL =
             " (if it is a sentinel, name the sentinels and their primary: use your driver's client for Sentinel)";
+    private static final String LOAD_THE_MODULE =
+            "the server has not loaded the lockfence module: add loadmodule /path/to/liblockfence.so to its configuration"
+                    + MAY_BE_SENTINEL;
+    private static final Pattern UNKNOWN_TO_PROXY =
+            Pattern.compile("(ERR )?(unknown|unsupported) command", Pattern.CASE_INSENSITIVE);
     private static final Pattern PARTIAL = Pattern.compile("PARTIAL (\\d{1,9}) (.*)", Pattern.DOTALL);
     private static final Pattern NO_MODULE =
             Pattern.compile("ERR unknown command .(LOCK|FENCE)\\.", Pattern.CASE_INSENSITIVE);
@@ -47,14 +52,18 @@ final class ServerErrors {
             return new PartlyAppliedException(Integer.parseInt(partial.group(1)), partial.group(2));
         }
         if (NO_MODULE.matcher(error).lookingAt()) {
-            return new LockfenceException(
-                    "the server has not loaded the lockfence module: add loadmodule /path/to/liblockfence.so to its configuration"
-                            + MAY_BE_SENTINEL);
+            return new LockfenceException(LOAD_THE_MODULE);
         }
         if (error.startsWith("ERR unexpected argument \"KEEP\"")) {
             return new LockfenceException("the server's lockfence module is too old: this library needs one with KEEP");
         }
         return new LockfenceException(error);
+    }
+
+    /** Whether a server or a proxy does not know a command of the module. */
+    static boolean isUnknownCommand(LockfenceException error) {
+        return error.getMessage().equals(LOAD_THE_MODULE)
+                || UNKNOWN_TO_PROXY.matcher(error.getMessage()).lookingAt();
     }
 
     static boolean isSlotMoving(Throwable error) {

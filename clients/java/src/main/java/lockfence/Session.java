@@ -9,11 +9,15 @@ import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Consumer;
+import java.util.function.Function;
 
 /** What the locks of one {@link Lockfence} share. Tests override {@link #schedule}, with a simulated clock. */
 class Session {
     private static final Duration CLOSE_PATIENCE = Duration.ofSeconds(3);
     private static final Duration WARNING_INTERVAL = Duration.ofSeconds(10);
+    private static final Duration MIGRATION_PATIENCE = Duration.ofSeconds(2);
+    private static final Duration MIGRATION_PAUSE = Duration.ofMillis(20);
     private static final String CLOSED = "its Lockfence was closed";
     private static final long HEARTBEAT_MS = 500;
     private static final long MIN_RETRY_MS = 100;
@@ -37,6 +41,7 @@ class Session {
         this.driver = driver;
         this.clock = clock;
         this.probeFrom = now();
+        Log.keepLogger();
         timer.setRemoveOnCancelPolicy(true);
         // A task that is due before all others wakes the timer's thread. With this one ahead, a new lock does not.
         var unused = timer.scheduleWithFixedDelay(() -> {}, HEARTBEAT_MS, HEARTBEAT_MS, TimeUnit.MILLISECONDS);
@@ -102,11 +107,31 @@ class Session {
         });
     }
 
-    /** One line stands for all waiters. */
-    void warnOfOutage(String name, UnavailableException outage) {
+    /** Sends the request again while a cluster refuses it because its slot is moving. */
+    Object sendPastMigration(Request request, Function<Request, Object> sender) {
+        checkUsable();
+        Deadline deadline = after(MIGRATION_PATIENCE);
+        while (true) {
+            try {
+                return sender.apply(request);
+            } catch (UnavailableException refusal) {
+                if (!ServerErrors.isSlotMoving(refusal) || deadline.hasPassed()) {
+                    throw refusal;
+                }
+                after(MIGRATION_PAUSE).sleepUninterruptibly();
+            }
+        }
+    }
+
+    /** One line stands for all waiters. The next is not begun before it is written, so a stalled log stops only one. */
+    void warnOfOutage(String name, UnavailableException outage, Consumer<String> log) {
         Deadline quiet = quietUntil.get();
-        if (quiet.hasPassed() && quietUntil.compareAndSet(quiet, Deadline.after(WARNING_INTERVAL))) {
-            Log.warn("still waiting for lock " + Names.quoted(name) + ": " + outage.getMessage());
+        if (quiet.hasPassed() && quietUntil.compareAndSet(quiet, Deadline.after(Deadline.FOREVER))) {
+            try {
+                log.accept("still waiting for lock " + Names.quoted(name) + ": " + outage.getMessage());
+            } finally {
+                quietUntil.set(Deadline.after(WARNING_INTERVAL));
+            }
         }
     }
 

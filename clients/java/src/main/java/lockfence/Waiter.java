@@ -3,6 +3,7 @@ package lockfence;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 
@@ -13,6 +14,7 @@ final class Waiter {
     private static final Duration SLICE = Duration.ofSeconds(1);
 
     private static final Duration RETRY_PAUSE = Duration.ofMillis(200);
+    private static final Duration LOG_PATIENCE = Duration.ofMillis(500);
     private static final Duration WITHDRAW_PATIENCE = Duration.ofMillis(500);
 
     private final Session session;
@@ -22,6 +24,7 @@ final class Waiter {
     private final String owner;
     private final Request request;
     private final Consumer<String> onRefusal;
+    private final Consumer<String> log;
 
     /** Whether the server may have a place or a lease for this owner. */
     private boolean mayBeKnown;
@@ -30,7 +33,14 @@ final class Waiter {
     private CompletableFuture<Object> blocked = CompletableFuture.completedFuture(null);
 
     /** {@code onRefusal} hears why the server granted nothing at the deadline, unless another holder is the reason. */
-    Waiter(Session session, String name, LockOptions options, Deadline deadline, Consumer<String> onRefusal) {
+    Waiter(
+            Session session,
+            String name,
+            LockOptions options,
+            Deadline deadline,
+            Consumer<String> onRefusal,
+            Consumer<String> log) {
+        this.log = log;
         this.onRefusal = onRefusal;
         this.deadline = deadline;
         this.session = session;
@@ -71,6 +81,7 @@ final class Waiter {
                 if (deadline.hasPassed()) {
                     return ask(request); // tells a lock that is held from a server that is down
                 }
+                ticket.returnIfSteppedOut();
                 if (!ticket.isFirst()) {
                     ticket.sleep(deadline.orEarlier(session.after(SLICE)));
                     continue;
@@ -132,10 +143,20 @@ final class Waiter {
     }
 
     private void pauseAfter(UnavailableException outage, LocalQueues.Ticket ticket) throws InterruptedException {
-        session.warnOfOutage(name, outage);
+        session.warnOfOutage(name, outage, line -> warn(line, ticket));
         ticket.sleep(deadline.orEarlier(session.after(RETRY_PAUSE.plus(session.queues.pollInterval()))));
         if (deadline.hasPassed()) {
             throw outage;
+        }
+    }
+
+    /** A stalled log must not hold up the waiters behind this one. */
+    private void warn(String line, LocalQueues.Ticket ticket) {
+        Future<?> stepOut = session.schedule(session.after(LOG_PATIENCE), ticket::stepOut);
+        try {
+            log.accept(line);
+        } finally {
+            stepOut.cancel(false);
         }
     }
 

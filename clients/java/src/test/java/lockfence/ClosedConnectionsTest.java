@@ -4,14 +4,18 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import java.util.Set;
 import java.util.concurrent.atomic.AtomicInteger;
+import lockfence.conformance.JedisClients;
 import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import org.junit.jupiter.api.Test;
 import redis.clients.jedis.CommandObject;
-import redis.clients.jedis.RedisClient;
+import redis.clients.jedis.HostAndPort;
+import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.exceptions.JedisConnectionException;
 import redis.clients.jedis.executors.CommandExecutor;
 
@@ -20,11 +24,12 @@ class ClosedConnectionsTest extends Scenario {
     @Test
     void requestsGoPastClosedIdleConnections() throws Exception {
         Server server = server();
-        RedisClient client = own(RedisClient.create(Server.HOST, server.port()));
+        UnifiedJedis client = own(JedisClients.single(server.port()));
         Lockfence locks = own(JedisLockfence.create(client));
+        var pool = JedisInternals.poolsOf(client).get(0);
         Runnable closeIdle = () -> {
-            client.getPool().clear();
-            client.getPool().addObjects(JedisDriver.DEFAULT_POOL_SIZE);
+            pool.clear();
+            pool.addObjects(JedisDriver.DEFAULT_POOL_SIZE);
             assertTrue((Long) server.send("CLIENT", "KILL", "TYPE", "normal") > 2);
         };
 
@@ -67,6 +72,7 @@ class ClosedConnectionsTest extends Scenario {
 
     @Test
     void aRequestThatABreakerRefusesHasNotRunAndIsNotRepeated() throws Exception {
+        assumeTrue(JedisClients.HAS_BUILDERS);
         AtomicInteger refused = new AtomicInteger();
         CommandExecutor breaker = new CommandExecutor() {
             @Override
@@ -78,10 +84,9 @@ class ClosedConnectionsTest extends Scenario {
             @Override
             public void close() {}
         };
-        Lockfence locks = JedisLockfence.create(own(RedisClient.builder()
-                .hostAndPort(Server.HOST, server().port())
-                .commandExecutor(breaker)
-                .build()));
+        var builder = JedisClients.Builders.of("single", Set.of(new HostAndPort(Server.HOST, server().port())));
+        builder.commandExecutor(breaker);
+        Lockfence locks = JedisLockfence.create(own(builder.build()));
         assertFalse(assertThrows(UnavailableException.class, () -> locks.tryAcquire("a"))
                 .mayHaveRun());
         locks.close();

@@ -1,5 +1,6 @@
 package lockfence;
 
+import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -8,11 +9,15 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
+import java.util.concurrent.TimeUnit;
 import java.util.regex.Pattern;
 import lockfence.kit.Programs;
+import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
+import lockfence.kit.Task;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 
 /** Programs outside of the checkout, with the jar. */
@@ -26,13 +31,80 @@ class JarTest extends Scenario {
     void theReadmeRunsAsPastedOnOneServerAndOnACluster() throws Exception {
         List<String> code = blocksOfReadme("java");
         String lastLine = "// charged\n";
-        Files.writeString(folder.resolve("Main.java"), code.get(0).replace(lastLine, lastLine + code.get(1)));
+        Server managed = own(Server.start());
+        String examples =
+                code.get(1) + code.get(4).replace("localhost:6379", Server.HOST + ":" + managed.port()) + code.get(5);
+        Files.writeString(folder.resolve("Main.java"), code.get(0).replace(lastLine, lastLine + examples));
         String driver = blocksOfReadme("xml").get(0).replaceFirst("(?s).*?</dependency>", "");
         String path = classPathOf("<dependencies>" + driver + "</dependencies>");
-        for (Server server : List.of(server(), cluster().get(0))) {
+        Server single = server();
+        for (Server server : List.of(single, cluster().get(0))) {
             String output = Programs.run(folder, Programs.java(path, "Main.java", Server.HOST + ":" + server.port()));
             assertTrue(output.endsWith("charged\ncharged\nexporting"), output);
         }
+        assertEquals(List.of("shipped", "1"), managed.send("MGET", "{order:7}:state", "{order:7}:parcels"));
+        assertEquals("encoded", single.send("GET", "{video:9}:state"));
+    }
+
+    @Test
+    void theReadmesJobWaitsOutAPauseAndRunsOnce() throws Exception {
+        String program = """
+                import java.time.Duration;
+                import lockfence.*;
+                import org.springframework.scheduling.annotation.Scheduled;
+
+                public record Job(Lockfence locks, String render) {
+                    public static void main(String[] arguments) throws InterruptedException {
+                        try (var jedis = redis.clients.jedis.RedisClient.create(arguments[0]);
+                                Lockfence locks = JedisLockfence.create(jedis)) {
+                            new Job(locks, arguments[1]).report();
+                        }
+                    }
+                    %s
+                }
+                """.formatted(blocksOfReadme("java").get(7));
+        Files.writeString(folder.resolve("Job.java"), program);
+        Files.writeString(folder.resolve("Impatient.java"), program.replace("ofMinutes(1)", "ofMillis(100)"));
+        Server primary = server();
+        String address = "redis://" + Server.HOST + ":" + primary.port();
+        replicate(primary, Duration.ZERO).kill();
+        eventually(() -> primary.send("INFO", "lockfence").toString().contains("replica_wait_state:paused"));
+        Task<String> first =
+                Task.start(() -> Programs.run(folder, Programs.java(path -> true, "Job.java", address, "first")));
+        eventually(() -> first.future().isDone() || primary.count("lock:{report}", "waiters") == 1);
+        primary.send("CONFIG", "SET", "lockfence.replica-wait-ms", 0);
+        first.result();
+        String second = Programs.run(folder, Programs.java(path -> true, "Impatient.java", address, "second"));
+        assertTrue(second.contains("another client holds"), second);
+        assertEquals("first", primary.send("GET", "{report}:text"));
+    }
+
+    /** Kotlin's compiler needs ten seconds of CPU, which takes minutes on a busy machine. */
+    @Test
+    @Timeout(value = 6, unit = TimeUnit.MINUTES)
+    void theReadmesWithLockServesCoroutines() throws Exception {
+        Files.writeString(
+                folder.resolve("WithLock.kt"), blocksOfReadme("kotlin").get(0));
+        String kotlin = classPathOf("""
+                <dependencies>
+                  <dependency>
+                    <groupId>org.jetbrains.kotlin</groupId><artifactId>kotlin-compiler-embeddable</artifactId>
+                    <version>2.2.20</version>
+                  </dependency>
+                  <dependency>
+                    <groupId>org.jetbrains.kotlinx</groupId><artifactId>kotlinx-coroutines-core-jvm</artifactId>
+                    <version>1.10.2</version>
+                  </dependency>
+                </dependencies>
+                """);
+        String path = String.join(File.pathSeparator, ".", kotlin, System.getProperty("java.class.path"));
+        List<String> compiler = Programs.java(kotlin, "org.jetbrains.kotlin.cli.jvm.K2JVMCompiler");
+        compiler.addAll(List.of("-Werror", "-no-stdlib", "-cp", path, "WithLock.kt", PROGRAMS + "/Coroutines.kt"));
+        Programs.run(folder, compiler);
+        Server server = server();
+        Programs.run(folder, Programs.java(path, "CoroutinesKt", "" + server.port()));
+        assertEquals("200", server.send("GET", "turns"));
+        assertEquals(0, server.count("cancelled", "holders"));
     }
 
     /** Boot 3.2 has the oldest drivers that the README names. */
@@ -51,9 +123,29 @@ class JarTest extends Scenario {
                 """);
         Server single = server();
         Server cluster = clusterOfOne();
-        Programs.run(folder, Programs.java(path, PROGRAMS + "/OnBoot3.java", "" + single.port(), "" + cluster.port()));
+        List<String> command = Programs.java(path, PROGRAMS + "/OnBoot3.java", "" + single.port(), "" + cluster.port());
+        for (int driver = 0; driver < 2; driver++) {
+            Proxy proxy = own(new Proxy(single));
+            proxy.loseReplyOf("INCR");
+            command.add("" + proxy.port());
+        }
+        Programs.run(folder, command);
+        assertEquals("2", single.send("GET", "unanswered"));
         assertEquals("6", single.send("GET", "{a}n"));
         assertEquals("4", cluster.send("GET", "{a}n"));
+        Programs.run(
+                folder, Programs.java(path, PROGRAMS + "/AwaitedJobs.java", "" + single.port(), "" + cluster.port()));
+    }
+
+    @Test
+    void noWriteOfAnAwaitedJobFailsAtSpringsShutdown() throws Exception {
+        Server single = server();
+        Server cluster = clusterOfOne();
+        Programs.run(
+                folder,
+                Programs.java(path -> true, PROGRAMS + "/AwaitedJobs.java", "" + single.port(), "" + cluster.port()));
+        assertEquals("done", single.send("GET", "{a}state"));
+        assertEquals("done", cluster.send("GET", "{a}state"));
     }
 
     @Test
@@ -80,6 +172,12 @@ class JarTest extends Scenario {
     void aProgramForVersion130Works() throws Exception {
         List<String> command = Programs.java(path -> true, PROGRAMS + "/Version130.java", "" + server().port());
         assertTrue(Programs.run(folder, command).contains("all as in 1.3.0"));
+    }
+
+    @Test
+    void aProgramForVersion150Works() throws Exception {
+        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version150.java", "" + server().port());
+        assertTrue(Programs.run(folder, command).contains("all as in 1.5.0"));
     }
 
     private static List<String> blocksOfReadme(String language) throws Exception {

@@ -14,17 +14,18 @@ import java.util.List;
 import java.util.Locale;
 import java.util.jar.JarEntry;
 import java.util.jar.JarFile;
+import lockfence.conformance.JedisClients;
 import lockfence.kit.Programs;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
-import redis.clients.jedis.RedisClient;
 import redis.clients.jedis.UnifiedJedis;
 
 /** A Jedis whose private fields have other names. */
 class JedisInternalsTest extends Scenario {
-    private static final List<String> FIELDS = List.of("provider", "executor", "maxAttempts", "pool");
+    private static final List<String> FIELDS =
+            List.of("provider", "executor", "maxAttempts", "pool", "dataSource", "connection");
 
     @Test
     void locksWorkAndEachFieldGetsOneWarning(@TempDir Path folder) throws Exception {
@@ -71,7 +72,7 @@ class JedisInternalsTest extends Scenario {
     static final class Main {
         public static void main(String[] arguments) throws InterruptedException {
             for (int round = 0; round < 2; round++) {
-                try (RedisClient client = RedisClient.create(Server.HOST, Integer.parseInt(arguments[0]));
+                try (UnifiedJedis client = JedisClients.single(Integer.parseInt(arguments[0]));
                         Lockfence locks = JedisLockfence.create(client);
                         HeldLock lock = locks.acquire("a")) {
                     lock.call("INCR", "n");

@@ -9,6 +9,7 @@ import io.lettuce.core.RedisURI;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Queue;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import lockfence.LettucePool.Link;
 import lockfence.kit.Scenario;
@@ -21,7 +22,10 @@ class LettucePoolTest extends Scenario {
         RedisClient client = own(RedisClient.create(RedisURI.create(Server.HOST, server().port())));
         Queue<Runnable> sweeps = new ConcurrentLinkedQueue<>();
         List<Link> links = new ArrayList<>();
-        LettucePool pool = new LettucePool(() -> client, link -> {}, sweeps::add);
+        LettucePool pool = new LettucePool(() -> client, link -> {}, sweep -> {
+            sweeps.add(sweep);
+            return new CompletableFuture<>();
+        });
         own(() -> pool.close().get());
         eventually(() -> {
             pool.borrow().ifPresent(links::add);

@@ -62,6 +62,7 @@ class PlainCommandsTest extends Scenario {
                 options.remove(Option.REFUSING_HOOK);
             }
         }
+        options.removeIf(option -> !Tuned.supports(driver, option));
         return options;
     }
 

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import io.lettuce.core.cluster.ClusterClientOptions;
 import io.lettuce.core.cluster.RedisClusterClient;
@@ -14,6 +15,7 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.IntStream;
+import lockfence.conformance.JedisClients;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
@@ -25,10 +27,10 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import redis.clients.jedis.ConnectionPoolConfig;
+import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.JedisPool;
 import redis.clients.jedis.JedisPoolConfig;
-import redis.clients.jedis.RedisClient;
 
 /** Servers that stall, die or move, with clients on their default options. */
 class RecoveryTest extends Scenario {
@@ -104,13 +106,12 @@ class RecoveryTest extends Scenario {
     @ParameterizedTest
     @CsvSource({"5, LOCK.ACQUIRE", "5, LOCK.INFO", "5, FENCE.CHECK", "6, LOCK.INFO"})
     void jedisRepeatsARequestInAStallOnlyIfItsAttemptsWereRaised(int attempts, String command) throws Exception {
+        assumeTrue(JedisClients.HAS_BUILDERS);
         Server server = clusterOfOne();
         Proxy proxy = own(new Proxy(server));
         server.send("CONFIG", "SET", "cluster-announce-port", proxy.port());
-        Lockfence locks = own(JedisLockfence.create(own(redis.clients.jedis.RedisClusterClient.builder()
-                .nodes(Set.of(new HostAndPort(Server.HOST, proxy.port())))
-                .maxAttempts(attempts)
-                .build())));
+        HostAndPort node = new HostAndPort(Server.HOST, proxy.port());
+        Lockfence locks = own(JedisLockfence.create(own(JedisClients.Builders.clusterWithAttempts(node, attempts))));
         HeldLock lock = locks.acquire("a", LONG);
         // The proxy swallows one request, so a second attempt succeeds.
         var unused = proxy.swallow(command.equals("FENCE.CHECK") ? "*3\r\n$11\r\nFENCE.CHECK" : command);
@@ -147,11 +148,10 @@ class RecoveryTest extends Scenario {
         if (driver.equals("jedis")) {
             ConnectionPoolConfig size = new ConnectionPoolConfig();
             size.setMaxTotal(-1);
-            var client = own(RedisClient.builder()
-                    .hostAndPort(Server.HOST, address.port())
-                    .poolConfig(size)
-                    .build());
-            client.getPool().addObjects(8);
+            var config = DefaultJedisClientConfig.builder().build();
+            var client = own(
+                    JedisClients.create("single", Set.of(new HostAndPort(Server.HOST, address.port())), config, size));
+            JedisInternals.poolsOf(client).get(0).addObjects(8);
             locks = own(JedisLockfence.create(client));
         } else if (driver.equals("jedis pool")) {
             JedisPool pool = own(new JedisPool(new JedisPoolConfig(), Server.HOST, address.port()));

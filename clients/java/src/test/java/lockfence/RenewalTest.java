@@ -16,6 +16,8 @@ import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
+import lockfence.kit.Tuned;
+import org.junit.jupiter.api.Test;
 
 class RenewalTest extends Scenario {
     @EachDriver
@@ -99,6 +101,24 @@ class RenewalTest extends Scenario {
         proxy.endDelay();
         release.result();
         eventually(() -> server.statistic("cmdstat_lock.extend:calls=") >= 2);
+        assertTrue(server.count("a", "ttl-ms") > HOUR.toMillis() / 2);
+    }
+
+    @Test
+    void aRenewalThatArrivesAfterTheReleaseDoesNotCutTheMinimumTime() throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        CountDownLatch delayed = proxy.delay("LOCK.EXTEND");
+        HeldLock lock = own(new Tuned("jedis", "single", Tuned.Option.NO_TIMEOUT).connect(proxy.port()))
+                .locks()
+                .acquire("a", LONG.ttl(Duration.ofSeconds(8)).holdAtLeast(HOUR));
+        delayed.await();
+        Task<Object> release = Task.start(Executors.callable(lock::close));
+        eventually(() -> server.count("a", "ttl-ms") > HOUR.toMillis() / 2);
+        server.send("CONFIG", "RESETSTAT");
+        proxy.endDelay();
+        release.result();
+        assertEquals(2, server.statistic("cmdstat_lock.extend:calls="));
         assertTrue(server.count("a", "ttl-ms") > HOUR.toMillis() / 2);
     }
 

@@ -8,9 +8,11 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
+import lockfence.conformance.JedisClients;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
@@ -18,10 +20,12 @@ import lockfence.kit.Server;
 import lockfence.kit.Task;
 import lockfence.kit.Tuned;
 import lockfence.kit.Tuned.Option;
+import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
+import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
-import redis.clients.jedis.RedisClient;
+import redis.clients.jedis.UnifiedJedis;
 
 /** A primary with {@code lockfence.replica-wait-ms}. With its only replica stopped, it pauses until that is back. */
 class ReplicasTest extends Scenario {
@@ -71,7 +75,7 @@ class ReplicasTest extends Scenario {
     @Test
     void onlyOkConfirmsATransaction() throws Exception {
         start(Duration.ZERO);
-        RedisClient client = own(RedisClient.create(Server.HOST, primary.port()));
+        UnifiedJedis client = own(JedisClients.single(primary.port()));
         Driver queueing = new JedisDriver(client, JedisDriver.DEFAULT_POOL_SIZE, work -> {
             Object reply = work.apply(client);
             return reply instanceof byte[] text && Replies.decode(text).equals("OK") ? "QUEUED" : reply;
@@ -132,6 +136,35 @@ class ReplicasTest extends Scenario {
         unconfirmed.result();
         assertEquals(1, primary.count("free", "grants"));
         eventually(() -> held.remaining().toSeconds() > 8);
+    }
+
+    @EachDriver
+    void callsThatDoNotWaitFailInAPauseAndCanBeRepeated(String driver) throws Exception {
+        start(Duration.ZERO);
+        Lockfence locks = connect(driver, primary);
+        HeldLock held = locks.acquire("held", LONG);
+        String detached = locks.acquire("detached", LONG).detach();
+        var shedLock = new DefaultLockingTaskExecutor(new LockfenceLockProvider(locks));
+        Runnable job = () -> primary.send("INCR", "runs");
+        List<Runnable> calls = List.of(
+                () -> shedLock.executeWithLock(job, new LockConfiguration(Instant.now(), "job", HOUR, Duration.ZERO)),
+                () -> locks.tryAcquire("free").orElseThrow().close(),
+                () -> assertTrue(locks.getLock("reentrant").tryLock()),
+                () -> locks.resume(detached).close(),
+                () -> held.fence(locks),
+                () -> held.call("GET", "n"),
+                () -> held.write("key", 1),
+                () -> held.transaction(tx -> tx.call("INCR", "n")),
+                held::check,
+                held::detach);
+        replica.kill();
+        awaitState("paused");
+        for (Runnable call : calls) {
+            assertFalse(assertThrows(UnavailableException.class, call::run).mayHaveRun());
+        }
+        primary.send("CONFIG", "SET", "lockfence.replica-wait-ms", 0);
+        calls.forEach(Runnable::run);
+        assertEquals(List.of("1", "1"), primary.send("MGET", "runs", "n"));
     }
 
     @EachDriver

@@ -13,6 +13,7 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
 import lockfence.conformance.Clients;
+import lockfence.conformance.JedisClients;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Programs;
 import lockfence.kit.Scenario;
@@ -101,7 +102,7 @@ class SetupTest extends Scenario {
         Lockfence locks = own(
                 driver.equals("lettuce")
                         ? LettuceLockfence.create(own(RedisClient.create(url)))
-                        : JedisLockfence.create(own(redis.clients.jedis.RedisClient.create(url))));
+                        : JedisLockfence.create(own(JedisClients.fromUrl(url))));
         assertNames("certificate", () -> locks.acquire("a", PATIENT));
     }
 

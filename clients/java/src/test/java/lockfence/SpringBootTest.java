@@ -6,20 +6,27 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
+import java.lang.reflect.Method;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.time.Instant;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
 import lockfence.app.Application;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Programs;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
+import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
+import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.beans.factory.DisposableBean;
+import org.springframework.context.SmartLifecycle;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.data.redis.connection.RedisConnectionFactory;
 import org.springframework.data.redis.connection.RedisStandaloneConfiguration;
@@ -91,6 +98,92 @@ class SpringBootTest extends Scenario {
         assertEquals("resigned", server.send("GET", "state"));
         assertEquals(0, server.count("leader", "holders"));
         assertFalse(factory.isRunning());
+    }
+
+    @EachDriver
+    void aShedLockJobHasAFenceOnTheFactorysServer(String driver) throws Exception {
+        Server plain = own(Server.start());
+        var settings = new RedisStandaloneConfiguration(Server.HOST, plain.port());
+        var factory = driver.equals("lettuce")
+                ? new LettuceConnectionFactory(settings)
+                : new JedisConnectionFactory(settings);
+        factory.afterPropertiesSet();
+        own(() -> factory.destroy());
+        Lockfence data = own(SpringLockfence.create(factory));
+        Runnable job = () -> LockfenceLockProvider.currentLock().fence(data).write("text", "done");
+        new DefaultLockingTaskExecutor(new LockfenceLockProvider(connect(driver, server()), "shop"))
+                .executeWithLock(job, new LockConfiguration(Instant.now(), "report", HOUR, Duration.ZERO));
+        assertEquals(2L, plain.send("EXISTS", "text", "fence:shop:report"));
+    }
+
+    @Test
+    void aBeanThatUsesLocksStopsInItsOwnPhase() throws Exception {
+        var factory = new JedisConnectionFactory(new RedisStandaloneConfiguration(Server.HOST, server().port()));
+        List<Integer> stopped = new ArrayList<>();
+        try (var context = new AnnotationConfigApplicationContext()) {
+            context.registerBean("redis", RedisConnectionFactory.class, () -> factory);
+            context.registerBean(
+                    "locks",
+                    Lockfence.class,
+                    () -> SpringLockfence.create(factory),
+                    bean -> bean.setDependsOn("redis"));
+            context.registerBean("leader", Part.class, () -> new Part(-2, stopped), bean -> bean.setDependsOn("locks"));
+            context.registerBean("worker", Part.class, () -> new Part(-1, stopped));
+            context.refresh();
+        }
+        assertEquals(List.of(-1, -2), stopped);
+    }
+
+    @Test
+    void theFactoryStartsAgainInItsOwnPhase() throws Exception {
+        var factory = new JedisConnectionFactory(new RedisStandaloneConfiguration(Server.HOST, server().port()));
+        List<Boolean> factoryRan = new ArrayList<>();
+        try (var context = new AnnotationConfigApplicationContext()) {
+            context.registerBean("redis", RedisConnectionFactory.class, () -> factory);
+            context.registerBean("locks", Lockfence.class, () -> SpringLockfence.create(factory));
+            Part earlier = new Part(-1, new ArrayList<>(), () -> factoryRan.add(factory.isRunning()));
+            context.registerBean("earlier", Part.class, () -> earlier);
+            context.refresh();
+            context.stop();
+            context.start();
+        }
+        assertEquals(List.of(false), factoryRan);
+    }
+
+    private record Part(int phase, List<Integer> stopped, Runnable onStart) implements SmartLifecycle {
+        Part(int phase, List<Integer> stopped) {
+            this(phase, stopped, () -> {});
+        }
+
+        @Override
+        public int getPhase() {
+            return phase;
+        }
+
+        @Override
+        public boolean isRunning() {
+            return !stopped.contains(phase);
+        }
+
+        @Override
+        public void start() {
+            onStart.run();
+        }
+
+        @Override
+        public void stop() {
+            stopped.add(phase);
+        }
+    }
+
+    /** The compiler does not ask for a method that has a default. */
+    @Test
+    void springsDriverPassesEveryMethodOn() {
+        assertEquals(
+                List.of(),
+                Stream.of(SpringDriver.class.getMethods())
+                        .filter(Method::isDefault)
+                        .toList());
     }
 
     /** Holds a lock for as long as its application runs. */

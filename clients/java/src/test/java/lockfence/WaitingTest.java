@@ -13,6 +13,7 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.stream.IntStream;
+import lockfence.conformance.JedisClients;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
@@ -22,7 +23,7 @@ import lockfence.kit.Tuned;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
-import redis.clients.jedis.RedisClient;
+import redis.clients.jedis.UnifiedJedis;
 
 class WaitingTest extends Scenario {
     private static final int CROWD = 1000;
@@ -194,7 +195,7 @@ class WaitingTest extends Scenario {
     /** Each check of a lease reads the clock. */
     @Test
     void aGroupDoesNotCheckAllItsLeasesForEachFreeLock() throws Exception {
-        RedisClient client = own(RedisClient.create(Server.HOST, server().port()));
+        UnifiedJedis client = own(JedisClients.single(server().port()));
         Driver driver = new JedisDriver(client, JedisDriver.DEFAULT_POOL_SIZE, work -> work.apply(client));
         Thread caller = Thread.currentThread();
         AtomicLong readings = new AtomicLong();

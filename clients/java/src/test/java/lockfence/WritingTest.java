@@ -9,18 +9,25 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.util.Arrays;
 import java.util.List;
+import java.util.Set;
 import java.util.concurrent.Future;
+import lockfence.conformance.JedisClients;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Tuned;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import redis.clients.jedis.ConnectionPoolConfig;
+import redis.clients.jedis.DefaultJedisClientConfig;
+import redis.clients.jedis.HostAndPort;
 
 class WritingTest extends Scenario {
     @EachDriver
@@ -153,6 +160,31 @@ class WritingTest extends Scenario {
         assertNull(server.send("GET", "n"));
     }
 
+    /** The former primary answers this client's reads, so only a write learns of the failover. */
+    @Test
+    void aWriteFollowsAPlannedFailoverAlthoughJedisMayReadFromReplicas() throws Exception {
+        assumeTrue(JedisClients.HAS_BUILDERS, "the oldest Jedis cannot read from replicas");
+        Server next = server("--cluster-enabled", "yes", "--repl-diskless-sync", "no");
+        Server former = clusterOfOne();
+        former.send("CONFIG", "SET", "repl-diskless-sync", "no");
+        Object bus = ((List<?>) former.send("CONFIG", "GET", "cluster-port")).get(1);
+        former.send("CLUSTER", "SET-CONFIG-EPOCH", 1); // after a collision of epochs, the takeover could lose
+        next.send("CLUSTER", "MEET", Server.HOST, former.port(), bus);
+        eventually(() -> succeeds(() -> next.send("CLUSTER", "REPLICATE", former.send("CLUSTER", "MYID"))));
+        var config = DefaultJedisClientConfig.builder()
+                .readOnlyForRedisClusterReplicas()
+                .build();
+        var nodes = Set.of(new HostAndPort(Server.HOST, former.port()));
+        var client = own(JedisClients.create("cluster", nodes, config, new ConnectionPoolConfig()));
+        HeldLock lock = own(JedisLockfence.create(client)).acquire("{a}", LONG);
+        eventually(() -> next.send("DBSIZE").equals(former.send("DBSIZE")));
+        next.send("CLUSTER", "FAILOVER", "TAKEOVER");
+        eventually(() -> former.send("INFO", "replication").toString().contains("master_link_status:up"));
+        awaitCluster(next);
+        assertEquals(1L, lock.call("INCR", "{a}n"));
+        assertEquals("1", next.send("GET", "{a}n"));
+    }
+
     @EachDriver
     void aWriteFollowsItsSlotToAnotherNode(String driver) throws Exception {
         List<Server> nodes = cluster();
@@ -160,11 +192,14 @@ class WritingTest extends Scenario {
         Server to = nodes.get(1);
         Lockfence locks = connect(driver, "cluster", from.port());
         HeldLock lock = locks.acquire("{d}", LONG);
+        lock.write("{d}asked", 0);
         Object slot = from.send("CLUSTER", "KEYSLOT", "{d}");
         Object target = to.send("CLUSTER", "MYID");
         to.send("CLUSTER", "SETSLOT", slot, "IMPORTING", from.send("CLUSTER", "MYID"));
         from.send("CLUSTER", "SETSLOT", slot, "MIGRATING", target);
-        from.send("MIGRATE", Server.HOST, to.port(), "{d}", 0, 60_000);
+        from.send("MIGRATE", Server.HOST, to.port(), "", 0, 60_000, "KEYS", "{d}", "{d}asked");
+        assertEquals(1L, lock.call("INCR", "{d}asked"));
+        assertEquals(List.of(2L), lock.transaction(tx -> tx.call("INCR", "{d}asked")));
         to.send("CLUSTER", "SETSLOT", slot, "NODE", target);
         from.send("CLUSTER", "SETSLOT", slot, "NODE", target);
         assertEquals(1L, lock.call("INCR", "{d}n"));

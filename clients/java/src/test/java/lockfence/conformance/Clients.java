@@ -9,12 +9,8 @@ import java.util.Set;
 import lockfence.JedisLockfence;
 import lockfence.LettuceLockfence;
 import lockfence.Lockfence;
-import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
-import redis.clients.jedis.RedisClient;
-import redis.clients.jedis.RedisClusterClient;
-import redis.clients.jedis.RedisSentinelClient;
-import redis.clients.jedis.csc.CacheConfig;
+import redis.clients.jedis.UnifiedJedis;
 
 /** A Lockfence on a driver's default settings. Closing it also closes the driver's client. */
 public record Clients(Lockfence locks, Runnable closeClient) implements AutoCloseable {
@@ -26,15 +22,10 @@ public record Clients(Lockfence locks, Runnable closeClient) implements AutoClos
         return driver.equals("lettuce") ? lettuce(topology, addresses) : jedis(topology, addresses);
     }
 
-    static RedisClient singleJedis(String server, boolean hasCache) {
-        if (!hasCache) {
-            return RedisClient.create(address(server));
-        }
-        return RedisClient.builder()
-                .hostAndPort(address(server))
-                .clientConfig(DefaultJedisClientConfig.builder().resp3().build())
-                .cacheConfig(CacheConfig.builder().build())
-                .build();
+    static UnifiedJedis singleJedis(String server, boolean hasCache) {
+        return hasCache
+                ? JedisClients.Builders.withCache(address(server))
+                : JedisClients.create("single", Set.of(address(server)));
     }
 
     private static HostAndPort address(String server) {
@@ -65,14 +56,7 @@ public record Clients(Lockfence locks, Runnable closeClient) implements AutoClos
     }
 
     private static Clients jedis(String topology, List<HostAndPort> addresses) {
-        Set<HostAndPort> all = addresses.stream().collect(toSet());
-        var client = switch (topology) {
-            case "cluster" -> RedisClusterClient.create(all);
-            case "sentinel" ->
-                RedisSentinelClient.builder().masterName(PRIMARY).sentinels(all).build();
-            case "single" -> RedisClient.create(addresses.get(0));
-            default -> throw new IllegalArgumentException("unknown topology " + topology);
-        };
+        UnifiedJedis client = JedisClients.create(topology, addresses.stream().collect(toSet()));
         return new Clients(JedisLockfence.create(client), client::close);
     }
 

@@ -27,6 +27,9 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.BiFunction;
+import java.util.function.Consumer;
+import lockfence.Fence;
 import lockfence.HeldLock;
 import lockfence.JedisLockfence;
 import lockfence.LockHeldException;
@@ -34,23 +37,32 @@ import lockfence.LockInfo;
 import lockfence.LockOptions;
 import lockfence.Lockfence;
 import lockfence.SqlFence;
+import lockfence.Transaction;
 import lockfence.UnavailableException;
-import redis.clients.jedis.RedisClient;
+import redis.clients.jedis.UnifiedJedis;
 
 /** Uses the library as a test in clients/conformance tells it. Arguments: lettuce|jedis topology server… */
 public final class Worker {
     private static final Gson JSON = new GsonBuilder().serializeNulls().create();
 
+    /** The client of the latest fence, by its topology and servers. */
+    private static final Map<String, Clients> DATA = new HashMap<>();
+
+    private final String driver;
     private final Lockfence locks;
     /** The user's client if it is Jedis on one server, or null. */
-    private final RedisClient jedis;
+    private final UnifiedJedis jedis;
 
     private final Operations operations = new Operations();
     private final LockOptions defaults;
     private HeldLock lock;
+    /** Null while writes go through the lock. */
+    private Fence fence;
+
     private Connection sql;
 
-    private Worker(Lockfence locks, RedisClient jedis, LockOptions defaults) {
+    private Worker(String driver, Lockfence locks, UnifiedJedis jedis, LockOptions defaults) {
+        this.driver = driver;
         this.locks = locks;
         this.jedis = jedis;
         this.defaults = defaults;
@@ -60,10 +72,11 @@ public final class Worker {
         String driver = arguments[0];
         List<String> servers = List.of(arguments).subList(2, arguments.length);
         LockOptions options = LockOptions.defaults();
-        RedisClient jedis = driver.equals("jedis") && arguments[1].equals("single")
+        UnifiedJedis jedis = driver.equals("jedis") && arguments[1].equals("single")
                 ? Clients.singleJedis(servers.get(0), System.getenv("CLIENT_CACHE") != null)
                 : null;
         Worker worker = new Worker(
+                driver,
                 jedis == null ? Clients.connect(driver, arguments[1], servers).locks() : JedisLockfence.create(jedis),
                 jedis,
                 System.getenv("DEFAULT_HOLDER") == null ? options.holder(driver) : options);
@@ -98,10 +111,18 @@ public final class Worker {
     private Object run(String request, JsonObject arguments) throws InterruptedException, SQLException {
         switch (request) {
             case "acquire" -> {
-                lock = locks.acquire(text(arguments, "name"), optionsOf(arguments));
+                hold(locks.acquire(text(arguments, "name"), optionsOf(arguments)));
                 return lock.token();
             }
-            case "acquire_all" -> lock = locks.acquireAll(texts(arguments.get("names")), optionsOf(arguments));
+            case "acquire_all" -> hold(locks.acquireAll(texts(arguments.get("names")), optionsOf(arguments)));
+            case "resume" -> {
+                hold(locks.resume(text(arguments, "text")));
+                return lock.token();
+            }
+            case "detach" -> {
+                return lock.detach();
+            }
+            case "fence" -> fence = fenceOf(lock, arguments);
             case "release" -> lock.close();
             case "retake" -> {
                 return retake(text(arguments, "name"), arguments.get("times").getAsInt());
@@ -110,7 +131,7 @@ public final class Worker {
                 return rush(arguments);
             }
             case "burst" -> {
-                return burst(texts(arguments.get("names")), optionsOf(arguments));
+                return burst(texts(arguments.get("names")), arguments);
             }
             case "get" -> {
                 return jedis.get(text(arguments, "key"));
@@ -125,16 +146,16 @@ public final class Worker {
             }
             case "turn" -> {
                 try (HeldLock held = locks.acquire(text(arguments, "name"), optionsOf(arguments))) {
-                    return call(held, texts(arguments.get("words")));
+                    return call(held::call, texts(arguments.get("words")));
                 }
             }
             case "call" -> {
-                return call(lock, texts(arguments.get("words")));
+                return call(fence == null ? lock::call : fence::call, texts(arguments.get("words")));
             }
             case "lost" -> {
                 return !lock.isHeld();
             }
-            case "write" -> lock.write(text(arguments, "key"), text(arguments, "value"));
+            case "write" -> write(text(arguments, "key"), text(arguments, "value"));
             case "transaction" -> {
                 return transaction(arguments.getAsJsonArray("commands"));
             }
@@ -156,8 +177,9 @@ public final class Worker {
 
     /** The operations run on a copy of this worker, so that they keep the present lock. */
     private void start(JsonArray all) {
-        Worker copy = new Worker(locks, jedis, defaults);
+        Worker copy = new Worker(driver, locks, jedis, defaults);
         copy.lock = lock;
+        copy.fence = fence;
         for (JsonElement each : all) {
             JsonArray operation = each.getAsJsonArray();
             int number = operation.get(0).getAsInt();
@@ -167,8 +189,45 @@ public final class Worker {
         }
     }
 
-    private static Object call(HeldLock held, List<String> words) {
-        return held.call(words.get(0), words.subList(1, words.size()).toArray());
+    private void hold(HeldLock taken) {
+        lock = taken;
+        fence = null;
+    }
+
+    private Fence fenceOf(HeldLock held, JsonObject arguments) {
+        String topology =
+                given(arguments, "topology").map(JsonElement::getAsString).orElse("single");
+        Lockfence data = given(arguments, "servers")
+                .map(Worker::texts)
+                .or(() -> given(arguments, "port").map(port -> List.of(port.getAsString())))
+                .map(servers -> connectData(driver, topology, servers))
+                .orElse(locks);
+        return millis(arguments, "expiry")
+                .map(expiry -> held.fence(data, expiry))
+                .orElseGet(() -> held.fence(data));
+    }
+
+    /** Closes the previous client, which would go on dialling the server of a test that has ended. */
+    private static synchronized Lockfence connectData(String driver, String topology, List<String> servers) {
+        String key = topology + servers;
+        if (!DATA.containsKey(key)) {
+            DATA.values().forEach(Clients::close);
+            DATA.clear();
+            DATA.put(key, Clients.connect(driver, topology, servers));
+        }
+        return DATA.get(key).locks();
+    }
+
+    private void write(String key, String value) {
+        if (fence == null) {
+            lock.write(key, value);
+        } else {
+            fence.write(key, value);
+        }
+    }
+
+    private static Object call(BiFunction<String, Object[], Object> caller, List<String> words) {
+        return caller.apply(words.get(0), words.subList(1, words.size()).toArray());
     }
 
     private LockOptions optionsOf(JsonObject arguments) {
@@ -224,9 +283,9 @@ public final class Worker {
                 .execute(thread::interrupt);
     }
 
-    private List<Map<String, Object>> burst(List<String> names, LockOptions options) {
+    private List<Map<String, Object>> burst(List<String> names, JsonObject arguments) {
         List<CompletableFuture<Map<String, Object>>> requests = names.stream()
-                .map(name -> CompletableFuture.supplyAsync(() -> countOnce(name, options), Worker::startThread))
+                .map(name -> CompletableFuture.supplyAsync(() -> countOnce(name, arguments), Worker::startThread))
                 .toList();
         return requests.stream().map(CompletableFuture::join).toList();
     }
@@ -235,11 +294,13 @@ public final class Worker {
         new Thread(task).start();
     }
 
-    private Map<String, Object> countOnce(String name, LockOptions options) {
+    private Map<String, Object> countOnce(String name, JsonObject arguments) {
         Map<String, Object> outcome = new HashMap<>();
-        try (HeldLock held = locks.acquire(name, options)) {
+        try (HeldLock held = locks.acquire(name, optionsOf(arguments))) {
             outcome.put("token", held.token());
-            outcome.put("count", held.call("INCR", name + ":count"));
+            boolean isElsewhere = given(arguments, "port").isPresent();
+            List<String> words = List.of("INCR", name + ":count");
+            outcome.put("count", call(isElsewhere ? fenceOf(held, arguments)::call : held::call, words));
         } catch (RuntimeException | InterruptedException error) {
             outcome.put("error", nameOf(error) + ": " + error.getMessage());
         }
@@ -247,12 +308,13 @@ public final class Worker {
     }
 
     private List<Object> transaction(JsonArray commands) {
-        return lock.transaction(tx -> {
+        Consumer<Transaction> add = tx -> {
             for (JsonElement command : commands) {
                 List<String> words = texts(command);
                 tx.call(words.get(0), words.subList(1, words.size()).toArray());
             }
-        });
+        };
+        return fence == null ? lock.transaction(add) : fence.transaction(add);
     }
 
     private void begin(String url, boolean fenced) throws SQLException {

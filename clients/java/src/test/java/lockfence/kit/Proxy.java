@@ -29,6 +29,7 @@ public final class Proxy implements AutoCloseable {
     private final CompletableFuture<Boolean> swallowedWasReset = new CompletableFuture<>();
     private final Duration roundTrip;
     private volatile Server server;
+    private volatile List<Socket> silenced = List.of();
     private volatile boolean isDown;
 
     public Proxy(Server server) throws IOException {
@@ -77,6 +78,11 @@ public final class Proxy implements AutoCloseable {
         delayEnds.countDown();
     }
 
+    /** All further requests vanish on the connections that are open now. New connections work. */
+    public void silenceOpenConnections() {
+        silenced = List.copyOf(sockets);
+    }
+
     /** While it is down, the proxy closes every connection. */
     public synchronized void setDown(boolean down) throws IOException {
         isDown = down;
@@ -118,6 +124,9 @@ public final class Proxy implements AutoCloseable {
         Thread.sleep(roundTrip.toMillis());
         for (byte[] data = read(client); data.length > 0; data = read(client)) {
             Thread.sleep(roundTrip.toMillis());
+            if (silenced.contains(client)) {
+                continue;
+            }
             if (triggers(swallow, data)) {
                 swallowedWasReset.complete(endsInReset(client));
                 return;

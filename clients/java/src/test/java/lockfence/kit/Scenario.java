@@ -69,8 +69,10 @@ public abstract class Scenario {
 
     /** Two primaries: the first has the slot of {a}, and the second that of {b}. */
     protected List<Server> cluster() throws Exception {
-        Server first = server("--cluster-enabled", "yes");
-        Server second = server("--cluster-enabled", "yes");
+        return clusterOf(server("--cluster-enabled", "yes"), server("--cluster-enabled", "yes"));
+    }
+
+    protected static List<Server> clusterOf(Server first, Server second) throws Exception {
         first.send("CLUSTER", "ADDSLOTSRANGE", 8192, 16383);
         second.send("CLUSTER", "ADDSLOTSRANGE", 0, 8191);
         first.send("CLUSTER", "SET-CONFIG-EPOCH", 1);

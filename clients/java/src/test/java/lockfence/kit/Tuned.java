@@ -60,6 +60,11 @@ public record Tuned(String driver, String topology, Set<Option> options, AtomicI
         return driver.equals("lettuce") ? new TunedLettuce(this).start(port) : new TunedJedis(this).start(port);
     }
 
+    /** Whether the driver's version on the class path can have this option. */
+    public static boolean supports(String driver, Option option) {
+        return driver.equals("lettuce") || TunedJedis.supports(option);
+    }
+
     public boolean has(Option option) {
         return options.contains(option);
     }

@@ -1,25 +1,27 @@
 package lockfence.kit;
 
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
+
 import java.lang.reflect.Field;
 import java.util.Set;
 import lockfence.JedisLockfence;
 import lockfence.conformance.Clients;
+import lockfence.conformance.JedisClients;
 import lockfence.kit.Tuned.Option;
 import lockfence.kit.Tuned.Plain;
 import lockfence.kit.Tuned.Program;
 import redis.clients.jedis.CommandArguments;
+import redis.clients.jedis.CommandKeyArgumentPreProcessor;
 import redis.clients.jedis.CommandObject;
 import redis.clients.jedis.Connection;
 import redis.clients.jedis.ConnectionPoolConfig;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.JedisClientConfig;
-import redis.clients.jedis.RedisClient;
-import redis.clients.jedis.RedisClusterClient;
 import redis.clients.jedis.RedisProtocol;
-import redis.clients.jedis.RedisSentinelClient;
 import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.builders.AbstractClientBuilder;
+import redis.clients.jedis.csc.Cache;
 import redis.clients.jedis.csc.DefaultCache;
 import redis.clients.jedis.executors.CommandExecutor;
 import redis.clients.jedis.providers.ConnectionProvider;
@@ -28,41 +30,67 @@ import redis.clients.jedis.util.PrefixedKeyArgumentPreProcessor;
 
 /** Builds the Jedis client that a {@link Tuned} describes. */
 record TunedJedis(Tuned tuned) {
+    private static final Set<Option> NEED_A_BUILDER =
+            Set.of(Option.CACHE, Option.KEY_PREFIX, Option.TRACING, Option.DELAYING_HOOK, Option.REFUSING_HOOK);
+
+    static boolean supports(Option option) {
+        return JedisClients.HAS_BUILDERS || !NEED_A_BUILDER.contains(option);
+    }
+
     Program start(int port) {
-        var builder = builder(new HostAndPort(Server.HOST, port));
-        boolean hasOwnExecutor = tuned.has(Option.TRACING) || tuned.has(Option.DELAYING_HOOK);
-        UnifiedJedis client = tuned.spyIfWanted(hasOwnExecutor ? traced(builder) : builder.build());
+        assumeTrue(tuned.options().stream().allMatch(TunedJedis::supports), "this Jedis is too old for the option");
+        HostAndPort address = new HostAndPort(Server.HOST, port);
+        UnifiedJedis client = tuned.spyIfWanted(
+                JedisClients.HAS_BUILDERS
+                        ? build(address)
+                        : JedisClients.create(tuned.topology(), Set.of(address), config(), pool()));
         return new Program(new Clients(JedisLockfence.create(client), client::close), () -> plainOf(client));
+    }
+
+    private UnifiedJedis build(HostAndPort address) {
+        boolean hasOwnExecutor = tuned.has(Option.TRACING) || tuned.has(Option.DELAYING_HOOK);
+        return hasOwnExecutor ? traced(builder(address)) : builder(address).build();
+    }
+
+    private ConnectionPoolConfig pool() {
+        ConnectionPoolConfig pool = new ConnectionPoolConfig();
+        if (tuned.has(Option.POOL_OF_1) || tuned.has(Option.POOL_OF_2)) {
+            pool.setMaxTotal(tuned.has(Option.POOL_OF_1) ? 1 : 2);
+        }
+        return pool;
     }
 
     @SuppressWarnings("deprecation") // programs still set keyPreProcessor on the builder
     private AbstractClientBuilder<?, ? extends UnifiedJedis> builder(HostAndPort address) {
-        AbstractClientBuilder<?, ? extends UnifiedJedis> builder = switch (tuned.topology()) {
-            case "cluster" -> RedisClusterClient.builder().nodes(Set.of(address));
-            case "sentinel" -> RedisSentinelClient.builder().masterName("main").sentinels(Set.of(address));
-            default -> RedisClient.builder().hostAndPort(address);
-        };
+        var builder = JedisClients.Builders.of(tuned.topology(), Set.of(address));
         builder.clientConfig(config());
-        if (tuned.has(Option.POOL_OF_1) || tuned.has(Option.POOL_OF_2)) {
-            ConnectionPoolConfig pool = new ConnectionPoolConfig();
-            pool.setMaxTotal(tuned.has(Option.POOL_OF_1) ? 1 : 2);
-            builder.poolConfig(pool);
-        }
+        builder.poolConfig(pool());
         if (tuned.has(Option.KEY_PREFIX)) {
-            builder.keyPreProcessor(new PrefixedKeyArgumentPreProcessor(Tuned.PREFIX));
+            builder.keyPreProcessor(NewerParts.prefix());
         }
         if (tuned.has(Option.CACHE)) {
-            builder.cache(new DefaultCache(100) {
-                @Override
-                public boolean compatibilityMode() {
-                    return true; // for servers before 7.4
-                }
-            });
+            builder.cache(NewerParts.cache());
         }
         if (tuned.has(Option.REFUSING_HOOK)) {
             builder.connectionProvider(guardedProvider(address));
         }
         return builder;
+    }
+
+    /** A class of its own, because it cannot be loaded with an old Jedis. */
+    private static final class NewerParts {
+        static CommandKeyArgumentPreProcessor prefix() {
+            return new PrefixedKeyArgumentPreProcessor(Tuned.PREFIX);
+        }
+
+        static Cache cache() {
+            return new DefaultCache(100) {
+                @Override
+                public boolean compatibilityMode() {
+                    return true; // for servers before 7.4
+                }
+            };
+        }
     }
 
     private JedisClientConfig config() {

@@ -1,0 +1,78 @@
+package lockfence;
+
+import java.util.List;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.locks.Condition;
+import java.util.stream.Stream;
+import redis.clients.jedis.Jedis;
+import redis.clients.jedis.UnifiedJedis;
+import redis.clients.jedis.providers.ClusterConnectionProvider;
+import redis.clients.jedis.providers.ConnectionProvider;
+import redis.clients.jedis.providers.SentineledConnectionProvider;
+import redis.clients.jedis.util.JedisClusterCRC16;
+import redis.clients.jedis.util.Pool;
+
+/** The pools behind the user's client, and what a failover does to them. They are known from the first request on. */
+final class JedisPools {
+    /** A {@code UnifiedJedis}, or the pool of a {@code Jedis}. */
+    private volatile Object source;
+
+    private volatile ConnectionProvider provider;
+
+    /** Spring's factory has another client or pool after each start. */
+    void learnFrom(Object client) {
+        if (client instanceof Jedis jedis) {
+            source = JedisInternals.poolOf(jedis).orElse(null);
+        } else if (client != source) {
+            provider = JedisInternals.providerOf((UnifiedJedis) client).orElse(null);
+            source = client;
+        }
+    }
+
+    /** Null outside of a cluster. */
+    ClusterConnectionProvider cluster() {
+        return provider instanceof ClusterConnectionProvider cluster ? cluster : null;
+    }
+
+    /** The primary whose pool serves the request now. Empty if the client has one pool for good. */
+    String nodeOf(Request request) {
+        if (provider instanceof ClusterConnectionProvider cluster) {
+            return Objects.toString(cluster.getNode(JedisClusterCRC16.getSlot(request.key())), "");
+        }
+        return provider instanceof SentineledConnectionProvider sentinels
+                ? Objects.toString(sentinels.getCurrentMaster(), "")
+                : "";
+    }
+
+    /** Whether Jedis has closed this node's pool because of a failover, and not because the client was closed. */
+    boolean isRetired(String node) {
+        if (node.isEmpty()) {
+            return false;
+        }
+        if (provider instanceof ClusterConnectionProvider cluster) {
+            Set<String> nodes = cluster.getNodes().keySet();
+            return !nodes.isEmpty() && !nodes.contains(node);
+        }
+        return provider instanceof SentineledConnectionProvider sentinels
+                && !node.equals(String.valueOf(sentinels.getCurrentMaster()));
+    }
+
+    /** A pool that closes interrupts the threads that await its {@link Condition}, and none that wait in another way. */
+    boolean isOfFailover(InterruptedException interrupt, String node) {
+        StackTraceElement[] stack = interrupt.getStackTrace();
+        return isRetired(node)
+                && stack.length > 0
+                && stack[0].getClassName().startsWith(Condition.class.getPackageName());
+    }
+
+    List<? extends Pool<?>> poolsOf(String node) {
+        if (provider instanceof ClusterConnectionProvider cluster) {
+            return Stream.ofNullable(cluster.getNodes().get(node)).toList();
+        }
+        if (source instanceof UnifiedJedis client) {
+            return JedisInternals.poolsOf(client);
+        }
+        return source instanceof Pool<?> pool ? List.of(pool) : List.of();
+    }
+}

@@ -1,0 +1,113 @@
+package lockfence;
+
+import java.time.Duration;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.ReadWriteLock;
+import java.util.concurrent.locks.ReentrantReadWriteLock;
+import java.util.function.BooleanSupplier;
+
+/** Keeps the program's requests clear of the stop of Spring's factory. Those of the background are repeated anyway. */
+final class SpringDriver implements Driver {
+    private static final Duration REPLY_PATIENCE = Duration.ofSeconds(2);
+
+    private final Driver driver;
+    private final SpringRestart restart;
+    private final Runnable disconnect;
+    /** Each open request has the read lock. */
+    private final ReadWriteLock requests = new ReentrantReadWriteLock();
+
+    private interface Exchange<E extends Exception> {
+        Object run() throws E;
+    }
+
+    /** {@code disconnect} closes the driver's own connections, on which the shutdown of its client could hang. */
+    SpringDriver(Driver driver, SpringRestart restart, Runnable disconnect) {
+        this.driver = driver;
+        this.restart = restart;
+        this.disconnect = disconnect;
+    }
+
+    /** Lets the open requests end. New ones wait until the factory has stopped and started again. */
+    void prepareForStop() {
+        boolean isIdle = tryToLockOutRequests();
+        try {
+            restart.expectStop(disconnect);
+        } finally {
+            if (isIdle) {
+                requests.writeLock().unlock();
+            }
+        }
+    }
+
+    @Override
+    public Object call(Request request) {
+        return betweenStops(() -> driver.call(request));
+    }
+
+    @Override
+    public Object write(Request request) {
+        return betweenStops(() -> driver.write(request));
+    }
+
+    @Override
+    public Object ask(Request request, Optional<Deadline> waitEnds) throws InterruptedException {
+        return betweenStops(() -> driver.ask(request, waitEnds));
+    }
+
+    @Override
+    public CompletableFuture<Object> send(Request request) {
+        return driver.send(request);
+    }
+
+    @Override
+    public OpenRenewal renew(Request request, Duration patience) {
+        return driver.renew(request, patience);
+    }
+
+    @Override
+    public BooleanSupplier watchCall(Request request, Duration patience, CompletableFuture<?> end) {
+        return driver.watchCall(request, patience, end);
+    }
+
+    @Override
+    public Optional<CompletableFuture<Object>> block(Request request, long maxWaitMs) {
+        return driver.block(request, maxWaitMs);
+    }
+
+    @Override
+    public boolean isOnEventLoop() {
+        return driver.isOnEventLoop();
+    }
+
+    @Override
+    public boolean isCluster() {
+        return driver.isCluster();
+    }
+
+    @Override
+    public void close() {
+        restart.stopWaiting();
+        driver.close();
+    }
+
+    private <E extends Exception> Object betweenStops(Exchange<E> exchange) throws E {
+        requests.readLock().lock();
+        try {
+            restart.await();
+            return exchange.run();
+        } finally {
+            requests.readLock().unlock();
+        }
+    }
+
+    private boolean tryToLockOutRequests() {
+        try {
+            return requests.writeLock().tryLock(REPLY_PATIENCE.toNanos(), TimeUnit.NANOSECONDS);
+        } catch (InterruptedException hurry) {
+            Thread.currentThread().interrupt();
+            return false;
+        }
+    }
+}
