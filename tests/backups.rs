@@ -80,6 +80,19 @@ server_tests! {
         }
     }
 
+    fn a_backup_from_a_pipe_is_restored(kind: ServerKind) {
+        let server = with_aof(kind).arg("repl-diskless-sync", "yes").password(PASSWORD).start();
+        let shard = Shard { primary: &server, replicas: Vec::new(), tag: "a" };
+        shard.write("yesterday");
+        run_at(&server, "redis-cli --rdb - | cat >piped.rdb");
+        shard.write("today");
+        server.shutdown_clean();
+
+        assert!(replace_files(&server, &server.dir().join("piped.rdb")).contains("\ndone: "));
+        server.restart();
+        assert_eq!(shard.read(), "yesterday");
+    }
+
     fn a_missing_or_torn_backup_replaces_nothing(kind: ServerKind) {
         let server = with_aof(kind).password(PASSWORD).start();
         let shard = Shard { primary: &server, replicas: Vec::new(), tag: "a" };
@@ -233,6 +246,8 @@ fn restore(shards: &[&Shard<'_>], sentinels: &[Sentinel]) -> i64 {
     for server in primaries().chain(replicas()) {
         let printed = run_at(server, &locate_files);
         let folder = server.dir().canonicalize().unwrap();
+        let is_primary = primaries().any(|primary| primary.port() == server.port());
+        assert_eq!(printed.contains("role:master"), is_primary, "{printed}");
         for name in [folder.to_str().unwrap(), "dump.rdb", "appendonlydir", "appendonly.aof"] {
             assert!(printed.lines().any(|line| line == name), "{name}: {printed}");
         }
