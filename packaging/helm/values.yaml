@@ -29,9 +29,42 @@ resources:
     requests: { cpu: 100m, memory: 128Mi }
   sentinel:
     requests: { cpu: 50m, memory: 32Mi }
+  # By default, those of the sentinel.
+  exporter: {}
 
 placement:
-  # The three pods run on nodes that differ in this label.
+  # The three pods run on different nodes, which also differ in this label.
   topologyKey: kubernetes.io/hostname
   nodeSelector: {}
   tolerations: []
+
+# Stops all servers, and mounts their volumes in the pods <release>-volume-0 to <release>-volume-2.
+maintenance: false
+
+metrics:
+  # Adds redis_exporter to each pod, on port 9121.
+  enabled: false
+  # It needs /bin/sh. By default, oliver006/redis_exporter:v1.67.0-alpine.
+  image: ""
+  # For the Prometheus Operator, which may select them by labels.
+  podMonitor: { enabled: false, labels: {} }
+  prometheusRule: { enabled: false, labels: {} }
+
+# For all objects but the claims.
+commonLabels: {}
+# For all pods.
+podLabels: {}
+podAnnotations: {}
+priorityClassName: ""
+
+# 999 is the server's user in the official images. If all three are null, the cluster chooses.
+podSecurityContext:
+  runAsUser: 999
+  runAsGroup: 999
+  fsGroup: 999
+
+# Replaces the release's name in the names of all objects. As a subchart, this chart also takes enabled and global.imagePullSecrets.
+fullnameOverride: ""
+
+# Do not set this. It tells these defaults from those of 1.5.0, which `helm upgrade --reuse-values` keeps.
+valuesVersion: 2

@@ -2,15 +2,23 @@
 
 import json
 import re
+import shutil
 import subprocess
+from unittest.mock import ANY
 
 import pytest
+import yaml
 
-from support import ROOT, TARGET
+from support import ROOT, TARGET, sh
+
+CHART = ROOT / "packaging/helm"
+METRICS = {"enabled": True, "podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}
+NO_USER = {"runAsUser": None, "runAsGroup": None, "fsGroup": None}
+QUIET_IN_A_RESTART = "LockfenceLeasesExpired", "LockfenceRepliesUnconfirmed"
 
 
-def helm(*words, **values):
-    command = [TARGET / "packaging/helm/bin/helm", *words, ROOT / "packaging/helm", "--values", "-"]
+def helm(*words, chart=CHART, **values):
+    command = [TARGET / "packaging/helm/bin/helm", *words, chart, "--values", "-"]
     values = json.dumps({"image": "lockfence:1"} | values)
     return subprocess.run(command, input=values, capture_output=True, text=True, timeout=60)
 
@@ -19,6 +27,19 @@ def rendered(**values):
     done = helm("template", "locks", "--namespace", "team", **values)
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+def objects(**values):
+    return list(filter(None, yaml.safe_load_all(rendered(**values))))
+
+
+def pods(found):
+    return [each["spec"].get("template", each) for each in found if each["kind"] in ("Pod", "StatefulSet")]
+
+
+def the(kind, found):
+    (match,) = (each for each in found if each["kind"] == kind)
+    return match
 
 
 @pytest.mark.parametrize("setup", ["safe", "quorum"])
@@ -53,11 +74,122 @@ def test_settings_become_lines_and_restart_the_pods():
     assert re.search("checksum/config: .*", text)[0] not in rendered()
 
 
+def test_policies_reach_all_pods_and_change_no_selector_or_claim():
+    found = objects(
+        maintenance=True,
+        metrics=METRICS,
+        commonLabels={"team": "1", "app.kubernetes.io/name": "other"},
+        podLabels={"tier": "no"},
+        podAnnotations={"note": "a: b"},
+        priorityClassName="high",
+        podSecurityContext=NO_USER,
+    )
+    assert {each["metadata"]["labels"]["team"] for each in found + pods(found)} == {"1"}
+    for pod in pods(found):
+        assert pod["metadata"]["labels"]["tier"] == "no"
+        assert pod["metadata"]["annotations"]["note"] == "a: b"
+        assert pod["spec"]["priorityClassName"] == "high"
+        assert set(pod["spec"]["securityContext"]) == {"runAsNonRoot", "fsGroupChangePolicy", "seccompProfile"}
+    servers, plain = the("StatefulSet", found)["spec"], the("StatefulSet", objects())["spec"]
+    assert (servers["selector"], servers["volumeClaimTemplates"]) == (plain["selector"], plain["volumeClaimTemplates"])
+    assert servers["volumeClaimTemplates"][0]["kind"] == "PersistentVolumeClaim"
+    selector = servers["selector"]["matchLabels"].items()
+    assert [pod for pod in pods(found) if selector <= pod["metadata"]["labels"].items()] == [servers["template"]]
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {},
+        {"fullnameOverride": "locks", "priorityClassName": "high", "maintenance": True},
+        {"metrics": METRICS, "podSecurityContext": {"runAsGroup": 0, "fsGroup": None}},
+    ],
+)
+def test_reused_values_of_1_5_0_give_the_same_objects(values, tmp_path):
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    today = yaml.safe_load((CHART / "values.yaml").read_text())
+    names = "imagePullSecrets setup workerKeys workerCommands longestTtlSeconds config storage resources placement"
+    del today["resources"]["exporter"]
+    (chart / "values.yaml").write_text(json.dumps({name: today[name] for name in names.split()}))
+    assert rendered(chart=chart, passwordSecret="mine", **values) == rendered(passwordSecret="mine", **values)
+
+
+def test_an_empty_value_does_not_bring_the_default_user_back():
+    assert "runAsUser" not in rendered(podSecurityContext=NO_USER, priorityClassName=None)
+
+
+def test_a_subchart_has_its_own_name_and_the_logins_of_its_parent(tmp_path):
+    shutil.copytree(CHART, tmp_path / "charts/lockfence")
+    dependency = {"name": "lockfence", "version": "*", "condition": "lockfence.enabled"}
+    parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}
+    (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
+    values = {"enabled": True, "image": "a:1", "fullnameOverride": "mine", "maintenance": True, "metrics": METRICS}
+    found = objects(chart=tmp_path, lockfence=values, **{"global": {"imagePullSecrets": ["a", {"name": "b"}]}})
+    assert all(each["metadata"]["name"].startswith("mine") for each in found)
+    assert "locks" not in json.dumps(pods(found)).lower()
+    assert [pod["spec"]["imagePullSecrets"] for pod in pods(found)] == [[{"name": "a"}, {"name": "b"}]] * 5
+    (tmp_path / "templates").mkdir()
+    worker = 'kind: Worker\nenv: {{- include "lockfence.workerEnv" .Subcharts.lockfence | nindent 2 }}'
+    (tmp_path / "templates/worker.yaml").write_text(worker)
+    assert "@mine-0." in the("Worker", objects(chart=tmp_path, lockfence=values))["env"][1]["value"]
+
+
+@pytest.mark.parametrize("name", ["exporter.lua", "rules.yml"])
+def test_the_chart_has_a_true_copy_of_a_monitoring_file(name):
+    """Helm reads only the chart's own folder, and a link would break when either folder is copied."""
+    assert (CHART / "monitoring" / name).read_bytes() == (ROOT / "packaging/monitoring" / name).read_bytes()
+
+
+def test_zones_also_keep_hosts_apart():
+    text = rendered(placement={"topologyKey": "zone"})
+    assert re.findall('topologyKey: "(.*)"', text) == ["zone", "kubernetes.io/hostname"]
+
+
+def test_the_rules_are_the_shipped_ones_for_this_release_alone():
+    rules = json.dumps(the("PrometheusRule", objects(metrics=METRICS))["spec"])
+    scope = r"namespace=\"team\", job=\"team/locks\", "
+    assert rules.count(scope) == rules.count("redis_script_values")
+    shipped = yaml.safe_load((CHART / "monitoring/rules.yml").read_text())
+    for rule in shipped["groups"][0]["rules"]:
+        if rule["alert"] in QUIET_IN_A_RESTART:
+            rule |= {"expr": ANY, "for": "2m"}
+    assert json.loads(rules.replace(scope, "")) == shipped
+
+
+def test_a_restart_silences_two_alerts_of_its_own_release_for_a_while(tmp_path):
+    def series(name, instance, values, job="team/locks", key=""):
+        return {"series": f'{name}{{namespace="team", job="{job}", instance="{instance}"{key}}}', "values": values}
+
+    def firing(minute, alerts):
+        return {
+            "expr": 'count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))',
+            "eval_time": f"{minute}m",
+            "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1} for alert in alerts],
+        }
+
+    # A value each minute. A pod is away in minutes 5 and 6, and the counters of another rise in minutes 5, 8 and 20.
+    rising = "0x4 1x2 2x11 3x5"
+    fields = {"loaded": "1x25", "expired_total": rising, "replies_unconfirmed_total": rising}
+    inputs = [
+        *(series("redis_script_values", "locks-0", fields[key], key=f', key="lockfence_{key}"') for key in fields),
+        series("redis_uptime_in_seconds", "locks-2", "9000+60x4 stale _ 0+60x18"),
+        series("redis_uptime_in_seconds", "other-0", "0x25", job="team/other"),
+    ]
+    checks = [firing(19, []), firing(22, QUIET_IN_A_RESTART)]
+    test = {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
+    (tmp_path / "rules.yml").write_text(json.dumps(the("PrometheusRule", objects(metrics=METRICS))["spec"]))
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [test]}))
+    assert "SUCCESS" in sh("promtool test rules test.yml", tmp_path)
+
+
 @pytest.mark.parametrize(
     ("values", "name"),
     [
         ({"image": ""}, "set image"),
         ({"setup": "cluster"}, "setup"),
+        ({"enabled": False}, "condition: lockfence.enabled"),
+        ({"fullnameOverride": "a.b"}, "fullnameOverride"),
+        ({"metrics": {"podMonitor": {"enabled": True}}}, "metrics.enabled"),
         ({"replicas": 5}, "replicas"),
         ({"longestTtlSeconds": 0}, "longestTtlSeconds"),
         ({"workerKeys": ["a nopass"]}, "workerKeys"),

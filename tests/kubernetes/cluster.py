@@ -4,6 +4,7 @@ All of it runs in a user namespace whose root is an unprivileged user, and in a 
 outward. So it can change no cgroup, kernel setting or interface of the machine, and can pull no image.
 """
 
+import copy
 import json
 import os
 import shutil
@@ -37,6 +38,7 @@ def until(what: str, holds: Callable[[], object], seconds: float = 600, pause: f
 class Cluster:
     def __init__(self, name: str) -> None:
         self.home = FOLDER / name
+        self.namespace, self.cwd = "default", self.home
         self.env = {
             "FOLDER": str(FOLDER),
             "HOME": str(self.home),
@@ -47,7 +49,7 @@ class Cluster:
 
     def inside(self, *words: str) -> list[str]:
         first = (self.home / "pid").read_text().strip()
-        return ["nsenter", "--target", first, "--user", "--net", "--mount", "--pid", f"--wdns={self.home}", *words]
+        return ["nsenter", "--target", first, "--user", "--net", "--mount", "--pid", f"--wdns={self.cwd}", *words]
 
     def attempt(self, script: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         command = self.inside("bash", "-euo", "pipefail", "-c", script)
@@ -88,13 +90,39 @@ class Cluster:
             finally:
                 process.kill()
 
+    @contextmanager
+    def in_namespace(self, name: str) -> Iterator["Cluster"]:
+        """The same cluster, with a namespace and a folder of its own. The folder keeps the pods' last logs."""
+        view = copy.copy(self)
+        view.namespace, view.cwd = name, self.home / name
+        view.env = self.env | {"KUBECONFIG": str(view.cwd / "kubeconfig")}
+        self.sh(f"mkdir {name}; cp -r kubeconfig packaging released {name}")
+        view.sh(f"""
+            kubectl config set-context --current --namespace {name}
+            kubectl create namespace {name}
+            kubectl label namespace {name} pod-security.kubernetes.io/enforce=restricted
+        """)
+        try:
+            yield view
+        finally:
+            view.sh(f"""
+                exec &>pods.log
+                kubectl get pods,services -o wide
+                kubectl events
+                kubectl logs -l app.kubernetes.io/name --all-containers --prefix --tail 300 --ignore-errors || true
+                kubectl delete --namespace workers pods -l servers={name} --wait=false
+                kubectl delete namespace {name} --wait=false
+            """)
+
     def _fill_home(self, commits: tuple[str, ...]) -> None:
         """The cluster's root may have no access to the clone, so it gets copies."""
         shutil.rmtree(self.home, ignore_errors=True)
         shutil.copytree(ROOT / "packaging/helm", self.home / "packaging/helm")
+        archive = ["git", "archive", "--prefix=released/", f"{RELEASED}:packaging/helm"]
+        subprocess.run(["tar", "-x"], input=subprocess.check_output(archive, cwd=ROOT), cwd=self.home, check=True)
         for script in "control-plane", "node":
             shutil.copy(HERE / script, self.home)
-        (self.home / "archives").write_text("".join(f"{FOLDER}/images/{commit}.tar\n" for commit in commits))
+        (self.home / "archives").write_text("".join(f"{FOLDER}/images/{commit}.tar\n" for commit in set(commits)))
         for path in self.home, *self.home.rglob("*"):
             os.chown(path, FIRST_USER, FIRST_USER)
 
@@ -105,6 +133,7 @@ class Cluster:
             "metadata": {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
             "provisioner": "kubernetes.io/no-provisioner",
             "volumeBindingMode": "WaitForFirstConsumer",
+            "allowVolumeExpansion": True,  # a claim may ask for more, but no volume grows
         }
         disks = [(node, disk.name) for node in NODES for disk in (self.home / node / "volumes").iterdir()]
         self.create(storage_class, *(local_volume(*disk) for disk in disks))

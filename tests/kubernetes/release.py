@@ -7,6 +7,7 @@ import shlex
 from dataclasses import dataclass
 from typing import Any
 
+import pytest
 import yaml
 
 from cluster import TODAY, Cluster, image, until
@@ -35,8 +36,8 @@ class Release:
     def selector(self) -> str:
         return f"-l app.kubernetes.io/instance={self.name}"
 
-    def install(self, commit: str = TODAY) -> None:
-        values = {
+    def values(self, commit: str = TODAY) -> dict[str, Any]:
+        return {
             "image": image(self.server, commit),
             "setup": self.setup,
             "longestTtlSeconds": self.ttl,
@@ -44,7 +45,9 @@ class Release:
             "workerCommands": ["rpush"],
             "config": {"rdb-key-save-delay": 10_000},
         }
-        self.cluster.sh(f"helm install {self.name} {self.chart} --values -", json.dumps(values))
+
+    def install(self, commit: str = TODAY, options: str = "") -> None:
+        self.cluster.sh(f"helm install {self.name} {self.chart} --values - {options}", json.dumps(self.values(commit)))
 
     def uninstall(self) -> None:
         self.cluster.sh(f"helm uninstall {self.name}")
@@ -69,6 +72,16 @@ class Release:
 
     def printed_env(self) -> list[dict[str, Any]]:
         return yaml.safe_load(self.cluster.sh(f"helm get notes {self.name}").split("\n\n")[1])["env"]
+
+    def printed_parts(self) -> dict[str, Any]:
+        return yaml.safe_load(self.cluster.sh(f"helm get notes {self.name}").split("\n\n")[3])
+
+    def wait_for_log(self, n: int, text: str) -> None:
+        logs = f"kubectl logs {self.name}-{n}"
+        until(f"{self.name}-{n} logs {text}", lambda: text in self.cluster.attempt(logs).stdout, 300)
+
+    def check_that_locks_work(self) -> None:
+        assert self.exec(0, "lockfence run --lock lock:first --wait 60 -- echo locked") == "locked"
 
     def passwords(self) -> dict[str, str]:
         secret = json.loads(self.cluster.sh(f"kubectl get secret {self.name}-passwords -o json"))
@@ -107,6 +120,11 @@ class Release:
         report = self.cluster.sh(f"helm test {self.name} --logs")
         assert "3 servers, no findings" in report, report
         assert "note:" not in report and "not checked" not in report, report
+
+
+def on(*setups: str) -> pytest.MarkDecorator:
+    """Runs a test once for each "<setup> <server>", beside other tests. See conftest.py."""
+    return pytest.mark.parametrize("own", setups, ids=[each.replace(" ", "-") for each in setups])
 
 
 def is_ready(pod: dict[str, Any]) -> bool:

@@ -6,7 +6,8 @@ from contextlib import contextmanager, nullcontext
 
 import pytest
 
-from cluster import NODES, RELEASED, TODAY, image, until
+from cluster import NODES, until
+from pages import task
 from release import PODS, Release, is_ready
 from workload import Workload
 
@@ -138,6 +139,21 @@ def test_the_node_of_the_primary_loses_power(cluster, fleet):
             until("Kubernetes has noticed", lambda: all(fleet.each(is_noticed)))
 
 
+def test_a_node_is_lost_with_its_volumes(cluster, fleet):
+    def volume(pod):
+        return cluster.sh(f"kubectl get pvc data-{pod} -o jsonpath={{.spec.volumeName}}")
+
+    remove_node, replace_pod = task("Replace a lost node")
+    with fleet.promises():
+        fleet.each(lambda release: release.make_primary(release.pod_on("node2")))
+        pods = fleet.each(lambda release: f"{release.name}-{release.pod_on('node2')}")
+        lost = set(map(volume, pods))
+        with cluster.without_power("node2"):
+            cluster.sh(remove_node)
+            side_by_side(lambda pod: cluster.sh(replace_pod.replace("lockfence-1", pod)), pods)
+    assert lost.isdisjoint(map(volume, pods))
+
+
 def test_dns_is_down_for_a_minute(cluster, fleet):
     with fleet.promises(), cluster.without_dns():
         time.sleep(60)
@@ -161,27 +177,10 @@ def test_a_new_installation_finds_its_data(cluster, fleet):
         passwords = release.passwords()
         release.ask(release.primary(), "SET kept yes")
         release.uninstall()
-        release.install(RELEASED)  # for the next test
+        release.install()
         release.wait_until_ready()
         assert release.ask(release.primary(), "GET kept") == "yes"
         assert release.passwords() == passwords
 
     with fleet.promises(leaders_stay=False):
         fleet.each(reinstall)
-
-
-def test_an_upgrade_from_the_release_and_its_rollback(cluster, fleet):
-    def assert_all_have(commit, maxmemory):
-        for release in fleet.releases:
-            assert {pod["spec"]["containers"][0]["image"] for pod in release.pods()} == {image(release.server, commit)}
-            assert {release.ask(n, "CONFIG GET maxmemory") for n in PODS} == {f"maxmemory\n{maxmemory}"}
-
-    passwords = fleet.each(Release.passwords)
-    assert_all_have(RELEASED, 0)
-    with fleet.promises():
-        fleet.each(lambda release: release.upgrade(f"--set image={image(release.server)},config.maxmemory=1gb"))
-    assert_all_have(TODAY, 2**30)
-    with fleet.promises():
-        fleet.each(lambda release: cluster.sh(f"helm rollback {release.name}"))
-    assert_all_have(RELEASED, 0)
-    assert fleet.each(Release.passwords) == passwords

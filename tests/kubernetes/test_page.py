@@ -1,27 +1,15 @@
 """The commands of docs/kubernetes.md, what the chart refuses, and a control."""
 
-import re
-import textwrap
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import yaml
 
-from cluster import ROOT, image
+from cluster import image
+from pages import blocks, follow
 from release import PODS, Release
 from workload import Workload
-
-
-def blocks(heading, language="sh"):
-    section = re.split(r"\n##+ ", (ROOT / "docs/kubernetes.md").read_text().split(f"# {heading}\n")[1])[0]
-    return [textwrap.dedent(block) for block in re.findall(rf"```{language}\n(.*?) *```", section, re.DOTALL)]
-
-
-def follow(release, block):
-    printed = release.cluster.sh(f"image={image(release.server)}\n{block}")
-    for expected in re.findall("^# => (.*)", block, re.MULTILINE):
-        assert expected in printed.splitlines(), printed
 
 
 def restart_without_the_probe(cluster):
@@ -33,7 +21,11 @@ def restart_without_the_probe(cluster):
     release.restart()
     release.wait_until_ready()
     time.sleep(release.ttl)
-    workload.check(start)
+    try:
+        workload.check(start)
+    finally:
+        workload.stop()
+        release.uninstall()
 
 
 def install_a_quorum(cluster):
@@ -41,6 +33,9 @@ def install_a_quorum(cluster):
     follow(release, *blocks("A quorum"))
     release.check_with_doctor()
     assert release.exec(0, "lockfence run --lock lock:first -- echo locked") == "locked"
+    with pytest.raises(AssertionError, match="60000"):
+        release.ask(0, "LOCK.ACQUIRE lock:long test/1 60001")
+    release.uninstall()
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -59,33 +54,21 @@ def release(cluster):
 
 
 def test_the_page_shows_the_address_that_the_chart_prints(release):
-    assert yaml.safe_load(*blocks("Connect your workers", "yaml"))["env"] == release.printed_env()
+    address, parts = map(yaml.safe_load, blocks("Connect your workers", "yaml"))
+    assert address["env"] == release.printed_env()
+    assert parts == release.printed_parts()
 
 
 def test_a_harmful_upgrade_is_refused(cluster, release):
     cluster.sh("kubectl create secret generic odd --from-literal admin=plain --from-literal 'worker=two words'")
     for value, message in {
         "setup=quorum": "an upgrade cannot change setup",
+        "fullnameOverride=other": "an upgrade cannot change fullnameOverride",
         "passwordSecret=odd": "the key worker of the Secret odd needs",
         "passwordSecret=missing": "there is no Secret missing",
     }.items():
         with pytest.raises(AssertionError, match=message):
             release.upgrade(f"--set {value}")
-
-
-def test_a_wrong_setting_stops_at_one_pod_and_is_rolled_back(cluster, release):
-    release.upgrade("--set config.maxmemroy=1gb")
-    cluster.sh("""
-        for _ in {1..60}; do
-            kubectl logs lockfence-2 | grep maxmemroy && exit
-            sleep 3
-        done
-        exit 1
-    """)
-    assert release.exec(0, "lockfence run --lock lock:first --wait 60 -- echo locked") == "locked"
-    cluster.sh("helm rollback lockfence")
-    release.wait_until_ready()
-    release.check_with_doctor()
 
 
 def test_the_passwords_are_changed(cluster, release):

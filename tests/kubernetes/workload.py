@@ -5,6 +5,8 @@ import logging
 import shutil
 import sysconfig
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from cluster import HERE, ROOT, Cluster, image, until
@@ -32,12 +34,16 @@ def prepare_workers(cluster: Cluster) -> None:
 class Workload:
     def __init__(self, release: Release) -> None:
         self.release, self.cluster = release, release.cluster
-        metadata = {"name": release.name, "namespace": "workers"}
+        self.name = f"{self.cluster.namespace}-{release.name}"
+        metadata = {"name": self.name, "namespace": "workers", "labels": {"servers": self.cluster.namespace}}
+        password, address = release.printed_env()
+        assert password["valueFrom"]["secretKeyRef"]["name"] == f"{release.name}-passwords"
+        password["valueFrom"]["secretKeyRef"]["name"] = self.name
         container = {
             "name": "worker",
             "image": image("redis-7.0"),
             "command": ["python3", "/worker/worker.py", str(release.ttl)],
-            "env": release.printed_env(),
+            "env": [password, address],
             "volumeMounts": [{"name": "code", "mountPath": "/worker", "readOnly": True}],
         }
         spec = {
@@ -47,19 +53,29 @@ class Workload:
             "containers": [container],
             "volumes": [{"name": "code", "hostPath": {"path": str(self.cluster.home / "worker")}}],
         }
-        secret = {"metadata": metadata | {"name": f"{release.name}-passwords"}, "stringData": release.passwords()}
+        secret = {"metadata": metadata, "stringData": release.passwords()}
         self.cluster.create(
             {"apiVersion": "v1", "kind": "Secret", **secret},
             {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec},
         )
-        self.cluster.sh(f"kubectl wait --namespace workers --for condition=Ready pod/{release.name} --timeout 2m")
+        self.cluster.sh(f"kubectl wait --namespace workers --for condition=Ready pod/{self.name} --timeout 2m")
         self.wait_for_work()
 
     def stop(self) -> None:
-        self.cluster.sh(f"kubectl delete --namespace workers pod/{self.release.name}")
+        self.cluster.sh(f"kubectl delete --namespace workers pod/{self.name}")
+
+    def python(self, program: str) -> str:
+        return self.cluster.sh(f"kubectl exec -i --namespace workers {self.name} -- env -C /worker python3", program)
+
+    @contextmanager
+    def promises(self, leaders_stay: bool = True) -> Iterator[None]:
+        start = time.time()
+        yield
+        self.release.wait_until_ready()
+        self.check(start, leaders_stay)
 
     def printed(self, kind: str) -> list[list[str]]:
-        log = self.cluster.sh(f"kubectl logs --namespace workers {self.release.name}")
+        log = self.cluster.sh(f"kubectl logs --namespace workers {self.name}")
         assert "Exception in thread" not in log, log[log.find("Exception in thread") :][:4000]
         return [line.split()[1:] for line in log.splitlines() if line.startswith(f"{kind} ")]
 
@@ -79,7 +95,7 @@ class Workload:
 
     def check(self, start: float, leaders_stay: bool = True) -> None:
         self.wait_for_work()
-        name = self.release.name
+        name = self.name
         for lock, holds in self.holds().items():
             pairs = list(itertools.pairwise(holds))
             for earlier, later in pairs:

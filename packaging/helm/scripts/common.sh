@@ -1,4 +1,4 @@
-# What the scripts of a pod share. Their variables in capitals come from templates/_helpers.tpl.
+# What the scripts of a pod share. Their variables in capitals come from templates/_pods.tpl.
 #
 # The settings live in the chart and the image, and each start writes them again. The volume keeps the roles and the passwords.
 # shellcheck shell=bash disable=SC2034
@@ -11,6 +11,10 @@ cd /data
 shipped=/usr/share/doc/lockfence/safe-setup
 server=$(command -v valkey-server || command -v redis-server)
 client=$(command -v valkey-cli || command -v redis-cli)
+
+# Files that last as long as the pod.
+volume_held=$TMPDIR/volume-held
+refusal=$TMPDIR/refusal
 
 # A pod is known by its number, because a new installation changes the addresses.
 read -ra addresses <<<"${ADDRESSES:?}"
@@ -43,6 +47,9 @@ save() {
     mv "$1.new" "$1"
     sync .
 }
+
+# recorded_addresses <file>: prints the addresses with which the server or the sentinel has last started.
+recorded_addresses() { sed -n 's/^# addresses //p' "$1"; }
 
 # Other characters could break a config file or an address.
 need_plain_passwords() {

@@ -31,7 +31,8 @@ is_empty() (
     [ "$(ask "${addresses[$1]}" $empty_port PING 2>&1)" = PONG ]
 )
 
-need_volume() { flock --nonblock 9 || fail "an earlier pod still uses this volume"; }
+# need_volume <descriptor of a lock file>
+need_volume() { flock --nonblock "$1" || fail "an earlier pod still uses this volume"; }
 
 need_same_addresses() {
     local n named
@@ -42,13 +43,26 @@ need_same_addresses() {
     done
 }
 
+# If the primary's Service was made again, the other sentinels name an address that leads nowhere. A container that restarts gets
+# the new addresses, and its sentinel keeps the same pod as the primary.
+restart_outdated_sentinels() {
+    local n
+    # Pods of an earlier installation may be in their hand-over, which takes at most 20 s.
+    for _ in {1..20}; do
+        if (need_same_addresses) 2>/dev/null; then return; fi
+        sleep 1
+    done
+    say "the primary's Service has a new address, so the other sentinels restart"
+    for n in "${others[@]}"; do ask "${addresses[n]}" 26379 SHUTDOWN &>/dev/null || true; done
+}
+
 # prepare <server | sentinel>
 prepare() {
     [ "$me" -le 2 ] || fail "there must be exactly three pods"
     [ -d $shipped ] || fail "this image was not built from packaging/Dockerfile"
     # After a deletion by force, the old pod can run beside the new one. The program inherits this lock.
     exec 9>".$1.lock"
-    await need_volume
+    await need_volume 9
     if [ -e redis.conf ] && ! grep -qx "# setup $SETUP" redis.conf; then
         fail "this volume was not made with setup=$SETUP"
     fi
@@ -59,6 +73,7 @@ prepare() {
     fi
     if [ "$SETUP" = safe ]; then
         [[ ${addresses[*]} != *SERVICE_HOST* ]] || fail "the Services $release-0 to $release-2 do not all exist yet"
+        [ "$1" = sentinel ] || restart_outdated_sentinels
         await need_same_addresses
     fi
 }
@@ -67,8 +82,10 @@ prepare() {
 recorded_primary() {
     local address earlier
     address=$(sed -n "s/^$2 \([^ ]*\) .*/\1/p" "$1")
-    read -ra earlier <<<"$(sed -n 's/^# addresses //p' "$1")"
-    number_of "${address:-${earlier[me]}}" "${earlier[@]}" || fail "$1 names the primary $address, which is none of the pods"
+    read -ra earlier <<<"$(recorded_addresses "$1")"
+    # A failover can have led to a Service that was made after this pod's last start.
+    number_of "${address:-${earlier[me]}}" "${earlier[@]}" || number_of "$address" "${addresses[@]}" ||
+        fail "$1 names the primary $address, which is none of the pods"
 }
 
 # The server logs a line that it refuses, so the users' lines have no plain passwords.

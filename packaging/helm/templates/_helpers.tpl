@@ -1,10 +1,25 @@
-{{- define "lockfence.labels" -}}
+{{/* After `helm upgrade --reuse-values`, the values that the earlier chart lacked are unset. Each template must allow for that. */}}
+
+{{- define "lockfence.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
+{{- define "lockfence.selector" -}}
 app.kubernetes.io/name: lockfence
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/instance: {{ include "lockfence.name" . | quote }}
+{{- end }}
+
+{{- define "lockfence.labels" -}}
+{{ merge (include "lockfence.selector" . | fromYaml) (.Values.commonLabels | default dict) | toYaml }}
+{{- end }}
+
+{{/* Takes the context and a pod's number. */}}
+{{- define "lockfence.host" -}}
+{{ include "lockfence.name" (first .) }}-{{ last . }}.{{ (first .).Release.Namespace }}.svc
 {{- end }}
 
 {{- define "lockfence.secret" -}}
-{{ .Values.passwordSecret | default (printf "%s-passwords" .Release.Name) }}
+{{ .Values.passwordSecret | default (printf "%s-passwords" (include "lockfence.name" .)) }}
 {{- end }}
 
 {{/* Takes the context, a variable's name, and a key of the Secret. */}}
@@ -22,7 +37,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- $sentinels := list }}
 {{- $servers := list }}
 {{- range until 3 }}
-  {{- $host := printf "%s-%d.%s.svc" $top.Release.Name . $top.Release.Namespace }}
+  {{- $host := include "lockfence.host" (list $top .) }}
   {{- $sentinels = append $sentinels (printf "%s:26379" $host) }}
   {{- $servers = append $servers (printf "redis://%s:%s@%s:6379" $user $password $host) }}
 {{- end }}
@@ -33,55 +48,27 @@ redis+sentinel://{{ $user }}:{{ $password }}@{{ join "," $sentinels }}/mymaster?
 {{- end }}
 {{- end }}
 
+{{/* A parent chart can include this for its workers. */}}
 {{- define "lockfence.workerEnv" -}}
 {{ include "lockfence.password" (list . "WORKER_PASSWORD" "worker") }}
 - name: LOCKFENCE_NODES
   value: {{ include "lockfence.address" (list . "worker" "WORKER_PASSWORD") }}
 {{- end }}
 
-{{/* What all pods share. 999 is the server's user in the official images. */}}
-{{- define "lockfence.pod" -}}
-automountServiceAccountToken: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 999
-  runAsGroup: 999
-  fsGroup: 999
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: { type: RuntimeDefault }
-imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-nodeSelector: {{ toJson .Values.placement.nodeSelector }}
-tolerations: {{ toJson .Values.placement.tolerations }}
+{{- define "lockfence.workerRights" -}}
+resetkeys ~lock:* ~fence:* {{- range .Values.workerKeys }} ~{{ . }}{{ end }} {{- range .Values.workerCommands }} +{{ . }}{{ end }}
 {{- end }}
 
-{{- define "lockfence.container" -}}
-image: {{ required "set image to an image from packaging/Dockerfile: see docs/kubernetes.md" .Values.image | quote }}
-terminationMessagePolicy: FallbackToLogsOnError
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: { drop: [ALL] }
+{{- define "lockfence.furtherSettings" -}}
+{{- $lines := list }}
+{{- range $name, $value := .Values.config }}
+  {{- range kindIs "slice" $value | ternary $value (list $value) }}
+    {{- $arguments := kindIs "string" . | ternary (default `""` .) (int64 .) }}
+    {{- if kindIs "bool" . }}
+      {{- $arguments = ternary "yes" "no" . }}
+    {{- end }}
+    {{- $lines = append $lines (printf "%s %v" $name $arguments) }}
+  {{- end }}
 {{- end }}
-
-{{/* What the scripts need. The kubelet fills in the Services' addresses, so the servers need no DNS. */}}
-{{- define "lockfence.scriptInputs" -}}
-volumeMounts:
-  - { name: data, mountPath: /data }
-  - { name: chart, mountPath: /chart }
-env:
-  # A drain refuses a pod with an emptyDir.
-  - name: TMPDIR
-    value: /dev/shm
-  - name: POD
-    valueFrom:
-      fieldRef: { fieldPath: metadata.name }
-  - name: SETUP
-    value: {{ .Values.setup }}
-  - name: LONGEST_TTL_SECONDS
-    value: {{ .Values.longestTtlSeconds | quote }}
-  {{- $prefix := .Release.Name | upper | replace "-" "_" }}
-  - name: ADDRESSES
-    value: $({{ $prefix }}_0_SERVICE_HOST) $({{ $prefix }}_1_SERVICE_HOST) $({{ $prefix }}_2_SERVICE_HOST)
-  {{- include "lockfence.password" (list . "REDISCLI_AUTH" "admin") | nindent 2 }}
-  {{- include "lockfence.workerEnv" . | nindent 2 }}
+{{- join "\n" $lines }}
 {{- end }}

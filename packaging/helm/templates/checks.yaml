@@ -1,9 +1,31 @@
 {{- /* Refuses what the schema cannot see, before anything changes. */}}
-{{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" .Release.Name) }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" (include "lockfence.name" .)) }}
   {{- fail "the release's name must begin with a letter, and have at most 52 letters, digits and hyphens" }}
 {{- end }}
 
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if and (hasKey .Values "enabled") (not .Values.enabled) }}
+  {{- fail (printf "enabled=false needs `condition: %s.enabled` in the dependency of a parent chart" .Chart.Name) }}
+{{- end }}
+
+{{- with .Values.metrics }}
+  {{- if and (or (.podMonitor).enabled (.prometheusRule).enabled) (not .enabled) }}
+    {{- fail "metrics.podMonitor and metrics.prometheusRule need metrics.enabled=true" }}
+  {{- end }}
+{{- end }}
+
+{{- $servers := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "lockfence.name" .) }}
+{{- if and .Release.IsUpgrade (not $servers) }}
+  {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+    {{- $notes := .metadata.annotations | default dict }}
+    {{- $isOurs := and (hasKey $notes "lockfence/setup") (eq (get $notes "meta.helm.sh/release-name") $.Release.Name) }}
+    {{- /* A parent can have this chart twice, under two aliases. */}}
+    {{- if and $isOurs (eq (dig "lockfence/chart" $.Chart.Name $notes) $.Chart.Name) }}
+      {{- fail (printf "an upgrade cannot change fullnameOverride, because the volumes have the name %s" .metadata.name) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- with $servers }}
   {{- if ne $.Values.setup (dig "metadata" "annotations" "lockfence/setup" $.Values.setup .) }}
     {{- fail "an upgrade cannot change setup: keep it with --reuse-values, or install another release" }}
   {{- end }}
@@ -17,6 +39,6 @@
       {{- fail (printf "the key %s of the Secret %s needs a password of letters, digits and _.- without a line break" . $name) }}
     {{- end }}
   {{- end }}
-{{- else if lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- else if $servers }}
   {{- fail (printf "there is no Secret %s: create it, or name yours in passwordSecret" $name) }}
 {{- end }}

@@ -1,20 +1,14 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-chart
+  name: {{ include "lockfence.name" . }}-chart
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "lockfence.labels" . | nindent 4 }}
 data:
   {{- (.Files.Glob "scripts/*").AsConfig | nindent 2 }}
+  {{- (.Files.Glob "monitoring/exporter.lua").AsConfig | nindent 2 }}
+  # Only for pods of the chart 1.5.0, during their upgrade. Later pods have their settings in their environment.
   worker-rights: |
-    resetkeys ~lock:* ~fence:* {{- range .Values.workerKeys }} ~{{ . }}{{ end }} {{- range .Values.workerCommands }} +{{ . }}{{ end }}
+    {{- include "lockfence.workerRights" . | nindent 4 }}
   further.conf: |
-    {{- range $name, $value := .Values.config }}
-    {{- range kindIs "slice" $value | ternary $value (list $value) }}
-    {{- if kindIs "bool" . }}
-    {{ $name }} {{ ternary "yes" "no" . }}
-    {{- else }}
-    {{ $name }} {{ kindIs "string" . | ternary (default `""` .) (int64 .) }}
-    {{- end }}
-    {{- end }}
-    {{- end }}
+    {{- include "lockfence.furtherSettings" . | nindent 4 }}

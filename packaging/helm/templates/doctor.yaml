@@ -1,11 +1,10 @@
-# Without the servers' labels, which would put it into their budget, and keep it off their nodes.
 apiVersion: v1
 kind: Pod
 metadata:
-  name: {{ .Release.Name }}-doctor
+  name: {{ include "lockfence.name" . }}-doctor
   namespace: {{ .Release.Namespace | quote }}
-  annotations:
-    helm.sh/hook: test
+  labels: {{- include "lockfence.podLabels" (list . (include "lockfence.taskSelector" (list . "doctor"))) | nindent 4 }}
+  annotations: {{- include "lockfence.podAnnotations" (list . (dict "helm.sh/hook" "test")) | nindent 4 }}
 spec:
   {{- include "lockfence.pod" . | nindent 2 }}
   restartPolicy: Never

@@ -7,8 +7,8 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "lockfence.labels" . | nindent 4 }}
   annotations:
-    # No upgrade, rollback or uninstall touches what a hook has made.
-    helm.sh/hook: pre-install
+    # No upgrade, rollback or uninstall touches what a hook has made. An upgrade of a parent can add this chart.
+    helm.sh/hook: {{ .Release.IsUpgrade | ternary "pre-upgrade" "pre-install" }}
 immutable: true
 data:
   admin: {{ randAlphaNum 40 | b64enc }}

@@ -4,14 +4,14 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $.Release.Name }}-{{ . }}
+  name: {{ include "lockfence.name" $ }}-{{ . }}
   namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "lockfence.labels" $ | nindent 4 }}
 spec:
   # A server must be reached before it is ready, and while it hands its role over.
   publishNotReadyAddresses: true
   selector:
-    statefulset.kubernetes.io/pod-name: {{ $.Release.Name }}-{{ . }}
+    statefulset.kubernetes.io/pod-name: {{ include "lockfence.name" $ }}-{{ . }}
   ports:
     - { name: server, port: 6379 }
     {{- if eq $.Values.setup "safe" }}

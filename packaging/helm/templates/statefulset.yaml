@@ -1,20 +1,24 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "lockfence.name" . | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "lockfence.labels" . | nindent 4 }}
   annotations:
     lockfence/setup: {{ .Values.setup }}
+    lockfence/chart: {{ quote .Chart.Name }}
 spec:
-  replicas: 3
-  serviceName: {{ .Release.Name | quote }}
+  replicas: {{ if .Values.maintenance }}0{{ else }}3{{ end }}
+  serviceName: {{ include "lockfence.name" . | quote }}
   # After all servers were down, none is ready until the others run.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{- include "lockfence.labels" . | nindent 6 }}
+    matchLabels: {{- include "lockfence.selector" . | nindent 6 }}
   volumeClaimTemplates:
-    - metadata:
+    # An upgrade cannot change a claim, so it has no commonLabels.
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
@@ -25,23 +29,18 @@ spec:
           requests: { storage: {{ quote .Values.storage.size }} }
   template:
     metadata:
-      labels: {{- include "lockfence.labels" . | nindent 8 }}
-      annotations:
-        kubectl.kubernetes.io/default-container: server
-        checksum/config: {{ include (print .Template.BasePath "/configmap.yaml") . | sha256sum }}
+      labels: {{- include "lockfence.podLabels" (list . (include "lockfence.selector" .)) | nindent 8 }}
+      {{- $checksum := include (print .Template.BasePath "/configmap.yaml") . | sha256sum }}
+      {{- $annotations := dict "kubectl.kubernetes.io/default-container" "server" "checksum/config" $checksum }}
+      annotations: {{- include "lockfence.podAnnotations" (list . $annotations) | nindent 8 }}
     spec:
       {{- include "lockfence.pod" . | nindent 6 }}
       enableServiceLinks: true
       terminationGracePeriodSeconds: 60
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: {{ quote .Values.placement.topologyKey }}
-              labelSelector:
-                matchLabels: {{- include "lockfence.labels" . | nindent 18 }}
+      {{- include "lockfence.keepApart" (list . (include "lockfence.selector" .)) | nindent 6 }}
       volumes:
         - name: chart
-          configMap: { name: {{ .Release.Name }}-chart, defaultMode: 0555 }
+          configMap: { name: {{ include "lockfence.name" . }}-chart, defaultMode: 0555 }
       {{- if eq .Values.setup "safe" }}
       initContainers:
         # A sidecar stops after the server, so the sentinel outlasts the hand-over.
@@ -69,3 +68,16 @@ spec:
             preStop:
               exec: { command: [/chart/hand-over] }
           {{- end }}
+        {{- if (.Values.metrics).enabled }}
+        # It has no probe, and starts after the server, so that the server never waits for it.
+        - name: exporter
+          image: {{ .Values.metrics.image | default "oliver006/redis_exporter:v1.67.0-alpine" | quote }}
+          command: [/bin/sh, /chart/run-exporter]
+          {{- include "lockfence.containerSecurity" . | nindent 10 }}
+          ports:
+            - { name: metrics, containerPort: 9121 }
+          volumeMounts:
+            - { name: chart, mountPath: /chart }
+          env: {{- include "lockfence.password" (list . "REDIS_PASSWORD" "admin") | nindent 12 }}
+          resources: {{ .Values.resources.exporter | default .Values.resources.sentinel | toJson }}
+        {{- end }}

@@ -1,0 +1,129 @@
+# Prometheus rules for the values of exporter.lua. The descriptions name sections of docs/operations.md.
+groups:
+  - name: lockfence-alerts
+    rules:
+      - alert: LockfenceWritesFenced
+        expr: increase(redis_script_values{key="lockfence_fenced_total"}[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} rejected writes of a client that had lost its lock"
+          description: '`lockfence log` names the client. See "Writes are FENCED".'
+
+      - alert: LockfenceLeasesExpired
+        expr: increase(redis_script_values{key="lockfence_expired_total"}[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Leases on {{ $labels.instance }} expired without a release"
+          description: "A holder crashed, stalled or did not renew. `lockfence log` names it."
+
+      - alert: LockfenceTooManyWaiters
+        expr: >-
+          redis_script_values{key="lockfence_waiters"}
+          > ignoring (key) 0.8 * redis_script_values{key="lockfence_max_waiters"}
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is near its limit of waiting clients"
+          description: '`lockfence watch` shows the longest queues. See "A queue grows".'
+
+      - alert: LockfenceQueueFull
+        expr: increase(redis_script_values{key="lockfence_queue_full_total"}[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refused clients that wanted to wait"
+          description: '`lockfence watch` shows the longest queues. See "A queue grows".'
+
+      - alert: LockfenceLocksEvictable
+        expr: redis_script_values{key="lockfence_evictable"} == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} may evict locks"
+          description: "Set maxmemory-policy to noeviction or a volatile-* policy."
+
+      - alert: LockfenceAofAtRisk
+        expr: redis_script_values{key="lockfence_aof_at_risk"} == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} may lose locks and writes at its next start"
+          description: 'The user default lacks rights. See "The server skips parts of its AOF" in server-faults.md.'
+
+      - alert: LockfenceTokensAhead
+        # Up to 40 s is normal after a start.
+        expr: redis_script_values{key="lockfence_tokens_ahead_ms"} > 60000
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The tokens of {{ $labels.instance }} are far ahead of its clock"
+          description: 'The server does not count in a quorum. See "Tokens are far ahead of the clock".'
+
+      - alert: LockfenceIncomplete
+        expr: redis_script_values{key="lockfence_unapplied_changes"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has missed changes, and refuses locks and fenced writes"
+          description: 'See "The server answers INCOMPLETE".'
+
+      - alert: LockfenceReplicaMissing
+        # A pause of lockfence.replica-wait-ms is normal when a replica fails.
+        expr: >-
+          redis_script_values{key="lockfence_replica_pause_ms"}
+          > ignoring (key) 2 * redis_script_values{key="lockfence_replica_wait_ms"}
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} waits for a replica, and refuses locks and fenced writes"
+          description: 'See "The server answers NOREPLICAS".'
+
+      - alert: LockfenceRepliesUnconfirmed
+        expr: increase(redis_script_values{key="lockfence_replies_unconfirmed_total"}[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The replicas of {{ $labels.instance }} did not confirm replies in time"
+          description: 'A replica has failed or is slow. See "The server answers NOREPLICAS".'
+
+      - alert: LockfenceModuleMissing
+        expr: redis_script_values{key="lockfence_loaded"} == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} runs without the module"
+          description: 'See "Add the module to a live server".'
+
+      - alert: LockfenceMetricsMissing
+        expr: >-
+          absent(redis_script_values{key="lockfence_loaded"})
+          or (last_over_time(redis_script_values{key="lockfence_loaded"}[1h])
+          unless on (job, instance) redis_script_values{key="lockfence_loaded"})
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'No lockfence metrics arrive from {{ or $labels.instance "any server" }}'
+          description: "Check that the server and its exporter run, and that the exporter has -script and may use EVAL."
+
+  # A script cannot set labels. These rules move each bucket's bound from its key into "le", for histogram_quantile.
+  - name: lockfence-histograms
+    rules:
+      - record: lockfence_wait_ms_bucket
+        expr: >-
+          sum without (key) (
+          label_replace(redis_script_values{key=~"lockfence_wait_ms_le_.+"}, "le", "$1", "key", ".+_le_(.+)")
+          or label_replace(redis_script_values{key="lockfence_wait_ms_count"}, "le", "+Inf", "key", ".+"))
+
+      - record: lockfence_hold_ms_bucket
+        expr: >-
+          sum without (key) (
+          label_replace(redis_script_values{key=~"lockfence_hold_ms_le_.+"}, "le", "$1", "key", ".+_le_(.+)")
+          or label_replace(redis_script_values{key="lockfence_hold_ms_count"}, "le", "+Inf", "key", ".+"))

@@ -1,0 +1,46 @@
+{{- $name := include "lockfence.name" . }}
+{{- $job := printf "%s/%s" .Release.Namespace $name }}
+{{- $metrics := .Values.metrics | default dict }}
+{{- if ($metrics.podMonitor).enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ quote $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- mergeOverwrite (include "lockfence.labels" . | fromYaml) ($metrics.podMonitor.labels | default dict) | toYaml | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- include "lockfence.selector" . | nindent 6 }}
+  podMetricsEndpoints:
+    - port: metrics
+      relabelings:
+        - { action: replace, targetLabel: job, replacement: {{ quote $job }} }
+        # By default this is the pod's address, so each restart would look like a lost server.
+        - { action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+{{- end }}
+{{- if ($metrics.prometheusRule).enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ quote $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- mergeOverwrite (include "lockfence.labels" . | fromYaml) ($metrics.prometheusRule.labels | default dict) | toYaml | nindent 4 }}
+spec:
+  {{- $rules := .Files.Get "monitoring/rules.yml" }}
+  {{- /* Each release watches its own pods. Without the PodMonitor, their labels are not known. */}}
+  {{- if ($metrics.podMonitor).enabled }}
+    {{- $scope := printf "namespace=%q, job=%q" .Release.Namespace $job }}
+    {{- $scoped := replace "redis_script_values{" (printf "redis_script_values{%s, " $scope) $rules | fromYaml }}
+    {{- range (first $scoped.groups).rules }}
+      {{- /* A restart raises these counters. The pod has 2 minutes to return, and the silence outlasts a TTL and the alert's window. */}}
+      {{- if has .alert (list "LockfenceLeasesExpired" "LockfenceRepliesUnconfirmed") }}
+        {{- $_ := set . "expr" (printf "%s unless on (job) redis_uptime_in_seconds{%s} < 600" .expr $scope) }}
+        {{- $_ := set . "for" "2m" }}
+      {{- end }}
+    {{- end }}
+    {{- $rules = toYaml $scoped }}
+  {{- end }}
+  {{- trim $rules | nindent 2 }}
+{{- end }}
