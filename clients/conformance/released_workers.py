@@ -1,6 +1,7 @@
 """Workers with the libraries of releases. Run this file to build those that are missing or out of date.
 
 The libraries of 1.0.0 get their own workers, and later ones get today's. Python, Node.js and Java get today's drivers.
+For Java, the worker is that of 1.5.0, because today's needs classes that those libraries lack.
 """
 
 import os
@@ -11,12 +12,12 @@ from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from releases import V1_0, V1_1, V1_2, V1_3, V1_3_1, V1_3_2, V1_4
+from releases import V1_0, V1_1, V1_2, V1_3, V1_3_1, V1_3_2, V1_4, V1_5
 from worker import JAVA_TARGET, ROOT, TARGET, class_archive
 
 IS_FULL = os.environ.get("LOCKFENCE_TABLE") == "full"
-IN_TABLE = (V1_1, V1_2, V1_3, V1_3_1, V1_3_2, V1_4) if IS_FULL else (V1_4,)
-RELEASES = (V1_0, *IN_TABLE) if IS_FULL else (V1_0, V1_1, V1_4)
+IN_TABLE = (V1_1, V1_2, V1_3, V1_3_1, V1_3_2, V1_4, V1_5) if IS_FULL else (V1_5,)
+RELEASES = (V1_0, *IN_TABLE) if IS_FULL else (V1_0, V1_1, V1_5)
 WITH_RUST = IN_TABLE  # it takes longer to build than all others together
 SCRIPT_WORKERS = "clients/conformance/workers"
 GO_WORKER = "clients/go/tests/worker"
@@ -65,10 +66,14 @@ def _update(release: str, step: Callable[[str, Path], None], worker: str) -> Non
         stamp.touch()
 
 
-def _extract(release: str, tree: Path, worker: str, *paths: str) -> None:
+def _unpack(release: str, tree: Path, *paths: str) -> None:
     archive = subprocess.check_output(["git", "archive", release, *paths], cwd=ROOT)
     # Without --touch, cargo takes the files for unchanged after it has built another release.
     subprocess.run(["tar", "--extract", "--touch"], input=archive, cwd=tree, check=True)
+
+
+def _extract(release: str, tree: Path, worker: str, *paths: str) -> None:
+    _unpack(release, tree, *paths)
     if release != V1_0:
         shutil.rmtree(tree / worker)
         shutil.copytree(ROOT / worker, tree / worker, copy_function=shutil.copy)
@@ -90,7 +95,9 @@ def _build_go(release: str, tree: Path) -> None:
 
 
 def _build_java(release: str, tree: Path) -> None:
-    _extract(release, tree, JAVA_WORKER, "clients/java")
+    _unpack(release, tree, "clients/java")
+    if release != V1_0:
+        _unpack(V1_5, tree, JAVA_WORKER)
     drivers = (JAVA_TARGET / "worker.classpath").read_text()
     options = ["-proc:none", "-cp", drivers, "-sourcepath", "main/java:test/java", "-d", "main/resources"]
     command = ["javac", "-J-XX:TieredStopAtLevel=1", *options, tree / JAVA_WORKER / "Worker.java"]

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from typing import Any
 
 import redis
 from servers import ROOT, Server, eventually
@@ -16,6 +17,11 @@ class ShippedServer(Server):
     def login(self, user: str = "default") -> redis.Redis:
         return self.client(username=user, password=PASSWORDS[user], socket_timeout=PATIENCE, retry=None)
 
+    def restart(self) -> None:
+        """Starts a killed server with its file, which the sentinels may have rewritten."""
+        self.options = (_without_own_lines((self.folder / "server.conf").read_text()),)
+        self.start()
+
     def _answers(self) -> bool:
         try:
             with self.login() as client:
@@ -27,7 +33,44 @@ class ShippedServer(Server):
 @dataclass
 class SafeSetup:
     primary: ShippedServer
+    servers: list[ShippedServer]
     sentinels: list[ShippedServer]
+
+    def kill_a_replica(self) -> ShippedServer:
+        """Returns it once the pause has begun."""
+        replica = next(server for server in self.servers if server is not self.primary)
+        replica.kill()
+        with self.primary.login() as admin:
+            eventually(lambda: admin.info("lockfence")["lockfence_replicas_missing"])
+        return replica
+
+    def kill_the_primary(self) -> ShippedServer:
+        """The sentinels replace it only after `fail_over`."""
+        self._set("quorum", len(self.sentinels) + 1)
+        self.primary.kill()
+        return self.primary
+
+    def wait_until_whole(self) -> None:
+        """The next server may fail once both replicas count, and the sentinels know them and each other."""
+        with self.primary.login() as admin:
+            eventually(lambda: admin.info("lockfence")["lockfence_replicas_counted"] == 2)
+        eventually(lambda: all(view["num-slaves"] == view["num-other-sentinels"] == 2 for view in self._views()))
+
+    def fail_over(self) -> None:
+        self._set("failover-timeout", 5000)  # or a split vote costs six minutes
+        self._set("quorum", 2)
+        eventually(lambda: all(view["port"] != self.primary.port for view in self._views()))
+        port = self._views()[0]["port"]
+        self.primary = next(server for server in self.servers if server.port == port)
+
+    def _set(self, option: str, value: int) -> None:
+        for sentinel in self.sentinels:
+            with sentinel.login() as admin:
+                admin.sentinel_set("mymaster", option, value)
+
+    def _views(self) -> list[dict[str, Any]]:
+        with ExitStack() as stack:
+            return [stack.enter_context(each.login()).sentinel_master("mymaster") for each in self.sentinels]
 
     def addressed(self, code: str) -> str:
         """Puts the sentinels' addresses and the worker's password into a page's code."""
@@ -38,8 +81,11 @@ class SafeSetup:
 
 
 def shipped(name: str) -> str:
-    """Without the lines that `Server` writes."""
-    text = (ROOT / "packaging/safe-setup" / name).read_text()
+    return _without_own_lines((ROOT / "packaging/safe-setup" / name).read_text())
+
+
+def _without_own_lines(text: str) -> str:
+    """`Server` writes these."""
     return re.sub(r"(?m)^(bind|port|dir|logfile|loadmodule) .*", "", text)
 
 
@@ -51,9 +97,8 @@ def safe_setup() -> Iterator[SafeSetup]:
             return stack.enter_context(closing(ShippedServer(*lines, sentinel=sentinel)))
 
         primary = start(shipped("redis.conf"))
-        for _ in range(2):
-            start(shipped("redis.conf"), f"replicaof {HOST} {primary.port}")
+        replicas = [start(shipped("redis.conf"), f"replicaof {HOST} {primary.port}") for _ in range(2)]
         with primary.login() as admin:
             eventually(lambda: admin.info("lockfence")["lockfence_replicas_counted"] == 2)
         settings = re.sub(r"(sentinel monitor \S+) \S+ \d+", rf"\1 {HOST} {primary.port}", shipped("sentinel.conf"))
-        yield SafeSetup(primary, [start(settings, sentinel=True) for _ in range(3)])
+        yield SafeSetup(primary, [primary, *replicas], [start(settings, sentinel=True) for _ in range(3)])

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 from servers import eventually
 from topologies import Single, connect
-from worker import LARGE, LIBRARIES, WITH_SQL, Exited, Failed, Worker
+from worker import LIBRARIES, WITH_SQL, Exited, Failed, Worker
 
 import lockfence.sql
 
@@ -51,8 +51,6 @@ class RedisBank:
 
 
 class PlainRedisBank(RedisBank):
-    libraries = LARGE
-
     def read(self, worker, accounts):
         if self.fenced:
             worker.fence(port=self.server.port)

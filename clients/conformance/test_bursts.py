@@ -9,7 +9,7 @@ from scenario import assert_bursts_work, on, raises
 from servers import Server, eventually
 from sharding_proxy import ShardingProxy
 from topologies import Single, WithReplicaWait
-from worker import LARGE, LIBRARIES, SMALL
+from worker import LIBRARIES, SMALL
 
 
 def errors_of_bursts(topology, worker):
@@ -55,7 +55,7 @@ def test_bursts_need_no_new_permission(launch, kind):
             assert all(command.startswith("client|") for command in refused), (library, refused)
 
 
-@on(WithReplicaWait, only=LARGE)
+@on(WithReplicaWait)
 def test_nothing_is_deferred_behind_a_proxy(topology, me):
     """Many concurrent writes work behind a proxy, which gets no question about deferring."""
     with ExitStack() as stack:

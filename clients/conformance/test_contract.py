@@ -8,9 +8,11 @@ from worker import HERE, ROOT
 NOT_SCENARIOS = {
     "test_bank.py",
     "test_contract.py",
+    "test_examples.py",
     "test_first_programs.py",
     "test_quorum_changes.py",
     "test_recipes.py",
+    "test_runbooks.py",
     "test_script.py",
 }
 

@@ -7,7 +7,7 @@ import pytest
 from scenario import HOUR, on
 from servers import eventually, module
 from topologies import Cluster, Quorum, Sentinel, Single, as_map, connect
-from worker import LARGE, Failed, Worker
+from worker import Failed, Worker
 
 
 @pytest.fixture
@@ -130,7 +130,7 @@ def test_a_holder_retakes_a_server_that_lost_its_lease(topology, holders):
         assert not holder.lost()
 
 
-@on(Single, only=LARGE)
+@on(Single)
 def test_a_fence_holds_when_its_server_gets_the_module(topology, holders, waiters, plain):
     """A fence protects data on another Redis, which can get the module at any time."""
     data = connect(plain)

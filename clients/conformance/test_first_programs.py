@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 import redis
+from pages import blocks, replaced
 from safe_setup import safe_setup
 from servers import Server
 from worker import JAVA_TARGET, ROOT, TARGET
@@ -16,16 +17,6 @@ from worker import JAVA_TARGET, ROOT, TARGET
 pytestmark = pytest.mark.xdist_group("first programs")
 
 BALANCE, INVOICE = "{acct:42}:balance", "{acct:42}:invoice"
-
-
-def blocks(page, language):
-    return re.findall(f"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
-
-
-def replaced(program, pattern, text):
-    program, count = re.subn(pattern, lambda _: text, program, count=1)
-    assert count == 1, pattern
-    return program
 
 
 def output_of(*command, **options):

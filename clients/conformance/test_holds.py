@@ -11,13 +11,13 @@ from scenario import HOUR, on, raises
 from servers import eventually
 from stand_ins import STAND_INS
 from topologies import Single
-from worker import LARGE, PYTHON
+from worker import PYTHON
 
 
 @on(LinkedSingle)
 def test_writes_under_way_keep_their_tokens(topology, me):
     """A write, a transaction and a fence keep the tokens of the hold in which they began, also in a group."""
-    for work in ["writes", "transactions", "group", *(["fence"] if me.library in LARGE else [])]:
+    for work in ["writes", "transactions", "group", "fence"]:
         batch = Batch(topology, me, work)
         batch.prepare()
         outcome = lock_is_taken_again(batch)

@@ -33,7 +33,7 @@ def test_a_lease_is_renewed_until_it_is_broken(topology, workers, name):
         eventually(worker.lost)
 
 
-@on(*EVERYWHERE, only=LARGE)
+@on(*EVERYWHERE)
 def test_a_frozen_holder_is_told_and_gets_no_fence(topology, workers, plain, name):
     """A lease that ends without renewal is lost, and advances no fence."""
     for library, worker in workers.items():

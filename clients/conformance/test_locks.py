@@ -8,7 +8,7 @@ from scenario import EVERYWHERE, WITH_DATA, at_once, on, raises
 from servers import eventually
 from stand_ins import STAND_INS, AsyncioStandIn, ThreadsStandIn
 from topologies import PATIENCE, Quorum, Single, connect
-from worker import LARGE, LIBRARIES
+from worker import LIBRARIES
 
 import lockfence
 
@@ -114,7 +114,7 @@ def test_a_semaphore_admits_its_limit(topology, me, workers, name):
         holder.release()
 
 
-@on(*EVERYWHERE, *STAND_INS, only=LARGE)
+@on(*EVERYWHERE, *STAND_INS)
 def test_another_language_resumes_a_lock(topology, me, rival, name):
     """Any library resumes a lock that another has detached."""
     token = me.acquire(name=name)

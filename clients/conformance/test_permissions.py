@@ -4,7 +4,6 @@ import pytest
 from releases import listed_permissions
 from scenario import EVERYWHERE, HOUR, at_once, libraries_for, on, raises
 from topologies import Quorum, Sentinel, Single, connect
-from worker import LARGE
 
 # The sentinels are the default user too. Without this, they report the primary as disconnected after some seconds.
 SENTINELS_CHANNEL = ["+publish", "+subscribe", "resetchannels", "&__sentinel__:hello"]
@@ -41,7 +40,7 @@ def test_the_listed_permissions_are_enough(kind, launch):
             me.release()
 
 
-@on(Single, only=LARGE)
+@on(Single)
 def test_the_listed_permissions_are_enough_without_the_module(topology, me, name, plain):
     """Libraries need only the [listed permissions](../permissions.md)."""
     allowed = listed_permissions("connecting", "fences without the module")

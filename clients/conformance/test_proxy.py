@@ -8,7 +8,6 @@ from scenario import on, raises
 from servers import Server
 from sharding_proxy import ShardingProxy
 from topologies import Single, connect
-from worker import LARGE
 
 
 @pytest.fixture
@@ -37,7 +36,7 @@ def data_of(proxy):
     return data
 
 
-@on(Single, only=LARGE)
+@on(Single)
 @pytest.mark.parametrize("proxy", [{"hides": False}, {"hides": True}], indirect=True, ids=["plain to see", "hidden"])
 def test_a_write_reaches_its_shard_or_is_refused(topology, me, name, proxy):
     """Behind a proxy that shards by key, a write reaches its shard or is refused."""
@@ -52,7 +51,7 @@ def test_a_write_reaches_its_shard_or_is_refused(topology, me, name, proxy):
     me.release()
 
 
-@on(Single, only=LARGE)
+@on(Single)
 def test_every_key_of_a_transaction_must_be_on_the_shard_of_its_fence(topology, me, rival, name, proxy):
     """Behind a proxy that shards by key, a write reaches its shard or is refused."""
     near, also_near, far = keys_by_shard(proxy, name)
@@ -71,7 +70,7 @@ def test_every_key_of_a_transaction_must_be_on_the_shard_of_its_fence(topology, 
     rival.release()
 
 
-@on(Single, only=LARGE)
+@on(Single)
 def test_the_fences_of_a_group_go_to_their_own_shards(topology, me, name, proxy):
     """Behind a proxy that shards by key, a write reaches its shard or is refused."""
     names = (f"{me.library}:{number}" for number in itertools.count())

@@ -11,6 +11,7 @@ from wall_clocks import WallClocks
 from worker import LARGE, Failed, Worker
 
 DAY = 86_400  # seconds
+ON_ITS_WAY = 200  # ms. A lease that expires stands for a late release, so that a slow test cannot delay it
 
 
 @pytest.fixture
@@ -114,10 +115,22 @@ def test_two_queues_merge(quorum, workers):
         assert me.result()
 
 
+def assert_info_outwaits_a_release_and_a_grant(quorum, early, late, me, name):
+    """Each has reached only the early one of the two servers that answer."""
+    assert quorum.at(late, "LOCK.ACQUIRE", name, "leaving/1", ON_ITS_WAY)
+    assert me.holder(name=name) is None
+
+    assert quorum.at(early, "LOCK.ACQUIRE", name, "next/1", HOUR)
+    assert quorum.at(late, "LOCK.ACQUIRE", name, "leaving/2", ON_ITS_WAY)
+    me.send("holder", name=name)
+    assert quorum.at(late, "LOCK.ACQUIRE", name, "next/1", HOUR, "WAIT", HOUR)
+    assert me.result() == "next"
+
+
 @pytest.mark.parametrize("fault", ["pause", "kill"])
 def test_a_silent_server_is_no_evidence(quorum, workers, fault):
     """If only a silent server could tell whether a lock is lost, free or held, `resume` and `info` say `NoQuorum`."""
-    _, silent, missing = quorum.primaries
+    granting, silent, missing = quorum.primaries
     detached = {}
     for library, me in workers.items():
         name = last_at(quorum, missing, library)
@@ -130,6 +143,7 @@ def test_a_silent_server_is_no_evidence(quorum, workers, fault):
     def _(me, free):
         name, text = detached[me]
         assert me.holder(name=free) is None
+        assert_info_outwaits_a_release_and_a_grant(quorum, granting, missing, me, free)
         with raises("^NoQuorum"):
             me.holder(name=name)
         with raises("^NoQuorum"):

@@ -11,23 +11,30 @@ import psycopg
 import pymysql
 import pytest
 from mariadb_server import MariaDb
+from pages import blocks, replaced
 from postgres import Postgres
+from redis import ResponseError
+from releases import listed_permissions
+from safe_setup import PASSWORDS, safe_setup
 from servers import Server
-from worker import ROOT, TARGET
+from worker import TARGET
 
-from lockfence import Fenced, LockLost
+from lockfence import Fenced, LockHeld, LockLost, NoQuorum
 
-PAGE = (ROOT / "docs/recipes.md").read_text()
+PAGE = "docs/recipes.md"
+TOKENS_A_MINUTE = 60_000_000
 
 pytestmark = pytest.mark.xdist_group("recipes")
 
 
-def blocks(language):
-    return re.findall(f"```{language}\n(.*?)```", PAGE, re.DOTALL)
-
-
 def shown(block):
     return re.findall("^# => (.*)", block, re.MULTILINE)
+
+
+def printed_by(code, names):
+    with redirect_stdout(io.StringIO()) as printed:
+        exec(code, names)
+    return printed.getvalue().splitlines()
 
 
 @pytest.fixture(scope="module")
@@ -47,14 +54,12 @@ def servers():
 @pytest.fixture(scope="module")
 def page(servers):
     """The page's names. Each recipe sees only those of the first block, and must print what it shows."""
-    start, *recipes = blocks("python")
+    start, *recipes = blocks(PAGE, "python")
     common, names = {}, {}
     exec(servers.addressed(start), common)
     for recipe in recipes:
         own = dict(common)
-        with redirect_stdout(io.StringIO()) as printed:
-            exec(servers.addressed(recipe), own)
-        assert printed.getvalue().splitlines() == shown(recipe), recipe
+        assert printed_by(servers.addressed(recipe), own) == shown(recipe), recipe
         names |= own
     yield SimpleNamespace(**names)
     names["service"].shutdown()
@@ -69,10 +74,17 @@ def test_a_transfer_needs_enough_money(page):
     assert page.client.mget("{bank}:ann", "{bank}:bob") == ["70", "130"]
 
 
+def test_a_second_host_skips_the_job(page):
+    [recipe] = [block for block in blocks(PAGE, "python") if "def nightly" in block]
+    [line] = printed_by(replaced(recipe, "blocking_timeout=60", "blocking_timeout=1"), dict(vars(page)))
+    assert line.startswith("skipped:")
+
+
 def test_the_shell_command_runs_once(page, servers):
-    [block] = blocks("sh")
+    [block] = blocks(PAGE, "sh")
     env = {"PATH": f"{TARGET}/debug:{os.defpath}"}
-    printed = [subprocess.check_output(servers.addressed(block), shell=True, env=env, text=True) for _ in range(2)]
+    lines = [block, replaced(block, "--wait 1m", "--wait 100ms")]  # test_examples.py waits for the whole minute
+    printed = [subprocess.check_output(servers.addressed(line), shell=True, env=env, text=True) for line in lines]
     assert [text.splitlines() for text in printed] == [shown(block), []]
 
 
@@ -119,13 +131,42 @@ def test_the_fence_in_mysql_orders_holders_and_rejects_the_old_one(page, servers
 
 
 def test_the_statements_for_a_plain_driver_share_the_fence_of_the_library(page, servers):
-    (statements,) = [block for block in blocks("sql") if "ON CONFLICT" in block]
+    (statements,) = [block for block in blocks(PAGE, "sql") if "ON CONFLICT" in block]
     create, advance = statements.split("\n\n")
     with servers.postgres.connect(autocommit=True, cursor_factory=psycopg.RawCursor) as connection:
         connection.execute(create)
         [token] = connection.execute("SELECT token FROM lockfence_fences WHERE name = 'lock:ann'").fetchone()
         rows = [connection.execute(advance, ["lock:ann", token + step]).fetchall() for step in (-1, 0, 1, 0)]
     assert rows == [[], [(token,)], [(token + 1,)], []]
+
+
+def fences(connection):
+    return dict(connection.execute("SELECT name, token FROM lockfence_fences"))
+
+
+def test_only_old_fences_are_deleted(page, servers):
+    [delete] = [block for block in blocks(PAGE, "sql") if block.startswith("DELETE")]
+    with servers.postgres.connect(autocommit=True) as connection:
+        for days in (29, 31):
+            token = fences(connection)["lock:ann"] - days * 24 * 60 * TOKENS_A_MINUTE
+            connection.execute("INSERT INTO lockfence_fences VALUES (%s, %s)", [f"{days} days old", token])
+        before = fences(connection)
+        connection.execute(delete)
+        assert before.keys() - fences(connection).keys() == {"31 days old"}
+
+
+def test_a_fence_that_is_too_high_is_lowered_to_the_tokens_of_the_next_minute(page, servers):
+    [repair] = blocks("docs/operations.md", "sql")
+    with servers.postgres.connect(autocommit=True) as connection, page.locks.lock("lock:typo") as earlier:
+        sound = fences(connection)
+        connection.execute("INSERT INTO lockfence_fences VALUES ('lock:typo', %s)", [earlier.token * 10])
+        connection.execute(repair)
+        repaired = fences(connection)
+        seconds, microseconds = page.client.time()
+        assert repaired.pop("lock:typo") <= seconds * 1_000_000 + microseconds + TOKENS_A_MINUTE
+        assert repaired == sound
+        with pytest.raises(Fenced), connection.transaction():
+            earlier.fence_sql(connection)
 
 
 def test_the_service_keeps_the_text_of_the_later_holder(page):
@@ -136,3 +177,40 @@ def test_a_late_holder_cannot_publish_its_file(page):
     with pytest.raises(Fenced):
         page.publish(page.old, "late")
     assert (page.bucket / page.client.get("report:file")).read_text() == "this week"
+
+
+def test_the_recipes_on_the_safe_setup_and_their_errors_in_a_pause():
+    start, *recipes = blocks(PAGE, "python")
+    with safe_setup() as hosts, hosts.primary.login() as admin:
+        rights = ["~*", *listed_permissions("transactions"), "+decrby", "+incrby", "+mset", "+mget"]
+        admin.execute_command("ACL SETUSER", "worker", *rights)
+        admin.config_set("lockfence.replica-wait-ms", 60_000)  # the replica's return ends the pause
+        names = {}
+        login = f"port={hosts.primary.port}, username='worker', password='{PASSWORDS['worker']}'"
+        exec(replaced(start, "port=7379", login), names)
+        for recipe in recipes:
+            if not re.search("port=|connect", recipe):  # the others need further servers
+                assert printed_by(recipe, names) == shown(recipe), recipe
+
+        with closing(names["locks"]) as locks, locks.lock("lock:a") as lock:
+            with locks.lock("lock:b") as handed:
+                detached = handed.detach()
+            admin.execute_command("LOCK.BREAK", "lock:nightly")
+            killed = []
+            names["print"] = lambda _: killed.append(hosts.kill_a_replica())  # so the job ends in the pause
+            names["nightly"]()
+            [replica] = killed
+            with pytest.raises(NoQuorum):
+                locks.lock("lock:c", blocking=False).acquire()
+            with pytest.raises((NoQuorum, LockHeld)), locks.lock("lock:c", blocking_timeout=0.2):
+                pass
+            with pytest.raises(NoQuorum), locks.resume(detached):
+                pass
+            with pytest.raises(ResponseError, match="NOREPLICAS"):
+                lock.call("INCRBY", "a", 1)
+            with pytest.raises(ResponseError, match="NOREPLICAS"), lock.transaction() as tx:
+                tx.call("INCRBY", "a", 1)
+
+            replica.restart()
+            with locks.lock("lock:c"), locks.resume(detached):
+                assert lock.call("INCRBY", "a", 1) == 1

@@ -85,7 +85,7 @@ def test_released_libraries_and_new_ones_fence_each_other(request, single, relea
     old = []
     for release in RELEASES:
         old += released(release, single, ["ioredis"] if prefix else large_libraries_of(release), KEY_PREFIX=prefix)
-    new = [launch(library, single, environment={"KEY_PREFIX": prefix}) for library in (NODE if prefix else LARGE)]
+    new = [launch(library, single, environment={"KEY_PREFIX": prefix}) for library in (NODE if prefix else LIBRARIES)]
     for pair in itertools.product(old, new):
         for earlier, later in (pair, pair[::-1]):
             earlier.acquire(name="lock")
@@ -102,7 +102,7 @@ def test_released_libraries_and_new_ones_fence_each_other(request, single, relea
 def test_released_libraries_and_new_ones_resume_each_others_locks(single, released, launch):
     """The libraries from 1.0.0 on share queues, fences and detached locks with these."""
     old = [worker for release in RELEASES for worker in released(release, single, large_libraries_of(release))]
-    new = [launch(library, single) for library in LARGE]
+    new = [launch(library, single) for library in LIBRARIES]
     for pair in itertools.product(old, new):
         for earlier, later in (pair, pair[::-1]):
             token = earlier.acquire(name="lock:ü", ttl=HOUR)

@@ -11,7 +11,7 @@ from scenario import HOUR, WITH_DATA, on, raises
 from servers import Proxy, eventually
 from stand_ins import STAND_INS
 from topologies import HOST, Cluster, Quorum, Single, WithReplicaWait, connect
-from worker import DEFER_WRITES, LARGE, LIBRARIES, NODE, PYTHON, SMALL
+from worker import DEFER_WRITES, LIBRARIES, NODE, PYTHON, SMALL
 
 IN_DOUBT = "^(?!Fenced|LockLost).*may or may not have run"
 
@@ -99,7 +99,7 @@ def test_an_unconfirmed_write_is_in_doubt(topology, me, name):
     me.release()
 
 
-@on(WithReplicaWait, only=LARGE)
+@on(WithReplicaWait)
 def test_an_unconfirmed_transaction_behind_a_fence_is_in_doubt(topology, me, name):
     """With `replica-wait-ms`, a write or transaction that a replica does not confirm may or may not have run."""
     key = name + "data"
@@ -127,7 +127,7 @@ def test_only_ok_confirms(monkeypatch, topology, me):
     me.release()
 
 
-@on(Single, Quorum, only=LARGE)
+@on(Single, Quorum)
 @pytest.mark.parametrize("data", ["plain", "with_module"])
 def test_a_fence_elsewhere_rejects_earlier_holders(request, topology, me, rival, name, data):
     """A fence protects data on another Redis, which can get the module at any time."""
@@ -228,7 +228,7 @@ def test_a_transaction_that_has_half_run_is_never_fenced(topology, me, name):
     me.release()
 
 
-@on(Single, only=LARGE)
+@on(Single)
 def test_a_plain_server_needs_no_braces_and_one_request(topology, me, name, plain):
     """On a plain server, keys need no braces and no further permissions."""
     data = connect(plain)
@@ -241,7 +241,7 @@ def test_a_plain_server_needs_no_braces_and_one_request(topology, me, name, plai
     me.release()
 
 
-@on(Single, only=LARGE)
+@on(Single)
 def test_a_transaction_needs_only_the_keys_that_it_uses(topology, me, name, plain):
     """On a plain server, keys need no braces and no further permissions."""
     data = connect(plain)

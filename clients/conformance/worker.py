@@ -36,7 +36,7 @@ LIBRARIES = {
 }
 PYTHON = ("threads", "asyncio")
 NODE = ("node-redis", "ioredis")
-LARGE = (*PYTHON, *NODE, "rust")  # they have a quorum, detach, and fences on another Redis
+LARGE = (*PYTHON, *NODE, "rust")  # they have a quorum
 SMALL = ("go", "lettuce", "jedis")
 DEFER_WRITES = (*NODE, "rust", "lettuce")  # with replica-wait-ms, when many requests are open
 DEFER_GRANTS = (*DEFER_WRITES, "asyncio")

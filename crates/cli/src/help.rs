@@ -46,7 +46,7 @@ pub(crate) fn examples(command: &str) -> String {
             ("one deploy at a time, on all machines", "lockfence run --lock deploy -- ./deploy.sh"),
             (
                 "for cron on several machines: one runs it, the others end with 0",
-                "lockfence run --lock nightly --hold-at-least 5m -n -q -E 0 -- ./nightly.sh",
+                "lockfence run -l lock:nightly -w 1m --ttl 6m --hold-at-least 5m -q -E 0 -- ./nightly.sh",
             ),
             ("if the command may hang", "lockfence run --lock nightly --max-hold 1h -- ./nightly.sh"),
         ],

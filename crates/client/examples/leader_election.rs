@@ -1,47 +1,74 @@
 //! Elects one leader among any number of programs: the holder of a lock leads until it steps down or loses the lock.
 //!
 //! ```text
-//! cargo run -p lockfence-client --example leader_election -- NAME TERMS redis://127.0.0.1:6379 […]
+//! cargo run -p lockfence-client --example leader_election -- NAME forever redis://127.0.0.1:6379 […]
 //! ```
-//! Start it several times; end one with Ctrl-C or kill -9 and see another take over.
+//! Start it several times; end one with Ctrl-C or kill -9 and see another take over. With a number in place of `forever`,
+//! it leads for that many short terms. It needs tokio's feature `signal`.
 use std::time::Duration;
 
 use lockfence_client::{Builder, Error, Held, Lockfence, Options};
+use tokio::signal::unix::{SignalKind, signal};
+
+const ELECTION: &str = "lock:{report}:leader";
 
 #[tokio::main]
-async fn main() -> Result<(), Error> {
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let name = args.next().unwrap_or_else(|| "worker".to_owned());
-    let terms: u32 = args.next().and_then(|terms| terms.parse().ok()).unwrap_or(u32::MAX);
-    let builder = args.fold(Lockfence::builder(), Builder::node).name(&name).ttl(Duration::from_secs(5));
-    let locks = builder.build()?;
+    let (terms, beats) = match args.next().and_then(|terms| terms.parse().ok()) {
+        Some(terms) => (terms, 1),
+        None => (u64::MAX, u64::MAX),
+    };
+    // The default TTL of 30 s outlasts a failover.
+    let locks = args.fold(Lockfence::builder(), Builder::node).name(&name).build()?;
 
+    let mut terminate = signal(SignalKind::terminate())?;
     for _ in 0..terms {
-        if let Ok(Some(leader)) = locks.info("leader").await {
-            println!("{name} follows {}", leader.holder);
-        }
-        // Waits in the server's queue, without polling. The first in the queue leads next.
-        let held = locks.acquire("leader", Options::wait_forever()).await?;
-        println!("{name} leads, term {}", held.token());
+        // A signal drops the campaign, and that releases its lock in the background.
         tokio::select! {
-            // Checks first whether the lock is lost: then the leader must stop.
-            biased;
-            lost = held.lost() => println!("{name} leads no more: {lost}"),
-            () = lead(&held) => {
-                println!("{name} steps down");
-                held.release().await;
-            }
+            ended = campaign(&locks, &name, beats) => ended?,
+            _ = terminate.recv() => break,
+            _ = tokio::signal::ctrl_c() => break,
         }
     }
+    locks.settled(Duration::from_secs(5)).await;
     Ok(())
 }
 
-/// The leader's work. The token numbers its term: send it along with all writes.
-async fn lead(held: &Held) {
-    for _ in 0..3 {
-        if !held.is_held() {
-            return std::future::pending().await; // `lost` is about to say why
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+async fn campaign(locks: &Lockfence, name: &str, beats: u64) -> Result<(), Error> {
+    if let Ok(Some(leader)) = locks.info(ELECTION).await {
+        println!("{name} follows {}", leader.holder);
     }
+    // Waits in the server's queue, also through outages. The first in the queue leads next.
+    let held = locks.acquire(ELECTION, Options::wait_forever()).await?;
+    println!("{name} leads, term {}", held.token());
+    tokio::select! {
+        // Checks first whether the lock is lost: then the leader must stop.
+        biased;
+        lost = held.lost() => println!("{name} leads no more: {lost}"),
+        ended = lead(&held, beats) => {
+            println!("{name} steps down");
+            ended?;
+        }
+    }
+    held.release().await;
+    Ok(())
+}
+
+/// The leader's work. On a quorum, its writes need `held.fence(&data)`.
+async fn lead(held: &Held, beats: u64) -> Result<(), Error> {
+    for beat in 0..beats {
+        if let Some(fenced) = held.fence_here() {
+            match fenced.write("{report}:leader:heartbeat", beat).await {
+                Ok(()) => {}
+                Err(Error::Fenced(_) | Error::Lost(_)) => break,
+                Err(error) if error.to_string().contains("NOPERM") => return Err(error),
+                // In a pause or a failover, a write fails although this program still leads.
+                Err(error) => eprintln!("no heartbeat: {error}"),
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    Ok(())
 }

@@ -19,8 +19,8 @@ test('the example: a leader steps down on loss, and hands over when it ends', as
   start('alice');
   await until(() => said.alice === 'leading\n');
   const bob = start('bob');
-  await until(() => waitersAt(server, 'leader'));
-  await server.run('LOCK.BREAK leader');
+  await until(() => waitersAt(server, 'lock:{report}'));
+  await server.run('LOCK.BREAK lock:{report}');
   await until(() => said.alice.includes('following') && said.bob === 'following alice\nleading\n');
   bob.kill();
   assert.deepEqual(await once(bob, 'exit'), [0, null]);

@@ -6,25 +6,37 @@ use lockfence_testkit::{Server, cmd, wait_until};
 
 use crate::common::*;
 
-fn cron_line(text: &str, servers: &[Server], lock: &str) -> Command {
+const PAGE: &str = include_str!("../../../../docs/program.md");
+
+/// With a shorter wait. `clients/conformance/test_examples.py` waits for the whole minute.
+fn cron_line(text: &str, servers: &[Server], lock: &str, job: &str) -> Command {
     let line = text.lines().find(|line| line.contains("lockfence run") && line.contains("-E 0")).unwrap();
-    let line = line.replace("./nightly.sh", "echo ran").replace("nightly", lock);
+    let line = line.replace("./nightly.sh", "sh -c").replace("nightly", lock).replace(" 1m ", " 1s ");
     let mut command = lockfence(servers);
-    command.args(line.split_whitespace().skip(1));
+    command.args(line.split_whitespace().skip(1)).arg(job);
     command
 }
 
 #[test]
 fn machines_that_start_together_or_later_run_the_job_once() {
     let (servers, help) = (three(), end(at("").args(["run", "--help"])).out);
-    for (round, text) in [include_str!("../../../../docs/program.md"), &help].into_iter().enumerate() {
+    for (round, text) in [PAGE, &help].into_iter().enumerate() {
         for servers in [&servers[..1], &servers] {
-            let mut line = cron_line(text, servers, &format!("job{round}:{}", servers.len()));
+            let mut line = cron_line(text, servers, &format!("job{round}:{}", servers.len()), "echo ran");
             let mut runs = [(); 6].map(|()| start(&mut line)).map(Running::end).to_vec();
             runs.push(end(&mut line));
             let printed: String = runs.iter().map(|run| run.code(0).out.clone() + &run.err).collect();
             assert_eq!(printed, "ran\n");
         }
+    }
+}
+
+#[test]
+fn a_job_that_fails_or_whose_host_crashes_is_not_repeated() {
+    let servers = [server()];
+    for (lock, job) in [("fails", "exit 3"), ("crashes", "kill -KILL $PPID")] {
+        assert!(!cron_line(PAGE, &servers, lock, job).status().unwrap().success());
+        assert!(info(&servers[0], &format!("lock:{lock}")).field("ttl-ms").int() > 120_000, "{lock}");
     }
 }
 

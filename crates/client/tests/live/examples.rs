@@ -86,11 +86,11 @@ server_tests! {
 
     fn a_candidate_sees_who_leads(kind: ServerKind) {
         let server = Server::start(kind);
-        cmd!(server.connect(), "LOCK.ACQUIRE", "leader", "bob/1", 600_000).token();
+        cmd!(server.connect(), "LOCK.ACQUIRE", "lock:{report}:leader", "bob/1", 600_000).token();
         let args = ["anna".to_owned(), "1".to_owned(), url(&server)];
         let candidate = std::thread::spawn(move || lines("leader_election", &args));
         server.wait_blocked_clients(1);
-        cmd!(server.connect(), "LOCK.RELEASE", "leader", "bob/1").int();
+        cmd!(server.connect(), "LOCK.RELEASE", "lock:{report}:leader", "bob/1").int();
         assert_eq!(candidate.join().unwrap()[0], "anna follows bob");
     }
 
