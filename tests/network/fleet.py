@@ -260,6 +260,7 @@ class ClusterFleet(Fleet):
         observe(lambda: all("cluster_state:ok" in server.ask("CLUSTER", "INFO") for server in self.servers))
         replica.ask("CLUSTER", "REPLICATE", primary.ask("CLUSTER", "MYID"))
         observe(lambda: replica.redis.info("replication")["master_link_status"] == "up")
+        observe(self.replicas)  # the primary lists it only when it has noticed the end of the transfer
         self._add_ballast(primary)
 
     def start_node(self) -> Unit:

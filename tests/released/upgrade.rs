@@ -15,6 +15,8 @@ use lockfence_testkit::{
 use crate::{LONG_MS, PATIENCE, RELEASES};
 
 const FIRST_WITH_THE_SETTING: &str = "931e33a";
+/// The source of their module is that of the next release.
+const SAME_AS_NEXT: [&str; 3] = ["339a251", "55d336f", "bbb6234"];
 const WORKERS: usize = 4;
 const DEPOSITS_BETWEEN_STEPS: u64 = 20;
 
@@ -144,7 +146,8 @@ server_tests! {
 
     #[ignore = "long: make test-all"]
     fn with_the_setting_on_an_upgrade_and_the_way_back_lose_nothing(kind: ServerKind) {
-        for release in RELEASES.into_iter().skip_while(|release| *release != FIRST_WITH_THE_SETTING) {
+        let releases = RELEASES.into_iter().skip_while(|release| *release != FIRST_WITH_THE_SETTING);
+        for release in releases.filter(|release| !SAME_AS_NEXT.contains(release)) {
             let old = released_module(release);
             assert_nothing_is_lost(kind, &old, |pair| {
                 pair.turn_the_setting_on();

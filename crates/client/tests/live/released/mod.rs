@@ -10,6 +10,7 @@ mod at_931e33a;
 mod at_a58176a;
 mod at_aafa747;
 mod at_bbb6234;
+mod at_e82e490;
 
 use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, server_tests};
 
@@ -74,5 +75,10 @@ server_tests! {
     fn a_program_of_version_1_4_works(kind: ServerKind) {
         let server = Server::start(kind);
         assert!(run(at_bbb6234::users(&server.url())).is_empty());
+    }
+
+    fn a_program_of_version_1_5_works(kind: ServerKind) {
+        let server = Server::start(kind);
+        assert!(run(at_e82e490::excess_rights(&server.url())).is_empty());
     }
 }
