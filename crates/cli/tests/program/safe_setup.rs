@@ -9,6 +9,9 @@ use crate::common::*;
 use crate::host::Host;
 use crate::pages::{blocks, in_repository, section, turn_the_aof_on};
 
+const KNOWS_OTHER_SENTINELS: &str =
+    "redis-cli -p 26379 SENTINEL MASTER mymaster | grep -A 1 num-other-sentinels # => 2";
+
 /// The blocks of "Set up three hosts".
 pub(crate) struct Steps {
     variables: String,
@@ -43,6 +46,8 @@ impl Steps {
     pub(crate) fn finish(&self, hosts: &mut [Host]) {
         hosts[0].repeat(&self.count);
         run_on(hosts, &self.start_sentinel);
+        // `doctor` can pass before the sentinels have met, if one of them remembers the others' addresses.
+        hosts.iter().for_each(|host| host.repeat(KNOWS_OTHER_SENTINELS));
         hosts[0].repeat(&format!("{}\n{}", self.doctor, self.lock));
     }
 }
