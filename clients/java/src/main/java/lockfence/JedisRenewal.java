@@ -26,7 +26,7 @@ final class JedisRenewal {
     private static final Map<Trial, CompletableFuture<Boolean>> OPEN_TRIALS = new ConcurrentHashMap<>();
 
     /** A trial can hang too, and a short lease cannot wait as long as a long one. */
-    private record Trial(Pool<?> pool, Duration patience) {}
+    private record Trial(Pool<?> pool, long roundedPatience) {}
 
     final String node;
 
@@ -93,7 +93,8 @@ final class JedisRenewal {
     }
 
     private CompletableFuture<Boolean> joinTrial(Pool<?> pool) {
-        Trial trial = new Trial(pool, patience);
+        // A program that computes its TTLs has a different one for each lock.
+        Trial trial = new Trial(pool, Long.highestOneBit(patience.toSeconds()));
         CompletableFuture<Boolean> result = OPEN_TRIALS.computeIfAbsent(trial, absent -> startTrial(pool));
         return result.whenComplete((works, failure) -> OPEN_TRIALS.remove(trial, result));
     }

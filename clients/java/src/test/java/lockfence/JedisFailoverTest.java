@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
 import java.util.List;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.atomic.LongAccumulator;
 import java.util.stream.Stream;
@@ -166,13 +167,15 @@ class JedisFailoverTest extends Scenario {
     void aPauseOfWritesHoldsOneConnectionForEachLockAndOneForAll(boolean callersExtend) throws Exception {
         Server server = server();
         Lockfence locks = own(JedisLockfence.create(client("single", server.port(), IDLE, NO_TIMEOUT)));
-        LockOptions options = LONG.ttl(Duration.ofSeconds(4));
-        List<HeldLock> held = Stream.of("a", "b", "c", "d")
-                .map(name -> locks.tryAcquire(name, options).orElseThrow())
+        // The TTLs differ, as if computed from a deadline. Below 8 s, all would have the same patience.
+        Duration ttl = Duration.ofSeconds(8);
+        List<HeldLock> held = Stream.of(1, 2, 3, 4)
+                .map(number -> locks.tryAcquire("a" + number, LONG.ttl(ttl.plusMillis(number))))
+                .map(Optional::orElseThrow)
                 .toList();
         server.send("CLIENT", "PAUSE", HOUR.toMillis(), "WRITE");
         if (callersExtend) {
-            held.forEach(lock -> Task.start(() -> lock.extend(options)));
+            held.forEach(lock -> Task.start(() -> lock.extend(LONG.ttl(ttl))));
         }
         LongAccumulator mostPaused = new LongAccumulator(Math::max, 0);
         eventually(() -> {
