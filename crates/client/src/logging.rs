@@ -303,4 +303,11 @@ mod tests {
         drop(resume);
         assert!(logged.iter().eq(1..=QUEUED_MAX));
     }
+
+    #[test]
+    fn a_thread_of_another_process_is_started_again() {
+        let mut inherited = Thread { runs_in: Some(process::id() + 1) };
+        assert!(inherited.start_if_ended(|| ()));
+        assert_eq!(inherited.runs_in, Some(process::id()));
+    }
 }

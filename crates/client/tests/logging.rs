@@ -112,6 +112,19 @@ async fn lose(locks: &Lockfence) {
     locks.acquire("job", options).await.unwrap().lost().await;
 }
 
+/// A thread keeps the captured output of the test that started it, so a later test would miss its warnings.
+#[test]
+fn the_thread_ends_after_a_warning() {
+    let (server, log) = (Server::start(ServerKind::System), Log::default());
+    log.of(Level::WARN, async {
+        let locks = Lockfence::builder().node(server.url()).build().unwrap();
+        while log.threads.lock().unwrap().len() < 2 {
+            lose(&locks).await;
+        }
+    });
+    assert!(log.text().lines().all(|line| line.contains("the lock was lost")), "{}", log.text());
+}
+
 /// Runs `program` in a process of its own, as the test `name`, and returns its error output.
 fn log_of_program(name: &str, program: impl AsyncFnOnce(Lockfence)) -> String {
     if let Ok(url) = env::var(name) {
