@@ -149,10 +149,13 @@ def test_a_primary_with_a_damaged_aof_gets_the_data_of_its_replicas(own):
 
 
 @on("safe valkey-9.1")
-def test_the_only_sound_replica_gives_its_data_to_the_others(own):
+@pytest.mark.parametrize("dbfilename", [None, "locks.rdb"], ids=["default", "renamed"])
+def test_the_only_sound_replica_gives_its_data_to_the_others(own, dbfilename):
     _, copy, _ = task("Repair a damaged AOF")
     _, stop, restore, start, _, _ = task("Restore a backup")
-    own.install()
+    if dbfilename:
+        copy = copy.replace("dump.rdb", dbfilename)
+    own.install(options=f"--set config.dbfilename={dbfilename}" if dbfilename else "")
     own.wait_until_ready()
     own.make_primary(0)
     own.ask(0, "LOCK.ACQUIRE lock:kept test/1 3600000")
