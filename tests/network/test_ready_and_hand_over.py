@@ -40,6 +40,17 @@ def await_reason(fleet: Fleet, server: Unit, reason: str) -> None:
     observe(is_given)
 
 
+def test_a_reply_that_ends_too_late_is_reported_as_a_timeout(network: Network) -> None:
+    """On an overloaded host, the time limit can end redis-cli after it has printed the reply."""
+    fleet = SentinelFleet(network)
+    slow = network.folder / "redis-cli"
+    slow.write_text('#!/bin/sh\nPATH=${PATH#*:} redis-cli "$@"\nexec sleep 60\n')
+    slow.chmod(0o755)
+    path = f"PATH={network.folder}:{fleet.environment()['PATH']}"
+    _, output = fleet.run(fleet.primary().host, ["env", path, "lockfence-maintain", "ready"])
+    assert "does not answer in time" in output
+
+
 def test_a_replica_is_ready_when_the_data_is_on_its_disk(network: Network, bounds: Bounds) -> None:
     fleet = SentinelFleet(network)
     await_ready(fleet, *fleet.servers)
