@@ -26,6 +26,11 @@ def advised_down_after() -> int:
     return int(re.search(r"change `down-after-milliseconds` to (\d+)", (ROOT / "docs/replicas.md").read_text())[1])
 
 
+def advised_tls_failover_timeout() -> int:
+    """What they also advise for those sentinels with TLS."""
+    return int(re.search(r"change `failover-timeout` to (\d+)", (ROOT / "docs/replicas.md").read_text())[1])
+
+
 def host_command(purpose: str) -> str:
     """An option from the table in "Restart the servers"."""
     (option,) = re.findall(rf"^\| {purpose} \| `(.*)` \|$", (ROOT / "docs/maintenance.md").read_text(), re.MULTILINE)

@@ -53,10 +53,8 @@ def await_detection(sentinel: Unit) -> float:
     return (int(view["last-ok-ping-reply"]) - int(view["s-down-time"])) / 1000
 
 
-def test_partitions_of_the_primary_and_then_of_a_replica_lose_no_write(
-    network: Network, fleet: SecuredFleet, bounds: Bounds
-) -> None:
-    """After the first failover, a sentinel of Valkey 9.1 that is cut off starts an election on its own."""
+def fail_over(network: Network, fleet: SecuredFleet) -> tuple[Unit, Unit]:
+    """Returns the new primary, and a replica's sentinel. If that is Valkey 9.1, it keeps an outdated report."""
     old, primary, _ = fleet.servers
     _, leader, sentinel = fleet.sentinels
     primary.redis.config_set("replica-priority", 1)
@@ -71,7 +69,21 @@ def test_partitions_of_the_primary_and_then_of_a_replica_lose_no_write(
     set_quorum(2, sentinel)
     fleet.await_replicas()
     assert observe(lambda: increment(primary)) > written
+    return primary, sentinel
 
+
+def assert_all_have(fleet: SecuredFleet, primary: Unit, written: int) -> None:
+    observe(lambda: all(Sentinel.view(sentinel)["flags"] == "master" for sentinel in fleet.sentinels))
+    fleet.await_replicas()
+    observe(lambda: all(int(server.ask("GET", "{a}counter")) == written for server in fleet.servers))
+    assert fleet.primary() is primary
+
+
+def test_partitions_of_the_primary_and_then_of_a_replica_lose_no_write(
+    network: Network, fleet: SecuredFleet, bounds: Bounds
+) -> None:
+    """After the first failover, a sentinel of Valkey 9.1 that is cut off starts an election on its own."""
+    primary, sentinel = fail_over(network, fleet)
     with network.isolation(sentinel.host):
         assert increment(primary) is None
         detection = await_detection(sentinel)
@@ -83,11 +95,31 @@ def test_partitions_of_the_primary_and_then_of_a_replica_lose_no_write(
         margin = time.monotonic() - ended
     bounds.at_most(down_after(sentinel) + PING_PERIOD + SLACK, "seconds to detection", {"sentinel": detection})
     bounds.at_least(0, "seconds from the end of any election to the next write", {"primary": margin})
+    assert_all_have(fleet, primary, written)
 
-    observe(lambda: Sentinel.view(sentinel)["flags"] == "master")
-    fleet.await_replicas()
-    assert fleet.primary() is primary
-    observe(lambda: all(int(server.ask("GET", "{a}counter")) == written for server in fleet.servers))
+
+def test_a_partition_that_resets_connections_and_then_falls_silent_loses_no_write(
+    network: Network, fleet: SecuredFleet
+) -> None:
+    """The silence restarts the sentinel's timer. Its late election must still end before the primary resumes."""
+    primary, sentinel = fail_over(network, fleet)
+    host = sentinel.host
+    host.nft(
+        "add table ip refusals",
+        "add chain ip refusals output { type filter hook output priority 0; }",
+        f"add rule ip refusals output ip daddr {primary.host.address} tcp flags == syn reject with tcp reset",
+    )
+    links = [client["id"] for client in primary.redis.client_list() if client["addr"].startswith(f"{host.address}:")]
+    observe(lambda: int(Sentinel.view(sentinel)["last-ok-ping-reply"]) < 200)
+    for link in links:
+        primary.ask("CLIENT", "KILL", "ID", link)
+    time.sleep(down_after(sentinel) / 2)
+    with network.isolation(host):
+        host.nft("delete table ip refusals")
+        written = observe(lambda: increment(primary))
+        flags = Sentinel.view(sentinel)["flags"]
+    assert_all_have(fleet, primary, written)
+    assert "failover_in_progress" not in flags, "the primary has resumed during the election"
 
 
 def test_a_host_that_refuses_connections_and_then_falls_silent_at_most_doubles_the_detection_time(

@@ -2,6 +2,7 @@
 
 use super::remark::{Problem, finding, not_checked, note, shown};
 use super::setup::{Server, Setup};
+use super::valkey;
 
 /// With fewer primaries, the others are no majority when one fails.
 const VOTERS: usize = 3;
@@ -39,13 +40,18 @@ pub(super) fn timeout(server: &Server, _: &Setup) -> Result<(), Problem> {
     let can_tie = known.addresses.len() > 1;
     let timeouts =
         known.details.iter().filter_map(|(sentinel, details)| Some((details.failover_timeout_ms?, sentinel)));
+    let remedy = if known.details.iter().any(|(_, details)| valkey::needs_short_election(server, details)) {
+        "send SENTINEL SET name failover-timeout 7000 to each sentinel, with the name that it monitors"
+    } else {
+        "send SENTINEL SET name failover-timeout 10000 to each sentinel, with the name that it monitors"
+    };
     match timeouts.max() {
         Some((ms, sentinel)) if can_tie && ms > FAILOVER_TIMEOUT_MS => note(
             format!(
                 "the sentinel {sentinel} has a failover-timeout of {ms}, so a tied vote can delay a failover by {}",
                 shown(ms.saturating_mul(2))
             ),
-            "send SENTINEL SET name failover-timeout 10000 to each sentinel, with the name that it monitors",
+            remedy,
         ),
         _ => Ok(()),
     }

@@ -1,10 +1,14 @@
 //! The checks for faults of Valkey that break the promise of `lockfence.replica-wait-ms`.
 
+use lockfence_client::admin::SentinelDetails;
+
 use super::remark::{Problem, not_checked, note};
 use super::setup::{Server, Setup};
 
-/// A sentinel asks for votes for 10 s after it has lost the primary. The rest is a margin.
-const ELECTION_MS: i64 = 12_000;
+/// A sentinel asks for votes this long after it has lost the primary, unless its `failover-timeout` is shorter.
+const ELECTION_MS: i64 = 10_000;
+/// For a sentinel's interval between pings, and the random delay in its election.
+const MARGIN_MS: i64 = 2_000;
 
 /// From 9.1, a sentinel keeps the others' old reports that the primary is down, and so begins a failover when it is cut
 /// off. That attempt must end before the primary goes on without the replica on that sentinel's host.
@@ -16,12 +20,27 @@ pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Proble
     let mut verdict = Ok(());
     for (sentinel, details) in &known.details {
         // `elections::quorum` reports a sentinel that does not show its settings.
-        let Some(down_after) = details.down_after_ms.filter(|ms| *ms > wait - ELECTION_MS) else { continue };
+        let Some(down_after) = details.down_after_ms else { continue };
+        let election = details.failover_timeout_ms.unwrap_or(ELECTION_MS).min(ELECTION_MS) + MARGIN_MS;
+        // With TLS, a sentinel restarts its timer once if refused connections are followed by silence.
+        let detection = if uses_tls(server) { down_after.saturating_mul(2) } else { down_after };
+        if detection <= wait - election {
+            continue;
+        }
         match &details.valkey_version {
+            _ if needs_short_election(server, details) => {
+                let end = detection.saturating_add(election);
+                return note(
+                    format!(
+                        "the sentinel {sentinel} runs Valkey 9.1 or later, and can promote a replica that lacks writes: with TLS, its election can end {end} ms into a partition, but lockfence.replica-wait-ms is {wait}"
+                    ),
+                    "send SENTINEL SET name down-after-milliseconds 3000 failover-timeout 7000 to each sentinel, with the name that it monitors",
+                );
+            }
             Ok(Some(version)) if keeps_stale_reports(version) => {
                 return note(
                     format!(
-                        "the sentinel {sentinel} runs Valkey {version}, and can promote a replica that lacks writes: its down-after-milliseconds is {down_after}, and must be at least {ELECTION_MS} below lockfence.replica-wait-ms, which is {wait}"
+                        "the sentinel {sentinel} runs Valkey {version}, and can promote a replica that lacks writes: its down-after-milliseconds is {down_after}, and must be at least {election} below lockfence.replica-wait-ms, which is {wait}"
                     ),
                     "send SENTINEL SET name down-after-milliseconds 3000 to each sentinel, with the name that it monitors",
                 );
@@ -52,6 +71,16 @@ pub(super) fn io_threads(server: &Server, setup: &Setup) -> Result<(), Problem> 
         ),
         "set io-threads 1 with CONFIG SET and in redis.conf; server-faults.md names the versions without this fault",
     )
+}
+
+/// Whether the shipped `failover-timeout` is too long for this sentinel: see [`stale_reports`].
+pub(super) fn needs_short_election(server: &Server, sentinel: &SentinelDetails) -> bool {
+    uses_tls(server) && matches!(&sentinel.valkey_version, Ok(Some(version)) if keeps_stale_reports(version))
+}
+
+/// Sentinels connect to the same port as replicas. A server that was built without TLS may lack the setting.
+fn uses_tls(server: &Server) -> bool {
+    matches!(server.setting("tls-replication"), Ok("yes"))
 }
 
 fn keeps_stale_reports(version: &str) -> bool {

@@ -208,6 +208,40 @@ fn a_sentinel_of_valkey_9_1_must_notice_a_failure_early() {
 
 #[test]
 #[ignore = "long: make test-all"]
+fn with_tls_a_sentinel_of_valkey_9_1_must_also_end_its_election_early() {
+    let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, identity.cert.pem() + &identity.signing_key.serialize_pem()).unwrap();
+    let pem = file.path().to_str().unwrap();
+    let primary =
+        sound().arg("tls-cert-file", pem).arg("tls-key-file", pem).arg("tls-ca-cert-file", pem).start();
+    let [one, other] = [(); 2].map(|()| replica_of(&primary, sound()));
+    let kinds = [ServerKind::Redis88, ServerKind::Valkey90, ServerKind::Valkey91];
+    let sentinels = kinds.map(|kind| sentinel_of_kind(kind, &primary));
+    sentinels.iter().for_each(|sentinel| sentinel.wait_known(2, 2));
+    turn_on(&primary, &[&one, &other], "15000");
+    let url = &format!("redis+sentinel://127.0.0.1:{}/main", sentinels[0].server().port());
+    let set = |settings: &str| send(sentinels[2].server(), &format!("SENTINEL SET main {settings}"));
+    set("down-after-milliseconds 3000");
+    assert_eq!(passes(url), NOTHING);
+
+    primary.config_set("tls-replication", "yes");
+    let remedy = "down-after-milliseconds 3000 failover-timeout 7000";
+    for too_long in ["failover-timeout 10000", "failover-timeout 7001", "down-after-milliseconds 3001"] {
+        set(too_long);
+        assert!(!advises(url, "notes", remedy).contains(PROMISE), "{too_long}");
+        set(remedy);
+        assert_eq!(passes(url), NOTHING);
+    }
+
+    // The note about tied votes must not advise a timeout that undoes this remedy.
+    set("failover-timeout 180000");
+    let report = finds(at(url), &[]).to_string();
+    assert_eq!(report.matches("failover-timeout 7000").count(), 2, "{report}");
+}
+
+#[test]
+#[ignore = "long: make test-all"]
 fn io_threads_that_damage_replies_are_turned_off() {
     for kind in [ServerKind::Redis88, ServerKind::Valkey90, ServerKind::Valkey91] {
         let threaded = || sound_of(kind).arg("io-threads", "2").arg("repl-diskless-sync", "no");

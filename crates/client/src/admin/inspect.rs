@@ -22,7 +22,7 @@ const GENERATIONS: usize = 4;
 const COMMANDS: &str = "ROLE WAIT REPLCONF CLUSTER";
 const SECTIONS: &str = "server memory persistence stats replication lockfence";
 const SETTINGS: &str =
-    "*append* databases io-threads replica-* cluster-* repl-ping-replica-period lockfence.*";
+    "*append* databases io-threads replica-* cluster-* repl-ping-replica-period tls-replication lockfence.*";
 
 /// Whether to ask what only a check of the setup needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
