@@ -10,7 +10,7 @@ import (
 // Never change these programs: the folder names the release that they were written against.
 func TestAProgramOfARelease(t *testing.T) {
 	long(t)
-	for _, release := range []string{"aafa747", "931e33a", "a58176a", "339a251"} {
+	for _, release := range []string{"aafa747", "931e33a", "a58176a", "339a251", "89106d9"} {
 		t.Run(release, func(t *testing.T) {
 			printed, err := exec.Command("go", "run", "./released/"+release, startServer(t).address).CombinedOutput()
 			equal(t, string(printed), "done\n")

@@ -6,6 +6,7 @@ mod at_339a251;
 mod at_47dda2c;
 mod at_55d336f;
 mod at_7f1f49c;
+mod at_89106d9;
 mod at_931e33a;
 mod at_a58176a;
 mod at_aafa747;
@@ -80,5 +81,11 @@ server_tests! {
     fn a_program_of_version_1_5_works(kind: ServerKind) {
         let server = Server::start(kind);
         assert!(run(at_e82e490::excess_rights(&server.url())).is_empty());
+    }
+
+    fn a_program_of_version_1_6_works(kind: ServerKind) {
+        let server = Server::start(kind);
+        server.pause();
+        assert_eq!(run(at_89106d9::nodes_that_are_down(&server.url())).len(), 1);
     }
 }

@@ -17,6 +17,7 @@ import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
+import lockfence.kit.WithoutOutageWarnings;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
@@ -196,8 +197,17 @@ class JarTest extends Scenario {
 
     @Test
     void aProgramForVersion150Works() throws Exception {
-        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version150.java", "" + server().port());
+        List<String> command = Programs.java(
+                path -> true, WithoutOutageWarnings.JAVA_OPTION, PROGRAMS + "/Version150.java", "" + server().port());
         assertTrue(Programs.run(folder, command).contains("all as in 1.5.0"));
+    }
+
+    @Test
+    void aProgramForVersion160Works() throws Exception {
+        Server data = own(Server.start());
+        List<String> command =
+                Programs.java(path -> true, PROGRAMS + "/Version160.java", "" + server().port(), "" + data.port());
+        assertTrue(Programs.run(folder, command).contains("all as in 1.6.0"));
     }
 
     private static String exampleWith(String text) throws Exception {

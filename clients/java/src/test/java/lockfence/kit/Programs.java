@@ -2,6 +2,7 @@ package lockfence.kit;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.File;
 import java.io.IOException;
@@ -12,6 +13,7 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
 
@@ -19,17 +21,41 @@ import java.util.stream.Stream;
 public final class Programs {
     public static final Path ROOT = Path.of("../..").toAbsolutePath().normalize();
 
+    private static final int LONGEST_TEST_MINUTES = 6;
+
     private Programs() {}
 
-    /** Runs a program to its end, and returns its output. */
+    /** Runs a program to its end, and returns its output. If the test times out first, the program is killed. */
     public static String run(Path folder, List<String> command) throws IOException, InterruptedException {
-        Process process = new ProcessBuilder(command)
-                .directory(folder.toFile())
-                .redirectErrorStream(true)
-                .start();
-        String output = new String(process.getInputStream().readAllBytes(), UTF_8).strip();
-        assertEquals(0, process.waitFor(), output);
-        return output;
+        // JUnit's timeout cannot interrupt a read from a pipe.
+        Path log = Files.createTempFile("lockfence-program", ".log");
+        try {
+            Process process = new ProcessBuilder(command)
+                    .directory(folder.toFile())
+                    .redirectErrorStream(true)
+                    .redirectOutput(log.toFile())
+                    .start();
+            boolean hasEnded = awaitOrKill(process);
+            String output = new String(Files.readAllBytes(log), UTF_8).strip();
+            assertTrue(hasEnded, "the program did not end in time: " + output);
+            assertEquals(0, process.waitFor(), output);
+            return output;
+        } finally {
+            Files.delete(log);
+        }
+    }
+
+    private static boolean awaitOrKill(Process process) {
+        try {
+            if (process.waitFor(LONGEST_TEST_MINUTES, TimeUnit.MINUTES)) {
+                return true;
+            }
+        } catch (InterruptedException timeout) {
+            Thread.currentThread().interrupt();
+        }
+        process.descendants().forEach(ProcessHandle::destroyForcibly);
+        process.destroyForcibly();
+        return false;
     }
 
     /** Java with the library's jar, and those of the tests' jars whose paths pass the filter. */
