@@ -1,4 +1,5 @@
 // Fences in PostgreSQL: one row for each lock, with the highest token that has been there.
+import { isDeepStrictEqual } from 'node:util';
 import { Fenced, quoted } from './errors.js';
 import type { Renewal } from './renewal.js';
 
@@ -73,7 +74,8 @@ async function advance(client: SqlClient, { quorum, terms, token }: Renewal): Pr
   // Under a fake lock, the client is usually a mock that gives every query the same rows.
   if (quorum.first.driver.standInFor) return true;
   // An adapter may reshape the row, but one that wraps the result never reports a rejection. Token 0 is always rejected.
-  if ((await offerToken(client, name, '0')).length === 0) return true;
+  const rejected = await offerToken(client, name, '0');
+  if (rejected.length === 0 || (await isMock(client, rejected))) return true;
   throw new TypeError(`${EXPECTED}: query() returned something other than the statement's rows. ${ADAPTERS}`);
 }
 
@@ -81,6 +83,14 @@ async function advance(client: SqlClient, { quorum, terms, token }: Renewal): Pr
 function isRow(row: unknown): boolean {
   const fields = Object(row);
   return Boolean(fields.token) || [row, ...Object.values(fields)].every((value) => value && !Array.isArray(value));
+}
+
+/** A mock gives the same rows for a statement that returns none, and for one that returns a row. */
+async function isMock(client: SqlClient, rejected: readonly unknown[]): Promise<boolean> {
+  // So does Sequelize with the query type UPSERT, but its result begins with an empty value.
+  if (!rejected.flat()[0]) return false;
+  const { rows } = Object(await client.query('SELECT 1 AS token'));
+  return isDeepStrictEqual(rows, rejected);
 }
 
 async function offerToken(client: SqlClient, name: string, token: string): Promise<readonly unknown[]> {

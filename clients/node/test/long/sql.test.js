@@ -110,6 +110,7 @@ test('fenceSql', async (t) => {
     for (const rowsOf of [
       ({ rows, rowCount }) => [rows, rowCount],
       ({ rows }) => [rows],
+      () => [undefined, null],
       (result) => [result],
       (result) => result,
     ]) {
@@ -127,9 +128,11 @@ test('fenceSql', async (t) => {
     await current.release();
   });
 
-  await t.test('accepts the row of a mock', async () => {
+  await t.test('accepts the rows of a mock', async () => {
     await locks.using('mocked', async (lock) => {
-      for (const row of [{}, { id: 7 }, 1]) await lock.fenceSql({ query: async () => ({ rows: [row] }) });
+      for (const rows of [[{}], [{ id: 7 }], [1], [{ balance: 0 }], [{ tags: [] }], [{ id: 1 }, { id: 2 }], [['1']]]) {
+        await lock.fenceSql({ query: async () => ({ rows: structuredClone(rows) }) });
+      }
     });
   });
 
