@@ -101,7 +101,8 @@ def test_the_primary_is_deleted(cluster, fleet, options):
 def test_all_sentinels_restart_together(fleet):
     def restart(release):
         def sentinels():
-            return [pod["status"]["initContainerStatuses"][0] for pod in release.pods()]
+            statuses = [each for pod in release.pods() for each in pod["status"]["initContainerStatuses"]]
+            return [each for each in statuses if each["name"] == "sentinel"]
 
         before = {each["containerID"] for each in sentinels()}
         side_by_side(lambda n: release.ask(n, "-p 26379 SHUTDOWN"), PODS)
