@@ -11,7 +11,7 @@ from prometheus import define_kinds
 from release import Release
 from workload import prepare_workers
 
-AT_A_TIME = 4
+AT_A_TIME = 6
 
 
 @pytest.fixture(scope="session")
