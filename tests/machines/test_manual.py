@@ -144,7 +144,8 @@ def test_all_hosts_lose_their_power(setup: SafeSetup) -> None:
 
 
 def damage_aof(guest: Guest) -> None:
-    guest.run('head -c 4096 /dev/zero >>"$(ls -t /var/lib/redis/appendonlydir/*.incr.aof | head -1)"')
+    """After a full sync, Redis writes at its own offset instead of appending, and would overwrite a few zeros."""
+    guest.run('head -c 4M /dev/zero >>"$(ls -t /var/lib/redis/appendonlydir/*.incr.aof | head -1)"')
 
 
 def crash_into_a_loop(guest: Guest) -> None:
