@@ -71,7 +71,7 @@ fn each_condition_of_sentinel() {
     let [one, other] = [(); 2].map(|()| replica_of(&primary, sound()));
     turn_on(&primary, &[&one, &other], "15000");
     // The system's server may be Valkey 9.1, for which a longer time breaks a condition.
-    let watch = || Sentinel::of(&primary).quorum(9).down_after_ms(10_000).start();
+    let watch = || Sentinel::of(&primary).quorum(9).down_after_ms(9_000).start();
     let mut sentinels = vec![watch()];
     sentinels[0].wait_known(2, 0);
     let report = finds(through(&sentinels[0]), &[("failover", primary.port())]);
