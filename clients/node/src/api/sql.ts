@@ -1,5 +1,5 @@
 // Fences in PostgreSQL: one row for each lock, with the highest token that has been there.
-import { isDeepStrictEqual } from 'node:util';
+import { isDeepStrictEqual } from '../builtins.js';
 import { Fenced, quoted } from './errors.js';
 import type { Renewal } from './renewal.js';
 
