@@ -12,7 +12,7 @@ from contextlib import suppress
 import redis
 
 from hosts import Host, Network, Process, send_signal
-from manual import advised_down_after, blocks
+from manual import advised_for_valkey, blocks
 from nodes import Node, Server
 from servers import module
 from setups import Setup, observe
@@ -210,7 +210,7 @@ class SentinelFleet(Fleet):
         lines = advised.replace("mymaster", "main").replace("10.0.0.1", (primary or server).host.address).splitlines()
         lines.append(f"sentinel auth-pass main {PASSWORD}")
         if keeps_old_reports():
-            lines.append(f"sentinel down-after-milliseconds main {advised_down_after()}")
+            lines.append(f"sentinel down-after-milliseconds main {advised_for_valkey('down-after-milliseconds')}")
         if self.sentinel_password:
             lines.append(f"requirepass {self.sentinel_password}")
         sentinel = Unit(server.host, self.network.folder, 26379, lines, "--sentinel")

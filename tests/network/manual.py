@@ -21,14 +21,9 @@ def procedure(heading: str, *servers: object) -> str:
     return template.format(*servers)
 
 
-def advised_down_after() -> int:
+def advised_for_valkey(setting: str) -> int:
     """What the setup's steps advise for the sentinels of Valkey 9.1 and later."""
-    return int(re.search(r"change `down-after-milliseconds` to (\d+)", (ROOT / "docs/replicas.md").read_text())[1])
-
-
-def advised_tls_failover_timeout() -> int:
-    """What they also advise for those sentinels with TLS."""
-    return int(re.search(r"change `failover-timeout` to (\d+)", (ROOT / "docs/replicas.md").read_text())[1])
+    return int(re.search(rf"change `{setting}` to (\d+)", (ROOT / "docs/replicas.md").read_text())[1])
 
 
 def host_command(purpose: str) -> str:
