@@ -96,8 +96,11 @@ def test_a_restore_and_its_undo_as_a_random_user_with_the_group_0(own):
 
 
 def damage(release, n):
-    """The zeros begin inside a lock's record. They take one write, because the server appends too."""
-    release.exec(n, r"{ printf '*2\r\n$6\r\nLF.LOG\r\n$40\r\n'; head -c 4096 /dev/zero; } >$TMPDIR/damage")
+    """The zeros begin inside a lock's record, in the same write as its start, because the server appends too.
+
+    After a full sync, the server writes at its own offset instead, and would overwrite a few zeros.
+    """
+    release.exec(n, r"{ printf '*2\r\n$6\r\nLF.LOG\r\n$40\r\n'; head -c 4M /dev/zero; } >$TMPDIR/damage")
     release.exec(n, 'cat $TMPDIR/damage >>"$(ls -t /data/appendonlydir/*.incr.aof | head -1)"')
 
 
