@@ -314,6 +314,8 @@ server_tests! {
 
     fn a_paused_server_does_not_crash_or_blame_its_replicas(kind: ServerKind) {
         let group = Group::start(kind, 2, FOREVER_MS);
+        // A paused primary still pings its replicas, and their acknowledgements of a ping would confirm a check.
+        group.primary.config_set("repl-ping-replica-period", "3600");
         let (mut conn, mut admin) = (group.primary.connect(), group.primary.connect());
         let token = hold(&mut conn, "lock", "me");
         cmd!(admin, "CLIENT", "PAUSE", LONG_MS, "WRITE").ok();
