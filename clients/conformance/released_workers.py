@@ -12,12 +12,12 @@ from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from releases import V1_0, V1_1, V1_2, V1_3, V1_3_1, V1_3_2, V1_4, V1_5, V1_6
+from releases import PREVIOUS, SINCE_1_0, V1_0, V1_1, V1_5
 from worker import JAVA_TARGET, ROOT, TARGET, class_archive
 
 IS_FULL = os.environ.get("LOCKFENCE_TABLE") == "full"
-IN_TABLE = (V1_1, V1_2, V1_3, V1_3_1, V1_3_2, V1_4, V1_5, V1_6) if IS_FULL else (V1_6,)
-RELEASES = (V1_0, *IN_TABLE) if IS_FULL else (V1_0, V1_1, V1_6)
+IN_TABLE = SINCE_1_0[1:] if IS_FULL else (PREVIOUS,)
+RELEASES = SINCE_1_0 if IS_FULL else (V1_0, V1_1, PREVIOUS)
 WITH_RUST = IN_TABLE  # it takes longer to build than all others together
 SCRIPT_WORKERS = "clients/conformance/workers"
 GO_WORKER = "clients/go/tests/worker"

@@ -5,9 +5,11 @@ import subprocess
 
 from worker import ROOT
 
-WITHOUT_KEEP, V1_0, V1_1, V1_2 = "47dda2c", "aafa747", "931e33a", "a58176a"
-V1_3, V1_3_1, V1_3_2, V1_4 = "339a251", "55d336f", "22350e6", "bbb6234"
-V1_5, V1_6 = "e82e490", "89106d9"
+COMMITS = dict(re.findall(r"^([1-9]\S+) (\w+)", (ROOT / "tests/released/releases.txt").read_text(), re.MULTILINE))
+SINCE_1_0 = tuple(COMMITS.values())
+PREVIOUS = SINCE_1_0[-1]
+V1_0, V1_1, V1_2, V1_5 = COMMITS["1.0.0"], COMMITS["1.1.0"], COMMITS["1.2.0"], COMMITS["1.5.0"]
+WITHOUT_KEEP = "47dda2c"
 
 
 def released_module(release: str) -> str:

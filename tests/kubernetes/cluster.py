@@ -21,7 +21,7 @@ ROOT = HERE.parents[1]
 FOLDER = Path(os.environ["LOCKFENCE_KUBERNETES_DIR"])
 TODAY, RELEASED = os.environ["COMMIT"], os.environ["RELEASED"]
 # Both charts run with the image of the last release, which saves a build.
-RELEASED_CHARTS = {"1.5.0": "e82e490", "1.6.0": RELEASED}
+RELEASED_CHARTS = {"1.5.0": "e82e490", "previous": RELEASED}
 NODES = "node1", "node2", "node3"
 FIRST_USER = 200_000
 

@@ -12,7 +12,8 @@ from workload import Workload
 
 
 @pytest.mark.parametrize(
-    ("own", "version"), [("safe redis-8.8", "1.6.0"), ("safe valkey-9.1", "1.5.0"), ("quorum redis-7.0", "1.6.0")]
+    ("own", "version"),
+    [("safe redis-8.8", "previous"), ("safe valkey-9.1", "1.5.0"), ("quorum redis-7.0", "previous")],
 )
 def test_upgrades_from_the_released_chart_and_their_rollbacks(own, version):
     def objects():
