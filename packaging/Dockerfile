@@ -1,9 +1,9 @@
 # Adds the module and the program to an official Redis or Valkey image. In the top folder:
 #
-#   docker build -f packaging/Dockerfile --build-arg SERVER=valkey/valkey:9 -t lockfence .
+#   docker build -f packaging/Dockerfile --build-arg SERVER=valkey/valkey:9.1.1 -t lockfence .
 #
 # The image must be based on Debian 12 or later: Alpine has no glibc.
-ARG SERVER=redis:8
+ARG SERVER=redis:8.8
 
 FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev libssl-dev
