@@ -36,7 +36,7 @@ func buildOutside(t *testing.T, source string) string {
 	must(t, err)
 	folder := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(folder, "main.go"), []byte(source), 0o600))
-	build := exec.Command("sh", "-ec", strings.ReplaceAll(codeInReadme(t, "sh")[0], "$HOME/lockfence", "$CHECKOUT"))
+	build := exec.Command("sh", "-ec", strings.ReplaceAll(codeInReadme(t, "sh")[0], "../lockfence", "$CHECKOUT"))
 	build.Dir, build.Env = folder, append(os.Environ(), "CHECKOUT="+checkout)
 	if output, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, output)

@@ -9,7 +9,7 @@ import redis.clients.jedis.*;
 
 /**
  * Start this several times: one process leads, and the next takes over when it ends or loses the lock. Its arguments
- * are the server, such as {@code localhost:7379}, and a name.
+ * are the server, such as {@code 127.0.0.1:7379}, and a name.
  *
  * <p>For Sentinel, replace the line that makes {@code jedis} with the login in the README. Jedis then fails at its
  * start if all sentinels are down.

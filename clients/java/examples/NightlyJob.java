@@ -10,7 +10,7 @@ import redis.clients.jedis.*;
 
 /**
  * Start this on several hosts at once: one runs the job, and the others skip it after a minute. Its arguments are the
- * server, such as {@code localhost:7379}, and the job's name.
+ * server, such as {@code 127.0.0.1:7379}, and the job's name.
  *
  * <p>For Sentinel, replace the line that makes {@code jedis} with the login in the README. Jedis then fails at its
  * start if all sentinels are down.

@@ -46,14 +46,14 @@ async function tell(library, receipt, port) {
   alice.kill('SIGCONT');
   say('Alice goes on');
   await once(alice, 'exit');
-  const redis = new Redis(port);
+  const redis = new Redis(port, '127.0.0.1');
   say(`The receipt: ${await redis.get(receipt)}`);
   redis.disconnect();
 }
 
 const [library, name, port] = process.argv.slice(2);
 if (library) {
-  const redis = new Redis(port);
+  const redis = new Redis(port, '127.0.0.1');
   await settle[library](redis, name).catch((error) => process.send(`gets an error. ${error.name}: ${error.message}`));
   process.disconnect();
   redis.disconnect();

@@ -1,6 +1,6 @@
 // Start this several times: one process leads, and the next takes over when it ends or loses the lock.
 //
-//	go run ./examples/leader localhost:7379 NAME
+//	go run ./examples/leader 127.0.0.1:7379 NAME
 //
 // For Sentinel, replace the line that makes client with the login in DRIVERS.md.
 package main

@@ -1,6 +1,6 @@
 // Start this on several hosts at once: one runs the job, and the others skip it after a minute.
 //
-//	go run ./examples/nightlyjob localhost:7379 JOB
+//	go run ./examples/nightlyjob 127.0.0.1:7379 JOB
 //
 // For Sentinel, replace the line that makes client with the login in DRIVERS.md.
 package main

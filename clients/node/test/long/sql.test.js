@@ -193,7 +193,7 @@ test('fenceSql', async (t) => {
     const urls = servers.map(({ url }) => url);
     const [first, ...later] = [...readme.matchAll(/```js\n(.*?)```/gs)].map(([, block]) => block);
     const joined = first.replace(/.*\n$/, (lastLine) => later.join('') + lastLine);
-    const program = joined.replace(/redis:\/\/localhost:\d+/g, () => urls.shift());
+    const program = joined.replace(/redis:\/\/127\.0\.0\.1:\d+/g, () => urls.shift());
     const cwd = projectWith(t, ['redis@6.4.0', 'pg@8.23.1', 'ioredis@5.11.1', 'ioredis-mock@8.13.1']);
     const env = { ...process.env, PGHOST: host, PGPORT: pool.options.port, PGUSER: 'postgres' };
     await pool.query('DROP TABLE account');

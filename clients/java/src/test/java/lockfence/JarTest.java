@@ -35,7 +35,7 @@ class JarTest extends Scenario {
         Server managed = own(Server.start());
         String examples = exampleWith("receipt")
                 + exampleWith("acquireAll")
-                + exampleWith("Fence fence").replace("localhost:6379", Server.HOST + ":" + managed.port())
+                + exampleWith("Fence fence").replace("127.0.0.1:6379", Server.HOST + ":" + managed.port())
                 + exampleWith("detach()");
         Files.writeString(
                 folder.resolve("Main.java"), exampleWith("class Main").replace(lastLine, lastLine + examples));
