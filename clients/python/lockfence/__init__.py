@@ -1,19 +1,21 @@
 """Locks with fencing tokens, on Redis or Valkey servers with the lockfence module.
 
-These are for threads; `lockfence.asyncio` has the same for asyncio, and `lockfence.testing` a stand-in for tests.
-The package has three floors, and imports run down:
+Start with `Lockfence`. This module has the synchronous API, `lockfence.asyncio` has the asynchronous one, and
+`lockfence.testing` has fakes that need no server.
 
-    this folder   what programs call
+For maintainers: the package has three layers, and each imports only from those below it.
+
+    top level     the public API
     transport     connections, Sentinel and cluster, waiting; a driver for threads and one for asyncio
     protocol      what to send, and when a lock is held or lost
 
-In this folder:
+At the top level:
 
     threads, asyncio, factory, backend   the public classes, and what the locks of one `Lockfence` share
     lock, group, use                     a lock object, several of them, and one call or block
     acquisition                          one lock from the call to its release
     fence, transaction, sql              fenced writes
-    store, script                        their way to the server
+    store, script                        how fenced writes reach the server
     deprecated, locks, servers           released names that nothing here imports
 """
 

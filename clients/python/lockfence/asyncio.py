@@ -1,4 +1,4 @@
-"""Locks for asyncio. If a lock is lost, its block is cancelled."""
+"""Locks for asyncio. If a lock is lost, its `async with` block is cancelled and raises `LockLost`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 
 class AsyncWriter(Writer):
-    """The same methods with types that let a type checker find a missing `await`."""
+    """The methods of `Writer`, declared async so that a type checker can find a missing `await`."""
 
     _is_async = True
 
@@ -41,6 +41,8 @@ class AsyncWriter(Writer):
 
 
 class AsyncFence(AsyncWriter, Fence):
+    """A `Fence` whose methods must be awaited. `Lock.fence()` returns one."""
+
     async def advance(self, expiry: Duration | None = None) -> Any:
         return await super().advance(expiry)
 
@@ -55,27 +57,78 @@ class _Lockable(AsyncWriter, Lockable):
     _block: asyncio.Timeout | None = None
 
     async def acquire(self, blocking: bool | None = None, blocking_timeout: Duration | None = None) -> bool:
-        """Takes the lock, or returns False if another client keeps it. Call `release` in a `finally`."""
+        """Acquire the lock, waiting for it if necessary. Call `release()` in a `finally` clause.
+
+        Without `async with`, losing the lock does not cancel your task, so check `lost` during long work.
+
+        Args:
+            blocking: If False, make one attempt instead of waiting. Defaults to the lock's own setting.
+            blocking_timeout: How long to wait, in seconds or as a `timedelta`. Defaults to the lock's own setting.
+
+        Returns:
+            True if the lock was acquired, or False if another client still held it when the wait ended.
+
+        Raises:
+            NoQuorum: The server, or too many servers of a quorum, did not answer or refused the request.
+            LockLost: A group lost one of its locks while acquiring the others, and had no time left to retry.
+            LockError: This object is already in use, or it would wait forever for a lock that an enclosing block holds.
+                Locks are not reentrant.
+        """
         caller = _caller()
         use = self._entering.pop(caller, None) or Use(caller, self._tell)
         return await self._or_abort(use, self._acquire(use, blocking, blocking_timeout))
 
     async def release(self) -> None:
-        """Gives the lock back. Raises `LockLost` if it was lost before."""
+        """Release the lock. If the server is unreachable, the release is retried in the background.
+
+        Raises:
+            LockLost: The lock had already been lost. Your work may still have taken effect.
+            NoQuorum: The servers did not confirm that the lock stays held for the rest of `hold_at_least`.
+            LockError: This object has not acquired the lock, or has already released it.
+        """
         use = self._holding_use()
         await self._or_abort(use, self._end(use, work_was_done=True), work_was_done=True)
 
     async def extend(self, additional_time: Duration | None = None, replace_ttl: bool = False) -> Literal[True]:
-        """Renews the lease now, or adds time to it as in redis-py. Raises `LockLost` if it is too late."""
+        """Renew the lock now, and return True once the servers have confirmed it.
+
+        Call this just before a side effect that cannot be fenced, such as sending an email.
+
+        Args:
+            additional_time: How much to add to the remaining time, in seconds or as a `timedelta`. By default, the lock
+                is renewed for at least its `timeout`.
+            replace_ttl: If True, `additional_time` replaces the remaining time. A lock that is renewed automatically
+                still gets at least its `timeout`.
+
+        Raises:
+            LockLost: The lock has already been lost.
+            NoQuorum: The server, or too many servers of a quorum, did not answer or refused the request.
+            LockError: This object has not acquired the lock, or has released or detached it.
+        """
         await self._extend(additional_time, replace_ttl)
         return True
 
     async def owned(self) -> bool:
-        """Asks the servers whether this object holds the lock."""
+        """Ask the servers whether this object holds the lock. Raises `NoQuorum` if they are unavailable.
+
+        The answer is about the object, regardless of which task acquired it.
+        """
         return await self._owned()
 
     async def fence_sql(self, connection: object) -> None:
-        """First in an SQL transaction: raises `Fenced` if a later holder has been there. See `lockfence.sql`."""
+        """Protect the current SQL transaction against earlier holders of the lock.
+
+        Call this before any read in the transaction, and then refresh any ORM object that you loaded earlier. Roll back
+        if it raises. The database needs the table from `lockfence.sql.create_table()`.
+
+        Args:
+            connection: The psycopg 3, sqlite3, Django or SQLAlchemy connection or session that reads and writes your
+                data, in PostgreSQL or SQLite.
+
+        Raises:
+            Fenced: The database has seen a newer token, or the lock is no longer held.
+            LockError: No transaction is open, or this is a shared lock or a semaphore.
+        """
         await self._fence_sql(connection, may_await=True)
 
     async def __aenter__(self) -> Self:
@@ -116,31 +169,76 @@ class _Lockable(AsyncWriter, Lockable):
 
 
 class Lock(_Lockable, BaseLock):
-    """A lock for one block, or one `acquire` and `release`, at a time."""
+    """A distributed lock with a fencing token. Create one with `Lockfence.lock()` for each acquisition.
+
+    An `async with` block acquires the lock on entry and releases it on exit. If the lock is lost, the block is
+    cancelled and raises `LockLost`. Locks are not reentrant.
+
+    Attributes:
+        name: The lock's name.
+        token: The fencing token, or 0 before the lock is first acquired.
+    """
 
     async def fence(self, redis: AsyncClient, name: str | None = None, *, expiry: Duration | None = None) -> AsyncFence:
-        """Protects data on another server, which rejects the writes of all earlier holders from now on."""
+        """Protect data on another Redis server, and return a `Fence` to read and write it through.
+
+        This records the lock's token in a key on that server, which then rejects fenced commands from earlier holders.
+
+        Args:
+            redis: A client for the data server, which does not need the module.
+            name: The fence's key. Defaults to `fence:` followed by the lock's name.
+            expiry: The key's TTL, in seconds or as a `timedelta`. By default none is set. An expired fence rejects all
+                commands, so choose a time much longer than your work plus any pause.
+
+        Raises:
+            Fenced: The data server has seen a newer token, or the lock is no longer held.
+            LockError: This is a shared lock or a semaphore.
+        """
         return await self._fence(AsyncFence, redis, name, expiry)
 
     async def locked(self) -> bool:
-        """Asks the servers whether any client holds the lock."""
+        """Ask the servers whether any client holds the lock. Raises `NoQuorum` if they are unavailable."""
         return await self._info() is not None
 
     async def detach(self) -> str:
-        """Stops renewing, and returns a string for `resume`. Keep it secret: it is enough to release the lock."""
+        """Hand the lock over: renew it one last time, and return a string for `Lockfence.resume()`.
+
+        Another process then has one TTL to resume the lock. Keep the string secret, because anyone who has it can
+        release the lock. Stop writing through this object, even though the server still accepts its token.
+
+        Raises:
+            LockLost: The lock has already been lost.
+            NoQuorum: The renewal was not confirmed, so the lock was not detached.
+        """
         return await self._acquired().detach()
 
 
 class LockGroup(_Lockable, BaseLockGroup[Lock]):
-    """Several locks, all or none."""
+    """Several locks that are acquired and released together. Create a group with `Lockfence.lock_all()`.
+
+    The group's fenced commands check every token. If any of its locks is lost, the whole group is lost.
+
+    Attributes:
+        locks: The individual locks, sorted by name.
+    """
 
     async def fence(self, redis: AsyncClient, *, expiry: Duration | None = None) -> AsyncFences:
-        """`Lock.fence` for all of them."""
+        """Protect data on another Redis server, with one fence for each lock in the group.
+
+        Commands sent through the result check all of those fences. See `Lock.fence()` for the arguments and errors.
+        """
         return await self._fences(AsyncFences, redis, expiry)
 
 
 class Lockfence(BaseLockfence[Lock, AsyncClient]):
-    """Locks on the server of `redis`, or on a majority of several independent servers."""
+    """The entry point for asyncio locks. Create one for your application, and call `lock()` for each use.
+
+    Example::
+
+        locks = Lockfence(redis.asyncio.Redis())
+        async with locks.lock("lock:{invoice:42}", blocking_timeout=10) as lock:
+            await lock.write("{invoice:42}:state", "charged")
+    """
 
     _Lock = Lock
     _is_async = True
@@ -154,7 +252,11 @@ class Lockfence(BaseLockfence[Lock, AsyncClient]):
         on_lost: OnLost | None = None,
         **options: Unpack[LockOptions],
     ) -> LockGroup:
-        """Several locks, taken in sorted order under one deadline. If one is lost, all are. Arguments as for `lock`."""
+        """Create a group that acquires either all of the named locks or none, without acquiring them yet.
+
+        The locks are acquired in sorted order, so that groups cannot deadlock with each other. The other arguments are
+        the same as for `lock()`, and `blocking_timeout` limits the total wait.
+        """
         locks = self._members(names, lambda name: self.lock(name, timeout, blocking, blocking_timeout, **options))
         return LockGroup(locks, on_lost)
 
@@ -166,14 +268,25 @@ class Lockfence(BaseLockfence[Lock, AsyncClient]):
         renew: bool = True,
         max_hold: Duration | None = None,
     ) -> Lock:
-        """Continues a lock from `detach`, or raises `LockLost`. Use the result in `async with`, or release it."""
+        """Take over a lock that another process has detached, keeping its token and TTL.
+
+        The returned lock is already held. Use it in an `async with` block, or call its `release()`.
+
+        `detached` is the string from `Lock.detach()`, in any lockfence library. Give it to only one process, because
+        every process that resumes it holds the lock. The other arguments are the same as for `lock()`.
+
+        Raises:
+            LockLost: The lock has expired, or was released or broken.
+            NoQuorum: The server, or too many servers of a quorum, did not answer or refused the request.
+            LockError: The string is invalid, or the lock was acquired on a different number of servers.
+        """
         lock, parsed = self._to_resume(detached, on_lost, renew, max_hold)
         use = Use(_caller(), lock._tell)
         await lock._or_abort(use, lock._resume(use, parsed))
         return lock
 
     async def info(self, name: str) -> LockInfo | None:
-        """Who holds the lock; None if it is free."""
+        """Return who holds the lock, or None if it is free. Raises `NoQuorum` if the servers are unavailable."""
         return await self.lock(name)._info()
 
 

@@ -1,4 +1,4 @@
-"""The errors of locks. All but `PartlyApplied` are subclasses of redis-py's `LockError`."""
+"""The library's exceptions. All except `PartlyApplied` are subclasses of redis-py's `LockError`."""
 
 from __future__ import annotations
 
@@ -18,29 +18,40 @@ class _Error(RedisError):
 
 
 class LockHeld(_Error, LockError):
-    """Another client holds the lock. Try again later, or wait longer."""
+    """The lock was not acquired because another client holds it. Try again later, or wait longer."""
 
 
 class LockLost(_Error, LockNotOwnedError):
-    """The lock is no longer yours. Stop working: another client may have begun."""
+    """You no longer hold the lock. Stop working, because another client may already have acquired it.
+
+    This does not tell you whether your work took effect. For example, a SQL transaction in the lock's block may have
+    committed or rolled back.
+    """
 
 
 class Fenced(_Error, LockNotOwnedError):
-    """The server rejected a write because its token is out of date. Nothing was changed. Stop working."""
+    """A fenced command was rejected because its token is no longer valid. It changed nothing. Stop working."""
 
 
 class NoQuorum(_Error, LockError, ConnectionError):
-    """The server, or a majority of several, did not answer or refused the request."""
+    """The server, or too many servers of a quorum, did not answer or refused the request.
+
+    The message gives the reason for each server. This is also a redis-py `ConnectionError`.
+    """
 
     _is_final = False  # asking again is of no use
 
 
 class LostAndFenced(LockLost, Fenced):
-    """A write was not even sent, because the lock is lost. A moment earlier the server would have rejected it."""
+    """The library refused a fenced operation because it already knows that the lock is no longer held."""
 
 
 class PartlyApplied(_Error, ResponseError):
-    """A command of a transaction failed, and those before it have run. `command` is its number, from 1."""
+    """A command in a transaction failed. The commands before it have run, and are not rolled back.
+
+    Attributes:
+        command: The position of the failed command in the transaction, starting at 1.
+    """
 
     def __init__(self, message: str, command: int) -> None:
         super().__init__(message)

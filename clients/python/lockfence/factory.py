@@ -24,7 +24,15 @@ class BaseLockfence(Generic[L, C]):
     def __init__(
         self, redis: C | Sequence[C], *, holder: str | None = None, name: str | None = None, min_replicas: int = 0
     ) -> None:
-        """`holder` and `min_replicas` are defaults for `lock`. `name` is another word for `holder`."""
+        """Set up locking on the server that a Redis client points to.
+
+        Args:
+            redis: A redis-py or valkey-py client for a single server, Sentinel or a cluster. For a quorum, pass a list
+                with one client for each independent server.
+            holder: The default for the `holder` option of `lock()`.
+            name: An alias for `holder`.
+            min_replicas: The default for the `min_replicas` option of `lock()`.
+        """
         self._backend = self._backend_for(redis)
         self._drivers, self._count = self._backend.drivers, len(self._backend.drivers.servers)
         self._options = Options().overridden({"holder": holder or name, "min_replicas": min_replicas}, self._count)
@@ -38,22 +46,41 @@ class BaseLockfence(Generic[L, C]):
         on_lost: OnLost | None = None,
         **options: Unpack[LockOptions],
     ) -> L:
-        """A lock, for `with locks.lock("name") as lock:`. Times are seconds or `timedelta`.
+        """Create a lock object, without acquiring the lock yet.
 
-        The lock is renewed in the background. If this process dies it is free after `timeout`, by default 30 seconds.
-        `blocking_timeout` limits the wait for the lock. `on_lost` is called with the reason when the lock is lost.
+        Use the result in a `with` statement (`async with` for asyncio), or call its `acquire()` and `release()`. The
+        statement raises `LockHeld` if another client still holds the lock when the wait ends, `NoQuorum` if the servers
+        are unavailable, and `LockLost` on exit if the lock was lost.
 
-        `shared=True` is for readers, and `limit=n` admits n holders. With `renew=False` the lease ends after `timeout`.
-        `hold_at_least` keeps others out for that long, even after the release. After `max_hold` the lock is lost and
-        released. `holder` is the name that `info` shows. `min_replicas` is how many replicas must acknowledge the grant
-        and each renewal.
+        By default, the lock is renewed in the background until you release it. All durations are seconds or `timedelta`
+        values.
+
+        Args:
+            name: The lock's key. In a cluster, give the lock and its data the same hash tag.
+            timeout: The TTL, which is how long the lock stays held if this process dies. Defaults to 30 seconds.
+            blocking: If False, make one attempt instead of waiting for the lock.
+            blocking_timeout: How long to wait for the lock. By default there is no limit.
+            on_lost: A regular (not async) function that is called with a `LockLost` error if the lock is lost. It runs
+                on a background thread or, with asyncio, on the event loop.
+            shared: If True, acquire a shared (read) lock.
+            limit: Make the lock a semaphore with up to this many holders. Not available with `shared` or on a quorum.
+            renew: If False, turn off automatic renewal: the lock expires after `timeout` unless you call `extend()`.
+            hold_at_least: Keep other clients out until this long after the lock was acquired, even if you release it
+                sooner. If the process dies before the release, the lock still expires after `timeout`.
+            max_hold: Report the lock as lost and release it after this long. By default there is no limit.
+            holder: The name that other clients see in `info()`. Defaults to `host:pid`.
+            min_replicas: How many replicas must acknowledge the acquire and each renewal. Defaults to 0. Not available
+                on a quorum.
+
+        Raises:
+            LockError: An option has an invalid value, or two options conflict.
         """
         checked = self._options.overridden(options, self._count)
         timeout = timeout or DEFAULT_TIMEOUT
         return self._Lock(self._backend, name, timeout, blocking, blocking_timeout, on_lost, checked)
 
     async def aclose(self) -> None:
-        """Closes the connections that locks have used."""
+        """Close the library's idle connections. This does not release locks or close your Redis client."""
         await self._drivers.current().close()
 
     def _backend_for(self, redis: object) -> Backend:

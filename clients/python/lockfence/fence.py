@@ -31,26 +31,65 @@ Send = Callable[[W, Tokens], Coroutine[Any, Any, Any]]
 
 
 class Writer:
-    """Writes that the server rejects once another client has had the lock. With an asyncio client, await them."""
+    """Fenced reads and writes, which the server runs only if their fencing token is still valid.
+
+    With an asyncio client, await `write()`, `call()` and `check()`.
+    """
 
     redis: Any
     _check = Check.FENCE
     _known_store: tuple[object, Store | None] = (None, None)  # and the client that it belongs to
 
     def write(self, key: Name, value: Value, **options: Any) -> Any:
-        """`redis.set(key, value, …)` with its options, such as `ex=60` or `nx=True`."""
+        """Set a key, provided that the fencing token is still valid. The write is never sent twice.
+
+        The options are those of redis-py's `set()`, such as `ex=60` or `nx=True`.
+
+        Returns:
+            The server's raw reply, such as `b"OK"`, or None if `nx` or `xx` prevented the write.
+
+        Raises:
+            Fenced: The token is no longer valid, and nothing was changed. Stop working.
+            redis.ConnectionError, redis.TimeoutError: The request failed. If the message says "may or may not have
+                run", read the data before you retry.
+            LockError: The lock is on a quorum, which stores no data. Write through `lock.fence(client)` instead.
+        """
         return self._in_order(key, self._write, (key, value, *_set_options(options)))
 
     def call(self, command: str, *arguments: Value) -> Any:
-        """Any other command: `call("HSET", key, field, value)`. Read with it too, if you write what you have read."""
+        """Run a data command under the fencing token, and return the server's raw reply.
+
+        For example: `call("HSET", key, field, value)`. Also use this for any read that a later write depends on.
+
+        Raises:
+            Fenced: The token is no longer valid, and the command did not run. Stop working.
+            redis.ConnectionError, redis.TimeoutError: The request failed. If the message says "may or may not have
+                run", read the data before you retry.
+            LockError: The lock is on a quorum, which stores no data. Use `lock.fence(client)` instead.
+        """
         return self._in_order(arguments[0] if arguments else "", self._call, (*command.split(), *arguments))
 
     def check(self) -> Any:
-        """Raises `Fenced` if a write would. It passes on an expired lease: before an email, use `extend`."""
+        """Ask the server whether it still accepts the token, and raise `Fenced` if it does not.
+
+        This can succeed after the lock has expired. Before a side effect that cannot be fenced, such as sending an
+        email, call the lock's `extend()` instead.
+        """
         return self._result(self._check_tokens())
 
     def transaction(self) -> Transaction:
-        """For `with … as tx: tx.call(…)`: checks every token and runs the commands in one step, or changes nothing."""
+        """Return a context manager that collects commands, and runs them in one step when its block exits.
+
+        Nothing is sent if the block raises. With asyncio, use `async with`. For example::
+
+            with lock.transaction() as tx:
+                tx.call("DECRBY", "{bank}:a", 30)
+                tx.call("INCRBY", "{bank}:b", 30)
+            print(tx.results)
+
+        On exit, the block raises `Fenced` and changes nothing if any token is no longer valid. It raises
+        `PartlyApplied` if a command fails after earlier ones have run. Connection errors are the same as for `write()`.
+        """
         self._store()  # fails now if there is none
         return Transaction(self._commit_in_order, self._is_async, self._commit_of_hold)
 
@@ -114,7 +153,16 @@ class Writer:
 
 
 class Fence(Writer):
-    """Writes under one token. On a server without the module, a script checks it."""
+    """Reads and writes data on one Redis server under one fencing token. `Lock.fence()` returns one.
+
+    The fence itself is a key on that server, which records the highest token seen so far. Commands with a lower token
+    raise `Fenced`. The server does not need the module.
+
+    Attributes:
+        redis: The client for the data server.
+        name: The fence's key.
+        token: The fencing token that is sent with each command.
+    """
 
     _is_plain = False
     _former_name: str | None = None
@@ -123,7 +171,11 @@ class Fence(Writer):
         self.redis, self.name, self.token = redis, name, token
 
     def advance(self, expiry: Duration | None = None) -> Any:
-        """Refuses all earlier holders from now on. With `expiry`, the fence's key is deleted after that time."""
+        """Record this token in the fence, so that the server rejects fenced commands with lower tokens.
+
+        `Lock.fence()` does this for you. `expiry` sets the TTL of the fence's key, in seconds or as a `timedelta`.
+        Raises `Fenced` if the fence has already seen a newer token.
+        """
         return self._result(self._advance(expiry))
 
     @classmethod
@@ -201,7 +253,7 @@ class Fence(Writer):
 
 
 class Fences(Writer):
-    """The fences of a group of locks on one server. Each write checks them all."""
+    """Reads and writes data under the fences of all locks in a group. `LockGroup.fence()` returns one."""
 
     def __init__(self, redis: Any, tokens: Mapping[str, int]) -> None:
         self.redis, self.tokens = redis, tokens

@@ -46,7 +46,11 @@ class Lockable(Writer):
 
     @property
     def lost(self) -> LockLost | None:
-        """Why the lock, or one of a group's, is no longer yours; None while it is."""
+        """A `LockLost` error with the reason if the lock is lost or was never acquired, otherwise None.
+
+        This does not contact the server, so you can check it often during long work. A group is lost as soon as any of
+        its locks is lost. The value is not meaningful after a successful release.
+        """
         for member in self._members:
             if member._acquisition is None:
                 return LockLost(f"{about(member.name)} was not acquired", member.name)

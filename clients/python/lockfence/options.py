@@ -19,7 +19,7 @@ from .protocol.terms import EXCLUSIVE, MAX_TTL_MS, OWNER_RANDOM_BYTES, Mode, own
 from .transport import clock, log
 
 Duration = float | timedelta
-"""A number is in seconds."""
+"""A number of seconds, or a `timedelta`."""
 OnLost = Callable[[LockLost], object]
 
 DEFAULT_TIMEOUT = 30
@@ -39,7 +39,7 @@ NAMES_ELSEWHERE = {
 
 
 class LockOptions(TypedDict, total=False):
-    """The keyword arguments of `lock` and `lock_all`."""
+    """The keyword arguments of `Lockfence.lock()`, which describes them, and of `Lockfence.lock_all()`."""
 
     shared: bool
     limit: int | None

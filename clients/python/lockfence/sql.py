@@ -43,9 +43,9 @@ def create_table(connection: AsyncConnection) -> Coroutine[Any, Any, None]: ...
 @overload
 def create_table(connection: object) -> object: ...
 def create_table(connection: object) -> object:
-    """Creates the table of fences unless the connection sees one. It commits that if no transaction is open.
+    """Create the `lockfence_fences` table, unless the connection can already see one.
 
-    With a connection for asyncio, await it.
+    The change is committed, unless a transaction was already open. With an asyncio connection, await the result.
     """
     database = database_of(connection)
     work = _create_table(database)
@@ -62,7 +62,15 @@ async def _create_table(database: Database) -> None:
 
 
 def advance(connection: object, name: str | bytes, token: int) -> None:
-    """`lock.fence_sql` for code that has only the lock's name and token, such as a function in `sync_to_async`."""
+    """Protect the current SQL transaction, given only a lock's name and token.
+
+    Use this instead of `Lock.fence_sql()` where you cannot call the lock object, such as inside `sync_to_async`. The
+    connection must be synchronous, and the lock exclusive. This does not check whether the lock is still held.
+
+    Raises:
+        Fenced: The database has seen a newer token. Roll back.
+        LockError: No transaction is open.
+    """
     complete(_advance_one(connection, name, token))
 
 

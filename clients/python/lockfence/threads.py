@@ -32,27 +32,78 @@ class _Lockable(Lockable):
     _is_async = False
 
     def acquire(self, blocking: bool | None = None, blocking_timeout: Duration | None = None) -> bool:
-        """Takes the lock, or returns False if another client keeps it. Call `release` in a `finally`."""
+        """Acquire the lock, waiting for it if necessary. Call `release()` in a `finally` clause.
+
+        Losing the lock does not interrupt your thread, so check `lost` during long work.
+
+        Args:
+            blocking: If False, make one attempt instead of waiting. Defaults to the lock's own setting.
+            blocking_timeout: How long to wait, in seconds or as a `timedelta`. Defaults to the lock's own setting.
+
+        Returns:
+            True if the lock was acquired, or False if another client still held it when the wait ended.
+
+        Raises:
+            NoQuorum: The server, or too many servers of a quorum, did not answer or refused the request.
+            LockLost: A group lost one of its locks while acquiring the others, and had no time left to retry.
+            LockError: This object is already in use, or it would wait forever for a lock that an enclosing block holds.
+                Locks are not reentrant.
+        """
         caller = threading.get_ident()
         use = self._entering.pop(caller, None) or Use(caller, self._tell)
         return self._or_abort(use, lambda: self._acquire(use, blocking, blocking_timeout))
 
     def release(self) -> None:
-        """Gives the lock back. Raises `LockLost` if it was lost before."""
+        """Release the lock. If the server is unreachable, the release is retried in the background.
+
+        Raises:
+            LockLost: The lock had already been lost. Your work may still have taken effect.
+            NoQuorum: The servers did not confirm that the lock stays held for the rest of `hold_at_least`.
+            LockError: This object has not acquired the lock, or has already released it.
+        """
         use = self._holding_use()
         self._or_abort(use, lambda: self._end(use, work_was_done=True), work_was_done=True)
 
     def extend(self, additional_time: Duration | None = None, replace_ttl: bool = False) -> Literal[True]:
-        """Renews the lease now, or adds time to it as in redis-py. Raises `LockLost` if it is too late."""
+        """Renew the lock now, and return True once the servers have confirmed it.
+
+        Call this just before a side effect that cannot be fenced, such as sending an email.
+
+        Args:
+            additional_time: How much to add to the remaining time, in seconds or as a `timedelta`. By default, the lock
+                is renewed for at least its `timeout`.
+            replace_ttl: If True, `additional_time` replaces the remaining time. A lock that is renewed automatically
+                still gets at least its `timeout`.
+
+        Raises:
+            LockLost: The lock has already been lost.
+            NoQuorum: The server, or too many servers of a quorum, did not answer or refused the request.
+            LockError: This object has not acquired the lock, or has released or detached it.
+        """
         complete(self._extend(additional_time, replace_ttl))
         return True
 
     def owned(self) -> bool:
-        """Asks the servers whether this object holds the lock."""
+        """Ask the servers whether this object holds the lock. Raises `NoQuorum` if they are unavailable.
+
+        The answer is about the object, regardless of which thread acquired it.
+        """
         return complete(self._owned())
 
     def fence_sql(self, connection: object) -> None:
-        """First in an SQL transaction: raises `Fenced` if a later holder has been there. See `lockfence.sql`."""
+        """Protect the current SQL transaction against earlier holders of the lock.
+
+        Call this before any read in the transaction, and then refresh any ORM object that you loaded earlier. Roll back
+        if it raises. The database needs the table from `lockfence.sql.create_table()`.
+
+        Args:
+            connection: The psycopg 3, sqlite3, Django or SQLAlchemy connection or session that reads and writes your
+                data, in PostgreSQL or SQLite.
+
+        Raises:
+            Fenced: The database has seen a newer token, or the lock is no longer held.
+            LockError: No transaction is open, or this is a shared lock or a semaphore.
+        """
         complete(self._fence_sql(connection, may_await=False))
 
     def __enter__(self) -> Self:
@@ -82,31 +133,76 @@ class _Lockable(Lockable):
 
 
 class Lock(_Lockable, BaseLock):
-    """A lock for one block, or one `acquire` and `release`, at a time."""
+    """A distributed lock with a fencing token. Create one with `Lockfence.lock()` for each acquisition.
+
+    A `with` block acquires the lock on entry and releases it on exit. If the lock is lost, the block keeps running and
+    raises `LockLost` when it exits. Locks are not reentrant.
+
+    Attributes:
+        name: The lock's name.
+        token: The fencing token, or 0 before the lock is first acquired.
+    """
 
     def fence(self, redis: BlockingClient, name: str | None = None, *, expiry: Duration | None = None) -> Fence:
-        """Protects data on another server, which rejects the writes of all earlier holders from now on."""
+        """Protect data on another Redis server, and return a `Fence` to read and write it through.
+
+        This records the lock's token in a key on that server, which then rejects fenced commands from earlier holders.
+
+        Args:
+            redis: A client for the data server, which does not need the module.
+            name: The fence's key. Defaults to `fence:` followed by the lock's name.
+            expiry: The key's TTL, in seconds or as a `timedelta`. By default none is set. An expired fence rejects all
+                commands, so choose a time much longer than your work plus any pause.
+
+        Raises:
+            Fenced: The data server has seen a newer token, or the lock is no longer held.
+            LockError: This is a shared lock or a semaphore.
+        """
         return complete(self._fence(Fence, redis, name, expiry))
 
     def locked(self) -> bool:
-        """Asks the servers whether any client holds the lock."""
+        """Ask the servers whether any client holds the lock. Raises `NoQuorum` if they are unavailable."""
         return complete(self._info()) is not None
 
     def detach(self) -> str:
-        """Stops renewing, and returns a string for `resume`. Keep it secret: it is enough to release the lock."""
+        """Hand the lock over: renew it one last time, and return a string for `Lockfence.resume()`.
+
+        Another process then has one TTL to resume the lock. Keep the string secret, because anyone who has it can
+        release the lock. Stop writing through this object, even though the server still accepts its token.
+
+        Raises:
+            LockLost: The lock has already been lost.
+            NoQuorum: The renewal was not confirmed, so the lock was not detached.
+        """
         return complete(self._acquired().detach())
 
 
 class LockGroup(_Lockable, BaseLockGroup[Lock]):
-    """Several locks, all or none."""
+    """Several locks that are acquired and released together. Create a group with `Lockfence.lock_all()`.
+
+    The group's fenced commands check every token. If any of its locks is lost, the whole group is lost.
+
+    Attributes:
+        locks: The individual locks, sorted by name.
+    """
 
     def fence(self, redis: BlockingClient, *, expiry: Duration | None = None) -> Fences:
-        """`Lock.fence` for all of them."""
+        """Protect data on another Redis server, with one fence for each lock in the group.
+
+        Commands sent through the result check all of those fences. See `Lock.fence()` for the arguments and errors.
+        """
         return complete(self._fences(Fences, redis, expiry))
 
 
 class Lockfence(BaseLockfence[Lock, BlockingClient]):
-    """Locks on the server of `redis`, or on a majority of several independent servers."""
+    """The entry point for synchronous locks. Create one for your application, and call `lock()` for each use.
+
+    Example::
+
+        locks = Lockfence(redis.Redis())
+        with locks.lock("lock:{invoice:42}", blocking_timeout=10) as lock:
+            lock.write("{invoice:42}:state", "charged")
+    """
 
     _Lock = Lock
     _is_async = False
@@ -120,7 +216,11 @@ class Lockfence(BaseLockfence[Lock, BlockingClient]):
         on_lost: OnLost | None = None,
         **options: Unpack[LockOptions],
     ) -> LockGroup:
-        """Several locks, taken in sorted order under one deadline. If one is lost, all are. Arguments as for `lock`."""
+        """Create a group that acquires either all of the named locks or none, without acquiring them yet.
+
+        The locks are acquired in sorted order, so that groups cannot deadlock with each other. The other arguments are
+        the same as for `lock()`, and `blocking_timeout` limits the total wait.
+        """
         locks = self._members(names, lambda name: self.lock(name, timeout, blocking, blocking_timeout, **options))
         return LockGroup(locks, on_lost)
 
@@ -132,18 +232,29 @@ class Lockfence(BaseLockfence[Lock, BlockingClient]):
         renew: bool = True,
         max_hold: Duration | None = None,
     ) -> Lock:
-        """Continues a lock from `detach`, or raises `LockLost`. Use the result in `with`, or call its `release`."""
+        """Take over a lock that another process has detached, keeping its token and TTL.
+
+        The returned lock is already held. Use it in a `with` block, or call its `release()`.
+
+        `detached` is the string from `Lock.detach()`, in any lockfence library. Give it to only one process, because
+        every process that resumes it holds the lock. The other arguments are the same as for `lock()`.
+
+        Raises:
+            LockLost: The lock has expired, or was released or broken.
+            NoQuorum: The server, or too many servers of a quorum, did not answer or refused the request.
+            LockError: The string is invalid, or the lock was acquired on a different number of servers.
+        """
         lock, parsed = self._to_resume(detached, on_lost, renew, max_hold)
         use = Use(threading.get_ident(), lock._tell)
         lock._or_abort(use, lambda: lock._resume(use, parsed))
         return lock
 
     def info(self, name: str) -> LockInfo | None:
-        """Who holds the lock; None if it is free."""
+        """Return who holds the lock, or None if it is free. Raises `NoQuorum` if the servers are unavailable."""
         return complete(self.lock(name)._info())
 
     def close(self) -> None:
-        """Closes the connections that locks have used."""
+        """Close the library's idle connections. This does not release locks or close your Redis client."""
         complete(self.aclose())
 
 

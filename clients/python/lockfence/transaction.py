@@ -15,7 +15,10 @@ Commit = Callable[[Commands], Coroutine[Any, Any, list[Any]]]
 
 
 class Transaction:
-    """Collects commands. When its block ends without an error, the server checks every token and runs them all."""
+    """A batch of fenced commands, created by the `transaction()` method of a lock, group or fence.
+
+    When its `with` block exits without an error, the server checks every token and runs the commands in one step.
+    """
 
     def __init__(
         self, commit: Commit, is_async: bool, commit_of_hold: Callable[[], Commit | None] = lambda: None
@@ -27,13 +30,13 @@ class Transaction:
 
     @property
     def results(self) -> list[Any]:
-        """The reply to each command, after the block."""
+        """The commands' replies, in order. Raises `LockError` unless the block has exited successfully."""
         if self._results is None:
             raise LockError("a transaction has results only after its block has ended without an error")
         return self._results
 
     def call(self, command: str, *arguments: Value) -> None:
-        """Adds a command. With asyncio too, there is nothing to await."""
+        """Queue a command inside the transaction's block. Do not await this, even with asyncio."""
         if self._commands is None:
             raise LockError("a transaction takes commands only inside its `with` block")
         self._bound = self._bound or self._commit_of_hold()

@@ -15,11 +15,22 @@ FIRST_PAUSE, LONGEST_PAUSE = 0.001, 0.02
 
 @dataclass(frozen=True)
 class LockInfo:
-    """A lock that is held. Of several holders it describes the first. Times are in seconds."""
+    """A snapshot of a held lock. If the lock has several holders, this describes the first.
+
+    Attributes:
+        holder: The holder's name, which is `host:pid` by default.
+        token: The holder's fencing token. Never use it for your own writes.
+        mode: "exclusive", "shared", or "limit" for a semaphore.
+        limit: The maximum number of holders, or None for a shared lock.
+        holders: The current number of holders.
+        waiters: The number of waiters in the server's queue. More can be queued inside each process.
+        ttl: The seconds until the earliest lease expires, unless it is renewed.
+        held_for: The seconds since the holder acquired the lock.
+    """
 
     holder: str
     token: int
-    mode: str  # "exclusive", "shared" or "limit"
+    mode: str
     limit: int | None
     holders: int
     waiters: int

@@ -1,7 +1,7 @@
-"""A stand-in for tests of programs that use locks. It needs no server.
+"""In-memory fakes for testing code that uses locks, without a server.
 
-It has the real locks, groups and fences. Only the module is replaced: by `table` for locks and tokens, by `router` for
-the connections, and by `store` for fenced writes.
+The fakes use the real lock, group and fence classes, and replace only the server: `table` keeps the locks and tokens,
+`router` replaces the connections, and `store` runs fenced writes.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ class _Fake(BaseLockfence[Any, Any]):
         super().__init__(client, **defaults)
 
     def break_lock(self, name: str) -> None:
-        """Its holders lose the lock. `lost` says so at once; `on_lost` is called within a second. Never await it."""
+        """Take a lock away from its holders, to simulate a lost lock. Do not await this, even with asyncio.
+
+        Each holder's `lost` is set immediately, and its `on_lost` callback is called within a second.
+        """
         self._backend.break_lock(name)
 
     def _backend_for(self, redis: object) -> Backend:
@@ -68,9 +71,10 @@ class _Fake(BaseLockfence[Any, Any]):
 
 
 class FakeLockfence(threads.Lockfence, _Fake):
-    """A `Lockfence` whose locks live in this object. Fenced writes go to `client`, such as one of fakeredis.
+    """An in-memory `Lockfence` for tests. Each instance has its own set of locks.
 
-    With a client for asyncio, the result is an `AsyncFakeLockfence`.
+    Fenced commands go to `client`, such as a `fakeredis.FakeRedis()`, which you can omit if you only need locks.
+    Passing an asyncio client returns an `AsyncFakeLockfence`.
     """
 
     _Lock = _Lock
@@ -80,7 +84,7 @@ class FakeLockfence(threads.Lockfence, _Fake):
 
 
 class AsyncFakeLockfence(asyncio.Lockfence, _Fake):
-    """The same for asyncio."""
+    """An in-memory `lockfence.asyncio.Lockfence` for tests. It takes the same arguments as `FakeLockfence`."""
 
     _Lock = _AsyncLock
 
