@@ -3,7 +3,7 @@
 #   docker build -f packaging/Dockerfile --build-arg SERVER=valkey/valkey:9.1.1 -t lockfence .
 #
 # The image must be based on Debian 12 or later: Alpine has no glibc.
-ARG SERVER=redis:8.8
+ARG SERVER=redis:8
 
 FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev libssl-dev
