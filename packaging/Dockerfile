@@ -1,6 +1,6 @@
 # Adds the module and the program to an official Redis or Valkey image. In the top folder:
 #
-#   docker build -f packaging/Dockerfile --build-arg SERVER=valkey/valkey:9.1.1 -t lockfence .
+#   docker build -f packaging/Dockerfile --build-arg SERVER=valkey/valkey:9.1 -t lockfence .
 #
 # The image must be based on Debian 12 or later: Alpine has no glibc.
 ARG SERVER=redis:8
