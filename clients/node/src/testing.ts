@@ -9,36 +9,46 @@ import { Redlock, type Settings } from './redlock.js';
 import { Quorum } from './transport/quorum.js';
 import type { Redis } from './transport/server.js';
 
-/** A `Lockfence` without a server. Stand-ins with the same client share their locks. */
+/** An in-memory `Lockfence` for tests, which needs no server. Fakes that use the same client share their locks. */
 export class FakeLockfence extends Lockfence {
   readonly #servers: readonly MemoryServer[];
 
-  /** Fenced writes go to `client`, such as one of ioredis-mock. A list stands for a quorum. */
+  /**
+   * Creates a fake that sends fenced commands to `client`.
+   *
+   * @param client - A client for your data, such as an ioredis-mock instance. Pass an array to simulate a quorum.
+   * @param defaults - Options for all locks, which each call can override.
+   */
   constructor(client?: object | object[], defaults?: Defaults) {
     const servers = serversFor(Array.isArray(client) ? client : [client]);
     super(clientsOf(servers), defaults);
     this.#servers = servers;
   }
 
-  /** Takes a lock away from its holders: their signals abort, and their writes are rejected. False if it was free. */
+  /**
+   * Takes a lock away from its holders, to simulate a lost lock. Their signals are aborted immediately, and their
+   * writes through the lock are rejected.
+   *
+   * @returns Whether the lock was held.
+   */
   breakLock(name: string): boolean {
     checkName(name);
     return breakLock(this.#servers, name);
   }
 }
 
-/** The `Redlock` of `lockfence/redlock` without a server. */
+/** An in-memory version of `Redlock` from `lockfence/redlock`, for tests without a server. */
 export class FakeRedlock extends Redlock {
   readonly #servers: readonly MemoryServer[];
 
-  /** Fenced writes go to the only client. Several stand for a quorum. */
+  /** Creates a fake. Pass one client to receive the fenced writes, or several to simulate a quorum. */
   constructor(clients: Iterable<object> = [], settings: Partial<Settings> = {}) {
     const servers = serversFor([...clients]);
     super(clientsOf(servers), { ...settings, redlockKeys: false });
     this.#servers = servers;
   }
 
-  /** As `FakeLockfence.breakLock`. */
+  /** Takes a resource's lock away from its holders, to simulate a lost lock. Returns whether it was held. */
   breakLock(resource: string): boolean {
     return breakLock(this.#servers, lockNameOf(resource));
   }

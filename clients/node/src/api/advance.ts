@@ -10,10 +10,14 @@ import { Guard } from './guard.js';
 import { checkedTime } from './options.js';
 import type { Renewal } from './renewal.js';
 
+/** Options for a fence on another Redis server. */
 export interface FenceOptions {
-  /** The fence's key: `fence:` and the lock's name by default. */
+  /** The fence's key. Defaults to `fence:` followed by the lock's name. */
   name?: string | undefined;
-  /** Deletes the fence after this many ms. From then on it rejects all writes, so choose more than your work takes. */
+  /**
+   * The TTL of the fence's key, in milliseconds. By default none is set. An expired fence rejects all commands, so
+   * choose a time much longer than your work plus any pause.
+   */
   expiry?: number | undefined;
 }
 

@@ -1,36 +1,42 @@
 import type { Failure } from '../protocol/message.js';
 import type { Quorum } from '../transport/quorum.js';
 
-/** Another client holds the lock. Try again later, or wait longer. */
+/** The lock was not granted in time, usually because another client holds it. Try again later, or wait longer. */
 export class LockHeld extends Error {
   override name = 'LockHeld';
 }
 
-/** The server, or a majority of several, did not answer or refused the request. `errors` says why. */
+/** The server, or too many servers of a quorum, did not answer or refused the request. `errors` has the causes. */
 export class NoQuorum extends AggregateError {
   override name = 'NoQuorum';
 }
 
-/** The lock is no longer yours. Stop working: another client may have begun. */
+/**
+ * You no longer hold the lock. Stop working, because another client may already have acquired it.
+ *
+ * This does not tell you whether your work took effect. For example, a SQL transaction under the lock may have
+ * committed or rolled back.
+ */
 export class LockLost extends Error {
   override name = 'LockLost';
 }
 
-/** The server rejected a write because its token is out of date. Nothing was changed. Stop working. */
+/** A fenced command was rejected because its token is no longer valid. It changed nothing. Stop working. */
 export class Fenced extends Error {
   override name = 'Fenced';
 }
 
 /**
- * A command of a transaction has failed, and those before it have run. It is the client's own error for that command,
- * so it is also an instance of the client's class.
+ * A command in a transaction failed. The commands before it have run, and are not rolled back.
+ *
+ * The error is also an instance of the class that your Redis client uses for error replies.
  */
 export class PartlyApplied extends Error {
   override name = 'PartlyApplied';
 
   constructor(
     message: string,
-    /** Its number in the transaction, from 1. */
+    /** The position of the failed command in the transaction, starting at 1. */
     readonly failedCommand: number,
   ) {
     super(message);

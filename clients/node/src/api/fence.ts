@@ -4,14 +4,15 @@ import type { Server } from '../transport/server.js';
 import { Guard } from './guard.js';
 import type { Renewal } from './renewal.js';
 
-/** Collects the commands of a transaction. */
+/** Collects the commands for {@link Writer.transaction}. Calls can be chained. */
 export interface Transaction {
-  /** `SET key value`, with its options. */
+  /** Queues a `SET` with any of its options, such as `'EX', 60`. */
   write(key: string, value: Value, ...options: Value[]): Transaction;
+  /** Queues any data command. Throws if the client has a `keyPrefix`. */
   call(command: string, ...args: Value[]): Transaction;
 }
 
-/** Writes under tokens. The server refuses them with Fenced once a later holder has one of the locks. */
+/** Fenced reads and writes, which the server runs only if their fencing tokens are still valid. */
 export class Writer {
   readonly #guard: () => Guard;
 
@@ -20,16 +21,31 @@ export class Writer {
     this.#guard = guard;
   }
 
-  /** `SET key value`, with its options: `write('state', 'paid', 'EX', 60)`. */
+  /**
+   * Sets a key, provided that the fencing token is still valid.
+   *
+   * The write is never sent twice. If the connection breaks or times out, it may or may not have run, so read the data
+   * before you retry.
+   *
+   * @param options - Options for `SET`, as in `write('state', 'paid', 'EX', 60)`.
+   * @returns The reply to `SET`, such as `'OK'`, or `null` if `NX` or `XX` prevented the write.
+   * @throws `Fenced` if the token is no longer valid. Nothing was changed, and you must stop working.
+   */
   async write(key: string, value: Value, ...options: Value[]): Promise<unknown> {
     const guard = this.#guard();
     return guard.write([guard.server.keyOf(key), value, ...options]);
   }
 
   /**
-   * Any other command: `call('HSET', 'invoice', 'state', 'paid')`, or a read on which a write depends.
+   * Runs a data command under the fencing token, and resolves to its reply.
    *
-   * If the connection breaks, it rejects, and may or may not have run. No write is sent twice.
+   * For example: `call('HSET', 'invoice', 'state', 'paid')`. Also use this for any read that a later write depends on.
+   * The client must not have a `keyPrefix`.
+   *
+   * The command is never sent twice. If the connection breaks or times out, it may or may not have run, so read the
+   * data before you retry.
+   *
+   * @throws `Fenced` if the token is no longer valid. The command did not run, and you must stop working.
    */
   async call(command: string, ...args: Value[]): Promise<unknown> {
     const guard = this.#guard();
@@ -37,14 +53,25 @@ export class Writer {
     return guard.call([command, ...args]);
   }
 
-  /** Rejects with Fenced if a write would. It passes on an expired lease: before an email, use `extend`. */
+  /**
+   * Asks the server whether it still accepts the token, and rejects with `Fenced` if it does not.
+   *
+   * This can succeed after the lock has expired. Before a side effect that cannot be fenced, such as sending an email,
+   * check the result of the lock's `extend()` instead.
+   */
   async check(): Promise<void> {
     await this.#guard().check();
   }
 
   /**
-   * Checks every token and runs the commands that `build` adds, all in one step, or changes nothing. Resolves with their
-   * replies. As in `MULTI`, a command's own error does not undo the commands before it: it is a PartlyApplied.
+   * Checks every token and runs several commands in one step. Resolves to their replies, in order.
+   *
+   * The transaction never runs twice. If the connection breaks or times out, it may or may not have run, so read the
+   * data before you retry.
+   *
+   * @param build - A function that queues the commands, and may be async. Nothing is sent if it throws.
+   * @throws `Fenced` if any token is no longer valid. Nothing was changed.
+   * @throws `PartlyApplied` if a command failed after earlier ones had run. Those are not rolled back.
    */
   async transaction(build: (tx: Transaction) => unknown): Promise<unknown[]> {
     if (typeof build !== 'function') throw new TypeError('transaction() takes a function that adds the commands');
@@ -74,14 +101,16 @@ export class Writer {
   }
 }
 
-/** Writes under one lock's token. */
+/** Reads and writes data on one Redis server under one lock's fencing token. `lock.fence()` returns one. */
 export class Fence extends Writer {
   readonly #advance: () => Promise<void>;
 
   /** @internal */
   constructor(
     guard: () => Guard,
+    /** The name of the lock or fence. */
     readonly name: string,
+    /** The fencing token, which increases with each grant of the lock. */
     readonly token: number,
     advance = () => guard().check(),
   ) {
@@ -89,7 +118,13 @@ export class Fence extends Writer {
     this.#advance = advance;
   }
 
-  /** Makes the fence again, as `lock.fence` did. For a lock, or once the lock has ended, this is `check`. */
+  /**
+   * Records the token in the fence again, and restarts the fence's `expiry`. `lock.fence()` has already done this once.
+   *
+   * If you call this on the lock itself, or no longer hold the lock, it only checks the token, like `check()`.
+   *
+   * @throws `Fenced` if the server rejects the token.
+   */
   async advance(): Promise<this> {
     await this.#advance();
     return this;

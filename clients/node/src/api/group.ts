@@ -8,9 +8,13 @@ import { warnOfUnknown } from './options.js';
 import type { Renewal } from './renewal.js';
 import { fenceSql, type SqlClient } from './sql.js';
 
-/** Several locks that you hold. Its writes check all of their tokens. If one lock is lost, all are. */
+/**
+ * Several locks that you have acquired together. The group's fenced commands check every token.
+ *
+ * If any of the locks is lost, the whole group is lost, and its commands reject with `LockLost` or `Fenced`.
+ */
 export class LockGroup extends Writer {
-  /** Sorted by name. */
+  /** The individual locks, sorted by name. */
   readonly locks: readonly Lock[];
   readonly #renewals: readonly Renewal[];
   readonly #lost = new AbortController();
@@ -24,35 +28,52 @@ export class LockGroup extends Writer {
     this.#notice();
   }
 
-  /** Aborted when one of the locks is lost. The reason is a LockLost. */
+  /** A signal that is aborted with a `LockLost` error when any of the locks is lost. */
   get signal(): AbortSignal {
     this.#notice();
     return this.#lost.signal;
   }
 
-  /** As `Lock.fence`, with a fence for each lock. */
+  /**
+   * Protects data on another Redis server, with one fence for each lock in the group.
+   *
+   * Commands sent through the result check all of those fences. See {@link Lock.fence} for the arguments and errors.
+   */
   async fence(redis: Redis, options: Omit<FenceOptions, 'name'> = {}): Promise<Writer> {
     warnOfUnknown(options, ['expiry']);
     const guard = await advance(redis, this.#renewals, { expiry: options.expiry });
     return new Writer(() => guard);
   }
 
-  /** As `Lock.fenceSql`, for each lock. */
+  /**
+   * Protects the current PostgreSQL transaction against earlier holders of any of the locks.
+   *
+   * Call this after `BEGIN` and before any read, and roll back if it rejects. See {@link Lock.fenceSql} for the errors.
+   */
   fenceSql(client: SqlClient): Promise<void> {
     return fenceSql(client, this.#renewals);
   }
 
-  /** As `Lock.extend`, for each lock. */
+  /**
+   * Renews all of the locks now. Resolves to `true` only if every renewal was confirmed.
+   *
+   * @param ttl - A new TTL in milliseconds, for this and all later renewals. Defaults to the current TTL.
+   */
   async extend(ttl?: number): Promise<boolean> {
     return (await Promise.all(this.locks.map((lock) => lock.extend(ttl)))).every(Boolean);
   }
 
-  /** Gives all locks back. Rejects with LockLost if one was lost before. */
+  /**
+   * Releases all of the locks.
+   *
+   * @throws `LockLost` if any of them had already been lost. Your work may still have taken effect.
+   */
   async release(): Promise<void> {
     await Promise.allSettled(this.#renewals.map((renewal) => renewal.release()));
     this.signal.throwIfAborted();
   }
 
+  /** Calls {@link LockGroup.release} at the end of an `await using` block. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.release();
   }

@@ -14,16 +14,19 @@ import { gather } from './patience.js';
 const FIRST_PAUSE_MS = 1;
 const LONGEST_PAUSE_MS = 20;
 
-/** A lock that is held. Of several holders, it describes the first. */
+/** A snapshot of a held lock. If the lock has several holders, this describes the first. */
 export interface LockInfo {
-  /** The holder's name; empty if it has none. */
+  /** The holder's name, or an empty string if it has none. */
   readonly holder: string;
+  /** The holder's fencing token. Never use it for your own writes. */
   readonly token: number;
-  /** How long the lease lasts unless it is renewed, in ms. */
+  /** The milliseconds until the earliest lease expires, unless it is renewed. */
   readonly ttl: number;
+  /** The kind of lock. `'limit'` means a semaphore. */
   readonly mode: 'exclusive' | 'shared' | 'limit';
+  /** The current number of holders. */
   readonly holders: number;
-  /** The requests in the server's queue: one for each process that waits. */
+  /** The number of waiters in the server's queue. More can be queued inside each process. */
   readonly waiters: number;
 }
 

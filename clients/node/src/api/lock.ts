@@ -6,7 +6,12 @@ import { checkedTime, warnOfUnknown } from './options.js';
 import type { Renewal } from './renewal.js';
 import { fenceSql, type SqlClient } from './sql.js';
 
-/** A lock that you hold. It is renewed until you release it. */
+/**
+ * A lock that you have acquired. By default, it is renewed automatically until you release it.
+ *
+ * Read and write your data with `call`, `write` and `transaction`, so that the server can reject your commands once the
+ * lock has a new holder. If the data is on another server, as it always is with a quorum, use `fence` or `fenceSql`.
+ */
 export class Lock extends Fence {
   readonly #renewal: Renewal;
 
@@ -16,19 +21,26 @@ export class Lock extends Fence {
     this.#renewal = renewal;
   }
 
-  /** Aborted when the lock is lost. The reason is a LockLost. */
+  /** A signal that is aborted with a `LockLost` error when the lock is lost. A normal release does not abort it. */
   get signal(): AbortSignal {
     return this.#renewal.signal;
   }
 
-  /** For how many ms you hold the lock if no further renewal succeeds; 0 once you no longer do. */
+  /** The milliseconds left if the lock is not renewed again, or 0 if you no longer hold it. */
   get remaining(): number {
     return this.#renewal.remaining;
   }
 
   /**
-   * Protects data on another server, with or without the module. It rejects the writes of all earlier holders from now
-   * on. A string in place of the options is the fence's name.
+   * Protects data on another Redis server, and resolves to a {@link Fence} to read and write it through.
+   *
+   * This records the lock's token in a key on that server, which then rejects fenced commands from earlier holders.
+   *
+   * @param redis - A client for the data server, which does not need the module.
+   * @param options - The fence's key and expiry. A string is short for `{ name }`.
+   * @throws `Fenced` if the data server has seen a newer token.
+   * @throws `LockLost` if you no longer hold the lock.
+   * @throws `TypeError` if this is a shared lock or a semaphore.
    */
   async fence(redis: Redis, options: string | FenceOptions = {}): Promise<Fence> {
     const named: FenceOptions = typeof options === 'string' ? { name: options } : options;
@@ -38,29 +50,58 @@ export class Lock extends Fence {
     return new Fence(() => guard, fenceNameOf(this.#renewal, named.name), this.token, advanceAgain);
   }
 
-  /** Call it after BEGIN and before any read. Rejects with Fenced if a later holder has been in this database. */
+  /**
+   * Protects the current PostgreSQL transaction against earlier holders of the lock.
+   *
+   * Call this after `BEGIN` and before any read, and then reload any ORM object that you loaded earlier. Roll back if
+   * it rejects. The database needs the table that `createTable` from `lockfence/sql` creates.
+   *
+   * @param client - The `pg` client or ORM adapter for the transaction that reads and writes your data.
+   * @throws `Fenced` if the database has seen a newer token.
+   * @throws `LockLost` if you no longer hold the lock.
+   * @throws `TypeError` if `client` is a pool, or this is a shared lock or a semaphore.
+   */
   fenceSql(client: SqlClient): Promise<void> {
     return fenceSql(client, [this.#renewal]);
   }
 
-  /** Renews the lock now; with `ttl`, for that many ms from now on. False if it is lost or no majority confirms it. */
+  /**
+   * Renews the lock now. Call this just before a side effect that cannot be fenced, such as sending an email.
+   *
+   * @param ttl - A new TTL in milliseconds, for this and all later renewals. Defaults to the current TTL.
+   * @returns `true` if the renewal was confirmed, or `false` if you no longer hold the lock or the servers did not
+   *   confirm it in time.
+   */
   async extend(ttl?: number): Promise<boolean> {
     return this.#renewal.extend(ttl === undefined ? undefined : checkedTime('ttl', ttl, TTL_MIN));
   }
 
   /**
-   * Hands the lock over: another process has one `ttl` to pass the string to `resume`. This process no longer renews or
-   * releases the lock. Keep the string secret: anyone who has it can release the lock.
+   * Hands the lock over: renews it one last time, and resolves to a string for `Lockfence.resume`.
+   *
+   * Another process then has one TTL to resume the lock, and `release` does nothing here. Keep the string secret,
+   * because anyone who has it can release the lock. Stop writing through this object, even though the server still
+   * accepts its token.
+   *
+   * @throws `LockLost` if you no longer hold the lock.
+   * @throws `NoQuorum` if the renewal was not confirmed, so the lock was not detached.
    */
   detach(): Promise<string> {
     return this.#renewal.detach();
   }
 
-  /** Gives the lock back. Rejects with LockLost if it was lost before. */
+  /**
+   * Releases the lock. Calling this again gives the same result.
+   *
+   * If the server is unreachable, the promise still resolves, and the release is retried in the background.
+   *
+   * @throws `LockLost` if the lock had already been lost. Your work may still have taken effect.
+   */
   release(): Promise<void> {
     return this.#renewal.release();
   }
 
+  /** Calls {@link Lock.release} at the end of an `await using` block. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.release();
   }

@@ -24,37 +24,101 @@ type OptionsAndWork<Held, T> = [Work<Held, T>] | [Options, Work<Held, T>];
 
 const NO_OPTIONS: Options = {};
 
+/**
+ * Acquires distributed locks with fencing tokens. Create one instance for your application.
+ *
+ * @example
+ * ```ts
+ * const locks = new Lockfence(redis);
+ * await locks.using('lock:{invoice:42}', { wait: 10_000 }, (lock) => lock.write('{invoice:42}:state', 'charged'));
+ * ```
+ */
 export class Lockfence {
   readonly #quorum: Quorum;
   readonly #defaults: Options;
 
-  /** Locks on the server behind `redis`; with clients of several independent servers, on a majority of them. */
+  /**
+   * Sets up locking on the server that a Redis client points to.
+   *
+   * @param redis - A node-redis or ioredis client for a single server, Sentinel or a cluster. For a quorum, pass an
+   *   array with one client for each independent server.
+   * @param defaults - Options for all locks, which each call can override.
+   * @throws `TypeError` if the client is not supported.
+   */
   constructor(redis: Redis | Redis[], defaults: Defaults = {}) {
     warnOfUnknown(defaults, [...OPTIONS, 'name']);
     this.#quorum = Quorum.of([redis].flat());
     this.#defaults = merged<Options>({ holder: defaults?.name }, defaults);
   }
 
-  /** Does `work` under a lock. Rejects with LockLost if the lock was lost before the work was done. */
+  /**
+   * Acquires a lock, runs `work` and releases the lock. Resolves to the result of `work`, or rejects with its error.
+   *
+   * By default, the wait has no limit and the TTL is 30 seconds. Losing the lock does not interrupt `work`, so pass
+   * `lock.signal` to long operations.
+   *
+   * @throws `LockHeld` if the lock is not granted within `wait`.
+   * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request.
+   * @throws `LockLost` if the lock was lost before its release. The work may still have taken effect.
+   */
   using<T>(name: string, work: Work<Lock, T>): Promise<Awaited<T>>;
+  /**
+   * Acquires a lock, runs `work` and releases the lock. Resolves to the result of `work`, or rejects with its error.
+   *
+   * `options` override the constructor's defaults. Losing the lock does not interrupt `work`, so pass `lock.signal` to
+   * long operations.
+   *
+   * @throws `LockHeld` if the lock is not granted within `wait`.
+   * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request.
+   * @throws `LockLost` if the lock was lost before its release. The work may still have taken effect.
+   */
   using<T>(name: string, options: Options, work: Work<Lock, T>): Promise<Awaited<T>>;
   using<T>(name: string, ...rest: OptionsAndWork<Lock, T>): Promise<Awaited<T>> {
     return workUnder((options) => this.acquire(name, options), rest);
   }
 
-  /** Takes a lock, to be released in a `finally` or by `await using`. */
+  /**
+   * Acquires a lock, which you must release in a `finally` block or with `await using`.
+   *
+   * By default, the wait has no limit, the TTL is 30 seconds, and the lock is renewed until you release it. Locks are
+   * not reentrant.
+   *
+   * @param name - The lock's key. In a cluster, give the lock and its data the same hash tag.
+   * @throws `LockHeld` if the lock is not granted within `wait`.
+   * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request.
+   */
   async acquire(name: string, options: Options = NO_OPTIONS): Promise<Lock> {
     return new Lock(await acquire(this.#quorum, this.#termsOf(name, options)));
   }
 
-  /** As `using`, under all of these locks. */
+  /**
+   * Acquires all of the named locks, runs `work` and releases them. Resolves to the result of `work`.
+   *
+   * @throws `LockHeld` or `NoQuorum` if the locks cannot be acquired, as for {@link Lockfence.acquireAll}.
+   * @throws `LockLost` if any of the locks was lost. The work may still have taken effect.
+   */
   usingAll<T>(names: Iterable<string>, work: Work<LockGroup, T>): Promise<Awaited<T>>;
+  /**
+   * Acquires all of the named locks with these options, runs `work` and releases them. Resolves to the result of
+   * `work`.
+   *
+   * @throws `LockHeld` or `NoQuorum` if the locks cannot be acquired, as for {@link Lockfence.acquireAll}.
+   * @throws `LockLost` if any of the locks was lost. The work may still have taken effect.
+   */
   usingAll<T>(names: Iterable<string>, options: Options, work: Work<LockGroup, T>): Promise<Awaited<T>>;
   usingAll<T>(names: Iterable<string>, ...rest: OptionsAndWork<LockGroup, T>): Promise<Awaited<T>> {
     return workUnder((options) => this.acquireAll(names, options), rest);
   }
 
-  /** Takes all of these locks within one `wait`, or none. All clients take them in one order, so they cannot deadlock. */
+  /**
+   * Acquires either all of the named locks or none. Release the group in a `finally` block or with `await using`.
+   *
+   * The locks are acquired in sorted order, so that groups cannot deadlock with each other.
+   *
+   * @throws `LockHeld` if the locks are not all granted within `wait`, which limits the total wait.
+   * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request.
+   * @throws `LockLost` if one lock was lost while the others were being acquired, and no time is left to retry.
+   */
   async acquireAll(names: Iterable<string>, options: Options = {}): Promise<LockGroup> {
     const distinct = typeof names === 'object' ? [...new Set(names)] : [];
     distinct.forEach(checkName);
@@ -63,7 +127,15 @@ export class Lockfence {
     return new LockGroup(await acquireAll(this.#quorum, distinct, this.#termsOf(first, options)));
   }
 
-  /** Takes over a lock from its `detach()`, in any language. Rejects with LockLost if its lease has ended. */
+  /**
+   * Takes over a lock that another process has detached, keeping its token and TTL. You must release the result.
+   *
+   * @param detached - The string from {@link Lock.detach}, in any lockfence library. Give it to only one process,
+   *   because every process that resumes it holds the lock.
+   * @throws `LockLost` if the lock has expired, or was released or broken.
+   * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request.
+   * @throws `TypeError` if the string is invalid, or does not match this instance's number of servers or `keyPrefix`.
+   */
   async resume(detached: string, options: ResumeOptions = {}): Promise<Lock> {
     warnOfUnknown(options, RESUME_OPTIONS);
     const { key, owner, token, servers, ttl, mode, holdAtLeast } = parse(detached);
@@ -77,7 +149,11 @@ export class Lockfence {
     return new Lock(await resume(this.#quorum, { ...terms, mode }, owner, token));
   }
 
-  /** Who holds a lock; null if it is free. */
+  /**
+   * Looks up who holds a lock. Resolves to `null` if the lock is free.
+   *
+   * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request.
+   */
   async info(name: string): Promise<LockInfo | null> {
     checkName(name);
     return (await holdingOf(this.#quorum, name))?.info ?? null;

@@ -7,35 +7,43 @@ import { warnOnce } from '../warnings.js';
 import { now } from './clock.js';
 import { quoted } from './errors.js';
 
+/** Options for acquiring and holding a lock. All times are in milliseconds. */
 export interface Options {
-  /** How long to wait for the lock, in ms. By default there is no limit; 0 tries once. */
+  /** How long to wait for the lock, in milliseconds. By default there is no limit, and 0 makes a single attempt. */
   wait?: number | undefined;
-  /** How long the lock stays taken if this process dies, in ms: 30,000 by default. A living process renews it. */
+  /** How long the lock stays held if this process dies or freezes, in milliseconds. Defaults to 30,000. */
   ttl?: number | undefined;
-  /** Ends the waiting when it is aborted. */
+  /** Cancels the wait, which then rejects with the signal's reason. It does not release an acquired lock. */
   signal?: AbortSignal | undefined;
-  /** Shares the lock with other shared holders, but not with an exclusive one. */
+  /** If `true`, acquires a shared (read) lock, which admits other shared holders but no exclusive holder. */
   shared?: boolean | undefined;
-  /** A semaphore: up to this many hold the lock at once. Not on a quorum. */
+  /** Makes the lock a semaphore with up to this many holders. Not available with `shared` or on a quorum. */
   limit?: number | undefined;
-  /** With false, the lock expires after `ttl` unless you call `extend()`. */
+  /** If `false`, turns off automatic renewal: the lock expires after `ttl` unless you call `extend()`. */
   renew?: boolean | undefined;
-  /** The lock stays taken for this many ms from its grant, even if you release it earlier. */
+  /**
+   * Keeps other clients out until this many milliseconds after the lock was acquired, even if you release it sooner. If
+   * the process dies before the release, the lock still expires after `ttl`. Defaults to 0.
+   */
   holdAtLeast?: number | undefined;
-  /** Gives the lock up after this many ms, with LockLost: for work that may hang. By default there is no limit. */
+  /**
+   * Reports the lock as lost and releases it after this many milliseconds. Use it for work that may hang. By default
+   * there is no limit.
+   */
   maxHold?: number | undefined;
-  /** How many replicas must acknowledge the grant and each renewal. Not on a quorum. */
+  /** How many replicas must acknowledge the acquire and each renewal. Defaults to 0. Not available on a quorum. */
   minReplicas?: number | undefined;
-  /** The name that others see: `host:pid` by default. */
+  /** The name that other clients see in `info()`. Defaults to `host:pid`. */
   holder?: string | undefined;
 }
 
-/** The options for all locks of a `Lockfence`. */
+/** The default options for all locks of a `Lockfence`. */
 export interface Defaults extends Options {
-  /** The same as `holder`. */
+  /** An alias for `holder`. */
   name?: string | undefined;
 }
 
+/** The options for `Lockfence.resume`. `maxHold` counts from when the lock is resumed. */
 export type ResumeOptions = Pick<Options, 'renew' | 'minReplicas' | 'maxHold'>;
 
 /** A lock's name and options, checked and complete. */

@@ -5,7 +5,9 @@ import type { Renewal } from './renewal.js';
 
 /** A `pg` client, or an adapter for an ORM's transaction. docs/sql.md has one for each common ORM. */
 export interface SqlClient {
+  /** Runs a statement in your transaction. `rows` must be exactly its rows, or a stale holder may be accepted. */
   query(text: string, values?: string[]): Promise<{ readonly rows: readonly unknown[] }>;
+  /** Returns `'T'` inside a transaction. Without this method, `fenceSql` needs one more statement to find out. */
   getTransactionStatus?(): string | null;
 }
 
@@ -39,7 +41,7 @@ const REMEDIES = new Map([
   ['42P01', "the table lockfence_fences is missing: call createTable() from 'lockfence/sql' once"],
 ]);
 
-/** Creates the table `lockfence_fences`, unless it exists. */
+/** Creates the `lockfence_fences` table that `fenceSql` needs, unless the client can already see one. */
 export async function createTable(client: SqlClient): Promise<void> {
   checkClient(client);
   await client.query(CREATE);
