@@ -1,6 +1,6 @@
 //! What released versions stored still opens, and what they offered still works.
 //!
-//! Each release has a folder here, named after its commit or its tag. Never change one to make a test pass.
+//! Each release in `releases.txt` has a directory here, named after its commit. Never change one to make a test pass.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod offered;
@@ -11,10 +11,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const RELEASES: [&str; 12] = [
-    "7f1f49c", "2c75dc3", "47dda2c", "aafa747", "931e33a", "a58176a", "339a251", "55d336f", "22350e6",
-    "bbb6234", "e82e490", "89106d9",
-];
 /// A lease that does not end while a test runs.
 const LONG_MS: u64 = 600_000;
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use lockfence_testkit::{Reply, Server, ServerKind, cmd, module, server_tests};
+use lockfence_testkit::{Reply, Server, ServerKind, cmd, module, releases, server_tests};
 
-use crate::{LONG_MS, PATIENCE, RELEASES, text};
+use crate::{LONG_MS, PATIENCE, text};
 
 server_tests! {
     fn the_example_settings_start_a_server(kind: ServerKind) {
-        for release in RELEASES {
+        for release in releases() {
             let file = text(release, "redis.conf");
             let file = file.replace("/usr/lib/redis/modules/liblockfence.so", &format!("{:?}", module()));
             let settings: Vec<_> = file.lines().filter_map(|line| line.strip_prefix("lockfence.")?.split_once(' ')).collect();
@@ -30,7 +30,7 @@ server_tests! {
 
     fn info_has_every_field(kind: ServerKind) {
         let info = Server::start(kind).info("lockfence");
-        for release in RELEASES {
+        for release in releases() {
             for field in text(release, "info.txt").lines() {
                 assert!(info.contains_key(field), "{release} had {field}");
             }
@@ -38,7 +38,7 @@ server_tests! {
     }
 
     fn commands_reply_as_they_did(kind: ServerKind) {
-        for release in RELEASES {
+        for release in releases() {
             play(&Server::start(kind), &text(release, "session.txt"));
         }
     }

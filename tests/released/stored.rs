@@ -6,11 +6,11 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use lockfence_testkit::{
-    Conn, Reply, Server, ServerBuilder, ServerKind, WallClock, cmd, on_servers_with, parse, server_tests,
-    wait_for, wait_until,
+    Conn, Reply, Server, ServerBuilder, ServerKind, WallClock, cmd, on_servers_with, parse, releases,
+    server_tests, wait_for, wait_until,
 };
 
-use crate::{LONG_MS, PATIENCE, RELEASES, path, text};
+use crate::{LONG_MS, PATIENCE, path, text};
 
 const YEAR_SECONDS: i64 = 365 * 86_400;
 /// How far times may have moved on. The stored leases differ by half a day or more.
@@ -53,7 +53,7 @@ server_tests! {
     }
 
     fn stored_leases_have_ended_a_year_later(kind: ServerKind) {
-        for release in RELEASES {
+        for release in releases() {
             let clock = clock_after(release, YEAR_SECONDS);
             let server = from_rdb(release, Server::builder(kind).wall_clock(&clock));
             assert_grants_a_higher_token(release, &server, "extended");
@@ -67,7 +67,7 @@ fn the_aux_data_keeps_tokens_rising_when_the_clock_is_behind() {
     on_servers_with(
         |kind| kind.redis_at_least(7, 2),
         |kind| {
-            for release in RELEASES {
+            for release in releases() {
                 let clock = clock_after(release, -YEAR_SECONDS);
                 let builder = Server::builder(kind).wall_clock(&clock);
                 let server = builder.file("dump.rdb", unpack(release, "no-keys.rdb")).start();
@@ -78,7 +78,7 @@ fn the_aux_data_keeps_tokens_rising_when_the_clock_is_behind() {
 }
 
 fn opens_whole(kind: ServerKind, load: fn(&str, ServerBuilder) -> Server) {
-    for release in RELEASES {
+    for release in releases() {
         eprintln!("release {release}");
         let clock = clock_after(release, 2); // both times are rounded down to seconds
         let server =

@@ -1,6 +1,7 @@
 //! The rolling upgrade of docs/upgrading.md from 1.0.0 and from each later release, and the way back,
 //! while clients hold locks, wait and write.
 
+use std::env;
 use std::fs;
 use std::path::Path;
 use std::sync::Mutex;
@@ -8,15 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::thread;
 
 use lockfence_testkit::{
-    Received, Reply, Server, ServerKind, args, cmd, module, released_module, server_tests, wait_for,
-    wait_until,
+    Received, Reply, Server, ServerKind, args, cmd, module, previous_release, released_module, releases,
+    server_tests, wait_for, wait_until,
 };
 
-use crate::{LONG_MS, PATIENCE, RELEASES};
+use crate::{LONG_MS, PATIENCE};
 
 const FIRST_WITH_THE_SETTING: &str = "931e33a";
-/// The source of their module is that of the next release.
-const SAME_AS_NEXT: [&str; 4] = ["339a251", "55d336f", "bbb6234", "e82e490"];
 const WORKERS: usize = 4;
 const DEPOSITS_BETWEEN_STEPS: u64 = 20;
 
@@ -134,6 +133,15 @@ fn assert_nothing_is_lost(kind: ServerKind, old_module: &Path, work: impl FnOnce
     assert_eq!(primary.digest(), replica.digest());
 }
 
+/// Each release costs a build, so CI takes only the first and the last.
+fn releases_to_upgrade_from() -> Vec<&'static str> {
+    if env::var("LOCKFENCE_TABLE").is_ok_and(|size| size == "full") {
+        releases().skip_while(|release| *release != FIRST_WITH_THE_SETTING).collect()
+    } else {
+        vec![FIRST_WITH_THE_SETTING, previous_release()]
+    }
+}
+
 server_tests! {
     #[ignore = "long: make test-all"]
     fn a_rolling_upgrade_loses_no_lock_and_no_write(kind: ServerKind) {
@@ -146,8 +154,7 @@ server_tests! {
 
     #[ignore = "long: make test-all"]
     fn with_the_setting_on_an_upgrade_and_the_way_back_lose_nothing(kind: ServerKind) {
-        let releases = RELEASES.into_iter().skip_while(|release| *release != FIRST_WITH_THE_SETTING);
-        for release in releases.filter(|release| !SAME_AS_NEXT.contains(release)) {
+        for release in releases_to_upgrade_from() {
             let old = released_module(release);
             assert_nothing_is_lost(kind, &old, |pair| {
                 pair.turn_the_setting_on();
