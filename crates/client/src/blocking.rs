@@ -38,11 +38,12 @@ use crate::stats::Stats;
 /// How long dropping a lock, or the last handle, waits for locks that are still being released.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// A client that blocks. A thread of its own renews locks. Cheap to clone. Inside a tokio runtime, call it from
-/// `spawn_blocking`; you can drop it anywhere.
+/// A blocking client, which renews its locks on a background thread. Clones are cheap and share their connections.
 ///
-/// Dropping a lock waits up to a second for its release, unless the last such wait was in vain. Dropping the last handle, locks
-/// included, waits as long for all locks that are still being released.
+/// Inside a tokio runtime, call its methods from `spawn_blocking`. You can drop it anywhere.
+///
+/// Dropping a guard blocks for up to a second while the lock is released, unless the previous such release timed out. Dropping
+/// the last clone or guard of a client also waits up to a second for pending releases.
 #[derive(Clone, Debug)]
 pub struct Lockfence(Arc<Inner>);
 
@@ -64,7 +65,7 @@ struct Linger {
     inner: Arc<Inner>,
 }
 
-/// A lock that is held, with the methods of [`crate::Held`]. Released when dropped.
+/// A guard for a held lock, which is released when the guard is dropped. This is the blocking version of [`crate::Held`].
 #[derive(Debug)]
 #[must_use = "the lock is released as soon as this is dropped"]
 pub struct Held {
@@ -74,14 +75,14 @@ pub struct Held {
     inner: Arc<Inner>,
 }
 
-/// A handle for fenced writes; see [`crate::Fenced`].
+/// A handle for reads and writes that the server rejects if your fencing token is stale. See [`crate::Fenced`].
 #[derive(Clone, Debug)]
 pub struct Fenced {
     fenced: crate::Fenced,
     inner: Arc<Inner>,
 }
 
-/// Several locks that are held, with the methods of [`crate::Group`]. Released when dropped.
+/// A guard for several locks, which are released when it is dropped. This is the blocking version of [`crate::Group`].
 #[derive(Debug)]
 #[must_use = "the locks are released as soon as this is dropped"]
 pub struct Group {
@@ -91,7 +92,7 @@ pub struct Group {
     inner: Arc<Inner>,
 }
 
-/// Commands that run in one step; see [`crate::Transaction`].
+/// A batch of commands that runs only if all of its fencing tokens are valid. See [`crate::Transaction`].
 #[derive(Debug)]
 #[must_use = "nothing is sent before `commit`"]
 pub struct Transaction {
@@ -139,10 +140,10 @@ impl Drop for Linger {
 }
 
 impl Lockfence {
-    /// Makes a blocking client from a [`Builder`].
+    /// Creates a blocking client from a [`Builder`], and starts its background thread.
     ///
     /// # Errors
-    /// [`Error::Config`]; [`Error::Refused`] if no thread can be started.
+    /// [`Error::Config`] if a setting is invalid, or [`Error::Refused`] if the thread cannot be started.
     pub fn new(builder: Builder) -> Result<Self, Error> {
         let client = builder.build()?;
         let runtime = own_runtime().map_err(|error| Error::Refused(error.to_string()))?;
@@ -150,13 +151,16 @@ impl Lockfence {
         Ok(Self(Arc::new(Inner { client, handle, runtime: Some(runtime), release_has_failed })))
     }
 
-    /// As [`crate::Lockfence::acquire`].
+    /// Acquires the lock `name`, waiting for as long as `options` allows, and returns a guard that releases it when dropped.
+    ///
+    /// # Errors
+    /// [`Error::Held`] or [`Error::TimedOut`] if the lock is taken. See [`crate::Lockfence::acquire`] for the other errors.
     pub fn acquire(&self, name: impl AsRef<[u8]>, options: Options) -> Result<Held, Error> {
         let held = self.0.run(self.0.client.acquire(name, options))?;
         Ok(self.holding(held))
     }
 
-    /// As [`crate::Lockfence::acquire_all`].
+    /// Acquires all of the named locks, or none of them. See [`crate::Lockfence::acquire_all`] for details and errors.
     pub fn acquire_all(
         &self,
         names: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -166,33 +170,40 @@ impl Lockfence {
         Ok(Group { _linger: self.linger(group.locks()), group, inner: self.0.clone() })
     }
 
-    /// As [`crate::Lockfence::resume`].
+    /// Takes over a lock from the string that [`Held::detach`] returned. Give the string to only one process.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lease has already ended. See [`crate::Lockfence::resume`] for the other errors.
     pub fn resume(&self, detached: &str) -> Result<Held, Error> {
         let held = self.0.run(self.0.client.resume(detached))?;
         Ok(self.holding(held))
     }
 
-    /// As [`crate::Lockfence::info`].
+    /// Returns who holds the lock `name`, or `None` if nobody does. See [`crate::Lockfence::info`] for the errors.
     pub fn info(&self, name: impl AsRef<[u8]>) -> Result<Option<LockInfo>, Error> {
         self.0.run(self.0.client.info(name))
     }
 
-    /// As [`crate::Lockfence::stats`].
+    /// Returns the lock counters of this client and its clones.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.0.client.stats()
     }
 
-    /// As [`crate::Lockfence::try_acquire`].
+    /// Acquires the lock `name` if it is free, without waiting.
+    ///
+    /// # Errors
+    /// [`Error::Held`] if the lock is taken. See [`crate::Lockfence::acquire`] for the other errors.
     pub fn try_acquire(&self, name: impl AsRef<[u8]>) -> Result<Held, Error> {
         self.acquire(name, Options::try_once())
     }
 
-    /// Runs `body` while the lock is held. A blocking body cannot be stopped from outside: if it takes long, let it check
-    /// `is_held` now and then. Returns [`Error::Lost`] if the lock was lost before the body ended.
+    /// Acquires the lock `name`, runs `body`, releases the lock and returns the body's result.
+    ///
+    /// The body is not interrupted if the lock is lost, so long-running work should check [`Held::is_held`] regularly.
     ///
     /// # Errors
-    /// As [`Self::acquire`], and [`Error::Lost`].
+    /// The errors of [`Self::acquire`], and [`Error::Lost`] if the body ran but the lock was lost before it was released.
     pub fn with_lock<T>(
         &self,
         name: impl AsRef<[u8]>,
@@ -204,7 +215,8 @@ impl Lockfence {
         self.0.run(held.held.release_after_work()).map(|()| value)
     }
 
-    /// As [`crate::Lockfence::settled`].
+    /// Waits up to `within` for all of this client's locks to be released, and returns `false` on a timeout. Drop or release your
+    /// guards first.
     #[must_use]
     pub fn settled(&self, within: Duration) -> bool {
         self.0.run(self.0.client.settled(within))
@@ -228,43 +240,43 @@ impl Deref for Held {
 }
 
 impl Held {
-    /// As [`crate::Held::name`].
+    /// Returns the lock's name.
     #[must_use]
     pub fn name(&self) -> &[u8] {
         self.held.name()
     }
 
-    /// As [`crate::Held::token`].
+    /// Returns the fencing token, which is higher than that of every earlier grant of this lock.
     #[must_use]
     pub const fn token(&self) -> u64 {
         self.held.token()
     }
 
-    /// As [`crate::Held::remaining`].
+    /// Returns the time until the lease expires if no further renewal succeeds, or zero if the lock is lost.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.held.remaining()
     }
 
-    /// As [`crate::Held::is_held`].
+    /// Returns `true` if the lease has not expired and no loss has been detected. This sends no request.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.held.is_held()
     }
 
-    /// As [`crate::Held::loss`].
+    /// Returns why the lock was lost, or `None` if no loss has been detected.
     #[must_use]
     pub fn loss(&self) -> Option<Lost> {
         self.held.loss()
     }
 
-    /// Waits until it is lost and says why: as [`crate::Held::lost`].
+    /// Blocks until the lock is lost, and returns the reason. See [`crate::Held::lost`] for the timing.
     #[must_use]
     pub fn lost(&self) -> Lost {
         self.inner.run(self.held.lost())
     }
 
-    /// Waits until it is lost, at most `within`.
+    /// Blocks until the lock is lost and returns the reason, or returns `None` once `within` has passed.
     #[must_use]
     pub fn wait_lost(&self, within: Duration) -> Option<Lost> {
         // The timer must be made inside the runtime.
@@ -273,44 +285,50 @@ impl Held {
         lost.or_else(|| self.loss())
     }
 
-    /// As [`crate::Held::fence`].
+    /// Records your token on a separate data server, and returns a handle for fenced reads and writes there.
+    ///
+    /// Create one [`DataServer`] and reuse it. See [`crate::Held::fence`] for details and errors.
     pub fn fence(&self, data: impl Into<DataServer>) -> Result<Fenced, Error> {
         self.inner.run(self.held.fence(data)).map(|fenced| self.with(fenced))
     }
 
-    /// As [`crate::Held::fence_at`].
+    /// Works like [`Self::fence`], but stores the fence under the key `fence`. See [`crate::Held::fence_at`].
     pub fn fence_at(&self, data: impl Into<DataServer>, fence: impl Into<Vec<u8>>) -> Result<Fenced, Error> {
         self.inner.run(self.held.fence_at(data, fence)).map(|fenced| self.with(fenced))
     }
 
-    /// As [`crate::Held::fence_here`].
+    /// Returns a handle for fenced reads and writes of data on the lock server, or `None` on a quorum.
     #[must_use]
     pub fn fence_here(&self) -> Option<Fenced> {
         self.held.fence_here().map(|fenced| self.with(fenced))
     }
 
-    /// As [`crate::Held::transaction`].
+    /// Starts a transaction on the lock server. Its commands run only if the token is still valid when you commit.
     pub fn transaction(&self) -> Transaction {
         Transaction { transaction: self.held.transaction(), inner: self.inner.clone() }
     }
 
-    /// As [`crate::Held::extend`].
+    /// Renews the lease for one TTL from now.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lock is no longer held, or [`Error::NoQuorum`] if too few nodes renewed the lease.
     pub fn extend(&self) -> Result<(), Error> {
         self.inner.run(self.held.extend())
     }
 
-    /// As [`crate::Held::detach`].
+    /// Returns a secret string with which another process can [resume](Lockfence::resume) the lock within one TTL. See
+    /// [`crate::Held::detach`] for details and errors.
     pub fn detach(self) -> Result<String, Error> {
         self.inner.run(self.held.detach())
     }
 
-    /// As [`crate::Held::release`].
+    /// Releases the lock, and returns whether it was still held.
     #[must_use = "it may not have been held any more"]
     pub fn release(self) -> Released {
         self.inner.run(self.held.release())
     }
 
-    /// As [`crate::Held::release_now`].
+    /// Releases the lock, ignoring [`Options::hold_at_least`]. Use this if the job could not start.
     #[must_use = "it may not have been held any more"]
     pub fn release_now(self) -> Released {
         self.inner.run(self.held.release_now())
@@ -328,22 +346,32 @@ impl From<&Lockfence> for DataServer {
 }
 
 impl Fenced {
-    /// As [`crate::Fenced::write`].
+    /// Runs `SET key value` if the token is still valid.
+    ///
+    /// # Errors
+    /// [`Error::Fenced`] if the token is stale, and [`Error::Indeterminate`] if the write may or may not have run. See
+    /// [`crate::Fenced::write`] for the other errors.
     pub fn write(&self, key: impl ToRedisArgs, value: impl ToRedisArgs) -> Result<(), Error> {
         self.inner.run(self.fenced.write(key, value))
     }
 
-    /// As [`crate::Fenced::call`].
+    /// Runs a data command if the token is still valid, and returns its reply. Use this for any read that a later write depends
+    /// on.
+    ///
+    /// # Errors
+    /// See [`Self::write`].
     pub fn call(&self, command: &Cmd) -> Result<Value, Error> {
         self.inner.run(self.fenced.call(command))
     }
 
-    /// As [`crate::Fenced::transaction`].
+    /// Starts a transaction. Its commands run only if the token is still valid when you commit.
     pub fn transaction(&self) -> Transaction {
         Transaction { transaction: self.fenced.transaction(), inner: self.inner.clone() }
     }
 
-    /// As [`crate::Fenced::check`].
+    /// Asks the server whether the token is still valid, and returns [`Error::Fenced`] if it is not.
+    ///
+    /// This can succeed after the lease has expired, so call [`Held::extend`] instead before an external side effect.
     pub fn check(&self) -> Result<(), Error> {
         self.inner.run(self.fenced.check())
     }
@@ -358,28 +386,29 @@ impl Deref for Group {
 }
 
 impl Group {
-    /// As [`crate::Group::lost`].
+    /// Blocks until any of the locks is lost, and returns the reason.
     #[must_use]
     pub fn lost(&self) -> Lost {
         self.inner.run(self.group.lost())
     }
 
-    /// As [`crate::Group::extend`].
+    /// Renews every lease for one TTL from now. See [`Held::extend`] for the errors.
     pub fn extend(&self) -> Result<(), Error> {
         self.inner.run(self.group.extend())
     }
 
-    /// As [`crate::Group::transaction`].
+    /// Starts a transaction on the lock server. Its commands run only if every lock's token is still valid when you commit.
     pub fn transaction(&self) -> Transaction {
         Transaction { transaction: self.group.transaction(), inner: self.inner.clone() }
     }
 
-    /// As [`crate::Group::fence`].
+    /// Records each lock's token on a separate data server, and returns a handle whose commands check all of those tokens. See
+    /// [`crate::Held::fence`] for the errors.
     pub fn fence(&self, data: impl Into<DataServer>) -> Result<Fenced, Error> {
         Ok(Fenced { fenced: self.inner.run(self.group.fence(data))?, inner: self.inner.clone() })
     }
 
-    /// As [`crate::Group::release`].
+    /// Releases all locks. Returns [`Released::Ended`] only if all of them were still held.
     #[must_use = "they may not have been held any more"]
     pub fn release(self) -> Released {
         self.inner.run(self.group.release())
@@ -387,12 +416,15 @@ impl Group {
 }
 
 impl Transaction {
-    /// As [`crate::Transaction::call`].
+    /// Adds a command to the transaction. Nothing is sent until [`Self::commit`].
     pub fn call(self, command: &Cmd) -> Self {
         Self { transaction: self.transaction.call(command), ..self }
     }
 
-    /// As [`crate::Transaction::commit`].
+    /// Checks the tokens, runs the commands and returns their replies in order.
+    ///
+    /// # Errors
+    /// [`Error::Fenced`] if a token is stale. See [`crate::Transaction::commit`] for what was written after each error.
     pub fn commit(self) -> Result<Vec<Value>, Error> {
         self.inner.run(self.transaction.commit())
     }

@@ -19,7 +19,7 @@ use crate::transport::tls::files::Paths;
 /// Each slice of a wait loses the place in the queue.
 const MIN_WAIT_SLICE: Duration = Duration::from_millis(100);
 
-/// Sets up a [`Lockfence`].
+/// Configures a [`Lockfence`] client. Add at least one [node](Self::node), and then call [`Self::build`].
 #[derive(Clone, Debug, Default)]
 pub struct Builder {
     pub(crate) nodes: Vec<Address>,
@@ -30,7 +30,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Adds a node by its address: one, or an odd number of independent ones, which then form a quorum.
+    /// Adds a node by its address. Call this once, or once for each of the three or five independent servers of a quorum.
     ///
     /// | address | node |
     /// |---|---|
@@ -40,30 +40,28 @@ impl Builder {
     /// | `redis+sentinel://[user:password@]host[:port],…/name[/database]` | the primary `name` of these sentinels |
     /// | `redis+cluster://[user:password@]host[:port],…` | a cluster, by some of its servers |
     ///
-    /// `valkey` works in place of `redis`; `rediss+sentinel` and `rediss+cluster` use TLS. In users and passwords write `@`,
-    /// `/`, `:`, `?`, `#` and `%` as `%40` and so on.
+    /// You can write `valkey` instead of `redis`, and `rediss+sentinel` or `rediss+cluster` for TLS. Percent-encode `@`, `/`,
+    /// `:`, `?`, `#` and `%` in user names and passwords.
     ///
-    /// As in other drivers, `?db=`, `?username=` and `?password=` work too. Options that would make another lock of a name,
-    /// such as `?keyPrefix=`, are refused. So is `?ssl=true` without `rediss://`. Others have no effect, and cause a warning.
+    /// The options `?db=`, `?username=` and `?password=` are supported. [`Self::build`] rejects options that would change a
+    /// lock's key, such as `?keyPrefix=`, and rejects `?ssl=true` without `rediss://`. It ignores other options with a warning.
     ///
-    /// **Sentinels** are asked for the primary up to five times a second while the client is in use. So it follows a
-    /// failover, even if the old primary hangs or still answers. Until the sentinels agree on a new primary, requests fail or
-    /// wait as if the node were down; give them time with [`Options::wait_up_to`]. A lock that the new primary does not know is
-    /// lost; the next grant has a higher token. User and password are the server's. If the sentinels have their own:
-    /// `…?sentinel_user=name&sentinel_password=secret`.
+    /// **With Sentinel**, the client looks up the primary up to five times a second while in use, so it follows a failover even
+    /// if the old primary hangs or keeps responding. The node is unavailable during a failover, so allow time for one with
+    /// [`Options::wait_up_to`]. A lock that did not reach the new primary is lost, and the next grant has a higher token. The
+    /// credentials in the address are for the servers. For the sentinels, add `?sentinel_user=name&sentinel_password=secret`.
     ///
-    /// **A cluster** is one node: each lock is at the server that has its slot. Its servers are not independent, so they form
-    /// no quorum.
+    /// **A cluster** counts as one node, and stores each lock on the server that owns its slot. Its servers cannot form a quorum.
     ///
-    /// **The nodes of a quorum** must be different servers; two databases of one get a warning. Each new connection compares what `INFO server` says: give the
-    /// user the right `+info`.
+    /// **The nodes of a quorum** must be different servers. The client checks this with `INFO server`, so grant the ACL
+    /// permission `+info`. Two databases on one server are accepted with a warning.
     #[must_use]
     pub fn node(mut self, url: impl Into<String>) -> Self {
         self.nodes.push(Address::Url(url.into()));
         self
     }
 
-    /// Trusts these certificate authorities (PEM) instead of the system's, for all nodes with TLS.
+    /// Trusts these PEM-encoded CA certificates instead of the system's, for all nodes that use TLS.
     #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls_authorities(mut self, pem: impl Into<Vec<u8>>) -> Self {
@@ -71,12 +69,13 @@ impl Builder {
         self
     }
 
-    /// Also accepts certificates that `redis-cli --cacert` accepts and the rules of the web do not: of version 1, marked as an
-    /// authority, or with the host only in the common name. OpenSSL verifies the chain, as it does for `redis-cli`. This
-    /// applies only to [`Self::tls_authorities`], never to the system's.
+    /// Relaxes certificate verification to accept certificates that work with `redis-cli --cacert`.
     ///
-    /// **A certificate that names no host, such as `CN=redis`, is then accepted for any host.** So is a client's certificate
-    /// of that kind that states no purpose. [`Self::tls_name`] prevents both.
+    /// This allows X.509 version 1 certificates, server certificates marked as a CA, and certificates that have the host only in
+    /// the common name. OpenSSL still verifies the chain. It applies only to [your own CAs](Self::tls_authorities).
+    ///
+    /// **A certificate that names no host, such as `CN=redis`, is then accepted for any host.** That includes a client
+    /// certificate with no host and no stated purpose. Set [`Self::tls_name`] to prevent this.
     #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls_lenient(mut self) -> Self {
@@ -84,7 +83,7 @@ impl Builder {
         self
     }
 
-    /// Presents this certificate (PEM, with its chain, and its private key) to all nodes with TLS that ask for one.
+    /// Sets the client certificate chain and private key for mutual TLS, both PEM-encoded.
     #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls_identity(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
@@ -93,11 +92,13 @@ impl Builder {
         self
     }
 
-    /// As [`Self::tls_authorities`] and [`Self::tls_identity`], from files that may be renewed. `identity` is the certificate
-    /// and its key. A file takes the place of what those methods were given.
+    /// Loads TLS certificates from PEM files, and reloads them for each new connection so that you can rotate them.
     ///
-    /// [`Self::build`] reads the files, and each new connection reads them again. While a file is missing or damaged, or the key
-    /// does not match its certificate, the last good ones are used. A pipe is read only once.
+    /// `authorities` is the CA file, and `identity` is the client certificate and its private key. They override
+    /// [`Self::tls_authorities`] and [`Self::tls_identity`] respectively.
+    ///
+    /// [`Self::build`] reads the files first. If a file later is missing or damaged, or the key does not match the certificate,
+    /// the client keeps using the last valid files. A pipe is read only once.
     #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls_files(mut self, authorities: Option<&Path>, identity: Option<(&Path, &Path)>) -> Self {
@@ -107,7 +108,7 @@ impl Builder {
         self
     }
 
-    /// The name that the certificates of all nodes must have, instead of the host in their address.
+    /// Verifies every server's certificate against `name`, instead of the host in the server's address.
     #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls_name(mut self, name: impl Into<String>) -> Self {
@@ -115,85 +116,95 @@ impl Builder {
         self
     }
 
-    /// The password for servers whose address has none. Only a server that asks for a password gets it.
+    /// Sets the password to use when an address contains none. It is sent only to servers that require authentication.
     #[must_use]
     pub fn fallback_password(mut self, password: impl Into<String>) -> Self {
         self.access.fallback_password = Some(Password(password.into()));
         self
     }
 
-    /// The lease of locks whose options name none: 30 s by default.
+    /// Sets the TTL, which is how long a lock can stay taken after your process crashes. The default is 30 s.
+    ///
+    /// It must be between 10 ms and 365 days, and the server may have tighter limits. [`Options::ttl`] overrides it for one lock.
     #[must_use]
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.config.ttl = ttl;
         self
     }
 
-    /// How long a node may take for a round trip, also for each of connecting: by default a tenth of the ttl, from 10 ms to
-    /// 1 s. By default, an only node has 1.5 s for an answer, or a quarter of a shorter ttl: it may wait for its replicas.
-    /// And by default, a try waits for up to 7 s for DNS.
+    /// Sets the timeout for each round trip to a lock server, including each step of connecting.
+    ///
+    /// It must be between 1 ms and a quarter of the TTL. The default is a tenth of the TTL, limited to between 10 ms and 1 s.
+    ///
+    /// Setting a timeout also turns off two longer defaults:
+    /// * A client with one node waits 1.5 s for a reply, or a quarter of the TTL if that is less, to allow for replication.
+    /// * A non-blocking acquire waits up to 7 s for DNS.
     #[must_use]
     pub const fn node_timeout(mut self, timeout: Duration) -> Self {
         self.config.node_timeout = Some(timeout);
         self
     }
 
-    /// How long a command of [`Fenced`](crate::Fenced) may take, connecting included. By default it has 5 s, which count
-    /// from the last answer to an earlier command of this client if that is later: a large batch does not time out while the
-    /// server works through it. Those 5 s start again if they run out during a DNS lookup.
+    /// Sets a fixed timeout for each [fenced command](crate::Fenced), including the time to connect.
     ///
-    /// A command without an answer is [`Error::Indeterminate`](crate::Error::Indeterminate).
+    /// By default, a command times out once the server has been silent for 5 s, so a large batch does not time out while the
+    /// server is working through it. The default also allows extra time for a slow DNS lookup.
+    ///
+    /// A command that times out after it was sent returns [`Error::Indeterminate`](crate::Error::Indeterminate).
     #[must_use]
     pub const fn fence_timeout(mut self, timeout: Duration) -> Self {
         self.config.fence_timeout = Some(timeout);
         self
     }
 
-    /// Counts a lease only when this many replicas have it (`WAIT`), so that the lock survives if one of them is promoted. For
-    /// one node: a primary with replicas, with or without sentinels, or a cluster. A quorum does not need it and refuses it
-    /// ([`ConfigError::DurableQuorum`]).
+    /// Requires this many replicas to acknowledge each grant and renewal, using `WAIT`. The default is 0.
     ///
-    /// Each grant takes one more round trip, and the time that the replicas need: at most [`Self::ack_timeout`]. If too
-    /// few acknowledge it by then, the lock is released and `acquire` returns
-    /// [`Error::NotDurable`](crate::Error::NotDurable). A renewal that too few acknowledge does not count.
+    /// The lock then survives a failover, but only if one of those replicas is promoted. Tokens increase either way.
     ///
-    /// This excludes a second holder only if a replica that acknowledged the lease is promoted. Tokens rise in any case.
+    /// Each grant takes an extra round trip, and waits up to [`Self::ack_timeout`] for the replicas. If too few acknowledge it,
+    /// `acquire` releases the lock and returns [`Error::NotDurable`](crate::Error::NotDurable). An unacknowledged renewal counts
+    /// as failed.
+    ///
+    /// On a quorum, [`Self::build`] rejects this setting with [`ConfigError::DurableQuorum`].
     #[must_use]
     pub const fn min_replicas(mut self, replicas: u32) -> Self {
         self.config.durability.replicas = replicas;
         self
     }
 
-    /// Counts a lease only when it is on the server's disk (`WAITAOF 1 0`: Redis 7.2 or Valkey 7.2 with `appendonly yes`), so
-    /// that the lock survives a crash with any `appendfsync`. With `everysec` a grant takes up to a second. If the server
-    /// cannot do that, `acquire` returns [`Error::Refused`](crate::Error::Refused). Otherwise, this works like
-    /// [`Self::min_replicas`], and you can ask for both.
+    /// Requires each grant and renewal to reach the server's disk, so that the lock survives a crash. This is off by default.
     ///
-    /// For a quorum set `appendfsync always` or `lockfence.quarantine-ms` at the nodes instead.
+    /// It uses `WAITAOF`, which needs Redis or Valkey 7.2 or later with `appendonly yes`. On other servers, `acquire` returns
+    /// [`Error::Refused`](crate::Error::Refused). With `appendfsync everysec`, a grant takes up to a second. Timeouts are handled
+    /// as for [`Self::min_replicas`], and you can combine the two.
+    ///
+    /// On a quorum, set `appendfsync always` or `lockfence.quarantine-ms` on the servers instead.
     #[must_use]
     pub const fn fsync(mut self) -> Self {
         self.config.durability.disk = true;
         self
     }
 
-    /// How long replicas and the disk may take to acknowledge a lease: 5 s by default, and at most a sixth of the ttl.
+    /// Sets how long [`Self::min_replicas`] and [`Self::fsync`] wait for an acknowledgement.
+    ///
+    /// It must be between 1 ms and a sixth of the TTL. The default is 5 s, or a sixth of the TTL if that is less.
     #[must_use]
     pub const fn ack_timeout(mut self, timeout: Duration) -> Self {
         self.config.durability.timeout = Some(timeout);
         self
     }
 
-    /// The client's name: others see it when it holds a lock. By default it is `host:pid`.
+    /// Sets the holder name that other clients see when this client holds a lock. The default is `host:pid`.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.config.name = name.into();
         self
     }
 
-    /// Checks the settings. Nothing is sent: the client connects when a lock is first asked for.
+    /// Validates the settings and creates the client. The client does not connect until it is first used.
     ///
     /// # Errors
-    /// [`ConfigError`] says which setting cannot work, and why.
+    /// A [`ConfigError`] that describes the invalid setting.
     pub fn build(self) -> Result<Lockfence, ConfigError> {
         let Self { nodes, access, config, .. } = self;
         #[cfg(feature = "tls-no-provider")]
@@ -240,7 +251,7 @@ fn check(config: &Config, nodes: usize) -> Result<(), ConfigError> {
 }
 
 impl Lockfence {
-    /// Sets up a client.
+    /// Returns a builder for configuring a client.
     #[must_use]
     pub fn builder() -> Builder {
         Builder::default()

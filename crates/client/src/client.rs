@@ -20,7 +20,9 @@ use crate::options::Options;
 use crate::stats::Stats;
 use crate::transport::wire::Owners;
 
-/// A client of one lockfence server, or of a quorum of independent ones. Cheap to clone.
+/// A client that acquires locks on one server, a primary monitored by Sentinel, a cluster or a quorum.
+///
+/// Build one with [`Lockfence::builder`] and clone it. Clones are cheap and share their connections.
 #[derive(Clone)]
 pub struct Lockfence(pub(crate) Arc<ClientState>);
 
@@ -38,17 +40,22 @@ impl From<&Lockfence> for DataServer {
 }
 
 impl Lockfence {
-    /// Acquires the lock `name`, waiting as the options say. If you drop the future, the attempt is cancelled, and the lock is
-    /// released in the background if it was granted.
+    /// Acquires the lock `name`, and returns a guard that releases it when dropped.
     ///
-    /// The waiters of one client and its clones are served in order. But if the first one gives up in a backlog, the one with the
-    /// most time left goes next. Different clients take turns.
+    /// `options` sets how long to wait. By default, the lock has a TTL of 30 s and is renewed in the background. Locks are not
+    /// reentrant. Dropping the future cancels the attempt, and releases the lock if it was already granted.
+    ///
+    /// Waiters that share a client are served in order, and different clients take turns. If a backlog makes a client's first
+    /// waiter give up, its waiter with the most time left goes next.
     ///
     /// # Errors
-    /// [`Error::Held`], [`Error::TimedOut`], [`Error::NoQuorum`], [`Error::RefusedByNodes`], [`Error::Indeterminate`],
-    /// [`Error::Config`]; with [`min_replicas`](crate::Builder::min_replicas) and [`fsync`](crate::Builder::fsync) also
-    /// [`Error::NotDurable`], [`Error::Refused`] and [`Error::Lost`]. None of them leaves a lock behind for longer than one
-    /// lease, and usually for no time at all.
+    /// * [`Error::Held`] if the lock is taken and `options` allows no wait, or [`Error::TimedOut`] if the wait times out.
+    /// * [`Error::NoQuorum`] or [`Error::Indeterminate`] if the servers are unavailable. You can retry.
+    /// * [`Error::RefusedByNodes`] or [`Error::Config`] if the configuration is wrong. Retrying does not help.
+    /// * [`Error::NotDurable`], [`Error::Refused`] or [`Error::Lost`] if the grant could not be confirmed as
+    ///   [`min_replicas`](crate::Builder::min_replicas) or [`fsync`](crate::Builder::fsync) requires.
+    ///
+    /// If a failed attempt was granted a lease, that lease is released in the background, or expires after one TTL.
     ///
     /// # Examples
     /// ```no_run
@@ -64,11 +71,13 @@ impl Lockfence {
         acquire::one(&self.0, name.as_ref(), options, options.wait.limit()).await.map(Held::hand_over)
     }
 
-    /// Acquires all these locks or none, under one deadline. It takes them in sorted order, so two such calls cannot deadlock.
-    /// If one is lost during the wait for another, it releases all and starts again.
+    /// Acquires all of the named locks, or none of them. The timeout in `options` covers the whole call.
+    ///
+    /// The locks are acquired in sorted order, so two such calls cannot deadlock. If one lock is lost while the call waits for
+    /// another, the call releases them all and starts again.
     ///
     /// # Errors
-    /// As [`Self::acquire`]; [`Error::Lost`] if one is lost, and the options allow no wait.
+    /// The errors of [`Self::acquire`], and [`Error::Lost`] if a lock is lost and `options` allows no wait.
     pub async fn acquire_all(
         &self,
         names: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -81,12 +90,15 @@ impl Lockfence {
         acquire::all(&self.0, &names, options).await
     }
 
-    /// Continues a lock from the string of [`Held::detach`], with the same token, and renews it. Give a string to one process
-    /// only: two that resume it both hold the lock.
+    /// Takes over a lock from the string that [`Held::detach`] returned. The lock keeps its token, and renewal starts again.
+    ///
+    /// Give the string to only one process. If two processes resume it, both hold the lock.
     ///
     /// # Errors
-    /// [`Error::Lost`] if the lease has ended; [`Error::Config`] for a damaged string or another number of nodes;
-    /// [`Error::RefusedByNodes`]. After [`Error::NoQuorum`] and [`Error::Indeterminate`] you can try again.
+    /// * [`Error::Lost`] if the lease has already ended.
+    /// * [`Error::Config`] if the string is damaged, or comes from a client with a different number of nodes.
+    /// * [`Error::RefusedByNodes`] if the servers reject the request permanently.
+    /// * [`Error::NoQuorum`] or [`Error::Indeterminate`] if the servers are unavailable. You can retry.
     pub async fn resume(&self, detached: &str) -> Result<Held, Error> {
         let Detached { name, owner, token, ttl, mode, nodes, hold_at_least } = Detached::parse(detached)?;
         if nodes != self.0.servers.len() {
@@ -99,19 +111,21 @@ impl Lockfence {
         acquire::start(acquisition, Start::Resume { token }).await.map(Held::hand_over)
     }
 
-    /// Acquires the lock `name` if it is free.
+    /// Acquires the lock `name` if it is free, without waiting.
     ///
     /// # Errors
-    /// As [`Self::acquire`].
+    /// [`Error::Held`] if the lock is taken. See [`Self::acquire`] for the other errors.
     pub async fn try_acquire(&self, name: impl AsRef<[u8]>) -> Result<Held, Error> {
         self.acquire(name, Options::try_once()).await
     }
 
-    /// Runs `body` while the lock is held. If the lock is lost the body is dropped, and this returns [`Error::Lost`].
-    /// It also returns that error if the release finds that the lock was lost before the body ended.
+    /// Acquires the lock `name`, runs `body`, releases the lock and returns the body's result.
+    ///
+    /// If the lock is lost, the body's future is dropped at its current `await`.
     ///
     /// # Errors
-    /// As [`Self::acquire`], and [`Error::Lost`].
+    /// The errors of [`Self::acquire`], and [`Error::Lost`] if the lock was lost before it was released. After a loss, the body
+    /// may have done some or all of its work, so a SQL transaction in it may or may not have committed.
     ///
     /// # Examples
     /// ```no_run
@@ -141,8 +155,10 @@ impl Lockfence {
         held.release_after_work().await.and(done)
     }
 
-    /// Waits until all locks of this client are released, for at most `within`. Returns whether they are. Locks that are still
-    /// held stay held: drop or release them first. Does not wait for a node that does not answer.
+    /// Waits up to `within` for all of this client's locks to be released, and returns `false` on a timeout.
+    ///
+    /// Call this before `process::exit`, so that background releases can finish. It releases nothing itself, so drop or release
+    /// your guards first. It does not keep waiting for an unresponsive node.
     pub async fn settled(&self, within: Duration) -> bool {
         let began = Instant::now();
         let is_settled = timeout(within, self.0.busy.closed()).await.is_ok();
@@ -150,7 +166,7 @@ impl Lockfence {
         is_settled
     }
 
-    /// What this client and its clones have done so far.
+    /// Returns the lock counters of this client and its clones.
     #[must_use]
     pub fn stats(&self) -> Stats {
         *self.0.stats.lock()

@@ -7,7 +7,8 @@ use crate::owner::Owner;
 use crate::transport::address::Address;
 
 impl Builder {
-    /// Cuts long waits into slices, from 100 ms to 365 days. Each slice begins at the end of the queue.
+    /// Splits a long wait into requests of at most `slice`, which must be between 100 ms and 365 days. The waiter can lose its
+    /// position in the queue between requests.
     #[deprecated(note = "a waiter whose connection is closed queues again by itself")]
     #[must_use]
     pub const fn wait_slice(mut self, slice: Duration) -> Self {
@@ -15,7 +16,8 @@ impl Builder {
         self
     }
 
-    /// Adds the primary `name` of these sentinels. User, password and database in the first address are the primary's.
+    /// Adds the primary that these sentinels monitor as `name`. The credentials and database in the first address apply to the
+    /// primary.
     #[deprecated(note = "use `node(\"redis+sentinel://host,host/name\")`")]
     #[must_use]
     pub fn sentinel(
@@ -38,7 +40,7 @@ impl Builder {
 }
 
 impl Owner {
-    /// As much of the owner as is safe to show: of an owner from this crate, its name and its first digits.
+    /// Returns a prefix of the owner that is safe to log. For an owner created by this crate, that is the name and eight digits.
     #[deprecated(note = "use `name`, or `Display`")]
     #[must_use]
     pub fn beginning(&self) -> &[u8] {

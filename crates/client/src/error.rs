@@ -15,87 +15,89 @@ pub(crate) const NAME_BYTES_MAX: usize = limits::OWNER_BYTES_MAX - 33;
 /// A [`NodeError`] knows its kind by its words. A field for the kind would break programs that build that struct.
 pub(crate) const SLOW_LOOKUP: &str = "the DNS lookup of its host takes longer than";
 
-/// Why a lock was not acquired, or a fenced command not carried out.
+/// An error from a lock operation or a fenced command.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another client has the lock, and waiting was not asked for. Try again after `retry_after`, or wait.
+    /// The lock is taken, and the options allowed no wait.
     #[error("the lock is held by {}; it becomes free within {retry_after:?} unless it is renewed", name(.by))]
     Held {
-        /// The holder, as it named itself.
+        /// The current holder, if known.
         by: Option<Owner>,
-        /// When its lease expires, if it is not renewed.
+        /// The time until the holder's lease expires, unless it is renewed.
         retry_after: Duration,
     },
-    /// Another client had the lock until the wait timed out.
+    /// The lock was still taken when the wait timed out.
     #[error("the lock was not free in time; it is held by {}", name(.by))]
     TimedOut {
-        /// The holder, as it named itself.
+        /// The current holder, if known.
         by: Option<Owner>,
     },
-    /// The lock was held and is lost. Stop the work: another client may have begun it.
+    /// The lock was lost. Stop working, because another client may hold it now.
     #[error("the lock was lost: {0}")]
     Lost(Lost),
-    /// A write was refused because its token is stale: another client has, or had, the lock since. Nothing was written.
-    /// Stop the work.
+    /// The server rejected the fencing token, usually because another client has since acquired the lock. Nothing was written.
+    /// Stop working.
     #[error("fenced: {0}")]
     Fenced(String),
-    /// The lock was granted, but too few replicas ([`min_replicas`](crate::Builder::min_replicas)) or not the disk
-    /// ([`fsync`](crate::Builder::fsync)) acknowledged it, so it was released. Try again when the replicas have caught up.
+    /// The lock was granted but then released, because it did not reach [enough replicas](crate::Builder::min_replicas) or [the
+    /// disk](crate::Builder::fsync) in time. You can retry.
     #[error(
         "granted, but acknowledged by {acknowledged} of {wanted} replicas{}",
         if *.on_disk == Some(false) { ", and not on the primary's disk" } else { "" }
     )]
     NotDurable {
-        /// How many replicas have it.
+        /// The number of replicas that acknowledged the grant.
         acknowledged: u64,
-        /// How many must.
+        /// The number of replicas required.
         wanted: u64,
-        /// Whether it is on the primary's disk; `None` if that was not asked for.
+        /// Whether the grant reached the primary's disk, or `None` if that was not required.
         on_disk: Option<bool>,
     },
-    /// Too few nodes answered. Try again when they are up.
+    /// The server, or a majority of a quorum, is unavailable. Retry later.
     #[error("too few nodes are available: {}", list(.0))]
     NoQuorum(Vec<NodeError>),
-    /// A majority of the nodes refuses the request, and would refuse it again: the user has no permission or cannot log in,
-    /// the database does not exist, the key is not a lock, the server does not have the module … Trying again does not help.
+    /// The servers rejected the request, and retrying will not help.
+    ///
+    /// Typical causes are failed authentication, a missing ACL permission, a database that does not exist, a key that holds other
+    /// data, or a server without the module.
     #[error("refused, and trying again does not help: {}", list(.0))]
     RefusedByNodes(Vec<NodeError>),
-    /// A command was sent and its outcome is unknown: it may have been carried out, or still be.
+    /// A command was sent but not confirmed. It may have run, or may still run.
     ///
-    /// From [`Fenced`](crate::Fenced): read what is there before you repeat it: an `INCRBY` can count twice.
+    /// After a [fenced command](crate::Fenced), read the data before you retry, or an `INCRBY` could be applied twice.
     ///
-    /// From `acquire`, on one node: the lock may have been granted. Do *not* begin the work. The client releases it in the
-    /// background, and it expires with its lease at the latest. Just ask again. (A quorum reports [`Self::NoQuorum`].)
+    /// After `acquire`, do not start the work, but acquire the lock again. Any lease that was granted is released in the
+    /// background or expires. On a quorum, `acquire` returns [`Self::NoQuorum`] instead.
     #[error("the request was sent, but its outcome is unknown: {0}")]
     Indeterminate(String),
-    /// The server cannot be reached, or refused a command for a reason other than the lock. Nothing was done.
+    /// The server is unreachable, or rejected the command for a reason other than the token. The command had no effect.
     #[error("the request was not carried out: {0}")]
     Refused(String),
-    /// A command of a [`Transaction`](crate::Transaction) failed. Those before it have run, and those after it have not.
+    /// A command in a [`Transaction`](crate::Transaction) failed. The commands before it have run, and those after it have not.
     /// The other libraries call this `PartlyApplied`.
     #[doc(alias = "PartlyApplied")]
     #[error("the transaction is incomplete: {0}")]
     Incomplete(String),
-    /// The configuration cannot work.
+    /// A setting or argument is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
 }
 
-/// Why a lock that was held is not held any more.
+/// The reason why a lock is no longer held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Lost {
-    /// The lease expired: this program stalled for too long, synchronous work blocked its runtime, or renewal is off.
+    /// The lease expired because the process stalled, synchronous work blocked the runtime, or renewal is off.
     Expired,
-    /// Too few nodes still have the lease: the lock was broken, another client has it, the key was deleted, or nodes lost
-    /// their data.
+    /// The servers no longer have the lease: someone broke the lock or deleted its key, another client holds it, or the servers
+    /// lost their data.
     Broken(Vec<NodeError>),
-    /// Too few nodes renewed it: they did not answer, or refused.
+    /// The lease expired because the server, or a majority of a quorum, was unreachable or rejected the renewals.
     NoQuorum(Vec<NodeError>),
-    /// This program released it, or its runtime has ended.
+    /// Your application released the lock, or the runtime that acquired it has shut down.
     Released,
-    /// It was held for as long as [`max_hold`](crate::Options::max_hold) allows.
+    /// The lock reached its [`max_hold`](crate::Options::max_hold) limit.
     HeldTooLong,
     /// Never reported.
     #[deprecated(note = "a lock that another client has is reported as `Broken`")]
@@ -106,7 +108,7 @@ pub enum Lost {
 }
 
 impl Lost {
-    /// What each node that no longer has the lease says about it.
+    /// Returns the per-node errors behind [`Self::Broken`] or [`Self::NoQuorum`], and an empty slice for other reasons.
     #[must_use]
     pub fn nodes(&self) -> &[NodeError] {
         match self {
@@ -135,23 +137,23 @@ impl fmt::Display for Lost {
 
 impl std::error::Error for Lost {}
 
-/// What one node says, or why it gave no answer.
+/// The reason why a request failed on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeError {
-    /// The node, by host and port.
+    /// The node's address, without its password.
     pub node: String,
-    /// What happened.
+    /// A description of the failure.
     pub cause: String,
 }
 
 impl NodeError {
-    /// Whether DNS has not answered yet. The lookup goes on, so the next request may succeed.
+    /// Returns `true` if the request timed out waiting for DNS. The lookup continues, so a retry may succeed.
     #[must_use]
     pub fn is_slow_lookup(&self) -> bool {
         self.cause.contains(SLOW_LOOKUP)
     }
 
-    /// Whether the node answers, but its tokens and another node's are too far apart.
+    /// Returns `true` if the node is reachable, but its fencing tokens are too far from those of another node in the quorum.
     #[must_use]
     pub fn is_token_gap(&self) -> bool {
         quorum::is_token_gap(&self.cause)
@@ -164,49 +166,49 @@ impl fmt::Display for NodeError {
     }
 }
 
-/// A configuration that cannot work.
+/// An invalid setting or argument.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// There is no node.
+    /// No node was added to the builder.
     #[error("no node is configured")]
     NoNodes,
-    /// A node's address cannot be read.
+    /// A node's address is invalid.
     #[error("node {node:?}: {cause}")]
     BadNode {
-        /// What was given, without a password.
+        /// The address, without its password.
         node: String,
-        /// What is wrong with it.
+        /// Why the address is invalid.
         cause: String,
     },
-    /// Two nodes have the same address and database: one server would have two votes.
+    /// Two nodes have the same address and database, which would give one server two votes in the quorum.
     #[error("node {0} is given twice: one server would have two votes")]
     SameNodeTwice(String),
-    /// Two nodes have different addresses that lead to one server (by its `run_id`): it would have two votes. Found by
-    /// `acquire`, when the nodes are connected to.
+    /// Two addresses lead to the same server, which would give it two votes in the quorum. `acquire` detects this when it
+    /// connects, by comparing each server's `run_id`.
     #[error("node {node} leads to the same server as {other}: one server would have two votes")]
     OneServerTwice {
-        /// The one.
+        /// One of the two addresses.
         node: String,
-        /// The other.
+        /// The other address.
         other: String,
     },
-    /// A time is out of range.
+    /// A duration is out of range.
     #[error("{what} must be from {least:?} to {most:?}, not {time:?}")]
     BadTime {
-        /// Which time.
+        /// The name of the setting.
         what: &'static str,
-        /// The time.
+        /// The rejected value.
         time: Duration,
-        /// The shortest that works.
+        /// The minimum allowed value.
         least: Duration,
-        /// The longest that works.
+        /// The maximum allowed value.
         most: Duration,
     },
-    /// A quorum cannot hold the data.
+    /// A quorum was used as a data server, but it stores only locks. Use [`Held::fence`](crate::Held::fence) with another server.
     #[error("a quorum of {nodes} nodes holds locks, not data: fence writes on the server where the data is")]
     DataOnQuorum {
-        /// How many nodes there are.
+        /// The number of nodes in the quorum.
         nodes: usize,
     },
     /// `min_replicas` and `fsync` do not work with a quorum.
@@ -215,26 +217,25 @@ pub enum ConfigError {
          lockfence.quarantine-ms at each node"
     )]
     DurableQuorum {
-        /// How many nodes there are.
+        /// The number of nodes in the quorum.
         nodes: usize,
     },
-    /// The client's name is too long for an owner.
+    /// The client's [name](crate::Builder::name) is longer than 479 bytes.
     #[error("the client's name must be at most {NAME_BYTES_MAX} bytes, not {0}")]
     BadName(usize),
-    /// A lock's name is empty.
+    /// A lock's name is empty, or `acquire_all` was given no names.
     #[error("a lock needs a name")]
     NoLockName,
-    /// The number of holders of [`Options::limit`](crate::Options::limit) is out of range.
+    /// The argument of [`Options::limit`](crate::Options::limit) is not between 1 and 1,000,000.
     #[error("the limit must be from 1 to {max} holders, not {0}", max = limits::HOLDERS_MAX)]
     BadLimit(u32),
-    /// A quorum cannot enforce a limit: two holders may have different majorities, so that more than the limit would hold the
-    /// lock. Use one server (or sentinels, or a cluster) for semaphores.
+    /// A semaphore was requested on a quorum, which cannot enforce its limit. Use a single server, Sentinel or a cluster.
     #[error("a quorum cannot enforce a limit: use one server for semaphores")]
     LimitOnQuorum {
-        /// How many nodes there are.
+        /// The number of nodes in the quorum.
         nodes: usize,
     },
-    /// A lock with several holders cannot have a separate fence: each holder's token would shut out the others. Use
+    /// A shared lock or semaphore cannot use a separate fence, which would reject all holders but the newest. Use
     /// [`Held::fence_here`](crate::Held::fence_here).
     #[error("a {mode} lock cannot have a separate fence: use fence_here")]
     FenceNotExclusive {
@@ -244,34 +245,34 @@ pub enum ConfigError {
     /// The string for [`resume`](crate::Lockfence::resume) is damaged, or is not from `detach`.
     #[error("not the string of a detached lock: {0}")]
     BadDetached(&'static str),
-    /// The lock was detached by a client with another number of nodes, so its majority is a different one.
+    /// The lock cannot be resumed, because the client that detached it has a different number of nodes.
     #[error("the lock was taken on {taken_on} nodes, but this client has {nodes}")]
     DetachedElsewhere {
-        /// How many nodes the other client had.
+        /// The node count of the client that detached the lock.
         taken_on: usize,
-        /// How many this one has.
+        /// The node count of this client.
         nodes: usize,
     },
-    /// [`max_hold`](crate::Options::max_hold) is too short.
+    /// [`max_hold`](crate::Options::max_hold) is shorter than 1 ms.
     #[error("max_hold must be at least 1 ms, not {0:?}")]
     BadMaxHold(Duration),
-    /// [`ack_timeout`](crate::Builder::ack_timeout) is out of range.
+    /// [`ack_timeout`](crate::Builder::ack_timeout) is not between 1 ms and a sixth of the TTL.
     #[error("the time to acknowledge must be from 1 ms to a sixth of the ttl ({ttl:?}), not {timeout:?}")]
     BadAckTimeout {
         /// The timeout.
         timeout: Duration,
-        /// The lease.
+        /// The client's TTL.
         ttl: Duration,
     },
-    /// The slice of a wait is out of range.
+    /// The deprecated `Builder::wait_slice` setting is not between 100 ms and 365 days.
     #[error("the slice of a wait must be from 100ms to 365 days, not {0:?}")]
     BadWaitSlice(Duration),
-    /// A file of `Builder::tls_files` cannot be read.
+    /// A file passed to `Builder::tls_files` cannot be read.
     #[error("cannot read {}: {cause}", .file.display())]
     UnreadableFile {
         /// The file.
         file: PathBuf,
-        /// What the system says.
+        /// The operating system's error message.
         cause: String,
     },
     /// Never returned.
@@ -288,7 +289,7 @@ pub enum ConfigError {
     BadNodeTimeout {
         /// The timeout.
         timeout: Duration,
-        /// The lease.
+        /// The client's TTL.
         ttl: Duration,
     },
 }

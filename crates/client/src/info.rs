@@ -20,30 +20,32 @@ const WITHIN: Duration = Duration::from_secs(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
-/// A lock that is held, as [`Lockfence::info`] saw it.
+/// A snapshot of a held lock, returned by [`Lockfence::info`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockInfo {
-    /// The holder; the first of several. It is displayed by its [name](crate::Builder::name).
+    /// The holder, or the first holder if there are several. `Display` shows its [name](crate::Builder::name).
     pub holder: Owner,
-    /// Its fencing token.
+    /// The holder's fencing token.
     pub token: u64,
-    /// How long its lease runs if it is not renewed.
+    /// The time until the holder's lease expires, unless it is renewed.
     pub remaining: Duration,
-    /// Exclusive, shared, or a semaphore.
+    /// Whether the lock is exclusive, shared or a semaphore.
     pub mode: Mode,
-    /// How many hold the lock.
+    /// The number of holders.
     pub holders: u64,
-    /// How many requests wait at the servers.
+    /// The number of requests in the servers' wait queues.
     pub waiters: u64,
 }
 
 impl Lockfence {
-    /// Who holds the lock `name`; `None` if no client has it at a majority of the nodes. The answer may be outdated when it
-    /// arrives.
+    /// Returns who holds the lock `name`, or `None` if nobody does. On a quorum, a holder needs a majority of the nodes.
+    ///
+    /// The result is a snapshot, and may already be out of date.
     ///
     /// # Errors
-    /// [`Error::NoQuorum`], also if the answer keeps depending on a node that has failed; [`Error::RefusedByNodes`].
+    /// * [`Error::NoQuorum`] if too few nodes reply to tell who holds the lock.
+    /// * [`Error::RefusedByNodes`] if the servers reject the request permanently, for example for a missing ACL permission.
     pub async fn info(&self, name: impl AsRef<[u8]>) -> Result<Option<LockInfo>, Error> {
         let (name, within) = (name.as_ref(), self.0.config.node_timeout.unwrap_or(WITHIN));
         let admin = self.admin().within(within);

@@ -19,11 +19,11 @@ pub(crate) const MAX_TIME: Duration = Duration::from_millis(limits::TTL_MS_MAX);
 /// How long to wait for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Not at all.
+    /// Do not wait.
     No,
-    /// At most this long.
+    /// Wait for at most this long.
     UpTo(Duration),
-    /// Without limit.
+    /// Wait with no timeout.
     Forever,
 }
 
@@ -38,7 +38,10 @@ impl Wait {
     }
 }
 
-/// How a lock is acquired and held.
+/// Options for acquiring and holding a lock.
+///
+/// Start with [`Self::try_once`], [`Self::wait_up_to`] or [`Self::wait_forever`]. By default, the lock is exclusive, uses the
+/// client's TTL and is renewed until you release it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     pub(crate) wait: Wait,
@@ -50,7 +53,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Does not wait.
+    /// Creates options that do not wait. If the lock is taken, `acquire` returns [`Error::Held`](crate::Error::Held).
     #[must_use]
     pub const fn try_once() -> Self {
         Self {
@@ -63,62 +66,73 @@ impl Options {
         }
     }
 
-    /// Waits at most this long. After 365 days in a server's queue it queues again.
+    /// Creates options that wait up to `time` for the lock. If it is still taken by then, `acquire` returns
+    /// [`Error::TimedOut`](crate::Error::TimedOut).
     #[must_use]
     pub const fn wait_up_to(time: Duration) -> Self {
         Self { wait: Wait::UpTo(time), ..Self::try_once() }
     }
 
-    /// Waits without limit.
+    /// Creates options that wait for the lock with no timeout, even through outages.
     #[must_use]
     pub const fn wait_forever() -> Self {
         Self { wait: Wait::Forever, ..Self::try_once() }
     }
 
-    /// The lease: how long the lock stays taken if this program crashes.
+    /// Sets the lock's TTL, which is how long the lock can stay taken after your process crashes.
+    ///
+    /// It must be between 10 ms and 365 days, and the server may have tighter limits. The default is [the client's
+    /// TTL](crate::Builder::ttl), normally 30 s.
     #[must_use]
     pub const fn ttl(self, ttl: Duration) -> Self {
         Self { ttl: Some(ttl), ..self }
     }
 
-    /// Does not renew the lease: the lock expires after the ttl, unless you [`extend`](crate::Held::extend) it.
+    /// Turns off background renewal. The lock expires after its TTL unless you call [`extend`](crate::Held::extend).
     #[must_use]
     pub const fn without_renewal(self) -> Self {
         Self { renew: false, ..self }
     }
 
-    /// Keeps the lock taken for this long after the grant, so that a job that starts on several hosts runs once. An earlier
-    /// release returns at once, and leaves the lease for the rest of the time. After a crash the lock is free after its ttl.
+    /// Keeps the lock taken for at least `time` after it is acquired, so that a job started on several hosts runs only once.
     ///
-    /// The same holds if the program ends before the release is sent, so await [`release`](crate::Held::release), and if the
-    /// rest is above the server's `lockfence.max-ttl-ms`.
+    /// If you release the lock earlier, the call does not wait, but sets the lease to expire at the end of that time. Await
+    /// [`release`](crate::Held::release) before you exit.
+    ///
+    /// The lock expires after its normal TTL instead if your process ends before the release is sent, or if the remaining time
+    /// exceeds the server's `lockfence.max-ttl-ms`.
     #[must_use]
     pub const fn hold_at_least(self, time: Duration) -> Self {
         Self { hold_at_least: time, ..self }
     }
 
-    /// Gives the lock up after this long, with [`Lost::HeldTooLong`](crate::Lost::HeldTooLong): for work that may hang.
+    /// Releases the lock after `time`, so that work that hangs cannot hold it forever. By default, there is no limit.
+    ///
+    /// The guard then reports [`Lost::HeldTooLong`](crate::Lost::HeldTooLong). `time` must be at least 1 ms.
     #[must_use]
     pub const fn max_hold(self, time: Duration) -> Self {
         Self { max_hold: Some(time), ..self }
     }
 
-    /// Shares the lock with other shared holders, but not with an exclusive one: for readers, while a writer takes the same
-    /// lock without this. The queue stays first come, first served, so neither side starves. Works on one server and on a
-    /// quorum.
+    /// Acquires the lock in shared mode, like the read side of a read-write lock. This also works on a quorum.
     ///
-    /// Every holder has its own token, but only [`Held::fence_here`](crate::Held::fence_here) can use it: a fence elsewhere
-    /// knows only the highest token, and would shut out the other holders.
+    /// Shared holders can hold the lock together, but not with an exclusive holder. Waiters are served in order, so neither
+    /// readers nor writers starve.
+    ///
+    /// Each holder has its own token, and can make fenced writes only on the lock server, with
+    /// [`Held::fence_here`](crate::Held::fence_here). A separate fence would reject all holders but the newest.
     #[must_use]
     pub const fn shared(self) -> Self {
         Self { mode: Mode::Shared, ..self }
     }
 
-    /// A semaphore: up to `holders` clients hold the lock at once. All clients of one lock should name the same number: a
-    /// server compares each request's own number with the holders present. Works on one server only: `acquire` refuses it on
-    /// a quorum with [`ConfigError::LimitOnQuorum`], and a number out of range with [`ConfigError::BadLimit`].
+    /// Makes the lock a semaphore that admits up to `holders` holders at once.
     ///
-    /// For tokens and fences see [`Self::shared`].
+    /// Use the same limit in all clients, because the server checks each request against that request's own limit. Fenced writes
+    /// work only on the lock server, as for [shared](Self::shared) locks.
+    ///
+    /// `acquire` returns [`ConfigError::LimitOnQuorum`] on a quorum, and [`ConfigError::BadLimit`] unless `holders` is between 1
+    /// and 1,000,000.
     #[must_use]
     pub const fn limit(self, holders: u32) -> Self {
         Self { mode: Mode::Limit(holders), ..self }

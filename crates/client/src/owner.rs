@@ -5,25 +5,27 @@ use std::fmt;
 /// How many bytes of an owner without a name are shown.
 const SHOWN: usize = 8;
 
-/// The owner of a lock, as LOCK.ACQUIRE was given it. Anyone who knows it can release the lock or extend it, so `Display`,
-/// `Debug` and errors show only a part: of `name/random` the name, `worker-1`; of other owners at most half, `9b2d7c1e…`.
+/// The string that identifies a lock's holder to the server.
+///
+/// Anyone who knows it can release or extend the lock, so `Display`, `Debug` and errors redact it. For an owner of the form
+/// `name/random`, they show only the name. For any other owner, they show a short prefix such as `9b2d7c1e…`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner(Vec<u8>);
 
 impl Owner {
-    /// The whole owner, as LOCK.EXTEND and LOCK.RELEASE take it. Keep it out of logs.
+    /// Returns the unredacted owner, for use with `LOCK.EXTEND` or `LOCK.RELEASE`. Keep it out of logs.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// As [`Self::bytes`].
+    /// Converts the owner into its unredacted bytes. Keep them out of logs.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         self.0
     }
 
-    /// The name in an owner of the form `name/random`: the part before the last slash. It is not secret.
+    /// Returns the part before the last slash of a `name/random` owner, or `None` if there is no name. It is safe to log.
     #[must_use]
     pub fn name(&self) -> Option<&[u8]> {
         let slash = self.0.iter().rposition(|byte| *byte == b'/')?;

@@ -1,14 +1,14 @@
 //! What a client has done so far.
 
-/// What a client has done so far.
+/// Counts of a client's lock operations since it was built.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// How often a lock was asked for.
+    /// The number of acquisitions that were started.
     pub asked: u64,
-    /// How often it was granted.
+    /// The number of acquisitions that succeeded.
     pub granted: u64,
-    /// How often it was not.
+    /// The number of acquisitions that returned an error, including timeouts.
     pub refused: u64,
-    /// How often a lock that was held was lost.
+    /// The number of locks that were lost while held.
     pub lost: u64,
 }

@@ -11,10 +11,12 @@ use crate::quorum::Failure;
 use crate::transport::server::{Server, Target, Topology};
 use crate::transport::wire::{Answer, line};
 
-/// The server with the data, as [`Held::fence`](crate::Held::fence) takes it: a `&redis::Client`, or a `&Lockfence` of one
-/// node, which may be a primary behind sentinels or a cluster. It needs the module, or Redis 6.2 and scripts.
+/// A reusable connection to the server that stores your data, for [`Held::fence`](crate::Held::fence).
 ///
-/// Clones share their connection. Each conversion from a `&redis::Client` opens a new one.
+/// Create one with `DataServer::from(&redis_client)` and use it for all locks. It connects on first use, and clones share the
+/// connection. For data behind Sentinel or in a cluster, convert a `&Lockfence` built with that address instead.
+///
+/// The server needs either the lockfence module, or Redis 6.2 or later with Lua scripting.
 #[derive(Clone, Debug)]
 pub struct DataServer {
     pub(crate) state: Result<Arc<DataState>, ConfigError>,
@@ -22,8 +24,9 @@ pub struct DataServer {
 }
 
 impl DataServer {
-    /// Lets a fence expire this long after the last call of `fence`, instead of staying forever. Choose a time that is longer
-    /// than the work: an expired fence rejects all writes.
+    /// Makes each fence expire this long after the last call to `fence`. By default, fences never expire.
+    ///
+    /// Choose a time that is longer than your work, because fenced commands fail once their fence has expired.
     #[must_use]
     pub fn fence_expiry(self, expiry: Duration) -> Self {
         Self { expiry: Some(expiry), ..self }

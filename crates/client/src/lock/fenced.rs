@@ -11,8 +11,10 @@ use crate::error::Error;
 use crate::quorum::FailureKind;
 use crate::transport::wire::line;
 
-/// A handle for fenced writes. Cheap to clone. It connects when it is first used, and again if its connection broke. The
-/// client's [`fence_timeout`](crate::Builder::fence_timeout) limits every command, connecting included.
+/// A handle for reads and writes that the server rejects if your fencing token is stale.
+///
+/// It is cheap to clone, and connects and reconnects automatically. By default, a command [times
+/// out](crate::Builder::fence_timeout) once the server has been silent for 5 s.
 ///
 /// If the fence's key is deleted, commands return [`Error::Fenced`]. If you still hold the lock, call
 /// [`Held::fence`](crate::Held::fence) again.
@@ -60,11 +62,12 @@ impl Fenced {
         }
     }
 
-    /// `SET key value`, unless the fence has seen a higher token.
+    /// Runs `SET key value` if the token is still valid.
     ///
     /// # Errors
-    /// [`Error::Fenced`] if the token is stale, and [`Error::Refused`] with the server's own error or if it cannot be reached:
-    /// nothing was written. [`Error::Indeterminate`] if no answer came in time.
+    /// * [`Error::Fenced`] if the token is stale, or [`Error::Lost`] if a group has lost a lock. Nothing was written.
+    /// * [`Error::Refused`] if the server is unreachable or rejects the command. Nothing was written.
+    /// * [`Error::Indeterminate`] if the write was not confirmed. It may or may not have run, so read before you retry.
     pub async fn write(&self, key: impl ToRedisArgs, value: impl ToRedisArgs) -> Result<(), Error> {
         if self.needs_script {
             return self.call(redis::cmd("SET").arg(key).arg(value)).await.map(drop);
@@ -74,12 +77,13 @@ impl Fenced {
         self.send(cmd).await.map(drop)
     }
 
-    /// Any data command with a key, unless the fence has seen a higher token. Returns the command's own answer.
+    /// Runs a data command, such as `GET` or `HSET`, if the token is still valid, and returns its reply.
     ///
-    /// Use it also to read a value that a write depends on: after a failover, a plain `GET` can still read the old primary.
+    /// Use this for any read that a later write depends on. After a failover, a plain `GET` can still reach the old primary.
     ///
     /// # Errors
-    /// As [`Self::write`].
+    /// [`Error::Fenced`] if the token is stale, and [`Error::Indeterminate`] if the command may or may not have run. See
+    /// [`Self::write`] for the other errors.
     pub async fn call(&self, command: &Cmd) -> Result<Value, Error> {
         if self.needs_script {
             return Ok(self.guard.run(std::slice::from_ref(command)).await?.pop().unwrap_or(Value::Nil));
@@ -89,15 +93,18 @@ impl Fenced {
         self.send(cmd).await
     }
 
-    /// Several commands in one step, unless the fence has seen a higher token.
+    /// Starts a transaction. Its commands run only if the token is still valid when you commit.
     pub fn transaction(&self) -> Transaction {
         Transaction::new(Ok(self.guard.clone()))
     }
 
-    /// Whether the token is still valid. It is after an expiry too, so before an effect elsewhere, renew the lease instead.
+    /// Asks the server whether the token is still valid.
+    ///
+    /// This can succeed after the lease has expired, so call [`extend`](crate::Held::extend) instead before an external side
+    /// effect such as sending an email.
     ///
     /// # Errors
-    /// [`Error::Fenced`] if it is not; otherwise as [`Self::write`].
+    /// [`Error::Fenced`] if the token is stale. See [`Self::write`] for the other errors.
     pub async fn check(&self) -> Result<(), Error> {
         if self.needs_script {
             return self.guard.run(&[]).await.map(drop);

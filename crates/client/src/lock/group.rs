@@ -14,45 +14,46 @@ use super::transaction::Transaction;
 use crate::error::{ConfigError, Error, Lost};
 use crate::quorum::Released;
 
-/// Several locks, from [`acquire_all`](crate::Lockfence::acquire_all). If one is lost, the group is lost. Dropping it releases
-/// all of them.
+/// A guard for several locks, returned by [`acquire_all`](crate::Lockfence::acquire_all). Dropping it releases them all.
+///
+/// The group counts as lost as soon as any of its locks is lost.
 #[derive(Debug)]
 #[must_use = "the locks are released as soon as this is dropped"]
 pub struct Group(pub(crate) Vec<Held>);
 
 impl Group {
-    /// The locks, sorted by name.
+    /// Returns the locks, sorted by name.
     pub fn locks(&self) -> &[Held] {
         &self.0
     }
 
-    /// How long you hold all locks if no further renewal succeeds.
+    /// Returns the time until the first lease expires if no further renewal succeeds, or zero if a lock is lost.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.0.iter().map(Held::remaining).min().unwrap_or_default()
     }
 
-    /// Whether you hold all locks right now.
+    /// Returns `true` if no lease has expired and no loss has been detected. This sends no request.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.0.iter().all(Held::is_held)
     }
 
-    /// Waits until one of the locks is lost, and says why.
+    /// Waits until any of the locks is lost, and returns the reason. See [`Held::lost`] for the timing.
     pub async fn lost(&self) -> Lost {
         let mut losses: FuturesUnordered<_> = self.0.iter().map(Held::lost).collect();
         losses.next().await.unwrap_or(Lost::Released)
     }
 
-    /// Renews all leases now.
+    /// Renews every lease for one TTL from now.
     ///
     /// # Errors
-    /// As [`Held::extend`].
+    /// [`Error::Lost`] if a lock is no longer held, or [`Error::NoQuorum`] if too few nodes renewed a lease.
     pub async fn extend(&self) -> Result<(), Error> {
         try_join_all(self.0.iter().map(Held::extend)).await.map(drop)
     }
 
-    /// Releases all locks. [`Released::Ended`] only if all were held until now.
+    /// Releases all locks. Returns [`Released::Ended`] only if all of them were still held.
     pub async fn release(self) -> Released {
         let all = join_all(self.0.into_iter().map(Held::release)).await;
         [Released::NotHeld, Released::Unconfirmed]
@@ -61,16 +62,16 @@ impl Group {
             .unwrap_or(Released::Ended)
     }
 
-    /// A transaction on the locks' own server that checks the tokens of all locks.
+    /// Starts a transaction on the lock server. Its commands run only if every lock's token is still valid when you commit.
     pub fn transaction(&self) -> Transaction {
         let guards: Result<Vec<Guard>, Error> = self.0.iter().map(Held::guard_here).collect();
         Transaction::new(guards.and_then(|guards| self.joined(guards)))
     }
 
-    /// As [`Held::fence`], for all locks: each write checks all their fences.
+    /// Records each lock's token on a separate data server, and returns a handle whose commands check all of those tokens.
     ///
     /// # Errors
-    /// As [`Held::fence`].
+    /// See [`Held::fence`].
     pub async fn fence(&self, data: impl Into<DataServer>) -> Result<Fenced, Error> {
         let data = data.into();
         self.0.iter().try_for_each(|held| held.lease.ensure_held())?;

@@ -22,10 +22,10 @@ use crate::error::{ConfigError, Error, Lost};
 use crate::options::{MAX_TIME, check_time};
 use crate::quorum::{OwnerId, Released};
 
-/// A lock that is held. It is renewed in the background, and released when this is dropped.
+/// A guard for a held lock. The lock is renewed in the background, and released when the guard is dropped.
 ///
-/// A lease alone cannot stop the late write of a program that was paused. The token can, if the server with the data checks
-/// it: see [`Self::fence`].
+/// A lock alone cannot stop a stalled process from writing after its lease has expired. To protect data, read and write it
+/// through [`Self::fence_here`] or [`Self::fence`].
 #[must_use = "the lock is released as soon as this is dropped"]
 pub struct Held {
     pub(super) acquisition: Arc<Acquisition>,
@@ -65,37 +65,40 @@ impl fmt::Debug for Held {
 }
 
 impl Held {
-    /// The lock's name.
+    /// Returns the lock's name.
     #[must_use]
     pub fn name(&self) -> &[u8] {
         &self.acquisition.request.lock
     }
 
-    /// The fencing token: higher than that of every grant before.
+    /// Returns the fencing token, which is higher than that of every earlier grant of this lock.
     #[must_use]
     pub const fn token(&self) -> u64 {
         self.token
     }
 
-    /// How long you hold the lock if no further renewal succeeds; zero once it is lost. This machine's clock decides, and
-    /// goes on while the machine is suspended.
+    /// Returns the time until the lease expires if no further renewal succeeds, or zero if the lock is lost.
+    ///
+    /// This reads the local clock and sends no request. On Linux, it includes time that the machine spends suspended.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.lease.remaining()
     }
 
-    /// Whether you hold the lock right now.
+    /// Returns `true` if the lease has not expired and no loss has been detected. This sends no request.
     #[must_use]
     pub fn is_held(&self) -> bool {
         !self.remaining().is_zero()
     }
 
-    /// Waits until the lock is lost, and says why. If it is broken or taken this returns within about a second; if no node
-    /// answers, when the lease expires. Leases that remain keep others out until you release or drop this, or they expire.
+    /// Waits until the lock is lost, and returns the reason.
     ///
-    /// Before it returns, this waits up to 250 ms for the loss to be logged, so that your application may exit. It blocks its
-    /// thread for at most the first 50 ms, or 1% of the shortest TTL that this process has used if that is less. If the log is
-    /// slower than that, **the other branches of a `select!` keep running** for the rest of the wait.
+    /// A broken lock is detected within about a second. If the servers stop responding, the lock is lost when its lease expires.
+    /// Stop your work and then drop the guard, which releases any leases that remain on the servers.
+    ///
+    /// Before it returns, this waits up to 250 ms for the loss to be logged, so that your application can exit. It starts by
+    /// blocking its thread, for at most 50 ms per second across all losses, or 1% of the shortest TTL that this process has used
+    /// if that is less. If logging takes longer, **the other branches of a `select!` keep running** for the rest of the wait.
     /// [`with_lock`](crate::Lockfence::with_lock) and [`Self::is_held`] have no such delay.
     ///
     /// # Examples
@@ -130,8 +133,9 @@ impl Held {
         }
     }
 
-    /// Why the lock is lost, if it is. To decide whether to go on, use [`Self::is_held`]: it notices an expired lease a
-    /// moment earlier.
+    /// Returns why the lock was lost, or `None` if no loss has been detected.
+    ///
+    /// To decide whether to continue working, use [`Self::is_held`], which notices an expired lease slightly earlier.
     #[must_use]
     pub fn loss(&self) -> Option<Lost> {
         self.lease.lost.borrow().clone()
@@ -143,21 +147,27 @@ impl Held {
         self
     }
 
-    /// Renews the lease now, for one ttl. Only a lock [`without_renewal`](crate::Options::without_renewal) needs this.
+    /// Renews the lease for one TTL from now.
+    ///
+    /// Use this with [`without_renewal`](crate::Options::without_renewal), or to confirm that you still hold the lock before an
+    /// external side effect.
     ///
     /// # Errors
-    /// [`Error::Lost`]; [`Error::NoQuorum`] if too few nodes renewed it, in which case the old lease still counts.
+    /// * [`Error::Lost`] if the lock is no longer held.
+    /// * [`Error::NoQuorum`] if too few nodes renewed the lease. The previous lease remains valid until it expires.
     pub async fn extend(&self) -> Result<(), Error> {
         let (tell, result) = oneshot::channel();
         self.orders.send(Order::Extend(tell)).map_err(|_| self.ended())?;
         sharing_woken_tasks(result).await.map_err(|_| self.ended())?
     }
 
-    /// Renews the lease once, stops renewing, and returns a string for [`resume`](crate::Lockfence::resume) in another process,
-    /// in any of the libraries. That must happen within one ttl. Keep the string out of logs: it is enough to release the lock.
+    /// Returns a string with which another process can take over the lock, using any lockfence library.
+    ///
+    /// This renews the lease one last time, so the other process must call [`resume`](crate::Lockfence::resume) within one TTL.
+    /// Keep the string out of logs, because anyone who has it can release the lock.
     ///
     /// # Errors
-    /// As [`Self::extend`]. The lock is then released.
+    /// [`Error::Lost`] or [`Error::NoQuorum`] if the renewal fails. The lock is then released.
     pub async fn detach(self) -> Result<String, Error> {
         self.extend().await?;
         self.orders.send(Order::Detach).map_err(|_| self.ended())?;
@@ -180,8 +190,9 @@ impl Held {
         Error::Lost(self.loss().unwrap_or(Lost::Released))
     }
 
-    /// Releases the lock at all nodes, and returns when a majority has answered. [`Released::Unconfirmed`] also if the
-    /// runtime that renewed the lock has ended.
+    /// Releases the lock, and returns whether it was still held. On a quorum, this waits for a majority of the nodes.
+    ///
+    /// Returns [`Released::Unconfirmed`] if too few nodes reply, or if the runtime that acquired the lock has shut down.
     pub async fn release(self) -> Released {
         let released = self.release_at(self.lease.stays_until()).await;
         // The program may end its log next.
@@ -200,7 +211,8 @@ impl Held {
         }
     }
 
-    /// As [`Self::release`], but ignores [`hold_at_least`](crate::Options::hold_at_least): for work that could not begin.
+    /// Releases the lock, ignoring [`hold_at_least`](crate::Options::hold_at_least). Use this if the job could not start, so that
+    /// another host can run it.
     pub async fn release_now(self) -> Released {
         self.release_at(None).await
     }
@@ -216,16 +228,18 @@ impl Held {
         self.lease.why_not_held().map_or(Released::Unconfirmed, |_| Released::NotHeld)
     }
 
-    /// A handle for fenced writes on the server with the data, with the fence `fence:` + the lock's name. This advances the
-    /// fence to the lock's token. Once a later holder advances it further, the server rejects writes through this handle.
-    /// The key stays forever, unless you set [`DataServer::fence_expiry`].
+    /// Returns a handle for fenced reads and writes on a separate data server. Call this before you read the data.
+    ///
+    /// It records your token on that server, in a *fence* with the key `fence:<lock name>`. From then on, the server rejects
+    /// fenced commands from earlier holders. The key never expires unless you set [`DataServer::fence_expiry`].
+    ///
+    /// Create one [`DataServer`] and reuse it. If you pass a `&redis::Client`, every call opens a new connection.
     ///
     /// # Errors
-    /// [`Error::Fenced`] if the fence has already seen a higher token; [`Error::Lost`] if the lock is not held any more;
-    /// [`Error::Refused`], [`Error::Indeterminate`];
-    /// [`ConfigError::FenceNotExclusive`](crate::ConfigError::FenceNotExclusive) for a lock acquired with
-    /// [`shared`](crate::Options::shared) or [`limit`](crate::Options::limit), and
-    /// [`ConfigError::DataOnQuorum`](crate::ConfigError::DataOnQuorum).
+    /// * [`Error::Fenced`] if the fence already has a higher token, or [`Error::Lost`] if the lock is no longer held.
+    /// * [`Error::Refused`] if the server is unreachable or rejects the command.
+    /// * [`Error::Indeterminate`] if the command was not confirmed.
+    /// * [`Error::Config`] if the lock is shared or a semaphore, `data` is a quorum, or the expiry is out of range.
     ///
     /// # Examples
     /// ```no_run
@@ -245,11 +259,13 @@ impl Held {
         self.fence_at(data, fence).await
     }
 
-    /// As [`Self::fence`], with a fence of that name. It must not be the lock's name, and on a cluster it must be in the slot
-    /// of the data (`fence:{acct:42}` for `{acct:42}:balance`).
+    /// Works like [`Self::fence`], but stores the fence under the key `fence`.
+    ///
+    /// The key must differ from the lock's name. In a cluster, give it the same hash tag as the data, such as `fence:{acct:42}`
+    /// for `{acct:42}:balance`.
     ///
     /// # Errors
-    /// As [`Self::fence`].
+    /// See [`Self::fence`].
     pub async fn fence_at(
         &self,
         data: impl Into<DataServer>,
@@ -268,18 +284,20 @@ impl Held {
         Ok(fenced)
     }
 
-    /// A handle for fenced writes on the lock's own server, with the lock as the fence. `None` on a quorum, whose nodes hold
-    /// locks, not data. With [`shared`](crate::Options::shared) and [`limit`](crate::Options::limit) each holder's own token
-    /// counts while it holds the lock.
+    /// Returns a handle for fenced reads and writes of data on the lock server.
     ///
-    /// The data uses connections of its own, so that it does not delay renewals.
+    /// Returns `None` on a quorum, which stores only locks. Use [`Self::fence`] there.
+    ///
+    /// The server checks your token against the lock itself, so this also works for shared locks and semaphores. Fenced commands
+    /// use a separate connection, so that they do not delay renewals.
     #[must_use]
     pub fn fence_here(&self) -> Option<Fenced> {
         self.guard_here().ok().map(Fenced::by_module)
     }
 
-    /// Several commands in one step on the lock's own server, if the token is still valid. On a quorum, use the transaction
-    /// of a [fence](Self::fence).
+    /// Starts a transaction on the lock server. Its commands run only if the token is still valid when you commit.
+    ///
+    /// On a quorum, call [`Self::fence`] and use [`Fenced::transaction`] instead.
     pub fn transaction(&self) -> Transaction {
         Transaction::new(self.guard_here())
     }

@@ -5,7 +5,9 @@ use redis::{Cmd, Value};
 use super::guard::Guard;
 use crate::error::Error;
 
-/// Commands that run in one step if every token is valid. In a cluster, all keys need the same hash tag.
+/// A batch of commands that runs without interruption, and only if all of its fencing tokens are valid.
+///
+/// In a cluster, the locks or fences and all data keys need the same hash tag.
 #[derive(Debug)]
 #[must_use = "nothing is sent before `commit`"]
 pub struct Transaction {
@@ -18,18 +20,20 @@ impl Transaction {
         Self { guard, commands: Vec::new() }
     }
 
-    /// Adds a command.
+    /// Adds a command to the transaction. Nothing is sent until [`Self::commit`].
     pub fn call(mut self, command: &Cmd) -> Self {
         self.commands.push(command.clone());
         self
     }
 
-    /// Checks the tokens and runs the commands, in one round trip. Returns their replies.
+    /// Checks the tokens, runs the commands and returns their replies in order.
     ///
     /// # Errors
-    /// Nothing was written after [`Error::Fenced`], [`Error::Lost`], [`Error::Refused`] and [`Error::Config`] (a quorum holds
-    /// no data). As in `MULTI`, a command's own error undoes none before it: that is [`Error::Incomplete`].
-    /// [`Error::Indeterminate`] if no answer came in time; the transaction is not sent again.
+    /// * [`Error::Fenced`] if a token is stale, or [`Error::Lost`] if a group has lost a lock. Nothing was written.
+    /// * [`Error::Refused`] if the server is unreachable or rejects the transaction. Nothing was written.
+    /// * [`Error::Config`] if the transaction is for a quorum, which stores no data. Nothing was written.
+    /// * [`Error::Incomplete`] if a command failed partway through. The earlier commands are not rolled back.
+    /// * [`Error::Indeterminate`] if the transaction was not confirmed. It may or may not have run, and is not resent.
     pub async fn commit(self) -> Result<Vec<Value>, Error> {
         self.guard?.run(&self.commands).await
     }

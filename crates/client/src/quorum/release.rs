@@ -18,14 +18,14 @@ const AWAITED_TRIES: u32 = 2;
 /// The first pause is this part of the node timeout.
 const FIRST_PAUSE_PART: u64 = 16;
 
-/// How a release ended.
+/// The outcome of releasing a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Released {
-    /// The lock was held until now.
+    /// The lock was still held, and the release succeeded.
     Ended,
-    /// The lock was not held any more.
+    /// The lock had already been lost.
     NotHeld,
-    /// Too few nodes answered. The client goes on trying, and the lock expires with its lease at the latest.
+    /// Too few nodes confirmed the release. The client retries in the background, and otherwise the lease expires by itself.
     Unconfirmed,
 }
 
