@@ -97,7 +97,7 @@ def test_no_quorum_example_is_left_out() -> None:
     """The workspace builds a copy of the Rust program, because a build here would compile all dependencies again."""
     program = block("docs/quorum.md", "rust", QUORUM[-1])
     copy = (ROOT / "crates/conformance/src/bin/quorum_program.rs").read_text()
-    assert copy.endswith(re.sub(r'"redis://localhost:(\d+)"', r'std::env::var("AT_\1")?', program))
+    assert copy.endswith(re.sub(r'"redis://127\.0\.0\.1:(\d+)"', r'std::env::var("AT_\1")?', program))
 
     patterns = ("README.md", "docs/**/*.md", "clients/*/*.md", "crates/*/*.md")
     pages = [str(path.relative_to(ROOT)) for pattern in patterns for path in ROOT.glob(pattern)]

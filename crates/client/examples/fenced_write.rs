@@ -6,12 +6,13 @@
 //! ```
 use std::time::Duration;
 
-use lockfence_client::{Error, Lockfence, Options};
+use lockfence_client::{DataServer, Error, Lockfence, Options};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut urls = std::env::args().skip(1);
-    let data = redis::Client::open(urls.next().unwrap_or_else(|| "redis://127.0.0.1:6379".to_owned()))?;
+    let data_url = urls.next().unwrap_or_else(|| "redis://127.0.0.1:6379".to_owned());
+    let data = DataServer::from(&redis::Client::open(data_url)?);
     let nodes: Vec<String> = urls.collect();
     let locks = |name: &str| {
         let builder = nodes.iter().fold(Lockfence::builder(), |builder, url| builder.node(url));

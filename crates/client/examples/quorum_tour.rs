@@ -5,7 +5,7 @@
 //! ```
 use std::time::Duration;
 
-use lockfence_client::{Error, Lockfence, Options};
+use lockfence_client::{DataServer, Error, Lockfence, Options};
 
 const LOCK: &str = "lock:stock";
 const TTL: Duration = Duration::from_secs(3);
@@ -16,7 +16,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [data, a, b, c] = urls.as_slice() else {
         return Err("name four servers: one for the data, and three for the locks".into());
     };
-    let data = redis::Client::open(data.as_str())?;
+    let data_client = redis::Client::open(data.as_str())?;
+    let data = DataServer::from(&data_client);
     let client = |name: &str| Lockfence::builder().node(a).node(b).node(c).name(name).ttl(TTL).build();
     let (alice, bob) = (client("alice")?, client("bob")?);
     let waiting = Options::wait_up_to(Duration::from_secs(30));
@@ -52,7 +53,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The library sends nothing after a release, so this is the plain command.
     let mut late_write = redis::cmd("FENCE.WRITE");
     late_write.arg(format!("fence:{LOCK}")).arg(old_token).arg("stock").arg(101);
-    match late_write.exec_async(&mut data.get_multiplexed_async_connection().await?).await {
+    match late_write.exec_async(&mut data_client.get_multiplexed_async_connection().await?).await {
         Err(rejection) => println!("alice: rejected: {rejection}"),
         Ok(()) => return Err("the fence accepted an old token".into()),
     }

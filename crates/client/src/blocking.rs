@@ -5,7 +5,7 @@
 //! use lockfence_client::{Error, Options, blocking::Lockfence};
 //!
 //! fn export() -> Result<(), Error> {
-//!     let locks = Lockfence::new(lockfence_client::Lockfence::builder().node("redis://localhost"))?;
+//!     let locks = Lockfence::new(lockfence_client::Lockfence::builder().node("redis://127.0.0.1"))?;
 //!     locks.with_lock("lock:export", Options::wait_up_to(Duration::from_secs(60)), |held| {
 //!         for part in 0..10 {
 //!             if !held.is_held() {

@@ -2,7 +2,7 @@
 //!
 //! ```no_run
 //! use std::time::Duration;
-//! use lockfence_client::{Error, Lockfence, Options};
+//! use lockfence_client::{DataServer, Error, Lockfence, Options};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! // A majority of these servers decides, so one of them may be down.
@@ -11,7 +11,8 @@
 //!     .node("redis://b.example")
 //!     .node("redis://c.example")
 //!     .build()?;
-//! let data = redis::Client::open("redis://data.example")?;
+//! // Create this once, so that all locks share its connection.
+//! let data = DataServer::from(&redis::Client::open("redis://data.example")?);
 //!
 //! let held = locks.acquire("lock:acct:42", Options::wait_up_to(Duration::from_secs(60))).await?;
 //! let fenced = held.fence(&data).await?;
@@ -34,7 +35,7 @@
 //!
 //! # Cargo features
 //!
-//! No feature is enabled by default. TLS needs OpenSSL's headers and `pkg-config` to build.
+//! No feature is enabled by default. TLS needs OpenSSL and its headers to build, and `pkg-config` on Linux.
 //!
 //! | feature | effect |
 //! |---|---|

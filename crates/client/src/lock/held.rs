@@ -243,9 +243,8 @@ impl Held {
     ///
     /// # Examples
     /// ```no_run
-    /// # use lockfence_client::{Error, Held};
-    /// # async fn example(held: &Held) -> Result<(), Box<dyn std::error::Error>> {
-    /// let data = redis::Client::open("redis://data.example")?;
+    /// # use lockfence_client::{DataServer, Error, Held};
+    /// # async fn example(held: &Held, data: DataServer) -> Result<(), Error> {
     /// let fenced = held.fence(&data).await?;
     /// match fenced.write("stock", 5).await {
     ///     Err(Error::Fenced(_)) => eprintln!("a later holder has the lock: nothing was written"),

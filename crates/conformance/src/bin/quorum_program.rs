@@ -1,6 +1,6 @@
 //! The program of docs/quorum.md, with its addresses in variables. A test compares the two.
 
-use lockfence_client::{Lockfence, Options};
+use lockfence_client::{DataServer, Lockfence, Options};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -9,7 +9,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .node(std::env::var("AT_7381")?)
         .node(std::env::var("AT_7382")?)
         .build()?;
-    let data = redis::Client::open(std::env::var("AT_7379")?)?;
+    let data = DataServer::from(&redis::Client::open(std::env::var("AT_7379")?)?); // reuse it for all locks
     let held = locks.acquire("lock:stock", Options::wait_forever()).await?;
     let fenced = held.fence(&data).await?;
     let reply = fenced.call(redis::cmd("GET").arg("stock")).await?;
