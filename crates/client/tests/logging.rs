@@ -205,6 +205,36 @@ fn lost_yields_to_a_slow_log_if_a_ttl_is_short() {
     assert_eq!(log, "yielded");
 }
 
+/// Each line is logged in time, but the waits for them must not add up.
+#[test]
+fn lost_yields_if_many_locks_are_lost_in_a_row() {
+    let log = log_of_program("lost_yields_if_many_locks_are_lost_in_a_row", async |locks| {
+        let slow_output = || {
+            thread::sleep(Duration::from_millis(10));
+            io::sink()
+        };
+        tracing_subscriber::fmt().with_writer(slow_output).init();
+        let mut yields_in_a_row = 0;
+        for _ in 0..200 {
+            let options = Options::wait_forever().max_hold(Duration::from_millis(1));
+            let held = locks.acquire("job", options).await.unwrap();
+            let other_work = std::future::poll_fn(|_| held.loss().map_or(Poll::Pending, Poll::Ready));
+            yields_in_a_row = tokio::select! {
+                biased;
+                _ = held.lost() => 0,
+                _ = other_work => yields_in_a_row + 1,
+            };
+            // On a busy machine, a single yield can also come from a late line.
+            if yields_in_a_row == 3 {
+                return io::stderr().write_all(b"yielded").unwrap();
+            }
+            // This lets the log catch up.
+            held.release().await;
+        }
+    });
+    assert_eq!(log, "yielded");
+}
+
 #[test]
 fn a_filter_on_a_layer_passes_the_programs_own_lines() {
     let log = log_of_program("a_filter_on_a_layer_passes_the_programs_own_lines", async |locks| {
