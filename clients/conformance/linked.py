@@ -1,8 +1,9 @@
 """Topologies that workers reach through a `Link`."""
 
 from link import Link
+from migration import Migration
 from servers import Server, eventually
-from topologies import HOST, Cluster, Single, Topology, WithReplicaWait
+from topologies import Cluster, Single, Topology, WithReplicaWait
 
 
 class Linked(Topology):
@@ -44,13 +45,7 @@ class LinkedCluster(Linked, Cluster):
     def move_slot(self, key: str) -> Server:
         """Moves the key's slot to the other primary, and returns that."""
         other = self.entries[0]
-        source, target = (self.clients[server].execute_command for server in (self.primaries[0], other))
-        slot, target_id = source("CLUSTER", "KEYSLOT", key), target("CLUSTER", "MYID")
-        target("CLUSTER", "SETSLOT", slot, "IMPORTING", source("CLUSTER", "MYID"))
-        source("CLUSTER", "SETSLOT", slot, "MIGRATING", target_id)
-        source("MIGRATE", HOST, other.port, "", 0, 30_000, "KEYS", *source("CLUSTER", "GETKEYSINSLOT", slot, 1000))
-        for node in (target, source):
-            node("CLUSTER", "SETSLOT", slot, "NODE", target_id)
+        Migration(self.primaries[0], other, key).finish()
         return other
 
 

@@ -15,6 +15,7 @@ NOT_SCENARIOS = {
     "test_recipes.py",
     "test_runbooks.py",
     "test_script.py",
+    "test_script_migration.py",
 }
 
 

@@ -86,5 +86,30 @@ def test_a_refusal_of_redis_6_begins_with_its_code(start_redis_6, setting, code,
         run(server, ["f"], "advance", "", [6])
     with pytest.raises(error):
         run(server, ["f"], "fence", "", [5], "SET a 1")
-    with rejected(rf"^PARTIAL 2 {code} .*\S \(command 2"):
+    with pytest.raises(error) if code == "READONLY" else rejected(rf"^PARTIAL 2 {code} .*\S \(command 2"):
         run(server, ["f"], "fence", "", [5], "GET a", "SET a 1")
+
+
+def test_a_replica_answers_nothing_from_its_own_data(server):
+    connect(server).replicaof(HOST, free_port())
+    for fence, token in [("f", 5), ("f", 6), ("created after the failover", 5)]:
+        for commands in [[], ["GET a"], ["GET a", "SET a 1"]]:
+            with pytest.raises(redis.ReadOnlyError):
+                run(server, [fence], "fence", "", [token], *commands)
+        with pytest.raises(redis.ReadOnlyError):
+            run(server, ["a", fence], "find", 1, [token])
+
+
+@pytest.mark.parametrize(
+    "setting", ["PING", "CONFIG SET maxmemory 1", "CONFIG SET min-replicas-to-write 1", "ACL SETUSER default -set"]
+)
+def test_a_read_changes_nothing_and_works_on_a_primary_that_refuses_writes(plain, setting):
+    client = connect(plain)
+    run(plain, ["f"], "advance", "", [5], "SET a 1")
+    client.execute_command(*setting.split())
+    changes = client.info("persistence")["rdb_changes_since_last_save"]
+    assert run(plain, ["f"], "fence", "", [5], "GET a") == ["1"]
+    with rejected("^FENCED there is no lock or fence"):
+        run(plain, ["g"], "fence", "", [5], "GET a")
+    assert client.info("persistence")["rdb_changes_since_last_save"] == changes
+    assert client.acl_log() == []

@@ -63,6 +63,13 @@ local function ask_module(key, token)
   return reply[1]
 end
 
+-- A demoted primary would answer from outdated data. This write changes nothing, but a replica refuses it.
+local function check_primary(key, token, exists)
+  local no_op = {'SET', key, PLAIN .. token, exists and 'NX' or 'XX'}
+  local refusal = is_allowed(unpack(no_op)) and error_of(redis.pcall(unpack(no_op)))
+  return refusal and string.match(refusal, '^READONLY.*')
+end
+
 -- Each check returns an error, or nil and the command that raises the fence, if it needs one.
 local function check_in_module(key, token)
   local highest = ask_module(key, token)
@@ -78,6 +85,8 @@ end
 local function check_fence(key, token)
   local kind = redis.call('TYPE', key).ok
   if kind == 'fencemark' then return check_in_module(key, token) end
+  local refusal = check_primary(key, token, kind ~= 'none')
+  if refusal then return refusal end
   local highest = kind == 'string' and string.match(redis.call('GET', key), '^' .. PLAIN .. '(%d+)$')
   if highest and tonumber(token) < tonumber(highest) then
     return 'FENCED token ' .. token .. ' is stale: fence ' .. quoted(key) .. ' is at ' .. highest
@@ -123,6 +132,53 @@ local function distinct_keys(commands)
   return keys
 end
 
+-- The cluster's CRC16. CLUSTER KEYSLOT would need another permission.
+local function slot_of(key)
+  local tag, crc = hash_tag(key), 0
+  for index = 1, #tag do
+    crc = bit.bxor(crc, bit.lshift(string.byte(tag, index), 8))
+    for _ = 1, 8 do
+      crc = bit.bxor(bit.lshift(crc, 1), bit.band(crc, 0x8000) == 0 and 0 or 0x1021)
+    end
+  end
+  return crc % 16384
+end
+
+-- A migrating slot refuses a key that does not exist. CLUSTER NODES is slower, but needs no permission for such a key.
+local function is_migrating(key)
+  for _, neighbour in ipairs({key, KEYS[1]}) do
+    local absent = neighbour .. ':lockfence:no-such-key'
+    if redis.acl_check_cmd and hash_tag(absent) == hash_tag(key) and is_allowed('EXISTS', KEYS[1], absent) then
+      return not ask('EXISTS', KEYS[1], absent)
+    end
+  end
+  return string.find(ask('CLUSTER', 'NODES') or '', ' [' .. slot_of(key) .. '-', 1, true)
+end
+
+-- Any other command may remove a key. Even HGET does, if it finds that the hash's last field has expired.
+local KEEP_KEYS = ' GET MGET EXISTS TYPE TTL PTTL LLEN LRANGE SCARD SISMEMBER SMEMBERS ZCARD ZRANGE ZSCORE MSET SETEX APPEND' ..
+  ' INCR INCRBY INCRBYFLOAT DECR DECRBY HSET HMSET HINCRBY HINCRBYFLOAT LPUSH RPUSH SADD ZADD ZINCRBY XADD '
+
+-- Returns a key that one command uses after another may have removed it. Every word with the hash tag counts as a key.
+local function key_at_risk(commands)
+  local tag, removable, is_flushed = hash_tag(KEYS[1]), {}, false
+  for _, words in ipairs(commands) do
+    for index = 2, #words do
+      if (is_flushed or removable[words[index]]) and hash_tag(words[index]) == tag then return words[index] end
+    end
+    local name = string.upper(words[1])
+    local keeps_keys = string.find(KEEP_KEYS, ' ' .. name .. ' ', 1, true) or (name == 'SET' and #words == 3)
+    if not keeps_keys then
+      for index = 2, #words do removable[words[index]] = true end
+    end
+    is_flushed = is_flushed or name == 'FLUSHDB' or name == 'FLUSHALL'
+  end
+end
+
+local function try_again()
+  return 'TRYAGAIN the slot of ' .. quoted(KEYS[1]) .. ' is being moved'
+end
+
 -- Compares tags itself: after one command with keys in two slots, Valkey 9.1.0 fails the commands of all later scripts.
 local function check_slot(words)
   local keys = keys_of(words)
@@ -133,7 +189,7 @@ local function check_slot(words)
     end
   end
   if is_allowed('EXISTS', KEYS[1], unpack(keys)) and not ask('EXISTS', KEYS[1], unpack(keys)) then
-    return 'TRYAGAIN the slot of ' .. quoted(KEYS[1]) .. ' is being moved'
+    return try_again()
   end
 end
 
@@ -183,6 +239,9 @@ while at <= #ARGV do
   commands[#commands + 1] = words
   at = at + 1 + count
 end
+
+local at_risk = has_slots and key_at_risk(commands)
+if at_risk and is_migrating(at_risk) then return redis.error_reply(try_again() .. '; nothing was changed') end
 
 for _, raise in ipairs(raises) do
   local failure = error_of(redis.pcall(unpack(raise)))
