@@ -22,11 +22,14 @@ var (
 	errDamaged = errors.New("lockfence: this is not a string from Detach: it is damaged, cut short, or of a newer format")
 )
 
-// Detach renews the lock once, stops renewing it, and returns a string for [Lockfence.Resume] in any of the libraries. The
-// next process has one TTL to resume it. Keep the string out of logs: it is enough to release the lock.
+// Detach hands the lock over: it renews the lock one last time, and returns a string for [Lockfence.Resume]. Another
+// process, using any lockfence library, then has one TTL to resume the lock. Keep the string secret, because anyone who
+// has it can release the lock.
 //
-// Afterwards the lock's context and its writes report [ErrReleased], and Release sends nothing. If Detach fails with
-// [ErrUnavailable], this process still holds the lock.
+// Afterwards, the lock's context is cancelled, its writes return [ErrReleased], and Release does nothing.
+//
+// Detach returns [ErrLost] if the lock has been lost. If it returns [ErrUnavailable], the lock was not detached, and
+// you must still release it.
 func (l *Lock) Detach(ctx context.Context) (string, error) {
 	if ctx.Err() != nil {
 		return "", ended(ctx)
@@ -68,11 +71,13 @@ func (l *Lock) renewLast(ctx context.Context) error {
 	return errNoAnswer
 }
 
-// Resume continues a lock from the string of [Lock.Detach], with the same token. It never acquires: if the lease has ended, it
-// returns [ErrLost]. After [ErrUnavailable] you can try again. Give a string to one process only: two that resume it both hold
-// the lock.
+// Resume takes over a lock from the string that [Lock.Detach] returned, keeping its token and TTL. Give the string to
+// only one process, because every process that resumes it holds the lock.
 //
-// Of the options, only [MaxHold] applies, and it counts from now. The string sets the others.
+// The only option that applies is [MaxHold], which counts from now. The other settings come from the string.
+//
+// Resume returns [ErrLost] if the lock has expired, or was released or broken. After [ErrUnavailable], you can try
+// again. It also fails if the string is invalid, or the lock was acquired on a quorum.
 func (l *Lockfence) Resume(ctx context.Context, text string, options ...Option) (*Lock, error) {
 	chosen, err := l.defaults.with(options)
 	if err != nil {

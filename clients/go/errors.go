@@ -17,23 +17,27 @@ import (
 
 // Test for these errors with [errors.Is].
 var (
-	// ErrHeld means that another client has the lock. Try later, or wait longer.
-	// A wait that ends while the server waits for a replica also matches it, and its message names that replica.
+	// ErrHeld means that another client holds the lock. Try again later, or wait longer. It is also returned if a wait
+	// ends while locking is paused because a replica is missing. The message then names that replica.
 	ErrHeld = errors.New("lockfence: another client holds the lock")
-	// ErrLost means that the lock is lost. Stop working: another client may have begun. [LostError] has the reason.
+	// ErrLost means that you no longer hold the lock. Stop working, because another client may already have acquired
+	// it. [LostError] gives the reason.
 	ErrLost = errors.New("lockfence: the lock is lost")
-	// ErrFenced means that the lock is lost and the write was rejected. Nothing was changed. It comes with [ErrLost],
-	// unless the key of a [Fence] is missing.
+	// ErrFenced means that a fenced command was rejected, and changed nothing. Stop working. The error also matches
+	// [ErrLost], unless the cause is that the key of a [Fence] is missing.
 	ErrFenced = errors.New("lockfence: the write was rejected")
-	// ErrUnavailable means that the server did not answer, or refuses requests for now. A write may or may not have run.
+	// ErrUnavailable means that the server did not answer, or is temporarily refusing requests. A write may or may not
+	// have run, unless the error also matches [ErrNotRun].
 	ErrUnavailable = errors.New("lockfence: the server is unavailable")
-	// ErrNotRun comes with [ErrUnavailable] if the request was never sent, or the server refused it. A write is then safe to repeat.
+	// ErrNotRun means that the request was refused or never sent, so it is safe to retry. The error also matches
+	// [ErrUnavailable].
 	ErrNotRun = errors.New("the request did not run")
-	// ErrPartlyApplied means that a command of a transaction failed after others had run. See [PartlyAppliedError].
+	// ErrPartlyApplied means that a command in a transaction failed after earlier ones had run. [PartlyAppliedError]
+	// tells you which.
 	ErrPartlyApplied = errors.New("lockfence: the transaction was partly applied")
-	// ErrReleased means that this program has released or detached the lock.
+	// ErrReleased means that you have already released or detached the lock.
 	ErrReleased = errors.New("lockfence: the lock was released")
-	// ErrModule means that the server has no lockfence module, or one that is too old.
+	// ErrModule means that the server's lockfence module is missing or too old.
 	ErrModule = errors.New("lockfence: the server needs the lockfence module, version 1.0 or later")
 )
 
@@ -43,17 +47,18 @@ type Reason string
 const (
 	// Expired means that no renewal was answered in time: the server was unavailable, or this process stalled.
 	Expired Reason = "its lease expired before a renewal was answered"
-	// Broken means that the server no longer has the lease, as after LOCK.BREAK or a failover.
+	// Broken means that the server no longer has the lease, for example after LOCK.BREAK or a failover.
 	Broken Reason = "the server no longer has its lease"
-	// Overtaken means that a fence rejected the lock's token.
+	// Overtaken means that the lock's token was rejected, in a fenced command or by a SQL fence.
 	Overtaken Reason = "a fence rejected its token"
-	// HeldTooLong means that the time of [MaxHold] has passed.
+	// HeldTooLong means that the lock reached its [MaxHold] limit.
 	HeldTooLong Reason = "it was held for as long as MaxHold allows"
 )
 
-// LostError is the cause of a lost lock's context. It matches [ErrLost].
+// LostError reports which lock was lost, and why. It matches [ErrLost], and is what [context.Cause] returns for a lost
+// lock's context.
 type LostError struct {
-	Name   string // of the lock; a group's first one after MaxHold or a rejected transaction
+	Name   string // the lock's name; after MaxHold or a rejected transaction, a group reports its first lock
 	Reason Reason
 	detail error // not wrapped: a loss must not also match ErrUnavailable or ErrFenced
 }
@@ -68,9 +73,10 @@ func (e *LostError) Error() string {
 
 func (e *LostError) Unwrap() error { return ErrLost }
 
-// PartlyAppliedError names the command at which a transaction stopped. It matches [ErrPartlyApplied].
+// PartlyAppliedError reports which command in a transaction failed. The commands before it have run, and are not rolled
+// back. It matches [ErrPartlyApplied].
 type PartlyAppliedError struct {
-	Command int    // counted from 1. The commands before it have run
+	Command int    // the position of the failed command, starting at 1
 	Message string // the server's error
 }
 

@@ -11,24 +11,26 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Fence reads and writes data on another Redis, until a later holder makes its own fence there. It is safe for concurrent use.
+// Fence reads and writes data on another Redis server, which rejects its commands once it has seen a newer token.
+// Create one with [Lock.Fence]. It is safe for concurrent use.
 //
-// Its methods have the errors of [Lock.Write], with one difference. If the fence's key is missing, as after its expiry,
-// [ErrFenced] comes without [ErrLost], because the lock may still be held.
+// Its methods return the same errors as [Lock.Write], with one difference. If the fence's key has expired or is
+// missing, the error matches [ErrFenced] but not [ErrLost], because the lock may still be held.
 type Fence struct {
 	guard      guard
 	usesScript bool // for single commands too: the module's commands check only one fence, and only one of their own type
 }
 
-// FenceOption changes how a [Fence] is made.
+// FenceOption configures a call to [Lock.Fence].
 type FenceOption func(*fenceOptions) error
 
 type fenceOptions struct {
 	expiry time.Duration // 0 for none
 }
 
-// FenceExpiry deletes the fence's key this long after the fence is made. Without it, the key stays forever, or keeps the
-// expiry that an earlier holder set. Choose a time far longer than any hold: an expired fence rejects all writes.
+// FenceExpiry sets the TTL of the fence's key, from 1 ms to 365 days. By default the key never expires, unless an
+// earlier holder set an expiry. An expired fence rejects all commands, so choose a time much longer than you ever hold
+// the lock.
 func FenceExpiry(expiry time.Duration) FenceOption {
 	return func(o *fenceOptions) error {
 		o.expiry = expiry
@@ -39,10 +41,15 @@ func FenceExpiry(expiry time.Duration) FenceOption {
 // A proxy has its own words for it.
 var lacksCommand = regexp.MustCompile(`(?i)^(ERR )?(unknown|unsupported) command`)
 
-// Fence protects the data on another Redis, from version 6.2, which needs no module. From now on, that server rejects the
-// fenced commands of all earlier holders. Pass its client to [New] once, and the result to each call of Fence.
+// Fence protects data on another Redis server, and returns a [Fence] to read and write it through. It records the
+// lock's token on that server, which then rejects fenced commands from earlier holders. The fence's key is "fence:"
+// followed by the lock's full key.
 //
-// A fence's key is "fence:" and the lock's whole key. A lost lock gets no fence, and neither does one with [Shared] or [Limit].
+// To get the data argument, call [New] once with the data server's client. That server needs Redis 6.2 or later, but
+// not the module.
+//
+// Fence returns [ErrFenced] if the data server has seen a newer token, [ErrUnavailable] if it does not answer, and
+// [ErrLost] or [ErrReleased] if you no longer hold the lock. It also fails for a lock with [Shared] or [Limit].
 func (h *hold) Fence(ctx context.Context, data *Lockfence, options ...FenceOption) (*Fence, error) {
 	var chosen fenceOptions
 	for _, change := range options {
@@ -122,7 +129,8 @@ func (s *server) noteMissingModule(ctx context.Context) error {
 	return nil
 }
 
-// Write is [Lock.Write] on the fence's server.
+// Write sets a key on the data server, or returns [ErrFenced] if the fence rejects the token. See [Lock.Write] for the
+// expiration, and for when a failed write is safe to retry.
 func (f *Fence) Write(ctx context.Context, key string, value any, expiration time.Duration) error {
 	if !f.usesScript {
 		return f.guard.write(ctx, key, value, expiration)
@@ -134,8 +142,11 @@ func (f *Fence) Write(ctx context.Context, key string, value any, expiration tim
 	return f.Call(ctx, command...).Err()
 }
 
-// Call is [Lock.Call] on the fence's server. For a group, and without the module, the reply is that of a transaction: it has
-// the form of RESP2, and integers above 2^53 are rounded.
+// Call runs a data command on the data server, like [Lock.Call]. The result's error is [ErrFenced] if the fence rejects
+// the token.
+//
+// For a group, or on a server without the module, the reply passes through a Lua script. It then has its RESP2 form,
+// and integers above 2^53 are rounded.
 func (f *Fence) Call(ctx context.Context, command ...any) *redis.Cmd {
 	if !f.usesScript {
 		return f.guard.call(ctx, command)
@@ -150,7 +161,9 @@ func (f *Fence) Call(ctx context.Context, command ...any) *redis.Cmd {
 	return redis.NewCmdResult(replies[0], nil)
 }
 
-// Transaction is [Lock.Transaction] on the fence's server. For a group, it checks every fence.
+// Transaction runs several commands on the data server in one step, and returns their replies. It returns [ErrFenced]
+// and changes nothing if the fence, or any of a group's fences, rejects its token. See [Lock.Transaction] for the other
+// errors.
 func (f *Fence) Transaction(ctx context.Context, commands ...[]any) ([]any, error) {
 	g, call := f.guard, scriptCall{mode: "fence", commands: commands}
 	if g.server.cluster != nil || len(commands) == 0 {

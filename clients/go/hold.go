@@ -7,19 +7,21 @@ import (
 	"time"
 )
 
-// Lock is a lock that was granted. It is renewed until Release, and is safe for concurrent use.
+// Lock is a lock that you have acquired. It is renewed automatically until it is released, detached or lost. It is safe
+// for concurrent use.
 type Lock struct{ *hold }
 
 // Name returns the name of the lock.
 func (l *Lock) Name() string { return l.renewals[0].name }
 
-// Token returns the fencing token. Each later grant of this lock has a higher one.
+// Token returns the fencing token, which increases with each grant of the lock.
 func (l *Lock) Token() int64 { return l.renewals[0].token }
 
-// Group is several locks that were granted together. If one is lost, the group is lost. It is safe for concurrent use.
+// Group is a set of locks that you have acquired together, with [Lockfence.AcquireAll] or [Lockfence.TryAcquireAll]. If
+// any of them is lost, the whole group is lost. It is safe for concurrent use.
 type Group struct{ *hold }
 
-// Tokens returns the fencing tokens, by the names of the locks.
+// Tokens returns the fencing tokens, keyed by lock name.
 func (g *Group) Tokens() map[string]int64 {
 	tokens := make(map[string]int64, len(g.renewals))
 	for _, r := range g.renewals {
@@ -110,11 +112,14 @@ func (h *hold) startRelease(ctx context.Context) *task {
 	return h.releasing
 }
 
-// Context returns a context for the work under the lock. It is cancelled when the lock is lost or released, and
-// [context.Cause] then returns a [LostError] or [ErrReleased]. It has the values of the context that acquired the lock.
+// Context returns a context for the work that the lock protects. It is cancelled when the lock is lost, released or
+// detached, and [context.Cause] then matches [ErrLost] or [ErrReleased].
+//
+// It inherits the values of the context that acquired the lock, but not its deadline or cancellation.
 func (h *hold) Context() context.Context { return h.ctx }
 
-// Err returns nil while the lock is held, and after that the cause of its context. It does not ask the server.
+// Err returns nil while the lock is held, a [*LostError] once it is lost, and [ErrReleased] once it is released or
+// detached. It does not contact the server.
 func (h *hold) Err() error {
 	// After a stall, the caller may run before the timers do.
 	for _, r := range h.renewals {
@@ -123,14 +128,19 @@ func (h *hold) Err() error {
 	return context.Cause(h.ctx)
 }
 
-// Renew renews the lock now. If it returns nil, the lock is held for another TTL. Call it just before an effect that no fence
-// protects, such as an email.
+// Renew renews the lock for another TTL now. Call it just before a side effect that cannot be fenced, such as sending
+// an email, and go ahead only if it returns nil.
+//
+// It returns [ErrLost] or [ErrReleased] if you no longer hold the lock, and [ErrUnavailable] if the server did not
+// confirm the renewal.
 func (h *hold) Renew(ctx context.Context) error { return renewAll(ctx, h.renewals) }
 
-// Release gives the lock to the next waiter. It returns a [LostError] if the lock was lost before. After [ErrUnavailable]
-// the release is repeated in the background. Further calls send nothing.
+// Release releases the lock and cancels its context. It is safe to call more than once. The release is sent even if ctx
+// is already done, because ctx only limits the wait for the reply.
 //
-// The lock is released even if ctx has ended: ctx only limits the wait for a server that does not answer.
+// It returns a [*LostError] if the lock had already been lost. That does not tell you whether your work took effect: a
+// SQL transaction may have committed or rolled back. If it returns [ErrUnavailable], the release is retried in the
+// background.
 func (h *hold) Release(ctx context.Context) error {
 	loss := h.Err()
 	h.end(ErrReleased)

@@ -10,19 +10,20 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Info describes a lock that is held. Of several holders, it describes the first.
+// Info is a snapshot of a held lock. If the lock has several holders, it describes the first.
 type Info struct {
-	Holder  string
-	Token   int64
-	Mode    string // "exclusive", "shared" or "limit"
-	Limit   int    // how many may hold the lock; 0 if it is shared
-	Holders int
-	Waiters int           // in the server's queue: at most one for each Lockfence
-	TTL     time.Duration // until the lease ends, unless it is renewed
-	HeldFor time.Duration
+	Holder  string        // the holder's name, "host:pid" by default
+	Token   int64         // the holder's fencing token; never use it for your own writes
+	Mode    string        // "exclusive", "shared", or "limit" for a semaphore
+	Limit   int           // the maximum number of holders, or 0 for a shared lock
+	Holders int           // the current number of holders
+	Waiters int           // the length of the server's queue, which has at most one waiter per Lockfence
+	TTL     time.Duration // the time until the earliest lease expires, unless it is renewed
+	HeldFor time.Duration // the time since the holder acquired the lock
 }
 
-// Info tells who holds a lock. It returns nil if the lock is free.
+// Info looks up who holds the named lock. It returns nil and no error if the lock is free, and [ErrUnavailable] if the
+// server does not answer.
 func (l *Lockfence) Info(ctx context.Context, name string) (*Info, error) {
 	if err := checkNames([]string{name}); err != nil {
 		return nil, err

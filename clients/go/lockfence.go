@@ -1,10 +1,11 @@
 // Package lockfence provides distributed locks with fencing tokens, on Redis or Valkey with the lockfence module.
 //
-// Waiters stand in a queue on the server. A held lock is renewed until it is released, and its context is cancelled if it is
-// lost. If a holder stalls and another client gets the lock, the server rejects the old holder's writes.
+// Call [New] once, and [Lockfence.Acquire] for each lock. A lock is renewed automatically until you release it, and its
+// context is cancelled if it is lost. Read and write your data with [Lock.Call] and [Lock.Write]: if your process
+// stalls and another client acquires the lock, the server rejects your late writes.
 //
-// Leases are timed with Go's monotonic clock, which stops while a machine is suspended. A holder then learns of its loss from
-// the server.
+// Leases are timed with Go's monotonic clock, which stops while the machine is suspended. After the machine resumes, an
+// expired lock appears to be held until the server replies or the rest of the lease has elapsed.
 package lockfence
 
 import (
@@ -17,21 +18,24 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Lockfence takes locks through one go-redis client. Create one for each client, and share it between goroutines.
-// It needs no Close. For [Lock.Fence], it stands for the server with the data.
+// Lockfence acquires locks through one go-redis client. Create one per client with [New]. It is safe for concurrent
+// use, and does not need to be closed. A Lockfence also identifies the data server in a call to [Lock.Fence].
 type Lockfence struct {
 	server   *server
 	queues   localQueues
 	defaults options
 }
 
-// New uses a client for one server, Sentinel or a cluster. The options are the defaults of its locks. New sends nothing.
+// New returns a Lockfence that uses client, with the given options as defaults for its locks. It does not contact the
+// server. It returns an error if an option is invalid, or if client is not a [*redis.Client] (for a single server or
+// Sentinel) or a [*redis.ClusterClient].
 //
-// New adds hooks to the client. With go-redis before 9.22, that is safe only while no other goroutine uses the client.
+// New adds hooks to the client, so call it after adding your own. With go-redis before 9.22, also call it before other
+// goroutines use the client.
 //
-// New makes the client reset the connections that it closes, so that the kernel does not deliver a request after its timeout.
-// That does not cover a Dialer that hides the socket, a copy from WithTimeout, or a request that has already reached a proxy or
-// a stalled server.
+// The hooks close connections with a TCP reset, so that the kernel does not deliver a request after it has timed out. A
+// request can still run late if it has already reached a proxy or a stalled server, if a custom Dialer hides the
+// socket, or if the client is a copy from WithTimeout.
 func New(client redis.UniversalClient, defaults ...Option) (*Lockfence, error) {
 	chosen, err := defaultOptions().with(defaults)
 	if err != nil {
@@ -44,25 +48,30 @@ func New(client redis.UniversalClient, defaults ...Option) (*Lockfence, error) {
 	return &Lockfence{server: server, queues: localQueues{byName: map[string]*localQueue{}}, defaults: chosen}, nil
 }
 
-// Acquire waits for a lock until ctx ends, also through outages. The error then matches that of ctx, and [ErrHeld] or
-// [ErrUnavailable]. If ctx has no deadline and the server has never answered, Acquire gives up after the TTL.
+// Acquire waits until it gets the named lock or ctx is done. The lock is then renewed until you call [Lock.Release],
+// even if ctx is cancelled. The default [TTL] is 30 seconds. Locks are not reentrant.
 //
-// The end of ctx does not end the lock: call [Lock.Release]. Locks are not reentrant.
+// If ctx is done during the wait, the error matches both ctx.Err() and either [ErrHeld] or [ErrUnavailable]. Acquire
+// keeps waiting through outages, with one exception: if ctx has no deadline and the server has never answered, it gives
+// up after one TTL. Permanent errors, such as [ErrModule], are returned immediately.
 func (l *Lockfence) Acquire(ctx context.Context, name string, options ...Option) (*Lock, error) {
 	return asLock(l.acquire(ctx, []string{name}, waiting, options))
 }
 
-// TryAcquire takes a lock if it is free, and returns [ErrHeld] otherwise.
+// TryAcquire is like [Lockfence.Acquire], but makes one attempt instead of waiting. It returns [ErrHeld] if another
+// client holds the lock, and [ErrUnavailable] if the server does not answer or is temporarily refusing requests.
 func (l *Lockfence) TryAcquire(ctx context.Context, name string, options ...Option) (*Lock, error) {
 	return asLock(l.acquire(ctx, []string{name}, trying, options))
 }
 
-// AcquireAll is [Lockfence.Acquire] for several locks: all or none. It takes them in sorted order, so groups cannot deadlock.
+// AcquireAll acquires either all of the named locks or none. It acquires them in sorted order, so that groups cannot
+// deadlock with each other. It waits until ctx is done, and returns the same errors as [Lockfence.Acquire].
 func (l *Lockfence) AcquireAll(ctx context.Context, names []string, options ...Option) (*Group, error) {
 	return asGroup(l.acquire(ctx, names, waiting, options))
 }
 
-// TryAcquireAll is [Lockfence.TryAcquire] for several locks: all or none.
+// TryAcquireAll is like [Lockfence.AcquireAll], but makes one attempt instead of waiting. It returns [ErrHeld] if
+// another client holds any of the locks, and [ErrUnavailable] if the server is unavailable.
 func (l *Lockfence) TryAcquireAll(ctx context.Context, names []string, options ...Option) (*Group, error) {
 	return asGroup(l.acquire(ctx, names, trying, options))
 }

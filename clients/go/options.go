@@ -22,7 +22,8 @@ const (
 	maxHolderBytes   = maxOwnerBytes - len("/") - 2*ownerRandomBytes
 )
 
-// Option changes how a lock is taken or held. Pass it to [New] for all locks, or with one acquisition.
+// Option configures how a lock is acquired or held. Pass it to [New] as a default for all locks, or to a single call
+// such as [Lockfence.Acquire]. That call returns an error if the option is invalid.
 type Option func(*options) error
 
 type options struct {
@@ -34,7 +35,8 @@ type options struct {
 	holder      string
 }
 
-// TTL sets how long the lock stays taken if this process crashes. The default is 30 seconds.
+// TTL sets how long the lock stays held if this process crashes or freezes, from 1 ms to 365 days. The default is 30
+// seconds. Your work can take longer, because the lock is renewed automatically.
 func TTL(ttl time.Duration) Option {
 	return func(o *options) error {
 		o.ttl = ttl.Truncate(time.Millisecond)
@@ -42,7 +44,8 @@ func TTL(ttl time.Duration) Option {
 	}
 }
 
-// Shared is for readers: they hold the lock together, but not beside a writer.
+// Shared requests a shared (read) lock, which admits other shared holders but no exclusive holder. It cannot be
+// combined with [Limit].
 func Shared() Option {
 	return func(o *options) error {
 		o.shared = true
@@ -50,7 +53,8 @@ func Shared() Option {
 	}
 }
 
-// Limit makes the lock a semaphore with this many holders. All clients of the lock should use the same number.
+// Limit makes the lock a semaphore with up to this many holders, from 1 to 1,000,000. All clients of the lock should
+// use the same number. It cannot be combined with [Shared].
 func Limit(holders int) Option {
 	return func(o *options) error {
 		if holders < 1 || holders > maxLimit {
@@ -61,7 +65,8 @@ func Limit(holders int) Option {
 	}
 }
 
-// HoldAtLeast keeps others out until this long after the grant, even if the lock is released earlier. The default is 0.
+// HoldAtLeast keeps other clients out until this long after the lock was acquired, even if you release it sooner. If
+// the process dies before the release, the lock still expires after its [TTL]. The default is 0.
 func HoldAtLeast(minimum time.Duration) Option {
 	return func(o *options) error {
 		if o.holdAtLeast = minimum; minimum == 0 {
@@ -71,7 +76,8 @@ func HoldAtLeast(minimum time.Duration) Option {
 	}
 }
 
-// MaxHold gives the lock up this long after the grant, with the reason [HeldTooLong]. It is for work that may hang.
+// MaxHold releases the lock this long after it was acquired, and reports it as lost with the reason [HeldTooLong]. Use
+// it for work that may hang. By default there is no limit.
 func MaxHold(maximum time.Duration) Option {
 	return func(o *options) error {
 		o.maxHold = maximum
@@ -79,7 +85,7 @@ func MaxHold(maximum time.Duration) Option {
 	}
 }
 
-// Holder sets the name that other clients and `lockfence ls` see. The default is the host's name and the process id.
+// Holder sets the name that [Lockfence.Info] and "lockfence ls" show, from 1 to 479 bytes. The default is "host:pid".
 func Holder(name string) Option {
 	return func(o *options) error {
 		if name == "" || len(name) > maxHolderBytes {

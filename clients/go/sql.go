@@ -22,13 +22,14 @@ ON CONFLICT (name) DO UPDATE SET token = excluded.token WHERE lockfence_fences.t
 RETURNING token`
 )
 
-// CreateTable creates the table of fences in PostgreSQL, unless the role sees one already.
+// CreateTable creates the PostgreSQL table lockfence_fences, unless the connection can already see one. Call it once
+// before you use [Lock.FenceSQL].
 func CreateTable(ctx context.Context, db *sql.DB) error {
 	_, err := db.ExecContext(ctx, createTable)
 	return creationFailure(err)
 }
 
-// CreateTablePgx is [CreateTable] for a pool or a connection of pgx.
+// CreateTablePgx is like [CreateTable], but takes a pgx pool or connection.
 func CreateTablePgx[Tag pgxTag](ctx context.Context, db pgxExecutor[Tag]) error {
 	_, err := db.Exec(ctx, createTable)
 	return creationFailure(err)
@@ -41,8 +42,13 @@ func creationFailure(err error) error {
 	return nil
 }
 
-// FenceSQL protects a transaction in PostgreSQL. Call it first in the transaction, before any read. It returns [ErrFenced] if
-// the lock is lost or a later holder has been there: roll back then. Otherwise later holders wait until the transaction ends.
+// FenceSQL protects a PostgreSQL transaction against earlier holders of the lock. Call it before any read, and then
+// read and write your data through tx. A later holder's fence waits until the transaction ends. The database needs the
+// table from [CreateTable].
+//
+// Roll back after any error. The error matches [ErrFenced] if the database has seen a newer token or the lock is lost.
+// If ctx is the lock's own context, a lost lock can match only [ErrLost] and [context.Canceled] instead. FenceSQL also
+// fails for a lock with [Shared] or [Limit].
 func (h *hold) FenceSQL(ctx context.Context, tx *sql.Tx) error {
 	return h.advanceFences(ctx, func(name string, token int64) (bool, error) {
 		err := tx.QueryRowContext(ctx, advanceFence, name, token).Scan(new(int64))
@@ -53,7 +59,8 @@ func (h *hold) FenceSQL(ctx context.Context, tx *sql.Tx) error {
 	})
 }
 
-// FencePgx is [Lock.FenceSQL] for a pgx.Tx.
+// FencePgx protects a pgx.Tx against earlier holders of the lock. Call it before any read, and roll back after any
+// error. See [Lock.FenceSQL] for the errors.
 func FencePgx[Tag pgxTag](ctx context.Context, lock Held, tx pgxTx[Tag]) error {
 	return lock.asHold().advanceFences(ctx, func(name string, token int64) (bool, error) {
 		tag, err := tx.Exec(ctx, advanceFence, name, token)

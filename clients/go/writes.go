@@ -11,20 +11,34 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Write is go-redis's Set, but returns [ErrFenced] once another client has had the lock. The expiration may be 0 or
-// [redis.KeepTTL]. A write never runs twice. After [ErrUnavailable] without [ErrNotRun], it may or may not have run.
+// Write sets a key, provided that the lock's token is still valid. As in go-redis's Set, an expiration of 0 means that
+// the key does not expire, and [redis.KeepTTL] keeps its current TTL.
+//
+// It returns [ErrFenced] and changes nothing if the server rejects the token, and [ErrReleased] after Release or
+// Detach. If ctx is already done, it sends nothing and returns the context's error and cause.
+//
+// The library never runs a write twice. After [ErrUnavailable], you can retry if the error also matches [ErrNotRun].
+// Otherwise the write may or may not have run, so read the data first.
 func (l *Lock) Write(ctx context.Context, key string, value any, expiration time.Duration) error {
 	return l.guard().write(ctx, key, value, expiration)
 }
 
-// Call is go-redis's Do for any data command, fenced and run at most once as [Lock.Write] is.
+// Call runs a data command under the lock's token, as in Call(ctx, "HSET", key, field, value). Also use it for any read
+// that a later write depends on.
+//
+// As with go-redis's Do, the result holds the reply or the error, which is [redis.Nil] for a null reply. The error is
+// [ErrFenced] if the server rejects the token. See [Lock.Write] for when a failed command is safe to retry.
 func (l *Lock) Call(ctx context.Context, command ...any) *redis.Cmd {
 	return l.guard().call(ctx, command)
 }
 
-// Transaction checks every token and runs the commands in one step, or returns [ErrFenced] and changes nothing. It returns
-// the commands' replies. As in MULTI, a command's own error does not undo the commands before it: see [PartlyAppliedError].
-// A transaction never runs twice. After [ErrUnavailable] without [ErrNotRun], it may or may not have run.
+// Transaction checks every token and runs the commands in one step. It returns their replies in order, in RESP2 form.
+//
+// It returns [ErrFenced] and changes nothing if any token is no longer valid. If a command fails after earlier ones
+// have run, those are not rolled back, and the error is a [*PartlyAppliedError].
+//
+// The library never runs a transaction twice. After [ErrUnavailable], it may or may not have run, unless the error also
+// matches [ErrNotRun].
 func (h *hold) Transaction(ctx context.Context, commands ...[]any) ([]any, error) {
 	return h.guard().commit(ctx, h.renewals, scriptCall{mode: "lock", commands: commands})
 }
