@@ -173,7 +173,7 @@ def fences(connection):
 
 
 def test_only_old_fences_are_deleted(postgres):
-    delete = sql_block("sql", "DELETE")
+    delete = sql_block("sql", "extract(epoch")
     with postgres.connect(autocommit=True) as connection:
         for days in (29, 31):
             token = fences(connection)["lock:ann"] - days * 24 * 60 * TOKENS_A_MINUTE
