@@ -25,8 +25,8 @@ jobs:
           - test-long PARTS=sql
     container:
       image: rust:1.95-bookworm
-      # The network tests make namespaces.
-      options: --privileged
+      # The network tests make namespaces. Without an init process, killed orphans would remain as zombies.
+      options: --privileged --init
     steps:
       - uses: actions/checkout@v4
         with:

@@ -1,5 +1,6 @@
-# The libraries rely on private names of their drivers, which any new version can change. See docs/internals/libraries.md.
-name: Newest drivers
+# The libraries rely on internal APIs of their drivers, which any new version can change. See docs/internals/libraries.md.
+# Security advisories also appear without a commit of ours.
+name: Newest drivers and advisories
 
 on:
   schedule:
@@ -15,6 +16,7 @@ jobs:
     timeout-minutes: 45
     container:
       image: rust:1.95-bookworm
+      options: --init
     steps:
       - uses: actions/checkout@v4
         with:
@@ -29,3 +31,5 @@ jobs:
       - run: |
           git config --global --add safe.directory '*'
           .ci/run test-drivers
+      - run: scripts/deny advisories
+        if: ${{ !cancelled() }}
