@@ -6,13 +6,12 @@ import java.util.Optional;
 import java.util.function.Consumer;
 
 /**
- * Reads and writes data on another server, under the tokens of a {@link HeldLock}. Any thread may use it until that lock
- * is closed. Arguments are the same as for the lock's own writes, and a write is never sent twice.
+ * Reads and writes data on another Redis server, under the fencing tokens of a {@link HeldLock}. Create one with
+ * {@link HeldLock#fence(Lockfence)}. Any thread may use it until the lock is closed or detached. A write is never sent
+ * twice.
  *
- * <p>Replies pass through Lua in a transaction, for a group, and if the fence was created without the module. They then have
- * their RESP2 form, and integers above 2^53 are rounded.
- *
- * <p>Each method throws {@link FencedException} once a later holder has made its fence there, or this fence has expired.
+ * <p>Replies pass through a Lua script in a transaction, for a group, and if the fence was created without the module.
+ * They then have their RESP2 form, and integers above 2^53 are rounded.
  */
 public final class Fence {
     private final DataServer server;
@@ -41,7 +40,16 @@ public final class Fence {
         return new Fence(server, fences, fences.size() > 1 || !areInModule, checkNotReleased);
     }
 
-    /** {@code SET} with its options. False if an option such as {@code NX} prevented the write. */
+    /**
+     * Sets a key, provided that the fencing token is still valid.
+     *
+     * @param value a string, byte array or number
+     * @param options options for {@code SET}, such as {@code "EX", 60}
+     * @return false if {@code SET} replied with null, for example because {@code NX} prevented the write
+     * @throws FencedException if the fence has seen a newer token or has expired. Nothing was changed
+     * @throws UnavailableException if the server is unavailable. Check {@link UnavailableException#mayHaveRun} before
+     *     you retry
+     */
     public boolean write(String key, Object value, Object... options) {
         if (needsScript) {
             return transaction(tx -> tx.write(key, value, options)).get(0) != null;
@@ -49,7 +57,17 @@ public final class Fence {
         return server.write(withToken("FENCE.WRITE").with(key, value).with(options)) != null;
     }
 
-    /** Runs any other data command, and returns its reply. */
+    /**
+     * Runs a data command under the fencing token, as in {@code call("HSET", key, field, value)}. Also use this for any
+     * read that a later write depends on.
+     *
+     * @param arguments strings, byte arrays or numbers
+     * @return the reply: null, a {@code Long}, a {@code List}, a {@code String}, or a {@code byte[]} for a string that
+     *     is not valid UTF-8. With RESP3, it can also be a {@code Double} or {@code Boolean}
+     * @throws FencedException if the fence has seen a newer token or has expired. Nothing was changed
+     * @throws UnavailableException if the server is unavailable. Check {@link UnavailableException#mayHaveRun} before
+     *     you retry
+     */
     public Object call(String command, Object... arguments) {
         if (needsScript) {
             return transaction(tx -> tx.call(command, arguments)).get(0);
@@ -58,9 +76,14 @@ public final class Fence {
     }
 
     /**
-     * Checks every token and runs the commands in one step, or changes nothing. Returns their replies.
+     * Checks every token and runs several commands in one step.
      *
-     * @throws PartlyAppliedException if a command failed after others had run
+     * @param commands a function that queues the commands. Nothing is sent if it throws
+     * @return the commands' replies, in order
+     * @throws FencedException if the fence has seen a newer token or has expired. Nothing was changed
+     * @throws PartlyAppliedException if a command failed after earlier ones had run. Those are not rolled back
+     * @throws UnavailableException if the server is unavailable. Check {@link UnavailableException#mayHaveRun} before
+     *     you retry
      */
     public List<Object> transaction(Consumer<Transaction> commands) {
         List<List<byte[]>> collected = Transaction.collect(commands);
@@ -68,7 +91,13 @@ public final class Fence {
         return server.run(fences, collected);
     }
 
-    /** Asks the server with the data if it would accept a write. It does not know whether the lock is still held. */
+    /**
+     * Asks the data server whether it still accepts the token. This can succeed after the lock is lost, because that
+     * server only knows the tokens that it has seen.
+     *
+     * @throws FencedException if the fence has seen a newer token or has expired
+     * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
+     */
     public void check() {
         if (needsScript) {
             transaction(tx -> {});

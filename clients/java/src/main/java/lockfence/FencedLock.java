@@ -9,11 +9,13 @@ import java.util.concurrent.locks.Lock;
 import lockfence.LocalLocks.Hold;
 
 /**
- * A reentrant lock that belongs to a thread, and gives its fencing token. All objects that one {@link Lockfence} returns
- * for a name are the same lock, and equal. It is renewed while its thread lives.
+ * A reentrant distributed {@link Lock} with a fencing token, returned by {@link Lockfence#getLock}. It belongs to the
+ * thread that locked it, and is renewed until that thread unlocks it or ends. All objects that one {@link Lockfence}
+ * returns for the same name are equal, and represent the same lock.
  *
- * <p>A lost lock keeps no thread out. If its own thread takes it again, that throws {@link LockLostException}. But after
- * {@code maxHold}, or once {@link #isHeldByCurrentThread} has returned false, the thread asks for a new grant.
+ * <p>If the lock is lost, other threads can acquire it without waiting for {@link #unlock}, and re-entering it throws
+ * {@link LockLostException}. However, once {@code maxHold} has elapsed or {@link #isHeldByCurrentThread} has returned
+ * false, locking it again starts a new acquisition.
  */
 public final class FencedLock implements Lock {
     private final Lockfence locks;
@@ -32,6 +34,12 @@ public final class FencedLock implements Lock {
         this.options = options;
     }
 
+    /**
+     * Acquires the lock, waiting indefinitely. An interrupt does not end the wait, and the thread's interrupt status is
+     * preserved.
+     *
+     * @throws LockLostException if this thread is re-entering a lock that it has lost
+     */
     @Override
     public void lock() {
         boolean interrupted = false;
@@ -51,6 +59,11 @@ public final class FencedLock implements Lock {
         }
     }
 
+    /**
+     * Acquires the lock, waiting until it is granted or the thread is interrupted.
+     *
+     * @throws LockLostException if this thread is re-entering a lock that it has lost
+     */
     @Override
     public void lockInterruptibly() throws InterruptedException {
         if (!tryLock(Long.MAX_VALUE, TimeUnit.NANOSECONDS)) {
@@ -58,6 +71,12 @@ public final class FencedLock implements Lock {
         }
     }
 
+    /**
+     * Makes one attempt to acquire the lock, and returns whether it succeeded.
+     *
+     * @throws LockLostException if this thread is re-entering a lock that it has lost
+     * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
+     */
     @Override
     public boolean tryLock() {
         return reenter()
@@ -66,6 +85,12 @@ public final class FencedLock implements Lock {
                         turn -> turn.isFirst() ? locks.tryAcquire(name, ofThisThread()) : Optional.empty());
     }
 
+    /**
+     * Waits up to the given time for the lock, and returns whether it was acquired.
+     *
+     * @throws LockLostException if this thread is re-entering a lock that it has lost
+     * @throws UnavailableException if the server is unavailable when the wait ends
+     */
     @Override
     public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
         if (Thread.interrupted()) {
@@ -76,9 +101,10 @@ public final class FencedLock implements Lock {
     }
 
     /**
-     * The last unlock gives the lock back.
+     * Decrements the current thread's hold count, and releases the lock when the count reaches zero.
      *
-     * @throws LockLostException if the lock was lost before that. It is unlocked all the same
+     * @throws LockLostException if the count reaches zero and the lock had already been lost. It is still unlocked
+     * @throws IllegalMonitorStateException if the current thread has not locked this lock
      */
     @Override
     public void unlock() {
@@ -93,17 +119,29 @@ public final class FencedLock implements Lock {
         }
     }
 
-    /** The fencing token of the current thread's grant. */
+    /**
+     * Returns the current thread's fencing token.
+     *
+     * @throws IllegalMonitorStateException if the current thread has not locked this lock
+     */
     public long token() {
         return held().token();
     }
 
-    /** The current thread's grant, for fenced writes and the signal of loss. Call {@link #unlock}, not its close. */
+    /**
+     * Returns the current thread's {@link HeldLock}, for fenced commands and {@link HeldLock#onLoss}. Do not close it;
+     * call {@link #unlock} instead.
+     *
+     * @throws IllegalMonitorStateException if the current thread has not locked this lock
+     */
     public HeldLock held() {
         return owned().held;
     }
 
-    /** Whether the current thread has locked this, and has not lost it. After a loss, {@link #unlock} is optional. */
+    /**
+     * Returns whether the current thread has acquired the lock and not lost it. This does not contact the server. If
+     * the lock is lost, you do not need to call {@link #unlock}.
+     */
     public boolean isHeldByCurrentThread() {
         Hold hold = localLocks.find(name);
         if (hold == null) {
@@ -114,6 +152,7 @@ public final class FencedLock implements Lock {
         return !hold.isDisowned;
     }
 
+    /** Always throws {@link UnsupportedOperationException}, because conditions are not supported. */
     @Override
     public Condition newCondition() {
         throw new UnsupportedOperationException("a distributed lock has no conditions");

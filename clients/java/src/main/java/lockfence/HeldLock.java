@@ -14,11 +14,12 @@ import java.util.function.Consumer;
 import java.util.function.Function;
 
 /**
- * A lock, or a group of locks, that is renewed until you close it. Any thread may use it. If one lock of a group is
- * lost, the group is lost.
+ * A lock, or a group of locks, that you have acquired. It is renewed automatically until you close it, and any thread
+ * may use it. If any lock in a group is lost, the whole group is lost.
  *
- * <p>Writes take strings, byte arrays and numbers. Their replies are null, Long, String or List, and byte[] in place
- * of a String that would not be UTF-8. A write is never sent twice. It throws {@link FencedException} if the token is stale.
+ * <p>Read and write your data with {@link #call}, {@link #write} and {@link #transaction}, so that the server can
+ * reject your commands once the lock has a new holder. These methods never send a write twice, and throw
+ * {@link IllegalStateException} after the lock is closed or detached.
  */
 public final class HeldLock implements AutoCloseable {
     private static final Duration LOG_PATIENCE = Duration.ofMillis(250);
@@ -37,7 +38,11 @@ public final class HeldLock implements AutoCloseable {
         leases.forEach(lease -> lease.limit(options));
     }
 
-    /** The fencing token. The next grant of this lock has a higher one. */
+    /**
+     * Returns the fencing token, which increases with each grant of the lock.
+     *
+     * @throws IllegalStateException if this is a group of several locks. Use {@link #token(String)} instead
+     */
     public long token() {
         if (leases.size() > 1) {
             throw new IllegalStateException("each lock of a group has its own token: call token(name)");
@@ -45,7 +50,11 @@ public final class HeldLock implements AutoCloseable {
         return leases.get(0).token;
     }
 
-    /** The fencing token of one lock of a group. */
+    /**
+     * Returns the fencing token of one lock in a group.
+     *
+     * @throws IllegalArgumentException if the group has no lock with this name
+     */
     public long token(String name) {
         return leases.stream()
                 .filter(lease -> lease.name.equals(name))
@@ -54,18 +63,23 @@ public final class HeldLock implements AutoCloseable {
                 .token;
     }
 
-    /** False once the lock is lost, released or detached. This does not ask the server. */
+    /** Returns true until the lock is lost, released or detached. This does not contact the server. */
     public boolean isHeld() {
         return !isLost() && !isReleased();
     }
 
-    /** Throws {@link LockLostException}, with the reason, if the lock is lost. This does not ask the server. */
+    /**
+     * Checks that the lock is still held as far as this process knows, without contacting the server.
+     *
+     * @throws LockLostException if the lock is lost. The message gives the reason
+     * @throws IllegalStateException if the lock has been released or detached
+     */
     public void ensureHeld() {
         throwIfLost();
         checkNotReleased();
     }
 
-    /** For how long you hold the lock if no further renewal succeeds. */
+    /** Returns the time left if the lock is not renewed again, or zero if you no longer hold it. */
     public Duration remaining() {
         return leases.stream()
                 .map(Renewal::remaining)
@@ -73,7 +87,13 @@ public final class HeldLock implements AutoCloseable {
                 .orElseThrow();
     }
 
-    /** Calls the listener once, on a thread of its own, within a second of a loss. If the lock is lost already, at once. */
+    /**
+     * Registers a listener that is called once, on a background thread, if the lock is lost. If it is already lost, the
+     * listener is called right away. Exceptions from the listener are logged.
+     *
+     * <p>A lost lock is normally noticed within a second. While the server is unreachable, the lock counts as held
+     * until its lease expires.
+     */
     public void onLoss(Consumer<? super LockLostException> listener) {
         var unused = loss().thenAcceptAsync(
                         message -> {
@@ -88,7 +108,16 @@ public final class HeldLock implements AutoCloseable {
                 });
     }
 
-    /** {@code SET} with its options, through the fence. False if an option such as {@code NX} prevented the write. */
+    /**
+     * Sets a key, provided that the fencing token is still valid.
+     *
+     * @param value a string, byte array or number
+     * @param options options for {@code SET}, such as {@code "EX", 60}
+     * @return false if {@code SET} replied with null, for example because {@code NX} prevented the write
+     * @throws FencedException if the token is no longer valid. Nothing was changed
+     * @throws UnavailableException if the server is unavailable. Check {@link UnavailableException#mayHaveRun} before
+     *     you retry
+     */
     public boolean write(String key, Object value, Object... options) {
         if (leases.size() > 1) {
             return callForGroup(tx -> tx.write(key, value, options)) != null;
@@ -96,7 +125,17 @@ public final class HeldLock implements AutoCloseable {
         return send(withToken("FENCE.WRITE").with(key, value).with(options)) != null;
     }
 
-    /** Runs any other data command through the fence, and returns its reply. */
+    /**
+     * Runs a data command under the fencing token, as in {@code call("HSET", key, field, value)}. Also use this for any
+     * read that a later write depends on.
+     *
+     * @param arguments strings, byte arrays or numbers
+     * @return the reply: null, a {@code Long}, a {@code List}, a {@code String}, or a {@code byte[]} for a string that
+     *     is not valid UTF-8. With RESP3, it can also be a {@code Double} or {@code Boolean}
+     * @throws FencedException if the token is no longer valid. Nothing was changed
+     * @throws UnavailableException if the server is unavailable. Check {@link UnavailableException#mayHaveRun} before
+     *     you retry
+     */
     public Object call(String command, Object... arguments) {
         if (leases.size() > 1) {
             return callForGroup(tx -> tx.call(command, arguments));
@@ -105,18 +144,28 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * Checks every token and runs the commands in one step, or changes nothing. Returns their replies.
+     * Checks every token and runs several commands in one step.
      *
-     * @throws PartlyAppliedException if a command failed after others had run
+     * @param commands a function that queues the commands. Nothing is sent if it throws
+     * @return the commands' replies, in order
+     * @throws FencedException if the token is no longer valid. Nothing was changed
+     * @throws PartlyAppliedException if a command failed after earlier ones had run. Those are not rolled back
+     * @throws UnavailableException if the server is unavailable. Check {@link UnavailableException#mayHaveRun} before
+     *     you retry
      */
     public List<Object> transaction(Consumer<Transaction> commands) {
         return Script.of("lock", claims(), Transaction.collect(commands)).run(this::send, session.driver::call);
     }
 
     /**
-     * Asks the server if it would accept a write. That is so even after the lease has expired, until the lock has a new
-     * holder or has been free for {@code lockfence.idle-ttl-ms}. So before an effect elsewhere, such as an email,
-     * call {@link #ensureHeld} after it.
+     * Asks the server whether it still accepts the token.
+     *
+     * <p>This can succeed after the lock has expired, until it has a new holder or has been free for
+     * {@code lockfence.idle-ttl-ms}. Before a side effect that cannot be fenced, such as sending an email, call this
+     * and then {@link #ensureHeld}.
+     *
+     * @throws FencedException if the token is no longer valid
+     * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
      */
     public void check() {
         for (Renewal lease : leases) {
@@ -125,32 +174,48 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * Protects data on another Redis, with or without the module. From now on, that server rejects the fenced reads and
-     * writes of all earlier holders. The fence is a key there, which stays forever.
+     * Protects data on another Redis server, and returns a {@link Fence} to read and write it through.
      *
-     * @param data a Lockfence on your client for the server with the data
-     * @throws FencedException if a later holder has been there
+     * <p>This records the lock's token on that server, which then rejects fenced commands from earlier holders. The
+     * fence's key is {@code fence:} followed by the lock's name. It never expires, unless an earlier holder set an
+     * expiry.
+     *
+     * @param data a {@code Lockfence} created from the data server's client. That server does not need the module
+     * @throws FencedException if the data server has seen a newer token
      * @throws LockLostException if the lock is lost
+     * @throws UnavailableException if the data server is unavailable
+     * @throws IllegalStateException if the lock is shared, a semaphore, or already released or detached
      */
     public Fence fence(Lockfence data) {
         return advanceFence(data, Optional.empty());
     }
 
-    /** As {@link #fence(Lockfence)}, but the fence's key expires. Choose more time than a holder can work or stay frozen. */
+    /**
+     * Protects data on another Redis server like {@link #fence(Lockfence)}, with a fence that expires.
+     *
+     * @param expiry the TTL of the fence's key, at least 1 ms. An expired fence rejects all commands, so choose a time
+     *     much longer than your work plus any pause
+     */
     public Fence fence(Lockfence data, Duration expiry) {
         LockOptions.check("expiry", expiry, Duration.ofMillis(1));
         return advanceFence(data, Optional.of(expiry));
     }
 
     /**
-     * Protects the rest of a PostgreSQL transaction. Call it before you read, and roll back if it throws.
+     * Protects the current PostgreSQL transaction against earlier holders of the lock.
+     *
+     * <p>Call this before any read, and then refresh any entity that you loaded earlier. Roll back if it throws.
      * {@code docs/sql.md} has examples for JDBC, JPA and {@code JdbcTemplate}.
      *
-     * @param connection the connection that writes the data, inside its transaction. A fence on any other connection
-     *     protects nothing. Under Spring's {@code @Transactional}, pass {@code DataSourceUtils.getConnection(dataSource)},
-     *     not {@code dataSource.getConnection()}
-     * @throws FencedException if a later holder has been here
-     * @see SqlFence#createTable
+     * @param connection the connection that reads and writes the data, inside its transaction. A fence on any other
+     *     connection protects nothing. Under Spring's {@code @Transactional}, pass
+     *     {@code DataSourceUtils.getConnection(dataSource)}, not {@code dataSource.getConnection()}
+     * @throws FencedException if the database has seen a newer token
+     * @throws LockLostException if the lock is lost
+     * @throws IllegalStateException if the lock is shared, a semaphore, or already released or detached, or if the
+     *     connection is in auto-commit mode
+     * @throws SQLException if the statement fails, for example because the table from {@link SqlFence#createTable} is
+     *     missing
      */
     public void fenceSql(Connection connection) throws SQLException {
         checkExclusive();
@@ -165,11 +230,15 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * Renews the lock once more, and hands it over: another process has one TTL to pass the string to
-     * {@link Lockfence#resume}. Then {@link #close} does nothing. Keep the string secret: it is enough to release the lock.
+     * Hands the lock over: renews it one last time, and returns a string for {@link Lockfence#resume}.
+     *
+     * <p>Another process then has one TTL to resume the lock. This object refuses further writes, and {@link #close}
+     * does nothing. Keep the string secret, because anyone who has it can release the lock.
      *
      * @throws LockLostException if the lock is lost
-     * @throws UnavailableException if the server did not confirm the renewal. You then still have the lock
+     * @throws UnavailableException if the renewal was not confirmed. The lock was not detached, so you must still close
+     *     it
+     * @throws IllegalStateException if this is a group of several locks, or is already released or detached
      */
     public String detach() {
         if (leases.size() > 1) {
@@ -193,9 +262,10 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * Gives the lock back. If the server cannot be reached, this is repeated in the background. Further calls do nothing.
+     * Releases the lock. If the server is unreachable, the release is retried in the background. Further calls do
+     * nothing.
      *
-     * @throws LockLostException if the lock was lost before
+     * @throws LockLostException if the lock had already been lost. Your work may still have taken effect
      */
     @Override
     public void close() {

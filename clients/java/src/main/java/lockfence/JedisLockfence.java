@@ -5,17 +5,27 @@ import redis.clients.jedis.Jedis;
 import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.util.Pool;
 
-/** Makes a {@link Lockfence} on Jedis. It uses your client's pool, and waiters leave a part of that free. */
+/**
+ * Creates a {@link Lockfence} from a Jedis client. Locks share your client's connection pool, and threads that wait for
+ * a lock use only part of it.
+ */
 public final class JedisLockfence {
     private JedisLockfence() {}
 
-    /** For {@code RedisClient}, {@code RedisSentinelClient}, {@code RedisClusterClient} and their predecessors. */
+    /**
+     * Creates a {@code Lockfence} from a {@code RedisClient}, {@code RedisSentinelClient} or
+     * {@code RedisClusterClient}, or an older equivalent such as {@code JedisPooled}. Close the result before you close
+     * the client.
+     */
     public static Lockfence create(UnifiedJedis client) {
         Objects.requireNonNull(client, "client");
         return new Lockfence(new JedisDriver(client, poolSize(client), work -> work.apply(client)));
     }
 
-    /** For {@code JedisPool} and {@code JedisSentinelPool}. */
+    /**
+     * Creates a {@code Lockfence} from a {@code JedisPool} or {@code JedisSentinelPool}. Close the result before you
+     * close the pool.
+     */
     public static Lockfence create(Pool<Jedis> pool) {
         return new Lockfence(new JedisDriver(pool, pool.getMaxTotal(), work -> {
             try (Jedis jedis = pool.getResource()) {

@@ -5,15 +5,23 @@ import io.lettuce.core.RedisClient;
 import io.lettuce.core.cluster.RedisClusterClient;
 import java.util.Objects;
 
-/** Makes a {@link Lockfence} on Lettuce. It opens connections of its own with your client, when it first needs them. */
+/**
+ * Creates a {@link Lockfence} from a Lettuce client. The library uses your client to open its own connections when it
+ * first needs them.
+ */
 public final class LettuceLockfence {
     private LettuceLockfence() {}
 
-    /** For one server or Sentinel. The client must have been created with a URI. */
+    /**
+     * Creates a {@code Lockfence} for a single server or Sentinel. Close the result before you shut down the client.
+     *
+     * @param client a client that was created with a URI
+     */
     public static Lockfence create(RedisClient client) {
         return on(client);
     }
 
+    /** Creates a {@code Lockfence} for a cluster. Close the result before you shut down the client. */
     public static Lockfence create(RedisClusterClient client) {
         return on(client);
     }

@@ -1,6 +1,9 @@
 package lockfence;
 
-/** Another client holds the lock, or a wait has ended while the server missed a replica. Try again later, or wait longer. */
+/**
+ * Thrown when a wait ends while another client holds the lock, or while locking is paused because a replica is missing.
+ * Try again later, or wait longer.
+ */
 public final class LockHeldException extends LockfenceException {
     private static final long serialVersionUID = 1;
 

@@ -7,14 +7,14 @@ import java.util.Map;
 import java.util.Optional;
 
 /**
- * Who holds a lock. Of several holders, this is the first.
+ * A snapshot of a held lock. If the lock has several holders, this describes the first.
  *
- * @param holder the holder's name
- * @param token the holder's token
- * @param ttl the time until its lease ends
- * @param mode {@code exclusive}, {@code shared} or {@code limit}
- * @param holders how many clients hold the lock
- * @param waiters how many clients are in the server's queue
+ * @param holder the holder's name, which is {@code host:pid} by default
+ * @param token the holder's fencing token. Never use it for your own writes
+ * @param ttl the time until the earliest lease expires, unless it is renewed
+ * @param mode {@code exclusive}, {@code shared}, or {@code limit} for a semaphore
+ * @param holders the current number of holders
+ * @param waiters the number of waiters in the server's queue. More can be queued inside each process
  */
 public record LockInfo(String holder, long token, Duration ttl, String mode, long holders, long waiters) {
     static Optional<LockInfo> parse(Object reply) {

@@ -6,7 +6,12 @@ import java.time.Duration;
 import java.util.List;
 import java.util.function.BooleanSupplier;
 
-/** How to take and hold a lock. Options are immutable: each method returns a changed copy. */
+/**
+ * Options for acquiring and holding a lock. Start with {@link #defaults}.
+ *
+ * <p>Instances are immutable. Each method returns a modified copy, or throws {@link IllegalArgumentException} if its
+ * argument is invalid.
+ */
 public final class LockOptions {
     private static final int MAX_LIMIT = 1_000_000;
     private static final LockOptions DEFAULTS = new LockOptions(
@@ -48,19 +53,25 @@ public final class LockOptions {
         this.renewing = renewing;
     }
 
-    /** An exclusive lock with a TTL of 30 seconds, and a wait without limit. */
+    /** Returns the default options: an exclusive lock, a TTL of 30 seconds, and no limit on the wait. */
     public static LockOptions defaults() {
         return DEFAULTS;
     }
 
-    /** How long the lock stays taken if this process dies or freezes. It is renewed while the process lives. */
+    /**
+     * Sets how long the lock stays held if this process dies or freezes. The default is 30 seconds, and the minimum is
+     * 1 ms. Your work can take longer, because the lock is renewed automatically.
+     */
     public LockOptions ttl(Duration ttl) {
         check("ttl", ttl, Duration.ofMillis(1));
         return new LockOptions(
                 Duration.ofMillis(ttl.toMillis()), maxWait, holdAtLeast, maxHold, mode, holder, renewing);
     }
 
-    /** How long {@link Lockfence#acquire} waits. Zero tries once. */
+    /**
+     * Sets how long {@link Lockfence#acquire} and {@link Lockfence#acquireAll} wait. By default there is no limit, and
+     * zero makes a single attempt.
+     */
     public LockOptions maxWait(Duration maxWait) {
         if (maxWait == null || maxWait.isNegative()) {
             throw new IllegalArgumentException("maxWait must be zero or more, not " + maxWait);
@@ -68,24 +79,36 @@ public final class LockOptions {
         return new LockOptions(ttl, maxWait, holdAtLeast, maxHold, mode, holder, renewing);
     }
 
-    /** The lock stays taken for this long from its grant, even if you release it earlier. */
+    /**
+     * Keeps other clients out until this long after the lock was acquired, even if you release it sooner. If the
+     * process dies before the release, the lock still expires after its TTL. The default is zero.
+     */
     public LockOptions holdAtLeast(Duration holdAtLeast) {
         check("holdAtLeast", holdAtLeast, Duration.ZERO);
         return new LockOptions(ttl, maxWait, holdAtLeast, maxHold, mode, holder, renewing);
     }
 
-    /** This long after its grant, the lock is lost and released. It is for work that may hang. */
+    /**
+     * Reports the lock as lost and releases it this long after it was acquired. Use it for work that may hang. By
+     * default there is no limit.
+     */
     public LockOptions maxHold(Duration maxHold) {
         check("maxHold", maxHold, Duration.ofMillis(1));
         return new LockOptions(ttl, maxWait, holdAtLeast, maxHold, mode, holder, renewing);
     }
 
-    /** For readers: they hold the lock together, but not beside an exclusive holder. */
+    /**
+     * Requests a shared (read) lock, which admits other shared holders but no exclusive holder. It cannot be combined
+     * with {@link #limit}.
+     */
     public LockOptions shared() {
         return withMode(List.of("SHARED"));
     }
 
-    /** A semaphore: up to this many holders. */
+    /**
+     * Makes the lock a semaphore with up to this many holders, from 1 to 1,000,000. It cannot be combined with
+     * {@link #shared}.
+     */
     public LockOptions limit(int limit) {
         if (limit < 1 || limit > MAX_LIMIT) {
             throw new IllegalArgumentException("limit must be from 1 to " + MAX_LIMIT + ", not " + limit);
@@ -93,7 +116,7 @@ public final class LockOptions {
         return withMode(List.of("LIMIT", limit));
     }
 
-    /** The name that others see; {@code host:pid} by default. */
+    /** Sets the name that {@link Lockfence#info} shows, from 1 to 479 bytes. The default is {@code host:pid}. */
     public LockOptions holder(String holder) {
         if (holder == null || holder.isEmpty() || holder.getBytes(UTF_8).length > Names.MAX_HOLDER_BYTES) {
             throw new IllegalArgumentException("holder must have 1 to " + Names.MAX_HOLDER_BYTES + " bytes");

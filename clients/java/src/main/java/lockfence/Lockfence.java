@@ -9,8 +9,8 @@ import java.util.Optional;
 import java.util.concurrent.atomic.AtomicReference;
 
 /**
- * Takes locks through your Redis client. Make one with {@link LettuceLockfence}, {@link JedisLockfence} or
- * {@link SpringLockfence}, and share it between threads.
+ * Acquires locks through your Redis client. Create one with {@link LettuceLockfence}, {@link JedisLockfence} or
+ * {@link SpringLockfence}, share it between threads, and close it before you close the client.
  *
  * <pre>{@code
  * try (HeldLock lock = locks.acquire("lock:{invoice:42}")) {
@@ -32,40 +32,71 @@ public class Lockfence implements AutoCloseable {
         this.dataServer = new DataServer(session);
     }
 
-    /** Waits for the lock without limit, also through outages. */
+    /**
+     * Acquires an exclusive lock with a TTL of 30 seconds. Waits indefinitely, even through server outages.
+     *
+     * @return the lock, which is renewed until you close it
+     * @throws InterruptedException if the thread is interrupted before or during the wait
+     * @see #acquire(String, LockOptions)
+     */
     public HeldLock acquire(String name) throws InterruptedException {
         return acquire(name, LockOptions.defaults());
     }
 
     /**
-     * Waits for the lock. It is not reentrant: see {@link #getLock}.
+     * Acquires a lock, waiting up to {@link LockOptions#maxWait(Duration) maxWait} for it. Use the result in a
+     * try-with-resources statement. The lock is not reentrant; {@link #getLock} returns one that is.
      *
-     * @throws LockHeldException if another client still holds it at the end of the wait, or if the server has kept
-     *     this client in its queue because a replica is missing. The message tells which
-     * @throws UnavailableException if the server is unavailable at the end of the wait
+     * @param name the lock's key. In a cluster, give the lock and its data the same hash tag
+     * @return the lock, which is renewed until you close it
+     * @throws LockHeldException if the wait ends while another client holds the lock, or while locking is paused
+     *     because a replica is missing. The message says which
+     * @throws UnavailableException if the server is unavailable when the wait ends
+     * @throws InterruptedException if the thread is interrupted before or during the wait
      */
     public HeldLock acquire(String name, LockOptions options) throws InterruptedException {
         return acquireSorted(List.of(Names.checked(name)), options);
     }
 
-    /** Waits without limit for several locks. */
+    /**
+     * Acquires all of the named locks exclusively, with a TTL of 30 seconds. Waits indefinitely.
+     *
+     * @throws InterruptedException if the thread is interrupted before or during the wait
+     * @see #acquireAll(Collection, LockOptions)
+     */
     public HeldLock acquireAll(Collection<String> names) throws InterruptedException {
         return acquireAll(names, LockOptions.defaults());
     }
 
-    /** Takes all of the locks or none, in an order that cannot deadlock. */
+    /**
+     * Acquires either all of the named locks or none. They are acquired in sorted order, so that groups cannot deadlock
+     * with each other.
+     *
+     * @return the group of locks, which is renewed until you close it
+     * @throws LockHeldException if the locks are not all granted within {@code maxWait}, which limits the total wait
+     * @throws UnavailableException if the server is unavailable when the wait ends
+     * @throws InterruptedException if the thread is interrupted before or during the wait
+     */
     public HeldLock acquireAll(Collection<String> names, LockOptions options) throws InterruptedException {
         return acquireSorted(Names.sorted(names), options);
     }
 
-    /** Tries once. Empty if another client holds the lock. */
+    /**
+     * Makes one attempt to acquire an exclusive lock with a TTL of 30 seconds.
+     *
+     * @return the lock, which you must close, or empty if another client holds it
+     * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
+     */
     public Optional<HeldLock> tryAcquire(String name) {
         return tryAcquire(name, LockOptions.defaults());
     }
 
     /**
-     * Tries once, and ignores the options' {@code maxWait}. Empty if another client holds the lock. An interrupt does not
-     * end the try, and the thread keeps its flag.
+     * Makes one attempt to acquire a lock, ignoring {@code maxWait}. An interrupt does not cancel the attempt, and the
+     * thread's interrupt status is preserved.
+     *
+     * @return the lock, which you must close, or empty if another client holds it
+     * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
      */
     public Optional<HeldLock> tryAcquire(String name, LockOptions options) {
         boolean interrupted = Thread.interrupted();
@@ -85,11 +116,14 @@ public class Lockfence implements AutoCloseable {
     }
 
     /**
-     * Takes over a lock from {@link HeldLock#detach}, or from that of another language, with the same token. Give a string
-     * to one process only: two that resume it both hold the lock.
+     * Takes over a lock that another process has detached. The lock keeps its token, its TTL and the rest of
+     * {@code holdAtLeast}, but not {@code maxHold}.
      *
-     * @throws LockLostException if the lease has ended
-     * @throws IllegalArgumentException if the string is damaged, or is from a quorum
+     * @param detached the string from {@link HeldLock#detach}, in any lockfence library. Give it to only one process,
+     *     because every process that resumes it holds the lock
+     * @return the lock, which is renewed until you close it
+     * @throws LockLostException if the lock has expired, or was released or broken
+     * @throws IllegalArgumentException if the string is invalid, or the lock was acquired on a quorum
      * @throws UnavailableException if the server is unavailable. You can try again
      */
     public HeldLock resume(String detached) {
@@ -99,25 +133,38 @@ public class Lockfence implements AutoCloseable {
         return held;
     }
 
-    /** The lock as a reentrant {@link java.util.concurrent.locks.Lock}. This takes nothing yet. */
+    /** Returns a reentrant {@link java.util.concurrent.locks.Lock} with a TTL of 30 seconds, without acquiring it. */
     public FencedLock getLock(String name) {
         return getLock(name, LockOptions.defaults());
     }
 
-    /** As {@link #getLock(String)}. The lock's own methods say how long to wait, so {@code maxWait} has no effect. */
+    /**
+     * Returns a reentrant {@link java.util.concurrent.locks.Lock} with these options, without acquiring it.
+     * {@code maxWait} is ignored; to limit the wait, pass a timeout to {@code tryLock}.
+     *
+     * @throws IllegalArgumentException if the options ask for a shared lock or a semaphore
+     */
     public FencedLock getLock(String name, LockOptions options) {
         return new FencedLock(this, localLocks, Names.checked(name), options);
     }
 
-    /** Who holds the lock. Empty if it is free. */
+    /**
+     * Looks up who holds a lock.
+     *
+     * @return a snapshot of the lock, or empty if it is free
+     * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
+     */
     public Optional<LockInfo> info(String name) {
         session.checkUsable();
         return LockInfo.parse(session.driver.call(Request.of("LOCK.INFO", Names.checked(name))));
     }
 
     /**
-     * Ends all waits, gives releases that any thread has begun up to three seconds, and closes the library's own connections.
-     * Locks that are still held are reported as lost. They end with their TTL, because their work may still be running.
+     * Cancels all waits for locks, allows up to three seconds for releases in progress, and closes the library's own
+     * connections. Your Redis client stays open.
+     *
+     * <p>Locks that are still held are reported as lost. They are left to expire rather than released, because the work
+     * that they protect may still be running.
      */
     @Override
     public void close() {

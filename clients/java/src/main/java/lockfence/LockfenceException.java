@@ -1,6 +1,9 @@
 package lockfence;
 
-/** The base of this library's errors. By itself, it is an error that the server sent, such as {@code WRONGTYPE}. */
+/**
+ * The base class of this library's exceptions. It is thrown directly for server errors that have no subclass, such as
+ * {@code WRONGTYPE}.
+ */
 public class LockfenceException extends RuntimeException {
     private static final long serialVersionUID = 1;
 

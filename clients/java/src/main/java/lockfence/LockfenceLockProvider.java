@@ -7,7 +7,12 @@ import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
 
-/** ShedLock's {@code LockProvider}. A lock's name is its job's name, after the prefix and a colon if you give one. */
+/**
+ * A ShedLock {@code LockProvider} that uses lockfence locks. A lock's name is the job's name, or {@code prefix:name} if
+ * you give a prefix.
+ *
+ * <p>ShedLock never waits for a lock, so a job that is due while locking is unavailable is skipped.
+ */
 public final class LockfenceLockProvider implements ExtensibleLockProvider {
     private static final LockOptions FIXED =
             LockOptions.defaults().renewedWhile(() -> false, "its job has run for longer than lockAtMostFor");
@@ -16,12 +21,20 @@ public final class LockfenceLockProvider implements ExtensibleLockProvider {
     private final String prefix;
     private final LockOptions options;
 
-    /** As with ShedLock's own providers, a lock ends after {@code lockAtMostFor}, even if its job still runs. */
+    /**
+     * Creates a provider whose locks expire after {@code lockAtMostFor}, even if the job is still running. ShedLock's
+     * own providers behave the same way.
+     *
+     * @see #renewing(Lockfence)
+     */
     public LockfenceLockProvider(Lockfence locks) {
         this(locks, "", FIXED);
     }
 
-    /** The prefix keeps apart the jobs of applications or environments that share a server. */
+    /**
+     * Creates a provider whose locks are named {@code prefix:name}, and expire after {@code lockAtMostFor}. Use a
+     * prefix to separate applications or environments that share a server.
+     */
     public LockfenceLockProvider(Lockfence locks, String prefix) {
         this(locks, Names.checked(prefix) + ":", FIXED);
     }
@@ -32,19 +45,27 @@ public final class LockfenceLockProvider implements ExtensibleLockProvider {
         this.options = options;
     }
 
-    /** A provider that renews a lock while its job runs. {@code lockAtMostFor} is then the TTL, and can be short. */
+    /**
+     * Creates a provider that renews each lock while its job runs. {@code lockAtMostFor} is then the TTL, so it can be
+     * shorter than the job.
+     */
     public static LockfenceLockProvider renewing(Lockfence locks) {
         return new LockfenceLockProvider(locks, "", LockOptions.defaults());
     }
 
-    /** As {@link #renewing(Lockfence)}, with a prefix. */
+    /** Creates a provider like {@link #renewing(Lockfence)}, whose locks are named {@code prefix:name}. */
     public static LockfenceLockProvider renewing(Lockfence locks, String prefix) {
         return new LockfenceLockProvider(locks, Names.checked(prefix) + ":", LockOptions.defaults());
     }
 
     /**
-     * The lock of the job that runs on this thread, for its token and for fenced writes. A lock that the job takes
-     * itself does not replace it. Outside of a job, this is the thread's latest lock.
+     * Returns the lock of the job that is running on this thread, even if the job has since acquired other locks. Use
+     * it for the fencing token and fenced commands.
+     *
+     * <p>Outside a job, this returns the lock that the thread most recently acquired through a provider and has not
+     * released.
+     *
+     * @throws IllegalStateException if there is no such lock
      */
     public static HeldLock currentLock() {
         return RunningJobs.current()
@@ -52,6 +73,11 @@ public final class LockfenceLockProvider implements ExtensibleLockProvider {
                         new IllegalStateException("this thread runs no job that a LockfenceLockProvider has locked"));
     }
 
+    /**
+     * Makes one attempt to acquire a job's lock, and returns empty if another client holds it.
+     *
+     * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
+     */
     @Override
     public Optional<SimpleLock> lock(LockConfiguration configuration) {
         Optional<HeldLock> held = locks.tryAcquire(

@@ -1,6 +1,6 @@
 package lockfence;
 
-/** A command of a transaction failed, and the commands before it have run. */
+/** Thrown when a command in a transaction fails. The commands before it have run, and are not rolled back. */
 public final class PartlyAppliedException extends LockfenceException {
     private static final long serialVersionUID = 1;
 
@@ -11,7 +11,7 @@ public final class PartlyAppliedException extends LockfenceException {
         this.failedCommand = failedCommand;
     }
 
-    /** The number of the command that failed, from 1. */
+    /** Returns the position of the failed command in the transaction, starting at 1. */
     public int failedCommand() {
         return failedCommand;
     }

@@ -6,7 +6,10 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 
-/** Fences in PostgreSQL: one row for each lock, with the highest token that has been there. */
+/**
+ * Sets up PostgreSQL for {@link HeldLock#fenceSql}. The fence table has one row per lock, which records the highest
+ * token seen so far.
+ */
 public final class SqlFence {
     // IF NOT EXISTS alone fails if two callers create the table at once, and overlooks a table in another schema.
     private static final String CREATE = """
@@ -28,7 +31,10 @@ public final class SqlFence {
 
     private SqlFence() {}
 
-    /** Creates the table {@code lockfence_fences}, unless the connection sees one. */
+    /**
+     * Creates the {@code lockfence_fences} table, unless the connection can already see one. If auto-commit is off, you
+     * must commit afterwards.
+     */
     public static void createTable(Connection connection) throws SQLException {
         try (Statement statement = connection.createStatement()) {
             statement.execute(CREATE);

@@ -4,7 +4,10 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.function.Consumer;
 
-/** Collects the commands of {@link HeldLock#transaction} or {@link Fence#transaction}. Arguments are strings, byte arrays or numbers. */
+/**
+ * Collects the commands for {@link HeldLock#transaction} or {@link Fence#transaction}. Use it only inside the function
+ * that receives it. Arguments are strings, byte arrays or numbers, and calls can be chained.
+ */
 public final class Transaction {
     private final List<List<byte[]>> commands = new ArrayList<>();
     private boolean isSent;
@@ -19,12 +22,12 @@ public final class Transaction {
         return transaction.commands;
     }
 
-    /** Adds a {@code SET}, with its options. */
+    /** Queues a {@code SET} with any of its options, such as {@code "EX", 60}. */
     public Transaction write(String key, Object value, Object... options) {
         return add(Request.encode("SET", key, value), options);
     }
 
-    /** Adds any other data command. */
+    /** Queues any data command, as in {@code call("INCRBY", key, 30)}. */
     public Transaction call(String command, Object... arguments) {
         return add(Request.encode(command), arguments);
     }

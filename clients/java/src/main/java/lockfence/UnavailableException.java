@@ -2,7 +2,10 @@ package lockfence;
 
 import java.util.concurrent.TimeoutException;
 
-/** The server did not answer, or cannot serve the request now. */
+/**
+ * Thrown when the server does not answer, or is temporarily refusing requests. Check {@link #mayHaveRun} before you
+ * retry a write.
+ */
 public final class UnavailableException extends LockfenceException {
     private static final long serialVersionUID = 1;
 
@@ -53,7 +56,7 @@ public final class UnavailableException extends LockfenceException {
         return isOfConnection(failure) && failure.getMessage().contains(" size exceeded: ");
     }
 
-    /** Whether the request may have had its effect. If so, read the data before you repeat a write. */
+    /** Returns whether the request may have run. If so, read the data before you retry a write. */
     public boolean mayHaveRun() {
         return mayHaveRun;
     }

@@ -2,10 +2,10 @@
  * Distributed locks with fencing tokens. Begin with {@link lockfence.LettuceLockfence}, {@link lockfence.JedisLockfence}
  * or {@link lockfence.SpringLockfence}. Each driver has its own entry class, so that you need only one of them.
  *
- * <p>A map of the source, from the top:
+ * <p>For maintainers, the source has these layers:
  *
  * <ul>
- *   <li>For other APIs: {@code FencedLock} with {@code LocalLocks}, {@code LockfenceLockProvider} with
+ *   <li>Adapters: {@code FencedLock} with {@code LocalLocks}, {@code LockfenceLockProvider} with
  *       {@code RunningJobs}, {@code LockfenceLockRegistry}.
  *   <li>API: {@code Lockfence}, {@code LockOptions}, {@code HeldLock}, {@code Transaction}, {@code SqlFence}.
  *   <li>A lock's life: {@code Waiter} and {@code LocalQueues} take it, {@code Renewal} keeps it, {@code Release} gives it
