@@ -19,6 +19,8 @@ REMOVING = [
     "LMOVE @list @done LEFT LEFT; RPUSH @list job",
     "RENAME @text @other; SET @text 2",
     "EXPIRE @text -1; SET @text 2",
+    "PEXPIRE @text 0; SET @text 2",
+    "SET @text 2 xx exat 1; SET @text 3",
     "SET @text 2 PXAT 1; SET @text 3",
     "SDIFFSTORE @text @set @set; SET @text 2",
     "SORT @set LIMIT 5 1 STORE @text; SET @text 2",
@@ -82,7 +84,8 @@ def test_the_target_does_not_begin_it_either(shards, slot):
 def test_other_transactions_run_during_the_migration(shards, slot):
     with shards.migrating(slot.tag):
         assert slot.run("GET @text; SET @text 2; incr @text; EXPIRE @text 3600") == ["1", "OK", 3, 1]
-        assert slot.run("EXPIRE @text 3600; EXPIRE @other 3600") == [1, 1]
+        assert slot.run("SET @text 0 EX 3600 NX; EXPIRE @text 3600; INCR @text") == [None, 1, 4]
+        assert slot.run("LREM @list 1 absent; SREM @set absent") == [0, 0]
         assert slot.run("LPOP @list; RPUSH @done job; DEL @text") == ["job", 2, 1]
 
 

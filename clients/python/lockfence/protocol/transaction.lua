@@ -155,9 +155,18 @@ local function is_migrating(key)
   return string.find(ask('CLUSTER', 'NODES') or '', ' [' .. slot_of(key) .. '-', 1, true)
 end
 
--- Any other command may remove a key. Even HGET does, if it finds that the hash's last field has expired.
-local KEEP_KEYS = ' GET MGET EXISTS TYPE TTL PTTL LLEN LRANGE SCARD SISMEMBER SMEMBERS ZCARD ZRANGE ZSCORE MSET SETEX APPEND' ..
-  ' INCR INCRBY INCRBYFLOAT DECR DECRBY HSET HMSET HINCRBY HINCRBYFLOAT LPUSH RPUSH SADD ZADD ZINCRBY XADD '
+-- Reads of a hash are not listed: they remove it if they find that its last field has expired.
+local KEEP_KEYS = ' GET MGET STRLEN EXISTS TYPE TTL PTTL LINDEX LLEN LRANGE SCARD SISMEMBER SMEMBERS ZCARD ZRANGE ZSCORE' ..
+  ' MSET SETEX PSETEX SETNX SETBIT GETSET APPEND PERSIST INCR INCRBY INCRBYFLOAT DECR DECRBY' ..
+  ' HSET HSETNX HMSET HINCRBY HINCRBYFLOAT LPUSH RPUSH LSET SADD ZADD ZINCRBY PFADD XADD XACK '
+
+local function may_remove_keys(name, words)
+  -- Up to Redis 7.0, a very short expiry can pass while its own command runs.
+  if name == 'PEXPIRE' then return (tonumber(words[3]) or 0) < 1000 end
+  if name == 'EXPIRE' then return (tonumber(words[3]) or 0) < 1 end
+  if name == 'SET' then return string.find(string.upper(table.concat(words, ' ', 4)), '[EP]XAT') end
+  return not string.find(KEEP_KEYS, ' ' .. name .. ' ', 1, true)
+end
 
 -- Returns a key that one command uses after another may have removed it. Every word with the hash tag counts as a key.
 local function key_at_risk(commands)
@@ -167,8 +176,7 @@ local function key_at_risk(commands)
       if (is_flushed or removable[words[index]]) and hash_tag(words[index]) == tag then return words[index] end
     end
     local name = string.upper(words[1])
-    local keeps_keys = string.find(KEEP_KEYS, ' ' .. name .. ' ', 1, true) or (name == 'SET' and #words == 3)
-    if not keeps_keys then
+    if may_remove_keys(name, words) then
       for index = 2, #words do removable[words[index]] = true end
     end
     is_flushed = is_flushed or name == 'FLUSHDB' or name == 'FLUSHALL'
