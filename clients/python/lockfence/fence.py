@@ -41,7 +41,7 @@ class Writer:
     _known_store: tuple[object, Store | None] = (None, None)  # and the client that it belongs to
 
     def write(self, key: Name, value: Value, **options: Any) -> Any:
-        """Set a key, provided that the fencing token is still valid. The write is never sent twice.
+        """Set a key, provided that the fencing token is still valid. The write never runs twice.
 
         The options are those of redis-py's `set()`, such as `ex=60` or `nx=True`.
 

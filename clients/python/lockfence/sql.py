@@ -69,7 +69,7 @@ def advance(connection: object, name: str | bytes, token: int) -> None:
 
     Raises:
         Fenced: The database has seen a newer token. Roll back.
-        LockError: No transaction is open.
+        LockError: The connection is in autocommit mode, outside a transaction.
     """
     complete(_advance_one(connection, name, token))
 

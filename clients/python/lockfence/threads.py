@@ -101,8 +101,8 @@ class _Lockable(Lockable):
                 data, in PostgreSQL or SQLite.
 
         Raises:
-            Fenced: The database has seen a newer token, or the lock is no longer held.
-            LockError: No transaction is open, or this is a shared lock or a semaphore.
+            Fenced: The database has seen a newer token, or the lock is known to be lost or released.
+            LockError: The connection would autocommit, or this is a shared lock or a semaphore.
         """
         complete(self._fence_sql(connection, may_await=False))
 
@@ -155,7 +155,7 @@ class Lock(_Lockable, BaseLock):
                 commands, so choose a time much longer than your work plus any pause.
 
         Raises:
-            Fenced: The data server has seen a newer token, or the lock is no longer held.
+            Fenced: The data server has seen a newer token, or the lock is known to be lost or released.
             LockError: This is a shared lock or a semaphore.
         """
         return complete(self._fence(Fence, redis, name, expiry))
