@@ -76,8 +76,9 @@ func (l *Lock) renewLast(ctx context.Context) error {
 //
 // The only option that applies is [MaxHold], which counts from now. The other settings come from the string.
 //
-// Resume returns [ErrLost] if the lock has expired, or was released or broken. After [ErrUnavailable], you can try
-// again. It also fails if the string is invalid, or the lock was acquired on a quorum.
+// Resume returns [ErrLost] if the lock has expired, or was released or broken. However, a released lock can still be
+// resumed until its [HoldAtLeast] time has passed. Resume also fails if the string is invalid, or the lock was acquired
+// on a quorum. After [ErrUnavailable], you can try again.
 func (l *Lockfence) Resume(ctx context.Context, text string, options ...Option) (*Lock, error) {
 	chosen, err := l.defaults.with(options)
 	if err != nil {

@@ -15,7 +15,8 @@ import (
 // the key does not expire, and [redis.KeepTTL] keeps its current TTL.
 //
 // It returns [ErrFenced] and changes nothing if the server rejects the token, and [ErrReleased] after Release or
-// Detach. If ctx is already done, it sends nothing and returns the context's error and cause.
+// Detach. If the lock was lost first, the write is still sent, and the server decides. If ctx is already done, Write
+// sends nothing and returns the context's error and cause.
 //
 // The library never runs a write twice. After [ErrUnavailable], you can retry if the error also matches [ErrNotRun].
 // Otherwise the write may or may not have run, so read the data first.
