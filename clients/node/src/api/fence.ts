@@ -24,7 +24,7 @@ export class Writer {
   /**
    * Sets a key, provided that the fencing token is still valid.
    *
-   * The write is never sent twice. If the connection breaks or times out, it may or may not have run, so read the data
+   * The write never runs twice. If the connection breaks or times out, it may or may not have run, so read the data
    * before you retry.
    *
    * @param options - Options for `SET`, as in `write('state', 'paid', 'EX', 60)`.
@@ -42,7 +42,7 @@ export class Writer {
    * For example: `call('HSET', 'invoice', 'state', 'paid')`. Also use this for any read that a later write depends on.
    * The client must not have a `keyPrefix`.
    *
-   * The command is never sent twice. If the connection breaks or times out, it may or may not have run, so read the
+   * The command never runs twice. If the connection breaks or times out, it may or may not have run, so read the
    * data before you retry.
    *
    * @throws `Fenced` if the token is no longer valid. The command did not run, and you must stop working.

@@ -37,7 +37,7 @@ export class LockGroup extends Writer {
   /**
    * Protects data on another Redis server, with one fence for each lock in the group.
    *
-   * Commands sent through the result check all of those fences. See {@link Lock.fence} for the arguments and errors.
+   * Commands sent through the result check all of those fences. See {@link Lock.fence} for the errors.
    */
   async fence(redis: Redis, options: Omit<FenceOptions, 'name'> = {}): Promise<Writer> {
     warnOfUnknown(options, ['expiry']);

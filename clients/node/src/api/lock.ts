@@ -84,7 +84,7 @@ export class Lock extends Fence {
    * accepts its token.
    *
    * @throws `LockLost` if you no longer hold the lock.
-   * @throws `NoQuorum` if the renewal was not confirmed, so the lock was not detached.
+   * @throws `NoQuorum` if the renewal was not confirmed. The lock was not detached, and may have been lost.
    */
   detach(): Promise<string> {
     return this.#renewal.detach();
