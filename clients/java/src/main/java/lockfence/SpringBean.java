@@ -4,7 +4,10 @@ import org.springframework.beans.factory.BeanCreationException;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.BeanFactoryAware;
 import org.springframework.beans.factory.BeanNameAware;
+import org.springframework.beans.factory.aot.BeanFactoryInitializationAotContribution;
+import org.springframework.beans.factory.aot.BeanFactoryInitializationAotProcessor;
 import org.springframework.beans.factory.config.BeanDefinition;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.beans.factory.support.RootBeanDefinition;
 import org.springframework.context.Lifecycle;
@@ -67,7 +70,7 @@ final class SpringBean extends Lockfence implements BeanNameAware, BeanFactoryAw
     }
 
     /** A bean of its own. If the Lockfence were a {@link Lifecycle}, Spring would stop its dependents before their phase. */
-    private final class StopListener implements SmartLifecycle {
+    private final class StopListener implements SmartLifecycle, BeanFactoryInitializationAotProcessor {
         /** In a higher phase this bean would stop too soon, and in a lower one Spring would start the factory too soon. */
         @Override
         public int getPhase() {
@@ -95,6 +98,15 @@ final class SpringBean extends Lockfence implements BeanNameAware, BeanFactoryAw
         @Override
         public void stop() {
             driver.prepareForStop();
+        }
+
+        /**
+         * An AOT build cannot generate code for this bean's supplier, but it skips beans that are AOT processors. The
+         * attribute that has the same effect needs Boot 3.4.
+         */
+        @Override
+        public BeanFactoryInitializationAotContribution processAheadOfTime(ConfigurableListableBeanFactory beans) {
+            return null;
         }
     }
 }

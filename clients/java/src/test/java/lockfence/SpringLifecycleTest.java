@@ -15,13 +15,21 @@ import lockfence.kit.Task;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.aop.Advisor;
+import org.springframework.aop.framework.autoproxy.DefaultAdvisorAutoProxyCreator;
+import org.springframework.aop.support.NameMatchMethodPointcutAdvisor;
+import org.springframework.aot.generate.DefaultGenerationContext;
+import org.springframework.aot.generate.InMemoryGeneratedFiles;
+import org.springframework.aot.generate.NameGenerator;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.DependsOn;
 import org.springframework.context.annotation.Lazy;
+import org.springframework.context.aot.ApplicationContextAotGenerator;
 import org.springframework.data.redis.connection.RedisConnectionFactory;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
+import org.springframework.javapoet.ClassName;
 
 /** Spring can create the bean on any thread, during startup or after it. */
 class SpringLifecycleTest extends Scenario {
@@ -68,10 +76,30 @@ class SpringLifecycleTest extends Scenario {
         worker.result();
     }
 
+    @Test
+    void anAotBuildSucceedsIfAnAdvisorNeedsTheBean() throws Exception {
+        var factory = new LettuceConnectionFactory(Server.HOST, server().port());
+        var context = own(new AnnotationConfigApplicationContext());
+        context.register(WithAdvisor.class, DefaultAdvisorAutoProxyCreator.class);
+        context.getBeanFactory().registerSingleton("redis", factory);
+        var names = new NameGenerator(ClassName.get(WithAdvisor.class));
+        var generation = new DefaultGenerationContext(names, new InMemoryGeneratedFiles());
+
+        new ApplicationContextAotGenerator().processAheadOfTime(context, generation);
+        assertTrue(context.getBeanFactory().containsSingleton("locks"), "the build has created the bean");
+    }
+
     static class Eager {
         @Bean
         Lockfence locks(RedisConnectionFactory redis) {
             return SpringLockfence.create(redis);
+        }
+    }
+
+    static class WithAdvisor extends Eager {
+        @Bean
+        Advisor locking(Lockfence locks) {
+            return new NameMatchMethodPointcutAdvisor(Advisor.EMPTY_ADVICE);
         }
     }
 
