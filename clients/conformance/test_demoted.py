@@ -90,12 +90,8 @@ const fence = await lock.fence(data);
 await fence.write('data', 'old');
 console.log('ready');
 await once(process.stdin, 'data');
-try {{
-  await fence.call('APPEND', 'copy', await fence.call('GET', 'data'));
-}} catch (error) {{
-  {recover}
-  await fence.call('APPEND', 'copy', await fence.call('GET', 'data'));
-}}
+const copy = async () => fence.call('APPEND', 'copy', await fence.call('GET', 'data'));
+await {request};
 process.exit();
 """
 
@@ -105,10 +101,10 @@ def test_the_advice_for_node_reconnects(with_module, endpoint, plain, driver):
     """After `READONLY`, a fence reconnects to its address, even on Redis 6.2. Node.js leaves that to your client."""
     page = "clients/node/DRIVERS.md"
     if driver == "ioredis":
-        parts = {"connect": block(page, "js", "reconnectOnError"), "recover": "throw error;"}
+        parts = {"connect": block(page, "js", "reconnectOnError"), "request": "copy()"}
     else:
         client = "const data = await createClient({ url }).connect();"
-        parts = {"connect": client, "recover": block(page, "js", "READONLY", "destroy()")}
+        parts = {"connect": client + block(page, "js", "reconnects"), "request": "reconnecting(copy).catch(copy)"}
     program = NODE_PROGRAM.format(locks=with_module.port, data=endpoint.port, **parts)
     command = ["node", "--input-type=module", "-e", program]
     with subprocess.Popen(command, cwd=ROOT / "clients/node", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as node:
