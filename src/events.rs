@@ -234,12 +234,14 @@ unsafe extern "C" fn cron(
     ctx: *mut raw::RedisModuleCtx,
     _event: raw::RedisModuleEvent,
     _step: u64,
-    _data: *mut c_void,
+    data: *mut c_void,
 ) {
     guard(|| {
-        // SAFETY: the server passes a context.
-        let ctx = unsafe { Ctx::new(ctx) };
-        warnings::check_tokens(clock::now());
+        // SAFETY: the server passes a context, and this event's data.
+        let (ctx, cron) = unsafe { (Ctx::new(ctx), data.cast::<raw::RedisModuleCronLoopV1>().as_ref()) };
+        let (now, hz) = (clock::now(), cron.map_or(1, |cron| cron.hz.max(1).unsigned_abs()));
+        state::with(|state| state.stats.stalls.tick(1000 / u64::from(hz), now.mono));
+        warnings::check_tokens(now);
         aof_permissions::check_default_user(ctx);
         replicas::cron(ctx);
         periodic::cron(ctx);

@@ -41,6 +41,7 @@ unsafe extern "C" fn report(ctx: *mut raw::RedisModuleInfoCtx, for_crash_report:
 fn fields(state: &State) -> Vec<(String, u64)> {
     let (stats, wait, now) = (&state.stats, &state.replica_wait, clock::now());
     let missing = wait.replicas.count(Standing::Missing) as u64;
+    let slow = wait.replicas.lagging(now.mono).filter(|(_, pauses)| pauses.is_slow(now.mono));
     let numbers = [
         ("held_locks", held_locks()),
         ("waiters", state.queues.len() as u64),
@@ -70,6 +71,11 @@ fn fields(state: &State) -> Vec<(String, u64)> {
         ("replies_held", wait.held.len() as u64),
         ("replies_held_total", stats.replies_held),
         ("replies_unconfirmed_total", stats.replies_unconfirmed),
+        ("replica_pauses_total", wait.pauses),
+        ("replica_pause_ms_total", wait.paused_ms(now.mono)),
+        ("slow_replicas", slow.count() as u64),
+        ("stalls_total", stats.stalls.total()),
+        ("stalling", stats.stalls.streak().is_slow(now.mono).into()),
     ];
     let numbers = numbers.into_iter().map(|(name, value)| (name.to_owned(), value));
     numbers.chain(histogram("wait_ms", &stats.waits)).chain(histogram("hold_ms", &stats.holds)).collect()
@@ -89,7 +95,16 @@ fn replica_texts(state: &State) -> Vec<(String, String)> {
         };
         (format!("replica{index}"), format!("addr={address},state={standing}"))
     });
-    std::iter::once(("replica_wait_state".to_owned(), summary.to_owned())).chain(replicas).collect()
+    // These are separate fields, because released tools expect `state` to end its line.
+    let now = clock::now().mono;
+    let lagging = state.replica_wait.replicas.lagging(now).enumerate().map(|(index, (address, streak))| {
+        let (pauses, slow) = (streak.delays(now), u8::from(streak.is_slow(now)));
+        (format!("lagging_replica{index}"), format!("addr={address},pauses={pauses},slow={slow}"))
+    });
+    std::iter::once(("replica_wait_state".to_owned(), summary.to_owned()))
+        .chain(replicas)
+        .chain(lagging)
+        .collect()
 }
 
 fn histogram(name: &str, histogram: &Histogram) -> impl Iterator<Item = (String, u64)> {

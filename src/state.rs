@@ -18,6 +18,7 @@ use lockfence_core::limits;
 use lockfence_core::lock::Lock;
 use lockfence_core::queue::Outcome;
 use lockfence_core::replicas::{HeldReplies, Pause, Replicas, Window};
+use lockfence_core::slowness::Stalls;
 use lockfence_core::token::Issuer;
 use lockfence_core::wait_queues::{DbKey, WaitQueues};
 use once_cell::sync::Lazy;
@@ -74,6 +75,7 @@ pub(crate) struct Stats {
     pub(crate) queue_full: u64,
     pub(crate) replies_held: u64,
     pub(crate) replies_unconfirmed: u64,
+    pub(crate) stalls: Stalls,
     pub(crate) waits: Histogram,
     pub(crate) holds: Histogram,
 }
@@ -159,6 +161,9 @@ pub(crate) struct ReplicaWait {
     /// Why locks have stopped, and since when.
     pub(crate) pause: Option<(Pause, Instant)>,
     pub(crate) is_pause_logged: bool,
+    /// The number of pauses that were logged, and the total length of those that have ended.
+    pub(crate) pauses: u64,
+    pub(crate) ended_pauses_ms: u64,
     pub(crate) held: HeldReplies<Held>,
     pub(crate) window: Window,
     /// Clients that stay blocked until the server has closed them.
@@ -172,6 +177,12 @@ pub(crate) struct ReplicaWait {
 }
 
 impl ReplicaWait {
+    /// The total length of all pauses, including the current one.
+    pub(crate) fn paused_ms(&self, now: Instant) -> u64 {
+        let current = self.pause.as_ref().filter(|_| self.is_pause_logged);
+        self.ended_pauses_ms + current.map_or(0, |(_, since)| now.since_ms(*since))
+    }
+
     /// Whether there is work for the end of this turn.
     pub(crate) fn has_work(&self) -> bool {
         self.is_report_due

@@ -193,6 +193,7 @@ fn begin(replicas: fn(bool) -> Replicas) {
         let wait = &mut state.replica_wait;
         (wait.is_on, wait.replicas) = (is_on, replicas);
         wait.window = Window::default();
+        wait.ended_pauses_ms = wait.paused_ms(now);
         wait.pause = is_on.then_some((Pause::Starting(0), now));
         wait.is_pause_logged = false;
         wait.renamed.filter(|_| is_on)
@@ -272,6 +273,7 @@ fn note_pause(state: &mut State, now: Instant) -> Option<(Level, String)> {
     let since = before.as_ref().map_or(now, |(_, since)| *since);
     let Some(pause) = wait.replicas.pause() else {
         return std::mem::take(&mut wait.is_pause_logged).then(|| {
+            wait.ended_pauses_ms += now.since_ms(since);
             let counted = wait.replicas.iter().filter(|(_, standing)| *standing == Standing::Counted);
             let names: Vec<String> = counted.map(|(address, _)| address.to_string()).collect();
             let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
@@ -281,6 +283,7 @@ fn note_pause(state: &mut State, now: Instant) -> Option<(Level, String)> {
             )
         });
     };
+    wait.pauses += u64::from(!wait.is_pause_logged);
     let is_news = !wait.is_pause_logged || before.is_none_or(|(before, _)| before != pause);
     let line = is_news.then(|| (Level::Warning, format!("locks stop: {pause}")));
     (wait.pause, wait.is_pause_logged) = (Some((pause, since)), true);

@@ -123,6 +123,33 @@ server_tests! {
         assert_eq!(owner(&mut group.primary.connect(), "queued").as_deref(), Some("next"), "it stays its owner's");
     }
 
+    fn info_adds_up_the_pauses_and_names_their_cause(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let read = |name| stat(&group.primary, name);
+        let ends: [&dyn Fn(); 2] = [&|| group.links[0].pass(), &|| group.primary.config_set(SETTING, "0")];
+        for (end, state) in ends.into_iter().zip(["ok", "off"]) {
+            let (pauses, total_ms) = (read("replica_pauses_total"), read("replica_pause_ms_total"));
+            group.links[0].refuse();
+            let paused_ms = wait_until("a pause", SOON, || read("replica_pause_ms"), |ms| *ms > 100);
+            assert!(read("replica_pauses_total") > pauses);
+            assert!(read("replica_pause_ms_total") >= total_ms + paused_ms);
+            let cause = &group.primary.info("lockfence")["lockfence_lagging_replica0"];
+            assert!(cause.starts_with(&format!("addr=127.0.0.1:{},pauses=", group.replicas[0].port())), "{cause}");
+            assert_eq!(read("slow_replicas"), 0);
+            end();
+            wait_state(&group.primary, state);
+            assert!(read("replica_pause_ms_total") >= total_ms + paused_ms);
+        }
+    }
+
+    fn info_counts_a_stall(kind: ServerKind) {
+        let server = Server::start(kind);
+        cmd!(server.connect(), "BLPOP", "until the cron has run", "0.2").nil();
+        cmd!(server.connect(), "DEBUG", "SLEEP", "1.2").ok();
+        wait_until("the stall", SOON, || stat(&server, "stalls_total"), |stalls| *stalls > 0);
+        assert_eq!(stat(&server, "stalling"), 0);
+    }
+
     fn a_pause_refuses_and_changes_nothing_but_waiters_keep_their_places(kind: ServerKind) {
         let group = Group::start(kind, 2, FOREVER_MS);
         let mut conn = group.primary.connect();
