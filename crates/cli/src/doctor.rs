@@ -1,35 +1,45 @@
 //! `lockfence doctor`
 
 mod checks;
+mod commands;
 mod data;
 mod durability;
 mod elections;
 mod empty_shards;
 mod failover;
 mod hosts;
+mod late;
 mod moved;
 mod remark;
 mod replicas;
 mod rights;
 mod risk;
 mod setup;
+mod slow;
 mod valkey;
 
 use std::collections::BTreeSet;
 
-use lockfence_client::admin::Admin;
 use serde_json::{Value, json};
 
 use self::checks::VERSION;
 use self::remark::{Remark, Verdict};
 use self::setup::{Server, Setup};
+use crate::args::Servers;
 use crate::failure::{FINDINGS, Failure};
 use crate::json;
 use crate::terminal::{Terminal, Tone};
 use crate::text::{self, one_line};
 
-pub(crate) async fn run(admin: &Admin, as_json: bool) -> Result<u8, Failure> {
-    let all_nodes = admin.inspect_fully().await;
+pub(crate) async fn run(options: &Servers, as_json: bool) -> Result<u8, Failure> {
+    let mut admin = options.admin()?;
+    let first_attempt = admin.inspect_fully().await;
+    let all_nodes = if options.node_timeout.is_none() && first_attempt.iter().any(late::has_timeout) {
+        admin = admin.within(late::PATIENCE);
+        admin.inspect_fully().await
+    } else {
+        first_attempt.clone()
+    };
     let nodes = empty_shards::left_out(&all_nodes);
     let (whole, mut setup) = (Setup::of(&all_nodes), Setup::of(&nodes));
     // Several nodes may lead to one server.
@@ -48,6 +58,9 @@ pub(crate) async fn run(admin: &Admin, as_json: bool) -> Result<u8, Failure> {
     remarks.extend(grave);
     let risk = risk::sentence(&setup, &remarks);
     remarks.extend(harmless);
+    for (first, second) in first_attempt.iter().zip(&nodes) {
+        remarks.extend(checks::late_answers(first, second, &remarks));
+    }
     let [findings, notes, not_checked] = [Verdict::Finding, Verdict::Note, Verdict::NotChecked]
         .map(|verdict| Vec::from_iter(remarks.iter().filter(|remark| remark.problem.verdict == verdict)));
     if as_json {

@@ -207,7 +207,7 @@ const HINTS: &[(&str, &str)] = &[
     ),
     ("CertificateRequired", "the server wants a client certificate: use --tls-cert and --tls-key"),
     ("names no servers", "for a single server use redis://"),
-    ("no connection within", "check the address; rediss:// uses TLS, redis:// does not"),
+    ("no connection within", CHECK_ADDRESS),
     ("onnection reset", CLOSED),
     ("roken pipe", CLOSED),
     ("end of file", CLOSED),
@@ -224,6 +224,7 @@ pub(crate) const NAME_SENTINELS: &str =
 pub(crate) const USE_A_SHELL: &str = "for a shell command, write -- sh -c 'COMMAND'";
 pub(crate) const RENAMED: &str =
     "the command is renamed or disabled: check this in the server's configuration";
+pub(crate) const CHECK_ADDRESS: &str = "check the address; rediss:// uses TLS, redis:// does not";
 const CHECK_LOGIN: &str = "check user and password, and percent-encode the password";
 const SENTINEL_LOGIN: &str = "the sentinels have a login of their own: end the address with \
      ?sentinel_password=password, or ?sentinel_user=user&sentinel_password=password; \

@@ -71,7 +71,7 @@ async fn start() -> Result<u8, Failure> {
         Command::Info(args) => with_admin(&servers, async |admin| show::info(admin, &args).await).await,
         Command::Break(args) => with_admin(&servers, async |admin| break_lock::run(admin, &args).await).await,
         Command::Log(args) => with_admin(&servers, async |admin| log::run(admin, &args).await).await,
-        Command::Doctor { json } => doctor::run(&servers.admin()?, json).await,
+        Command::Doctor { json } => doctor::run(&servers, json).await,
         Command::Completions { shell } => manual::completions(shell),
         Command::Man(args) => manual::man(&args),
     }

@@ -7,7 +7,7 @@ use lockfence_client::admin::{AtNode, Inspected, NoAnswer};
 
 use super::remark::{Problem, Remark, Verdict, finding, note, shown};
 use super::setup::{Server, Setup};
-use super::{data, durability, elections, failover, moved, replicas, rights, valkey};
+use super::{data, durability, elections, failover, late, moved, replicas, rights, slow, valkey};
 use crate::failure;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -99,6 +99,8 @@ pub(super) fn all<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) ->
     // Several nodes may lead to one server, and several checks of one name may lack the same permission.
     let mut seen = BTreeSet::new();
     for server in &setup.servers {
+        let slow = slow::remarks(server, setup).into_iter();
+        remarks.extend(slow.filter(|one| seen.insert((one.server, one.check, one.problem.remedy.clone()))));
         let checks = checks_for(server);
         let problems = checks.iter().filter_map(|&(check, run)| Some((check, run(server, setup).err()?)));
         let of_users = rights::problems(server).into_iter().map(|problem| (RIGHTS, problem));
@@ -110,6 +112,22 @@ pub(super) fn all<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) ->
         }
     }
     remarks
+}
+
+/// The servers that answered only the second attempt, unless `known` already names a slow server of their node.
+pub(super) fn late_answers<'a>(
+    first: &'a AtNode<Vec<Inspected>>,
+    second: &'a AtNode<Vec<Inspected>>,
+    known: &[Remark],
+) -> Vec<Remark<'a>> {
+    let is_of_node =
+        |remark: &Remark| second.answer.iter().flatten().any(|server| server.address == remark.server);
+    let mut findings = known.iter().filter(|remark| remark.problem.verdict == Verdict::Finding);
+    if findings.any(|remark| remark.check == slow::SLOW && is_of_node(remark)) {
+        return Vec::new();
+    }
+    let problems = late::problems(first, second).into_iter();
+    problems.map(|(server, problem)| Remark { server, check: CONNECTION, problem }).collect()
 }
 
 fn checks_for(server: &Server) -> &'static [(&'static str, Check)] {
@@ -145,7 +163,10 @@ fn of_addresses<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) -> V
 }
 
 fn silent<'a>(server: &'a str, why: &NoAnswer, verdict: Verdict) -> Remark<'a> {
-    let remedy = failure::hint(&why.cause).unwrap_or("check the address, and that the server runs").into();
+    let remedy = match failure::hint(&why.cause) {
+        None | Some(failure::CHECK_ADDRESS) if late::is_timeout(why) => late::NO_ANSWER.into(),
+        hint => hint.unwrap_or("check the address, and that the server is running").into(),
+    };
     Remark { server, check: CONNECTION, problem: Problem { verdict, message: why.cause.clone(), remedy } }
 }
 
@@ -156,12 +177,12 @@ fn sentinel(_: &Server, _: &Setup) -> Result<(), Problem> {
 fn too_old(server: &Server, _: &Setup) -> Result<(), Problem> {
     finding(
         format!("Redis {} is too old for the lockfence module", server.info("redis_version")?),
-        "upgrade the server to Redis 7 or later, or Valkey, before you load the module; this version does not start with it",
+        "upgrade the server to Redis 7 or later, or Valkey, before you load the module. Older servers fail to start with the module",
     )
 }
 
 fn module(server: &Server, _: &Setup) -> Result<(), Problem> {
-    const LOAD: &str = "add loadmodule with the path of liblockfence.so to the server's configuration, stop the server with SHUTDOWN SAVE, and start it; with replicas, follow \"Add the module to a live server\" in operations.md instead";
+    const LOAD: &str = "add loadmodule with the path of liblockfence.so to the server's configuration, stop the server with SHUTDOWN SAVE, and start it. If the server has replicas, follow \"Add the module to a live server\" in operations.md instead";
     if server.report.has_module {
         return Ok(());
     }
@@ -178,8 +199,7 @@ fn module(server: &Server, _: &Setup) -> Result<(), Problem> {
 }
 
 fn version(server: &Server, _: &Setup) -> Result<(), Problem> {
-    const REMEDY: &str =
-        "install the same version everywhere; upgrading.md says how to restart without losing locks";
+    const REMEDY: &str = "install the same version of the module and the CLI everywhere. See upgrading.md for how to restart without losing locks";
     if !server.report.has_module {
         return Ok(());
     }
@@ -195,7 +215,7 @@ fn role(server: &Server, _: &Setup) -> Result<(), Problem> {
     }
     finding(
         "this is a replica, and grants no locks",
-        "name its primary; a quorum needs independent primaries",
+        "use its primary's address instead. In a quorum, every server must be an independent primary",
     )
 }
 
@@ -222,7 +242,7 @@ fn aof(server: &Server, _: &Setup) -> Result<(), Problem> {
     }
     finding(
         "its next start may lose locks and writes: it replays transactions of its AOF as the user default, which lacks rights",
-        "first give administrators, clients, replicas and sentinels their own users, as permissions.md says; then configure, with ACL SETUSER and in the file that has the users: user default off ~* &* +@all",
+        "first give administrators, clients, replicas and sentinels their own users, as described in permissions.md. Then apply this rule with ACL SETUSER, and save it in redis.conf or your ACL file: user default off ~* &* +@all",
     )
 }
 
@@ -233,7 +253,10 @@ fn duplicate(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let id = server.info("run_id")?;
     let mut earlier = setup.servers.iter().filter(|other| other.node < server.node && !other.is_replica());
     let Some(same) = earlier.find(|other| other.info("run_id").ok() == Some(id)) else { return Ok(()) };
-    finding(format!("this is the same server as {}", same.address), "name each server of the quorum once")
+    finding(
+        format!("this is the same server as {}", same.address),
+        "remove one of these two addresses: a quorum must list each server only once",
+    )
 }
 
 fn clock(server: &Server, setup: &Setup) -> Result<(), Problem> {
@@ -285,7 +308,7 @@ fn tokens(server: &Server, setup: &Setup) -> Result<(), Problem> {
         if setup.is_quorum { "it cannot count in a quorum" } else { "MIGRATE cannot move its locks" };
     finding(
         format!("its tokens are {} ahead of its clock, so {effect}", shown(ahead_ms)),
-        "wait for that time; unless several failovers caused this, correct the clock first. See \"Tokens are far ahead of the clock\" in operations.md",
+        "correct the server's clock if it is wrong, and wait for the clock to catch up with the tokens. See \"Tokens are far ahead of the clock\" in operations.md",
     )
 }
 

@@ -25,7 +25,7 @@ pub(super) fn databases(server: &Server, setup: &Setup) -> Result<(), Problem> {
         format!(
             "it has {own} of its primary's {theirs} databases, so it puts writes to the others into a wrong one"
         ),
-        "raise databases in this replica's redis.conf, or cluster-databases in a cluster, and restart it as \"Restart the servers\" in maintenance.md says",
+        "raise databases in this replica's redis.conf (cluster-databases in a cluster) to match its primary, and restart the replica. See \"Restart the servers\" in maintenance.md",
     )
 }
 
@@ -45,7 +45,7 @@ pub(super) fn refused_commands(server: &Server, _: &Setup) -> Result<(), Problem
     }
     note(
         "it has refused commands of its primary or its AOF since its start, so it may lack writes",
-        "correct the cause that its log names; then, while its primary runs, stop this replica, move its RDB file and AOF folder away, and start it as a replica",
+        "find the cause in the replica's log, and fix it. Then force a full sync while the primary is running: stop this replica, move its RDB file and AOF directory away, and start it as a replica",
     )
 }
 
@@ -60,6 +60,6 @@ pub(super) fn unwritten_aof(server: &Server, setup: &Setup) -> Result<(), Proble
     }
     note(
         "it has not finished rewriting its AOF; if this follows a full sync or turns the AOF on, a crash loses writes",
-        "wait for the rewrite, and stop no server meanwhile; if the rewrite fails, the server's log says why",
+        "wait for the rewrite to finish before you stop any server. If the rewrite fails, the server's log says why",
     )
 }

@@ -53,9 +53,10 @@ pub(super) fn held_leases(server: &Server, setup: &Setup) -> Result<(), Problem>
         );
     }
     match setup.locks.get(server.node).map(|node| &node.answer) {
-        Some(Err(why)) => {
-            Err(refused(why, "allow +scan +lock.info, to compare the quarantine with the held leases"))
-        }
+        Some(Err(why)) => Err(refused(
+            why,
+            "allow +scan +lock.info for this user, so that doctor can compare the quarantine with the held leases",
+        )),
         _ => Ok(()),
     }
 }

@@ -1,5 +1,6 @@
 //! The checks of how sentinels and clusters choose a primary: a wrong setup chooses one that lacks writes, or takes minutes.
 
+use super::commands::set_on_sentinels;
 use super::remark::{Problem, finding, not_checked, note, shown};
 use super::setup::{Server, Setup};
 use super::valkey;
@@ -19,7 +20,7 @@ pub(super) fn quorum(server: &Server, setup: &Setup) -> Result<(), Problem> {
             format!(
                 "the sentinel {sentinel} has a quorum of 1, so it can promote a replica that lacks writes"
             ),
-            "send SENTINEL SET name quorum 2 to each sentinel, with the name that it monitors",
+            set_on_sentinels(server, "quorum 2"),
         );
     }
     // A sentinel that is down has its own note.
@@ -27,7 +28,7 @@ pub(super) fn quorum(server: &Server, setup: &Setup) -> Result<(), Problem> {
         if let Err(why) = quorum {
             return Err(not_checked(
                 format!("the quorum of the sentinel {sentinel} is unknown: {why}"),
-                "allow +sentinel|master for the user at the sentinels, and run doctor where it reaches all of them",
+                "allow +sentinel|master for this user on each sentinel, and run doctor on a host that can reach every sentinel",
             ));
         }
     }
@@ -41,9 +42,9 @@ pub(super) fn timeout(server: &Server, _: &Setup) -> Result<(), Problem> {
     let timeouts =
         known.details.iter().filter_map(|(sentinel, details)| Some((details.failover_timeout_ms?, sentinel)));
     let remedy = if known.details.iter().any(|(_, details)| valkey::needs_short_election(server, details)) {
-        "send SENTINEL SET name failover-timeout 7000 to each sentinel, with the name that it monitors"
+        set_on_sentinels(server, "failover-timeout 7000")
     } else {
-        "send SENTINEL SET name failover-timeout 10000 to each sentinel, with the name that it monitors"
+        set_on_sentinels(server, "failover-timeout 10000")
     };
     match timeouts.max() {
         Some((ms, sentinel)) if can_tie && ms > FAILOVER_TIMEOUT_MS => note(

@@ -1,8 +1,10 @@
 //! The checks of `lockfence.replica-wait-ms`: the conditions under which a failover loses nothing, and what stops locks.
 
+use super::commands::reset_sentinels;
 use super::hosts::is_same_host;
 use super::remark::{Problem, finding, not_checked, note, refused};
 use super::setup::{Server, Setup};
+use super::slow;
 
 /// How long a missing replica must count under Sentinel: it may have been promoted, and the primary learns that late.
 const SENTINEL_WAIT_MS: i64 = 15_000;
@@ -10,7 +12,7 @@ const SENTINEL_WAIT_MS: i64 = 15_000;
 pub(super) fn setting(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let remedy = advice(
         setup,
-        "set lockfence.replica-wait-ms on every server, with CONFIG SET and in redis.conf; replicas.md has its value and its conditions",
+        "set lockfence.replica-wait-ms on every server, with CONFIG SET and in redis.conf. See \"Turn it on\" in replicas.md for the value and the other required settings",
     );
     if server.replica_wait_ms() > 0 || !server.report.has_module || server.report.info.is_err() {
         Ok(())
@@ -39,7 +41,7 @@ pub(super) fn time(server: &Server, setup: &Setup) -> Result<(), Problem> {
     }
     finding(
         format!(
-            "lockfence.replica-wait-ms is {wait}, but a failover can lose writes below {least} ({reason})"
+            "lockfence.replica-wait-ms is {wait}, but must be at least {least} ({reason}), or a failover can lose writes"
         ),
         advice(setup, "raise lockfence.replica-wait-ms on every server, with CONFIG SET and in redis.conf"),
     )
@@ -50,7 +52,7 @@ fn advice(setup: &Setup, if_all_know_it: &'static str) -> &'static str {
     if setup.has_server_without_replica_wait() {
         "upgrade the module on every server, and only then set lockfence.replica-wait-ms; see upgrading.md"
     } else if setup.has_unseen_server() {
-        "check that every server has the module 1.1 or later, and only then set lockfence.replica-wait-ms; replicas.md has its value"
+        "check that every server has the module 1.1 or later, and only then set lockfence.replica-wait-ms. See \"Turn it on\" in replicas.md for the value"
     } else {
         if_all_know_it
     }
@@ -65,7 +67,10 @@ pub(super) fn three_servers(server: &Server, setup: &Setup) -> Result<(), Proble
         format!(
             "with Sentinel, lockfence.replica-wait-ms needs exactly three servers, and this setup has {servers}"
         ),
-        "run one primary and two replicas; add only empty servers, because a replica drops its own data; after you stop a replica for good, send SENTINEL RESET to each sentinel, 30 s apart",
+        format!(
+            "run one primary and two replicas. Add only empty servers, because a new replica discards its own data. After you remove a replica, {}",
+            reset_sentinels(server)
+        ),
     )
 }
 
@@ -78,13 +83,12 @@ pub(super) fn known_replicas(server: &Server, setup: &Setup) -> Result<(), Probl
     }
     finding(
         format!("its sentinels know {} of its 2 replicas, and cannot promote any other", known.replicas),
-        "if the replicas announce host names, send SENTINEL CONFIG SET resolve-hostnames yes to each sentinel; a new replica is known within 10 s",
+        "if the replicas announce host names, send SENTINEL CONFIG SET resolve-hostnames yes to each sentinel. Sentinels take up to 10 s to discover a new replica",
     )
 }
 
 /// A majority of the sentinels must be unable to promote one replica while the other replica still serves the primary.
 pub(super) fn sentinels(server: &Server, setup: &Setup) -> Result<(), Problem> {
-    const REMEDY: &str = "run one sentinel on each server's host and no others; after you remove one, send SENTINEL RESET to the rest, 30 s apart";
     if server.is_replica() || server.is_in_cluster() || !setup.waits_for_replicas(server) {
         return Ok(());
     }
@@ -93,18 +97,23 @@ pub(super) fn sentinels(server: &Server, setup: &Setup) -> Result<(), Problem> {
         Some(Err(why)) => {
             return Err(refused(
                 why,
-                "allow +sentinel|master +sentinel|sentinels +sentinel|replicas for the user at the sentinels",
+                "allow +sentinel|master +sentinel|sentinels +sentinel|replicas for this user on each sentinel",
             ));
         }
         None if server.report.has_sentinel == Ok(false) => return Ok(()),
         None => {
-            let remedy = "if it has sentinels, name them: redis+sentinel://host,host/name";
+            let remedy =
+                "if you use Sentinel, run doctor with the sentinels' URL: redis+sentinel://host,host/name";
             return Err(not_checked("this address names no sentinels", remedy));
         }
     };
+    let remedy = format!(
+        "run one sentinel on each server's host, and none elsewhere. After you remove a sentinel, {}",
+        reset_sentinels(server)
+    );
     for address in server.replicas.iter().chain([&server.address]) {
         let Some(index) = unmatched.iter().position(|sentinel| is_same_host(sentinel, address)) else {
-            return finding(format!("{address} has no sentinel of its own on its host"), REMEDY);
+            return finding(format!("{address} has no sentinel of its own on its host"), remedy);
         };
         unmatched.swap_remove(index);
     }
@@ -114,11 +123,11 @@ pub(super) fn sentinels(server: &Server, setup: &Setup) -> Result<(), Problem> {
             let sentinels = unmatched.len() + server.replicas.len() + 1;
             finding(
                 format!("there are {sentinels} sentinels for {} servers", server.replica_count() + 1),
-                REMEDY,
+                remedy,
             )
         }
         0 => Ok(()),
-        _ => Err(not_checked("a replica is not connected", "start that replica, and run doctor again")),
+        _ => Err(not_checked("a replica is not connected", "run doctor again when that replica is back")),
     }
 }
 
@@ -174,7 +183,7 @@ pub(super) fn commands(server: &Server, setup: &Setup) -> Result<(), Problem> {
             "lockfence.replica-wait-ms needs {}, which this server has renamed or disabled",
             lacking.join(" and ")
         ),
-        "remove that rename-command line, and restart the server as \"Restart the servers\" in maintenance.md says; use ACLs to keep clients from a command",
+        "remove that rename-command line, and restart the server (see \"Restart the servers\" in maintenance.md). To deny a command to clients, use ACLs instead",
     )
 }
 
@@ -185,7 +194,7 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
     if server.replica_count() == 0 && !server.is_in_cluster() {
         return finding(
             "it has lockfence.replica-wait-ms but no replica, and so grants no locks",
-            "first check that no other server has become the primary or has newer data; only then connect its replicas, which drop their own data, or set lockfence.replica-wait-ms 0 with CONFIG SET and in redis.conf",
+            "first check that no other server has become the primary or has newer data; only then connect its replicas, which discard their own data. To run without replicas, make the same check and set lockfence.replica-wait-ms 0 with CONFIG SET and in redis.conf",
         );
     }
     if server.info("lockfence_replica_wait_state")? != "paused" {
@@ -193,9 +202,10 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
     }
     let missing: Vec<&str> = server.replicas_in_state("missing").collect();
     let cause = if missing.is_empty() { "its replicas".to_owned() } else { missing.join(" and ") };
+    let usual = "start the replica if it is down. If it is running, it may be lagging or may have been promoted: see \"The server answers NOREPLICAS\" in operations.md";
     finding(
         format!("it grants no locks now, because it waits for {cause}"),
-        "start the replica if it is down; if it runs, it may have been promoted: see \"The server answers NOREPLICAS\" in operations.md",
+        missing.first().map_or(usual, |replica| slow::remedy_or(server, replica, usual)),
     )
 }
 

@@ -20,7 +20,7 @@ pub(super) fn replica(primary: &Server, setup: &Setup) -> Result<(), Problem> {
                     "its replica {} was moved from another shard, and can be elected without this shard's data",
                     replica.address
                 ),
-                "set cluster-replica-no-failover yes with CONFIG SET on that replica, until it has caught up and this primary counts it",
+                "set cluster-replica-no-failover yes with CONFIG SET on that replica. Set it back to no when this primary's INFO lockfence lists the replica as counted",
             );
         }
     }

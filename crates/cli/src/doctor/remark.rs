@@ -28,11 +28,14 @@ pub(super) enum Verdict {
     NotChecked,
 }
 
-pub(super) fn finding(message: impl Into<String>, remedy: &'static str) -> Result<(), Problem> {
+pub(super) fn finding(
+    message: impl Into<String>,
+    remedy: impl Into<Cow<'static, str>>,
+) -> Result<(), Problem> {
     Err(Problem { verdict: Verdict::Finding, message: message.into(), remedy: remedy.into() })
 }
 
-pub(super) fn note(message: impl Into<String>, remedy: &'static str) -> Result<(), Problem> {
+pub(super) fn note(message: impl Into<String>, remedy: impl Into<Cow<'static, str>>) -> Result<(), Problem> {
     Err(Problem { verdict: Verdict::Note, message: message.into(), remedy: remedy.into() })
 }
 

@@ -6,13 +6,15 @@ use std::collections::BTreeSet;
 
 use lockfence_client::admin::Listed;
 
+use super::commands::reset_sentinels;
 use super::hosts::is_same_server;
 use super::remark::{Problem, note, refused};
 use super::setup::{Server, Setup};
+use super::slow;
 
-const AT_SENTINELS: &str = "start that replica, and check that it follows this primary; if it is gone for good, send SENTINEL RESET to each sentinel, 30 s apart";
-const IN_CLUSTER: &str =
-    "start that replica; if it is stopped for good, send CLUSTER FORGET with its id to each node";
+const START: &str =
+    "start that replica once its host is healthy, and check that it replicates from this primary";
+const IN_CLUSTER: &str = "start that replica once its host is healthy. If you have stopped it permanently, send CLUSTER FORGET <node-id> to each node";
 
 /// Replicas that are listed, but are not connected or are marked as down.
 pub(super) fn absent(server: &Server, _: &Setup) -> Result<(), Problem> {
@@ -20,8 +22,9 @@ pub(super) fn absent(server: &Server, _: &Setup) -> Result<(), Problem> {
     server.info("connected_slaves")?;
     let links = server.links();
     if let Some(Ok(sentinels)) = server.sentinels {
+        let remedy = format!("{START}. If you have removed it permanently, {}", reset_sentinels(server));
         for (sentinel, listed) in &sentinels.lists {
-            compare(&format!("the sentinel {sentinel}"), listed, &links, AT_SENTINELS)?;
+            compare(&format!("the sentinel {sentinel}"), listed, &links, &remedy)?;
         }
     }
     if let Some(cluster) = server.cluster {
@@ -29,14 +32,20 @@ pub(super) fn absent(server: &Server, _: &Setup) -> Result<(), Problem> {
         compare("the cluster", &cluster.replicas, &links, IN_CLUSTER)?;
     }
     match server.replicas_in_state("missing").find(|missing| !links.iter().any(|link| link == missing)) {
-        Some(missing) => note(format!("its replica {missing} is not connected"), "start that replica"),
+        Some(missing) => note(
+            format!("its replica {missing} is not connected"),
+            "start that replica once its host is healthy",
+        ),
         None => Ok(()),
     }
 }
 
-fn compare(source: &str, listed: &[Listed], links: &[String], remedy: &'static str) -> Result<(), Problem> {
+fn compare(source: &str, listed: &[Listed], links: &[String], remedy: &str) -> Result<(), Problem> {
     if let Some(down) = listed.iter().find(|replica| replica.is_down) {
-        return note(format!("{source} lists the replica {}, which is down", down.address), remedy);
+        return note(
+            format!("{source} lists the replica {}, which is down", down.address),
+            remedy.to_owned(),
+        );
     }
     // Behind a NAT, no address matches its link. Then only the numbers show that one of them is absent.
     let suspects = listed.iter().filter(|replica| replica.is_unreached || listed.len() > links.len());
@@ -46,7 +55,10 @@ fn compare(source: &str, listed: &[Listed], links: &[String], remedy: &'static s
     if absent.is_empty() {
         return Ok(());
     }
-    note(format!("{source} lists the replica {}, which is not connected", absent.join(" or ")), remedy)
+    note(
+        format!("{source} lists the replica {}, which is not connected", absent.join(" or ")),
+        remedy.to_owned(),
+    )
 }
 
 /// Replicas that are connected, but sync or lag.
@@ -67,7 +79,7 @@ pub(super) fn behind(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let Some(first) = behind.first() else { return Ok(()) };
     note(
         format!("its replica {first} is connected, but has not caught up"),
-        "wait until it has caught up, and stop no other server meanwhile",
+        slow::remedy_or(server, first, "wait until it has caught up before you stop any other server"),
     )
 }
 
@@ -83,13 +95,13 @@ pub(super) fn unlisted(server: &Server, setup: &Setup) -> Result<(), Problem> {
     {
         return note(
             format!("the sentinel {sentinel} lists {} of its {connected} replicas", listed.len()),
-            "wait 10 s; if the replicas announce host names, send SENTINEL CONFIG SET resolve-hostnames yes to each sentinel",
+            "wait 10 s for the sentinel to discover new replicas. If the replicas announce host names, send SENTINEL CONFIG SET resolve-hostnames yes to each sentinel",
         );
     }
     match server.cluster {
         Some(Ok(cluster)) if cluster.replicas.len() < connected => note(
             format!("the cluster lists {} of its {connected} replicas", cluster.replicas.len()),
-            "wait until CLUSTER NODES lists a new replica; stop a replica that the cluster has forgotten",
+            "if the replica is new, wait until CLUSTER NODES lists it. Always stop a replica that the cluster has forgotten",
         ),
         _ => Ok(()),
     }
@@ -102,7 +114,7 @@ pub(super) fn others_down(server: &Server, setup: &Setup) -> Result<(), Problem>
     {
         return note(
             format!("the sentinel {down} is down, but still counts when the sentinels vote"),
-            "start that sentinel; if it is gone for good, send SENTINEL RESET to the others, 30 s apart",
+            format!("start that sentinel. If you have removed it permanently, {}", reset_sentinels(server)),
         );
     }
     if let Some(Ok(cluster)) = server.cluster
@@ -111,7 +123,7 @@ pub(super) fn others_down(server: &Server, setup: &Setup) -> Result<(), Problem>
     {
         return note(
             format!("the cluster lists the server {down}, which is down"),
-            "start that server; if it is stopped for good and has no slots, send CLUSTER FORGET with its id to each node",
+            "start that server once its host is healthy. If you have stopped it permanently and it has no slots, send CLUSTER FORGET <node-id> to each node",
         );
     }
     Ok(())

@@ -2,16 +2,16 @@
 
 use lockfence_client::admin::ExcessRights;
 
+use super::commands::argument;
 use super::remark::{Problem, Verdict};
 use super::setup::Server;
 
 const SEND: &str = "if the user has selectors, follow \"On Redis 7.0\" in permissions.md. Otherwise enter this line at the \
                     prompt of redis-cli, and then CONFIG REWRITE, or ACL SAVE with an ACL file";
 const FOR_WORKERS: &str = ". If the user is a worker, append its commands from permissions.md to the line";
-const BY_HAND: &str =
-    "follow \"On Redis 7.0\" in permissions.md without this check, which needs +acl|users +acl|dryrun";
+const BY_HAND: &str = "check the users yourself, as described under \"On Redis 7.0\" in permissions.md. To check them, doctor needs +acl|users +acl|dryrun";
 /// Without the module's own writes, the user `default` would skip still more of the AOF.
-const AOF_FIRST: &str = "follow the remedy of the check aof, which also ends this finding";
+const AOF_FIRST: &str = "follow the remedy of the \"aof\" finding, which fixes this one too";
 
 /// A finding for each such user.
 pub(super) fn problems(server: &Server) -> Vec<Problem> {
@@ -60,15 +60,4 @@ fn set_user(name: &[u8], excess: &[ExcessRights]) -> String {
         }
     }
     format!("ACL SETUSER {} {}", argument(name), rules.join(" "))
-}
-
-/// As the prompt of redis-cli reads it. It can control neither a shell nor a terminal.
-fn argument(bytes: &[u8]) -> String {
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.:@/".contains(byte);
-    let spell = |byte: &u8| {
-        let needs_no_escape = byte.is_ascii() && !byte.is_ascii_control() && !b"\"\\$`!".contains(byte);
-        if needs_no_escape { char::from(*byte).to_string() } else { format!("\\x{byte:02x}") }
-    };
-    let text: String = bytes.iter().map(spell).collect();
-    if !bytes.is_empty() && bytes.iter().all(is_plain) { text } else { format!("\"{text}\"") }
 }

@@ -44,7 +44,7 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
         return "If a sentinel is cut off and returns, a failover can lose locks and writes, and give a lock a second holder.".to_owned();
     }
     if has(Verdict::Note, &[REPLIES]) {
-        return "While I/O threads damage replies, a client can take a refused lock or write for a confirmed one.".to_owned();
+        return "While I/O threads damage replies, a client can mistake a rejected lock or write for a successful one.".to_owned();
     }
     if has(Verdict::NotChecked, &[DATA, MIGRATION, REPLICAS, REPLIES, SENTINEL]) {
         return UNKNOWN.to_owned();

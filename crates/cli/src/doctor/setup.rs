@@ -180,7 +180,7 @@ impl<'a> Server<'a> {
     }
 
     /// The fields `name0`, `name1` … of `INFO`.
-    fn numbered(&self, name: &str) -> impl Iterator<Item = &str> {
+    pub(super) fn numbered(&self, name: &str) -> impl Iterator<Item = &'a str> {
         (0..).map_while(move |index| self.info(&format!("{name}{index}")).ok())
     }
 
@@ -222,7 +222,7 @@ impl<'a> Server<'a> {
         Ok(ahead_of(*asked.end())..=ahead_of(*asked.start()))
     }
 
-    pub(super) fn info(&self, name: &str) -> Result<&str, Problem> {
+    pub(super) fn info(&self, name: &str) -> Result<&'a str, Problem> {
         let fields = self.report.info.as_ref().map_err(|why| refused(why, "allow +info for this user"))?;
         fields.get(name).map(String::as_str).ok_or_else(|| not_reported(name))
     }

@@ -2,6 +2,7 @@
 
 use lockfence_client::admin::SentinelDetails;
 
+use super::commands::set_on_sentinels;
 use super::remark::{Problem, not_checked, note};
 use super::setup::{Server, Setup};
 
@@ -34,7 +35,7 @@ pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Proble
                     format!(
                         "the sentinel {sentinel} runs Valkey 9.1 or later, and can promote a replica that lacks writes: with TLS, its election can end {end} ms into a partition, but lockfence.replica-wait-ms is {wait}"
                     ),
-                    "send SENTINEL SET name down-after-milliseconds 3000 failover-timeout 7000 to each sentinel, with the name that it monitors",
+                    set_on_sentinels(server, "down-after-milliseconds 3000 failover-timeout 7000"),
                 );
             }
             Ok(Some(version)) if keeps_stale_reports(version) => {
@@ -42,7 +43,7 @@ pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Proble
                     format!(
                         "the sentinel {sentinel} runs Valkey {version}, and can promote a replica that lacks writes: its down-after-milliseconds is {down_after}, and must be at least {election} below lockfence.replica-wait-ms, which is {wait}"
                     ),
-                    "send SENTINEL SET name down-after-milliseconds 3000 to each sentinel, with the name that it monitors",
+                    set_on_sentinels(server, "down-after-milliseconds 3000"),
                 );
             }
             Ok(_) => {}
@@ -51,7 +52,7 @@ pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Proble
                     format!(
                         "the version of the sentinel {sentinel} is unknown, and its down-after-milliseconds is too long for Valkey 9.1 or later: {why}"
                     ),
-                    "allow +info for the user at the sentinels",
+                    "allow +info for this user on each sentinel",
                 ));
             }
         }
@@ -69,7 +70,7 @@ pub(super) fn io_threads(server: &Server, setup: &Setup) -> Result<(), Problem> 
         format!(
             "with io-threads, Valkey {version} can drop bytes of replies, and a later reply then answers the wrong request"
         ),
-        "set io-threads 1 with CONFIG SET and in redis.conf; server-faults.md names the versions without this fault",
+        "set io-threads 1 with CONFIG SET and in redis.conf; server-faults.md lists the versions that fix this bug",
     )
 }
 

@@ -197,7 +197,7 @@ fn data(table: &Table, trio: &Trio) {
     table.is_broken(
         url,
         "has refused",
-        "stop this replica, move its RDB file and AOF folder away, and start it",
+        "stop this replica, move its RDB file and AOF directory away, and start it",
     );
     assert!(replica.log().contains("unknown command 'INCR'"));
     edit_file(replica, |text| text.replace("rename-command INCR hidden", ""));
@@ -231,7 +231,7 @@ fn sentinels(table: &Table, trio: &Trio) {
 
     for sentinel in &trio.sentinels[..2] {
         send(sentinel.server(), "SENTINEL SET main quorum 1");
-        table.is_broken(url, "a quorum of", "send SENTINEL SET name quorum 2 to each sentinel");
+        table.is_broken(url, "a quorum of", "send SENTINEL SET main quorum 2 to each sentinel");
         trio.tell_sentinels("SENTINEL SET main quorum 2");
         trio.is_cured();
     }
@@ -240,7 +240,7 @@ fn sentinels(table: &Table, trio: &Trio) {
     send(last, "ACL SETUSER default +sentinel|master");
 
     let fourth = quick_sentinel(&trio.servers[0]);
-    table.is_broken(url, "one sentinel on its host", "after you remove one, send SENTINEL RESET to the rest");
+    table.is_broken(url, "one sentinel on its host", "remove a sentinel, send SENTINEL RESET main to each");
     drop(fourth);
     trio.reset_sentinels(2);
     trio.is_cured();
@@ -252,7 +252,7 @@ fn servers(table: &Table, trio: &Trio) {
     add_line(replica, "replica-announce-ip localhost");
     replica.shutdown_clean();
     let fourth = replica_of(primary, Server::builder(primary.kind()));
-    table.is_broken(url, "exactly three", "after you stop a replica for good, send SENTINEL RESET");
+    table.is_broken(url, "exactly three", "remove a replica, send SENTINEL RESET main to each");
     drop(fourth);
     replica.restart();
     trio.reset_sentinels(1);
@@ -334,7 +334,7 @@ fn default_user(table: &Table) {
     table.is_broken(
         &server.url(),
         "The user `default`",
-        &format!("in the file that has the users: user {RULE}"),
+        &format!("in redis.conf or your ACL file: user {RULE}"),
     );
     send(&server, "ACL SETUSER admin on >secret ~* &* +@all");
     send(&server, &format!("ACL SETUSER {RULE}"));

@@ -1,6 +1,6 @@
 //! Follows the remedies of `doctor` on servers that have data. `doctor_conditions` follows those of the safe setup.
 
-use lockfence_testkit::{Sentinel, Server, ServerKind, WallClock, cmd, module, server_tests};
+use lockfence_testkit::{Sentinel, Server, ServerKind, WallClock, cmd, module, redis_cli, server_tests};
 
 use crate::common::*;
 use crate::doctor::{concludes, finds, sound, sound_of, wait_aof};
@@ -75,7 +75,7 @@ fn the_remedies_for_a_pause() {
     let url = primary.url();
     fill(&primary);
     configure(&primary, "lockfence.replica-wait-ms 15000");
-    advises(&url, "findings", "or set lockfence.replica-wait-ms 0 with CONFIG SET and in redis.conf");
+    advises(&url, "findings", "and set lockfence.replica-wait-ms 0 with CONFIG SET and in redis.conf");
     configure(&primary, "lockfence.replica-wait-ms 0");
     passes(&url);
 
@@ -92,7 +92,7 @@ fn the_remedies_for_a_pause() {
     renamed.shutdown_clean();
     advises(&url, "findings", "start the replica if it is down");
     renamed.restart();
-    advises(&renamed.url(), "findings", "name its primary");
+    advises(&renamed.url(), "findings", "use its primary's address");
     passes(&url);
     replicas.iter().chain([&primary]).for_each(assert_filled);
 }
@@ -118,7 +118,7 @@ fn tokens_that_are_ahead_need_only_time() {
     let server = sound().wall_clock(&clock).start();
     fill(&server);
     clock.set_shift(0);
-    advises(&server.url(), "findings", "wait for that time");
+    advises(&server.url(), "findings", "wait for the clock to catch up");
     // Only the server's clock skips the wait.
     clock.set_shift(600);
     finds(lockfence([&server]), &[("clock", server.port())]);
@@ -133,7 +133,7 @@ fn a_long_failover_timeout_changes_neither_the_exit_code_nor_the_promise() {
     let sentinels = [(); 3].map(|()| Sentinel::of(&primary).quorum(9).down_after_ms(3000).start());
     sentinels.iter().for_each(|sentinel| sentinel.wait_known(2, 2));
     let url = &format!("redis+sentinel://127.0.0.1:{}/main", sentinels[0].server().port());
-    let remedy = "send SENTINEL SET name failover-timeout 10000 to each sentinel";
+    let remedy = "send SENTINEL SET main failover-timeout 10000 to each sentinel";
     send(sentinels[0].server(), "SENTINEL SET main failover-timeout 180000");
     advises(url, "notes", remedy);
 
@@ -149,6 +149,26 @@ fn a_long_failover_timeout_changes_neither_the_exit_code_nor_the_promise() {
     assert_filled(&primary);
 }
 
+#[test]
+fn commands_for_sentinels_work_as_printed() {
+    let primary = sound().arg(WAIT, "15000").start();
+    let sentinel = Sentinel::of(&primary).quorum(1).down_after_ms(3000).start();
+    let port = sentinel.server().port().to_string();
+    // The first name is also a pattern for "main", which must not be reset with it.
+    for name in ["m*", "it's$HOME;"] {
+        cmd!(sentinel.connect(), "SENTINEL", "MONITOR", name, "127.0.0.1", primary.port(), 1).ok();
+        let url = format!("redis+sentinel://127.0.0.1:{port}/{name}");
+        let report = end(at(&url).args(["doctor", "--node-timeout", "30s"])).out;
+        for (verb, reply) in [("SENTINEL SET", "OK\n"), ("SENTINEL RESET", "1\n")] {
+            let (command, _) = report[report.find(verb).expect(&report)..].split_once(" to each").unwrap();
+            let mut prompt = with_usual_signals("bash");
+            prompt.args(["-c", r#""$CLI" -p "$0" <<<"$1""#, &port, command]).env("CLI", redis_cli().unwrap());
+            assert_eq!(end(&mut prompt).out, reply, "{command}");
+        }
+    }
+    advises(&primary.url(), "findings", "send SENTINEL RESET <master-name> to each");
+}
+
 /// A sentinel of another version than its servers. It begins no failover, and refuses `INFO` as it does for a worker.
 fn sentinel_of_kind(kind: ServerKind, primary: &Server) -> Sentinel {
     let sentinel = Sentinel::watch(&Server::start(kind));
@@ -162,7 +182,7 @@ fn sentinel_of_kind(kind: ServerKind, primary: &Server) -> Sentinel {
 #[test]
 #[ignore = "long: make test-all"]
 fn a_sentinel_of_valkey_9_1_must_notice_a_failure_early() {
-    const REMEDY: &str = "send SENTINEL SET name down-after-milliseconds 3000 to each sentinel";
+    const REMEDY: &str = "send SENTINEL SET main down-after-milliseconds 3000 to each sentinel";
     let primary = sound().start();
     fill(&primary);
     let [one, other] = [(); 2].map(|()| replica_of(&primary, sound()));

@@ -157,7 +157,7 @@ fn a_clusters_replica_that_is_dead_and_left_out() {
     concludes(&report, NOT_ALL, &["replicas"]);
     notes(&report, &format!("127.0.0.1:{}, which is down", replica.port()));
 
-    notes(&report, "send CLUSTER FORGET with its id to each node");
+    notes(&report, "send CLUSTER FORGET <node-id> to each node");
     for node in cluster.nodes().iter().filter(|node| node.is_alive()) {
         send(node, &format!("CLUSTER FORGET {}", cluster.id(3)));
     }

@@ -17,6 +17,7 @@ mod doctor_failover;
 mod doctor_remedies;
 mod doctor_replicas;
 mod doctor_rights;
+mod doctor_slow;
 mod errors;
 mod host;
 mod interrupted;

@@ -31,6 +31,8 @@ pub struct Listed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SentinelReport {
+    /// The name under which they monitor the primary.
+    pub master_name: String,
     /// The `host:port` of each sentinel.
     pub addresses: Vec<String>,
     /// How many replicas the primary has.
@@ -106,7 +108,15 @@ pub(super) async fn of_sentinels(
         lost.filter(|lost| views.iter().all(|(address, _)| address != lost)).collect();
     let details = views.iter().map(|(address, view)| (address.clone(), view.details.clone())).collect();
     let lists = views.into_iter().map(|(address, view)| (address, view.replicas)).collect();
-    Ok(SentinelReport { addresses, replicas, lists, down: down.into_iter().collect(), quorums, details })
+    Ok(SentinelReport {
+        master_name: primary.to_owned(),
+        addresses,
+        replicas,
+        lists,
+        down: down.into_iter().collect(),
+        quorums,
+        details,
+    })
 }
 
 /// What one sentinel lists.
