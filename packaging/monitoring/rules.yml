@@ -84,6 +84,25 @@ groups:
           summary: "{{ $labels.instance }} waits for a replica, and refuses locks and fenced writes"
           description: 'See "The server answers NOREPLICAS".'
 
+      - alert: LockfenceReplicaSlow
+        # The module already ignores brief trouble, so this rule and the next need no "for".
+        expr: redis_script_values{key="lockfence_slow_replicas"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Locking on {{ $labels.instance }} keeps pausing, because at least one of its replicas is slow"
+          description: '`lockfence doctor` names the replica and the remedy. See "A server is slow" in operations.md.'
+
+      - alert: LockfencePrimarySlow
+        expr: >-
+          redis_script_values{key="lockfence_stalling"} == 1
+          and ignoring (key) redis_script_values{key="lockfence_replicas_counted"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "The primary {{ $labels.instance }} keeps stalling for more than a second"
+          description: '`lockfence doctor` names the remedy. See "A server is slow" in operations.md.'
+
       - alert: LockfenceRepliesUnconfirmed
         expr: increase(redis_script_values{key="lockfence_replies_unconfirmed_total"}[5m]) > 0
         labels:
@@ -111,7 +130,9 @@ groups:
           severity: warning
         annotations:
           summary: 'No lockfence metrics arrive from {{ or $labels.instance "any server" }}'
-          description: "Check that the server and its exporter run, and that the exporter has -script and may use EVAL."
+          description: >-
+            Check that the server and its exporter run, and that the exporter has -script and may use EVAL.
+            If the scrape times out, see "A server is slow".
 
   # A script cannot set labels. These rules move each bucket's bound from its key into "le", for histogram_quantile.
   - name: lockfence-histograms

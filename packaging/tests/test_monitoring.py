@@ -58,6 +58,7 @@ def query(usr, server, tmp_path):
 
     with exporter(usr, server) as target:
         settings = documented("rule_files", PAGE).replace("127.0.0.1:9121", target).replace("/usr", str(usr))
+        settings = settings.replace(": 30s", ": 1s")
         (tmp_path / "prometheus.yml").write_text(settings + "\nglobal: {scrape_interval: 1s, evaluation_interval: 1s}")
         options = ["--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={address}"]
         with running("prometheus", *options, cwd=tmp_path):

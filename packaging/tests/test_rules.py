@@ -24,6 +24,9 @@ HEALTHY = {
     "replica_wait_ms": "15000x10",
     "replica_pause_ms": "0x10",
     "replies_unconfirmed_total": "3x10",
+    "replicas_counted": "2x10",
+    "slow_replicas": "0x10",
+    "stalling": "0x10",
 }
 FAULTS = {
     "LockfenceWritesFenced": {"fenced_total": "0x9 1"},
@@ -35,6 +38,8 @@ FAULTS = {
     "LockfenceTokensAhead": {"tokens_ahead_ms": "3600000x10"},
     "LockfenceIncomplete": {"unapplied_changes": "0x9 1"},
     "LockfenceReplicaMissing": {"replica_pause_ms": "0x9 40000"},
+    "LockfenceReplicaSlow": {"slow_replicas": "0x9 1"},
+    "LockfencePrimarySlow": {"stalling": "0x9 1"},
     "LockfenceRepliesUnconfirmed": {"replies_unconfirmed_total": "3x9 4"},
     "LockfenceModuleMissing": {"loaded": "0x10"},
     "LockfenceMetricsMissing": {"loaded": "1x5 stale"},
@@ -43,6 +48,8 @@ HARMLESS = {
     "restart": {"fenced_total": "3x7 stale 0 0", "loaded": "1x7 stale 1 1"},
     "fenced long ago": {"fenced_total": "0 1x9"},
     "one pause for a replica": {"replica_pause_ms": "0x9 16000"},
+    "slow servers that have recovered": {"slow_replicas": "1x9 0", "stalling": "1x9 0"},
+    "stalls on a server that counts no replicas": {"stalling": "1x10", "replicas_counted": "0x10"},
     "short burst": {"waiters": "0x9 100"},
 }
 

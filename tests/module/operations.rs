@@ -542,7 +542,8 @@ fn every_checklist_is_run() {
         include_str!("backups.rs"),
         include_str!("../../crates/cli/tests/program/safe_operations.rs")
     );
-    let on_machines = include_str!("../machines/test_manual.py");
+    let on_machines =
+        concat!(include_str!("../machines/test_manual.py"), include_str!("../network/test_slow_servers.py"));
     for section in PAGE.split("\n## ").filter(|section| !blocks(section, "sh").is_empty()) {
         let heading = section.lines().next().unwrap();
         let is_on_machines = on_machines.contains(&format!("blocks(\"operations.md\", {heading:?})"));

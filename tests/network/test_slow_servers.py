@@ -1,0 +1,236 @@
+"""Follows "A server is slow" in docs/operations.md beside a bank."""
+
+import json
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from bounds import IS_FULL, Bounds
+from business import LIBRARIES, Business, longest_gap
+from fleet import ClusterFleet, Fleet, SentinelFleet, Unit
+from hosts import Host, Network
+from manual import blocks
+from setups import observe
+from terminal import Terminal
+from topologies import installed_server
+
+Start = Callable[[Network], Fleet]
+Fault = Callable[[Fleet, Unit], AbstractContextManager[None]]
+
+DOCTOR, SLOWLOG, STOP, CHECK, START = blocks("operations.md", "A server is slow")
+
+pytestmark = pytest.mark.usefixtures("password", "disks")
+long = pytest.mark.skipif(not IS_FULL, reason="needs LOCKFENCE_YEAR=full")
+
+
+@pytest.fixture
+def disks(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    library = tmp_path / "slow_disk.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True)
+    monkeypatch.setenv("LD_PRELOAD", str(library))
+
+
+def under_sentinel(network: Network) -> Fleet:
+    fleet = SentinelFleet(network)
+    fleet.await_replicas()
+    return fleet
+
+
+def in_a_cluster(network: Network) -> Fleet:
+    fleet = ClusterFleet(network, node_timeout=15)
+    with closing(Terminal(fleet)) as terminal:
+        terminal.follow("Add a replica to a shard", fleet.start_node(), fleet.primary())
+    return fleet
+
+
+@contextmanager
+def slow_disk(_fleet: Fleet, server: Unit) -> Iterator[None]:
+    mark = Path(server.redis.config_get("dir")["dir"], "slow")
+    mark.touch()
+    yield
+    mark.unlink()
+
+
+@contextmanager
+def flapping_link(fleet: Fleet, server: Unit) -> Iterator[None]:
+    repaired = threading.Event()
+
+    def flap() -> None:
+        while not repaired.wait(5):
+            with fleet.network.isolation(server.host):
+                repaired.wait(1.5)
+
+    with ThreadPoolExecutor() as threads:
+        flapping = threads.submit(flap)
+        try:
+            yield
+        finally:
+            repaired.set()
+        flapping.result()
+
+
+def packet_loss(fleet: Fleet, server: Unit) -> AbstractContextManager[None]:
+    return fleet.network.loss([server.host], 30)
+
+
+def run(fleet: Fleet, host: Host, block: str) -> tuple[int, str]:
+    nodes = f"redis+cluster://{fleet.servers[2]}"
+    if fleet.sentinels:
+        nodes = f"redis+sentinel://{','.join(fleet.addresses())}/main"
+    return fleet.run(host, ["env", f"LOCKFENCE_NODES={nodes}", "sh", "-c", block])
+
+
+def remedies(fleet: Fleet, host: Host) -> dict[str, str]:
+    """What `doctor` advises for each slow server."""
+    report = json.loads(run(fleet, host, f"{DOCTOR.splitlines()[0]} --json")[1])
+    return {each["server"]: each["remedy"] for each in report["findings"] if each["check"] == "slow"}
+
+
+def alerts(server: Unit) -> int:
+    """The number of slow servers that the alerts would see here."""
+    info = server.redis.info("lockfence")
+    return info["lockfence_slow_replicas"] + info["lockfence_stalling"]
+
+
+def await_alerts(server: Unit, count: int) -> None:
+    end = time.monotonic() + 120
+    while alerts(server) != count:
+        assert time.monotonic() < end, server.redis.info("lockfence")
+        time.sleep(0.5)
+
+
+def assert_failover_is_refused(fleet: Fleet, host: Host, replica: Unit) -> None:
+    target = ["--sentinels", ",".join(fleet.addresses())] if fleet.sentinels else [replica.address]
+    code, printed = fleet.run(host, ["lockfence-maintain", "failover", *target])
+    assert code == 1
+    assert f"the replica {replica} is slow" in printed
+    assert replica.ask("ROLE")[0] == "slave"
+
+
+def test_a_slow_replica_is_named_and_not_promoted(network: Network) -> None:
+    fleet = under_sentinel(network)
+    primary, replica = fleet.primary(), fleet.replicas()[1]
+
+    def is_reported_after_a_write() -> bool:
+        primary.redis.incr("writes")
+        time.sleep(4)
+        return primary.redis.info("lockfence")["lockfence_slow_replicas"] > 0
+
+    with slow_disk(fleet, replica):
+        observe(is_reported_after_a_write)
+        assert_failover_is_refused(fleet, primary.host, replica)
+        primary.redis.incr("writes")
+        assert replica.address in remedies(fleet, primary.host)
+
+
+@long
+@pytest.mark.parametrize(
+    ("start", "kind", "fault", "role"),
+    [
+        (under_sentinel, "system", slow_disk, "primary"),
+        (under_sentinel, "valkey-9.1", slow_disk, "replica"),
+        (under_sentinel, "valkey-9.1", flapping_link, "replica"),
+        (under_sentinel, "system", packet_loss, "replica"),
+        (in_a_cluster, "valkey-9.1", slow_disk, "primary"),
+        (in_a_cluster, "system", slow_disk, "replica"),
+        (in_a_cluster, "system", flapping_link, "replica"),
+        (in_a_cluster, "valkey-9.1", packet_loss, "replica"),
+    ],
+)
+def test_stopping_the_slow_server_restores_locking(
+    network: Network, bounds: Bounds, monkeypatch: pytest.MonkeyPatch, start: Start, kind: str, fault: Fault, role: str
+) -> None:
+    if kind != "system":
+        monkeypatch.setenv("REDIS_SERVER", installed_server(kind))
+    fleet, desk = start(network), network.add_host()
+    primary = fleet.primary()
+    slow = primary if role == "primary" else fleet.replicas()[1]
+    business = Business(fleet, LIBRARIES[:1], 60)
+    with business.running():
+        business.await_transfers()
+        with fault(fleet, slow):
+            began = time.monotonic()
+            await_alerts(primary, 1)
+            bounds.at_most(90, "seconds until INFO reports it", {role: time.monotonic() - began})
+            if role == "replica":
+                assert_failover_is_refused(fleet, desk, slow)
+            advice = remedies(fleet, desk)
+            assert list(advice) == [slow.address]
+            assert advice[slow.address].startswith("stop this server")
+            if role == "primary":
+                assert run(fleet, slow.host, f"{SLOWLOG.strip()} >/dev/null") == (0, "")
+                assert all(entry[2] < 1e6 for entry in slow.redis.execute_command("SLOWLOG", "GET", NEVER_DECODE=True))
+
+            assert fleet.ssh(slow.host.address, STOP.split()) == 0
+            stopped = time.monotonic()
+            assert run(fleet, desk, CHECK)[0] == 0
+            business.await_transfers()
+            bounds.at_most(35, "seconds without locks", {role: longest_gap(business.grants, stopped)})
+            assert remedies(fleet, desk) == {}
+        assert fleet.ssh(slow.host.address, START.split()) == 0
+        observe(lambda: fleet.counted() == 2)
+        observe(lambda: "loses no lock" in run(fleet, desk, DOCTOR)[1])
+    business.check_books()
+
+
+@long
+@pytest.mark.parametrize("other", ["slow", "stopped"])
+def test_a_replica_that_locking_needs_is_not_to_be_stopped_and_recovery_clears_its_finding(
+    network: Network, other: str
+) -> None:
+    fleet = under_sentinel(network)
+    primary, (first, second) = fleet.primary(), fleet.replicas()
+    business = Business(fleet, LIBRARIES[:1], 60)
+    with business.running():
+        with slow_disk(fleet, second):
+            if other == "stopped":
+                second.stop()
+                observe(lambda: primary.redis.info("lockfence")["lockfence_replicas_counted"] == 1)
+            with slow_disk(fleet, first):
+                await_alerts(primary, len(fleet.replicas()))
+                advice = remedies(fleet, primary.host)
+        assert first.address in advice
+        assert all(remedy.startswith("do not stop") for remedy in advice.values())
+        await_alerts(primary, 0)
+        assert remedies(fleet, primary.host) == {}
+    business.check_books()
+
+
+@long
+@pytest.mark.parametrize("start", [under_sentinel, in_a_cluster])
+def test_a_rolling_update_with_slow_full_syncs_and_a_crash_raise_no_alert(network: Network, start: Start) -> None:
+    fleet = start(network)
+
+    def await_calmly(check: Callable[[], bool]) -> None:
+        def is_done() -> bool:
+            assert not any(map(alerts, fleet.running()))
+            return check()
+
+        observe(is_done)
+
+    def restart(server: Unit) -> None:
+        server.start()
+        await_calmly(lambda: fleet.run(server.host, ["lockfence-maintain", "ready"])[0] == 0)
+        await_calmly(lambda: fleet.counted() == 2)
+
+    business = Business(fleet, LIBRARIES[:1], 60)
+    with business.running():
+        for server in [*fleet.replicas(), fleet.primary()]:
+            assert fleet.run(server.host, ["lockfence-maintain", "hand-over"])[0] == 0
+            fleet.slow_down(0)
+            server.stop()
+            fleet.slow_down(8)
+            restart(server)
+        old = fleet.primary()
+        old.stop(signal.SIGKILL)
+        await_calmly(lambda: fleet.primary() is not old)
+        restart(old)
+        assert remedies(fleet, old.host) == {}
+    business.check_books()
