@@ -6,12 +6,12 @@ The tests stop and start the servers themselves. tests/machines runs the steps t
 import os
 import re
 import subprocess
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 import redis
-from safe_setup import PASSWORDS, safe_setup
-from servers import Server, eventually, free_port
+from safe_setup import PASSWORDS, ShippedServer, safe_setup, shipped
+from servers import Server, eventually, free_port, module
 from topologies import HOST, PATIENCE, Cluster
 from worker import ROOT, TARGET
 
@@ -68,9 +68,12 @@ def write(client, name):
     return token
 
 
-def steps(heading):
-    section = (ROOT / "docs/operations.md").read_text().split(f"# {heading}\n")[1].split("\n##")[0]
-    return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+def section(heading, page="operations.md"):
+    return (ROOT / "docs" / page).read_text().split(f"# {heading}\n")[1].split("\n##")[0]
+
+
+def steps(heading, page="operations.md"):
+    return re.findall(r"```sh\n(.*?)```", section(heading, page), re.DOTALL)
 
 
 def follow(block, server, *others, **variables):
@@ -80,6 +83,7 @@ def follow(block, server, *others, **variables):
         "-h $": "-p $",
         "$primary 6379": f"{HOST} $primary",
         "/var/lib/redis": server.folder,
+        "/usr/lib/redis/modules/liblockfence.so": module(),
         "/etc/redis/redis.conf": server.folder / "server.conf",
     } | {f"10.0.0.{number}": other.port for number, other in enumerate(others, 2)}
     for old, new in places.items():
@@ -161,6 +165,70 @@ def test_a_damaged_primary_loses_nothing_after_sentinel_has_given_up_on_its_repl
         assert damaged.login().info()["role"] == "slave"
         eventually(lambda: as_admin(check, damaged))
         assert [server.login().exists("kept", "lock:kept") for server in setup.servers] == [2, 2, 2]
+
+
+def test_the_old_aof_has_the_writes_that_the_promoted_replica_had_missed(tmp_path):
+    def as_admin(block, *servers):
+        return follow(f"cd '{tmp_path}'\n{block}", *servers, REDISCLI_AUTH=PASSWORDS["default"])
+
+    def start(*lines):
+        return stack.enter_context(closing(ShippedServer(shipped("redis.conf"), *lines)))
+
+    _, _, set_aside, _, check = steps("Resync from a healthy server")
+    load, look, save = steps("Recover writes from the old AOF")
+    *_, restore = steps("Restore a backup", "administration.md")
+    with ExitStack() as stack:
+        # The other two never get the first server's writes, which saves waiting for a failover.
+        damaged, promoted = start("lockfence.replica-wait-ms 0"), start()
+        servers = [promoted, damaged, start(f"replicaof {HOST} {promoted.port}")]
+        write(damaged.login(), "{report}:state")
+        damaged.login().execute_command("LOCK.ACQUIRE", "lock:last", "last/1", 600_000)
+        lost_token = write(damaged.login(), "after")
+        damaged.kill()
+        damage(damaged, b"last/1")
+        promoted.login().set("since the failover", "written")
+        assert as_admin(set_aside, damaged, promoted)
+        damaged.restart()
+        eventually(lambda: as_admin(check, damaged))
+        assert damaged.login().keys() == [b"since the failover"]
+
+        [old_files] = damaged.folder.glob("damaged.*")
+        stack.callback(as_admin, save, damaged)  # the temporary server is a daemon
+        assert as_admin(load.replace("damaged.XXXXXX", old_files.name), damaged)
+        eventually(lambda: as_admin(f"{look}# => written", damaged))
+        assert as_admin(save, damaged)
+        for server in reversed(servers):
+            server.kill()
+            assert as_admin(f"cd recovered\n{restore}", server)
+        for server in servers:
+            server.restart()
+        eventually(lambda: promoted.login().info("lockfence")["lockfence_replicas_counted"] == 2)
+        for server in servers:
+            assert set(server.login().keys()) == {b"{report}:state", b"lock:{report}:state"}
+        assert write(promoted.login(), "after") > lost_token
+
+
+@pytest.mark.parametrize(
+    ("ending", "harm"), [("base.rdb", "zeroed"), ("base.rdb", "cut"), ("base.rdb", "deleted"), ("manifest", "zeroed")]
+)
+def test_the_table_has_the_message_for_a_damaged_file(ending, harm):
+    with closing(Server("appendonly yes")) as server:
+        client = server.client()
+        write(client, "last")
+        client.bgrewriteaof()
+        eventually(lambda: not client.info("persistence")["aof_rewrite_in_progress"])
+        server.kill()
+        file = max(server.folder.glob(f"appendonlydir/*.{ending}"))
+        data = file.read_bytes()
+        end = data.index(b"written" if ending == "base.rdb" else b"seq")
+        file.write_bytes(data[:end] + bytes(512 if harm == "zeroed" else 0))
+        if harm == "deleted":
+            file.unlink()
+        start = subprocess.run(server.process.args, capture_output=True, text=True, timeout=PATIENCE, check=False)
+
+    log = start.stdout + start.stderr
+    cells = re.findall(r"(?m)^\| (`.*?) \| .*#repair-a-damaged-aof", section("A server does not start"))
+    assert any(message in log for message in re.findall("`(.*?)`", "".join(cells))), log
 
 
 class DurableCluster(Cluster):

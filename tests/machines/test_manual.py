@@ -188,7 +188,7 @@ def test_a_damaged_aof_of_the_primary_and_of_a_replica(setup: SafeSetup) -> None
 
 
 def test_damaged_aofs_on_all_hosts(setup: SafeSetup) -> None:
-    _, _, set_aside, _, check, _, stop, truncate, start, resume = blocks("operations.md", "Repair a damaged AOF")
+    _, _, set_aside, _, check, _, stop, truncate, start, resume, *_ = blocks("operations.md", "Repair a damaged AOF")
     primary, *replicas = setup.by_role()
     setup.on_all(damage_aof)
     for guest in [*replicas, primary]:

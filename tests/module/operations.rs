@@ -180,7 +180,8 @@ server_tests! {
             configure(&server, "");
             assert!(server.try_restart().is_err());
             let remedies = remedies_for(&server.log());
-            assert!(matches!(remedies[..], [remedy] if remedy.contains("Add [the `loadmodule` line]")), "{remedies:?}");
+            // Redis 7.0 also logs the message of a damaged file, whose row comes later.
+            assert!(matches!(remedies[..], [remedy, ..] if remedy.contains("Add [the `loadmodule` line]")), "{remedies:?}");
             load(&module(), &server);
             release(&mut server.connect(), LOCK, "me/1");
         }
