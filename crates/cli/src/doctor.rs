@@ -35,6 +35,11 @@ pub(crate) async fn run(options: &Servers, as_json: bool) -> Result<u8, Failure>
     let mut admin = options.admin()?;
     let first_attempt = admin.inspect_fully().await;
     let all_nodes = if options.node_timeout.is_none() && first_attempt.iter().any(late::has_timeout) {
+        if !as_json {
+            text::say(
+                "a request timed out; trying again with a longer timeout, which can take a minute or two",
+            );
+        }
         admin = admin.within(late::PATIENCE);
         admin.inspect_fully().await
     } else {
