@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 
@@ -17,6 +18,7 @@ MAVEN = ["mvn", "--batch-mode", "--quiet"]
 QUICK_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
 Command = list[str | Path]
+Build = Callable[..., Command]
 
 
 def run(command: Command, directory: Path, **environment: str) -> None:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from builds import HERE, Command
 from postgres import Postgres
 from servers import Server, eventually
-from sql_page import blocks
+from sql_page import block, blocks
 
 
 class Worker:
@@ -43,17 +43,17 @@ class Bank:
     def __init__(self, postgres: Postgres, server: Server) -> None:
         self.postgres, self.server = postgres, server
         self.execute = postgres.connect(autocommit=True).execute
-        for script in [*blocks("Create the table"), (HERE / "gates.sql").read_text()]:
+        for script in [*blocks("Create the table"), block("Retrying safely", "sql"), (HERE / "gates.sql").read_text()]:
             self.execute(script)
 
-    def start(self, command: Command, role: str) -> Worker:
+    def start(self, command: Command, role: str, **variables: str) -> Worker:
         address = f"127.0.0.1:{self.postgres.port}/postgres"
         environment = {
             "DATABASE_URL": f"postgresql://{role}@{address}",
             "JDBC_URL": f"jdbc:postgresql://{address}?user={role}",
             "LOCKS_PORT": str(self.server.port),
         }
-        return Worker(command, environment)
+        return Worker(command, environment | variables)
 
     def open_account(self) -> int:
         return self.execute("INSERT INTO accounts SELECT max(id) + 1, 0 FROM accounts RETURNING id").fetchone()[0]

@@ -10,44 +10,62 @@ from sql_page import block, blocks
 
 COMMON_LINES = {python: block("Python", "python"), node: block("Node.js", "ts")}
 
+# Regular expressions that must each match once in an example, and their replacements.
+Edits = dict[str, str]
+
+
+def without(beginning: str) -> Edits:
+    """Removes a statement. If its line opens a brace, it ends at the next brace with the same indentation."""
+    return {rf"^([ \t]+){re.escape(beginning)}(.*\{{\n(.*\n)*?\1\}})?.*\n": ""}
+
 
 @dataclass(frozen=True)
 class Example:
     heading: str
     build: Callable[[str, Path], Command]
-    # How the statements begin that the controls remove.
-    fence: str
-    refresh: str | None = None
+    no_fence: Edits
+    no_refresh: Edits | None = None
     arguments: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         return re.sub(r"\W", "-", " ".join([self.heading, *self.arguments]))
 
-    def code(self, without: str | None = None) -> str:
-        code = COMMON_LINES.get(self.build, "") + blocks(self.heading)[-1]
-        if without:
-            # If the line opens a brace, the statement ends at the next brace with the same indentation.
-            statement = rf"^([ \t]+){re.escape(without)}(.*\{{\n(.*\n)*?\1\}})?.*\n"
-            code, count = re.subn(statement, "", code, flags=re.M)
-            assert count == 1, without
+    def code(self, edits: Edits) -> str:
+        code = blocks(self.heading)[-1]
+        if "Lockfence(" not in code:
+            code = COMMON_LINES.get(self.build, "") + code
+        for pattern, replacement in edits.items():
+            code, count = re.subn(pattern, replacement, code, flags=re.M)
+            assert count == 1, pattern
         return code
 
 
+NO_ROW_LOCK = {", with_for_update=True": ""}
+REUSED_STRUCT = {"var current Account": "current := account"}
+
 EXAMPLES = [
-    Example("psycopg", python, "lock.fence_sql"),
-    Example("SQLAlchemy", python, "lock.fence_sql", "session.refresh"),
-    Example("Django", python, "lock.fence_sql", "account.refresh_from_db", ("django",)),
-    Example("pg", node, "await lock.fenceSql"),
-    Example("Prisma", node, "await lock.fenceSql"),
-    Example("Drizzle", node, "await lock.fenceSql"),
-    Example("Knex", node, "await lock.fenceSql"),
-    Example("TypeORM", node, "await lock.fenceSql", "account = await tx.find"),
-    Example("Sequelize", node, "await lock.fenceSql", "await account.reload"),
-    Example("JDBC", java, "lock.fenceSql"),
-    Example("Spring with JPA", spring, "lock.fenceSql", "entityManager.refresh"),
-    Example("Spring with JdbcTemplate", spring, "lock.fenceSql"),
-    Example("database/sql", go, "if err := lock.FenceSQL"),
-    Example("pgx", go, "if err := lockfence.FencePgx"),
-    Example("GORM", go, "if err := fenceGorm", "if err := tx.First"),
-    Example("GORM", go, "if err := fenceGorm", "if err := tx.First", ("PrepareStmt",)),
+    Example("psycopg", python, without("lock.fence_sql")),
+    Example("SQLAlchemy", python, without("lock.fence_sql") | NO_ROW_LOCK, without("session.refresh")),
+    Example("Django", python, without("lock.fence_sql"), without("account.refresh_from_db"), ("django",)),
+    Example("pg", node, without("await lock.fenceSql")),
+    Example("Prisma", node, without("await lock.fenceSql")),
+    Example("Drizzle", node, without("await lock.fenceSql")),
+    Example("Knex", node, without("await lock.fenceSql")),
+    Example("TypeORM", node, without("await lock.fenceSql"), without("account = await tx.find")),
+    Example("Sequelize", node, without("await lock.fenceSql"), without("await account.reload")),
+    Example("JDBC", java, without("lock.fenceSql")),
+    Example("Spring with JPA", spring, without("lock.fenceSql"), without("entityManager.refresh")),
+    Example("Spring with JdbcTemplate", spring, without("lock.fenceSql")),
+    Example("database/sql", go, without("if err := lock.FenceSQL")),
+    Example("pgx", go, without("if err := lockfence.FencePgx")),
+    Example("GORM", go, without("if err := fenceGorm"), without("if err := tx.First") | REUSED_STRUCT),
+    Example(
+        "GORM", go, without("if err := fenceGorm"), without("if err := tx.First") | REUSED_STRUCT, ("PrepareStmt",)
+    ),
 ]
+# Unlike the others, this example recovers from a lost lock by itself.
+RETRY = Example("Retrying safely", python, without("await lock.fence_sql"), arguments=("asyncio",))
+
+
+def named(heading: str) -> Example:
+    return next(example for example in EXAMPLES if example.heading == heading)

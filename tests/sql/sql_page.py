@@ -19,3 +19,9 @@ def block(heading: str, language: str) -> str:
 
 def statements(script: str) -> list[str]:
     return [statement.strip() for statement in re.sub("--.*", "", script).split(";")[:-1]]
+
+
+def idle_timeout(database: str) -> str:
+    """The name of the setting that the page recommends."""
+    [setting] = re.findall(rf"^\| {database} \| `(\w+)`", SECTIONS["Running in production"], re.M)
+    return setting

@@ -16,11 +16,13 @@ from pymysql.cursors import Cursor
 
 from mariadb_server import MariaDb
 from mysql_server import MySql
-from servers import Server
-from sql_page import block, blocks, statements
+from servers import Server, eventually
+from sql_page import block, blocks, idle_timeout, statements
 
 SERVERS = {"mariadb": MariaDb, "mysql-8.0": partial(MySql, "8.0"), "mysql-9.6": partial(MySql, "9.6")}
 TABLE, FENCE = blocks("MySQL and MariaDB")
+_, CLEAN_UP = blocks("Running in production")
+TOKENS_A_DAY = 86_400_000_000
 ALTER = block("Upgrading from the two-statement fence", "sql")
 OLD_TABLE = "CREATE TABLE lockfence_fences (name VARBINARY(512) PRIMARY KEY, token BIGINT NOT NULL) ENGINE = InnoDB;"
 TABLES = {"created-by-example": "", "created-by-sql": TABLE, "upgraded": OLD_TABLE + ALTER}
@@ -50,11 +52,15 @@ def execute(connection: Connection, script: str) -> None:
     connection.commit()
 
 
+def rows(connection: Connection, query: str) -> list[tuple[Any, ...]]:
+    with connection.cursor() as cursor:
+        cursor.execute(query)
+        return list(cursor)
+
+
 def balance(connection: Connection) -> int:
     """Also opens a snapshot, unless the connection has one."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT balance FROM accounts WHERE id = 1")
-        return cursor.fetchone()[0]
+    return rows(connection, "SELECT balance FROM accounts WHERE id = 1")[0][0]
 
 
 def deposit_once(connection: Connection, fence: Callable[[Cursor, Grant], None], lock: Grant) -> None:
@@ -131,10 +137,12 @@ def test_an_old_snapshot_is_refused(page: Any, alice: Connection, bob: Connectio
 @pytest.mark.parametrize("isolation", ["ON", "OFF"])
 def test_the_program_retries(page: Any, alice: Connection, bob: Connection, isolation: str) -> None:
     bob.query(f"/*M! SET innodb_snapshot_isolation = {isolation} */")
+    execute(alice, "UPDATE accounts SET expiry = '2000-01-01';")
     balance(bob)
+    execute(alice, "UPDATE accounts SET expiry = NULL;")
     page.deposit(alice, 1, 100)
     page.deposit(bob, 1, 1)
-    assert balance(alice) == 101
+    assert rows(alice, "SELECT balance, expiry FROM accounts") == [(101, None)]
 
 
 def test_a_harmless_lookup_needs_no_retry(page: Any, alice: Connection, bob: Connection) -> None:
@@ -160,6 +168,59 @@ def test_a_fence_blocks_only_its_own_name(page: Any, alice: Connection, bob: Con
     page.fence_mysql(bob.cursor(), Grant(1, "lock:A"))
     with pytest.raises(pymysql.OperationalError, match="Lock wait"):
         page.fence_mysql(bob.cursor(), Grant(3, "lock:a"))
+
+
+@pytest.mark.parametrize("page", ["created-by-sql"], indirect=True)
+def test_the_idle_timeout_ends_a_frozen_holders_transaction(
+    page: Any, database: Database, locks: Lockfence, bob: Connection
+) -> None:
+    setting = idle_timeout("MariaDB" if isinstance(database, MariaDb) else "MySQL")
+    with locks.lock("lock:account:1") as lock:
+        bob.query(f"SET GLOBAL {setting} = 5")  # applies to new connections
+        frozen = database.connect()
+        bob.query(f"SET GLOBAL {setting} = DEFAULT")
+        page.fence_mysql(frozen.cursor(), lock)
+        frozen.query("UPDATE accounts SET balance = 100")
+    with frozen:
+        page.deposit(bob, 1, 1)
+        with pytest.raises(pymysql.OperationalError):
+            frozen.commit()
+    assert balance(bob) == 1
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_the_clean_up_deletes_only_old_fences(page: Any, alice: Connection, bob: Connection, autocommit: bool) -> None:
+    [[token]] = rows(alice, "SELECT token FROM lockfence_fences")
+    for days in (29, 31):
+        deposit_once(alice, page.fence_mysql, Grant(token - days * TOKENS_A_DAY, f"{days} days"))
+    bob.autocommit(autocommit)
+    for statement in statements(CLEAN_UP):
+        bob.query(statement)
+    assert rows(alice, "SELECT name FROM lockfence_fences ORDER BY name") == [(b"29 days",), (b"lock:account:1",)]
+
+
+def deposit_during_clean_up(page: Any, database: Database, script: str) -> None:
+    """The clean-up has scanned the account's fence, and waits for the holder of another lock."""
+    with database.connect() as cleaner, ThreadPoolExecutor(1) as background:
+        with database.connect() as holder, database.connect() as worker:
+            page.fence_mysql(holder.cursor(), Grant(2**62, "lock:z"))
+            clean_up = background.submit(execute, cleaner, script)
+            eventually(lambda: "LOCK WAIT" in rows(holder, "SHOW ENGINE INNODB STATUS")[0][-1])
+            worker.query("SET innodb_lock_wait_timeout = 1")
+            page.deposit(worker, 1, 1)
+        clean_up.result()
+
+
+@pytest.mark.parametrize("page", ["created-by-sql"], indirect=True)
+def test_the_clean_up_blocks_no_other_lock(page: Any, database: Database, alice: Connection) -> None:
+    deposit_during_clean_up(page, database, CLEAN_UP)
+    assert balance(alice) == 1
+
+
+@pytest.mark.parametrize("page", ["created-by-sql"], indirect=True)
+def test_control_at_the_default_level_blocks_other_locks(page: Any, database: Database) -> None:
+    with pytest.raises(pymysql.OperationalError, match="Lock wait"):
+        deposit_during_clean_up(page, database, CLEAN_UP.replace("READ COMMITTED", "REPEATABLE READ"))
 
 
 @pytest.mark.parametrize("page", ["upgraded"], indirect=True)

@@ -1,34 +1,17 @@
-"""Runs each PostgreSQL example in docs/sql.md, changing only the lock server's port. A control omits one statement."""
+"""Runs each PostgreSQL example in docs/sql.md, changing only the lock server's port. A control omits a precaution."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
+from datetime import date
 
 import pytest
 from lockfence import Lockfence
 
-from builds import Command
-from postgres import Postgres
+from builds import Build, Command
 from postgres_bank import Bank, Worker
-from servers import ROOT, Server, eventually
-from sql_examples import EXAMPLES, Example
-from sql_page import SECTIONS, block
-
-Build = Callable[..., Command]
-
-
-@pytest.fixture(scope="module")
-def bank(server: Server) -> Iterator[Bank]:
-    with closing(Postgres()) as postgres:
-        yield Bank(postgres, server)
-
-
-@pytest.fixture(scope="module")
-def build(server: Server, tmp_path_factory: pytest.TempPathFactory) -> Build:
-    def build(example: Example, without: str | None = None) -> Command:
-        code = example.code(without).replace("7379", str(server.port))
-        return [*example.build(code, tmp_path_factory.mktemp(str(example))), *example.arguments]
-
-    return build
+from servers import ROOT, eventually
+from sql_examples import EXAMPLES, RETRY, REUSED_STRUCT, Example, named
+from sql_page import SECTIONS, block, idle_timeout
 
 
 @pytest.fixture(scope="module", params=EXAMPLES, ids=str)
@@ -87,29 +70,42 @@ def test_the_next_holder_waits_for_a_fenced_transaction(bank: Bank, alice: Worke
 
 
 def test_control_without_the_fence_loses_a_deposit(bank: Bank, build: Build, example: Example, bob: Worker) -> None:
-    with closing(bank.start(build(example, without=example.fence), "alice")) as alice:
+    with closing(bank.start(build(example, example.no_fence), "alice")) as alice:
         assert balance_after_takeover(bank, alice, bob) == 1
 
 
-def balance_after_wait(bank: Bank, locks: Lockfence, worker: Worker) -> int:
-    """The worker deposits 1. While it waits for the lock, the holder deposits 100."""
+def row_after_wait(bank: Bank, locks: Lockfence, worker: Worker) -> tuple[int, date | None]:
+    """The worker deposits 1. While it waits for the lock, the holder deposits 100 and clears the expiry."""
     account = bank.open_account()
+    bank.execute("UPDATE accounts SET expiry = '2000-01-01' WHERE id = %s", [account])
     with locks.lock(f"lock:account:{account}") as lock:
         reply = worker.deposit(account)
         eventually(lambda: locks.info(lock.name).waiters)
-        bank.execute("UPDATE accounts SET balance = 100 WHERE id = %s", [account])
+        bank.execute("UPDATE accounts SET balance = 100, expiry = NULL WHERE id = %s", [account])
     assert reply.result() == "ok"
-    return bank.balance(account)
+    return bank.execute("SELECT balance, expiry FROM accounts WHERE id = %s", [account]).fetchone()
 
 
 def test_an_object_loaded_before_the_lock_does_no_harm(bank: Bank, locks: Lockfence, alice: Worker) -> None:
-    assert balance_after_wait(bank, locks, alice) == 101
+    assert row_after_wait(bank, locks, alice) == (101, None)
 
 
-@pytest.mark.parametrize("orm", [example for example in EXAMPLES if example.refresh], ids=str)
+def test_the_retry_example_keeps_the_previous_holders_changes(bank: Bank, locks: Lockfence, build: Build) -> None:
+    with closing(bank.start(build(RETRY), "alice")) as alice:
+        assert row_after_wait(bank, locks, alice) == (101, None)
+
+
+@pytest.mark.parametrize("orm", [example for example in EXAMPLES if example.no_refresh], ids=str)
 def test_control_without_the_refresh_loses_a_deposit(bank: Bank, locks: Lockfence, build: Build, orm: Example) -> None:
-    with closing(bank.start(build(orm, without=orm.refresh), "alice")) as alice:
-        assert balance_after_wait(bank, locks, alice) == 1
+    with closing(bank.start(build(orm, orm.no_refresh), "alice")) as alice:
+        balance, _ = row_after_wait(bank, locks, alice)
+    assert balance == 1
+
+
+def test_control_with_a_reused_struct_restores_a_cleared_column(bank: Bank, locks: Lockfence, build: Build) -> None:
+    """This needs a time column: GORM does clear a pointer to a string."""
+    with closing(bank.start(build(named("GORM"), REUSED_STRUCT), "alice")) as alice:
+        assert row_after_wait(bank, locks, alice) == (101, date(2000, 1, 1))
 
 
 def test_the_commit_precedes_the_release(bank: Bank, locks: Lockfence, alice: Worker) -> None:
@@ -130,9 +126,22 @@ def test_a_worker_survives_the_end_of_its_session(bank: Bank, alice: Worker) -> 
     assert bank.balance(account) == 1
 
 
+def test_the_idle_timeout_ends_a_frozen_holders_transaction(bank: Bank, locks: Lockfence, build: Build) -> None:
+    account = bank.open_account()
+    with closing(bank.start(build(named("psycopg")), "bob")) as bob, closing(bank.postgres.connect()) as frozen:
+        with locks.lock(f"lock:account:{account}") as lock:
+            lock.fence_sql(frozen)
+        frozen.execute("UPDATE accounts SET balance = 100 WHERE id = %s", [account])
+        reply = bob.deposit(account)
+        eventually(lambda: bank.blocked_sessions("bob"))
+        frozen.execute(f"SET {idle_timeout('PostgreSQL')} = 1000")
+        assert reply.result() == "ok"
+    assert bank.balance(account) == 1
+
+
 def test_the_table_has_every_example() -> None:
     on_page = {heading for heading, text in SECTIONS.items() if " deposit(" in text}
-    assert on_page == {example.heading for example in EXAMPLES} | {"Rust", "PyMySQL"}
+    assert on_page == {example.heading for example in [*EXAMPLES, RETRY]} | {"Rust", "PyMySQL"}
 
 
 def test_the_rust_example_is_the_one_that_the_crate_tests() -> None:

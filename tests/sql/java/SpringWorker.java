@@ -17,6 +17,7 @@ class SpringWorker {
     private static final String[] SETTINGS = {
         "--server.address=127.0.0.1",
         "--server.port=0",
+        "--spring.data.redis.host=127.0.0.1",
         "--spring.data.redis.port=${LOCKS_PORT}",
         "--spring.datasource.url=${JDBC_URL}",
         "--spring.web.error.include-message=always",

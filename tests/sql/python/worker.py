@@ -1,12 +1,22 @@
-"""The worker for the Python examples. With the argument `django`, the example is a view."""
+"""The worker for the Python examples. The argument `django` or `asyncio` says how to call the example."""
 
+import asyncio
 import os
 import sys
 from collections.abc import Callable
 from importlib import import_module
 from urllib.parse import urlsplit
+from uuid import uuid4
 
 urlpatterns = []
+
+
+class ReplicaRouter:
+    def db_for_read(self, model: type, **hints: object) -> str:
+        return "replica"
+
+    def db_for_write(self, model: type, **hints: object) -> str:
+        return "default"
 
 
 def through_django() -> Callable[[int, int], None]:
@@ -17,8 +27,14 @@ def through_django() -> Callable[[int, int], None]:
 
     url = urlsplit(os.environ["DATABASE_URL"])
     address = {"HOST": url.hostname, "PORT": url.port, "USER": url.username, "NAME": url.path[1:]}
+    primary = {"ENGINE": "django.db.backends.postgresql", **address}
+    databases, routers = {"default": primary | {"ATOMIC_REQUESTS": True}}, []
+    if "REPLICA_PORT" in os.environ:
+        databases["replica"] = primary | {"PORT": os.environ["REPLICA_PORT"]}
+        routers.append(ReplicaRouter())
     settings.configure(
-        DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", "ATOMIC_REQUESTS": True, **address}},
+        DATABASES=databases,
+        DATABASE_ROUTERS=routers,
         INSTALLED_APPS=["bank"],
         ROOT_URLCONF=__name__,
         SECRET_KEY="test",
@@ -32,7 +48,17 @@ def through_django() -> Callable[[int, int], None]:
     return post
 
 
-deposit = through_django() if "django" in sys.argv else import_module("bank.example").deposit
+def through_asyncio() -> Callable[[int, int], None]:
+    example, loop = import_module("bank.example"), asyncio.new_event_loop()
+    return lambda account, amount: loop.run_until_complete(example.deposit(str(uuid4()), account, amount))
+
+
+if "django" in sys.argv:
+    deposit = through_django()
+elif "asyncio" in sys.argv:
+    deposit = through_asyncio()
+else:
+    deposit = import_module("bank.example").deposit
 print("=> ready", flush=True)
 for line in sys.stdin:
     try:
