@@ -89,8 +89,8 @@ public final class LockOptions {
     }
 
     /**
-     * Reports the lock as lost and releases it this long after it was acquired. Use it for work that may hang. By
-     * default there is no limit.
+     * Reports the lock as lost and releases it this long after it was acquired, although {@code holdAtLeast} still
+     * applies. Use it for work that may hang. By default there is no limit.
      */
     public LockOptions maxHold(Duration maxHold) {
         check("maxHold", maxHold, Duration.ofMillis(1));

@@ -1,6 +1,9 @@
 package lockfence;
 
-/** Thrown when a command in a transaction fails. The commands before it have run, and are not rolled back. */
+/**
+ * Thrown when a command in a transaction fails after earlier ones have run. Those are not rolled back. A failure of the
+ * first command does not throw this exception.
+ */
 public final class PartlyAppliedException extends LockfenceException {
     private static final long serialVersionUID = 1;
 

@@ -56,7 +56,10 @@ public final class UnavailableException extends LockfenceException {
         return isOfConnection(failure) && failure.getMessage().contains(" size exceeded: ");
     }
 
-    /** Returns whether the request may have run. If so, read the data before you retry a write. */
+    /**
+     * Returns whether the request may have run. If so, it can also still arrive late. Before you retry a write that is
+     * not idempotent, acquire the lock again and read the data under the new token.
+     */
     public boolean mayHaveRun() {
         return mayHaveRun;
     }
