@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use lockfence_client::{Builder, Error, Held, Lockfence, Options};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal;
 
 const ELECTION: &str = "lock:{report}:leader";
 
@@ -23,13 +23,16 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The default TTL of 30 s outlasts a failover.
     let locks = args.fold(Lockfence::builder(), Builder::node).name(&name).build()?;
 
-    let mut terminate = signal(SignalKind::terminate())?;
+    #[cfg(unix)]
+    let mut terminate = signal::unix::signal(signal::unix::SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = signal::windows::ctrl_break()?;
     for _ in 0..terms {
         // A signal drops the campaign, and that releases its lock in the background.
         tokio::select! {
             ended = campaign(&locks, &name, beats) => ended?,
             _ = terminate.recv() => break,
-            _ = tokio::signal::ctrl_c() => break,
+            _ = signal::ctrl_c() => break,
         }
     }
     locks.settled(Duration::from_secs(5)).await;

@@ -1,0 +1,5 @@
+import { lateWrite } from '../late-write';
+
+export async function GET() {
+  return new Response(await lateWrite());
+}
