@@ -7,6 +7,7 @@ from worker import HERE, ROOT
 
 NOT_SCENARIOS = {
     "test_bank.py",
+    "test_chart_tls.py",
     "test_contract.py",
     "test_examples.py",
     "test_first_programs.py",

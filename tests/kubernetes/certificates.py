@@ -27,6 +27,17 @@ def issue(release: Release) -> None:
     release.cluster.sh(ISSUE.replace("release=lockfence namespace=default", names))
 
 
+def issue_from_an_intermediate(release: Release) -> None:
+    """Leaves intermediate.crt out of tls.crt."""
+    release.cluster.sh("""
+        mv ca.crt root.crt; mv ca.key root.key
+        openssl req -newkey rsa:2048 -nodes -keyout ca.key -subj /CN=intermediate |
+            openssl x509 -req -CA root.crt -CAkey root.key -extfile ca.ext -out ca.crt
+    """)
+    issue(release)
+    release.cluster.sh("mv ca.crt intermediate.crt; mv root.crt ca.crt; mv root.key ca.key")
+
+
 def shorten(release: Release, seconds: int) -> None:
     script = f"""
         cat >ca.conf; touch index

@@ -86,8 +86,8 @@ class Release:
     def printed_parts(self) -> dict[str, Any]:
         return yaml.safe_load(self.cluster.sh(f"helm get notes {self.name}").split("\n\n")[3])
 
-    def wait_for_log(self, n: int, text: str) -> None:
-        logs = f"kubectl logs {self.name}-{n}"
+    def wait_for_log(self, n: int, text: str, container: str = "server") -> None:
+        logs = f"kubectl logs {self.name}-{n} -c {container}"
         until(f"{self.name}-{n} logs {text}", lambda: text in self.cluster.attempt(logs).stdout, 300)
 
     def check_that_locks_work(self) -> None:

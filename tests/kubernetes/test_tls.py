@@ -1,9 +1,12 @@
 """The steps of docs/kubernetes-tls.md. The other files run some of their tasks and faults with TLS too."""
 
 import random
+from collections.abc import Iterable
 from dataclasses import replace
+from itertools import product
 
 import pytest
+import yaml
 
 import certificates
 from cluster import until
@@ -43,7 +46,7 @@ def check_that_clients_verify_names(workload: Workload) -> None:
     with pytest.raises(AssertionError, match="not valid for"):
         workload.sh(f"{other_names} lockfence ls --tls-ca /etc/lockfence/ca.crt")
     if workload.release.is_safe:
-        (connect,) = blocks("Connect your workers", "python", TLS_PAGE)
+        (connect,) = blocks("Driver options", "python", TLS_PAGE)
         program = connect.replace(".default.", f".{workload.cluster.namespace}.") + "print(client.ping())"
         assert workload.python(program) == "True"
         with pytest.raises(AssertionError, match="Hostname mismatch"):
@@ -130,6 +133,67 @@ def test_an_installation_refuses_wrong_secrets_recovers_from_an_expiry_and_turns
     own.tls = False
     assert own.ask(own.primary(), "GET kept") == "yes"
     own.check_with_doctor()
+
+
+@on("safe redis-8.8 tls", "quorum redis-7.0 tls")
+def test_pods_name_a_wrong_chain_and_start_once_it_is_corrected(own: Release) -> None:
+    def correct_the_chain(pods: Iterable[int]) -> None:
+        message = inline("the TLS Secret has no", TLS_PAGE)
+        for n, container in product(pods, ["server", "sentinel"] if own.is_safe else ["server"]):
+            own.wait_for_log(n, message, container)
+            own.wait_for_log(n, "certificate verify failed", container)
+        own.cluster.sh("cat leaf.crt intermediate.crt >tls.crt")
+        certificates.store_at_once(own)
+        own.wait_until_ready()
+        own.check_that_locks_work()
+
+    certificates.issue_from_an_intermediate(own)
+    own.cluster.sh(f"cp tls.crt leaf.crt\n{certificates.STORE}")
+    own.install()
+    correct_the_chain(PODS)
+
+    # With data on its volume, a sentinel does not wait for its server.
+    own.ask(own.primary(), "SET kept yes")
+    own.cluster.sh(f"cp leaf.crt tls.crt\n{certificates.STORE}kubectl delete pod lockfence-2")
+    correct_the_chain([2])
+    assert own.ask(own.primary(), "GET kept") == "yes"
+    own.check_with_doctor()
+
+
+@on("safe valkey-9.1 tls")
+def test_pods_name_a_wrong_key_and_start_once_it_is_corrected(own: Release) -> None:
+    own.cluster.sh(f"cp ca.key tls.key\n{certificates.STORE}")
+    own.install()
+    wait_for_logs(own, "the TLS Secret has no")
+    own.wait_for_log(0, "key values mismatch")
+    certificates.issue(own)
+    certificates.store_at_once(own)
+    own.wait_until_ready()
+    own.check_that_locks_work()
+
+
+@on("safe redis-8.8 tls")
+def test_the_ca_of_the_issuer_renews_a_certificate_and_a_new_ca_needs_restarts(own: Release) -> None:
+    """OpenSSL does the work of cert-manager, with the Secret that the Issuer names."""
+    issuer, certificate = yaml.safe_load_all(*blocks("With cert-manager", "yaml", TLS_PAGE))
+    assert certificate["spec"]["issuerRef"] == {"kind": issuer["kind"], "name": issuer["metadata"]["name"]}
+    follow(own, *blocks("With cert-manager", page=TLS_PAGE))
+    stored = own.passwords(issuer["spec"]["ca"]["secretName"])
+    assert (stored["tls.crt"] + stored["tls.key"]).strip() == own.cluster.sh("cat ca.crt ca.key")
+    own.install()
+    own.wait_until_ready()
+    workload = Workload(own)
+    with workload.promises():
+        check_a_renewal(own)
+    follow(own, *task("Make a backup"))
+
+    certificates.create_secret(own)
+    certificates.store_at_once(own)
+    wait_for_logs(own, "the reload failed")
+    follow(own, *blocks("Recover from an expired certificate", page=TLS_PAGE))
+    workload.check_writes()
+    workload.stop()
+    Workload(own).wait_for_work()
 
 
 @on("safe redis-8.8 tls")
