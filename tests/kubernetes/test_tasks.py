@@ -119,7 +119,7 @@ def damage_and_restart_all(release, pods):
 
 @on("safe redis-8.8", "quorum valkey-9.1 tls")
 def test_damaged_aofs_are_repaired(own):
-    replace_volume, _ = task("One pod is damaged")
+    _, replace_volume, _ = task("One pod is damaged")
     cut, resume = task("Truncate the AOFs")
     _, stop, _, start, _, _ = task("Restore a backup")
     own.install()
@@ -150,7 +150,7 @@ def test_damaged_aofs_are_repaired(own):
 
 @on("safe redis-7.0")
 def test_a_primary_with_a_damaged_aof_gets_the_data_of_its_replicas(own):
-    replace_volume, _ = task("One pod is damaged")
+    _, replace_volume, _ = task("One pod is damaged")
     own.install()
     own.wait_until_ready()
     own.make_primary(1)
@@ -163,6 +163,35 @@ def test_a_primary_with_a_damaged_aof_gets_the_data_of_its_replicas(own):
     own.check_that_locks_work()
 
 
+@on("safe redis-8.8")
+def test_the_saved_aof_has_the_writes_that_the_promoted_replica_had_missed(own):
+    save, replace_volume, _ = task("One pod is damaged")
+    save_today, stop, _, start, _, _ = task("Restore a backup")
+    cut, resume = task("Truncate the AOFs")
+    _, stop_server, wait_for_locks, _ = task("Stop a slow server")
+    own.install()
+    own.wait_until_ready()
+    own.make_primary(1)
+    follow(own, stop_server.replace("lockfence-1", "lockfence-2") + wait_for_locks)
+    token = own.ask(1, "LOCK.ACQUIRE lock:kept test/1 3600000")
+    own.ask(1, f"FENCE.WRITE lock:kept {token} kept yes")
+    own.ask(1, "-p 26379 ACL SETUSER default -sentinel")  # as in a power cut, there is no hand-over
+    damage_and_restart_all(own, [1])
+    own.wait_for_log(0, "Ready to accept")
+    own.ask(0, "CONFIG SET replica-priority 200")  # Sentinel would choose at random
+    follow(own, save + replace_volume)
+    assert {own.ask(n, "EXISTS lock:kept kept") for n in PODS} == {"0"}
+    own.ask(own.primary(), "SET after-the-failover yes")
+
+    follow(own, f"{save_today}{stop.strip()} --force-conflicts")
+    assert follow(own, *task("Recover writes from a saved AOF")) == THREE_TIMES
+    assert follow(own, cut) == THREE_TIMES
+    follow(own, start + resume)
+    assert {own.ask(n, "EXISTS lock:kept kept") for n in PODS} == {"2"}
+    assert {own.ask(n, "EXISTS after-the-failover") for n in PODS} == {"0"}
+    own.check_that_locks_work()
+
+
 @on("safe redis-7.0")
 @pytest.mark.parametrize("is_slow", [False, True], ids=["quick-load", "slow-load"])
 def test_a_primary_in_a_crash_loop_is_replaced(own, is_slow):
@@ -170,7 +199,7 @@ def test_a_primary_in_a_crash_loop_is_replaced(own, is_slow):
         logs = f"kubectl logs {own.selector} -c sentinel --tail -1"
         until(f"a sentinel logs {text}", lambda: text in own.cluster.sh(logs))
 
-    replace_volume, promote = task("One pod is damaged")
+    save, replace_volume, promote = task("One pod is damaged")
     delete, wait = replace_volume.splitlines()
     own.install(options="--set config.key-load-delay=1000")
     own.wait_until_ready()
@@ -189,6 +218,7 @@ def test_a_primary_in_a_crash_loop_is_replaced(own, is_slow):
             sentinels_log("no-good-slave")
         else:
             workload.wait_for_work()
+        follow(own, save)
         follow(own, delete)
         if is_slow:
             own.wait_for_log(1, inline("the sentinels must", TASKS_PAGE))
