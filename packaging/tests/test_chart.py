@@ -179,6 +179,11 @@ def test_the_chart_has_a_true_copy_of_a_monitoring_file(name):
     assert (CHART / "monitoring" / name).read_bytes() == (ROOT / "packaging/monitoring" / name).read_bytes()
 
 
+def test_a_scrape_waits_for_a_slow_primary():
+    (endpoint,) = the("PodMonitor", objects(metrics=METRICS))["spec"]["podMetricsEndpoints"]
+    assert endpoint["interval"] == endpoint["scrapeTimeout"] == "30s"
+
+
 def test_zones_also_keep_hosts_apart():
     text = rendered(placement={"topologyKey": "zone"})
     assert re.findall('topologyKey: "(.*)"', text) == ["zone", "kubernetes.io/hostname"]

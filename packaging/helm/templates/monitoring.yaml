@@ -14,6 +14,9 @@ spec:
     matchLabels: {{- include "lockfence.selector" . | nindent 6 }}
   podMetricsEndpoints:
     - port: metrics
+      # On a slow disk, each of the exporter's commands waits for an fsync. The timeout cannot exceed the interval.
+      interval: 30s
+      scrapeTimeout: 30s
       relabelings:
         - { action: replace, targetLabel: job, replacement: {{ quote $job }} }
         # By default this is the pod's address, so each restart would look like a lost server.
