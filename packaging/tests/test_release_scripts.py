@@ -103,8 +103,11 @@ def test_an_unknown_name_is_refused_before_any_check_runs(checkout, name):
 
 
 def test_a_new_version_reaches_the_manuals_examples(tmp_path):
-    sh('git archive HEAD | tar -x -C "$COPY"', ROOT, COPY=tmp_path)
+    def examples(page):
+        return "".join(page.read_text().split("```")[1::2])
+
+    sh('git ls-files -z | tar -c --ignore-failed-read --null -T - | tar -x -C "$COPY"', ROOT, COPY=tmp_path)
     sh("scripts/version 99.0.0", tmp_path)
     for page in "docs/install.md", "docs/program.md", "clients/java/README.md":
-        examples = "".join((tmp_path / page).read_text().split("```")[1::2])
-        assert "99.0.0" in examples and VERSION not in examples, page
+        assert VERSION in examples(ROOT / page)
+        assert examples(tmp_path / page) == examples(ROOT / page).replace(VERSION, "99.0.0")
