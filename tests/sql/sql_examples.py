@@ -40,13 +40,13 @@ class Example:
         return code
 
 
-NO_ROW_LOCK = {", with_for_update=True": ""}
+NO_ROW_LOCK = {r", with_for_update=\{.*\}": ""}
 REUSED_STRUCT = {"var current Account": "current := account"}
 
 EXAMPLES = [
     Example("psycopg", python, without("lock.fence_sql")),
     Example("SQLAlchemy", python, without("lock.fence_sql") | NO_ROW_LOCK, without("session.refresh")),
-    Example("Django", python, without("lock.fence_sql"), without("account.refresh_from_db"), ("django",)),
+    Example("Django", python, without("lock.fence_sql"), without("account = Account.objects"), ("django",)),
     Example("pg", node, without("await lock.fenceSql")),
     Example("Prisma", node, without("await lock.fenceSql")),
     Example("Drizzle", node, without("await lock.fenceSql")),

@@ -90,6 +90,16 @@ def test_an_object_loaded_before_the_lock_does_no_harm(bank: Bank, locks: Lockfe
     assert row_after_wait(bank, locks, alice) == (101, None)
 
 
+def test_sqlalchemy_refreshes_a_model_with_an_outer_join(bank: Bank, locks: Lockfence, build: Build) -> None:
+    join = 'primaryjoin="foreign(Account.balance) == remote(Account.id)", lazy="joined", join_depth=1, viewonly=True'
+    edits = {
+        "mapped_column$": "mapped_column, relationship",
+        "^(?=    expiry)": f'    other = relationship("Account", {join})\n',
+    }
+    with closing(bank.start(build(named("SQLAlchemy"), edits), "alice")) as alice:
+        assert row_after_wait(bank, locks, alice) == (101, None)
+
+
 def test_the_retry_example_keeps_the_previous_holders_changes(bank: Bank, locks: Lockfence, build: Build) -> None:
     with closing(bank.start(build(RETRY), "alice")) as alice:
         assert row_after_wait(bank, locks, alice) == (101, None)

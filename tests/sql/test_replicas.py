@@ -31,8 +31,13 @@ def test_django_reads_the_primary(bank: Bank, build: Build) -> None:
     assert deposit_during_lag(bank, build(named("Django"))) == ("ok", 101)
 
 
+def test_django_reads_a_deferred_field_from_the_primary(bank: Bank, build: Build) -> None:
+    command = build(named("Django"), {r"404\(Account": '404(Account.objects.only("id")'})
+    assert deposit_during_lag(bank, command) == ("ok", 101)
+
+
 def test_control_without_the_alias_loses_a_deposit(bank: Bank, build: Build) -> None:
-    assert deposit_during_lag(bank, build(named("Django"), {"using=connection.alias": ""})) == ("ok", 1)
+    assert deposit_during_lag(bank, build(named("Django"), {r"\.using\(connection.alias\)": ""})) == ("ok", 1)
 
 
 def test_sqlalchemy_fails_rather_than_read_the_replica(bank: Bank, build: Build) -> None:

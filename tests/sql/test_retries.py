@@ -26,6 +26,14 @@ def test_the_retry_deposits_once(bank: Bank, build: Build, gate: str) -> None:
     assert interrupted_deposit(bank, build(RETRY), gate) == ("ok", 1)
 
 
+def test_the_retry_survives_a_connection_error_at_the_commit(bank: Bank, build: Build) -> None:
+    account = bank.open_account()
+    with closing(bank.start(build(RETRY), "alice")) as alice:
+        with bank.stalled_deposit(alice, account, "before_commit") as reply:
+            bank.execute("SELECT pg_terminate_backend(%s, 60000)", bank.blocked_sessions("alice"))
+        assert (reply.result(), bank.balance(account)) == ("ok", 1)
+
+
 def test_control_without_the_request_id_deposits_twice(bank: Bank, build: Build) -> None:
     command = build(RETRY, {"inserted.rowcount == 0": "False"})
     assert interrupted_deposit(bank, command, "during_commit") == ("ok", 2)
