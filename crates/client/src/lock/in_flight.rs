@@ -2,27 +2,25 @@
 
 use std::sync::Arc;
 
-use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
 use lockfence_core::clock::Instant;
 
 use super::acquisition::Acquisition;
 use super::release;
+use super::replies::Replies;
 use crate::clock;
 use crate::quorum::{Action, Command, Context, Effect, Reply, SendId};
 
 /// One lock's requests that have no answer yet.
 pub(super) struct InFlight {
     acquisition: Arc<Acquisition>,
-    replies: FuturesUnordered<BoxFuture<'static, (SendId, Reply)>>,
+    replies: Replies<'static>,
     /// The request that waits in a node's queue.
-    wait: FuturesUnordered<BoxFuture<'static, (SendId, Reply)>>,
+    wait: Replies<'static>,
 }
 
 impl InFlight {
     pub(super) fn new(acquisition: Arc<Acquisition>) -> Self {
-        Self { acquisition, replies: FuturesUnordered::new(), wait: FuturesUnordered::new() }
+        Self { acquisition, replies: Replies::default(), wait: Replies::default() }
     }
 
     pub(super) fn carry_out(&mut self, action: Action) {
@@ -30,7 +28,7 @@ impl InFlight {
         match action {
             Action::Effect(Effect::Send { id, node, command, answer_by }) => {
                 let waits = matches!(command, Command::Acquire { wait_ms: Some(_), .. });
-                let requests = if waits { &self.wait } else { &self.replies };
+                let requests = if waits { &mut self.wait } else { &mut self.replies };
                 requests.push(Box::pin(async move {
                     let reply = acquisition.ask(node, command, answer_by).await;
                     (id, acquisition.noted(node, Some(command), reply))
@@ -60,8 +58,8 @@ impl InFlight {
     pub(super) async fn next(&mut self, deadline: Option<Instant>) -> Option<(SendId, Reply)> {
         tokio::select! {
             biased;
-            Some(reply) = self.replies.next() => Some(reply),
-            Some(reply) = self.wait.next() => Some(reply),
+            reply = self.replies.next() => Some(reply),
+            reply = self.wait.next() => Some(reply),
             () = clock::sleep_until(deadline) => None,
         }
     }

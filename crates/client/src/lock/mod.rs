@@ -23,6 +23,7 @@ mod lease;
 mod local_queue;
 pub(crate) mod nudge;
 mod renewal;
+mod replies;
 mod requests;
 mod retry;
 mod task;

@@ -6,14 +6,14 @@ use std::sync::{Arc, LazyLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::FutureExt as _;
 use lockfence_core::clock::Instant;
 use tokio::runtime::{self, Handle, Runtime};
 use tokio::sync::oneshot;
 
 use super::acquisition::Acquisition;
 use super::ending::Ending;
+use super::replies::Replies;
 use crate::clock;
 use crate::quorum::{Effect, NodeId, OwnerId, Release, Released};
 
@@ -32,7 +32,7 @@ pub(super) fn start(
     let (acquisition, mut busy) = (acquisition.clone(), Some(acquisition.client.busy.subscribe()));
     let mut task = Box::pin(async move {
         let acquisition = &acquisition;
-        let (mut replies, mut permit, mut has_outcome) = (FuturesUnordered::new(), None, false);
+        let (mut replies, mut permit, mut has_outcome) = (Replies::default(), None, false);
         let mut ending = None;
         loop {
             while let Some(Effect::Send { id, node, command, .. }) = release.effect() {
@@ -71,7 +71,7 @@ pub(super) fn start(
             }
             tokio::select! {
                 biased;
-                Some((id, reply)) = replies.next() => release.on_reply(clock::mono(), id, &reply),
+                (id, reply) = replies.next() => release.on_reply(clock::mono(), id, &reply),
                 () = clock::sleep_until(Some(deadline)) => release.on_time(clock::mono()),
             }
         }
