@@ -30,14 +30,13 @@ use std::{env, fs};
 
 use clap::builder::PossibleValuesParser;
 use clap::{Parser, ValueEnum as _};
-use lockfence_testkit::{ServerKind, raise_open_files};
+use lockfence_testkit::{ServerKind, previous_release, raise_open_files};
 
 use crate::libraries::{Arena, lineup};
 use crate::results::{Figures, Machine, Measured, Part, Results};
 use crate::rounds::{DEFAULT_ROUNDS, Effort};
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
-const LAST_RELEASE: &str = "89106d9";
 
 /// Measures lockfence, and writes performance.json and performance.svg into target/bench
 #[derive(Parser)]
@@ -55,7 +54,7 @@ struct Options {
     rounds: u16,
 
     /// The commit whose libraries the part "released" compares with
-    #[arg(long, default_value = LAST_RELEASE, value_name = "COMMIT")]
+    #[arg(long, default_value = previous_release(), value_name = "COMMIT")]
     against: String,
 
     /// Show the project's goals, and fail if one is missed

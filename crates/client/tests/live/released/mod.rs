@@ -6,6 +6,7 @@ mod at_339a251;
 mod at_47dda2c;
 mod at_55d336f;
 mod at_7f1f49c;
+mod at_881214c;
 mod at_89106d9;
 mod at_931e33a;
 mod at_a58176a;
@@ -87,5 +88,12 @@ server_tests! {
         let server = Server::start(kind);
         server.pause();
         assert_eq!(run(at_89106d9::nodes_that_are_down(&server.url())).len(), 1);
+    }
+
+    fn a_program_of_version_1_7_works(kind: ServerKind) {
+        let server = Server::start(kind);
+        let sentinel = Sentinel::watch(&server);
+        let address = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
+        assert!(run(at_881214c::failover_timeout(&address)) > Some(0));
     }
 }
