@@ -9,7 +9,7 @@ use super::guard::{Check, Guard, append};
 use super::transaction::Transaction;
 use crate::error::Error;
 use crate::quorum::FailureKind;
-use crate::transport::wire::line;
+use crate::transport::wire::{empty_command, line};
 
 /// A handle for reads and writes that the server rejects if your fencing token is stale.
 ///
@@ -119,7 +119,7 @@ impl Fenced {
 
 /// A command of the module, with the guard's only fence and its token.
 fn with_token(name: &str, guard: &Guard) -> Cmd {
-    let mut cmd = redis::cmd(name);
-    cmd.arg(guard.tokens.first());
+    let mut cmd = empty_command();
+    cmd.arg(name).arg(guard.tokens.first());
     cmd
 }

@@ -253,9 +253,7 @@ impl Held {
     /// # Ok(()) }
     /// ```
     pub async fn fence(&self, data: impl Into<DataServer>) -> Result<Fenced, Error> {
-        let mut fence = b"fence:".to_vec();
-        fence.extend_from_slice(&self.acquisition.request.lock);
-        self.fence_at(data, fence).await
+        self.fence_at(data, [b"fence:", self.name()].concat()).await
     }
 
     /// Works like [`Self::fence`], but stores the fence under the key `fence`.

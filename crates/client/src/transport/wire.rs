@@ -55,7 +55,7 @@ impl LockRequest {
     pub(crate) fn command(&self, command: Command) -> redis::Cmd {
         let min_token_words =
             |token: Option<u64>| token.and_then(Token::new).map(|token| ("MINTOKEN", token.get()));
-        let mut cmd = redis::Cmd::new();
+        let mut cmd = empty_command();
         match command {
             Command::Acquire { owner, min_token, wait_ms } => {
                 cmd.arg(("LOCK.ACQUIRE", &self.lock, self.owner(owner), self.ttl_ms));
@@ -75,6 +75,13 @@ impl LockRequest {
         };
         cmd
     }
+}
+
+/// An empty command with room for the usual arguments, so that adding them does not reallocate.
+pub(crate) fn empty_command() -> redis::Cmd {
+    const USUAL_ARGUMENTS: usize = 12;
+    const USUAL_BYTES: usize = 192;
+    redis::Cmd::with_capacity(USUAL_ARGUMENTS, USUAL_BYTES)
 }
 
 /// A command with these words.
