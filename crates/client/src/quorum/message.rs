@@ -26,6 +26,16 @@ impl fmt::Debug for OwnerId {
 }
 
 /// All digits, as a node knows this owner.
+impl OwnerId {
+    /// The digits that `Display` shows, without the cost of formatting.
+    #[expect(clippy::expect_used, reason = "both sizes are fixed")]
+    pub(crate) fn digits(self) -> [u8; 32] {
+        let mut digits = [0; 32];
+        hex::encode_to_slice(self.0.to_be_bytes(), &mut digits).expect("16 bytes have 32 digits");
+        digits
+    }
+}
+
 impl fmt::Display for OwnerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)

@@ -45,8 +45,8 @@ pub(crate) enum Owners {
 impl LockRequest {
     pub(crate) fn owner(&self, owner: OwnerId) -> Vec<u8> {
         match &self.owners {
-            Owners::Named(name) if name.is_empty() => owner.to_string().into_bytes(),
-            Owners::Named(name) => format!("{name}/{owner}").into_bytes(),
+            Owners::Named(name) if name.is_empty() => owner.digits().to_vec(),
+            Owners::Named(name) => [name.as_bytes(), b"/", &owner.digits()].concat(),
             Owners::Resumed(owner) => owner.bytes().to_vec(),
         }
     }
