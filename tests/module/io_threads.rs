@@ -97,7 +97,14 @@ server_tests! {
         };
         assert_eq!(transaction(&mut source, ["WRITE {s}a 2", "CALL INCR {s}b", "CALL INCR {s}c"]), ["2", "2"]);
 
+        // The two cases of docs/commands.md in which a MULTI applies partly.
+        let has_fixed_keys = kind.is_valkey() || kind.redis_at_least(8, 0);
+        transaction(&mut source, ["CALL INCR {s}c", &format!("CALL INCR {near}"), "CALL INCR {s}c"]);
+        assert_eq!(cmd!(source, "GET", "{s}c").text(), if has_fixed_keys { "3" } else { "1" });
         cluster.begin_move(slot, from, 1 - from);
+        transaction(&mut source, ["CALL GET {s}c", "CALL DEL {s}c", "CALL INCR {s}c"]);
+        assert_eq!(cmd!(source, "KEYS", "{s}c").items().len(), usize::from(has_fixed_keys));
+
         assert_eq!(transaction(&mut source, ["WRITE {s}a 3", "CALL INCR {s}b", "CALL INCR {s}new"]), ["2", "2"]);
         assert_eq!(source.cmd(fenced(token, "CALL INCR {s}a")).int(), 3);
         for command in ["WRITE {s}new v", "CALL INCR {s}new"] {
