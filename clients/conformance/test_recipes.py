@@ -242,3 +242,15 @@ def test_the_recipes_on_the_safe_setup_and_their_errors_in_a_pause():
             replica.restart()
             with locks.lock("lock:c"), locks.resume(detached):
                 assert lock.call("INCRBY", "a", 1) == 1
+
+
+def test_only_a_new_token_settles_whether_a_delayed_write_runs(page):
+    with page.locks.lock("lock:delayed") as lock:
+        delayed = ["FENCE.CALL", lock.name, lock.token, "INCR", "delayed"]
+        assert lock.call("GET", "delayed") is None
+        assert page.client.execute_command(*delayed) == 1
+    with page.locks.lock("lock:delayed") as lock:
+        assert lock.call("GET", "delayed") == "1"
+        with pytest.raises(ResponseError, match="FENCED"):
+            page.client.execute_command(*delayed)
+    assert page.client.get("delayed") == "1"
