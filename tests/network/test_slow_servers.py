@@ -181,6 +181,20 @@ def test_stopping_the_slow_server_restores_locking(
 
 
 @long
+def test_a_healthy_replica_is_promoted_beside_one_that_was_slow(network: Network) -> None:
+    fleet = in_a_cluster(network)
+    primary, (healthy, slow) = fleet.primary(), fleet.replicas()
+    business = Business(fleet, LIBRARIES[:1], 60)
+    with business.running():
+        with slow_disk(fleet, slow):
+            await_alerts(primary, 1)
+        assert_failover_is_refused(fleet, primary.host, slow)
+        assert fleet.run(primary.host, ["lockfence-maintain", "failover", healthy.address])[0] == 0
+        assert fleet.primary() is healthy
+    business.check_books()
+
+
+@long
 @pytest.mark.parametrize("other", ["slow", "stopped"])
 def test_a_replica_that_locking_needs_is_not_to_be_stopped_and_recovery_clears_its_finding(
     network: Network, other: str
