@@ -23,8 +23,8 @@ const QUEUED_MAX: usize = 16_384;
 const PATIENCE: Duration = Duration::from_millis(250);
 /// No thread of a runtime is blocked for a log that is further behind than this.
 const BLOCKING_PATIENCE: Duration = Duration::from_millis(50);
-/// A thread's waits in this period share one [`BLOCKING_PATIENCE`], or many lost locks would add up to a long stall.
-const BLOCKING_PERIOD: Duration = Duration::from_secs(1);
+/// A thread regains the patience that it has spent after this many times as long, so that many waits cannot add up to a stall.
+const RECOVERY_FACTOR: u32 = 4;
 /// At DEBUG each lock has an event, so the threads wait this long for the next one. After other events they end at once:
 /// a thread keeps the captured output of the test that started it.
 const LINGER: Duration = Duration::from_secs(5);
@@ -245,16 +245,16 @@ pub(crate) fn limit_blocking_for(ttl: Duration) {
 /// Blocks until the events before an earlier [`count`] are logged, but only while the log keeps up.
 pub(crate) fn block_briefly_up_to(count: u64) {
     thread_local! {
-        /// When this thread's current period began, and how long the thread has blocked since.
+        /// When this thread last blocked, and how much of its patience was spent by then.
         static BLOCKED: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
     }
     let (queue, now) = (QUEUE.lock(), Instant::now());
     let Some(busy_since) = queue.busy_since else { return };
-    let period = BLOCKED.get().filter(|(began, _)| began.elapsed() < BLOCKING_PERIOD);
-    let (began, blocked) = period.unwrap_or((now, Duration::ZERO));
-    let patience = queue.blocking_patience.saturating_sub(busy_since.elapsed().max(blocked));
+    let (last_blocked, spent) = BLOCKED.get().unwrap_or((now, Duration::ZERO));
+    let spent = spent.saturating_sub(last_blocked.elapsed() / RECOVERY_FACTOR);
+    let patience = queue.blocking_patience.saturating_sub(busy_since.elapsed().max(spent));
     drop(LOGGED.wait_timeout_while(queue, patience, |queue| queue.logged < count));
-    BLOCKED.set(Some((began, blocked + now.elapsed())));
+    BLOCKED.set(Some((Instant::now(), spent + now.elapsed())));
 }
 
 fn join_waiters(count: u64) -> Option<oneshot::Receiver<()>> {

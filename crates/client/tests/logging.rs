@@ -210,7 +210,7 @@ fn lost_yields_to_a_slow_log_if_a_ttl_is_short() {
 fn lost_yields_if_many_locks_are_lost_in_a_row() {
     let log = log_of_program("lost_yields_if_many_locks_are_lost_in_a_row", async |locks| {
         let slow_output = || {
-            thread::sleep(Duration::from_millis(10));
+            thread::sleep(Duration::from_millis(20));
             io::sink()
         };
         tracing_subscriber::fmt().with_writer(slow_output).init();

@@ -79,7 +79,7 @@ impl Held {
 
     /// Returns the time until the lease expires if no further renewal succeeds, or zero if the lock is lost.
     ///
-    /// This reads the local clock and sends no request. On Linux, it includes time that the machine spends suspended.
+    /// This reads the local clock and sends no request. On Linux, that clock keeps running while the machine is suspended.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.lease.remaining()
@@ -93,12 +93,13 @@ impl Held {
 
     /// Waits until the lock is lost, and returns the reason.
     ///
-    /// A broken lock is detected within about a second. If the servers stop responding, the lock is lost when its lease expires.
+    /// A broken lock is detected within about a second, or later if the client holds over 1,000 locks. If the servers stop
+    /// responding, the lock is lost when its lease expires.
     /// Stop your work and then drop the guard, which releases any leases that remain on the servers.
     ///
     /// Before it returns, this waits up to 250 ms for the loss to be logged, so that your application can exit. It starts by
-    /// blocking its thread, for at most 50 ms per second across all losses, or 1% of the shortest TTL that this process has used
-    /// if that is less. If logging takes longer, **the other branches of a `select!` keep running** for the rest of the wait.
+    /// blocking its thread, for at most 50 ms, or 1% of the shortest TTL that this process has used if that is less. Losses in quick
+    /// succession share that limit. Beyond it, **the other branches of a `select!` keep running** for the rest of the wait.
     /// [`with_lock`](crate::Lockfence::with_lock) and [`Self::is_held`] have no such delay.
     ///
     /// # Examples
