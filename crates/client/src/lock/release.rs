@@ -7,7 +7,6 @@ use std::thread;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use lockfence_core::clock::Instant;
 use tokio::runtime::{self, Handle, Runtime};
 use tokio::sync::oneshot;
@@ -21,35 +20,17 @@ use crate::quorum::{Effect, NodeId, OwnerId, Release, Released};
 /// How long a release outside the lock's runtime may block. It must connect first, perhaps to a distant server.
 const LATE_WITHIN: Duration = Duration::from_secs(3);
 
-/// A release with its retries. It sends nothing until it is polled.
-pub(super) type Releasing = BoxFuture<'static, ()>;
-
 /// Ends the owner's leases at `nodes`: now, or at `stays_until` if that is later.
 pub(super) fn start(
     acquisition: &Arc<Acquisition>,
     owner: OwnerId,
     nodes: &[NodeId],
     stays_until: Option<Instant>,
-    tell: Option<oneshot::Sender<Released>>,
-) {
-    let mut releasing = prepare(acquisition, owner, nodes, stays_until, tell);
-    // This queues the requests on the shared connections now: after their ACQUIRE, and before any later request.
-    if (&mut releasing).now_or_never().is_none() {
-        tokio::spawn(releasing);
-    }
-}
-
-/// The work of [`start`], for a task that can await it instead of spawning another.
-pub(super) fn prepare(
-    acquisition: &Arc<Acquisition>,
-    owner: OwnerId,
-    nodes: &[NodeId],
-    stays_until: Option<Instant>,
     mut tell: Option<oneshot::Sender<Released>>,
-) -> Releasing {
+) {
     let mut release = Release::start(acquisition.settings, owner, nodes, clock::mono());
     let (acquisition, mut busy) = (acquisition.clone(), Some(acquisition.client.busy.subscribe()));
-    Box::pin(async move {
+    let mut task = Box::pin(async move {
         let acquisition = &acquisition;
         let (mut replies, mut permit, mut has_outcome) = (Replies::default(), None, false);
         let mut ending = None;
@@ -95,7 +76,11 @@ pub(super) fn prepare(
             }
         }
         ending.into_iter().for_each(Ending::finish);
-    })
+    });
+    // This queues the requests on the shared connections now: after their ACQUIRE, and before any later request.
+    if (&mut task).now_or_never().is_none() {
+        tokio::spawn(task);
+    }
 }
 
 /// As [`start`], from any thread, for the leases that a lost lock has left.

@@ -13,10 +13,10 @@ use super::held::Held;
 use super::in_flight::{InFlight, step};
 use super::lease::{Lease, Order};
 use super::nudge::Nudges;
-use super::release::{self, Releasing};
+use super::release;
 use crate::clock;
 use crate::error::{Error, Lost};
-use crate::quorum::{Action, Grant, Hold, OwnerId};
+use crate::quorum::{Action, Grant, Hold, OwnerId, Released};
 
 pub(super) struct Renewal {
     acquisition: Arc<Acquisition>,
@@ -52,8 +52,8 @@ impl Renewal {
         (renewal, held)
     }
 
-    /// Holds the lock until it is lost, released or detached. Returns the release that the program is waiting for, if any.
-    pub(super) async fn run(mut self) -> Option<Releasing> {
+    /// Holds the lock until it is lost, released or detached.
+    pub(super) async fn run(mut self) {
         let ttl = Duration::from_millis(self.acquisition.settings.ttl_ms);
         let _nudges = Nudges::start(ttl);
         crate::logging::limit_blocking_for(ttl);
@@ -62,12 +62,12 @@ impl Renewal {
                 self.in_flight.carry_out(Action::Effect(effect));
             }
             if let Some(loss) = self.hold.loss() {
-                break self.leave_leases(self.acquisition.lost(loss));
+                return self.leave_leases(self.acquisition.lost(loss));
             }
             let now = clock::mono();
             if self.gives_up_at.is_some_and(|at| at <= now) {
                 self.lose(Lost::HeldTooLong);
-                break self.release(self.lease.stays_until());
+                return self.release(self.lease.stays_until(), None);
             }
             self.publish(now);
             self.hold.space_checks(self.acquisition.client.held.load(Ordering::Relaxed));
@@ -75,13 +75,9 @@ impl Renewal {
                 biased;
                 order = self.orders.recv() => match order {
                     Some(Order::Extend(tell)) => self.extend(tell),
-                    Some(Order::Detach) => break self.lease.end(Lost::Released),
-                    Some(Order::Release(stays_until, tell)) => {
-                        self.lease.end(Lost::Released);
-                        let nodes = &self.acquisition.order;
-                        return Some(release::prepare(&self.acquisition, self.owner, nodes, stays_until, Some(tell)));
-                    }
-                    None => break self.release(self.lease.stays_until()),
+                    Some(Order::Detach) => return self.lease.end(Lost::Released),
+                    Some(Order::Release(stays_until, tell)) => return self.release(stays_until, Some(tell)),
+                    None => return self.release(self.lease.stays_until(), None),
                 },
                 reply = self.in_flight.next(sooner(self.hold.deadline(), self.gives_up_at)) => match reply {
                     Some((id, reply)) => step(|cx| self.hold.on_reply(cx, id, reply)),
@@ -89,7 +85,6 @@ impl Renewal {
                 },
             }
         }
-        None
     }
 
     /// Tells the program how long the lease lasts, and how its calls of `extend` ended.
@@ -123,7 +118,7 @@ impl Renewal {
         self.lose(why);
         let is_dropped = self.acquisition.ending.lock().is_some();
         if is_dropped {
-            self.release(None);
+            self.release(None, None);
         }
     }
 
@@ -135,9 +130,9 @@ impl Renewal {
         self.lease.end(why);
     }
 
-    fn release(&self, stays_until: Option<Instant>) {
+    fn release(&self, stays_until: Option<Instant>, tell: Option<oneshot::Sender<Released>>) {
         self.lease.end(Lost::Released);
-        release::start(&self.acquisition, self.owner, &self.acquisition.order, stays_until, None);
+        release::start(&self.acquisition, self.owner, &self.acquisition.order, stays_until, tell);
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::acquisition::Acquisition;
 use super::held::Held;
 use super::in_flight::{InFlight, step};
-use super::release::{self, Releasing};
+use super::release;
 use super::renewal::Renewal;
 use crate::clock;
 use crate::error::{Error, Lost};
@@ -33,19 +33,16 @@ impl Task {
     }
 
     /// Tells the program the result, and renews a lock that was granted until it ends.
-    pub(super) async fn finish(self, granted: Result<Grant, Error>) -> Option<Releasing> {
+    pub(super) async fn finish(self, granted: Result<Grant, Error>) {
         let grant = match granted {
             Ok(grant) => grant,
-            Err(error) => {
-                drop(self.tell.send(Err(error)));
-                return None;
-            }
+            Err(error) => return drop(self.tell.send(Err(error))),
         };
         crate::logging::event!(DEBUG, [token = grant.token], token, "granted");
         let (renewal, held) = Renewal::new(self.acquisition, &grant, self.in_flight);
         // If the program has dropped its future, `held` is dropped here, which releases the lock.
         drop(self.tell.send(Ok(held)));
-        renewal.run().await
+        renewal.run().await;
     }
 
     /// Waits until replicas and disk have acknowledged the lease, if they must. Otherwise releases it.

@@ -25,7 +25,6 @@ impl fmt::Debug for OwnerId {
     }
 }
 
-/// All digits, as a node knows this owner.
 impl OwnerId {
     /// The digits that `Display` shows, without the cost of formatting.
     #[expect(clippy::expect_used, reason = "both sizes are fixed")]
@@ -36,6 +35,7 @@ impl OwnerId {
     }
 }
 
+/// All digits, as a node knows this owner.
 impl fmt::Display for OwnerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
