@@ -40,6 +40,11 @@ impl Streak {
         self.last_seen = now;
     }
 
+    /// When the latest delay was last seen, unless the streak has ended.
+    pub(crate) fn latest(&self, now: Instant) -> Option<Instant> {
+        (self.delays(now) > 0).then_some(self.last_seen)
+    }
+
     /// The number of delays, or 0 if the streak has ended.
     #[must_use]
     pub fn delays(&self, now: Instant) -> u64 {

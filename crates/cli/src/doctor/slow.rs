@@ -6,7 +6,7 @@ use super::setup::{Server, Setup};
 pub(super) const SLOW: &str = "slow";
 
 const STOP_REPLICA: &str = "stop this server, and keep it stopped until its disk or network is repaired. Leave any sentinels running";
-const STOP_PRIMARY: &str = "stop this server, unless SLOWLOG GET shows that slow commands cause the stalls. \
+const STOP_PRIMARY: &str = "stop this server, unless slow commands (see SLOWLOG GET) or large transactions cause the stalls. \
                             Keep it stopped until its disk or host is repaired. Leave any sentinels running";
 const SEVERAL: &str = "do not stop any server, because more than one is affected. Throttle bulk writes, and check the disks \
                        and the primary's network";
