@@ -51,7 +51,8 @@ class Writer:
         Raises:
             Fenced: The token is no longer valid, and nothing was changed. Stop working.
             redis.ConnectionError, redis.TimeoutError: The request failed. If the message says "may or may not have
-                run", read the data before you retry.
+                run", retry only an idempotent command. Otherwise, release the lock and acquire it again, so that a
+                delayed write is rejected. Then read the data under the new token to see whether the command ran.
             LockError: The lock is on a quorum, which stores no data. Write through `lock.fence(client)` instead.
         """
         return self._in_order(key, self._write, (key, value, *_set_options(options)))
@@ -64,7 +65,8 @@ class Writer:
         Raises:
             Fenced: The token is no longer valid, and the command did not run. Stop working.
             redis.ConnectionError, redis.TimeoutError: The request failed. If the message says "may or may not have
-                run", read the data before you retry.
+                run", retry only an idempotent command. Otherwise, release the lock and acquire it again, so that a
+                delayed write is rejected. Then read the data under the new token to see whether the command ran.
             LockError: The lock is on a quorum, which stores no data. Use `lock.fence(client)` instead.
         """
         return self._in_order(arguments[0] if arguments else "", self._call, (*command.split(), *arguments))

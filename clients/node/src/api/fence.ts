@@ -24,8 +24,9 @@ export class Writer {
   /**
    * Sets a key, provided that the fencing token is still valid.
    *
-   * The write never runs twice. If the connection breaks or times out, it may or may not have run, so read the data
-   * before you retry.
+   * The write never runs twice. If the connection breaks or times out, it may or may not have run. Retry it
+   * only if it is idempotent. Otherwise, release the lock and acquire it again, so that a delayed write is rejected.
+   * Then read the data under the new token to see whether the write ran.
    *
    * @param options - Options for `SET`, as in `write('state', 'paid', 'EX', 60)`.
    * @returns The reply to `SET`, such as `'OK'`, or `null` if `NX` or `XX` prevented the write.
@@ -42,8 +43,9 @@ export class Writer {
    * For example: `call('HSET', 'invoice', 'state', 'paid')`. Also use this for any read that a later write depends on.
    * The client must not have a `keyPrefix`.
    *
-   * The command never runs twice. If the connection breaks or times out, it may or may not have run, so read the
-   * data before you retry.
+   * The command never runs twice. If the connection breaks or times out, it may or may not have run. Retry it
+   * only if it is idempotent. Otherwise, release the lock and acquire it again, so that a delayed write is rejected.
+   * Then read the data under the new token to see whether the command ran.
    *
    * @throws `Fenced` if the token is no longer valid. The command did not run, and you must stop working.
    */
@@ -66,8 +68,9 @@ export class Writer {
   /**
    * Checks every token and runs several commands in one step. Resolves to their replies, in order.
    *
-   * The transaction never runs twice. If the connection breaks or times out, it may or may not have run, so read the
-   * data before you retry.
+   * The transaction never runs twice. If the connection breaks or times out, it may or may not have run. Retry it
+   * only if it is idempotent. Otherwise, release the lock and acquire it again, so that a delayed write is rejected.
+   * Then read the data under the new token to see whether the transaction ran.
    *
    * @param build - A function that queues the commands, and may be async. Nothing is sent if it throws.
    * @throws `Fenced` if any token is no longer valid. Nothing was changed.
