@@ -1,4 +1,5 @@
-//! Follows "Backups" and "Restore a backup" of docs/administration.md. Only addresses, paths and passwords are put in.
+//! Follows "Backups", "Verify a backup" and "Restore a backup" of docs/administration.md. Only addresses, paths and passwords
+//! are put in.
 
 use std::fs;
 use std::path::Path;
@@ -85,6 +86,7 @@ server_tests! {
         let shard = Shard { primary: &server, replicas: Vec::new(), tag: "a" };
         shard.write("yesterday");
         run_at(&server, "redis-cli --rdb - | cat >piped.rdb");
+        assert!(is_intact(&server, "piped.rdb"));
         shard.write("today");
         server.shutdown_clean();
 
@@ -102,6 +104,7 @@ server_tests! {
         // The cut is in the checksum, because redis-check-rdb can loop forever on one within a module's value.
         fs::write(server.dir().join("torn.rdb"), &backup[..backup.len() - 4]).unwrap();
         for name in ["missing.rdb", "torn.rdb"] {
+            assert!(!is_intact(&server, name), "{name}");
             assert!(!replace_files(&server, &server.dir().join(name)).contains("done:"));
         }
         server.restart();
@@ -204,6 +207,7 @@ impl Shard<'_> {
         self.write("yesterday");
         let [back_up] = scripts("Backups");
         run_at(self.primary, &back_up);
+        assert!(is_intact(self.primary, "backup.rdb"));
         self.hold("held", "today");
         for replica in &self.replicas {
             cmd!(replica.connect(), "CONFIG", "REWRITE").ok(); // a replica has its role in its redis.conf
@@ -266,6 +270,13 @@ fn restore(shards: &[&Shard<'_>], sentinels: &[Sentinel]) -> i64 {
     }
     replicas().chain(sentinels()).for_each(Server::restart);
     ahead_ms.unwrap()
+}
+
+/// Whether a file in the server's directory passes "Verify a backup".
+fn is_intact(server: &Server, name: &str) -> bool {
+    let [verify] = scripts("Verify a backup");
+    let (command, expected) = verify.split_once("\n# => ").unwrap();
+    run_with_paths(command, server, &server.dir().join(name)).lines().any(|line| line == expected)
 }
 
 /// Runs the block of step 3, and returns what it prints, also if it fails.
