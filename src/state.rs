@@ -165,6 +165,8 @@ pub(crate) struct ReplicaWait {
     pub(crate) pauses: u64,
     pub(crate) ended_pauses_ms: u64,
     pub(crate) held: HeldReplies<Held>,
+    /// Deferred commands reuse the latest report until they have written this much more, or the turn ends.
+    pub(crate) shared_report_bytes_left: u64,
     pub(crate) window: Window,
     /// Clients that stay blocked until the server has closed them.
     pub(crate) closing: BTreeSet<BlockedClient>,
@@ -177,6 +179,10 @@ pub(crate) struct ReplicaWait {
 }
 
 impl ReplicaWait {
+    pub(crate) const fn has_shared_report(&self) -> bool {
+        self.shared_report_bytes_left > 0
+    }
+
     /// The total length of all pauses, including the current one.
     pub(crate) fn paused_ms(&self, now: Instant) -> u64 {
         let current = self.pause.as_ref().filter(|_| self.is_pause_logged);
@@ -340,7 +346,8 @@ pub(crate) fn try_with<R>(work: impl FnOnce(&State) -> R) -> Option<R> {
 impl State {
     /// Whether anything needs [`crate::before_sleep`].
     pub(crate) fn has_work_before_sleep(&self) -> bool {
-        !self.outbox.is_empty() || self.replica_wait.has_work() || self.watches_io_threads
+        let wait = &self.replica_wait;
+        !self.outbox.is_empty() || wait.has_work() || wait.has_shared_report() || self.watches_io_threads
     }
 
     pub(crate) const fn drops_idle_records(&self) -> bool {

@@ -48,7 +48,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         request.wait = None;
     }
     warnings::check_ttl(call.key(), request.ttl);
-    let admitted = match replicas::admit(call.ctx) {
+    let admitted = match replicas::admit_deferrable(call.ctx, defers) {
         // No lock is granted in a pause, so the reply is never held.
         Err(refusal) if may_queue_instead(call, &request, &refusal)? => Admitted::AtOnce,
         other => other?.deferred_if(defers),

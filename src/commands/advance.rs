@@ -27,7 +27,8 @@ pub(super) const COMMAND: Command = Command {
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let request = Advance::parse(call.args)?;
     require_complete_primary()?;
-    let admitted = replicas::admit(call.ctx)?.deferred_if(has_deferring_token(call.args));
+    let defers = has_deferring_token(call.args);
+    let admitted = replicas::admit_deferrable(call.ctx, defers)?.deferred_if(defers);
     let mut key = Key::to_write(call.ctx, call.key());
     match value(&mut key) {
         Value::Nothing => store_fence(&mut key, Fence::default()),

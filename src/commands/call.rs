@@ -2,7 +2,7 @@
 
 use std::ffi::CString;
 
-use lockfence_core::request::split_fenced;
+use lockfence_core::request::{has_deferring_token, split_fenced};
 use lockfence_core::text::quoted;
 
 use super::internal::without_blocking;
@@ -56,7 +56,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         key_checks::of_call(call.ctx, call.key(), inner, flags)?;
     }
     let limit = if flags.read_only { MemoryLimit::Applies } else { MemoryLimit::of_write(call.ctx)? };
-    let admitted = replicas::admit(call.ctx)?;
+    let admitted = replicas::admit_deferrable(call.ctx, has_deferring_token(call.args))?;
     let mut key = Key::to_write(call.ctx, call.key());
     check_token(&mut key, token)?;
     advance::raise(&mut key, token, None);

@@ -37,7 +37,8 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     let key = || Key::to_read(ctx, call.key());
     match kind {
         CheckKind::Plain => {
-            let admitted = replicas::admit(ctx)?.deferred_if(has_deferring_token(call.args));
+            let defers = has_deferring_token(call.args);
+            let admitted = replicas::admit_deferrable(ctx, defers)?.deferred_if(defers);
             admitted.reply_to_check(ctx, Some(check_token(&mut key(), token)?));
         }
         CheckKind::Probe => ctx.reply_number(compare_token(&mut key(), token, |_| ())?),

@@ -25,7 +25,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     let (words, defers) = split_defer(call.args);
     let request = Extend::parse(words, ttl_ms)?;
     require_complete_primary()?;
-    let admitted = replicas::admit(call.ctx)?.deferred_if(defers);
+    let admitted = replicas::admit_deferrable(call.ctx, defers)?.deferred_if(defers);
     let extended = with_lock(call.ctx, call.key(), |transaction| {
         transaction.extend(request.owner, request.ttl, request.min_token)
     })??;

@@ -1,7 +1,7 @@
 //! `FENCE.WRITE lock-or-fence token key value [SET options]`
 
 use lockfence_core::error::Refusal;
-use lockfence_core::request::split_fenced;
+use lockfence_core::request::{has_deferring_token, split_fenced};
 
 use super::memory_limit::MemoryLimit;
 use super::{LOCK_OR_FENCE, TOKEN, advance, check_token, entry, require_complete_primary};
@@ -61,7 +61,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         return Err(Failure::WrongType);
     }
     let limit = MemoryLimit::of_write(call.ctx)?;
-    let admitted = replicas::admit(call.ctx)?;
+    let admitted = replicas::admit_deferrable(call.ctx, has_deferring_token(call.args))?;
     let mut key = Key::to_write(call.ctx, call.key());
     check_token(&mut key, token)?;
     advance::raise(&mut key, token, None);

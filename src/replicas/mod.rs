@@ -24,6 +24,8 @@ use crate::state::{self, State};
 use crate::{before_sleep, clock};
 
 const RECEIPT_DIGITS: usize = 16;
+/// The [`Window`] relies on the reported offset, so a shared report is replaced after this many bytes of deferred writes.
+const SHARED_REPORT_BYTES: u64 = 16 * 1024;
 
 const SUBSCRIBED: &str = "ERR with lockfence.replica-wait-ms, this server cannot run this command on a connection that is \
                           subscribed to a channel: use another connection";
@@ -49,12 +51,18 @@ impl Admitted {
 
     /// Sends the reply of the command inside a fenced one. An error has no room for a receipt, so it is never deferred.
     pub(crate) fn pass_on(self, call: &Call<'_>, reply: &CallReply, is_write: bool) {
-        let form = self.deferred_if(has_deferring_token(call.args) && reply.error().is_none());
-        let write = |ctx| form.reply(ctx, |ctx| reply.pass_on(ctx));
-        if self == Self::Held && form == Self::Deferred && is_write && fills_window(call) {
-            held::hold(call.ctx, write);
+        let write = |ctx| reply.pass_on(ctx);
+        if !has_deferring_token(call.args) {
+            return self.reply(call.ctx, write);
+        }
+        let is_error = reply.error().is_some();
+        let form = Self::AtOnce.deferred_if(!is_error);
+        if self == Self::Held && (is_error || (is_write && fills_window(call))) {
+            // The command was admitted with a shared report, but a waiting reply needs the current offset.
+            observe(call.ctx, false);
+            held::hold(call.ctx, |ctx| form.reply(ctx, write));
         } else {
-            write(call.ctx);
+            form.reply(call.ctx, write);
         }
     }
 
@@ -86,6 +94,7 @@ fn fills_window(call: &Call<'_>) -> bool {
     let bytes = call.args.iter().map(|word| word.len() as u64).sum();
     state::with(|state| {
         let wait = &mut state.replica_wait;
+        wait.shared_report_bytes_left = wait.shared_report_bytes_left.saturating_sub(bytes);
         wait.window.must_hold(bytes, wait.replicas.offset(), wait.replicas.confirmed().unwrap_or(0))
     })
 }
@@ -93,15 +102,21 @@ fn fills_window(call: &Call<'_>) -> bool {
 /// Call this before a command whose reply the replicas must confirm.
 #[inline]
 pub(crate) fn admit(ctx: Ctx) -> Result<Admitted, Failure> {
+    admit_deferrable(ctx, false)
+}
+
+/// Like [`admit`]. If `defers`, the offset may be outdated, so reply through [`Admitted::deferred_if`] or [`Admitted::pass_on`].
+#[inline]
+pub(crate) fn admit_deferrable(ctx: Ctx, defers: bool) -> Result<Admitted, Failure> {
     if state::with(|state| state.replica_wait.is_on) {
-        admit_with_replicas(ctx)
+        admit_with_replicas(ctx, defers)
     } else {
         Ok(Admitted::AtOnce)
     }
 }
 
 #[cold]
-fn admit_with_replicas(ctx: Ctx) -> Result<Admitted, Failure> {
+fn admit_with_replicas(ctx: Ctx, defers: bool) -> Result<Admitted, Failure> {
     let (renamed, is_valkey) =
         state::with(|state| (state.replica_wait.renamed, state.replica_wait.is_valkey));
     if let Some(command) = renamed {
@@ -109,7 +124,9 @@ fn admit_with_replicas(ctx: Ctx) -> Result<Admitted, Failure> {
     }
     let can_block = ctx.flags() & CANNOT_BLOCK == 0;
     // Without a new report, a transaction's commands are all admitted or all refused.
-    if can_block {
+    if can_block && defers {
+        observe_once_per_turn(ctx);
+    } else if can_block {
         observe(ctx, false);
     }
     if can_block && is_valkey && ctx.is_subscribed() {
@@ -219,6 +236,7 @@ pub(crate) fn cron(ctx: Ctx) {
 
 /// Before the server sleeps. Nothing else may be replicated in this context: see [`server::request_acknowledgements`].
 pub(crate) fn end_turn(ctx: Ctx) {
+    state::with(|state| state.replica_wait.shared_report_bytes_left = 0);
     if !state::with(|state| state.replica_wait.has_work()) {
         return;
     }
@@ -248,6 +266,16 @@ fn request_acknowledgements(ctx: Ctx) {
     if needs_another {
         wake_event_loop();
     }
+}
+
+/// The deferred commands of one event-loop turn share a report. Their receipts hold no offset: [`confirm`] reads its own.
+fn observe_once_per_turn(ctx: Ctx) {
+    if state::with(|state| state.replica_wait.has_shared_report() && state.replica_wait.pause.is_none()) {
+        return;
+    }
+    observe(ctx, false);
+    state::with(|state| state.replica_wait.shared_report_bytes_left = SHARED_REPORT_BYTES);
+    before_sleep::request();
 }
 
 /// A cluster's table of nodes is too slow to read for each command. So is its state, except to end a pause at once.

@@ -2,7 +2,9 @@
 
 use crate::common::replicas::{FOREVER_MS, Group, SETTING, wait_state};
 use crate::common::{LONG_MS, SOON, hold, release, stat, waiter_with, words};
-use lockfence_testkit::{Conn, Direction, Reply, Server, ServerKind, args, cmd, send, server_tests};
+use lockfence_testkit::{
+    Conn, Direction, Reply, Server, ServerKind, args, cmd, send, server_tests, wait_until,
+};
 
 /// `T` is the token of `lock`, which `me` holds, and `D` is the place of `DEFER`.
 const DEFERRABLE: [&str; 11] = [
@@ -51,7 +53,72 @@ fn maps_about_a_lock(server: &Server, conn: &mut Conn) -> [Reply; 6] {
     [granted, refused, timed_out, handed_over, info, full]
 }
 
+/// Joins the replication stream. Unlike a real replica, this connection acknowledges exactly the offset that a test chooses.
+fn follow(primary: &Server) -> Conn {
+    let (info, mut link) = (primary.info("replication"), primary.connect());
+    let next = info["master_repl_offset"].parse::<u64>().unwrap() + 1;
+    cmd!(link, "REPLCONF", "listening-port", 1).ok();
+    assert_eq!(cmd!(link, "PSYNC", info["master_replid"], next).text(), "CONTINUE");
+    link
+}
+
+/// Returns how often the server has run `ROLE`, according to this reply of `INFO commandstats`.
+fn reports(stats: &Reply) -> u64 {
+    let text = stats.text();
+    let (_, rest) = text.split_once("cmdstat_role:calls=").unwrap();
+    rest.split(',').next().unwrap().parse().unwrap()
+}
+
 server_tests! {
+    fn the_deferred_commands_of_one_turn_share_a_report(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let mut conn = group.primary.connect();
+        let token = hold(&mut conn, "lock", "me");
+        let mut commands = vec![args!["INFO", "commandstats"]];
+        commands.extend(DEFERRABLE.map(|command| deferred(command, token)));
+        commands.push(args!["INFO", "commandstats"]);
+        for _ in 0..2 {
+            let replies = conn.pipeline(&commands);
+            assert_eq!(reports(replies.last().unwrap()) - reports(&replies[0]), 1);
+        }
+    }
+
+    fn a_reply_that_waits_after_deferred_writes_needs_an_offset_beyond_them(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let mut admin = group.primary.connect();
+        let token = hold(&mut admin, "lock", "me");
+        let receipt = cmd!(admin, "FENCE.CHECK", "lock", token, "RECEIPT").items()[1].clone();
+        let write = deferred("FENCE.WRITE lock T:D data x", token);
+        let mut link = follow(&group.primary);
+        for last in [
+            args!["FENCE.CHECK", "lock", 1, "CONFIRM", receipt.text()],
+            plain("FENCE.WRITE lock T:D data y", token),
+            deferred("FENCE.CALL lock T:D LPUSH data x", token),
+        ] {
+            // All of these run in one turn. Turning the setting on makes both replicas count.
+            group.primary.config_set(SETTING, "0");
+            let mut conn = group.primary.connect();
+            group.primary.pause();
+            for command in [&args!["CONFIG", "SET", SETTING, FOREVER_MS], &write, &write, &args!["ROLE"], &last] {
+                conn.send(command);
+            }
+            group.primary.resume();
+            conn.recv(SOON).ok();
+            receipt_and_result(&conn.recv(SOON)).1.ok();
+            receipt_and_result(&conn.recv(SOON)).1.ok();
+            let offset = conn.recv(SOON).items()[1].int();
+
+            send!(link, "REPLCONF", "ACK", offset);
+            let standing = || group.primary.info("replication")["slave1"].clone();
+            wait_until("the acknowledgement", SOON, standing, |seen| seen.contains(&format!("offset={offset},")));
+            if last[0] == b"FENCE.CHECK" {
+                conn.recv(SOON).assert_err_prefix("NOREPLICAS the replicas have not confirmed");
+            } else {
+                conn.assert_closed(SOON);
+            }
+        }
+    }
+
     fn a_deferred_reply_is_not_held_and_has_a_receipt_and_the_usual_result(kind: ServerKind) {
         for connect in [Server::connect, Server::connect_resp3] {
             let (group, without_setting) = (Group::start(kind, 1, FOREVER_MS), Server::start(kind));

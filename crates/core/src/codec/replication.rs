@@ -27,7 +27,7 @@ const ENDED: u8 = 10;
 const BROKEN_UP_TO: u8 = 11;
 
 /// One change seldom takes more.
-const USUAL_BYTES: usize = 64;
+const USUAL_BYTES: usize = 256;
 /// One command seldom makes more.
 const USUAL_NOTICES: usize = 4;
 
