@@ -1,4 +1,4 @@
-//! The server's event at the end of each turn of its loop: after the commands, and before their replies are written.
+//! The server's before-sleep event, which fires in each turn of the event loop after commands run and before replies are written.
 //!
 //! The event costs time in every turn, so the module is subscribed only while it has work for it. A module has only one
 //! handler for each event, so no other file may subscribe to this one.
@@ -11,20 +11,20 @@ use redis_module::raw;
 use crate::ffi::{Ctx, Timer, guard, wake_event_loop};
 use crate::state::{self, Turn};
 
-/// How often a subscription is reviewed. This also bounds the server's sleep while a reply is held: with I/O threads, it can
-/// read a replica's acknowledgement after the event.
+/// How often to check whether to unsubscribe. This also bounds the server's sleep while a reply waits for the
+/// replicas, because with I/O threads an acknowledgement can be read after the event.
 const REVIEW_MS: u64 = 5;
 
 static WORK: OnceCell<fn(Ctx)> = OnceCell::new();
 
-/// Called once, at the start.
+/// Registers the function that the event runs. Called once, at module load.
 pub(crate) fn set_work(ctx: Ctx, work: fn(Ctx)) {
     WORK.get_or_init(|| work);
     let subscriber = ctx.detached();
     state::with(|state| state.subscriber = Some(subscriber));
 }
 
-/// Has the work done before the server sleeps.
+/// Makes the registered function run before the server next sleeps.
 pub(crate) fn request() {
     let Some((ctx, turn)) = state::with(|state| Some((state.subscriber?, state.turn))) else { return };
     match turn {
@@ -35,7 +35,7 @@ pub(crate) fn request() {
             Timer::start(ctx, REVIEW_MS, Some(review));
         }
     }
-    // The event of this turn may have passed: Redis 7.0 runs the rest of a pipeline after it.
+    // Force another turn, because this turn's event may have fired already: Redis 7.0 runs the rest of a pipeline after it.
     wake_event_loop();
     state::with(|state| state.turn = Turn::BeforeEvent);
 }
@@ -58,7 +58,7 @@ unsafe extern "C" fn event_loop_turned(
     });
 }
 
-/// The event's own handler cannot unsubscribe: the server would then use freed memory.
+/// Unsubscribes if no work is left. This runs in a timer, because doing so in the event's handler causes a use-after-free.
 unsafe extern "C" fn review(ctx: *mut raw::RedisModuleCtx, _data: *mut c_void) {
     guard(|| {
         // SAFETY: the server passes a context.

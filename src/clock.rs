@@ -4,8 +4,8 @@ use std::mem::MaybeUninit;
 
 use lockfence_core::clock::{Instant, Now, Wall};
 
-/// Both clocks, now. Leases go by CLOCK_BOOTTIME: it counts suspended time, and no step of the wall clock moves it. (The
-/// server's own monotonic clock is the processor's counter on Valkey 9.)
+/// Reads both clocks. Leases use `CLOCK_BOOTTIME`, which includes suspended time and ignores wall-clock adjustments.
+/// The server's monotonic clock is no substitute: on Valkey 9, it reads the CPU's counter.
 pub(crate) fn now() -> Now {
     Now {
         mono: Instant::from_micros(micros(libc::CLOCK_BOOTTIME)),

@@ -23,7 +23,7 @@ pub(crate) fn subscribe(ctx: Ctx) -> bool {
         (raw::REDISMODULE_EVENT_CRON_LOOP, cron),
         (raw::REDISMODULE_EVENT_CONFIG, settings_changed),
     ];
-    // Valkey uses these numbers for other events. It removes the keys of a slot one by one, as DEL does.
+    // Valkey uses these event IDs for something else, and needs no handler: it removes a slot's keys one by one, as DEL does.
     if has_redis_slot_migration() {
         handlers.push((raw::REDISMODULE_EVENT_CLUSTER_SLOT_MIGRATION, slots_migrated));
         handlers.push((raw::REDISMODULE_EVENT_CLUSTER_SLOT_MIGRATION_TRIM, slots_trimmed));
@@ -182,7 +182,7 @@ unsafe extern "C" fn slots_migrated(
     }
 }
 
-/// A trim in the background does not tell a data type that its values leave their keys.
+/// Handles a background trim of slots, which removes keys without calling the data type's unlink callback.
 unsafe extern "C" fn slots_trimmed(
     ctx: *mut raw::RedisModuleCtx,
     _event: raw::RedisModuleEvent,
@@ -197,7 +197,7 @@ unsafe extern "C" fn slots_trimmed(
     }
 }
 
-/// The locks of these slots are no longer on this server.
+/// Cancels the waits for locks in slots that have left this server, and keeps new tokens above those locks' tokens.
 ///
 /// # Safety
 /// `slots` must come with the event that is running.

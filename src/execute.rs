@@ -37,8 +37,8 @@ pub(crate) fn with_lock<R>(
         Value::Nothing => &mut **new.insert(Box::default()),
         Value::Fence(_) | Value::Other => return Err(Failure::WrongType),
     };
-    // Reused: an allocation is a noticeable part of a command. Taken out: when the key is stored, another module may run a
-    // command on another lock.
+    // Reuse the buffer, because an allocation is a noticeable part of a command's cost.
+    // Move it out of the state, because storing the key can trigger another module, which may run a command on another lock.
     let mut changes = state::with(|state| std::mem::take(&mut state.spare_changes));
     let mut answers = Vec::new();
     let result = record.change(|lock| {
@@ -100,8 +100,8 @@ pub(crate) fn remove_ttl(key: &mut Key<'_>) {
     }
 }
 
-/// The server calls this when a lock's value leaves its key: deleted, overwritten, expired, evicted, renamed or moved. All
-/// leases end, as with LOCK.BREAK; a renamed record lives on. Nothing is replicated: the same happens on replicas.
+/// Called when a lock's key is deleted, overwritten, expired, evicted, renamed or moved.
+/// Ends all leases, but a renamed record keeps its counter. Replicas get the same callback, so nothing is replicated.
 pub(crate) unsafe extern "C" fn unlinked(ctx: *mut raw::RedisModuleKeyOptCtx, record: *const c_void) {
     // SAFETY: the server passes the key's name, which lives through the callback, and a value of this type, to which nothing
     // else points: no callback runs while a record is borrowed.

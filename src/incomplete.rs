@@ -1,9 +1,10 @@
-//! A server that could not apply a change from its AOF or its primary does not know who holds a lock. It grants no lease and
-//! accepts no token until a full sync or LF.RESUME.
+//! The `INCOMPLETE` state: a server that could not apply a change from its AOF or its primary does not know who holds a lock.
+//! It grants no lease and accepts no token until a full sync or `LF.RESUME`.
 //!
-//! The state goes where the data goes: to replicas and each new AOF as `LF.INCOMPLETE`, and into RDB files as AUX data. An
-//! empty file in the server's folder, the marker, covers the time before these are written, and Redis 7.0, where the module
-//! writes no AUX data.
+//! The state travels with the data: as `LF.INCOMPLETE` to replicas and each new AOF, and as AUX data in RDB files.
+//!
+//! An empty *marker* file in the server's directory preserves the state until those are written.
+//! On Redis 7.0, where the module writes no AUX data, the marker takes its place.
 
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
@@ -22,8 +23,8 @@ const LF_INCOMPLETE: &CStr = c"LF.INCOMPLETE";
 const SUFFIX: &str = "lockfence-incomplete";
 const BY_PORT: &str = "port-";
 
-/// The server's working directory is its `dir`, which several servers may share. So the marker is named after the data
-/// files, or without CONFIG after the port.
+/// The marker's file name. Several servers may share a `dir`, so it is derived from the names of the data
+/// files, or from the port if `CONFIG` is unavailable.
 fn marker(ctx: Ctx) -> String {
     let files = ["dbfilename", "appenddirname", "appendfilename"].map(|name| ctx.setting(name));
     let files: Option<Vec<String>> = files.into_iter().collect();
@@ -54,7 +55,7 @@ pub(crate) fn enter(ctx: Ctx, cause: &str) {
         state.unapplied_changes += 1;
         state.unapplied_changes
     });
-    // All changes of a newer primary can fail: the lines become rarer.
+    // Log exponentially less often, because every change from a newer primary may fail.
     if !unapplied.is_power_of_two() {
         return;
     }
@@ -74,15 +75,16 @@ fn warn_and_end_waits(cause: &str) {
     waiters::cancel_all_waits(None, &Outcome::Refused(Refusal::Incomplete));
 }
 
-/// At the start: continues in the state of the last run. Release 47dda2c named its marker after the RDB file alone.
+/// Restores the state at module load if a marker exists.
+/// Also accepts the name used by release 47dda2c, which is derived from the RDB file alone.
 pub(crate) fn restore(ctx: Ctx) {
     let released = format!("{}.{SUFFIX}", ctx.setting("dbfilename").as_deref().unwrap_or("dump.rdb"));
     let markers = [marker(ctx), marker_by_port(ctx), released];
     adopt(ctx, markers.into_iter().filter(|marker| Path::new(marker).exists()));
 }
 
-/// Before the server loads its RDB file. On Redis 7.0 only the marker has the state, and its name may have changed with the
-/// settings. So each marker counts, unless it is known to belong to another RDB file.
+/// Looks for markers before Redis 7.0 loads its RDB file, which cannot hold the state.
+/// A marker's name depends on settings that may have changed, so any is accepted unless it names another RDB file.
 pub(crate) fn before_rdb_file(ctx: Ctx) {
     if server_version() >= [7, 2, 0] {
         return;
@@ -104,7 +106,7 @@ fn adopt(ctx: Ctx, markers: impl Iterator<Item = String>) {
     }
 }
 
-/// The RDB data that is being loaded was saved in this state.
+/// Enters the state because the RDB data being loaded was saved by an `INCOMPLETE` server.
 pub(crate) fn found_in_rdb() {
     state::with(|state| state.incomplete.ends_with_load = false);
     if !is_on() {
@@ -113,12 +115,12 @@ pub(crate) fn found_in_rdb() {
     }
 }
 
-/// The server has forked, perhaps to rewrite its AOF.
+/// Makes the cron write the state to the AOF again, because the fork may have started an AOF rewrite.
 pub(crate) fn after_fork() {
     state::with(|state| state.incomplete.is_in_aof = false);
 }
 
-/// For each run of the cron: a replica may have copied the data since the last one.
+/// Keeps the marker, the AOF and the replicas up to date. Replicas are told on every run, because one may have just synced.
 pub(crate) fn cron(ctx: Ctx) {
     if !is_on() {
         return;

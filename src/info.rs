@@ -95,7 +95,7 @@ fn replica_texts(state: &State) -> Vec<(String, String)> {
         };
         (format!("replica{index}"), format!("addr={address},state={standing}"))
     });
-    // These are separate fields, because released tools expect `state` to end its line.
+    // These cannot be appended to the `replicaN` fields, because released tools expect those to end with `state`.
     let now = clock::now().mono;
     let lagging = state.replica_wait.replicas.lagging(now).enumerate().map(|(index, (address, streak))| {
         let (pauses, slow) = (streak.delays(now), u8::from(streak.is_slow(now)));

@@ -15,14 +15,14 @@ use crate::{
 /// From the server's header: read errors are returned instead of ending the server (1); the module itself signals modified
 /// keys (2); replicas may load in the background (4); Valkey 9 allows CLUSTER MIGRATESLOTS (32). Servers ignore unknown bits.
 const OPTIONS: c_int = 1 | 2 | 4 | 32;
-/// Valkey does not look up the name of each command that the module replicates. Redis may give this bit another meaning.
+/// Tells Valkey to skip the name lookup for each command that the module replicates. Redis may give this bit another meaning.
 const SKIP_COMMAND_VALIDATION: c_int = 16;
 
 const NAMED_TWICE: &str = "not loaded: the module is already loaded, so it is named twice. Keep one loadmodule for it in the \
                            configuration, its included files and the command line together: CONFIG REWRITE copies them all \
                            into the main file";
 
-/// The server's entry.
+/// The entry point that the server calls to load the module.
 #[allow(non_snake_case, reason = "the server looks for this name")]
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn RedisModule_OnLoad(
@@ -36,7 +36,7 @@ pub(crate) unsafe extern "C" fn RedisModule_OnLoad(
         raw::Export_RedisModule_Init(ctx, c"lockfence".as_ptr(), module_version(), api_version)
     };
     if status as isize != raw::REDISMODULE_OK {
-        // The only cause is that the name is taken. The server itself gives none.
+        // This fails only if the module's name is already taken, and the server does not log the reason.
         guard(|| log(Level::Warning, NAMED_TWICE));
         return raw::REDISMODULE_ERR as c_int;
     }

@@ -54,7 +54,7 @@ pub(crate) fn record_fenced(key: &mut Key<'_>, token: Token) {
     });
 }
 
-/// Sends the keyspace notification. No key must be open.
+/// Sends the keyspace notification. All keys must be closed first.
 pub(crate) fn notify(ctx: Ctx, lock: ServerStr<'_>, notice: &Notice) {
     let event = match notice {
         Notice::Granted => c"lock.granted",

@@ -23,8 +23,8 @@ const PAUSED_MS: u64 = 10;
 /// Delay before the next try if the server refuses writes (too few replicas, a failed save).
 const REFUSED_MS: u64 = 100;
 
-// Limits for one run of the timer: other clients wait meanwhile. The timer runs once in a turn of the server's loop, and
-// pipelines can make more work than this in a turn. So while it is behind, each change or wait since its last run adds one.
+// These limits keep one run of the timer from delaying other clients. Pipelines can create more work than this between two
+// runs, so while the timer has a backlog, each lock change or queued request since its last run raises each limit by one.
 const MAX_QUEUES: usize = 200;
 const MAX_TIMEOUTS: usize = 1_000;
 const MAX_IDLE_RECORDS: usize = 500;
@@ -32,15 +32,15 @@ const MAX_IDLE_RECORDS: usize = 500;
 /// The timer's callback.
 pub(crate) unsafe extern "C" fn timer_fired(ctx: *mut raw::RedisModuleCtx, _data: *mut c_void) {
     guard(|| {
-        // A timer must not be stopped while it fires.
+        // Forget the handle, so that nothing stops this timer inside its own callback.
         state::with(|state| state.timer = None);
         // SAFETY: the server passes a context.
         run(unsafe { Ctx::new(ctx) });
     });
 }
 
-/// Called by the server's cron, ten times a second. Stands in for a timer that is late because the wall clock was set back,
-/// and sets the timer for work that came without a command: from a file, a replication link, a change of role.
+/// Called by the server's cron. Does the timer's work if the timer is late because the wall clock was set back.
+/// Otherwise, arms the timer for work that came from loading, replication or a role change.
 pub(crate) fn cron(ctx: Ctx) {
     outbox::cron();
     if ctx.flags() & REPLAYS == 0 && !must_not_write() {
@@ -124,7 +124,7 @@ fn check_record(ctx: Ctx, Due { scheduled, db, name }: Due) -> usize {
     let now = clock::now();
     ctx.select_db(db);
     let key_name = ctx.string(&name);
-    // If the record may be dropped: the leases that have expired in it.
+    // `Some` if the record may be dropped, with a notice for each of its expired leases.
     let expired: Option<Vec<Notice>> = {
         let mut key = Key::to_write(ctx, key_name.get());
         let Value::Lock(record) = value(&mut key) else { return 0 };

@@ -31,7 +31,8 @@ const AFTER_KEYS: c_int = raw::REDISMODULE_AUX_AFTER_RDB as c_int;
 /// Saves the highest token before the keys, so that tokens keep growing for deleted locks, too. If there never was a lock,
 /// saves nothing: a server without the module can then read the file.
 ///
-/// The same record after the keys means INCOMPLETE. Unlike a new field, it leaves the file readable for earlier releases.
+/// A second copy after the keys marks the data as `INCOMPLETE`.
+/// Unlike a new field, this keeps the file readable by earlier releases.
 pub(crate) unsafe extern "C" fn save_aux(io: *mut raw::RedisModuleIO, when: c_int) {
     guard(|| {
         let highest = state::with(|state| state.issuer.highest());
@@ -109,7 +110,8 @@ fn boxed<T>(loaded: Option<Option<T>>) -> *mut c_void {
     loaded.flatten().map_or(std::ptr::null_mut(), |value| Box::into_raw(Box::new(value)).cast())
 }
 
-/// Reads the one byte string of `what`. `None` after a short read, or if the bytes are refused: then the log says why.
+/// Loads one byte string and decodes it with `read`.
+/// `None` after a short read, or after a decoding error, which is logged with `what` as the value's name.
 unsafe fn load<T>(
     io: *mut raw::RedisModuleIO,
     version: c_int,

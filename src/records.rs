@@ -34,7 +34,7 @@ pub(crate) fn held_locks() -> u64 {
 #[derive(Debug, Default)]
 pub(crate) struct LockRecord(Lock);
 
-// Nothing beside the lock, whose size the core watches.
+// The wrapper must add nothing to `Lock`, whose size is asserted in the core.
 const _: () = assert!(size_of::<LockRecord>() == size_of::<Lock>());
 
 impl LockRecord {

@@ -102,7 +102,7 @@ pub(crate) fn fields(ctx: Ctx, fields: &[(&str, Field<'_>)]) {
     }
 }
 
-/// The field that ends a map about a lock while replies are held. From it, a library learns that `DEFER` is of use.
+/// The `defer` field, which ends a map reply if replies wait for the replicas. It tells libraries that `DEFER` is worth using.
 pub(crate) fn defer_field() -> &'static [(&'static str, Field<'static>)] {
     if state::with(|state| state.replica_wait.is_on) { &[("defer", Field::Number(1))] } else { &[] }
 }

@@ -100,7 +100,7 @@ impl PendingGrant {
     }
 }
 
-/// The data of one reply to a waiting client, from the answer to the reply callback.
+/// The data that the reply callback needs to answer a waiting client.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplyData {
     pub(crate) outcome: Outcome,
@@ -138,9 +138,9 @@ pub(crate) struct Held {
 
 #[derive(Debug)]
 pub(crate) enum HeldReply {
-    /// The server keeps the reply.
+    /// The reply is already written, and buffered by the server.
     Written,
-    /// A check's number, or OK. It is written later, because it may become an error.
+    /// The reply of `FENCE.CHECK`: a number, or `OK` for `None`. It is written later, because it may become an error.
     Check(Option<u64>),
     /// A grant from the queue.
     Grant(Box<ReplyData>),
@@ -149,16 +149,16 @@ pub(crate) enum HeldReply {
 /// See [`crate::replicas`].
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaWait {
-    /// Whether the setting is on and this server is a primary.
+    /// Whether `lockfence.replica-wait-ms` is enabled and this server is a primary.
     pub(crate) is_on: bool,
     pub(crate) is_valkey: bool,
     /// A command that the setting needs and the server lacks.
     pub(crate) renamed: Option<&'static str>,
-    /// Names this server's time as a primary.
+    /// A random ID for this server's current term as primary. Clients present it to confirm scripts and deferred commands.
     pub(crate) receipt: Vec<u8>,
     pub(crate) replicas: Replicas,
     pub(crate) is_report_due: bool,
-    /// Why locks have stopped, and since when.
+    /// Why locking is paused, and since when.
     pub(crate) pause: Option<(Pause, Instant)>,
     pub(crate) is_pause_logged: bool,
     /// The number of pauses that were logged, and the total length of those that have ended.
@@ -170,11 +170,11 @@ pub(crate) struct ReplicaWait {
     pub(crate) window: Window,
     /// Clients that stay blocked until the server has closed them.
     pub(crate) closing: BTreeSet<BlockedClient>,
-    /// The numbers of clients that are yet to be closed.
+    /// The IDs of clients that are yet to be closed.
     pub(crate) interrupted: Vec<u64>,
     /// Only on a server that needs [`crate::compat::stalled_pipeline`].
     pub(crate) client_queue: Option<ClientQueue>,
-    /// On such a server, the numbers of the clients that got a held reply in this turn.
+    /// On such a server, the IDs of the clients whose held reply was sent in this event-loop turn.
     pub(crate) answered: Vec<u64>,
 }
 
@@ -218,18 +218,18 @@ pub(crate) struct Warned {
 /// See [`crate::incomplete`].
 #[derive(Debug, Default)]
 pub(crate) struct Incomplete {
-    /// The markers that this run has found or written.
+    /// The marker files that this process has found or written.
     pub(crate) markers: BTreeSet<PathBuf>,
-    /// Whether the current AOF has the state.
+    /// Whether `LF.INCOMPLETE` has been written to the current AOF.
     pub(crate) is_in_aof: bool,
-    /// Whether the data that is being loaded comes from a primary, and lacks nothing.
+    /// Whether the current load will clear `INCOMPLETE`, because it is a full sync of complete data.
     pub(crate) ends_with_load: bool,
 }
 
 /// See [`crate::compat::first_release`].
 #[derive(Debug, Default)]
 pub(crate) struct FirstRelease {
-    /// Whether it wrote the current part of the AOF or the replication stream.
+    /// Whether the first release wrote the current part of the AOF or the replication stream.
     pub(crate) is_writer: bool,
     /// The context that may subscribe to key events.
     pub(crate) subscriber: Option<Ctx>,
@@ -250,11 +250,11 @@ pub(crate) struct ServerCommands {
 pub(crate) struct Aof {
     /// Whether this server replays transactions as the user `default`.
     pub(crate) needs_permissions: bool,
-    /// Whether it has an AOF, and that user lacks them.
+    /// Whether the AOF is enabled and `default` lacks the permissions needed to replay it.
     pub(crate) is_at_risk: bool,
-    /// Set while the AOF is loaded.
+    /// The error counts from before the AOF load. Set only during that load.
     pub(crate) errors_before_load: Option<ErrorCounts>,
-    /// The files to which the server appends, while the AOF is loaded.
+    /// The size and path of each incremental AOF file from before the load. Set only during that load.
     pub(crate) sizes_before_load: Option<Vec<(u64, PathBuf)>>,
 }
 
@@ -285,11 +285,11 @@ pub(crate) struct State {
     pub(crate) is_replica: bool,
     /// The end of the restart quarantine.
     pub(crate) quarantine_ends: Instant,
-    /// Empty, with the memory of the last transaction's record.
+    /// An empty buffer whose allocation the next transaction reuses.
     pub(crate) spare_changes: Changes,
     /// The one timer, and when it fires.
     pub(crate) timer: Option<(Timer, Instant)>,
-    /// While the timer is behind: how many changes and waits have been made since its last run.
+    /// The number of lock changes and queued requests since the timer last ran. `None` unless the timer has a backlog.
     pub(crate) work_since_run: Option<usize>,
     /// The context that subscribes to the event before sleep.
     pub(crate) subscriber: Option<Ctx>,
@@ -298,12 +298,12 @@ pub(crate) struct State {
     pub(crate) delivery: Delivery,
     /// Whether CLIENT UNBLOCK could crash this server, and therefore has no effect on waiters.
     pub(crate) ignores_client_unblock: bool,
-    /// Answers that the server has not got yet.
+    /// Replies to waiting clients that have not been passed to the server yet.
     pub(crate) outbox: Vec<(BlockedClient, Box<ReplyData>)>,
     pub(crate) key_lookup: KeyLookup,
-    /// By name, in lower case.
+    /// Cached command flags, by lower-case command name.
     pub(crate) command_flags: BTreeMap<Vec<u8>, CommandFlags>,
-    /// When the last script began that made a fenced write at the memory limit, µs since 1970.
+    /// Identifies the last script that made a fenced write at the memory limit, by its start time in µs since 1970.
     pub(crate) script_that_wrote: Option<u64>,
     /// See [`crate::incomplete`].
     pub(crate) unapplied_changes: u64,
@@ -354,7 +354,8 @@ impl State {
         !self.is_replica && self.server_commands.delete.is_some()
     }
 
-    /// No lock is granted before this. A pause for a replica is a quarantine whose end is not known yet.
+    /// The earliest time for a grant.
+    /// While locking is paused for the replicas, this always lies at least `PAUSED_RECHECK_MS` ahead.
     pub(crate) fn no_grants_before(&self, now: Instant) -> Instant {
         if self.replica_wait.pause.is_none() {
             return self.quarantine_ends;
@@ -369,14 +370,14 @@ impl State {
         self.pending_grants.iter().position(|grant| grant.is(&reply.key, granted.token.get()))
     }
 
-    /// The lock that this reply grants is not released again.
+    /// Stops tracking this reply's grant, so that a disconnect no longer releases the lock.
     pub(crate) fn forget_pending_grant(&mut self, reply: &ReplyData) {
         if let Some(index) = self.pending_grant(reply) {
             self.pending_grants.remove(index);
         }
     }
 
-    /// See [`crate::periodic`].
+    /// Raises the work limits of the timer's next run by one, if it has a backlog. See [`crate::periodic`].
     pub(crate) const fn count_work_for_timer(&mut self) {
         if let Some(work) = &mut self.work_since_run {
             *work += 1;

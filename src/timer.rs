@@ -1,4 +1,4 @@
-//! The timer that is set for the next work without a command ([`crate::periodic`]).
+//! The timer that triggers background work ([`crate::periodic`]).
 //!
 //! No lease depends on it: each command checks by itself which leases have expired.
 

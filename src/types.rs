@@ -30,7 +30,7 @@ pub(crate) fn register(
         mem_usage2: Some(lock_memory),
         defrag: Some(defrag_lock),
         aux_load: Some(persistence::load_aux),
-        // Not aux_save: Redis 7.0 would write that part into every file, which no server without the module could read.
+        // With `aux_save`, Redis 7.0 would write AUX data into every RDB file, making it unreadable without the module.
         aux_save2: Some(persistence::save_aux),
         aux_save_triggers: (raw::REDISMODULE_AUX_BEFORE_RDB | raw::REDISMODULE_AUX_AFTER_RDB) as c_int,
         ..no_methods()
@@ -59,7 +59,7 @@ pub(crate) fn register(
     set_types(create(c"lockfence", &mut lock), create(c"fencemark", &mut fence))
 }
 
-/// No methods. Without one that copies, the server refuses COPY: there must be no second lock with the same token and owner.
+/// An empty method table. `copy` stays unset so that the server refuses `COPY`, which would duplicate a lock's token and owner.
 fn no_methods() -> raw::RedisModuleTypeMethods {
     // SAFETY: the structure holds numbers and optional functions; all zeros is "none of them".
     let mut methods: raw::RedisModuleTypeMethods = unsafe { std::mem::zeroed() };
@@ -107,7 +107,7 @@ unsafe extern "C" fn defrag_value(
     0
 }
 
-/// The same, and the memory of its holders.
+/// Like `defrag_value`, but also moves the allocations of the lock's holders.
 unsafe extern "C" fn defrag_lock(
     ctx: *mut raw::RedisModuleDefragCtx,
     key: *mut raw::RedisModuleString,
@@ -145,7 +145,7 @@ impl Mover for Defrag {
     }
 }
 
-// ---- DEBUG DIGEST, which compares a primary with its replicas: all but points in time, which differ between servers
+// ---- DEBUG DIGEST, which compares a primary with its replicas. Timestamps are left out, because they differ between servers.
 
 unsafe extern "C" fn digest_lock(md: *mut raw::RedisModuleDigest, value: *mut c_void) {
     // SAFETY: the server passes a value of this type, and a digest to add to; buffers are copied.

@@ -29,7 +29,8 @@ impl ReplyData {
     }
 }
 
-/// Queues a request that was not granted: blocks its client, or only keeps its place and replies at once.
+/// Queues a request that was not granted. With `WAIT` it blocks the client.
+/// With only `KEEP` it keeps the queue position and replies at once.
 pub(crate) fn enqueue(ctx: Ctx, name: ServerStr<'_>, request: &Acquire<'_>) -> Result<(), Failure> {
     let (now, db) = (clock::now().mono, ctx.db());
     state::with(|state| {
@@ -105,7 +106,8 @@ pub(crate) fn answer(db: u32, name: &[u8], answers: Vec<Answer<BlockedClient>>, 
     }
 }
 
-/// One grant can answer several waiters of its owner. Their answers are adjacent.
+/// Tracks a grant until it is delivered.
+/// One grant can answer several waiters of the same owner, and those answers are consecutive, so only the last entry can match.
 fn add_pending_grant(state: &mut State, key: &DbKey, waiter: &Waiter<BlockedClient>, token: u64) {
     let replies = waiter.requests.len();
     let last = state.pending_grants.back_mut();
@@ -114,7 +116,7 @@ fn add_pending_grant(state: &mut State, key: &DbKey, waiter: &Waiter<BlockedClie
         return;
     }
     state.stats.handovers += 1;
-    // A reserved lock is granted by the reply to the running command.
+    // A waiter without blocked requests is claiming its reservation, and gets the token in the running command's reply.
     if replies > 0 {
         state.pending_grants.push_back(PendingGrant {
             db: key.db,
@@ -144,7 +146,7 @@ fn count_timeout(waiter: &Waiter<BlockedClient>, now: Instant) {
     });
 }
 
-/// A place that ends without a grant counts as one timeout, because the timeouts of its requests do not count.
+/// Counts one timeout for a `KEEP` position that ends without a grant. Timeouts of its individual requests are not counted.
 fn count_lost_place(waiter: &Waiter<BlockedClient>, now: Instant) {
     if waiter.place.is_some() {
         count_timeout(waiter, now);
@@ -232,7 +234,8 @@ unsafe extern "C" fn reply_callback(
     raw::REDISMODULE_OK as c_int
 }
 
-/// CLIENT UNBLOCK: the request ends as if it had timed out, unless it has an answer already. Its place ends with it.
+/// Handles `CLIENT UNBLOCK`.
+/// Unless the request is already answered, it ends as if it had timed out, and loses any `KEEP` position.
 unsafe extern "C" fn unblocked(
     ctx: *mut raw::RedisModuleCtx,
     _argv: *mut *mut raw::RedisModuleString,
@@ -268,7 +271,7 @@ unsafe extern "C" fn unblocked(
 /// timer releases the lock: nothing may be written in a callback.
 unsafe extern "C" fn free_reply_data(ctx: *mut raw::RedisModuleCtx, data: *mut c_void) {
     guard(|| {
-        // SAFETY: the server passes a context, and once the box that `send` gave it.
+        // SAFETY: the server passes a context and the box that `send` gave it, and does so only once for each box.
         let (ctx, data) = unsafe { (Ctx::new(ctx), Box::from_raw(data.cast::<ReplyData>())) };
         let undelivered = state::with(|state| {
             let grant = state.pending_grant(&data).and_then(|index| state.pending_grants.get_mut(index))?;

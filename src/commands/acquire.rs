@@ -76,7 +76,8 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A request queues during a pause that will end by itself, unless it would renew its owner's lease.
+/// Whether a request may queue instead of failing while locking is paused.
+/// The pause must be a temporary one, and the request must not come from a holder, whose lease it would renew.
 #[cold]
 fn may_queue_instead(call: &Call<'_>, request: &Acquire<'_>, refusal: &Failure) -> Result<bool, Failure> {
     if !request.queues()

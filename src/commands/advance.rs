@@ -1,4 +1,4 @@
-//! `FENCE.ADVANCE fence token [PX ms]`, and how any command raises a fence.
+//! `FENCE.ADVANCE fence token [PX ms]`, and the function with which all fenced writes raise a fence.
 
 use lockfence_core::codec::{Changes, FenceUpdate};
 use lockfence_core::fence::Fence;

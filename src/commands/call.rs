@@ -30,9 +30,9 @@ pub(super) const COMMAND: Command = Command {
 
 /// Index of the inner command.
 const INNER: usize = 3;
-/// If the value is not a string, Valkey gives a module no reply to these, nor to the next command that the module runs.
+/// If a module runs one of these on a non-string value, Valkey returns no reply to it or to the module's next command.
 const SILENT: [&str; 2] = ["GETDEL", "GETSET"];
-/// This common command answers 0 for each update, which is replicated all the same.
+/// A reply of 0 usually means that nothing was replicated, but `HSET` also returns 0 when it updates existing fields.
 const REPLICATES_ALWAYS: &[u8] = b"HSET";
 
 fn run(call: &Call<'_>) -> Result<(), Failure> {
@@ -73,7 +73,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Asks the server once for each command that it knows.
+/// Looks up a command's flags with `COMMAND INFO`, and caches them if the command exists.
 fn flags_of(ctx: Ctx, command: &[u8]) -> CommandFlags {
     /// Index of the flags in an entry of COMMAND INFO.
     const FLAGS: usize = 2;
@@ -83,7 +83,7 @@ fn flags_of(ctx: Ctx, command: &[u8]) -> CommandFlags {
     }
     let info = ctx.call_with(c"E", c"COMMAND", &[b"INFO", &name]);
     if info.bytes_at(&[0, FLAGS]).is_none() {
-        // The command is unknown. Or COMMAND is disabled: then any command may be a module's.
+        // Either the command is unknown, or COMMAND is disabled. In the second case, assume that it belongs to a module.
         return CommandFlags { of_module: info.error().is_some(), ..CommandFlags::default() };
     }
     let has = |flag: &str| {
@@ -94,15 +94,15 @@ fn flags_of(ctx: Ctx, command: &[u8]) -> CommandFlags {
         read_only: has("readonly"),
         movable_keys: has("movablekeys"),
     };
-    // The server ignores what follows a NUL, so there is no end of such names.
+    // The server ignores everything after a NUL, so caching such names would let the cache grow without bound.
     if !name.contains(&0) {
         state::with(|state| state.command_flags.insert(name, flags));
     }
     flags
 }
 
-/// No nesting: a deep one would overflow the stack. And no WAIT or WAITAOF: they cannot wait here, and in a script they crash
-/// Valkey 8.1.
+/// Refuses this module's own commands, because deep nesting would overflow the stack.
+/// Also refuses `WAIT` and `WAITAOF`, which cannot block here and crash Valkey 8.1 in a script.
 fn is_refused(command: &[u8]) -> bool {
     let families: [&[u8]; 4] = [b"LOCK.", b"FENCE.", b"LF.", b"WAIT"];
     families

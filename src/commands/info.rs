@@ -104,7 +104,7 @@ fn waiters(ctx: Ctx, queue: Option<&Queue<BlockedClient>>, count: usize, now: In
     ctx.reply_bytes(b"waiter-list");
     ctx.reply_array(listed.len());
     for waiter in listed {
-        // Of a place that has blocked requests, the last one is shown.
+        // Show the waiter's last blocked request, or its KEEP position if it has none.
         let blocked = waiter.requests.last().map(|request| (request.until, request.client_id));
         let place = waiter.place.map(|place| (Some(place.ends), place.client_id));
         let (until, client_id) = blocked.or(place).unwrap_or_default();

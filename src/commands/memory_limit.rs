@@ -1,5 +1,5 @@
-//! Fenced writes at `maxmemory`. The server does not see the command inside FENCE.CALL, so it cannot keep a transaction from
-//! removing an item and then failing to store it.
+//! Applies `maxmemory` to fenced writes. The server cannot see the command inside `FENCE.CALL`, so it would let
+//! a transaction run in part, such as removing an item and then failing to store it.
 
 use redis_module::raw;
 
@@ -13,16 +13,18 @@ const IN_MULTI: &str = "OOM command not allowed when used memory > 'maxmemory'. 
 /// How the limit applies to one command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemoryLimit {
-    /// As without the fence.
+    /// The limit applies as it would to an unfenced command.
     Applies,
-    /// It applies. If the command runs nevertheless, the rest of its script runs too, as without the fence.
+    /// The first write of a script that began out of memory.
+    /// If the server allows it, the limit is lifted for the rest of the script, as it is for unfenced commands.
     DecidesScript,
-    /// The script has written already.
+    /// The limit does not apply, because the script has already written.
     Lifted,
 }
 
 impl MemoryLimit {
-    /// For a command that writes. In MULTI all of them are refused: a later one may need memory.
+    /// Decides how the limit applies to a write. A `MULTI` that began out of memory has all its fenced writes
+    /// refused, even those that free memory, because a later one may need memory.
     pub(super) fn of_write(ctx: Ctx) -> Result<Self, Failure> {
         let flags = ctx.flags();
         let has_limit = flags & raw::REDISMODULE_CTX_FLAGS_MAXMEMORY != 0;
@@ -37,7 +39,7 @@ impl MemoryLimit {
         Ok(if has_written { Self::Lifted } else { Self::DecidesScript })
     }
 
-    /// The limit has let the command through.
+    /// Records that a write passed the limit, so that the rest of its script may write too.
     pub(super) fn note_write(self, ctx: Ctx) {
         if self == Self::DecidesScript {
             let script = ctx.command_began_us();

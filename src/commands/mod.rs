@@ -84,7 +84,8 @@ fn reply_to(call: &Call<'_>, body: fn(&Call<'_>) -> Result<(), Failure>) {
     }
 }
 
-/// Admits the replication link, the AOF, and slot migration. (Not ASYNC_LOADING: clients are served meanwhile.)
+/// Accepts a command only from the replication link, the AOF or a slot migration.
+/// `ASYNC_LOADING` does not qualify, because ordinary clients are served during it.
 fn refuse_clients(ctx: Ctx, command: &str) -> Result<(), Failure> {
     if ctx.flags() & (raw::REDISMODULE_CTX_FLAGS_REPLICATED | raw::REDISMODULE_CTX_FLAGS_LOADING) == 0 {
         return Err(format!("ERR {command} is for the replication link and the AOF only").into());
@@ -117,7 +118,7 @@ fn compare_token(
     let checked = match value(key) {
         Value::Lock(record) => {
             let check = |at: &dyn Fn() -> Instant| record.lock().check_after_start(token, floor_at_start, at);
-            // The clock is faster to read, and decides nearly every check.
+            // Try the current time first: it is cheaper to get than `time_of_check`, and nearly every check passes with it.
             check(&|| clock::now().mono).or_else(|_| check(&|| time_of_check(ctx)))
         }
         Value::Fence(fence) => fence.check(token),

@@ -77,14 +77,15 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// With NX, IFEQ and the like, a repeated SET can change nothing, and with GET its reply does not show that.
+/// Whether an option makes `SET` conditional, like `NX` or `IFEQ`.
+/// A retry may then change nothing, and with `GET` the reply does not reveal that.
 fn is_condition(option: &[u8]) -> bool {
     option
         .get(..2)
         .is_some_and(|start| start.eq_ignore_ascii_case(b"NX") || start.eq_ignore_ascii_case(b"IF"))
 }
 
-/// The user needs the rights on the data key that SET needs with the same options: with GET also to read it.
+/// The permissions needed on the data key: those of `SET` with the same options, so `GET` also requires read access.
 fn data_key_flags(call: &Call<'_>) -> u32 {
     if call.words_from(OPTIONS).is_empty() {
         return Keys::OVERWRITE;

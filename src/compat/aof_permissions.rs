@@ -2,7 +2,7 @@
 //! (redis#14541, valkey#3983). The AOF has a transaction wherever one step made several changes, such as a write that raises a
 //! fence.
 //!
-//! The module leaves permissions to the operator. It warns beforehand, and grants nothing after such a load.
+//! The module does not change ACLs. It warns in advance, and grants no locks after a load that skipped commands.
 
 use redis_module::raw;
 
@@ -12,10 +12,10 @@ use crate::state::{self, ErrorCounts};
 const AT_RISK: &str = "WARNING: the next start may skip transactions of the AOF, with locks and fenced writes, because \
                        this server replays them as the user default. Give that user all rights in the configuration; \
                        \"user default off ~* &* +@all\" does so and allows no login";
-/// Commands that the module causes in the AOF. Only a pattern for all keys is likely to match `?`.
+/// Examples of what the module writes to the AOF. The key `?` is unlikely to match any ACL pattern except `~*`.
 const SAMPLES: [&str; 4] = ["LF.LOG ? changes", "SET ? value", "UNLINK ?", "SELECT 0"];
 
-/// At the start. The version decides only about the warning: a load is checked on every server.
+/// Records at module load whether this version has the bug. That only controls the warning: AOF loads are always checked.
 pub(crate) fn prepare(ctx: Ctx) {
     let is_fixed = match (ctx.is_valkey(), server_version()) {
         (true, [8, 1, patch]) => patch >= 10,
@@ -26,7 +26,7 @@ pub(crate) fn prepare(ctx: Ctx) {
     state::with(|state| state.aof.needs_permissions = !is_fixed);
 }
 
-/// For the cron: the server has no event for a change of permissions.
+/// Warns if the user `default` could not replay the AOF. The cron polls this, because ACL changes fire no event.
 pub(crate) fn check_default_user(ctx: Ctx) {
     let is_at_risk = state::with(|state| state.aof.needs_permissions)
         && ctx.flags() & raw::REDISMODULE_CTX_FLAGS_AOF != 0
@@ -46,7 +46,8 @@ pub(crate) fn begin_load(ctx: Ctx) {
 pub(crate) fn end_load(ctx: Ctx) -> Option<String> {
     let before = state::with(|state| state.aof.errors_before_load.take())?;
     let after = count_errors(ctx);
-    // A skipped command is in both counts. Clients can be denied during a load, and a replay can fail for other reasons.
+    // A skipped command increases both counts.
+    // Neither is enough alone: clients can be denied during a load, and a replayed command can fail for other reasons.
     let denied = after.denied.saturating_sub(before.denied);
     let skipped = denied.min(after.replayed.saturating_sub(before.replayed));
     (skipped > 0).then(|| {

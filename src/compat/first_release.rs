@@ -1,7 +1,8 @@
-//! Reads the AOF and the replication stream of release 7f1f49c by its own rules: it ignored EXPIRE on a lock, and holders kept a
-//! lock through RENAME and MOVE. By today's rules those commands would free a lock whose holder still works.
+//! Replays data from the first release (7f1f49c) with that release's semantics: locks ignored `EXPIRE`, and
+//! survived `RENAME` and `MOVE`. Otherwise those commands would free a lock that is still in use.
 //!
-//! Only that release wrote a floor, so a floor begins its part. An `LF.LOG` without changes ends it; all releases accept that.
+//! Only that release wrote a token floor, so a floor marks the start of its data.
+//! An `LF.LOG` without changes, which all releases accept, marks the end.
 
 use std::ffi::{CStr, c_char, c_int};
 
@@ -12,15 +13,15 @@ use crate::ffi::{Ctx, Key, REPLAYS, ServerStr, api, guard, server_flags, server_
 use crate::records::{LF_LOG, Value, value};
 use crate::state;
 
-/// At the start. Some versions of Valkey get no subscription to key events: with one, MOVE and COPY leave their client in the
-/// other database (valkey#4024).
+/// Called at module load. Rules out a keyspace subscription on Valkey versions where it would make `MOVE` and
+/// `COPY` leave their client in the target database (valkey#4024).
 pub(crate) fn prepare(ctx: Ctx) {
     if !(ctx.is_valkey() && ([8, 1, 1]..[9, 1, 2]).contains(&server_version())) {
         state::with(|state| state.first_release.subscriber = Some(ctx.detached()));
     }
 }
 
-/// What follows was written by that release.
+/// Notes that the data from here on was written by the first release.
 pub(crate) fn begin() {
     state::with(|state| {
         state.first_release.is_writer = true;
@@ -35,12 +36,12 @@ pub(crate) fn begin() {
     });
 }
 
-/// What follows was written by a later one.
+/// Notes that the data from here on was written by a later release.
 pub(crate) fn end() {
     state::with(|state| state.first_release.is_writer = false);
 }
 
-/// For a primary's cron: tells replicas and the AOF that it has taken over from that release.
+/// Marks the end of the first release's data for replicas and the AOF. Called by a primary's cron.
 pub(crate) fn announce_end(ctx: Ctx) {
     if state::with(|state| state.first_release.is_writer) {
         ctx.replicate(LF_LOG, ctx.string(b"lockfence").get(), &[VERSION]);
@@ -48,7 +49,7 @@ pub(crate) fn announce_end(ctx: Ctx) {
     }
 }
 
-/// Whether that release wrote the running command.
+/// Whether the running command is replayed from the first release's data.
 pub(crate) fn is_replaying() -> bool {
     state::with(|state| state.first_release.is_writer) && server_flags() & REPLAYS != 0
 }

@@ -1,8 +1,9 @@
-//! What FENCE.WRITE and FENCE.CALL check by themselves if the server cannot ask them for their keys ([`KeyLookup::Fixed`]).
+//! The key checks that `FENCE.WRITE` and `FENCE.CALL` make themselves where `getkeys-api` is unsafe ([`KeyLookup::Fixed`]).
 //!
-//! A server replicates pending commands after each callback, even if the module does nothing in it. That crashes a server that
-//! asks on an I/O thread, or between a command and its replication. Where it is safe, servers do ask, because then they refuse
-//! a transaction before it begins.
+//! The server replicates pending commands after every module callback, including a key lookup.
+//! That crashes it if the lookup runs on an I/O thread, or between a command and its replication.
+//!
+//! Where it is safe, `getkeys-api` is preferred, because it lets the server refuse a transaction before it begins.
 
 use lockfence_core::text::quoted;
 use redis_module::raw;
@@ -11,20 +12,21 @@ use crate::ffi::{Ctx, InnerKeys, KeyLookup, ServerStr, ServerString, hash_tag_of
 use crate::reply::Failure;
 use crate::state::{self, CommandFlags};
 
-// The server's own lines: cluster clients act on them.
+// These must match the server's own errors, because cluster clients act on them.
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";
 
-/// The server asks only if it is known to do so on its main thread, and never after the command has run.
+/// Uses `getkeys-api` only if the server is known to look up keys on its main thread, and never after the command has run.
 pub(crate) fn choose_lookup(ctx: Ctx) -> KeyLookup {
     let [major, minor, _] = server_version();
     let is_safe = if (major, minor) <= (7, 4) {
         true
     } else if ctx.is_valkey() {
-        // I/O threads look for keys only in a cluster, and CONFIG SET can start them.
+        // I/O threads look up keys only in a cluster. CONFIG SET can start them at any time, so no cluster is safe.
         (major, minor) <= (9, 1) && !is_cluster(ctx)
     } else {
-        // I/O threads look for the keys of every command, and their number is fixed. From 8.6, HOTKEYS asks after a command.
+        // I/O threads look up the keys of every command, but cannot be enabled at runtime.
+        // From 8.6, HOTKEYS looks up keys after a command has run.
         (major, minor) <= (8, 4) && ctx.setting("io-threads").as_deref() == Some("1")
     };
     if is_safe { KeyLookup::Asks } else { KeyLookup::Fixed }
@@ -44,7 +46,7 @@ pub(crate) fn of_write(
     let denied = |key: ServerStr<'_>| {
         format!("NOPERM this user has no permissions to read the key {}", quoted(key.bytes()))
     };
-    // A user whose permissions are unknown can still write, but gets no data.
+    // A user whose permissions are unknown (`None`) may still write, but may not read the old value with GET.
     if ctx.user_may_read(lock) == Some(false) {
         return Err(denied(lock).into());
     }
@@ -68,7 +70,7 @@ pub(crate) fn of_call(
     let mut keys = vec![lock];
     keys.extend(InnerKeys::of(ctx, command).positions().filter_map(|position| command.get(position)));
     keys.extend(movable.iter().map(ServerString::get));
-    // This comes first: after one call with keys of two slots, Valkey 9.1 refuses later calls, too.
+    // Compare slots before `require_local`: after one cross-slot call, Valkey 9.1 refuses later calls too.
     if keys.iter().any(|key| slot_of(*key) != Some(slot)) {
         return Err(Failure::Line(CROSS_SLOT.to_owned()));
     }
@@ -88,7 +90,8 @@ fn is_cluster(ctx: Ctx) -> bool {
     ctx.flags() & raw::REDISMODULE_CTX_FLAGS_CLUSTER != 0
 }
 
-/// While a slot moves key by key, a later FENCE.CALL of the transaction may miss its key. So no fenced write of it runs.
+/// Refuses every fenced write in a `MULTI` while the slot is migrating key by key.
+/// Otherwise a later `FENCE.CALL` could find its key gone, and the transaction would apply in part.
 fn refuse_multi_in_moving_slot(ctx: Ctx, lock: ServerStr<'_>) -> Result<(), Failure> {
     if ctx.flags() & raw::REDISMODULE_CTX_FLAGS_MULTI == 0 || !is_cluster(ctx) {
         return Ok(());

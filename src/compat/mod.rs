@@ -1,10 +1,10 @@
-//! Workarounds for single servers and old releases. A reader of the commands can skip them.
+//! Workarounds for specific server versions and old releases. They are not needed to understand the commands.
 //!
 //! | file | needed by | because |
 //! |---|---|---|
 //! | [`first_release`] | an AOF or a primary of release 7f1f49c | it treated `EXPIRE` and `RENAME` on locks differently |
 //! | [`outbox`] | Redis 7.0 and 7.2, Valkey 7.2 | `CLIENT UNBLOCK` can swallow an answer, or crash the server |
-//! | [`key_checks`] | Redis from 8.6, Redis 8 with I/O threads, Valkey 8 and 9 in a cluster, untested versions | the question for a command's keys crashes them |
+//! | [`key_checks`] | Redis from 8.6, Redis 8 with I/O threads, Valkey 8 and 9 in a cluster, untested versions | a `getkeys-api` call crashes them |
 //! | [`aof_permissions`] | Redis before 8.4.4; Valkey before 8.1.10, 9.0.6 and 9.1.2 | they skip parts of their AOF |
 //! | [`torn_aof`] | all tested servers | they leave a torn transaction open in their AOF |
 //! | [`slot_export`] | Valkey 9.0 before 9.0.6, 9.1 before 9.1.2 | a slot migration can lose writes |

@@ -1,8 +1,10 @@
-//! Gives the server the answers to waiting clients.
+//! Passes the replies for blocked clients to the server at a safe point in its event loop.
 //!
-//! The server sends such an answer after the commands that it has already read. If one of those is CLIENT UNBLOCK, Redis 7.0
-//! sends no reply at all, and 7.2 crashes (redis#13015). So these servers get the answers after the commands, in the same turn
-//! of the event loop. Redis 7.0 has an event at just that point; 7.2 has only its timers.
+//! The server sends such a reply only after running the commands that it has already read.
+//! If one of those is `CLIENT UNBLOCK`, Redis 7.0 drops the reply, and 7.2 crashes (redis#13015).
+//!
+//! On those versions, replies are queued until the commands of this event-loop turn have run.
+//! Redis 7.0 gets them in the before-sleep event. Version 7.2 has no event at that point, so it gets them from a timer.
 
 use std::ffi::c_void;
 
@@ -21,8 +23,8 @@ pub(crate) fn choose_delivery(ctx: Ctx) -> Delivery {
     }
 }
 
-/// Disables CLIENT UNBLOCK if commands can run after the timers: those from I/O threads, and some from TLS connections. It stays
-/// disabled, because connections outlive the setting.
+/// Makes waiters ignore `CLIENT UNBLOCK` if commands can run after the timers, as they can with I/O threads or TLS.
+/// This is never undone, because connections outlive the setting.
 pub(crate) fn check_settings(ctx: Ctx) {
     let differs = |name, value| ctx.setting(name).as_deref() != Some(value);
     if state::with(|state| matches!(state.delivery, Delivery::ByTimer(_)))
@@ -46,14 +48,14 @@ pub(crate) fn send(client: BlockedClient, reply: Box<ReplyData>) {
     state::with(|state| state.outbox.push((client, reply)));
 }
 
-/// The answer to a client, if the server has not got it yet.
+/// A copy of the client's reply, if it is still in the outbox.
 pub(crate) fn find(client: BlockedClient) -> Option<Box<ReplyData>> {
     state::with(|state| {
         state.outbox.iter().find(|(other, _)| *other == client).map(|(_, reply)| reply.clone())
     })
 }
 
-/// Stands in for a timer that is late because the wall clock was set back.
+/// Flushes the outbox in case its timer is late, which happens if the wall clock is set back.
 pub(crate) fn cron() {
     if state::with(|state| matches!(state.delivery, Delivery::ByTimer(_))) {
         flush();

@@ -13,7 +13,7 @@ const EFFECTS: [(&str, &str); 5] = [
     ("CONFIG", "the module assumes I/O threads, and on version 7.2 CLIENT UNBLOCK does not end a wait"),
 ];
 
-/// At the start. ([`super::slot_export`] warns of CLIENT when it needs it.)
+/// Warns about missing commands at module load. [`super::slot_export`] checks for `CLIENT` itself, when it needs that command.
 pub(crate) fn check(ctx: Ctx) {
     let warn = |command: &str, effect: &str| {
         log(Level::Warning, &format!("this server has renamed or disabled {command}, so {effect}"));

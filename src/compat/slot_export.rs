@@ -52,7 +52,7 @@ pub(crate) unsafe extern "C" fn migration_changed(
     });
 }
 
-/// Watches the threads, if there are any during an export.
+/// Starts watching the I/O threads if they are enabled while slots are being exported.
 pub(crate) fn check_settings(ctx: Ctx) {
     if state::with(|state| state.slot_exports == 0) || ctx.setting("io-threads").as_deref() == Some("1") {
         return;
@@ -64,7 +64,8 @@ pub(crate) fn check_settings(ctx: Ctx) {
     before_sleep::request();
 }
 
-/// Before the server sleeps. It activates threads when it wakes, and gives them output after this.
+/// Stops the exports if I/O threads are active. The before-sleep event is early enough: the server activates
+/// threads when it wakes, but hands them output only after this event.
 pub(crate) fn end_turn(ctx: Ctx) {
     if state::with(|state| state.watches_io_threads)
         && ctx.server_info(c"server", c"io_threads_active").as_deref() == Some("1")
@@ -73,7 +74,8 @@ pub(crate) fn end_turn(ctx: Ctx) {
     }
 }
 
-/// Closes their connections. CLUSTER CANCELSLOTMIGRATIONS would also resume writes while the target takes the slots over.
+/// Closes the export connections.
+/// `CLUSTER CANCELSLOTMIGRATIONS` is unsafe, because it would also resume writes while the target is taking over the slots.
 fn stop_exports(ctx: Ctx) {
     let running = state::with(|state| state.slot_exports);
     ctx.call_with(c"E", c"CLIENT", &[b"KILL", b"FLAGS", b"E"]);

@@ -10,7 +10,7 @@ use crate::{before_sleep, state};
 const CANNOT_HELP: &str = "this build of Valkey does not export the functions that keep a pipeline going behind a held reply. \
     With lockfence.replica-wait-ms, a long pipeline can stall until its client sends more. Upgrade to Valkey 9.0.6 or 9.1.2";
 
-/// At the start.
+/// Enables the workaround at module load, on the affected versions.
 pub(crate) fn prepare(ctx: Ctx) {
     if ctx.is_valkey() && matches!(server_version(), [9, 0, ..6] | [9, 1, ..2]) {
         // SAFETY: the version was just checked.
@@ -30,7 +30,8 @@ pub(crate) fn note_answered(client_id: u64) {
     }
 }
 
-/// Before the server sleeps, and before more replies are sent: it has just unblocked these clients, and may have stalled them.
+/// Makes the server parse the input of the clients that it has just unblocked.
+/// Call this in the before-sleep event, before more held replies are sent.
 pub(crate) fn end_turn() {
     let Some(queue) = state::with(|state| state.replica_wait.client_queue) else { return };
     let answered = state::with(|state| std::mem::take(&mut state.replica_wait.answered));

@@ -20,8 +20,8 @@ pub(crate) fn begin_load(ctx: Ctx) {
     }
 }
 
-/// Without CONFIG, only the file that the server is reading shows which AOF is its own: one with the default name can be
-/// another server's. The server first reports its progress before it has read any command.
+/// Without `CONFIG`, finds the AOF among the open files, because one with the default name could be another server's.
+/// The first loading-progress event calls this before any command is read.
 pub(crate) fn during_load() {
     if state::with(|state| state.aof.is_loading() && state.aof.sizes_before_load.is_none()) {
         let open_files = files_in(Path::new("/proc/self/fd")).filter_map(|link| fs::read_link(link).ok());
@@ -30,7 +30,7 @@ pub(crate) fn during_load() {
     }
 }
 
-/// After a load of any kind. Returns a sentence for the log if a transaction may still be open.
+/// Repairs an AOF file that the server truncated while loading. Returns a log message if a transaction may still be open.
 pub(crate) fn end_load() -> Option<String> {
     let sizes = state::with(|state| state.aof.sizes_before_load.take())?;
     let (_, path) =
@@ -43,14 +43,14 @@ pub(crate) fn end_load() -> Option<String> {
     ))
 }
 
-/// Only a file that the server shortens during the load is read.
+/// Records the file sizes before the load, so that `end_load` only needs to read a file that the server has truncated.
 fn note_sizes(aofs: impl IntoIterator<Item = PathBuf>) {
     let files = aofs.into_iter().flat_map(|aof| appended_files(&aof));
     let sizes = files.filter_map(|path| Some((size_of(&path)?, path))).collect();
     state::with(|state| state.aof.sizes_before_load = Some(sizes));
 }
 
-/// Several servers can share the folder.
+/// The incremental files of this AOF. They are matched by name, because several servers can share the directory.
 fn appended_files(aof: &Path) -> Vec<PathBuf> {
     let files = aof.parent().into_iter().flat_map(files_in);
     files.filter(|file| aof_of(file, &[APPENDED]).as_deref() == Some(aof)).collect()
@@ -126,7 +126,7 @@ impl<R: BufRead> Commands<R> {
     fn word(&mut self, into: &mut impl io::Write) -> io::Result<()> {
         let length = number_after('$', &self.line()?)?;
         self.offset += io::copy(&mut self.file.by_ref().take(length), into)?;
-        // The server skips the line's end unseen, so a power loss can have left zeros there.
+        // Skip the CRLF without checking it, as the server does: a power loss may have left zeros there.
         self.offset += 2;
         self.file.read_exact(&mut [0; 2])
     }

@@ -1,7 +1,7 @@
-//! Makes a client's own WAIT cover a command that changed nothing, because it repeats one whose reply was lost.
+//! Makes a client's `WAIT` cover a retried command that changed nothing because the first attempt had already run.
 //!
-//! From version 7.2, WAIT waits only for what the same connection has replicated. It would count a replica that lacks the effect
-//! of the first command. So the repeat sends the replicas an `LF.LOG` without changes.
+//! From version 7.2, `WAIT` covers only what the same connection has replicated, so it could count a replica
+//! that lacks the first attempt. The retry therefore replicates an `LF.LOG` without changes.
 
 use lockfence_core::codec::VERSION;
 

@@ -86,8 +86,7 @@ impl Arg {
     }
 }
 
-/// Arguments in the server's form: arrays, also nested ones, that end with an empty element. Must outlive the call that
-/// reads them.
+/// Owns the argument arrays in the server's C layout, each terminated by an empty element. Must outlive the call that reads them.
 #[derive(Default)]
 pub(super) struct ArgArrays {
     arrays: Vec<Vec<raw::RedisModuleCommandArg>>,

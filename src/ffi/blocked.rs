@@ -24,11 +24,10 @@ pub(crate) struct Callbacks {
 pub(crate) struct BlockedClient(*mut raw::RedisModuleBlockedClient);
 
 impl BlockedClient {
-    /// Blocks the client of this command; `None` if the server does not allow it. (Valkey: a RESP3 client that is
-    /// subscribed to a channel.)
+    /// Blocks the client of this command. `None` if the server refuses, as Valkey does for a RESP3 client with a subscription.
     ///
-    /// Without the server's own timeout: if a client is answered at the same moment, Redis 7.0 loses the
-    /// answer, and Redis 7.2 crashes (redis#13015).
+    /// The server's own timeout is not used: if it fires just as the client is answered, Redis 7.0 loses the
+    /// reply and Redis 7.2 crashes (redis#13015).
     pub(crate) fn new(ctx: Ctx, callbacks: Callbacks) -> Option<Self> {
         // SAFETY: the context is that of a command.
         let raw = unsafe {
@@ -54,7 +53,7 @@ impl BlockedClient {
         Self(unsafe { api!(RedisModule_GetBlockedClientHandle(ctx.raw())) })
     }
 
-    /// Keeps what `write` writes. The server sends it when the wait ends.
+    /// Buffers the reply that `write` produces. The server sends it when the client is unblocked.
     pub(crate) fn write_reply(self, write: impl FnOnce(Ctx)) {
         // SAFETY: the wait has not ended. The server returns a new context, which is freed once.
         unsafe {

@@ -28,7 +28,7 @@ impl Drop for CallReply {
 }
 
 impl Ctx {
-    /// Runs a command. `modes` are the letters of `RedisModule_Call` before the `v`.
+    /// Runs a command. `modes` holds the flag letters of the `RedisModule_Call` format string, without argument specifiers.
     pub(crate) fn call(self, modes: &CStr, command: &CStr, args: &[ServerStr<'_>]) -> CallReply {
         let mut format: SmallVec<[u8; 16]> = SmallVec::from_slice(modes.to_bytes());
         format.push(b'v');
@@ -67,15 +67,15 @@ impl Ctx {
     }
 }
 
-/// From version 7.2.
+/// Whether a module can call a blocking command, which is possible from server version 7.2.
 pub(crate) fn can_start_blocking_commands() -> bool {
     // SAFETY: the static is copied out.
     unsafe { (&raw const raw::RedisModule_CallReplyPromiseAbort).read().is_some() }
 }
 
 impl CallReply {
-    /// Passes the reply on to a client, in its own protocol. An absent reply is an error: the client would take the
-    /// reply to its next command for this one's.
+    /// Forwards the reply to a client, in the client's protocol.
+    /// An absent reply is sent as an error, because otherwise the client would mistake its next reply for this one.
     pub(crate) fn pass_on(&self, ctx: Ctx) {
         if self.is_absent() {
             return ctx.reply_error(NO_REPLY);
@@ -146,7 +146,7 @@ impl CallReply {
         unsafe { api!(RedisModule_CallReplyInteger(element.raw)) }.try_into().ok()
     }
 
-    /// An element belongs to the reply, and is not freed by itself.
+    /// The nested element at `path`. It must not be dropped, because the enclosing reply owns it.
     fn element(&self, path: &[usize]) -> Option<ManuallyDrop<Self>> {
         let element = path.iter().try_fold(NonNull::new(self.raw)?, |array, index| {
             // SAFETY: the reply is live.

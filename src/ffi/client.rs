@@ -42,8 +42,8 @@ impl Ctx {
         }
     }
 
-    /// Closes a client's connection, if it still has one, and drops what is in its buffer. Not in a callback for that
-    /// client's disconnect: the server would free it twice.
+    /// Closes a client's connection, if it still has one, and discards its buffered output.
+    /// Never call this in that client's disconnect callback: the server would free the client twice.
     pub(crate) fn close_client(self, id: u64) {
         // SAFETY: the server looks the number up.
         unsafe { api!(RedisModule_DeauthenticateAndCloseClient(self.raw(), id)) };
@@ -59,8 +59,8 @@ impl Ctx {
         unsafe { self.adopt(api!(RedisModule_GetCurrentUserName(self.raw()))) }
     }
 
-    /// Scripts and other modules run commands on a client from a pool. Once that client has kept a held reply, it has the id
-    /// of that reply's connection, so its id must not be looked up.
+    /// Whether a script or another module runs the command, on a pooled client.
+    /// Such a client's ID must not be looked up: once it has buffered a blocked client's reply, it keeps that client's ID.
     fn lacks_connection(self) -> bool {
         let flags = self.flags();
         if flags & raw::REDISMODULE_CTX_FLAGS_LUA != 0 {
@@ -78,7 +78,8 @@ impl Ctx {
         unsafe { self.adopt(api!(RedisModule_GetClientUserNameById(self.raw(), self.client_id()))) }
     }
 
-    /// The server looks for the user of a call before it finds that the command has no name.
+    /// Whether the context has a user.
+    /// Probes by calling an empty command as that user: without one, the server sets `ENOTSUP` before it looks up the command.
     fn has_user(self) -> bool {
         self.call(c"C", c"", &[]);
         std::io::Error::last_os_error().raw_os_error() != Some(libc::ENOTSUP)

@@ -41,8 +41,8 @@ impl Keys {
     fn spec(self, lookup: KeyLookup) -> raw::RedisModuleCommandKeySpec {
         // SAFETY: plain data; all zeros is valid, and means no key.
         let mut spec: raw::RedisModuleCommandKeySpec = unsafe { std::mem::zeroed() };
-        // If a specification is variable or incomplete and the server cannot ask, it checks no key at all. Two specifications
-        // would hide the second key from the slot check of Valkey.
+        // Without `getkeys-api`, a variable or incomplete key spec makes the server check no key at all.
+        // One spec covers both keys, because Valkey's slot check would miss a key in a second spec.
         let (last, flags) = match (self, lookup) {
             (Self::None, _) => return spec,
             (Self::Reads, _) => (0, raw::REDISMODULE_CMD_KEY_RO | raw::REDISMODULE_CMD_KEY_ACCESS),

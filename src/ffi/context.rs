@@ -10,8 +10,8 @@ use super::api;
 
 /// Flags of a context: the command is part of an EXEC or a script.
 pub(crate) const IN_TRANSACTION: u32 = raw::REDISMODULE_CTX_FLAGS_MULTI | raw::REDISMODULE_CTX_FLAGS_LUA;
-/// Flags of a context whose client must not be blocked: in MULTI, scripts and the AOF, blocking would reply twice, and on a
-/// replication link it would block the link.
+/// Context flags under which the client must not be blocked.
+/// Blocking would cause two replies in `MULTI`, a script or the AOF, and would stall a replication link.
 pub(crate) const CANNOT_BLOCK: u32 =
     raw::REDISMODULE_CTX_FLAGS_DENY_BLOCKING | raw::REDISMODULE_CTX_FLAGS_REPLICATED;
 /// Flags of the server: its data comes from a file or a primary, not from clients.
@@ -28,7 +28,7 @@ pub(crate) enum Level {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ctx(NonNull<raw::RedisModuleCtx>);
 
-/// A string of the server's that this module owns, freed with the value.
+/// A server string that this module owns, and frees on drop.
 #[derive(Debug)]
 pub(crate) struct ServerString {
     ctx: Ctx,
@@ -108,7 +108,7 @@ impl Ctx {
         unsafe { api!(RedisModule_GetContextFlags(self.raw())) }.cast_unsigned()
     }
 
-    /// A context of no client, for callbacks that get none. It lives as long as the process.
+    /// Creates a context without a client, for callbacks that receive no context. It lives as long as the process.
     pub(crate) fn detached(self) -> Self {
         // SAFETY: the server returns a new context, which is never freed.
         unsafe { Self::new(api!(RedisModule_GetDetachedThreadSafeContext(self.raw()))) }
@@ -160,7 +160,7 @@ impl Ctx {
         };
     }
 
-    /// The same, and also to the AOF. A replica sends it only there.
+    /// Sends a command without arguments to replicas and the AOF. On a replica, it goes only to the AOF.
     pub(crate) fn send_to_replicas_and_aof(self, command: &CStr) {
         // SAFETY: the format names no argument.
         unsafe { api!(RedisModule_Replicate(self.raw(), command.as_ptr(), c"".as_ptr())) };
@@ -172,7 +172,8 @@ impl Ctx {
         unsafe { api!(RedisModule_ReplicateVerbatim(self.raw())) };
     }
 
-    /// Sends a keyspace notification of class `d`. Other modules get it at once and may change keys: none must be open.
+    /// Sends a keyspace notification of class `d`.
+    /// Close all keys first, because other modules get it at once and may change them.
     pub(crate) fn notify(self, event: &CStr, key: ServerStr<'_>) {
         let class = raw::REDISMODULE_NOTIFY_MODULE as c_int;
         // SAFETY: both strings live through the call.

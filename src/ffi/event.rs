@@ -6,7 +6,7 @@ use redis_module::raw;
 
 use super::{Ctx, api};
 
-/// Gets a context, the event, its step and its data.
+/// A handler's arguments are the context, the event, the subevent and the event's data.
 pub(crate) type EventHandler =
     unsafe extern "C" fn(*mut raw::RedisModuleCtx, raw::RedisModuleEvent, u64, *mut c_void);
 
@@ -16,7 +16,7 @@ impl Ctx {
         self.subscribe(id, Some(handler))
     }
 
-    /// Removes the handler of an event, if it has one. Not while any event is running.
+    /// Removes the handler of an event, if it has one. Must not be called while any event handler is running.
     pub(crate) fn stop_event(self, id: u64) {
         unsafe extern "C" fn ignore(
             _: *mut raw::RedisModuleCtx,
@@ -25,7 +25,7 @@ impl Ctx {
             _: *mut c_void,
         ) {
         }
-        // If there were no handler to remove, the server would store the null pointer, and call it.
+        // Set a dummy handler first. With no handler to remove, the server would store the null pointer and later call it.
         self.subscribe(id, Some(ignore));
         self.subscribe(id, None);
     }

@@ -11,7 +11,7 @@ use super::{Ctx, ServerStr, api};
 pub(crate) struct InnerKeys(Vec<(usize, c_int)>);
 
 impl InnerKeys {
-    /// Asks the server. None for an unknown command, wrong arguments, or a command without keys.
+    /// Asks the server for a command's keys. The result is empty if the command is unknown, has wrong arguments or has no keys.
     pub(crate) fn of(ctx: Ctx, words: &[ServerStr<'_>]) -> Self {
         let mut argv: Vec<*mut raw::RedisModuleString> = words.iter().map(|word| word.raw()).collect();
         let mut count: c_int = 0;
@@ -47,7 +47,7 @@ impl InnerKeys {
         self.0.first().map(|(_, flags)| flags.cast_unsigned())
     }
 
-    /// Answers the server's question for keys; the inner command begins at word `offset`.
+    /// Reports these keys in a `getkeys-api` call. `offset` is the inner command's position in the outer command.
     pub(crate) fn report(&self, ctx: Ctx, offset: usize) {
         for (position, flags) in &self.0 {
             ctx.report_key(position + offset, flags.cast_unsigned());
@@ -64,7 +64,7 @@ impl Ctx {
         !keys.0.is_empty() || std::io::Error::last_os_error().raw_os_error() != Some(libc::ENOENT)
     }
 
-    /// Whether the server only asks where the keys are. Then nothing may be replied.
+    /// Whether this is a `getkeys-api` call, in which the command must only report its keys and must not reply.
     pub(crate) fn asks_for_keys(self) -> bool {
         // SAFETY: the context is that of a command.
         unsafe { api!(RedisModule_IsKeysPositionRequest(self.raw())) != 0 }

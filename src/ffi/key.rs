@@ -15,7 +15,7 @@ pub(crate) enum Stored {
     Other,
 }
 
-/// An open key; closed with the value.
+/// An open key, which is closed on drop.
 #[derive(Debug)]
 pub(crate) struct Key<'t> {
     ctx: Ctx,
@@ -34,8 +34,8 @@ impl<'t> Key<'t> {
         Self::open(ctx, name, raw::REDISMODULE_READ | raw::REDISMODULE_WRITE)
     }
 
-    /// Opens a key to see what it holds. That counts as no use of the key, and as no keyspace hit or miss: Redis 7.0 leaves those
-    /// out only if a key is opened for writing.
+    /// Opens a key without updating its LRU or LFU data, or counting a keyspace hit or miss.
+    /// This uses write mode, because Redis 7.0 skips those statistics only for writes.
     pub(crate) fn to_inspect(ctx: Ctx, name: ServerStr<'t>) -> Self {
         Self::open(ctx, name, raw::REDISMODULE_WRITE | raw::REDISMODULE_OPEN_KEY_NOTOUCH)
     }

@@ -1,7 +1,7 @@
 //! Safe functions around the module API. Nothing here knows about locks.
 //!
-//! All API functions that are called here exist on the oldest supported server, except for some that are checked before the
-//! call. Loading fails if one is missing ([`missing`]).
+//! API functions that the oldest supported server lacks are checked at each call.
+//! The others are required, and the module refuses to load without them ([`missing`]).
 
 mod acl;
 mod args;

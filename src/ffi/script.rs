@@ -8,8 +8,8 @@ use super::Ctx;
 static PENDING: AtomicPtr<()> = AtomicPtr::new(std::ptr::null_mut());
 
 impl Ctx {
-    /// Runs `script`, which must call a command that calls [`run_pending`]. That runs `work`. Arguments and results do not
-    /// pass through Lua, which would round numbers and reorder maps.
+    /// Runs `work` inside `script`, which must invoke a command that calls [`run_pending`].
+    /// Arguments and results bypass Lua, which would round numbers and reorder maps.
     pub(crate) fn inside_script<R>(self, script: &str, work: impl Fn() -> R) -> Result<R, String> {
         let mut result = None;
         let mut run: &mut dyn FnMut() = &mut || result = Some(work());

@@ -24,7 +24,7 @@ impl Timer {
     }
 }
 
-/// Keeps the server from sleeping once, for work that is scheduled right before.
+/// Prevents the server's next sleep, so that work scheduled just before it is not delayed.
 pub(crate) fn wake_event_loop() {
     unsafe extern "C" fn do_nothing(_data: *mut std::ffi::c_void) {}
     // SAFETY: the callback takes no data.

@@ -1,9 +1,10 @@
 //! `lockfence.replica-wait-ms`: replies wait until the replicas have the change. The rules are in `lockfence_core::replicas`.
 //!
 //! A command is [admitted](admit) unless a replica is missing. It runs, and its client is blocked ([`held`]). Before the server
-//! sleeps, [`end_turn`] reads the replicas' offsets ([`server`]), sends the replies that they confirm, and asks them for more.
-//! With `DEFER` the client is not blocked. It gets a receipt, and later waits in [`confirm`] for many commands at once.
-//! Only a write that fills the [`Window`] is held all the same.
+//! sleeps, [`end_turn`] reads the replicas' offsets ([`server`]), sends the confirmed replies, and requests acknowledgements.
+//!
+//! With `DEFER`, the client gets its reply at once with a receipt, and later waits in [`confirm`] for many commands together.
+//! A deferred write still waits if it fills the [`Window`].
 
 #[allow(unsafe_code, reason = "the callback of blocked clients")]
 pub(crate) mod held;
@@ -43,13 +44,14 @@ pub(crate) enum Admitted {
 }
 
 impl Admitted {
-    /// With `DEFER`. The reply has one form, also if the setting is off by now.
+    /// Switches to `Deferred` if the client sent `DEFER`. This applies even if the setting is off, so the reply's shape is fixed.
     #[inline]
     pub(crate) const fn deferred_if(self, is_asked: bool) -> Self {
         if is_asked { Self::Deferred } else { self }
     }
 
-    /// Sends the reply of the command inside a fenced one. An error has no room for a receipt, so it is never deferred.
+    /// Forwards the inner command's reply for `FENCE.WRITE` or `FENCE.CALL`.
+    /// An error cannot carry a receipt, so it is never deferred.
     pub(crate) fn pass_on(self, call: &Call<'_>, reply: &CallReply, is_write: bool) {
         let write = |ctx| reply.pass_on(ctx);
         if !has_deferring_token(call.args) {
@@ -66,7 +68,7 @@ impl Admitted {
         }
     }
 
-    /// Sends what `write` writes to the context that it gets.
+    /// Sends, holds or defers the reply. `write` must write it to the context that it is passed, which may differ from `ctx`.
     pub(crate) fn reply(self, ctx: Ctx, write: impl FnOnce(Ctx)) {
         match self {
             Self::AtOnce => write(ctx),
@@ -79,7 +81,7 @@ impl Admitted {
         }
     }
 
-    /// The same for a command that changes nothing, and whose reply is this number or OK.
+    /// Like `reply`, for `FENCE.CHECK`. The reply is `number`, or `OK` if that is `None`.
     #[inline]
     pub(crate) fn reply_to_check(self, ctx: Ctx, number: Option<u64>) {
         match self {
@@ -123,7 +125,7 @@ fn admit_with_replicas(ctx: Ctx, defers: bool) -> Result<Admitted, Failure> {
         return Err(Failure::Line(format!("ERR {}", renamed_line(command))));
     }
     let can_block = ctx.flags() & CANNOT_BLOCK == 0;
-    // Without a new report, a transaction's commands are all admitted or all refused.
+    // Do not refresh the replicas' state inside a transaction, so that its commands are all admitted or all refused.
     if can_block && defers {
         observe_once_per_turn(ctx);
     } else if can_block {
@@ -164,7 +166,7 @@ pub(crate) fn confirm(ctx: Ctx, receipt: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// At the start.
+/// Called at module load.
 pub(crate) fn prepare(ctx: Ctx) {
     let (renamed, is_valkey) = (server::renamed_command(ctx), ctx.is_valkey());
     state::with(|state| (state.replica_wait.renamed, state.replica_wait.is_valkey) = (renamed, is_valkey));
@@ -278,7 +280,8 @@ fn observe_once_per_turn(ctx: Ctx) {
     before_sleep::request();
 }
 
-/// A cluster's table of nodes is too slow to read for each command. So is its state, except to end a pause at once.
+/// Refreshes the replicas' state. The cluster's node table and status are slow to read, so they need `with_nodes`.
+/// The status is also read while a down cluster pauses locking, to end the pause promptly.
 fn observe(ctx: Ctx, with_nodes: bool) {
     if with_nodes || state::with(|state| state.replica_wait.replicas.may_be_cut_off()) {
         let is_down = server::is_cluster_down(ctx);
@@ -294,7 +297,7 @@ fn observe(ctx: Ctx, with_nodes: bool) {
     }
 }
 
-/// Returns a line for the log if locks stop or go on.
+/// Updates the pause state. Returns a log line if locking pauses or resumes, or if the reason for the pause changes.
 fn note_pause(state: &mut State, now: Instant) -> Option<(Level, String)> {
     let wait = &mut state.replica_wait;
     let before = wait.pause.take();

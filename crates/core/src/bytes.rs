@@ -1,4 +1,5 @@
-//! Numbers, byte strings and the version byte in a buffer. Numbers are LEB128 varints, and byte strings carry their length.
+//! Encodes and decodes numbers, byte strings and the version byte.
+//! Numbers are LEB128 varints, and byte strings are length-prefixed.
 
 use alloc::vec::Vec;
 
@@ -14,7 +15,7 @@ pub enum Corrupt {
     Trailing,
     /// A value is outside its bounds. Holds the value's name.
     OutOfBounds(&'static str),
-    /// Two holders have one name or one token.
+    /// Two holders have the same name or the same token.
     Twice,
     /// Written by a newer version of lockfence.
     Version(u8),
@@ -37,7 +38,7 @@ impl core::fmt::Display for Corrupt {
     }
 }
 
-/// Bytes of the longest number.
+/// The maximum size of an encoded number.
 pub(crate) const NUMBER_BYTES_MAX: usize = 10;
 
 /// Appends a number: 7 bits a byte, lowest first, the high bit set on all but the last.
@@ -146,7 +147,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Nothing may be left.
+    /// Checks that all bytes have been read.
     ///
     /// # Errors
     /// [`Corrupt::Trailing`].

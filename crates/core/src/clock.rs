@@ -1,7 +1,7 @@
 //! Points in time. The crate reads no clock: the caller says what time it is.
 //!
-//! Two clocks, never mixed: [`Instant`] is the process's own clock (CLOCK_BOOTTIME in the module), which no step of
-//! the wall clock moves; [`Wall`] is the calendar, for what crosses a process boundary and for tokens.
+//! [`Instant`] is on the process's monotonic clock (`CLOCK_BOOTTIME` in the module), which wall-clock adjustments do not move.
+//! [`Wall`] is wall-clock time, used for tokens and for times that are stored or replicated. The two are never mixed.
 
 use crate::limits;
 
@@ -23,7 +23,7 @@ impl Instant {
         self.0
     }
 
-    /// This point, `ms` milliseconds later. All steps saturate: programs may ask for any duration.
+    /// This point, `ms` milliseconds later. All arithmetic saturates, because applications may ask for any duration.
     #[must_use]
     pub const fn plus_ms(self, ms: u64) -> Self {
         self.plus_us(ms.saturating_mul(1000))
@@ -109,8 +109,7 @@ impl Now {
         self.mono.minus_us(self.wall.0.saturating_sub(began.0))
     }
 
-    /// When a lease ends that was stored with its wall-clock end and its length. By this process's wall clock, but never
-    /// before now, and never later than its whole length from now.
+    /// Converts the stored wall-clock end of a lease to this process's clock, clamped between now and `length_ms` from now.
     #[must_use]
     pub fn lease_end(self, ends: Wall, length_ms: u64) -> Instant {
         self.mono.plus_us(ends.0.saturating_sub(self.wall.0).min(length_ms * 1000))
@@ -122,7 +121,7 @@ impl Now {
 pub struct Ttl(u64);
 
 impl Ttl {
-    /// `ms` as the length of a lease; `None` outside 1 to 365 days.
+    /// `ms` as the length of a lease; `None` unless it is between 1 ms and 365 days.
     #[must_use]
     pub const fn from_ms(ms: u64) -> Option<Self> {
         if ms == 0 || ms > limits::TTL_MS_MAX { None } else { Some(Self(ms)) }

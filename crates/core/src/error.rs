@@ -11,7 +11,7 @@ use crate::text::quoted;
 /// Why a request is refused. A refused request changes nothing and uses up no token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// A word that does not belong there: unknown, given twice, or excluded by another. Holds the word, quoted.
+    /// An argument is unknown, repeated, or in conflict with another. Holds the quoted argument.
     Unexpected(String),
     /// An option lacks its value.
     WithoutValue(&'static str),
@@ -35,7 +35,7 @@ pub enum Refusal {
     BadOwner,
     /// The owner holds the lock already, in another mode.
     HeldInOtherMode(Mode),
-    /// MINTOKEN is too far ahead.
+    /// `MINTOKEN` is too far ahead of the server's clock.
     MinTokenTooFarAhead {
         /// The token asked for.
         min_token: Token,
@@ -44,7 +44,7 @@ pub enum Refusal {
     },
     /// The lock has issued the highest token there is.
     Exhausted,
-    /// After a start or promotion, no grants yet.
+    /// The server grants no locks yet, because the quarantine after its start or promotion has not ended.
     Quarantine {
         /// Milliseconds until grants are made again.
         left_ms: u64,
@@ -60,7 +60,7 @@ pub enum Refusal {
         /// Which of the two it is.
         kind: RecordKind,
     },
-    /// The token's lease has ended, and a later grant may have been lost.
+    /// The token's lease has ended, and a restart, failover or migration may have lost a later grant.
     FromBeforeStart(Token),
     /// The server has missed changes of locks or fences.
     Incomplete,

@@ -31,7 +31,7 @@ impl Lease {
 /// One change of one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event<'a> {
-    /// A lease began. All others end, except for those of the same mode SHARED or LIMIT.
+    /// A lease began. It ends all other leases, unless it and they are all `SHARED` or all `LIMIT`.
     Granted {
         /// The new holder.
         owner: OwnerName<'a>,
@@ -60,14 +60,14 @@ pub enum Event<'a> {
         /// When it ended.
         at: Instant,
     },
-    /// The leases of all holders up to a token ended; no token was used up.
+    /// The leases of all holders with a token up to `max` ended. The lock's counter is unchanged.
     BrokenUpTo {
         /// The highest token whose holder was ended.
         max: u64,
         /// When that was.
         at: Instant,
     },
-    /// All leases ended and a token was used up.
+    /// All leases ended, and the lock's counter advanced so that their tokens are stale.
     Broken {
         /// The counter from now on.
         counter: u64,

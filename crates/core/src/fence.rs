@@ -1,4 +1,4 @@
-//! A fence: remembers the highest token seen, of tokens issued elsewhere.
+//! A fence remembers the highest token that it has seen. The tokens are issued by a lock elsewhere.
 
 use crate::error::{RecordKind, Refusal};
 use crate::ids::Token;

@@ -12,7 +12,7 @@ use crate::owner::OwnerName;
 
 /// More holders than this are indexed.
 const LIST_MAX: usize = 64;
-/// The nodes of a B-tree are about half full.
+/// The factor for estimating memory: the nodes of a B-tree are about half full.
 const TREE_OVERHEAD: usize = 2;
 
 /// No two holders share a name or a token.
@@ -28,7 +28,8 @@ pub(crate) struct Index {
     by_token: BTreeMap<u64, StoredHolder>,
     tokens: BTreeMap<StoredName, u64>,
     ends: BTreeSet<(Instant, u64)>,
-    /// The tokens of the leases that end after `sorted_at`. Expired holders can stay for long, and no command may read them all.
+    /// The tokens of the leases that end after `sorted_at`.
+    /// This saves commands from scanning expired holders, which can stay in the record for a long time.
     live: BTreeSet<u64>,
     sorted_at: Instant,
 }
@@ -62,7 +63,7 @@ impl Index {
     }
 
     fn set_expired_aside(&mut self, now: Instant) {
-        // If many leases have expired at once, it is quicker to collect the others.
+        // If many leases have expired at once, rebuilding `live` is faster than removing them one by one.
         let many = self.live.len() / 4;
         let expired: Vec<u64> = self.newly_expired(now).take(many + 1).collect();
         self.sorted_at = self.sorted_at.max(now);
@@ -113,7 +114,7 @@ impl HolderSet {
         }
     }
 
-    /// Makes the next three functions quick for times from `now` on. They must not be asked about an earlier time.
+    /// Lets queries about live holders skip those that have expired at `now`. Later queries must not use an earlier time.
     pub(crate) fn set_expired_aside(&mut self, now: Instant) {
         if let Self::Indexed(index) = self {
             index.set_expired_aside(now);
@@ -173,7 +174,7 @@ impl HolderSet {
         }
     }
 
-    /// Replaces the holders with the same name or token.
+    /// Adds a holder, replacing any holder with the same name or token.
     pub(crate) fn insert(&mut self, new: StoredHolder) {
         match self {
             Self::List(list) => {
@@ -207,7 +208,7 @@ impl HolderSet {
         }
     }
 
-    /// An index stays where it is: the nodes of its trees are out of reach.
+    /// Moves only a list. An index cannot be moved, because its B-trees do not expose their nodes.
     pub(crate) fn defragment(&mut self, mover: &impl Mover) {
         let Self::List(list) = self else { return };
         *list = mover.moved(core::mem::take(list));
@@ -218,7 +219,7 @@ impl HolderSet {
         }
     }
 
-    /// For an index, an estimate.
+    /// The heap memory in use: exact for a list, and estimated for an index.
     pub(crate) fn heap_bytes(&self) -> usize {
         let names: usize = self.iter().map(|holder| holder.owner.heap_bytes()).sum();
         match self {

@@ -1,4 +1,4 @@
-//! The holders of a lock, in few bytes: nearly every lock has one exclusive holder, whose token is the lock's counter.
+//! Compact storage for the holders of a lock. Nearly every lock has one exclusive holder, whose token is the lock's counter.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -11,16 +11,16 @@ use crate::holder_set::HolderSet;
 use crate::ids::Mode;
 use crate::owner::{Form, OwnerName, Packed};
 
-/// The holders of one lock. The token of a holder in one of the small forms is not stored: it is the lock's counter.
+/// The holders of one lock. `One` and `OneWithLongName` store no token, because it equals the lock's counter.
 #[derive(Clone, Debug)]
 pub(crate) enum Holders {
-    /// None, since then.
+    /// The lock has had no holder since this time.
     None(Instant),
     /// One in exclusive mode, whose token is the counter.
     One { owner: Packed, term: Term },
-    /// The same, with a name that does not pack.
+    /// Like `One`, but with a name that cannot be stored inline.
     OneWithLongName { owner: Box<[u8]>, term: Term },
-    /// All others.
+    /// Every other case, including a single holder that does not fit the variants above.
     Several(HolderSet),
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Term {
 
 impl Term {
     fn new(since: Instant, lease: Lease) -> Self {
-        // 40 bits of milliseconds are 34 years; a lease has at most one.
+        // 40 bits of milliseconds cover 34 years, and a lease lasts at most one year.
         let [length_ms @ .., _, _, _] = lease.length_ms.to_le_bytes();
         let (since_us, ends_us) = (since.micros().to_le_bytes(), lease.ends.micros().to_le_bytes());
         Self { since_us, ends_us, length_ms }
@@ -58,8 +58,8 @@ impl Default for Holders {
 }
 
 impl Holders {
-    /// These holders, whose tokens are at most `counter`; a lock that is free since `free_since` if there are none.
-    /// `None` if two of them share a name or a token.
+    /// Stores `all`, whose tokens must not exceed `counter`. `free_since` is used only if `all` is empty.
+    /// Returns `None` if two holders share a name or a token.
     pub(crate) fn of(all: Vec<StoredHolder>, counter: u64, free_since: Instant) -> Option<Self> {
         let mut holders = Self::None(free_since);
         match &*all {
@@ -170,7 +170,7 @@ impl Holders {
         }
     }
 
-    /// Adds a holder, or replaces the one of that name. The lock's counter is at least its token from now on.
+    /// Adds a holder, or replaces the holder with the same name. Raises `counter` to at least the holder's token.
     pub(crate) fn add(&mut self, holder: Holder<'_>, counter: &mut u64) {
         let before = *counter;
         *counter = before.max(holder.token);
@@ -182,8 +182,8 @@ impl Holders {
         *self = Self::Several(several);
     }
 
-    /// Stores a lock's only holder in a small form; `false` if it has none. (Written in place: returning the value would cost
-    /// more than making it.)
+    /// Stores a lock's only holder as `One` or `OneWithLongName`, or returns `false` if it fits neither.
+    /// This writes in place, because returning the value would cost more than building it.
     fn set_sole(&mut self, holder: &Holder<'_>, counter: u64) -> bool {
         if holder.mode != Mode::Exclusive || holder.token != counter {
             return false;
@@ -203,7 +203,7 @@ impl Holders {
         self.sole(counter).map(StoredHolder::new).into_iter().collect()
     }
 
-    /// Gives a holder another token and lease, if it is there. The lock's counter is at least its token from now on.
+    /// If `owner` is a holder, sets its token and lease, and raises `counter` to at least that token.
     pub(crate) fn change(&mut self, owner: OwnerName<'_>, token: u64, lease: Lease, counter: &mut u64) {
         let Some(holder) = self.by_owner(owner, *counter) else { return };
         if token >= *counter && !matches!(self, Self::Several(_)) {
@@ -281,7 +281,7 @@ mod tests {
         Holder { owner: OwnerName::new(owner), token, mode, since: Instant::from_micros(-5), lease }
     }
 
-    /// What each holder is after its grant: counter and holders.
+    /// Adds the holders, checks that they read back unchanged, and returns the resulting counter and holders.
     fn after(holders: &[Holder<'_>], counter: u64) -> (u64, Holders) {
         let (mut counter, mut all) = (counter, Holders::default());
         holders.iter().for_each(|holder| all.add(*holder, &mut counter));

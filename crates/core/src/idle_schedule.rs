@@ -1,7 +1,7 @@
-//! When to check whether a lock's record is idle: a list of keys for each tick, a few bytes a key.
+//! Schedules the checks for idle lock records. Time is divided into ticks, and each tick has a compact list of keys.
 //!
-//! An entry is only a hint: it counts if the record at that key still names the same tick. So entries are never searched or
-//! removed early, and scheduling is O(1). Only long names are indexed, so that a deleted lock frees their memory at once.
+//! An entry is only a hint, and is ignored unless the record at its key stores the same tick. So entries are never searched or
+//! removed early, and scheduling is O(1). Only long names are indexed, so that deleting a lock frees its name at once.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -12,12 +12,12 @@ use crate::clock::{Instant, sooner};
 
 /// A tick is 2^17 µs, about 131 ms. 32 bits are enough for 17 years of uptime.
 const TICK_BITS: u32 = 17;
-/// The size of a chunk. A small one copies little when it grows, and leaves little unused.
+/// The maximum size of a chunk. Small chunks are cheap to grow and waste little capacity.
 const CHUNK_BYTES: usize = 4096;
 /// Longer names are not kept in chunks.
 const SHORT_NAME_BYTES: usize = 1024;
 
-/// A tick; 0 is the first.
+/// The number of a tick, counted from the clock's origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Tick(u32);
 
@@ -31,8 +31,8 @@ impl Tick {
     }
 }
 
-/// The tick as a record keeps it: the low 16 bits, or 0 if it is not scheduled. They repeat after 2.4 hours, so a record
-/// must not be scheduled more than an hour ahead.
+/// The low 16 bits of a tick, as stored in a lock's record, or 0 if no check is scheduled.
+/// The value wraps after 2.4 hours, so a check must not be scheduled more than an hour ahead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScheduledTick(u16);
 
@@ -61,7 +61,7 @@ pub struct Due {
     pub name: Vec<u8>,
 }
 
-/// Names of keys. Most names begin alike, so each is stored without the start that it shares with the first.
+/// Prefix-compressed key names: each is stored without the prefix that it shares with the chunk's first name.
 #[derive(Debug, Default)]
 struct Chunk {
     bytes: Vec<u8>,
@@ -70,7 +70,7 @@ struct Chunk {
 }
 
 impl Chunk {
-    /// The first chunk of a tick may stay small.
+    /// The first chunk of a tick is not preallocated, because it may get only a few names.
     fn new(is_first: bool) -> Self {
         let capacity = if is_first { 0 } else { CHUNK_BYTES };
         Self { bytes: Vec::with_capacity(capacity), ..Self::default() }
@@ -85,10 +85,10 @@ impl Chunk {
         needed <= CHUNK_BYTES
     }
 
-    /// How many bytes a name shares with the start of the first.
+    /// The length of the prefix that `name` shares with the chunk's first name.
     fn shared(&self, name: &[u8]) -> usize {
         let first = self.first();
-        // Eight bytes at a time: every grant schedules a name.
+        // Compare eight bytes at a time, because this is on the hot path of a grant.
         let (ours, theirs) = (first.as_chunks::<8>().0, name.as_chunks::<8>().0);
         let alike = ours.iter().zip(theirs).take_while(|(one, other)| one == other).count() * 8;
         let rest = first.iter().zip(name).skip(alike);
@@ -185,7 +185,8 @@ impl IdleSchedule {
         sooner(short, self.long.in_order.first().map(|(tick, _)| tick.begins()))
     }
 
-    /// A record has left its key. If the entry has another tick, it belongs to a record that replaces this one.
+    /// Removes the entry of a deleted record with a long name.
+    /// An entry with a different tick is kept, because it belongs to a newer record at the same key.
     pub fn forget(&mut self, db: u32, name: &[u8], scheduled: ScheduledTick) {
         if name.len() > SHORT_NAME_BYTES {
             let key = (db, name.into());
@@ -225,7 +226,7 @@ impl IdleSchedule {
         });
     }
 
-    /// Drops the keys of a database that has no new number.
+    /// Renumbers the databases, and drops the keys of those for which `new_number` returns `None`.
     fn move_databases(&mut self, new_number: impl Fn(u32) -> Option<u32>) {
         let Self { ticks, long } = core::mem::take(self);
         self.ticks = ticks

@@ -44,7 +44,7 @@ pub enum Mode {
     /// One holder.
     #[default]
     Exclusive,
-    /// Shared holders, none together with an exclusive one.
+    /// Many holders at once, but never together with an exclusive holder.
     Shared,
     /// A semaphore: up to this many holders.
     Limit(u32),
@@ -61,7 +61,7 @@ impl Mode {
         }
     }
 
-    /// Whether two requests are of one kind; the n of a LIMIT may differ.
+    /// Whether both modes are the same variant, ignoring the `n` of `LIMIT n`.
     #[must_use]
     pub const fn same_kind(self, other: Self) -> bool {
         matches!(

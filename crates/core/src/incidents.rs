@@ -61,7 +61,7 @@ impl Incident {
         (self.token, self.db, &self.lock) == (other.token, other.db, &other.lock)
     }
 
-    /// The address may differ: a client can use a new connection for each command.
+    /// Whether this incident repeats `other`. The address is ignored, because a client may reconnect for each command.
     fn repeats(&self, other: &Self) -> bool {
         self.has_token_of(other) && self.kind == other.kind && self.client.user == other.client.user
     }
@@ -85,7 +85,7 @@ pub struct Entry {
 pub struct Incidents(VecDeque<Entry>);
 
 impl Incidents {
-    /// Adds an incident. If its holder is unknown, an earlier entry about its token can name it.
+    /// Adds an incident. An unknown holder is filled in from an earlier entry with the same token, if there is one.
     pub fn add(&mut self, mut incident: Incident, now: Wall) {
         if incident.holder.is_none() {
             let mut related = self.0.iter().filter(|entry| entry.incident.has_token_of(&incident));

@@ -20,7 +20,7 @@ pub struct Lock {
     counter: u64,
     holders: Holders,
     grants: u32,
-    /// When it is checked for being idle. Events and comparisons ignore this.
+    /// When the record is next checked for idleness. Events and equality ignore this field.
     pub scheduled: ScheduledTick,
 }
 
@@ -75,8 +75,8 @@ impl Lock {
         self.holders.len()
     }
 
-    /// Lets later questions skip the holders that have expired at `now`, of which there can be a million. They stay in the
-    /// record. Afterwards, do not ask which holders were live before `now`.
+    /// Lets later queries skip the holders that have expired at `now`, of which there can be a million.
+    /// They stay in the record. Later queries must not use a time before `now`.
     pub fn set_expired_aside(&mut self, now: Instant) {
         self.holders.set_expired_aside(now);
     }
@@ -103,8 +103,8 @@ impl Lock {
         self.holders.by_token(token.get(), self.counter)
     }
 
-    /// The names of the holders in the record whose lease has expired at `now`. Of more than [`limits::EXPIRED_AT_ONCE`], only
-    /// the first [`limits::EXPIRED_OF_MANY`].
+    /// The names of the holders whose leases have expired at `now`.
+    /// If there are more than [`limits::EXPIRED_AT_ONCE`], returns only the [`limits::EXPIRED_OF_MANY`] that expired first.
     #[must_use]
     pub fn expired(&self, now: Instant) -> Vec<Box<[u8]>> {
         let all = self.expired_count(now);
@@ -135,7 +135,7 @@ impl Lock {
     /// When a request of `mode` fits if no holder releases before its lease ends; `now` if it fits already.
     #[must_use]
     pub fn fits_from(&self, mode: Mode, now: Instant) -> Instant {
-        // Expired holders count here, and are the first to leave.
+        // The count includes expired holders. That is harmless, because their leases sort first and have already ended.
         match mode.must_leave(self.mode(), self.holder_count()) {
             0 => now,
             all if all == self.holder_count() => self.last_end().max(now),
@@ -169,9 +169,11 @@ impl Lock {
 
     /// Whether `token` is still valid; returns the counter.
     ///
-    /// The token of a live holder is valid. So is the latest token until the next grant: before that, there is no newer work
-    /// to overwrite. No grant can follow the highest possible token, which is therefore valid only during its lease. A record
-    /// that has granted nothing got its counter at another key.
+    /// A live holder's token is valid.
+    /// The latest token also stays valid until the next grant, because until then there is no newer work to overwrite.
+    ///
+    /// That second rule excludes `TOKEN_MAX`, which no grant can supersede, and the counter of a record without
+    /// grants, which was issued before the key was renamed or moved.
     ///
     /// # Errors
     /// [`Refusal::Stale`] below the counter, [`Refusal::NeverIssued`] above it.
@@ -179,8 +181,8 @@ impl Lock {
         self.check_after_start(token, 0, || now)
     }
 
-    /// [`Lock::check`] on a server whose last start or promotion left its floor at `floor_at_start`. A lower token is valid only
-    /// during its lease: the next grant may have been lost. `now` is called only if a lease decides.
+    /// Like [`Lock::check`], but a token below `floor_at_start` needs a live lease, because the last start or
+    /// promotion may have lost a later grant. `now` is called only if the result depends on a lease.
     ///
     /// # Errors
     /// Also [`Refusal::FromBeforeStart`].
@@ -226,13 +228,13 @@ impl Lock {
         }
     }
 
-    /// The record leaves its key. Under a new name it is a lock that has granted nothing: an earlier lock of that name may
-    /// have issued the same tokens. It keeps the counter, so that tokens rise.
+    /// Resets the record when its key is deleted, renamed or moved, keeping only the counter.
+    /// Old tokens become invalid, because an earlier lock under the new name may have issued the same ones.
     pub fn leave_key(&mut self) {
         *self = Self { counter: self.counter, ..Self::default() };
     }
 
-    /// Takes over the values of another record, but not its schedule.
+    /// Replaces the record with `by`, but keeps the scheduled idle check.
     pub fn replace(&mut self, by: Self) {
         *self = Self { scheduled: self.scheduled, ..by };
     }

@@ -34,7 +34,7 @@ pub struct LostLease {
 }
 
 impl Notice {
-    /// A holder leaves the record without a release.
+    /// The notice for a holder that is removed without a release: `Broken` if its lease is live, otherwise `Expired`.
     #[must_use]
     pub fn lost(holder: &Holder<'_>, now: Instant) -> Self {
         let lease = LostLease {

@@ -1,7 +1,7 @@
-//! Owners' names as records store them: in few bytes, because a server may have millions.
+//! Compact storage for owner names, of which a server may have millions.
 //!
-//! Most owners are hex digits or a UUID. Such a name is packed into the 16 bytes that it spells. Every name comes back byte
-//! for byte, and has only one form, so that forms can be compared.
+//! Most owners are hex strings or UUIDs, which are packed into 16 binary bytes.
+//! Packing is lossless, and each name has exactly one form, so names can be compared without unpacking.
 
 use core::ops::Deref;
 
@@ -66,7 +66,7 @@ impl Packed {
     }
 }
 
-/// The bytes that hex digits spell; `None` if there is another character. Without branches, so that it is vectorised.
+/// Decodes lower-case hex digits; `None` on any other character. The loops have no early exit, so that they can be vectorised.
 fn pack(digits: &[u8; DIGITS]) -> Option<[u8; PACKED_BYTES]> {
     let values = digits.map(|digit| match digit {
         b'0'..=b'9' => digit.wrapping_sub(b'0'),
@@ -93,7 +93,7 @@ fn unpack(bytes: &[u8; PACKED_BYTES]) -> [u8; DIGITS] {
     digits.map(|value| value.wrapping_add(if value < 10 { b'0' } else { b'a' - 10 }))
 }
 
-/// The runs of digits of a UUID: where each begins in the text, and where among the digits; and how long it is.
+/// The digit groups of a UUID, as (offset with dashes, offset without dashes, length).
 const RUNS: [(usize, usize, usize); 5] = [(0, 0, 8), (9, 8, 4), (14, 12, 4), (19, 16, 4), (24, 20, 12)];
 
 fn without_dashes(text: &[u8; UUID]) -> Option<[u8; DIGITS]> {
@@ -135,7 +135,7 @@ pub(crate) enum Form<'a> {
 }
 
 impl<'a> OwnerName<'a> {
-    /// The name that `bytes` are.
+    /// Creates a name from `bytes`, packing it if possible.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self(Packed::new(bytes).map_or(Form::Long(bytes), Form::Packed))

@@ -1,10 +1,10 @@
 //! The queue of one lock: first come, first served.
 //!
-//! A waiter without `KEEP` is one blocked request. With `KEEP` it has a place, which is a lease on its position: the
-//! owner's requests share it, and it stays between them until it ends.
+//! A waiter without `KEEP` is one blocked request. With `KEEP` it has a *place*: a queue position that all of
+//! the owner's requests share, and that is kept between requests until it expires.
 //!
-//! If the turn of a place comes while none of its requests is blocked, the place gets a reservation. That counts as a holder
-//! for the waiters behind it: they are served only if they fit beside it.
+//! If a waiter's turn comes between two of its requests, the lock is *reserved* for it.
+//! The waiters behind it are then served only if they could hold the lock together with it.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ pub struct Request<H> {
     pub ttl: Ttl,
     /// The least token it asks for.
     pub min_token: Option<Token>,
-    /// Whether it asked for a map.
+    /// Whether it has `WITHINFO`, which makes the reply a map.
     pub with_info: bool,
     /// When it times out; `None` if it waits without limit.
     pub until: Option<Instant>,
@@ -36,7 +36,7 @@ pub struct Request<H> {
     pub handle: H,
 }
 
-/// The lease on a position in the queue.
+/// A queue position that `KEEP` preserves between an owner's requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
     /// When the owner leaves the queue, unless it asks again.
@@ -56,18 +56,18 @@ pub struct Waiter<H> {
     pub since: Instant,
     /// Its place, if it asked with `KEEP`.
     pub place: Option<Place>,
-    /// Its blocked requests: exactly one if it has no place. When one leaves, the last takes its position.
+    /// Its blocked requests: exactly one if it has no place. Removal uses `swap_remove`, so the order can change.
     pub requests: Vec<Request<H>>,
 }
 
 impl<H> Waiter<H> {
-    /// The end of its place, if no request is blocked that could take a grant. In its turn, the lock is reserved until then.
+    /// When its place expires, if it has no blocked request to receive a grant. A reservation for it lasts until then.
     #[must_use]
     pub fn absent_until(&self) -> Option<Instant> {
         self.place.filter(|_| self.requests.is_empty()).map(|place| place.ends)
     }
 
-    /// How much it counts against the limits of queues: each blocked request takes the server's memory.
+    /// Its weight towards the waiter limits. Each blocked request counts, because each uses server memory.
     pub(crate) fn load(&self) -> usize {
         self.requests.len().max(1)
     }
@@ -134,7 +134,7 @@ pub struct Queue<H> {
     has_had_places: bool,
     /// The places that have a reservation. Their modes are of one kind, so the lowest `LIMIT` comes first.
     reserved: BTreeSet<(Mode, WaiterId)>,
-    /// Each waiter up to this one has a reservation, and no other.
+    /// Exactly the waiters with an ID up to this one have a reservation.
     reserved_up_to: WaiterId,
     /// The sum of [`Waiter::load`].
     load: usize,
@@ -197,7 +197,7 @@ impl<H> Queue<H> {
         id <= self.reserved_up_to
     }
 
-    /// What is left of `mode` beside the reservations: a `LIMIT` is lower by their number. `None` if they leave no room.
+    /// Adjusts `mode` for the reservations, each of which takes one slot of a `LIMIT`. `None` if they leave no room.
     pub(crate) fn beside_reservations(&self, mode: Mode) -> Option<Mode> {
         let Some((reserved, _)) = self.reserved.first() else { return Some(mode) };
         match (*reserved, mode) {
@@ -218,9 +218,10 @@ impl<H> Queue<H> {
         self.waiters.get(&id)
     }
 
-    /// Puts a waiter at the position of its number.
+    /// Inserts a waiter in ID order.
     pub(crate) fn insert(&mut self, id: WaiterId, waiter: Waiter<H>) {
-        // A reserved place could not take the lock, as in a quarantine. It waits again, and so do those behind it.
+        // A waiter with a reservation is reinserted if it could not take the lock, for example during a quarantine.
+        // All reservations are then dropped, so that the queue is served from the front again.
         if self.is_reserved(id) {
             self.reserved.clear();
             self.reserved_up_to = WaiterId::default();
@@ -252,7 +253,7 @@ impl<H> Queue<H> {
         ids.filter_map(|id| Some((*id, self.waiters.get(id)?)))
     }
 
-    /// Those that ask for this kind of mode, in order. If one of them has a place, it is the only one.
+    /// The waiters of `owner` with this kind of mode, in order. If the owner has a place, that is its only such waiter.
     pub(crate) fn of_kind(&self, owner: &[u8], mode: Mode) -> impl Iterator<Item = (WaiterId, &Waiter<H>)> {
         self.of_owner(owner).filter(move |(_, waiter)| waiter.mode.same_kind(mode))
     }
@@ -265,8 +266,8 @@ impl<H> Queue<H> {
         self.of_kind(owner, mode).next().filter(|(_, waiter)| waiter.place.is_some())
     }
 
-    /// The waiters that become one with a new request, in order: the owner's place, or all of its kind if the request
-    /// `keeps` a place itself.
+    /// The waiters that a new request merges with, in order.
+    /// With `KEEP`, these are all of the owner's waiters with this kind of mode. Otherwise, only the one that has a place.
     pub(crate) fn sharing(&self, owner: &[u8], mode: Mode, keeps: bool) -> Vec<WaiterId> {
         if keeps {
             return self.of_kind(owner, mode).map(|(id, _)| id).collect();

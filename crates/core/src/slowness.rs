@@ -1,4 +1,5 @@
-//! Tells a slow server from one that has had a single fault. This is only reported, and never decides which replicas count.
+//! Distinguishes a persistently slow server from one that had a single fault.
+//! This is for monitoring only, and never affects which replicas must acknowledge.
 
 use crate::clock::Instant;
 

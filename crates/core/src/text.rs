@@ -6,11 +6,11 @@ use core::fmt::Write as _;
 
 use crate::limits::{NAME_IN_ERROR_BYTES, NAME_IN_LOG_BYTES};
 
-/// How much is shown, at most, of an owner that has no name.
+/// The most bytes shown of an owner that has no `name/` prefix.
 const UNNAMED_OWNER_BYTES: usize = 8;
 
-/// `bytes` for an error line: in double quotes, escaped as the server's own logs escape (`\xff`, `\n`, `\"`), cut
-/// at 64 bytes of the name (then followed by `...` outside the quotes).
+/// Quotes a name for an error message, with the escapes of the server's log (`\xff`, `\n`, `\"`).
+/// A name over 64 bytes is truncated, and `...` follows the closing quote.
 #[must_use]
 pub fn quoted(bytes: &[u8]) -> String {
     let mut line = String::from("\"");

@@ -1,10 +1,10 @@
 //! Which token a grant gets.
 //!
-//! 1. A token is the highest of: the wall clock in µs, the lock's counter + 1, the floor, and the client's `MINTOKEN`.
-//! 2. When a lock's record leaves its key, the floor rises above its counter. After FLUSHALL, FLUSHDB and SWAPDB it
+//! 1. A token is the highest of: the wall clock in µs, the lock's counter + 1, the server-wide *floor*, and `MINTOKEN`.
+//! 2. When a lock's key is deleted, renamed or moved, the floor rises above its counter. After FLUSHALL, FLUSHDB and SWAPDB it
 //!    rises above every token that this server knows.
 //! 3. At every start and promotion the floor rises to 30 s ahead of the clock and 11 s ahead of the highest known token.
-//! 4. `MINTOKEN` may be at most 10 s ahead of the clock, or of the floor as the last start left it.
+//! 4. `MINTOKEN` may be at most 10 s ahead of the clock, or of the floor that was set at the last start or promotion.
 //!
 //! It is a hybrid logical clock (Kulkarni et al., "Logical Physical Clocks", 2014). Each record has a counter of its own; the
 //! floor stands in for those of deleted records.
@@ -35,7 +35,7 @@ impl Issuer {
         self.floor
     }
 
-    /// The floor as the last start or promotion left it. Lower tokens were issued before that, or by another server.
+    /// The floor that was set at the last start or promotion. Lower tokens were issued before then, or by another server.
     #[must_use]
     pub const fn floor_at_start(&self) -> u64 {
         self.floor_at_start
@@ -60,7 +60,7 @@ impl Issuer {
         now.wall.micros().max(self.floor)
     }
 
-    /// Whether a client's `MINTOKEN` is accepted. One up to the lock's counter always is: it uses up no tokens.
+    /// Checks a client's `MINTOKEN`. A value up to the lock's counter is always accepted, because it skips no tokens.
     ///
     /// # Errors
     /// [`Refusal::MinTokenTooFarAhead`].
@@ -77,7 +77,8 @@ impl Issuer {
         now.wall.micros().max(self.floor_at_start)
     }
 
-    /// Whether a client may restore a lock with that counter. A crafted one could use up the tokens of all locks.
+    /// Whether a client may `RESTORE` a lock with this counter.
+    /// A huge counter could raise the floor and exhaust all locks' tokens.
     #[must_use]
     pub fn accepts_restored(&self, counter: u64, now: Now) -> bool {
         counter <= self.start_or_clock(now) + limits::RESTORE_AHEAD_US
@@ -88,17 +89,17 @@ impl Issuer {
         self.highest = self.highest.max(token);
     }
 
-    /// A record with that counter has left its key.
+    /// Raises the floor above the counter of a record whose key was deleted, renamed or moved.
     pub fn record_removed(&mut self, counter: u64) {
         self.floor = self.floor.max(counter + 1);
     }
 
-    /// Many records have left their keys at once (FLUSHALL, FLUSHDB, SWAPDB).
+    /// Raises the floor above every known token, after a bulk removal such as `FLUSHALL`, `FLUSHDB` or `SWAPDB`.
     pub fn records_removed(&mut self) {
         self.record_removed(self.highest);
     }
 
-    /// Whether a record with that counter can be deleted: the lock's next token is higher without it, too.
+    /// Whether a record can be deleted, because the clock or the floor already guarantees a token above its counter.
     #[must_use]
     pub fn can_forget(&self, counter: u64, now: Now) -> bool {
         self.base(now) > counter

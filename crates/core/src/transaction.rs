@@ -65,7 +65,8 @@ impl<H> Transaction<'_, H> {
         self.grant(owner, request.ttl, request.mode, request.min_token).map(Some)
     }
 
-    /// Grants a lock that the request fits, if its owner has a reservation. Or if all waiters have one, and leave room.
+    /// Grants a request that fits the lock although there are waiters.
+    /// Either its owner must have a reservation, or all waiters must have reservations that leave room for it.
     #[cold]
     fn grant_beside_queue(&mut self, request: &Acquire<'_>) -> Result<Option<Grant>, Refusal> {
         let owner = request.owner.bytes();
@@ -86,7 +87,7 @@ impl<H> Transaction<'_, H> {
         left.is_some_and(|mode| self.lock.fits(mode, self.now.mono))
     }
 
-    /// Ends the owner's place if its time has passed: the timer may be late.
+    /// Removes the owner's `KEEP` position from the queue if it has expired, because the timer may be late.
     fn end_expired_place(&mut self, owner: &[u8], mode: Mode) {
         let place = self.queue.as_deref().and_then(|queue| queue.place_of(owner, mode));
         if let Some((id, _)) = place.filter(|(_, waiter)| waiter.has_expired(self.now.mono)) {
@@ -94,7 +95,7 @@ impl<H> Transaction<'_, H> {
         }
     }
 
-    /// LOCK.RELEASE: whether `owner` held the lock. It leaves the queue, and the next in the queue is granted.
+    /// `LOCK.RELEASE`: returns whether `owner` held the lock. Also removes the owner's waiting requests, and serves the queue.
     pub fn release(&mut self, owner: Owner<'_>) -> bool {
         let (name, at) = (OwnerName::new(owner.bytes()), self.now.mono);
         let held_us = self.lock.live_holder(name, at).map(|holder| at.since_us(holder.since));
@@ -132,13 +133,14 @@ impl<H> Transaction<'_, H> {
         let max = request.max_token.map_or(counter, Token::get).min(counter);
         let ended = self.lock.live(at).take_while(|holder| holder.token <= max).count();
         if max < counter {
-            // They are fenced already: a higher token was issued.
+            // The counter is already above these holders' tokens, so removing the holders is enough to fence them.
             if ended > 0 {
                 self.note_lost(|holder| holder.token <= max);
                 self.apply(&Event::BrokenUpTo { max, at });
             }
         } else if counter > 0 {
-            // Uses up a token, which fences them. If no token is left, theirs become invalid with their leases.
+            // Advancing the counter fences all holders.
+            // It cannot pass `TOKEN_MAX`, but that token is valid only during its lease.
             let next = self.issuer.next(counter, None, self.now).map_or(limits::TOKEN_MAX, Token::get);
             self.note_lost(|_| true);
             self.apply(&Event::Broken { counter: next, at });
@@ -147,8 +149,8 @@ impl<H> Transaction<'_, H> {
         ended
     }
 
-    /// Serves the waiters in order, as long as they fit: with a grant, or with a reservation if they have no blocked request.
-    /// Called by every command, and by the timer, which also continues after [`limits::GRANTS_AT_ONCE`].
+    /// Serves the waiters in order while they fit: those with a blocked request get a grant, and the others a reservation.
+    /// Stops after [`limits::GRANTS_AT_ONCE`] owners, leaving the rest to the timer.
     pub fn serve_queue(&mut self) {
         let now = self.now.mono;
         if now < self.quarantine_ends {
@@ -178,7 +180,7 @@ impl<H> Transaction<'_, H> {
         }
     }
 
-    /// One grant answers every blocked request of that owner and kind; its lease is the longest that any of them asked for.
+    /// Answers all of the owner's blocked requests for this kind of mode with one grant, using the longest TTL among them.
     fn serve_owner(&mut self, owner: &[u8], mode: Mode) {
         let Some(queue) = self.queue.as_deref() else { return };
         let (mut ids, mut ttl, mut min) = (Vec::new(), None, None);
@@ -189,7 +191,7 @@ impl<H> Transaction<'_, H> {
                 min = min.max(request.min_token);
             }
         }
-        // A place without a request gets here only if its owner holds the lock in another mode.
+        // A waiter without a blocked request gets here only if its owner holds the lock in another mode.
         let Some(ttl) = ttl else { return self.dismiss(&ids) };
         let granted = self.grant(OwnerName::new(owner), ttl, mode, min);
         self.answer(&ids, &granted.map_or_else(Outcome::Refused, Outcome::Granted));
@@ -228,7 +230,8 @@ impl<H> Transaction<'_, H> {
             return self.renew(owner, (token, lease), asked, min);
         }
         let token = self.issuer.next(self.lock.counter(), min, self.now)?;
-        // This grant joins the holders in the record, so expired ones leave: some at a time, as there can be thousands.
+        // A shared grant does not replace the other holders, so remove expired ones here.
+        // There can be thousands, so each grant removes only a batch.
         if self.lock.shares_with(mode) {
             for expired in &self.lock.expired(at) {
                 let expired = OwnerName::new(expired);
@@ -254,14 +257,14 @@ impl<H> Transaction<'_, H> {
     ) -> Result<Grant, Refusal> {
         let raised = self.raised(token, min)?;
         let longer = if asked.ends > lease.ends { asked } else { lease };
-        // Also if it changes nothing here: a renewal takes away the key's TTL.
+        // Emit the event even if the lease is unchanged, because it makes the module clear any TTL set with EXPIRE.
         self.apply(&Event::Extended { owner, token: raised, lease: longer });
         let token = Token::new(raised).ok_or(Refusal::Exhausted)?;
         Ok(Grant { token, ttl_ms: longer.ends.left_ms(self.now.mono), renewed: true })
     }
 
-    /// The token of a holder that asks for at least `min`. If the lock's counter has reached `min`, another holder may have it
-    /// as its token: then the next one is issued.
+    /// Raises a holder's token to at least `min`.
+    /// If the counter has already reached `min`, another holder may have that token, so a new token is issued instead.
     fn raised(&self, token: u64, min: Option<Token>) -> Result<u64, Refusal> {
         let Some(min) = min.filter(|min| min.get() > token) else { return Ok(token) };
         if min.get() > self.lock.counter() {
@@ -315,8 +318,8 @@ pub fn contention<H>(lock: Option<&Lock>, queue: Option<&Queue<H>>, now: Instant
     }
 }
 
-/// When to serve a queue if no command comes: when enough leases have expired for its next waiter, or when its first
-/// reservation ends. At once if that waiter holds the lock in another mode: then it gets an error.
+/// When the timer must next serve a queue: when its next waiter will fit, or its first reservation ends.
+/// Returns `now` if that waiter holds the lock in another mode, so that it gets its error at once.
 #[must_use]
 pub fn next_check<H>(lock: Option<&Lock>, queue: &Queue<H>, now: Instant) -> Instant {
     let turn = queue.next().and_then(|(_, next)| {

@@ -28,7 +28,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
             "the AOF shows that an earlier run could not apply a change"
         };
         incomplete::enter(call.ctx, cause);
-        // An older LF.RESUME in the AOF must not end this state at the next start.
+        // Append this to the AOF, so that replaying an earlier LF.RESUME does not leave the state cleared after a restart.
         call.ctx.replicate_verbatim();
     }
     call.ctx.reply_ok();

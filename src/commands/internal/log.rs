@@ -33,7 +33,7 @@ pub(super) const COMMAND: Command = Command {
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     refuse_clients(call.ctx, "LF.LOG")?;
     let now = clock::now();
-    // Also a change that cannot be applied goes to a replica's AOF: a newer module can read it there.
+    // Write the change to a replica's AOF even if it cannot be applied, so that a newer module can replay it.
     call.ctx.replicate_verbatim();
     let changes = match call.args {
         [bytes] => read_changes(bytes, now).map_err(|corrupt| corrupt.to_string()),

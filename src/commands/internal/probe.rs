@@ -16,8 +16,8 @@ pub(super) const COMMAND: Command = Command {
     categories: "admin dangerous",
 };
 
-/// Whether the server was out of memory when the running transaction or script began. The flag of a context says whether it is
-/// now, which can change with each command.
+/// Whether the server was out of memory when the running transaction or script began.
+/// The context's OOM flag shows only the current state, which can change between commands.
 pub(in crate::commands) fn began_out_of_memory(ctx: Ctx) -> bool {
     // M: the memory limit. E: errors as replies.
     ctx.call(c"ME", COMMAND.name, &[]).error().is_some_and(|line| line.starts_with("OOM"))

@@ -20,7 +20,7 @@ pub(super) const COMMAND: Command = Command {
 fn run(call: &Call<'_>) -> Result<(), Failure> {
     let unapplied = incomplete::leave("LF.RESUME");
     if unapplied > 0 {
-        // The AOF still holds those changes, and the next start reads them again.
+        // The next start replays the unapplied changes from the AOF, so it must replay this command too.
         call.ctx.replicate_verbatim();
     }
     call.ctx.reply_ok();

@@ -1,7 +1,7 @@
 //! `LF.RUN`: internal. Lets FENCE.CALL run a command of another module inside a script.
 //!
-//! The server crashes if a command that a module runs blocks its client, as VSIM does. To wait for it would be no better: it
-//! could write long after the token was checked. In a script such a command does its work at once, or the server refuses it.
+//! The server crashes if a module runs a command that blocks its client, such as `VSIM`. Waiting would be unsafe too, because
+//! the write could come long after the token check. Inside a script, such a command either completes at once or is refused.
 
 use crate::commands::entry;
 use crate::ffi::{Call, Command, Ctx, Keys, run_pending};

@@ -1,7 +1,7 @@
 //! How records and changes are written: in RDB files, in the AOF, on the replication link.
 //!
-//! The first byte is the version. Decoding any bytes gives a value within all bounds or [`Corrupt`], and takes no more memory
-//! than the input warrants. Released versions are read forever (see tests/golden.rs).
+//! The first byte is the format version, and every released version stays readable (see `tests/golden.rs`).
+//! Decoding arbitrary bytes returns a valid value or [`Corrupt`], and allocates only in proportion to the input.
 
 mod name;
 mod record;

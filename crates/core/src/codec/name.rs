@@ -1,7 +1,7 @@
-//! An owner's name in a replicated change: in few bytes, because nearly every change has one.
+//! The compact encoding of an owner's name, which nearly every replicated change contains.
 //!
-//! The first byte is the form: 1 to 16, so many bytes of any kind; 17 to 24, the 18, 20 … 32 hex digits that 9 to 16
-//! bytes spell; 25, a UUID, as 16 bytes; 26, a byte string with its length. A name has one form only.
+//! Each name has exactly one form, given by its first byte. Forms 1 to 16 are that many raw bytes, 17 to 24 are 18 to
+//! 32 hex digits packed into 9 to 16 bytes, 25 is a UUID packed into 16 bytes, and 26 is a length-prefixed byte string.
 
 use alloc::vec::Vec;
 
@@ -11,7 +11,7 @@ use crate::owner::{Encoding, Form, OwnerName, PACKED_BYTES, Packed, UUID_LEN, pa
 
 /// Forms 1 to 16: that many bytes, as they are.
 const PLAIN_MAX: u8 = PACKED_BYTES as u8;
-/// Forms from here to [`HEX_MAX`]: bytes that hex digits spell. Their number is the form less [`HEX_LESS`].
+/// Forms from here to [`HEX_MAX`] are hex digits, packed two per byte. The byte count is the form minus [`HEX_LESS`].
 const HEX_MIN: u8 = PLAIN_MAX + 1;
 const HEX_MAX: u8 = 24;
 const HEX_LESS: u8 = 8;

@@ -17,7 +17,7 @@ const EXCLUSIVE: u8 = 0;
 const SHARED: u8 = 1;
 const LIMIT: u8 = 2;
 
-/// Appends a lock's record, version byte first. Times are written by the wall clock: `now` translates.
+/// Appends a lock's record, version byte first. `now` is used to convert its times to wall-clock time.
 pub fn write_lock(out: &mut Vec<u8>, lock: &Lock, now: Now) {
     out.push(super::VERSION);
     put_number(out, lock.counter());
@@ -33,7 +33,7 @@ pub fn write_lock(out: &mut Vec<u8>, lock: &Lock, now: Now) {
     }
 }
 
-/// Reads a lock's record. Leases go on with what is left of them by the wall clock in `now`.
+/// Reads a lock's record. The remaining time of each lease is computed from the wall clock in `now`.
 ///
 /// # Errors
 /// Anything that [`write_lock`] could not have written.
@@ -53,9 +53,9 @@ pub(super) fn read_lock_from(reader: &mut Reader<'_>, now: Now) -> Result<Lock, 
     Ok(Lock::from_parts(counter, grants, holders.ok_or(Corrupt::Twice)?))
 }
 
-/// Holders of one lock hold it in one mode; each LIMIT has an n of its own.
+/// Reads the holders, which must all have the same kind of mode. The `n` of `LIMIT n` may differ between them.
 fn read_holders(reader: &mut Reader<'_>, counter: u64, now: Now) -> Result<Vec<StoredHolder>, Corrupt> {
-    // The first release had no limit for SHARED.
+    // The count may exceed `HOLDERS_MAX`, because the first release did not limit SHARED holders.
     let count = reader.number_in("number of holders", 0, u64::from(u32::MAX))?;
     let mut holders = Vec::new();
     let mut modes = None;
@@ -139,7 +139,7 @@ pub fn write_highest(out: &mut Vec<u8>, highest: u64) {
     put_number(out, highest);
 }
 
-/// Reads the highest token from aux data. In files of the first release a floor follows, which counts as a token.
+/// Reads the highest token from aux data. The first release also stored its token floor, which is returned if it is higher.
 ///
 /// # Errors
 /// Anything that [`write_highest`] could not have written.
@@ -161,7 +161,7 @@ pub fn has_floor(bytes: &[u8]) -> bool {
     reader.version().is_ok() && reader.number().is_ok() && read_floor(&mut reader).is_ok()
 }
 
-/// Reads a server's floor, as only the first release wrote it.
+/// Reads a server's token floor (the lower bound for new tokens). Only the first release wrote one.
 pub(super) fn read_floor(reader: &mut Reader<'_>) -> Result<u64, Corrupt> {
     let floor = reader.number_in("floor", 0, limits::TOKEN_MAX)?;
     let _raised_at = reader.number()?;

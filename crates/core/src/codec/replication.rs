@@ -15,11 +15,11 @@ use crate::lock::Lock;
 use crate::notice::Notice;
 use crate::owner::padded;
 
-// No release has written 1 to 3.
+// The tag byte that starts each change. No release has used tags 1 to 3.
 const BROKEN: u8 = 4;
 const SNAPSHOT: u8 = 5;
 const FENCE: u8 = 6;
-/// Only read: the first release wrote it.
+/// Written only by the first release, and still accepted when reading.
 const FLOOR: u8 = 7;
 const GRANTED: u8 = 8;
 const EXTENDED: u8 = 9;
@@ -40,7 +40,7 @@ pub enum Change<'a> {
     Snapshot(Lock),
     /// To a fence.
     Fence(FenceUpdate),
-    /// The floor of the server that wrote the change.
+    /// The lower bound for new tokens on the server that wrote the change. Only the first release wrote this.
     Floor(u64),
 }
 
@@ -74,7 +74,7 @@ impl Changes {
         &self.bytes
     }
 
-    /// Empties the record, and keeps its memory for the next one.
+    /// Removes all changes and notices, and keeps a small allocation for reuse.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(USUAL_BYTES);
@@ -175,7 +175,7 @@ fn read_change<'a>(reader: &mut Reader<'a>, now: Now) -> Result<Change<'a>, Corr
     })
 }
 
-/// Bytes of a holder's token: enough for the highest.
+/// The encoded size of a holder's token, which is large enough for `TOKEN_MAX`.
 const TOKEN_BYTES: usize = 7;
 const _: () = assert!(limits::TOKEN_MAX < 1 << (8 * TOKEN_BYTES));
 
@@ -189,10 +189,10 @@ fn read_token(reader: &mut Reader<'_>) -> Result<u64, Corrupt> {
     if (1..=limits::TOKEN_MAX).contains(&token) { Ok(token) } else { Err(Corrupt::OutOfBounds("token")) }
 }
 
-/// Written in place of the end of a lease that lasts for its whole length from its grant on.
+/// Written instead of a lease's end time if that equals the grant time plus the lease's length.
 const IN_FULL: u64 = 1;
 
-/// When a grant was made, and its lease. Most tokens are the time of their grant, so the time is written as the difference.
+/// Appends the grant time and the lease. Most tokens equal their grant time in µs, so the time is stored relative to the token.
 fn put_term(out: &mut Vec<u8>, token: u64, at: Instant, lease: Lease, now: Now) {
     put_number(out, zigzag(now.wall_of(at).micros().wrapping_sub(token)));
     if at.plus_ms(lease.length_ms) == lease.ends && lease.is_live(now.mono) {
@@ -211,7 +211,7 @@ fn read_term(reader: &mut Reader<'_>, token: u64, now: Now) -> Result<(Instant, 
     Ok((now.past(Wall::from_micros(began)), lease))
 }
 
-/// A signed difference as a number that is small if the difference is.
+/// Zigzag encoding: maps a small positive or negative difference to a small unsigned number.
 const fn zigzag(difference: u64) -> u64 {
     (difference << 1) ^ (difference.cast_signed() >> 63).cast_unsigned()
 }

@@ -8,7 +8,7 @@ use crate::limits;
 #[derive(Debug)]
 struct Held<R> {
     reply: R,
-    /// The offset that confirms it. Unknown at first: the server replicates a command's effects after its end.
+    /// The offset that the replicas must acknowledge. `None` until `seal`, because a command is replicated only after it returns.
     needs: Option<u64>,
     until: Instant,
 }
@@ -19,7 +19,7 @@ pub struct HeldReplies<R> {
     replies: VecDeque<Held<R>>,
     /// The highest offset that any reply has needed.
     needed: u64,
-    /// The offset at the last request for acknowledgements. Replicas answer with it, not with the request's own end.
+    /// The offset just before the last acknowledgement request. Replicas answer with this offset, which excludes the request.
     asked_at: u64,
 }
 
@@ -30,18 +30,18 @@ impl<R> Default for HeldReplies<R> {
 }
 
 impl<R> HeldReplies<R> {
-    /// Holds the reply of a command that began at `offset_before`. It needs a later offset even if it wrote nothing: otherwise
-    /// an idle primary that was replaced would confirm what it has read.
+    /// Holds the reply of a command that began at `offset_before`.
+    /// Even a read needs a higher offset acknowledged, or an idle primary that has been replaced would confirm stale data.
     pub fn hold(&mut self, reply: R, offset_before: u64, now: Instant) {
         if self.replies.is_empty() {
-            // The stream can begin anew, after a full sync from another primary.
+            // Offsets can go backwards after a full sync from another primary.
             (self.needed, self.asked_at) = (0, 0);
         }
         self.needed = self.needed.max(offset_before + 1);
         self.replies.push_back(Held { reply, needs: None, until: now.plus_ms(limits::CONFIRM_MS) });
     }
 
-    /// The effects of all commands so far lie before `offset`.
+    /// Sets the offset that each newly held reply needs. `offset` must cover the effects of all commands so far.
     pub fn seal(&mut self, offset: u64) {
         for held in self.replies.iter_mut().rev().take_while(|held| held.needs.is_none()) {
             self.needed = self.needed.max(offset);
@@ -58,14 +58,14 @@ impl<R> HeldReplies<R> {
         is_due
     }
 
-    /// Whether the answers to all requests so far would leave a reply unconfirmed. A command that wrote nothing needs two
-    /// requests, since only the second one's answer covers the first.
+    /// Whether a held reply needs another acknowledgement request.
+    /// A command that wrote nothing needs two: the first advances the offset, and the second gets that offset acknowledged.
     #[must_use]
     pub fn needs_request(&self) -> bool {
         !self.replies.is_empty() && self.asked_at < self.needed
     }
 
-    /// The next reply, if replicas that have `offset` confirm it.
+    /// Removes the oldest reply if the acknowledged `offset` confirms it.
     pub fn take_confirmed(&mut self, offset: u64) -> Option<R> {
         self.take_first_if(|held| held.needs.is_some_and(|needs| needs <= offset))
     }

@@ -1,8 +1,9 @@
 //! `lockfence.replica-wait-ms`: a primary holds a reply until each replica that could replace it has the change.
 //!
-//! A replaced primary does not know that it was replaced, but its successor has stopped acknowledging. So the rule is about
-//! replicas that leave: [`Replicas`] says which replicas count, and [`HeldReplies`] which replies they have confirmed.
-//! [`Window`] keeps deferred writes from outrunning them.
+//! A primary is not told that it has been replaced. It only sees that the promoted replica stops acknowledging.
+//!
+//! [`Replicas`] decides which replicas must acknowledge, [`HeldReplies`] tracks the replies that wait for them,
+//! and [`Window`] keeps deferred writes from getting too far ahead of them.
 
 mod counted;
 mod held;

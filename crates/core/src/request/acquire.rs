@@ -35,7 +35,7 @@ pub struct Acquire<'a> {
     pub mode: Mode,
     /// The least token asked for.
     pub min_token: Option<Token>,
-    /// Whether the reply is a map.
+    /// Whether it has `WITHINFO`, which makes the reply a map.
     pub with_info: bool,
 }
 

@@ -1,7 +1,8 @@
-//! `DEFER`: the reply is not held for the replicas. It comes with a receipt, which the client must have confirmed.
+//! With `DEFER`, a reply does not wait for the replicas.
+//! It includes a receipt, which the client must confirm with `FENCE.CHECK … CONFIRM` before it relies on the result.
 //!
-//! The `LOCK` commands take `DEFER` as their last word. `FENCE.CALL` has no room for a last word, so all `FENCE` commands take it
-//! after the token's digits. Modules before 1.2 refuse both forms before they run anything.
+//! `LOCK` commands take `DEFER` as their last argument. `FENCE` commands take `token:DEFER` instead, because the last arguments
+//! of `FENCE.CALL` belong to its inner command. Modules before 1.2 reject both forms without running anything.
 
 use super::{is, token};
 use crate::error::Refusal;
@@ -9,12 +10,12 @@ use crate::ids::Token;
 
 const SUFFIX: &str = ":DEFER";
 
-/// The words of `LOCK.ACQUIRE` or `LOCK.EXTEND` after the lock's name, without a last `DEFER`; and whether there was one.
+/// Strips a trailing `DEFER` from the arguments after the lock's name, and returns whether there was one.
 #[must_use]
 #[inline]
 pub fn split_defer<'w, 'a>(words: &'w [&'a [u8]]) -> (&'w [&'a [u8]], bool) {
     match words {
-        // The owner and the TTL come first.
+        // The first two arguments are the owner and the TTL, so neither is read as the option.
         [rest @ .., last] if rest.len() >= 2 && is(last, "DEFER") => (rest, true),
         _ => (words, false),
     }

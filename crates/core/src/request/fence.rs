@@ -42,9 +42,9 @@ pub struct Check<'a> {
 pub enum CheckKind<'a> {
     /// Whether the token is valid.
     Plain,
-    /// The same for a holder's background check, which no write depends on.
+    /// Like `Plain`, for a holder's background check. No write depends on it, so it does not wait for the replicas.
     Probe,
-    /// The same for a script, which also needs a receipt.
+    /// Like `Plain`, but also returns a receipt, with which the client can later confirm that its script was replicated.
     Receipt,
     /// Whether the replicas have the script or the deferred commands that got this receipt.
     Confirm(&'a [u8]),
@@ -54,8 +54,8 @@ impl<'a> Check<'a> {
     /// Reads the words after the lock's or fence's name.
     ///
     /// # Errors
-    /// A bad token, which includes `token:DEFER` with an option.
-    /// An unknown option gets the error of modules without options, so clients need only one fallback.
+    /// An invalid token, or `token:DEFER` combined with an option.
+    /// An unknown option gets the arity error that older modules return for any option, so clients need only one fallback.
     pub fn parse(words: &[&'a [u8]]) -> Result<Self, Refusal> {
         let (first, kind) = match words {
             [first] => return Ok(Self { token: deferrable_token(first)?, kind: CheckKind::Plain }),

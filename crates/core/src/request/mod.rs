@@ -24,7 +24,7 @@ fn unexpected(word: &[u8]) -> Refusal {
     Refusal::Unexpected(quoted(word))
 }
 
-/// Reads words that may hold one option with its value, and nothing else.
+/// Parses `words`, which must be either empty or exactly the option `name` and its value.
 fn option<T>(
     words: &[&[u8]],
     name: &'static str,

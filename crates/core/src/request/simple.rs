@@ -43,7 +43,7 @@ pub struct Extend<'a> {
     pub owner: Owner<'a>,
     /// The lease from now on.
     pub ttl: Ttl,
-    /// The token is raised to this, if it is higher.
+    /// The holder's token is raised to at least this value.
     pub min_token: Option<Token>,
 }
 

@@ -11,7 +11,7 @@ use crate::queue::{Request, Waiter, WaiterId};
 pub(super) struct Location {
     pub(super) key: DbKey,
     pub(super) id: WaiterId,
-    /// In [`Waiter::requests`].
+    /// The request's index in [`Waiter::requests`].
     pub(super) position: usize,
 }
 
@@ -54,7 +54,7 @@ impl<H: Copy + Ord> Index<H> {
         WaiterId(self.last_id)
     }
 
-    /// Adds a waiter without its requests, of which a place can have thousands.
+    /// Indexes a waiter but not its requests, because a waiter with `KEEP` can have thousands.
     pub(super) fn add_waiter(&mut self, id: WaiterId, waiter: &Waiter<H>, key: &DbKey) {
         self.len += 1;
         self.load += waiter.load();

@@ -12,8 +12,8 @@ use crate::error::Refusal;
 use crate::queue::{Answer, Queue, Request, Waiter, WaiterId};
 use crate::request::Acquire;
 
-/// How many may wait: `lockfence.max-waiters` and `lockfence.max-waiters-per-lock`. A place counts once for each of its
-/// blocked requests, and at least once.
+/// The limits `lockfence.max-waiters` and `lockfence.max-waiters-per-lock`.
+/// A waiter counts once per blocked request, and at least once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capacity {
     /// On the whole server.
@@ -36,7 +36,7 @@ pub struct DbKey {
 pub enum Departure<H> {
     /// A waiter, with all its requests.
     Waiter(Waiter<H>),
-    /// One request, whose place stays.
+    /// One request of a waiter that keeps its queue position (`KEEP`).
     Request(Request<H>),
 }
 
@@ -86,7 +86,8 @@ impl<H: Copy + Ord> WaitQueues<H> {
         Some(&mut self.queues.get_mut(&db)?.get_mut(name)?.queue)
     }
 
-    /// Whether this request may wait for that lock. One that adds nothing to the count always may.
+    /// Checks that the request may join the lock's queue.
+    /// A request that does not increase the count is allowed even at the limit.
     ///
     /// # Errors
     /// [`Refusal::QueueFull`], naming the setting.
@@ -113,7 +114,8 @@ impl<H: Copy + Ord> WaitQueues<H> {
         Err(Refusal::QueueFull { setting, limit })
     }
 
-    /// Puts a waiter at the end of a lock's queue, or into its owner's place. `next_check` says when to check the queue.
+    /// Appends a waiter to a lock's queue, or merges it into its owner's `KEEP` position.
+    /// `next_check` returns when to check the queue next.
     pub fn enqueue(
         &mut self,
         db: u32,
@@ -135,7 +137,7 @@ impl<H: Copy + Ord> WaitQueues<H> {
             self.index.remove_waiter(id, &earlier);
             Some(earlier)
         });
-        // The requests of the first waiter keep their locations.
+        // The first waiter's requests do not move, so only those appended to them need indexing.
         let mut indexed = 0;
         if let Some(mut first) = earlier.next() {
             indexed = first.requests.len();
@@ -172,14 +174,14 @@ impl<H: Copy + Ord> WaitQueues<H> {
         self.schedule_check(db, name, at);
     }
 
-    /// Removes the waiter of this request, with its place. `None` if the request does not wait any more.
+    /// Removes this request's whole waiter, including any `KEEP` position. `None` if the request is no longer waiting.
     pub fn withdraw(&mut self, handle: H, now: Instant) -> Option<(DbKey, Waiter<H>)> {
         let Location { key, id, .. } = self.index.locate(handle)?;
         let waiter = self.remove_waiter(&key, id, now)?;
         Some((key, waiter))
     }
 
-    /// Removes the request of a client that has disconnected. A place goes with its last request.
+    /// Removes the request of a client that has disconnected. If it was the waiter's last request, the waiter is removed too.
     pub fn disconnect(&mut self, handle: H, now: Instant) -> Option<(DbKey, Departure<H>)> {
         self.remove_request(handle, now, |waiter| waiter.requests.len() > 1)
     }
