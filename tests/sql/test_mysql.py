@@ -16,14 +16,14 @@ from pymysql.cursors import Cursor
 
 from mariadb_server import MariaDb
 from mysql_server import MySql
-from servers import Server, eventually
+from servers import ROOT, Server, eventually
 from sql_page import block, blocks, idle_timeout, statements
 
 SERVERS = {"mariadb": MariaDb, "mysql-8.0": partial(MySql, "8.0"), "mysql-9.6": partial(MySql, "9.6")}
 TABLE, FENCE = blocks("MySQL and MariaDB")
 _, CLEAN_UP = blocks("Running in production")
 TOKENS_A_DAY = 86_400_000_000
-ALTER = block("Upgrading from the two-statement fence", "sql")
+[ALTER] = re.findall(r"```sql\n(.*?)```", (ROOT / "docs/internals/older-releases.md").read_text(), re.S)
 OLD_TABLE = "CREATE TABLE lockfence_fences (name VARBINARY(512) PRIMARY KEY, token BIGINT NOT NULL) ENGINE = InnoDB;"
 TABLES = {"created-by-example": "", "created-by-sql": TABLE, "upgraded": OLD_TABLE + ALTER}
 
