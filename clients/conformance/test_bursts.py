@@ -31,7 +31,7 @@ def errors_of_bursts(topology, worker):
 
 @pytest.mark.parametrize(("release", "kind"), [(V1_0, Single), (V1_1, Single), (V1_1, WithReplicaWait)])
 def test_bursts_get_no_error_from_a_released_module(monkeypatch, launch, release, kind):
-    """Concurrency causes no error reply: not on modules from 1.0.0 on, and not with the permissions of 1.0.0."""
+    """Concurrent requests cause no error replies on module 1.0.0 or later, even with the ACL permissions of 1.0.0."""
     monkeypatch.setenv("LOCKFENCE_MODULE", released_module(release))
     # A lock that is held for a second gets a background check, whose PROBE this module does not know.
     excused = {"fence.check"} if release == V1_0 else set()
@@ -43,7 +43,7 @@ def test_bursts_get_no_error_from_a_released_module(monkeypatch, launch, release
 
 @pytest.mark.parametrize("kind", [Single, WithReplicaWait])
 def test_bursts_need_no_new_permission(launch, kind):
-    """Concurrency causes no error reply: not on modules from 1.0.0 on, and not with the permissions of 1.0.0."""
+    """Concurrent requests cause no error replies on module 1.0.0 or later, even with the ACL permissions of 1.0.0."""
     allowed = [*listed_permissions("connecting", "locks", "FENCE.CALL", release=V1_0), "+incr"]
     for_replicas_and_test = ["+replconf", "+psync", "+acl|log", "+config|resetstat"]
     with kind() as topology:
@@ -57,7 +57,7 @@ def test_bursts_need_no_new_permission(launch, kind):
 
 @on(WithReplicaWait)
 def test_nothing_is_deferred_behind_a_proxy(topology, me):
-    """Many concurrent writes work behind a proxy, which gets no question about deferring."""
+    """Many concurrent writes work behind a proxy, and the library does not probe it for `DEFER` support."""
     with ExitStack() as stack:
         shards = [stack.enter_context(closing(Server(plain=True))) for _ in range(2)]
         proxy = stack.enter_context(closing(ShardingProxy(shards)))
@@ -68,7 +68,7 @@ def test_nothing_is_deferred_behind_a_proxy(topology, me):
 
 @on(WithReplicaWait)
 def test_the_error_in_a_pause_names_the_replica(topology, workers, name):
-    """While locks pause for a missing replica, the error names that replica."""
+    """While locking pauses for a missing replica, the error names that replica."""
     primary = topology.clients[topology.primaries[0]]
     with topology.hung_replica():
         eventually(lambda: primary.info("lockfence")["lockfence_replica_wait_state"] == "paused")

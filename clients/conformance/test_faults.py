@@ -49,7 +49,7 @@ def hand_over(holders, waiters, tokens):
 @on(Sentinel, Cluster)
 @pytest.mark.parametrize("old_primary", ["answers", "hangs", "crashes"])
 def test_holders_and_waiters_follow_a_failover(topology, holders, waiters, old_primary):
-    """Holders and waiters outlast a failover, a restart, and a sentinel that hangs."""
+    """Holders and waiters survive a failover, a restart, and a sentinel that hangs."""
     tokens = hold_and_wait(topology, holders, waiters)
     topology.await_replica()
     if old_primary == "hangs":
@@ -66,14 +66,14 @@ def test_holders_and_waiters_follow_a_failover(topology, holders, waiters, old_p
 
 @on(Sentinel)
 def test_a_hung_sentinel_stops_no_lock(topology, holders, waiters):
-    """Holders and waiters outlast a failover, a restart, and a sentinel that hangs."""
+    """Holders and waiters survive a failover, a restart, and a sentinel that hangs."""
     topology.entries[0].pause()
     hand_over(holders, waiters, hold_and_wait(topology, holders, waiters))
 
 
 @on(Single)
 def test_waits_and_releases_outlast_a_restart(topology, holders, waiters):
-    """Holders and waiters outlast a failover, a restart, and a sentinel that hangs."""
+    """Holders and waiters survive a failover, a restart, and a sentinel that hangs."""
     tokens = hold_and_wait(topology, holders, waiters)
     topology.ask("SAVE")
     topology.primaries[0].kill()
@@ -87,7 +87,7 @@ def test_waits_and_releases_outlast_a_restart(topology, holders, waiters):
 
 @on(Single, Quorum)
 def test_holders_are_told_if_the_servers_hang(topology, holders):
-    """A lease that ends without renewal is lost, and advances no fence."""
+    """If a lease expires, the lock is lost, and the library no longer advances a fence for it."""
     for name, holder in holders.items():
         holder.acquire(name=name, ttl=1500)
     for server in topology.primaries[:2]:
@@ -99,7 +99,7 @@ def test_holders_are_told_if_the_servers_hang(topology, holders):
 @on(Quorum)
 @pytest.mark.parametrize("fault", ["pause", "kill"])
 def test_a_majority_is_enough(topology, holders, waiters, fault):
-    """On a quorum a majority is enough, and a holder retakes a server that lost its lease."""
+    """On a quorum a majority is enough, and a holder reacquires its lease on a server that has lost it."""
     tokens = hold_and_wait(topology, holders, waiters)
     getattr(topology.primaries[0], fault)()
     hand_over(holders, waiters, tokens)
@@ -113,7 +113,7 @@ def test_a_majority_is_enough(topology, holders, waiters, fault):
 
 @on(Quorum)
 def test_a_holder_retakes_a_server_that_lost_its_lease(topology, holders):
-    """On a quorum a majority is enough, and a holder retakes a server that lost its lease."""
+    """On a quorum a majority is enough, and a holder reacquires its lease on a server that has lost it."""
     ttl = 6000
 
     def is_renewed_everywhere(name):
@@ -132,7 +132,7 @@ def test_a_holder_retakes_a_server_that_lost_its_lease(topology, holders):
 
 @on(Single)
 def test_a_fence_holds_when_its_server_gets_the_module(topology, holders, waiters, plain):
-    """A fence protects data on another Redis, which can get the module at any time."""
+    """A fence protects data on another Redis, which can load the module at any time."""
     data = connect(plain)
     for name, holder in holders.items():
         holder.acquire(name=name)

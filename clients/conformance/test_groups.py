@@ -11,7 +11,7 @@ from worker import LARGE
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_several_locks_are_taken_in_one_order_and_all_or_none(topology, me, rival, name):
-    """Locks are taken in the order of their UTF-8 bytes, all or none."""
+    """A group acquires all of its locks or none, in the UTF-8 byte order of their names."""
     first, second = name + "\uffee", name + "\U0001f512"  # UTF-16 sorts these the other way
     rival.acquire(name=second)
     with raises("^LockHeld"):
@@ -27,7 +27,7 @@ def test_several_locks_are_taken_in_one_order_and_all_or_none(topology, me, riva
 
 @on(Single, Quorum, *STAND_INS)
 def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, workers, name):
-    """A group that loses a member while it waits releases all and starts again, under the same deadline."""
+    """A group that loses a lock while it waits releases the others and starts again, with the same deadline."""
 
     @at_once(workers, name)
     def _(me, name):
@@ -48,7 +48,7 @@ def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, work
 
 @on(Single, Quorum, *STAND_INS)
 def test_a_lost_group_keeps_its_other_locks(topology, workers, name):
-    """If a group loses a member, its other locks stay taken until the holder lets go."""
+    """If a group loses a lock, its other locks stay held until the holder releases the group."""
 
     @at_once(workers, name)
     def _(me, name):
@@ -77,7 +77,7 @@ def test_max_hold_releases_a_whole_group(topology, workers, name):
 
 @on(Single, *STAND_INS)
 def test_a_group_that_starts_again_keeps_its_deadline(topology, workers, name):
-    """A group that loses a member while it waits releases all and starts again, under the same deadline."""
+    """A group that loses a lock while it waits releases the others and starts again, with the same deadline."""
 
     @at_once(workers, name)
     def _(me, name):

@@ -16,7 +16,7 @@ from worker import PYTHON
 
 @on(LinkedSingle)
 def test_writes_under_way_keep_their_tokens(topology, me):
-    """A write, a transaction and a fence keep the tokens of the hold in which they began, also in a group."""
+    """A write, a transaction and a fence keep their original tokens, even if the lock or group is acquired again."""
     for work in ["writes", "transactions", "group", "fence"]:
         batch = Batch(topology, me, work)
         batch.prepare()
@@ -30,7 +30,7 @@ def test_writes_under_way_keep_their_tokens(topology, me):
 @on(Single, *STAND_INS, only=PYTHON)
 @pytest.mark.parametrize("is_group", [False, True])
 def test_an_open_transaction_keeps_its_tokens(topology, me, name, is_group):
-    """A write, a transaction and a fence keep the tokens of the hold in which they began, also in a group."""
+    """A write, a transaction and a fence keep their original tokens, even if the lock or group is acquired again."""
     commands = [["INCR", name + "data"]]
     if is_group:
         me.acquire_all(names=[name + "1", name + "2"])
@@ -44,7 +44,7 @@ def test_an_open_transaction_keeps_its_tokens(topology, me, name, is_group):
 
 @on(Single, only=PYTHON)
 def test_a_fence_that_is_half_made_takes_no_later_token(topology, me, name, with_module):
-    """A write, a transaction and a fence keep the tokens of the hold in which they began, also in a group."""
+    """A write, a transaction and a fence keep their original tokens, even if the lock or group is acquired again."""
     me.acquire_all(names=[name + "1", name + "2"], ttl=HOUR)
     with closing(Link()) as link:
         with link.stopping("replies", "FENCE.ADVANCE"):

@@ -35,7 +35,7 @@ def test_a_lease_is_renewed_until_it_is_broken(topology, workers, name):
 
 @on(*EVERYWHERE)
 def test_a_frozen_holder_is_told_and_gets_no_fence(topology, workers, plain, name):
-    """A lease that ends without renewal is lost, and advances no fence."""
+    """If a lease expires, the lock is lost, and the library no longer advances a fence for it."""
     for library, worker in workers.items():
         worker.acquire(name=name + library, ttl=SHORT_TTL)
         worker.freeze()
@@ -49,7 +49,7 @@ def test_a_frozen_holder_is_told_and_gets_no_fence(topology, workers, plain, nam
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_lock_stays_for_its_minimum_time(topology, me, rival, name):
-    """With `hold_at_least`, a released lock stays taken until that long after its grant."""
+    """With `hold_at_least`, a released lock stays held until that long after its grant."""
     me.acquire(name=name, hold_at_least=HOUR)
     me.release()
     eventually(lambda: topology.count(name, "ttl-ms") > HOUR / 2 * len(topology.primaries))
@@ -72,7 +72,7 @@ def test_a_lease_is_renewed_after_a_sixth_to_a_third_of_its_ttl(topology, worker
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_loss_is_noticed_between_renewals(topology, workers, name):
-    """Between renewals, a check notices a loss within about a second."""
+    """Between renewals, a background check detects a lost lock within about a second."""
 
     @at_once(workers, name)
     def _(me, name):
@@ -83,14 +83,14 @@ def test_a_loss_is_noticed_between_renewals(topology, workers, name):
 
 @on(Single, Quorum, *STAND_INS, only=LARGE)
 def test_a_block_that_ends_after_a_break_reports_the_loss(topology, me, name):
-    """The end of a block, or a release, reports a loss."""
+    """Releasing a lost lock, or leaving its block, reports that the lock was lost."""
     with raises("^LockLost"):
         me.break_in_block(name=name)
 
 
 @on(Single, only=SMALL)
 def test_a_release_reports_a_loss(topology, me, name):
-    """The end of a block, or a release, reports a loss."""
+    """Releasing a lost lock, or leaving its block, reports that the lock was lost."""
     me.acquire(name=name)
     topology.take_away(name)
     with raises("^LockLost"):
@@ -123,7 +123,7 @@ def test_max_hold_leaves_the_minimum_time(topology, workers, name):
 
 @on(Single)
 def test_a_ttl_below_100_ms_reaches_the_server(topology, me, name):
-    """The server refuses a TTL below its minimum. If less than that is left of `hold_at_least`, it is rounded up."""
+    """The server rejects a TTL below its minimum, so a shorter remainder of `hold_at_least` is rounded up."""
 
     def is_granted():
         with suppress(Failed):  # on a busy machine, the lease can end before the request or its reply arrives
@@ -143,7 +143,7 @@ def minimum_ttl(topology):
 
 @on(Single)
 def test_the_server_sets_the_minimum_ttl(topology, me, name, minimum_ttl):
-    """The server refuses a TTL below its minimum. If less than that is left of `hold_at_least`, it is rounded up."""
+    """The server rejects a TTL below its minimum, so a shorter remainder of `hold_at_least` is rounded up."""
     with raises(f"at least {minimum_ttl}"):
         me.acquire(name=name, ttl=minimum_ttl // 2)
     me.acquire(name=name, ttl=3 * minimum_ttl, hold_at_least=minimum_ttl // 2)
@@ -153,7 +153,7 @@ def test_the_server_sets_the_minimum_ttl(topology, me, name, minimum_ttl):
 
 @on(WithReplicaWait)
 def test_background_checks_are_not_held_or_counted(topology, workers, name):
-    """The server neither holds these checks for its replicas, nor counts them as fenced writes."""
+    """The server neither delays these checks for its replicas, nor counts them as fenced writes."""
 
     def counts():
         info = topology.clients[topology.primaries[0]].info("lockfence")

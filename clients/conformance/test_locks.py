@@ -17,7 +17,7 @@ KEEP = 4  # seconds for which a waiter's place outlasts its last request
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_one_holder_and_rising_tokens(topology, me, rival, name):
-    """A lock has one holder, and tokens rise."""
+    """A lock has one holder, and tokens increase."""
     first = rival.acquire(name=name)
     for wait in (0, 200):
         with raises("^LockHeld"):
@@ -53,13 +53,13 @@ def test_all_languages_share_one_queue(topology, workers, name, monkeypatch):
 
 @on(Single, Quorum)
 def test_a_busy_process_gets_its_turns(topology, workers, name):
-    """With a backlog of waiters, a process gets at least half of an equal share of turns, also if callers cancel."""
+    """With a backlog of waiters, a process gets at least half of its fair share of turns, even if callers cancel."""
     assert_a_backlog_gets_turns(topology, workers, name, wait=1000)
 
 
 @on(Single, Quorum, only=[library for library in LIBRARIES if library != "threads"])  # nothing cancels Python's threads
 def test_a_busy_process_gets_its_turns_if_callers_cancel(topology, workers, name):
-    """With a backlog of waiters, a process gets at least half of an equal share of turns, also if callers cancel."""
+    """With a backlog of waiters, a process gets at least half of its fair share of turns, even if callers cancel."""
     assert_a_backlog_gets_turns(topology, workers, name, cancel=1000)
 
 
@@ -92,7 +92,7 @@ def assert_a_backlog_gets_turns(topology, workers, name, **end_of_waits):
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_readers_share_a_lock(topology, me, workers, name):
-    """Readers share a lock, and a semaphore admits its limit."""
+    """Readers share a lock, and a semaphore admits holders up to its limit."""
     readers = [worker for worker in workers.values() if worker is not me]
     for reader in readers:
         reader.acquire(name=name, shared=True)
@@ -104,7 +104,7 @@ def test_readers_share_a_lock(topology, me, workers, name):
 
 @on(*WITH_DATA, *STAND_INS)
 def test_a_semaphore_admits_its_limit(topology, me, workers, name):
-    """Readers share a lock, and a semaphore admits its limit."""
+    """Readers share a lock, and a semaphore admits holders up to its limit."""
     holders = [worker for worker in workers.values() if worker is not me]
     for holder in holders:
         holder.acquire(name=name, limit=len(holders))
@@ -116,7 +116,7 @@ def test_a_semaphore_admits_its_limit(topology, me, workers, name):
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_another_language_resumes_a_lock(topology, me, rival, name):
-    """Any library resumes a lock that another has detached."""
+    """Any library can resume a lock that another has detached."""
     token = me.acquire(name=name)
     assert rival.resume(text=me.detach() + "\n") == token
     text = rival.detach()
@@ -131,7 +131,7 @@ def test_another_language_resumes_a_lock(topology, me, rival, name):
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_others_see_the_name_of_the_holder(topology, me, rival, name):
-    """Others see the holder's name, by default `host:pid`."""
+    """Other clients see the holder's name, by default `host:pid`."""
     assert me.holder(name=name) is None
     rival.acquire(name=name)
     assert me.holder(name=name) == rival.library
@@ -140,13 +140,13 @@ def test_others_see_the_name_of_the_holder(topology, me, rival, name):
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_client_never_loses_to_its_own_release(topology, me, name):
-    """A try right after your own release is not refused because of it."""
+    """A non-blocking acquire is not refused because your own release is still in flight."""
     assert me.retake(name=name, times=50) == 0
 
 
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_try_takes_no_place_in_the_queue(topology, me, name):
-    """A waiter keeps its place; a try takes none."""
+    """A waiter keeps its queue position, and a non-blocking acquire does not join the queue."""
     release = topology.occupy(name)
     with raises("^LockHeld"):
         me.acquire(name=name, wait=0)
@@ -156,7 +156,7 @@ def test_a_try_takes_no_place_in_the_queue(topology, me, name):
 
 @on(Single)
 def test_a_waiter_keeps_its_place(topology, workers, name):
-    """A waiter keeps its place; a try takes none."""
+    """A waiter keeps its queue position, and a non-blocking acquire does not join the queue."""
 
     @at_once(workers, name)
     def _(me, name):
@@ -173,7 +173,7 @@ def test_a_waiter_keeps_its_place(topology, workers, name):
 
 @on(*EVERYWHERE)
 def test_a_frozen_waiter_loses_its_place_and_queues_again(topology, workers, name):
-    """A waiter that is silent for 4 s (the libraries' `KEEP`) loses its place, and queues again when it wakes."""
+    """A waiter that is silent for 4 s (the libraries' `KEEP`) loses its position, and queues again when it wakes."""
 
     @at_once(workers, name)
     def _(me, name):

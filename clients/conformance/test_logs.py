@@ -49,7 +49,7 @@ def test_an_outage_and_its_end_are_each_told_once(launch, tmp_path):
 
 
 def test_a_stalled_log_holds_up_nothing(launch):
-    """A stalled log delays no renewal and no release, and the news of a loss by at most 250 ms."""
+    """A stalled log never delays a renewal or a release, and delays the report of a lost lock by at most 250 ms."""
     with Quorum() as quorum, ExitStack() as stack:
         workers = {library: launch(library, quorum, stderr=full_pipe(stack)) for library in LARGE}
         hold_everywhere(quorum, workers)

@@ -26,7 +26,7 @@ def quorum_of(launch, library, stderr, *servers):
 
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_the_default_holder_is_the_host_and_the_process(single, launch, library):
-    """Others see the holder's name, by default `host:pid`."""
+    """Other clients see the holder's name, by default `host:pid`."""
     me = launch(library, single, environment={"DEFAULT_HOLDER": "1"})
     me.acquire(name="lock")
     assert me.holder(name="lock") == f"{socket.gethostname()}:{me.process.pid}"
@@ -34,7 +34,7 @@ def test_the_default_holder_is_the_host_and_the_process(single, launch, library)
 
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_an_odd_name_gets_one_warning_and_is_used_as_it_is(single, launch, stderr, library):
-    """A name with white space at an end, or a control character, gets one warning and is used as it is."""
+    """A name with leading or trailing whitespace, or a control character, causes one warning and is used unchanged."""
     me = launch(library, single, stderr=stderr)
     for name in 2 * ["usual name ü", " odd1", "odd2\r", "odd3\x1b[31mname", "\ufeffodd4"]:
         me.acquire(name=name)
@@ -49,7 +49,7 @@ def test_an_odd_name_gets_one_warning_and_is_used_as_it_is(single, launch, stder
 
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_a_missing_module_is_named(plain, launch, library):
-    """The error names a missing module."""
+    """If the module is missing, the error says so."""
     me = launch(library, SimpleNamespace(kind="single"), servers=[str(plain.port)])
     for request in (me.acquire, me.holder):
         with raises("^(?!LockHeld).*module"):
@@ -58,7 +58,7 @@ def test_a_missing_module_is_named(plain, launch, library):
 
 @pytest.mark.parametrize("library", [library for library in LIBRARIES if library != "node-redis"])  # it connects first
 def test_a_wait_for_a_wrong_address_is_not_silent(launch, stderr, library):
-    """A wait without limit reports a wrong address within about one TTL. Python and Go end it; the others warn."""
+    """An unlimited wait reports a wrong address within about one TTL. Python and Go fail, and the others warn."""
     me = launch(library, SimpleNamespace(kind="single"), servers=[str(free_port())], stderr=stderr)
     me.send("acquire", name="lock", ttl=500)
     if library in (*PYTHON, "go"):

@@ -47,7 +47,7 @@ def run(row, topology, library, release):
 
 @pytest.mark.parametrize(("row", "library", "topology"), list(cases()), indirect=["topology"])
 def test_old_beside_new(row, library, topology):
-    """Concurrent work that is disturbed ends as on 1.1.0 and later, but for the differences that a table lists."""
+    """Under faults, concurrent work has the same outcome as in 1.1.0 and later, except as listed in `table.py`."""
     today = run(row, topology, library, TODAY)
     assert Counter(today["results"]) == row.results
     for release in IN_TABLE:

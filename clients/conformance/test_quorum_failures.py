@@ -44,7 +44,7 @@ def acquire_without(quorum, server, me, name):
 
 
 def test_the_leases_of_a_lost_lock_stay_until_the_holder_lets_go(quorum, workers):
-    """After a loss, the remaining leases stay until the holder lets go. They are no longer renewed."""
+    """A lost lock's remaining leases are no longer renewed, but are not released until the holder releases it."""
     *broken, kept = quorum.primaries
 
     def lose(me, name, ttl):
@@ -67,7 +67,7 @@ def test_the_leases_of_a_lost_lock_stay_until_the_holder_lets_go(quorum, workers
 
 
 def test_a_holder_takes_the_server_that_a_rival_had_at_the_grant(quorum, workers):
-    """A holder soon takes a server that a rival had at the grant, and then outlasts the failure of another."""
+    """A holder soon gains a server that a rival held at the grant, and then survives another server's failure."""
     failing, _, missing = quorum.primaries
     names = {me: last_at(quorum, missing, library) for library, me in workers.items()}
     for me, name in names.items():
@@ -96,7 +96,7 @@ def test_a_server_that_is_down_raises_no_rate_of_renewals(quorum, workers):
 
 
 def test_two_queues_merge(quorum, workers):
-    """While a server hangs, a head that needs an earlier server moves to that server's queue."""
+    """While a server hangs, a queue's head that needs a server earlier in the order moves to that server's queue."""
     hung = quorum.primaries[0]
     names = {me: last_at(quorum, hung, library) for library, me in workers.items()}
     for me, name in names.items():

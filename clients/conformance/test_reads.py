@@ -24,7 +24,7 @@ def test_a_stale_read_is_rejected(topology, me, rival, name):
 
 @pytest.mark.parametrize("library", ["threads", "node-redis", "go", "jedis"])
 def test_a_fenced_read_bypasses_the_cache(monkeypatch, launch, library):
-    """A read through the fence reaches the server, also if the client has a cache."""
+    """A read through the fence reaches the server, even if the client has a cache."""
     monkeypatch.setenv("REDIS_SERVER", installed_server("redis-8.8"))  # redis-py and Jedis cache only from 7.4 on
     with Single() as topology:
         server = topology.clients[topology.primaries[0]]

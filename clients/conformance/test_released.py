@@ -66,7 +66,7 @@ def test_the_small_libraries_refuse_a_module_without_keep(module_without_keep, s
 
 @pytest.mark.parametrize("kind", [Single, Quorum])
 def test_released_libraries_share_a_queue_with_new_ones(released, launch, kind):
-    """The libraries from 1.0.0 on share queues, fences and detached locks with these."""
+    """The current libraries share queues, fences and detached locks with those of 1.0.0 and later."""
     with kind() as topology:
         new = [
             launch(library, topology)
@@ -80,7 +80,7 @@ def test_released_libraries_share_a_queue_with_new_ones(released, launch, kind):
 @pytest.mark.parametrize("data", ["plain", "with_module"])
 @pytest.mark.parametrize("prefix", ["", "app:"])
 def test_released_libraries_and_new_ones_fence_each_other(request, single, released, launch, data, prefix):
-    """The libraries from 1.0.0 on share queues, fences and detached locks with these."""
+    """The current libraries share queues, fences and detached locks with those of 1.0.0 and later."""
     port = request.getfixturevalue(data).port
     old = []
     for release in RELEASES:
@@ -100,7 +100,7 @@ def test_released_libraries_and_new_ones_fence_each_other(request, single, relea
 
 
 def test_released_libraries_and_new_ones_resume_each_others_locks(single, released, launch):
-    """The libraries from 1.0.0 on share queues, fences and detached locks with these."""
+    """The current libraries share queues, fences and detached locks with those of 1.0.0 and later."""
     old = [worker for release in RELEASES for worker in released(release, single, large_libraries_of(release))]
     new = [launch(library, single) for library in LIBRARIES]
     for pair in itertools.product(old, new):
@@ -113,7 +113,7 @@ def test_released_libraries_and_new_ones_resume_each_others_locks(single, releas
 
 
 def test_released_libraries_stay_safe_with_replica_wait(released):
-    """With `replica-wait-ms`, the libraries of 1.0.0 report an unconfirmed write, but confirm no transaction."""
+    """With `replica-wait-ms`, the libraries of 1.0.0 report an unconfirmed write, but do not confirm transactions."""
     with WithReplicaWait() as topology:
         primary = topology.clients[topology.primaries[0]]
         for worker in released(V1_0, topology, ("threads", "ioredis", "go", "lettuce")):
@@ -132,7 +132,7 @@ def test_released_libraries_stay_safe_with_replica_wait(released):
 
 
 def test_the_libraries_of_1_1_work_with_replica_wait(released):
-    """With `replica-wait-ms`, the libraries of 1.1.0 take many locks at once, and confirm their transactions."""
+    """With `replica-wait-ms`, the libraries of 1.1.0 acquire many locks at once, and confirm their transactions."""
     with WithReplicaWait() as topology:
         for library in LIBRARIES:
             if library == "rust" and V1_1 not in WITH_RUST:

@@ -72,7 +72,7 @@ def test_a_write_without_a_reply_is_not_sent_again(single, launch, library):
 
 @pytest.mark.parametrize("library", [*PYTHON, *NODE])
 def test_the_clients_wait_covers_a_write(single, launch, library):
-    """In Python and Node.js a write is a command of your client, so the client's `WAIT` covers it."""
+    """In Python and Node.js a write is sent through your own client, so that client's `WAIT` covers it."""
     replica = single.start(f"replicaof {HOST} {single.primaries[0].port}")
     me = launch(library, single)
     me.acquire(name="lock", ttl=HOUR)
@@ -130,7 +130,7 @@ def test_only_ok_confirms(monkeypatch, topology, me):
 @on(Single, Quorum)
 @pytest.mark.parametrize("data", ["plain", "with_module"])
 def test_a_fence_elsewhere_rejects_earlier_holders(request, topology, me, rival, name, data):
-    """A fence protects data on another Redis, which can get the module at any time."""
+    """A fence protects data on another Redis, which can load the module at any time."""
     server = request.getfixturevalue(data)
     me.acquire(name=name)
     me.fence(port=server.port)
@@ -172,7 +172,7 @@ def test_a_fence_on_redis_6_leaves_a_demoted_primary(topology, me, name, start_r
 
 @on(*WITH_DATA, *STAND_INS)
 def test_a_transfer_is_whole_or_nothing(topology, me, name):
-    """A transaction is one request. If a member is lost, or a command or slot is wrong, nothing changes."""
+    """A transaction is one request. If a lock is lost, or a command or slot is wrong, nothing changes."""
     accounts = [name + "from", name + "to"]
     transfer = [["DECRBY", accounts[0], "30"], ["INCRBY", accounts[1], "30"]]
     me.acquire_all(names=[name + "2", name + "1", name + "2"])
@@ -189,7 +189,7 @@ def test_a_transfer_is_whole_or_nothing(topology, me, name):
 
 @on(Cluster)
 def test_a_key_in_another_slot_stops_the_whole_transaction(topology, me, name):
-    """A transaction is one request. If a member is lost, or a command or slot is wrong, nothing changes."""
+    """A transaction is one request. If a lock is lost, or a command or slot is wrong, nothing changes."""
     me.acquire(name=name)
     with raises("slot"):
         me.transaction(commands=[["INCR", name + "data"], ["INCR", "{b}"]])
@@ -199,7 +199,7 @@ def test_a_key_in_another_slot_stops_the_whole_transaction(topology, me, name):
 
 @on(Single)
 def test_a_transaction_is_one_request(topology, me, name):
-    """A transaction is one request. If a member is lost, or a command or slot is wrong, nothing changes."""
+    """A transaction is one request. If a lock is lost, or a command or slot is wrong, nothing changes."""
 
     def scripts():
         calls = connect(topology.primaries[0]).info("commandstats")
@@ -253,7 +253,7 @@ def test_a_transaction_that_has_half_run_is_never_fenced(topology, me, name):
 
 @on(Single)
 def test_a_plain_server_needs_no_braces_and_one_request(topology, me, name, plain):
-    """On a plain server, keys need no braces and no further permissions."""
+    """On a standalone server, keys need no hash tag and no additional permissions."""
     data = connect(plain)
     me.acquire(name=name)
     me.fence(port=plain.port)
@@ -266,7 +266,7 @@ def test_a_plain_server_needs_no_braces_and_one_request(topology, me, name, plai
 
 @on(Single)
 def test_a_transaction_needs_only_the_keys_that_it_uses(topology, me, name, plain):
-    """On a plain server, keys need no braces and no further permissions."""
+    """On a standalone server, keys need no hash tag and no additional permissions."""
     data = connect(plain)
     data.execute_command("ACL", "SETUSER", "default", "resetkeys", "~fence:*", "~written", "%R~read")
     me.acquire(name=name)
