@@ -132,7 +132,7 @@ def test_pods_of_the_released_chart_leave_the_node_that_they_share(own):
 
     zones = "--set placement.topologyKey=topology.kubernetes.io/zone"
     one_node = r"--set 'placement.nodeSelector.kubernetes\.io/hostname=node1'"
-    replace_volume, _ = task("One pod is damaged")[0].splitlines()
+    replace_volume, _ = task("One pod is damaged")[1].splitlines()
     replace(own, chart="./released/1.5.0").install(RELEASED, f"{zones} {one_node}")
     own.wait_until_ready()
     with Workload(own).promises():
