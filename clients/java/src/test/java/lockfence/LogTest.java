@@ -70,10 +70,12 @@ class LogTest extends Scenario {
 
             admin.configSet("min-replicas-to-write", "1");
             Task<HeldLock> waiter = Task.start(() -> locks.acquire("awaited", LONG));
-            eventually(() -> threadOf("still waiting").isPresent());
+            // On a busy machine, an earlier request can time out and cause the same warning for another lock.
+            String warning = "still waiting for lock \"awaited\"";
+            eventually(() -> threadOf(warning).isPresent());
             admin.configSet("min-replicas-to-write", "0");
             waiter.result().close();
-            assertEquals(Optional.of(waiter.thread()), threadOf("still waiting"));
+            assertEquals(Optional.of(waiter.thread()), threadOf(warning));
         }
 
         private static void logsALossBeforeItTellsOfIt(Lockfence locks, Jedis admin) throws Exception {
@@ -119,11 +121,18 @@ class LogTest extends Scenario {
     /** A process of its own, because all tests share the log. With Lettuce, one thread reads the replies of all locks. */
     static final class Holder {
         private static final Logger LOG = Logger.getLogger("lockfence");
+        private static final List<Thread> STALLED = new CopyOnWriteArrayList<>();
 
         public static void main(String[] arguments) throws Exception {
             CompletableFuture<Boolean> flows = new CompletableFuture<>();
             List<String> lines = new CopyOnWriteArrayList<>();
-            LOG.setFilter(entry -> flows.join() && lines.add(entry.getMessage()));
+            LOG.setFilter(entry -> {
+                if (isUnplannedOutage(entry.getMessage())) {
+                    return false;
+                }
+                STALLED.add(Thread.currentThread());
+                return flows.join() && lines.add(entry.getMessage());
+            });
             try (Clients clients = Clients.connect("lettuce", "single", List.of(arguments[0]));
                     Jedis admin = new Jedis(Server.HOST, Integer.parseInt(arguments[0]))) {
                 provokeWarnings(clients.locks(), admin);
@@ -139,11 +148,15 @@ class LogTest extends Scenario {
             System.exit(0);
         }
 
+        /** On a busy machine, a request can time out. That warning would stall the thread that must unblock the log. */
+        private static boolean isUnplannedOutage(String line) {
+            return line.startsWith("still waiting") && !line.contains("NOREPLICAS");
+        }
+
         private static Task<HeldLock> overtakeAWaiterThatLogs(Lockfence locks, Jedis admin) throws Exception {
-            admin.configResetStat();
             admin.configSet("min-replicas-to-write", "1");
             Task<HeldLock> stuck = Task.start(() -> locks.acquire("awaited", LONG));
-            eventually(() -> admin.info("errorstats").contains("NOREPLICAS"));
+            eventually(() -> STALLED.contains(stuck.thread()));
             admin.configSet("min-replicas-to-write", "0");
             locks.acquire("awaited", LONG).close();
             return stuck;
