@@ -48,7 +48,7 @@ def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, work
 
 @on(Single, Quorum, *STAND_INS)
 def test_a_lost_group_keeps_its_other_locks(topology, workers, name):
-    """If a group loses a lock, its other locks stay held until the holder releases the group."""
+    """If a group loses a lock, its other locks are not released until the holder releases the group."""
 
     @at_once(workers, name)
     def _(me, name):
