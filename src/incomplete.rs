@@ -120,7 +120,7 @@ pub(crate) fn after_fork() {
     state::with(|state| state.incomplete.is_in_aof = false);
 }
 
-/// Keeps the marker, the AOF and the replicas up to date. Replicas are told on every run, because one may have just synced.
+/// Keeps the marker, the AOF and the replicas up to date. A primary tells its replicas on every run: one may have just synced.
 pub(crate) fn cron(ctx: Ctx) {
     if !is_on() {
         return;

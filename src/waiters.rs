@@ -29,7 +29,7 @@ impl ReplyData {
     }
 }
 
-/// Queues a request that was not granted. With `WAIT` it blocks the client.
+/// Queues a request that was not granted. With `WAIT` it blocks the client, if the server allows that.
 /// With only `KEEP` it keeps the queue position and replies at once.
 pub(crate) fn enqueue(ctx: Ctx, name: ServerStr<'_>, request: &Acquire<'_>) -> Result<(), Failure> {
     let (now, db) = (clock::now().mono, ctx.db());

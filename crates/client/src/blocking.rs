@@ -70,7 +70,7 @@ struct Linger {
 #[must_use = "the lock is released as soon as this is dropped"]
 pub struct Held {
     held: crate::Held,
-    /// Fields are dropped in this order.
+    /// Declared after `held`, so that the release starts before this waits for it.
     _linger: Linger,
     inner: Arc<Inner>,
 }
@@ -87,7 +87,7 @@ pub struct Fenced {
 #[must_use = "the locks are released as soon as this is dropped"]
 pub struct Group {
     group: crate::Group,
-    /// Fields are dropped in this order.
+    /// Declared after `group`, so that the releases start before this waits for them.
     _linger: Linger,
     inner: Arc<Inner>,
 }
@@ -281,7 +281,7 @@ impl Held {
     pub fn wait_lost(&self, within: Duration) -> Option<Lost> {
         // The timer must be made inside the runtime.
         let lost = self.inner.run(async { tokio::time::timeout(within, self.held.lost()).await.ok() });
-        // The time may have ended during the wait for the log.
+        // `lost` also waits for the loss to be logged, so it can time out although the lock is already lost.
         lost.or_else(|| self.loss())
     }
 

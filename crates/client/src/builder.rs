@@ -16,7 +16,7 @@ use crate::transport::server::Target;
 #[cfg(feature = "tls-no-provider")]
 use crate::transport::tls::files::Paths;
 
-/// Each slice of a wait loses the place in the queue.
+/// Slices must not be too short, because a waiter can lose its queue position after each one.
 const MIN_WAIT_SLICE: Duration = Duration::from_millis(100);
 
 /// Configures a [`Lockfence`] client. Add at least one [node](Self::node), and then call [`Self::build`].
@@ -138,7 +138,7 @@ impl Builder {
     ///
     /// Setting a timeout also turns off two longer defaults:
     /// * A client with one node waits 1.5 s for a reply, or a quarter of the TTL if that is less, to allow for replication.
-    /// * A non-blocking acquire waits up to 7 s for DNS.
+    /// * `try_acquire` and `Options::try_once` wait up to 7 s for DNS. `Options::wait_up_to(Duration::ZERO)` never does.
     #[must_use]
     pub const fn node_timeout(mut self, timeout: Duration) -> Self {
         self.config.node_timeout = Some(timeout);

@@ -27,7 +27,7 @@ pub(crate) fn until(at: Instant) -> Duration {
     Duration::from_micros(at.since_us(mono()))
 }
 
-/// The end of that time from now.
+/// The instant that is `time` from now.
 pub(crate) fn after(time: Duration) -> Instant {
     mono().plus_us(micros(time))
 }

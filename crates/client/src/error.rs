@@ -12,7 +12,7 @@ use crate::quorum;
 /// Longest client name: an owner consists of it, a slash and 32 digits.
 pub(crate) const NAME_BYTES_MAX: usize = limits::OWNER_BYTES_MAX - 33;
 
-/// A [`NodeError`] knows its kind by its words. A field for the kind would break programs that build that struct.
+/// Identifies a slow lookup in the text of a [`NodeError`]. A new field would break applications that construct that struct.
 pub(crate) const SLOW_LOOKUP: &str = "the DNS lookup of its host takes longer than";
 
 /// An error from a lock operation or a fenced command.
@@ -65,7 +65,8 @@ pub enum Error {
     RefusedByNodes(Vec<NodeError>),
     /// A command was sent but not confirmed. It may have run, or may still run.
     ///
-    /// After a [fenced command](crate::Fenced), read the data before you retry, or an `INCRBY` could be applied twice.
+    /// Retry a [fenced command](crate::Fenced) only if it is idempotent. Otherwise, release the lock and acquire it again, so
+    /// that a delayed write is rejected. Then read through the fence, with the new token, to see whether the command ran.
     ///
     /// After `acquire`, do not start the work, but acquire the lock again. Any lease that was granted is released in the
     /// background or expires. On a quorum, `acquire` returns [`Self::NoQuorum`] instead.

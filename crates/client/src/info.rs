@@ -1,4 +1,4 @@
-//! Who holds a lock: one answer from those of all nodes.
+//! Finds out who holds a lock, by combining the replies of all nodes.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const HOLDERS_COMPARED: u64 = 16;
 /// How long a node may take, unless the client has a node timeout.
 const WITHIN: Duration = Duration::from_secs(1);
 
-/// The pauses between the looks at a lock whose state is open double from the first to the longest.
+/// While the holder is uncertain, the nodes are polled with exponential backoff between these bounds.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
@@ -68,7 +68,7 @@ impl Lockfence {
 
 enum Verdict {
     Known(Option<LockInfo>),
-    /// These nodes have failed, and may complete a holder's majority.
+    /// Undecided: a holder may have a majority if these failed nodes are counted.
     Open(Vec<NodeError>),
 }
 
@@ -109,7 +109,7 @@ fn held_by_majority(states: &[&LockState], majority: usize) -> Option<LockInfo> 
     })
 }
 
-/// The highest value that `count` of the values reach.
+/// The `count`-th highest value.
 fn reached_by<T: Ord>(count: usize, values: impl Iterator<Item = T>) -> Option<T> {
     let mut values: Vec<T> = values.collect();
     values.sort_unstable();

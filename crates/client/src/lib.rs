@@ -44,7 +44,7 @@
 //! | `cli` | An alias of `tls`, kept for compatibility. The CLI itself is the crate `lockfence-cli`. |
 #![forbid(unsafe_code)]
 
-// Imports run downwards, through three floors:
+// There are three layers, and each imports only from those below it:
 // - API (`client`, `builder`, `blocking`, `admin`, `lock/`): what programs call; one task for each lock.
 // - Transport (`transport/`): addresses, TLS, pools, Sentinel and cluster, behind `Server`.
 // - Protocol (`quorum/`): what to send, and when a lock is held, lost or released. It has no clock, socket or randomness of
@@ -68,7 +68,7 @@ mod warnings;
 
 pub mod admin;
 pub mod blocking;
-// Public for the simulation and the model check, and because it was released.
+// Public for the simulation and the model check, and for backward compatibility.
 #[doc(hidden)]
 pub mod quorum;
 

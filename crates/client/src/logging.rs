@@ -1,4 +1,4 @@
-//! Gives events to the program's subscriber on a thread of their own.
+//! Delivers log events to the application's `tracing` subscriber on a dedicated thread.
 //!
 //! A subscriber blocks while its output is full. On a thread of the runtime, that would stop renewals and hide a loss.
 //! Only the warnings of `build` are logged directly: that call is the program's own, and is not async.
@@ -23,10 +23,10 @@ const QUEUED_MAX: usize = 16_384;
 const PATIENCE: Duration = Duration::from_millis(250);
 /// No thread of a runtime is blocked for a log that is further behind than this.
 const BLOCKING_PATIENCE: Duration = Duration::from_millis(50);
-/// A thread regains the patience that it has spent after this many times as long, so that many waits cannot add up to a stall.
+/// A thread regains 1 ms of its blocking budget in this many ms, so that many short waits cannot add up to a stall.
 const RECOVERY_FACTOR: u32 = 4;
-/// At DEBUG each lock has an event, so the threads wait this long for the next one. After other events they end at once:
-/// a thread keeps the captured output of the test that started it.
+/// How long the logging threads stay alive after a DEBUG event, since those are frequent. After other events they exit at once,
+/// because a thread keeps writing to the captured output of the test that started it.
 const LINGER: Duration = Duration::from_secs(5);
 
 static QUEUE: Mutex<Queue> = Mutex::new(Queue {
@@ -81,7 +81,7 @@ struct Queue {
     busy_since: Option<Instant>,
     /// [`BLOCKING_PATIENCE`], or less once this process has held a lock with a short TTL.
     blocking_patience: Duration,
-    /// The calls of [`written_up_to`], by their counts. Dropping a sender ends its wait.
+    /// The callers of [`written_up_to`], keyed by the event count that they wait for. Dropping a sender wakes its caller.
     waiters: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
     writer: Thread,
     timer: Thread,
@@ -95,7 +95,7 @@ impl Queue {
 }
 
 struct Thread {
-    /// The id of its process, because the child of a fork lacks the thread.
+    /// The PID of the process in which the thread runs. A forked child must start its own thread.
     runs_in: Option<u32>,
 }
 
@@ -159,8 +159,8 @@ pub(crate) fn is_for_log(event: &tracing::Metadata<'_>) -> bool {
     if tracing_core::LevelFilter::current() == tracing_core::LevelFilter::OFF {
         return log::log_enabled!(target: event.target(), level);
     }
-    // The logger may be the subscriber's bridge. If its filters said no, they would drop this thread's next event instead.
-    // So the rare events go on unasked, for a program with the feature `log-always`.
+    // The logger may be a bridge to the subscriber, whose filters would apply a rejection to this thread's next event. So skip
+    // `log_enabled!`, and pass on INFO and above in case the application uses the `log-always` feature.
     level <= log::max_level().min(log::LevelFilter::Info)
 }
 
@@ -189,7 +189,7 @@ fn log_all() {
     }
 }
 
-/// Returns the waiters for that event.
+/// Counts one more event as logged, and returns the waiters to wake.
 fn count_as_logged() -> Option<Vec<oneshot::Sender<()>>> {
     let queue = &mut *QUEUE.lock();
     queue.logged += 1;
@@ -224,12 +224,12 @@ pub(crate) fn count() -> u64 {
     QUEUE.lock().queued
 }
 
-/// Waits until the queued events are logged, unless the log has stalled. No lease may depend on the caller meanwhile.
+/// Waits until the queued events are logged, unless the log has stalled. Do not call this from a task that renews a lease.
 pub(crate) async fn written() {
     written_up_to(count()).await;
 }
 
-/// The same for the events before an earlier [`count`].
+/// Like `written`, but waits only for the events that were queued when [`count`] was read.
 pub(crate) async fn written_up_to(count: u64) {
     if let Some(told) = join_waiters(count) {
         let _ = told.await;
@@ -271,7 +271,7 @@ fn join_waiters(count: u64) -> Option<oneshot::Receiver<()>> {
     Some(told)
 }
 
-/// A thread keeps the time for all waiters: a lock can be released where no timer of tokio runs.
+/// Wakes all waiters when the log stalls. This is a thread because a lock can be released where no tokio timer is available.
 fn end_waits_at_a_stall() {
     loop {
         let is_idle = |queue: &mut Queue| queue.waiters.is_empty() && queue.writer.runs_in.is_some();

@@ -1,6 +1,6 @@
 //! Warns of a node that keeps failing, and says when it is back.
 //!
-//! Locks outlast one such node, so nothing else tells that the next failure would end them. This sends no request of its own.
+//! A quorum survives one failing node, so the outage could go unnoticed until a second one fails. This module sends no requests.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -54,7 +54,7 @@ impl Outages {
             Some(News::IsBack) => logging::event!(WARN, [node = node.to_owned()], node, "the node is back"),
             None => {}
         }
-        // From this, `lockfence run` learns the end of an outage at its start that was too short for a warning.
+        // `lockfence run` uses this event to detect the end of a startup outage that was too short for a warning.
         if !self.has_served.load(Ordering::Relaxed) && asks_for_lease && shows_lease(reply) {
             self.has_served.store(true, Ordering::Relaxed);
             logging::event!(TRACE, [node = node.to_owned()], node, "the node serves locks");
@@ -89,7 +89,8 @@ impl Outages {
 }
 
 impl Outage {
-    /// A node that refuses locks, as in a quarantine, still answers checks and releases, and keeps a waiter's place.
+    /// Whether `reply` ends the outage. A node that refuses locks, as in a quarantine, still answers other requests, so those
+    /// replies do not count.
     fn ends_with(&self, asks_for_lease: bool, reply: &Reply) -> bool {
         let shows_lease = shows_lease(reply);
         if self.is_refusal { asks_for_lease && shows_lease } else { shows_lease || !self.is_reported }
@@ -122,7 +123,7 @@ mod tests {
         Reply::Failed(Failure::new(kind, text))
     }
 
-    /// The news and their seconds, after these replies at these seconds.
+    /// Feeds in each reply at its time in seconds, and returns what was reported and when.
     fn news<'r>(replies: &[(i64, bool, &'r Reply)]) -> Vec<(i64, News<'r>)> {
         let outages = Outages::default();
         let news = replies.iter().filter_map(|&(at, asks_for_lease, reply)| {

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use crate::logging;
 use crate::mutex::Mutex;
 
-/// Their `tracing` target. The program prints them by it.
+/// The `tracing` target of these warnings. The CLI uses it to select them for printing.
 pub(crate) const TARGET: &str = "lockfence_client::warnings";
 
 /// Further names get no warning: neither memory nor the log may grow without end.
@@ -16,7 +16,7 @@ const NAMES_MAX: usize = 100;
 pub(crate) struct OddNames(Mutex<HashSet<Vec<u8>>>);
 
 impl OddNames {
-    /// Warns once of a name that looks like another, such as one that was read with its line end.
+    /// Warns once about a name with surrounding whitespace or a control character, such as a trailing newline.
     pub(crate) async fn check(&self, name: &[u8]) {
         if is_odd(name) && self.is_new(name) {
             logging::event!(

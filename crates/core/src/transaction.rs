@@ -150,7 +150,7 @@ impl<H> Transaction<'_, H> {
     }
 
     /// Serves the waiters in order while they fit: those with a blocked request get a grant, and the others a reservation.
-    /// Stops after [`limits::GRANTS_AT_ONCE`] owners, leaving the rest to the timer.
+    /// Stops after [`limits::GRANTS_AT_ONCE`] owners, not counting reservations. The timer or the next command continues.
     pub fn serve_queue(&mut self) {
         let now = self.now.mono;
         if now < self.quarantine_ends {

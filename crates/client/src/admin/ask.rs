@@ -18,7 +18,7 @@ const SCAN_COUNT: u64 = 1000;
 
 pub(super) type Fields = BTreeMap<String, String>;
 
-/// The names of all locks that match: at the one server, or at all that a cluster has.
+/// The names of all matching locks on the node's primaries.
 pub(super) async fn names(
     server: &Server,
     pattern: &[u8],
@@ -33,7 +33,7 @@ pub(super) async fn names(
     Ok(names.into_iter().collect())
 }
 
-/// The servers that have keys. A user who may not list those of a cluster gets an error, not a part of the locks.
+/// The node's primaries. Fails if a cluster denies `CLUSTER SLOTS`, because results would otherwise be silently incomplete.
 pub(super) async fn primaries(server: &Server, within: Duration) -> Result<Vec<Arc<Pool>>, NoAnswer> {
     let pools = server.primaries(within).await?;
     if let [only] = pools.as_slice() {

@@ -24,60 +24,62 @@ const SECTIONS: &str = "server memory persistence stats replication lockfence";
 const SETTINGS: &str =
     "*append* databases io-threads replica-* cluster-* repl-ping-replica-period tls-replication lockfence.*";
 
-/// Whether to ask what only a check of the setup needs.
+/// `Full` also inspects shards without slots, and ACL permissions on Redis 7.0.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Depth {
     Quick,
     Full,
 }
 
-/// A server that a node leads to.
+/// The result of inspecting one of a node's primaries or replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Inspected {
     /// `host:port`, or the path of its socket.
     pub address: String,
-    /// Whether it was found as the replica of another one.
+    /// Whether this server was discovered as another server's replica.
     pub replica: bool,
-    /// The address of that other server.
+    /// The address of the server that it replicates, or `None` if it was not discovered as a replica.
     pub replica_of: Option<String>,
-    /// What it says, or why it cannot be asked.
+    /// The server's state and settings, or the reason why it could not be queried.
     pub report: Result<Report, NoAnswer>,
-    /// For the primary of a Sentinel address: what its sentinels know.
+    /// The sentinels' view of this server. `None` unless it is the primary of a Sentinel address.
     pub sentinels: Option<Result<SentinelReport, NoAnswer>>,
-    /// For a primary of a cluster: what its table of nodes says.
+    /// This server's view of its cluster. `None` unless it is a cluster primary.
     pub cluster: Option<Result<ClusterReport, NoAnswer>>,
-    /// For a primary of a cluster: the replicas in that table that are not connected to it, but answer.
+    /// For a cluster primary, the address and report of each replica that is reachable but not connected to the primary.
     pub unconnected: Vec<(String, Report)>,
-    /// Whether its shard of a cluster has no slots. Only [`inspect_fully`](super::Admin::inspect_fully) finds such servers.
+    /// Whether the server's cluster shard owns no slots. Only [`inspect_fully`](super::Admin::inspect_fully) finds such servers.
     pub in_empty_shard: bool,
 }
 
-/// What a server says about itself. A part is an error if the server refuses it.
+/// A server's state and settings. A field holds an error if the server rejected the command that provides it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// Whether it knows the module's commands.
+    /// Whether the lockfence module is loaded.
     pub has_module: bool,
     /// The fields of `INFO server memory persistence stats replication lockfence`, or of `INFO` before Redis 7.
     pub info: Result<BTreeMap<String, String>, NoAnswer>,
-    /// This machine's clock before and after INFO.
+    /// The local time just before and after the `INFO` request, for estimating the server's clock offset.
     pub asked: RangeInclusive<SystemTime>,
-    /// The settings of the AOF, of I/O threads, of replicas, of the cluster and of the module.
+    /// The `CONFIG GET` values for the AOF, databases, I/O threads, replication, the cluster and the module.
     pub settings: Result<BTreeMap<String, String>, NoAnswer>,
     /// Which of `ROLE`, `WAIT`, `REPLCONF` and `CLUSTER` are renamed or disabled.
     pub renamed: Result<Vec<String>, NoAnswer>,
     /// Whether a sentinel is connected to it.
     pub has_sentinel: Result<bool, NoAnswer>,
-    /// Always `None`: a list of the users' rules can stall or crash a server.
+    /// Always `None`, because listing the users' ACL rules can stall or crash a server.
     pub users: Option<Result<Vec<Vec<u8>>, NoAnswer>>,
-    /// Only from [`inspect_fully`](super::Admin::inspect_fully), and only for Redis 7.0 with the module, where categories skip
-    /// its commands. The entries of one user follow each other.
+    /// The module commands that users can run despite a denied ACL category, grouped by user.
+    ///
+    /// Only [`inspect_fully`](super::Admin::inspect_fully) sets this, and only on Redis 7.0 with the module loaded. In that
+    /// version, ACL categories do not cover module commands.
     pub excess_rights: Option<Result<Vec<ExcessRights>, NoAnswer>>,
 }
 
 impl Report {
-    /// `standalone`, `cluster` or `sentinel`. `None` if the server refuses `INFO`.
+    /// Returns `standalone`, `cluster` or `sentinel`, or `None` if the server rejected `INFO`.
     #[must_use]
     pub fn mode(&self) -> Option<&str> {
         let info = self.info.as_ref().ok()?;
@@ -87,7 +89,7 @@ impl Report {
 }
 
 pub(super) async fn all(server: &Server, depth: Depth, within: Duration) -> Result<Vec<Inspected>, NoAnswer> {
-    // The node itself refuses to connect to a server that another node leads to.
+    // Use a new `Server` without the identity check, which would reject a server that two quorum nodes share.
     let server = Server::new(server.target().clone());
     let primaries =
         Vec::from_iter(primaries(&server, within).await?.iter().map(|pool| pool.endpoint().clone()));
@@ -103,14 +105,14 @@ pub(super) async fn all(server: &Server, depth: Depth, within: Duration) -> Resu
     }
     if depth == Depth::Full {
         let empty = with_replicas(&empty_primaries(&primaries, &found), depth, within).await;
-        // For a moment, the table still lists a new replica as a primary.
+        // `CLUSTER NODES` briefly lists a new replica as a primary.
         let empty = empty.into_iter().filter(|server| server.replica || !says_it_is_replica(server));
         found.extend(empty.map(|server| Inspected { in_empty_shard: true, ..server }));
     }
     Ok(found)
 }
 
-/// The primaries without slots, from the first table of nodes.
+/// The primaries without slots, according to the first `CLUSTER NODES` reply.
 fn empty_primaries(primaries: &[Endpoint], found: &[Inspected]) -> Vec<Endpoint> {
     let table = found.iter().find_map(|server| server.cluster.as_ref()?.as_ref().ok());
     let addresses = table.into_iter().flat_map(|table| &table.empty);
@@ -219,7 +221,7 @@ fn replica(primary: &Endpoint, line: &str) -> Option<Endpoint> {
     let (ip, port) = (part("ip=")?, part("port=")?.parse().ok().filter(|port| *port != 0)?);
     let is_loopback = ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     let replica = match primary.addr() {
-        // It runs beside the primary, unless that address would be the primary's own.
+        // A loopback address means the primary's host, unless the port is also the primary's.
         ConnectionAddr::Tcp(host, own) | ConnectionAddr::TcpTls { host, port: own, .. }
             if is_loopback && port != *own =>
         {

@@ -1,4 +1,4 @@
-//! `LOCK.LOG`: fenced writes, expired leases and breaks.
+//! Reads and resets `LOCK.LOG`, which records rejected stale writes, expired leases and broken locks.
 
 use std::cmp::Reverse;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,13 +11,13 @@ use crate::transport::request::Request;
 use crate::transport::server::Server;
 use crate::transport::wire::{bytes, field, not_understood, number};
 
-/// An event in a server's log, with its repeats.
+/// An entry in a server's `LOCK.LOG`. Repeats of an event share one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogEntry {
-    /// `fenced`, `expired` or `broken`.
+    /// The kind of event: `fenced` (a token was rejected), `expired` or `broken`.
     pub event: String,
-    /// How often it happened.
+    /// The number of times that the event occurred.
     pub count: u64,
     /// When it first happened, by the server's clock.
     pub first: SystemTime,
@@ -25,15 +25,15 @@ pub struct LogEntry {
     pub last: SystemTime,
     /// The lock's database.
     pub db: u64,
-    /// The name of the lock or fence. The server cuts long names.
+    /// The name of the lock or fence. The server truncates long names.
     pub lock: Vec<u8>,
     /// The token that was rejected, or whose lease ended.
     pub token: u64,
     /// The name of the token's holder, if the server knows it.
     pub holder: Option<String>,
-    /// The address of the client that wrote, or broke the lock.
+    /// The address of the client that sent the rejected command or broke the lock, if any.
     pub client: Option<String>,
-    /// That client's user.
+    /// The ACL user of the client that sent the rejected command or broke the lock, if any.
     pub user: Option<String>,
 }
 

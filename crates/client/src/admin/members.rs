@@ -15,19 +15,19 @@ use crate::transport::wire::{bytes, field};
 /// With `extended-redis-compatibility`, every Valkey answers `HELLO` as this version of Redis.
 const FORKED_VERSION: &[u8] = b"7.2.4";
 
-/// A replica in the list of a sentinel or a cluster.
+/// A replica as listed by a sentinel or by `CLUSTER NODES`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Listed {
-    /// `host:port`, as it is listed.
+    /// The replica's `host:port`, or its node ID if the cluster has no address for it.
     pub address: String,
-    /// Whether it is marked as down.
+    /// Whether the replica is flagged as down.
     pub is_down: bool,
-    /// Whether the server that lists it has no connection to it. That comes before the mark, but also when it is new.
+    /// Whether the listing server has no connection to the replica. The replica may be new, or down but not yet flagged.
     pub is_unreached: bool,
 }
 
-/// What the sentinels know about a primary. They also remember replicas and sentinels that are down.
+/// The sentinels' view of a primary, including replicas and sentinels that are down.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SentinelReport {
@@ -35,19 +35,19 @@ pub struct SentinelReport {
     pub master_name: String,
     /// The `host:port` of each sentinel.
     pub addresses: Vec<String>,
-    /// How many replicas the primary has.
+    /// The number of replicas that the first responding sentinel lists, including those that are down.
     pub replicas: usize,
     /// The address of each sentinel that has answered, and the replicas that it lists.
     pub lists: Vec<(String, Vec<Listed>)>,
-    /// The sentinels that do not answer, and that another sentinel has lost too.
+    /// The addresses of sentinels that did not reply, and that another sentinel also reports as down or disconnected.
     pub down: Vec<String>,
     /// The address of each sentinel, and how many sentinels must agree before it begins a failover.
     pub quorums: Vec<(String, Result<u32, NoAnswer>)>,
-    /// The address of each sentinel that has answered, and what it says about itself.
+    /// The address, settings and version of each sentinel that replied.
     pub details: Vec<(String, SentinelDetails)>,
 }
 
-/// What a sentinel says about itself.
+/// A sentinel's settings and version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SentinelDetails {
@@ -59,7 +59,7 @@ pub struct SentinelDetails {
     pub valkey_version: Result<Option<String>, NoAnswer>,
 }
 
-/// What a primary's table of nodes says.
+/// A primary's view of its cluster, from `CLUSTER NODES`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterReport {
@@ -67,13 +67,13 @@ pub struct ClusterReport {
     pub replicas: Vec<Listed>,
     /// The primaries that are down. A primary that was replaced stays in this list until it returns as a replica.
     pub down: Vec<String>,
-    /// How many primaries have slots. Only those vote.
+    /// The number of primaries that own slots. Only these vote in a failover.
     pub voters: usize,
     /// The primaries that have no slots, and are not down.
     pub(super) empty: Vec<String>,
 }
 
-/// A sentinel lists only the others. So its own address, as the servers' network sees it, comes from a second one.
+/// Queries all sentinels. A sentinel does not list itself, so the first one's announced address comes from the others' lists.
 pub(super) async fn of_sentinels(
     named: &[Endpoint],
     primary: &str,
@@ -187,7 +187,7 @@ fn address(entry: &Fields) -> String {
     format!("{host}:{port}")
 }
 
-/// A sentinel takes a backup tool for a replica with port 0, and never forgets it.
+/// A sentinel mistakes a backup tool for a replica with port 0, and never forgets it.
 fn is_backup(entry: &Fields) -> bool {
     entry.get("port").is_some_and(|port| port == "0")
 }

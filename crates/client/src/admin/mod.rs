@@ -14,8 +14,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Each node answers for itself, and its answer may be outdated when it arrives. On a quorum, a client holds the lock if it
-//! has a majority of the nodes.
+//! Requests return one result per node, which may already be out of date. On a quorum, a client holds a lock only if it has a
+//! lease on a majority of the nodes.
 
 mod ask;
 mod inspect;
@@ -49,24 +49,26 @@ const WITHIN: Duration = Duration::from_secs(5);
 /// How many locks a node is asked about at once.
 const AT_ONCE: usize = 256;
 
-/// Lists and breaks locks on all nodes of a client. Cheap to clone.
+/// A handle for inspecting and breaking locks on all of a client's nodes. It is cheap to clone.
+///
+/// Requests go to all nodes concurrently, and return one `AtNode` per node. If a node fails, its `answer` holds the error.
 #[derive(Clone, Debug)]
 pub struct Admin {
     client: Lockfence,
     within: Duration,
 }
 
-/// What one node answered.
+/// One node's result for an administrative request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AtNode<T> {
     /// The node's name: its address, without secrets.
     pub node: String,
-    /// Its answer, or why there is none.
+    /// The node's reply, or the reason why the request failed there.
     pub answer: Result<T, NoAnswer>,
 }
 
 impl Lockfence {
-    /// Lists and breaks locks on all nodes of this client.
+    /// Returns a handle for inspecting and breaking locks on this client's nodes.
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin { client: self.clone(), within: WITHIN }
@@ -74,28 +76,30 @@ impl Lockfence {
 }
 
 impl Admin {
-    /// How long a node may take for each answer: 5 s by default. All nodes are asked at once. After a timeout, a node gets no
-    /// further requests.
+    /// Sets the timeout for each reply from a node. The default is 5 s.
+    ///
+    /// A call can make several requests to each node, so it can take longer than this. It gives up on a node that times out.
     #[must_use]
     pub fn within(self, within: Duration) -> Self {
         Self { within, ..self }
     }
 
-    /// The nodes' names, in the order in which they were configured.
+    /// Returns the nodes' names, in the order in which they were configured.
     #[must_use]
     pub fn nodes(&self) -> Vec<String> {
         self.client.0.servers.iter().map(|node| node.name().to_owned()).collect()
     }
 
-    /// How many nodes are a majority.
+    /// Returns the number of nodes that form a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
         (self.client.0.servers.len() / 2).saturating_add(1)
     }
 
-    /// All locks whose name matches `pattern` (as in SCAN: `*`, `?`, `[…]`) at each node, sorted by name, with at most `count`
-    /// holders and waiters each (0: all). Includes free locks that the node still remembers, and leaves out those that the
-    /// user may not read.
+    /// Lists each node's locks whose names match the glob `pattern`, as in `SCAN`, sorted by name.
+    ///
+    /// `count` limits the holders and waiters listed per lock, and 0 means no limit. The result includes free locks that the node
+    /// still remembers, and omits locks that the ACL user cannot read.
     pub async fn list(&self, pattern: impl AsRef<[u8]>, count: u64) -> Vec<AtNode<Vec<LockState>>> {
         let (pattern, within) = (pattern.as_ref(), self.within);
         let list = |node| async move {
@@ -115,15 +119,16 @@ impl Admin {
         self.at_all(list).await
     }
 
-    /// One lock at each node, with at most `count` holders and waiters (0: all). `None` if the node does not know it: it is
-    /// free there.
+    /// Returns the state of `lock` on each node. `None` means that the node has no record of the lock, so it is free there.
+    ///
+    /// `count` limits the holders and waiters listed, and 0 means no limit.
     pub async fn look(&self, lock: impl AsRef<[u8]>, count: u64) -> Vec<AtNode<Option<LockState>>> {
         self.client.0.odd_names.check(lock.as_ref()).await;
         let lock = lock.as_ref();
         self.at_all(|node| self.look_at(node, lock, count)).await
     }
 
-    /// Repeats a look at the nodes that have answered it. The others keep their failures, and cost no further timeout.
+    /// Refreshes `seen` for the nodes that replied. Failed nodes are skipped, to avoid another timeout.
     pub(crate) async fn look_again(&self, lock: &[u8], count: u64, seen: &mut [AtNode<Option<LockState>>]) {
         let answered = self.client.0.servers.iter().zip(seen).filter(|(_, at)| at.answer.is_ok());
         let looks =
@@ -135,15 +140,18 @@ impl Admin {
         states(node, &[lock.to_vec()], count, self.within).await.pop().unwrap_or(Ok(None))
     }
 
-    /// Takes the lock away from its holders at each node, and returns how many there were. Their tokens are stale at once, they
-    /// learn of it within about a second, and the next in the queue gets the lock. On a quorum a holder has lost the lock when
-    /// a majority of the nodes has carried this out.
+    /// Forcibly releases `lock` on each node, and returns the number of holders removed there.
+    ///
+    /// Their tokens become stale on that node at once, and the next waiter gets the lock. Holders notice within about a second.
+    /// On a quorum, the lock is broken once this succeeds on a majority of the nodes.
     pub async fn break_lock(&self, lock: impl AsRef<[u8]>) -> Vec<AtNode<u64>> {
         self.send_breaks(lock.as_ref(), |_| Ok(Some(Break::default()))).await
     }
 
-    /// As [`Admin::break_lock`], but only for the holders that an [`Admin::look`] has seen: a client that got the lock since then
-    /// keeps it. A node that did not know the lock then, or did not answer, is left alone.
+    /// Works like [`Admin::break_lock`], but spares holders that acquired the lock after [`Admin::look`] returned `seen`.
+    ///
+    /// Nothing is sent to a node that had no record of the lock in `seen`, which reports 0, or that failed, which reports its
+    /// error.
     pub async fn break_seen(
         &self,
         lock: impl AsRef<[u8]>,
@@ -152,24 +160,28 @@ impl Admin {
         self.send_breaks(lock.as_ref(), |node| up_to(node, seen)).await
     }
 
-    /// The last `count` fenced writes, expired leases and breaks at each node, of all databases, the newest first.
+    /// Returns up to `count` entries of each node's `LOCK.LOG`, newest first.
+    ///
+    /// The log records rejected tokens, expired leases and broken locks in all databases.
     pub async fn log(&self, count: usize) -> Vec<AtNode<Vec<LogEntry>>> {
         self.at_all(|node| log::read(node, count, self.within)).await
     }
 
-    /// Empties the log at each node.
+    /// Clears `LOCK.LOG` on each node.
     pub async fn reset_log(&self) -> Vec<AtNode<()>> {
         self.at_all(|node| log::reset(node, self.within)).await
     }
 
-    /// The state and settings of each node's primaries, and of the replicas that are connected to them. Replicas are asked
-    /// with the node's login.
+    /// Returns the state and settings of each node's primaries and their connected replicas.
+    ///
+    /// The client connects to the replicas with the node's credentials.
     pub async fn inspect(&self) -> Vec<AtNode<Vec<Inspected>>> {
         self.at_all(|node| inspect::all(node, Depth::Quick, self.within)).await
     }
 
-    /// As [`Admin::inspect`], but also asks a cluster's shards without slots, and finds [`Report::excess_rights`] with several
-    /// requests for each user.
+    /// Works like [`Admin::inspect`], but also covers cluster shards without slots and fills in [`Report::excess_rights`].
+    ///
+    /// On Redis 7.0, this sends several requests for each ACL user.
     pub async fn inspect_fully(&self) -> Vec<AtNode<Vec<Inspected>>> {
         self.at_all(|node| inspect::all(node, Depth::Full, self.within)).await
     }

@@ -1,4 +1,4 @@
-//! Users of Redis 7.0 who have more rights than their rules say: there, categories skip the commands of modules.
+//! Finds users with unintended permissions on Redis 7.0, where ACL categories do not cover module commands.
 //!
 //! This never asks for a user's rules. Redis 7.0 needs milliseconds to describe each user, and can crash in doing so.
 
@@ -16,27 +16,27 @@ use crate::transport::wire::bytes;
 /// How many users a server is asked about at once. It serves its other clients in between.
 const AT_ONCE: usize = 64;
 
-/// A user who lacks an ACL category, but has commands of the module that belong to it.
+/// A user who is denied an ACL category, but can still run module commands that belong to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ExcessRights {
-    /// The user's name. The user may be off, or have no keys.
+    /// The user's name. The user may be disabled, or have no key permissions.
     pub user: Vec<u8>,
-    /// `@write` or `@admin`.
+    /// The denied category: `@write` or `@admin`.
     pub category: &'static str,
-    /// The names of those commands.
+    /// The module commands in that category that the user can still run.
     pub commands: Vec<&'static str>,
 }
 
-/// A category that an operator may have taken from a user with `+@all`. `ACL DRYRUN` needs each command with its arguments.
+/// A category that may have been revoked from a user with `+@all`. Commands include arguments, which `ACL DRYRUN` requires.
 struct Category {
     name: &'static str,
-    /// Users get parts of a category back. So it counts as taken if most of these commands are, which are rare and have little
-    /// else in common.
+    /// Rare, unrelated commands in the category. It counts as revoked if most are denied, since a few may have been granted
+    /// again.
     samples: &'static [&'static str],
     /// The module's commands in it that a client can use.
     usable: &'static [&'static str],
-    /// No client needs this one, so an operator who has taken it has chosen the user's commands.
+    /// An internal command that no client needs. If it is denied, the operator has already restricted the module's commands.
     marker: &'static str,
     /// The module's other internal commands in it.
     internal: &'static [&'static str],
@@ -91,7 +91,7 @@ const CATEGORIES: [Category; 2] = [
     },
 ];
 
-/// How far a user gets with a command.
+/// The result of `ACL DRYRUN`, ordered from least to most access.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Access {
     CommandRefused,
@@ -99,10 +99,10 @@ enum Access {
     Allowed,
 }
 
-/// The entries of one user follow each other.
+/// Returns the excess permissions of all users, grouped by user.
 pub(super) async fn excess(pool: &Pool, within: Duration) -> Result<Vec<ExcessRights>, NoAnswer> {
     let names: Vec<Vec<u8>> = ask(pool, "ACL USERS", within).await??;
-    // Without the permission, the server logs one refusal, and not one for each user.
+    // Probe once first, so that a missing `ACL DRYRUN` permission logs one denial instead of one per user.
     User { name: b"default", pool, within }.access("ping").await?;
     let mut found = Vec::new();
     for names in names.chunks(AT_ONCE) {
@@ -135,7 +135,7 @@ impl User<'_> {
         Ok(Some(ExcessRights { user: self.name.to_vec(), category: category.name, commands }))
     }
 
-    /// A selector may give the category back for a few keys. Then the samples still get less far than the marker.
+    /// Whether most samples have less access than the marker. That holds even if a selector grants the category for a few keys.
     async fn lacks_all_but_modules(self, category: &Category) -> Result<bool, NoAnswer> {
         let marker = self.access(category.marker).await?;
         let Some(marker) = marker.filter(|access| *access > Access::CommandRefused) else { return Ok(false) };

@@ -7,14 +7,16 @@ use lockfence_core::ids::Mode;
 use crate::owner::Owner;
 use crate::quorum::Failure;
 
-/// Why a node gave no valid answer.
+/// The reason why an administrative request failed on one node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{cause}")]
 pub struct NoAnswer {
     /// The reason, in one line.
     pub cause: String,
-    /// Whether trying again does not help: the user has no permission or cannot log in, the key is not a lock, the server
-    /// does not have the module … Otherwise the node is down, cut off or starting.
+    /// Whether the failure is permanent, so that retrying will not help.
+    ///
+    /// Permanent causes include failed authentication, a missing ACL permission, a key that is not a lock and a missing module. A
+    /// node that is down, unreachable or starting gives `false`.
     pub lasting: bool,
 }
 
@@ -30,51 +32,51 @@ impl From<Failure> for NoAnswer {
     }
 }
 
-/// A lock as one node knows it.
+/// A snapshot of a lock on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockState {
     /// The lock's name.
     pub name: Vec<u8>,
-    /// In which mode it is held; `None` while it is free.
+    /// The mode in which the lock is held, or `None` if it is free.
     pub mode: Option<Mode>,
     /// The highest token that this node has issued for the lock.
     pub counter: u64,
-    /// How often this node has granted the lock.
+    /// The number of times that this node has granted the lock.
     pub grants: u64,
-    /// How many hold it; 0 while it is free.
+    /// The number of holders, which is 0 if the lock is free.
     pub holders: u64,
-    /// How many wait.
+    /// The number of waiters in this node's queue.
     pub waiters: u64,
-    /// The holders, in the order of their grants, as many as were asked for.
+    /// The holders in the order of their grants, limited to the requested `count`.
     pub holder_list: Vec<Holder>,
-    /// The waiters, in the order in which they will be served, as many as were asked for.
+    /// The waiters in queue order, limited to the requested `count`.
     pub waiter_list: Vec<Waiter>,
 }
 
 /// A holder of a lock at one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// Its owner name. Anyone who knows it can release the lock.
+    /// The holder's owner string. Anyone who knows it can release the lock.
     pub owner: Owner,
-    /// Its token at this node. On a quorum a node may have issued another one than the lock's.
+    /// The fencing token on this node. On a quorum, it can differ from the token that the holder uses.
     pub token: u64,
-    /// How long its lease runs if it is not renewed.
+    /// The time until the lease expires, unless it is renewed.
     pub left: Duration,
-    /// For how long it has held it.
+    /// The time since the lock was granted to this holder.
     pub held: Duration,
 }
 
 /// A client that waits for a lock at one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiter {
-    /// Its owner name.
+    /// The waiter's owner string.
     pub owner: Owner,
-    /// In which mode it wants the lock: `exclusive`, `shared` or `limit`.
+    /// The requested mode: `exclusive`, `shared` or `limit`.
     pub mode: String,
-    /// For how long it has waited.
+    /// The time spent waiting so far.
     pub waited: Duration,
-    /// After how long it gives up; `None`: never.
+    /// The time until the wait times out, or `None` if it has no timeout.
     pub left: Option<Duration>,
-    /// The number of its connection, as in CLIENT LIST.
+    /// The ID of the waiter's connection, as shown by `CLIENT LIST`.
     pub client_id: u64,
 }

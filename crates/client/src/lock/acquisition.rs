@@ -13,7 +13,7 @@ use crate::quorum::{Contention, Failure, FailureKind, Loss, NodeId, Outcome, Per
 use crate::transport::server::Server;
 use crate::transport::wire::{LockRequest, Owners};
 
-/// With `lockfence.replica-wait-ms`, a server holds a reply for up to a second. A distant one needs a round trip more.
+/// With `lockfence.replica-wait-ms`, a reply waits up to a second for the replicas. The rest allows for network latency.
 const HELD_FOR: Duration = Duration::from_millis(1_500);
 
 /// What a lock's task and its handle share.
@@ -22,7 +22,7 @@ pub(crate) struct Acquisition {
     pub(super) request: LockRequest,
     pub(super) options: Options,
     pub(super) settings: Settings,
-    /// All nodes, in the lock's order.
+    /// All nodes, in the order in which this lock's waiters prefer to queue at them.
     pub(super) order: Vec<NodeId>,
     /// How long an answer may take, if that is longer than the node timeout.
     pub(super) held_for: Duration,
@@ -44,7 +44,7 @@ impl Acquisition {
         options.check(nodes.len())?;
         let ttl = options.ttl.unwrap_or(config.ttl);
         let mut settings = Settings { mode: options.mode, ..Settings::new(nodes.len(), micros(ttl) / 1000) };
-        // The lease may be shorter than the client's own, and renewals must keep up with it.
+        // This lock's TTL may be shorter than the client's default, so cap the timeout to leave time for renewals.
         settings.node_timeout_us =
             config.node_timeout.map_or(settings.node_timeout_us, micros).min(micros(ttl) / 4);
         let awaits_replicas = config.node_timeout.is_none() && nodes.len() == 1;
@@ -60,8 +60,8 @@ impl Acquisition {
         }))
     }
 
-    /// Awaits a result of the lock's task. If this future is dropped, the lock counts as ending: the task may have a lease
-    /// to release.
+    /// Awaits a result from the lock's task. If this future is dropped, it registers a pending release, because the task may
+    /// already have a lease.
     pub(super) async fn ending_if_dropped<T>(&self, result: impl Future<Output = T>) -> T {
         let mut abandoned = Abandoned(Some(self));
         let result = result.await;
@@ -95,7 +95,7 @@ impl Acquisition {
         }
     }
 
-    /// The only node failed.
+    /// Converts a failure into the error for a client with a single node.
     pub(super) fn failed(&self, failure: &Failure) -> Error {
         match failure.kind {
             FailureKind::Unknown => Error::Indeterminate(failure.text.clone()),

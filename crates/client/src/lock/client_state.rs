@@ -69,7 +69,7 @@ pub(crate) struct ClientState {
     pub(crate) config: Config,
     /// The highest token of any grant.
     pub(crate) seen: AtomicU64,
-    /// Each task that still holds or releases something has a receiver of it.
+    /// Each task that acquires, holds or releases a lock keeps a receiver. `settled` waits until none is left.
     pub(crate) busy: watch::Sender<()>,
     /// How many locks are held.
     pub(super) held: AtomicU64,
@@ -124,7 +124,7 @@ impl ClientState {
         *counter(&mut self.stats.lock()) += 1;
     }
 
-    /// Lets one more release go on through an outage, unless too many do.
+    /// Returns a permit to keep retrying a release, or `None` if too many are being retried.
     pub(super) fn permit_to_retry(&self, is_majority_free: bool) -> Option<SemaphorePermit<'_>> {
         let retries = if is_majority_free { &self.minority_retries } else { &self.retries };
         retries.try_acquire().ok()

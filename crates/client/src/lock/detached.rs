@@ -21,7 +21,7 @@ pub(crate) struct Detached {
     pub(crate) ttl: Duration,
     pub(crate) mode: Mode,
     pub(crate) nodes: usize,
-    /// What is left of it.
+    /// The remainder of the minimum hold time.
     pub(crate) hold_at_least: Duration,
 }
 

@@ -45,7 +45,7 @@ impl Durability {
         replicas.into_iter().chain(disk)
     }
 
-    /// The reply to `extend`, from the answer to it and its waits. An error if too few acknowledge it.
+    /// Parses the replies to `extend` and its `WAIT` or `WAITAOF`. Fails if the required acknowledgements are missing.
     pub(super) fn reply(self, extend: Command, answer: Answer) -> Result<Reply, Error> {
         let Ok(Value::Array(answers)) = answer else { return Ok(wire::reply(extend, answer)) };
         let mut answers = answers.into_iter();
@@ -70,10 +70,10 @@ impl Durability {
     }
 }
 
-/// The server cannot do that: it is too old, has no append-only file, or does not allow this user.
+/// The failure for a rejected `WAIT` or `WAITAOF`: the server is too old, has no AOF, or denies the command to this user.
 fn cannot(what: &str, answer: Value) -> Failure {
     let why = match answer {
-        // Not for good: the server became a replica meanwhile.
+        // This failure is temporary: the server became a replica during the wait.
         Value::ServerError(error) if error.code() == "UNBLOCKED" => return wire::failure(&error),
         Value::ServerError(error) => wire::line(&error),
         other => wire::not_understood(&other).text,

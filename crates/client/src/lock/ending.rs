@@ -1,6 +1,7 @@
 //! Locks that the program has dropped, and whose release has no answer yet.
 //!
-//! Dropping a handle or a future only tells the lock's task. A try that follows at once must not lose to that lease.
+//! Dropping a guard or future only notifies the lock's task. A non-blocking acquire that follows must wait for the release, or it
+//! would find the lock taken by this client's old lease.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use crate::mutex::Mutex;
 /// For each lock, channels that close when its releases have ended.
 type ByLock = HashMap<Vec<u8>, Vec<watch::Receiver<()>>>;
 
-/// The endings of one client.
+/// The pending releases of one client.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Endings(Arc<Mutex<ByLock>>);
 

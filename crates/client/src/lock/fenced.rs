@@ -21,7 +21,7 @@ use crate::transport::wire::{empty_command, line};
 #[derive(Clone, Debug)]
 pub struct Fenced {
     pub(super) guard: Guard,
-    /// Whether single commands need the script, too: there are several fences, or the module does not know this one.
+    /// Whether even single commands use the Lua script: there are several fences, or the module cannot be used for this one.
     needs_script: bool,
 }
 
@@ -46,7 +46,7 @@ impl Fenced {
                     guard.data.lacks_module.store(true, Ordering::Relaxed);
                 }
                 Ok(Value::ServerError(error)) if error.code() == "NOPERM" => forbidden = Some(line(&error)),
-                // The fence may be older than the server's module.
+                // The script may have created this fence before the module was loaded, so fall back to the script.
                 Ok(Value::ServerError(error)) if error.code() == "WRONGTYPE" => {}
                 // The error for an unknown command quotes the key, and redis-rs reads only errors in UTF-8.
                 Err(failure) if failure.kind == FailureKind::NotUnderstood => guard.detect_proxy().await?,
@@ -67,7 +67,8 @@ impl Fenced {
     /// # Errors
     /// * [`Error::Fenced`] if the token is stale, or [`Error::Lost`] if a group has lost a lock. Nothing was written.
     /// * [`Error::Refused`] if the server is unreachable or rejects the command. Nothing was written.
-    /// * [`Error::Indeterminate`] if the write was not confirmed. It may or may not have run, so read before you retry.
+    /// * [`Error::Indeterminate`] if the write may or may not have run. You can retry an idempotent command such as `SET`. For
+    ///   others, release and reacquire the lock, and then read through the fence with the new token to see whether it ran.
     pub async fn write(&self, key: impl ToRedisArgs, value: impl ToRedisArgs) -> Result<(), Error> {
         if self.needs_script {
             return self.call(redis::cmd("SET").arg(key).arg(value)).await.map(drop);

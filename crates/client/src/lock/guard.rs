@@ -1,4 +1,5 @@
-//! Tokens and their server, and the calls of the script that all libraries share: see docs/internals/libraries.md.
+//! Sends commands under fencing tokens, directly or through the Lua script that all libraries share
+//! (docs/internals/libraries.md).
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -29,7 +30,7 @@ pub(super) enum Check {
     Advance {
         expiry: Option<Duration>,
     },
-    /// Runs no command, and returns their keys.
+    /// Returns the keys of the commands without running them.
     Keys,
     /// Refuses if the data key is on another shard than the fences.
     Find,
@@ -80,7 +81,7 @@ impl Guard {
         if matches!(self.check, Check::Fences) && !commands.is_empty() && !self.data.server.is_cluster() {
             if self.data.is_proxy.get() != Some(&true) {
                 let answer = self.eval(Call { data_keys: &second_words(commands), ..call }).await?;
-                // Otherwise nothing has run, and a second word may be no key.
+                // These errors mean that nothing ran, perhaps because a guessed key was wrong. Retry below without guessing.
                 if !is_refused_with(&answer, &["NOPERM", "CROSSSLOT"]) {
                     return self.replies(answer);
                 }
@@ -90,7 +91,7 @@ impl Guard {
         self.replies(self.eval(call).await?)
     }
 
-    /// Finds out, once, whether the server is a proxy: that cannot route a script without keys.
+    /// Detects, once, whether the server is a proxy. A proxy rejects a script without keys, because it cannot route it.
     pub(super) async fn detect_proxy(&self) -> Result<(), Error> {
         if self.data.is_proxy.get().is_some() || self.data.server.is_cluster() {
             return Ok(());
@@ -104,7 +105,7 @@ impl Guard {
 
     /// An error unless all keys of `commands` are on the shard of the fences.
     async fn check_shards(&self, commands: &[Cmd]) -> Result<(), Error> {
-        // These calls change no data, so they leave nothing in doubt.
+        // These calls change no data, so a failure is never `Indeterminate`.
         let replies = |answer: Answer| match answer {
             Err(failure) => Err(self.data.not_carried_out(&failure)),
             answer => self.replies(answer),
@@ -177,7 +178,7 @@ fn is_refused_with(answer: &Answer, codes: &[&str]) -> bool {
     matches!(answer, Ok(Value::ServerError(error)) if codes.contains(&error.code()))
 }
 
-/// The second word of each command, once each. It is nearly always its key.
+/// Guesses the commands' keys: the first argument of each, without duplicates.
 fn second_words(commands: &[Cmd]) -> Vec<&[u8]> {
     let words = commands.iter().filter_map(|command| match command.args_iter().nth(1)? {
         Arg::Simple(word) => Some(word),

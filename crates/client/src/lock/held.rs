@@ -38,12 +38,12 @@ pub struct Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        // The borrow keeps the task from ending the lease, and so from releasing it, in between.
+        // While this borrow is held, the renewal task cannot mark the lease as ended and start its own release.
         let lost = self.lease.lost.borrow();
         match (&*lost, self.lease.releases_on.get()) {
             (None, _) => release::even_at_exit(&self.acquisition, self.owner, self.lease.stays_until()),
             (Some(lost), Some(runtime)) => {
-                // After other losses the nodes may be silent, and a program that must stop cannot wait for them.
+                // Only a broken lock may delay the exit for its release. After other losses, the nodes may be unresponsive.
                 if matches!(lost, Lost::Broken(_)) {
                     release::even_at_exit(&self.acquisition, self.owner, None);
                 }
@@ -142,7 +142,7 @@ impl Held {
         self.lease.lost.borrow().clone()
     }
 
-    /// Starts the time of `hold_at_least`, when the program gets the lock.
+    /// Starts the `hold_at_least` period. Called when the lock is returned to the application.
     pub(crate) fn hand_over(self) -> Self {
         self.lease.stays_until.get_or_init(|| clock::after(self.acquisition.options.hold_at_least));
         self
@@ -193,15 +193,16 @@ impl Held {
 
     /// Releases the lock, and returns whether it was still held. On a quorum, this waits for a majority of the nodes.
     ///
-    /// Returns [`Released::Unconfirmed`] if too few nodes reply, or if the runtime that acquired the lock has shut down.
+    /// Returns `Released::NotHeld` if the lock was already lost or its lease has expired. Otherwise, returns
+    /// [`Released::Unconfirmed`] if too few nodes confirm the release, or if the runtime that acquired the lock has shut down.
     pub async fn release(self) -> Released {
         let released = self.release_at(self.lease.stays_until()).await;
-        // The program may end its log next.
+        // Flush the log, because the application may shut down its logging next.
         crate::logging::written().await;
         released
     }
 
-    /// Releases the lock after work that has ended. An error unless it was held all the time.
+    /// Releases the lock, and returns an error if it was lost during the work.
     pub(crate) async fn release_after_work(self) -> Result<(), Error> {
         let loss = self.lease.why_not_held();
         match (loss, self.release().await) {
@@ -275,7 +276,7 @@ impl Held {
         let DataServer { state, expiry } = data.into();
         check_time("the fence's expiry", expiry, MAX_TIME)?;
         let guard = self.guard(state?, Check::Fences, fence.into());
-        // The fence may have expired, and a successor's higher token with it. That can also happen during the request.
+        // An expired fence has forgotten any higher token and would accept a stale one, so check the lease before and after.
         self.lease.ensure_held()?;
         let fenced = Fenced::advance(guard, expiry).await?;
         self.lease.ensure_held()?;

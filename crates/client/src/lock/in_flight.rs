@@ -46,7 +46,7 @@ impl InFlight {
                     (id, acquisition.noted(node, None, reply))
                 }));
             }
-            // This closes its connection.
+            // Dropping the waiting request closes its connection.
             Action::Effect(Effect::Abandon(_)) => self.wait.clear(),
             Action::Effect(Effect::Release { owner, nodes }) => {
                 release::start(&acquisition, owner, &nodes, None, None)

@@ -11,7 +11,7 @@ use crate::quorum::{Failure, Hints, NodeId};
 /// After this long, a node whose module lacked a feature may have been upgraded.
 const LACKS_MS: u64 = 60_000;
 
-/// For how many locks hints are kept. Then they start over, which costs each lock one round.
+/// The most locks for which hints are kept. At this limit all hints are cleared, which costs each lock one extra round trip.
 const HINTED_LOCKS_MAX: usize = 1_024;
 
 /// The options that older modules refuse.

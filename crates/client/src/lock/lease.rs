@@ -15,7 +15,7 @@ use crate::quorum::Released;
 
 /// What the program asks of the task.
 pub(super) enum Order {
-    /// Release, but leave the lease until that time.
+    /// Release the lock now or, if a time is given, set the lease to expire then.
     Release(Option<Instant>, oneshot::Sender<Released>),
     Extend(oneshot::Sender<Result<(), Error>>),
     /// Stop without a release.
@@ -26,12 +26,12 @@ pub(super) enum Order {
 pub(super) struct Lease {
     /// Until when the lock is held, on this machine's own clock; 0 while it is not held.
     valid_until_us: AtomicI64,
-    /// The reason if the lease runs out now. The program may notice that before the task does.
+    /// The loss to report if the lease expires now. The application may notice the expiry before the task does.
     expiry: Mutex<Option<Lost>>,
     pub(super) lost: watch::Sender<Option<Lost>>,
-    /// Set before a loss: the count of the log's events, including the one about that loss.
+    /// The log's event count just after the loss event was queued. Set before `lost`, so that callers can wait for that event.
     pub(super) logged_at: OnceLock<u64>,
-    /// A release leaves the lease until then. Set only when the program has the lock: before that, no work was done.
+    /// The end of `hold_at_least`. Unset until the application gets the lock, because no work can have started before then.
     pub(super) stays_until: OnceLock<Instant>,
     /// Set before a loss that leaves leases behind. The program's handle releases them on this runtime.
     pub(super) releases_on: OnceLock<Handle>,
@@ -46,7 +46,7 @@ impl Lease {
         *self.expiry.lock() = why;
     }
 
-    /// The first reason stays.
+    /// Marks the lease as ended. Only the first call's reason is kept.
     pub(super) fn end(&self, why: Lost) {
         self.lost.send_modify(|lost| {
             self.set_valid_until(None);

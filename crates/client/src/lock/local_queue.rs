@@ -75,12 +75,14 @@ impl Drop for Waiter<'_> {
         if behind.remove(&self.arrival).is_some() {
             return;
         }
-        // A caller that cancels hides its deadline. But a second miss in a row, after a wait mostly in line, shows a backlog.
+        // A caller may time out by dropping its future, so its deadline is unknown. Assume a backlog if two waiters in a row left
+        // without the lock, and this one spent most of its wait in the local queue.
         let began = turn_began.replace(now).unwrap_or(self.joined_at);
         let was_mostly_in_line = now.since_us(began) < began.since_us(self.joined_at);
         let gave_up_in_backlog = !self.is_served && *missed_last_turn && was_mostly_in_line;
         *missed_last_turn = !self.is_served;
-        // The next one starts at the back of the server's queue. In a backlog, the oldest would always give up there too.
+        // The next waiter starts at the back of the server's queue. In a backlog the oldest would time out there too, so choose
+        // the one with the most time left.
         let next = match self.limit.left_us(now) {
             0 => behind.iter().min_by_key(|(_, (limit, _))| Reverse(limit.left_us(now))),
             // Of several with the same time left, this is the newest.

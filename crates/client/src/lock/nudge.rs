@@ -15,7 +15,7 @@ use tokio::runtime::{self, Handle};
 
 use crate::mutex::Mutex;
 
-/// The pause between two nudges is this part of the ttl, within these limits.
+/// The pause between nudges is the TTL divided by this, clamped to the limits below.
 const PART_OF_TTL: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -81,10 +81,10 @@ impl Drop for Nudges {
     }
 }
 
-/// Awaits a request of the program that wakes a task on which renewals depend.
+/// Awaits an application request that may wake a task on which renewals depend.
 ///
-/// tokio keeps the task that a worker has woken last for that worker alone, even if the worker then blocks. An empty task takes
-/// that place, so that another worker can run the woken one.
+/// tokio puts the last woken task in its worker's LIFO slot, where it is stuck if that worker blocks. Spawning an empty task
+/// moves it out of the slot, so that another worker can steal it.
 pub(crate) async fn sharing_woken_tasks<T>(request: impl Future<Output = T>) -> T {
     let mut request = pin!(request);
     poll_fn(|cx| {

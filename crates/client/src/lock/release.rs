@@ -54,8 +54,8 @@ pub(super) fn start(
                     let _ = tell.send(released);
                 }
             }
-            // A runtime that shuts down can fail the request first, and then drop this task: the fallback must still run.
-            // The slowest node counts too: if it keeps the queue, a lease there beats the client's next try.
+            // Do not finish early on a failure: the runtime may be shutting down, and the fallback must then run. Wait for the
+            // slowest node too: if it is the queue node, a lease left there would fail the client's next acquire.
             if release.is_majority_free() && release.is_settled() {
                 ending.take().into_iter().for_each(Ending::finish);
             }
@@ -85,7 +85,7 @@ pub(super) fn start(
 
 /// As [`start`], from any thread, for the leases that a lost lock has left.
 pub(super) fn after_loss(acquisition: &Arc<Acquisition>, owner: OwnerId, runtime: &Handle) {
-    // The client's next try, and its end, must wait until the requests are queued.
+    // Make the client's next non-blocking acquire, and `settled`, wait until the release requests are queued.
     let client = &acquisition.client;
     let until_queued = (client.endings.begin(&acquisition.request.lock), client.busy.subscribe());
     let acquisition = acquisition.clone();
@@ -99,7 +99,7 @@ pub(super) fn after_loss(acquisition: &Arc<Acquisition>, owner: OwnerId, runtime
 pub(super) fn even_at_exit(acquisition: &Acquisition, owner: OwnerId, stays_until: Option<Instant>) {
     let Acquisition { client, request, options, .. } = acquisition;
     let (client, request, options) = (client.clone(), request.clone(), *options);
-    // If the program dropped its future before the grant, a try may be waiting for that ending already.
+    // Reuse the `Ending` of a future that was dropped before the grant, because an acquire may already be waiting for it.
     let mut slot = acquisition.ending.lock();
     let ending = slot.take().unwrap_or_else(|| client.endings.begin(&request.lock));
     *slot = Some(ending.with_fallback(move || {
@@ -114,7 +114,7 @@ pub(super) fn even_at_exit(acquisition: &Acquisition, owner: OwnerId, stays_unti
 fn without_runtime(acquisition: &Arc<Acquisition>, owner: OwnerId, stays_until: Option<Instant>) {
     /// It starts when it is first needed, and ends with the process.
     static LATE: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
-        // This thread may be inside `tokio::spawn`, which drops its task if the runtime has ended. A build there panics.
+        // Build on a new thread. This one may be dropping a task inside `tokio::spawn`, where building a runtime panics.
         thread::Builder::new()
             .spawn(own_runtime)?
             .join()

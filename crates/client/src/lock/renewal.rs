@@ -112,7 +112,8 @@ impl Renewal {
         });
     }
 
-    /// The leases that remain keep others out until the program has stopped, and drops its handle.
+    /// Reports a loss, but keeps the remaining leases until the guard is dropped, so that they exclude others while the work
+    /// stops.
     fn leave_leases(&self, why: Lost) {
         self.lease.releases_on.get_or_init(Handle::current);
         self.lose(why);

@@ -20,7 +20,7 @@ impl Acquisition {
         let answer = match command {
             Command::Acquire { owner, min_token, wait_ms: Some(_) } => {
                 match self.send_waiting(node, cmd, answer_by).await {
-                    // As in `ask_keeping`, for a module that keeps no places.
+                    // No connection may be free for waiting, so poll instead. `ask_keeping` does this for modules with `KEEP`.
                     Err(Failure { kind: FailureKind::Refused, .. })
                         if learned.lack(node, Feature::Keep).is_some() =>
                     {
@@ -48,7 +48,7 @@ impl Acquisition {
         wire::reply(command, answer)
     }
 
-    /// Sends a request that keeps a place. If no connection is free for its wait, it only renews the place.
+    /// Sends a waiting request with `KEEP`. If no connection is free for waiting, it only renews the queue position.
     pub(super) async fn ask_keeping(
         &self,
         node: NodeId,
@@ -119,7 +119,7 @@ impl Acquisition {
         reply
     }
 
-    /// A renewal succeeds only if replicas and disk acknowledge it, if they must.
+    /// Sends a renewal. With `min_replicas` or `fsync`, it succeeds only once it is acknowledged.
     async fn extend(&self, node: NodeId, command: Command, cmd: Cmd) -> Reply {
         if !self.client.config.durability.is_asked() {
             return wire::reply(command, self.send(node, Role::of(command), cmd).await);
@@ -142,7 +142,7 @@ impl Acquisition {
         }
     }
 
-    /// Sends an EXTEND to the only node. An error if too few acknowledge it.
+    /// Sends `LOCK.EXTEND` to the only node, and fails unless the required replicas and disk acknowledge it.
     async fn extend_durably(&self, command: Command, cmd: Cmd) -> Result<Reply, Error> {
         let durability = self.client.config.durability;
         let within = durability.within(Duration::from_millis(self.request.ttl_ms));
@@ -166,7 +166,7 @@ impl Acquisition {
         self.server(node).send(request, &self.request.lock).await
     }
 
-    /// Shortens a wait to the client's slice.
+    /// Caps the command's wait at the `wait_slice` setting.
     fn sliced(&self, mut command: Command) -> Command {
         if let (Command::Acquire { wait_ms: Some(ms), .. }, Some(slice)) =
             (&mut command, self.client.config.wait_slice)

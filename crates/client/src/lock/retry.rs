@@ -9,7 +9,7 @@ use crate::options::Wait;
 use crate::quorum::{Grant, WaitLimit};
 use crate::transport::lookup;
 
-/// The pause after a grant whose confirmation met an outage.
+/// The pause before retrying when an outage prevented a grant from being confirmed.
 pub(super) const OUTAGE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Gets a grant that replicas and disk have acknowledged, if they must.
@@ -25,7 +25,7 @@ pub(super) async fn acquire(task: &mut Task, limit: WaitLimit) -> Result<Grant, 
     }
 }
 
-/// Outlasts slow DNS, unless the program has set a limit: a node timeout, or a wait of zero.
+/// Makes a non-blocking attempt, and repeats it while DNS is slow, unless the application set a node timeout or a zero wait.
 async fn try_once(task: &mut Task) -> Result<Grant, Error> {
     let is_patient =
         task.acquisition.client.config.node_timeout.is_none() && task.acquisition.options.wait == Wait::No;
@@ -57,7 +57,7 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
         let is_too_short_to_blame_nodes = left_us < acquisition.settings.node_timeout_us / 4;
         match task.attempt(limit).await {
             Err(Error::Indeterminate(_) | Error::NoQuorum(_)) if is_too_short_to_blame_nodes => {}
-            // A request that queues does not learn why a free lock is not granted, as in a quarantine.
+            // A queued request is not told why a free lock is withheld, as in a quarantine. The attempt below finds out.
             Err(Error::TimedOut { by: None }) if !task.tell.is_closed() => {}
             result => {
                 waiter.is_served = result.is_ok();

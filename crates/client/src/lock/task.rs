@@ -16,7 +16,7 @@ use crate::clock;
 use crate::error::{Error, Lost};
 use crate::quorum::{Action, Attempt, Grant, Outcome, OwnerId, Resume, WaitLimit};
 
-/// With waiters for more locks than this, each tries first: requests for free locks then share one connection.
+/// If more locks than this have waiters, each waiter starts with a non-blocking request, which needs no connection of its own.
 const QUEUED_AT_ONCE_MAX: usize = 16;
 
 pub(super) struct Task {
@@ -45,7 +45,7 @@ impl Task {
         renewal.run().await;
     }
 
-    /// Waits until replicas and disk have acknowledged the lease, if they must. Otherwise releases it.
+    /// Waits for any required acknowledgement from the replicas and disk, and releases the lease if that fails.
     pub(super) async fn acknowledged(&mut self, owner: OwnerId) -> Result<(), Error> {
         let acknowledged = tokio::select! {
             biased;
@@ -59,7 +59,8 @@ impl Task {
         // Each attempt numbers its requests from the start, so it must not get the replies of an earlier one.
         self.in_flight = InFlight::new(self.acquisition.clone());
         let Acquisition { client, request, settings, order, options, .. } = &*self.acquisition;
-        // A lease that counts from before the wait is shorter, so a renewal must be able to follow at once.
+        // Queueing at once counts the lease from before the wait, which shortens it, so a renewal must be able to follow
+        // promptly.
         let queues_at_once = options.renew
             && !client.config.durability.is_asked()
             && client.queues.count() <= QUEUED_AT_ONCE_MAX;
@@ -80,7 +81,7 @@ impl Task {
             if let Some(outcome) = attempt.outcome() {
                 break outcome;
             }
-            // A wrong address must not look like a lock that is held.
+            // Warn about an outage during an unlimited wait, or a wrong address would look like a held lock.
             if warns_from.is_some_and(|from| from <= clock::mono())
                 && let Some(outage) = attempt.outage()
             {
@@ -118,7 +119,7 @@ impl Task {
     }
 
     pub(super) async fn resume(&mut self, token: u64) -> Result<Grant, Error> {
-        // The acquisition writes the other process's owner in place of this one.
+        // A placeholder: with `Owners::Resumed`, commands carry the other process's owner instead.
         let owner = OwnerId(0);
         let mut resume = Resume::start(self.acquisition.settings, owner, token, clock::mono());
         loop {

@@ -8,14 +8,14 @@ use super::outcome::Outcome;
 use super::round::{Ballot, Round};
 use super::settings::Settings;
 
-/// Shown in errors.
+/// The error text for a node that rejected another node's token as too far ahead.
 const BELOW: &str = "granted, but another node's tokens are more than 10 s ahead of its clock, as they are for 20 s after \
                      a start: try again then";
 
-/// The same if no start explains the distance.
+/// Replaces `BELOW` if the gap is too large to be caused by a restart.
 const FAR_BELOW: &str = "granted, but another node's tokens are too far ahead of its clock";
 
-/// The end of the text for that other node.
+/// The end of the error text for the node that is ahead.
 const FAR_AHEAD: &str = "ahead of another node's: run `lockfence doctor`";
 
 pub(crate) fn is_token_gap(cause: &str) -> bool {
@@ -48,7 +48,7 @@ impl Causes {
         };
     }
 
-    /// While a node fails, the queue node alone names no holder that the last round has left in doubt.
+    /// Omits the owner from the queue node's refusal if a node is failing and the last round could not establish the holder.
     fn as_far_as_proven(&self, refusal: &Contention) -> Contention {
         let was_in_doubt = self.contention.as_ref().is_some_and(|last| last.owner.is_none());
         let is_in_doubt = was_in_doubt && self.settings.nodes > 1 && self.has_failures();
@@ -60,7 +60,7 @@ impl Causes {
         let below = if self.far_ahead.is_some() { FAR_BELOW } else { BELOW };
         let failure = |node| match &round.ballots()[node] {
             Ballot::Failed(failure) => Some(failure.clone()),
-            // An earlier round may know more.
+            // Prefer an earlier round's failure, which may be more specific than a timeout.
             Ballot::Asked { .. } => self.failures[node].clone().or_else(|| Some(Failure::timed_out())),
             Ballot::Below { .. } => Some(Failure::new(FailureKind::TooFarAhead, below)),
             Ballot::Granted(_) | Ballot::Taken(_) => None,
@@ -69,7 +69,7 @@ impl Causes {
         self.contention = round.contention().or(self.contention.take());
     }
 
-    /// A round that is cut short says less than an earlier one that found the lock held.
+    /// Records an interrupted round, unless an earlier reply has already shown that the lock is held.
     pub(super) fn note_unfinished(&mut self, round: &Round) {
         if self.contention.is_none() {
             self.note_round(round);
@@ -106,7 +106,7 @@ impl Causes {
     }
 }
 
-/// The node whose token another has refused, if it is further ahead than a start explains.
+/// The node whose token another node rejected, and its lead in seconds, if a restart cannot explain that lead.
 fn far_ahead(round: &Round) -> Option<(NodeId, u64)> {
     round.ballots().iter().find_map(|(_, ballot)| {
         let Ballot::Below { own, refused } = *ballot else { return None };

@@ -21,19 +21,19 @@ use super::settings::{Context, Settings};
 /// How often the nodes are asked whether the token is still valid: once a second.
 const CHECK_EVERY_US: u64 = 1_000_000;
 
-/// With many locks the checks are rarer, so that they leave room for the renewals: one in this time, over all locks.
+/// The average minimum gap between checks across all of a client's locks, so that checks do not crowd out renewals.
 const CHECK_SPACING_US: u64 = 1_000;
 
-/// A renewal is due after this part of the ttl at the latest, so that most of the lease is left for an outage.
+/// A renewal is due within the TTL divided by this, which leaves most of the lease for surviving an outage.
 const RENEWAL_PART: u64 = 3;
 
-/// The same after a renewal that failed, and while a node lacks the lease.
+/// The divisor after a failed renewal, and while a node lacks the lease.
 const URGENT_RENEWAL_PART: u64 = 12;
 
-/// A node that has refused the lease is first asked again after this time. A rival's failed try is released by then.
+/// The first delay before retrying a node that refused the lease. By then, a rival's failed attempt has released its lease.
 const FIRST_RETAKE_US: u64 = 100_000;
 
-/// The pause after a renewal that failed is at most this part of the rest of the lease.
+/// The pause after a failed renewal is at most the remaining lease time divided by this.
 const PART_OF_REST: u64 = 4;
 
 /// Why a lock was lost.
@@ -114,7 +114,7 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// Holds what was won, and `renews` it. Replies to the attempt's last requests belong to this, too.
+    /// Starts holding `grant`, with automatic renewal if `renews` is set. Pass the attempt's late replies to this `Hold`.
     pub fn new(settings: Settings, grant: &Grant, renews: bool, cx: &mut Context<'_>) -> Self {
         let at_node = |node| AtNode {
             lease: if grant.tokens[node].is_some() { LeaseState::Counts } else { LeaseState::Missing },
@@ -204,7 +204,7 @@ impl Hold {
         (self.nodes.count(is_open) == 0).then(|| Err(self.reasons(now)))
     }
 
-    /// The loss if the lease expires, once less than half of it is left. Renewals that succeed never let it get there.
+    /// The loss to report if the lease expires. `None` while at least half of the TTL remains, as it does while renewals succeed.
     pub(crate) fn looming_loss(&self, now: Instant) -> Option<Loss> {
         (self.ends_at().since_us(now) < self.settings.ttl_us() / 2).then(|| self.expiry(now))
     }
@@ -280,7 +280,7 @@ impl Hold {
                     (LeaseState::New(now), Some(token), Some(self.renewed_at));
             }
             (Question::Acquire, Reply::Taken(_)) => {}
-            // The user may not run FENCE.CHECK. Do not fill the server's ACL LOG.
+            // The user lacks permission for `FENCE.CHECK`. Stop checking, to avoid filling the server's `ACL LOG`.
             (Question::Check, Reply::Failed(failure)) if failure.kind.is_final() => at.token = None,
             (Question::Check | Question::Won, _) => {}
             (_, Reply::Failed(failure)) => at.failure = Some(failure),
@@ -312,8 +312,8 @@ impl Hold {
         granted.get(granted.len().checked_sub(self.settings.majority())?).copied()
     }
 
-    /// The nodes without a recent EXTEND that is still open. A second one would only queue behind it, and behind those of all
-    /// other locks: a server that waits for replicas answers one for each round trip to them.
+    /// The nodes with no recent EXTEND in flight. A second EXTEND would only lengthen the backlog, because a server that waits
+    /// for replicas answers one request per replication round trip.
     fn not_renewing(&self, now: Instant) -> Vec<NodeId> {
         let recent = now.minus_us(self.settings.ttl_us() / RENEWAL_PART);
         let is_recent =
@@ -354,7 +354,7 @@ impl Hold {
         }
         let early = self.nodes.iter().filter_map(|(_, at)| match at.lease {
             LeaseState::New(since) => Some(since.plus_us(1)),
-            // The pauses double. A node that fails or is silent causes no further request.
+            // Waiting as long as the node has refused so far doubles each pause. Failed or silent nodes get no early retry.
             LeaseState::Missing if at.open.is_empty() => {
                 let refused_for_us = self.renewed_at.since_us(at.refuses_since?);
                 Some(self.renewed_at.plus_us(refused_for_us.max(FIRST_RETAKE_US)))
@@ -372,7 +372,7 @@ impl Hold {
         self.checked_at = now;
         for node in self.all_nodes() {
             let at = &self.nodes[node];
-            // Otherwise the checks of many locks would pile up in a busy process, and delay the renewals.
+            // Allow one check in flight per node, or checks would pile up in a busy process and delay renewals.
             let is_asked = at.open.iter().any(|(_, question)| *question == Question::Check);
             if at.lease != LeaseState::Missing && !is_asked {
                 self.ask(node, Question::Check, now);
@@ -422,7 +422,7 @@ impl Hold {
 
     /// Why each node does not have the lease, as far as it is known.
     fn reasons(&self, now: Instant) -> PerNode<Option<String>> {
-        // A node was asked at least this often, and had time to answer.
+        // A node counts as silent after one request interval plus its timeout.
         let silent_from = CHECK_EVERY_US
             .min(self.settings.ttl_us() / RENEWAL_PART)
             .saturating_add(self.settings.node_timeout_us);

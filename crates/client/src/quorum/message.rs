@@ -8,7 +8,7 @@ use lockfence_core::clock::Instant;
 use super::nodes::NodeId;
 use crate::owner::Owner;
 
-/// The server's way to write a wait without limit.
+/// The `WAIT` argument that means no timeout.
 pub(crate) const WAIT_FOREVER_MS: u64 = 0;
 
 /// The argument of `KEEP`: a waiter loses its place after three requests in a row have not arrived.
@@ -46,7 +46,7 @@ impl fmt::Display for OwnerId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SendId(pub u64);
 
-/// A request to one node, about the machine's lock.
+/// A request to one node about the state machine's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Command {
     /// `LOCK.ACQUIRE lock owner ttl [WAIT …] [MINTOKEN …] WITHINFO`
@@ -90,7 +90,7 @@ pub enum Effect {
         node: NodeId,
         /// The request.
         command: Command,
-        /// Without an answer by then, hand in a failure. The time for connecting may be added.
+        /// If there is no reply by then, pass a failure to `on_reply`. The caller may add time for connecting.
         answer_by: Option<Instant>,
     },
     /// Close the connection of that waiting request, so that the node takes it out of its queue.
@@ -104,13 +104,15 @@ pub enum Effect {
     },
 }
 
-/// What an [`Attempt`](super::Attempt) asks for. Programs match on [`Effect`] and [`Command`], so those cannot grow.
+/// An action that an [`Attempt`](super::Attempt) requests.
+///
+/// This is a separate type because new variants of [`Effect`] or [`Command`] would break exhaustive matches in applications.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Action {
     /// What all state machines ask for.
     Effect(Effect),
-    /// As [`Effect::Send`], with `KEEP` [`KEEP_MS`]. If the node's module lacks that option, hand in its error.
+    /// Like [`Effect::Send`], with `KEEP` [`KEEP_MS`]. If the module lacks that option, pass its error to `on_reply`.
     Keep {
         /// Pass this to `on_reply` with the reply.
         id: SendId,

@@ -8,7 +8,8 @@
 //!
 //! # Invariants
 //! - No clock, no socket, no randomness of its own: the time and the random bits come with each call ([`Context`]).
-//! - The caller times requests out: only it knows how long connecting took. A round without answers ends with its lease.
+//! - The caller times requests out, because only it knows how long connecting took. An unanswered round ends when its lease
+//!   would.
 //! - A lease counts from a reading of the clock *before* the request was sent.
 //! - Each try has an owner of its own, so that a late RELEASE of one try never frees the next.
 //! - Nodes issue tokens. The client can only propose one, and raise the tokens of other nodes to the one it got.

@@ -31,7 +31,7 @@ impl<T> PerNode<T> {
         if let [only] = self.0.as_slice() { Some(only) } else { None }
     }
 
-    /// How many nodes have a value like that.
+    /// Counts the nodes whose value satisfies `like`.
     pub fn count(&self, like: impl FnMut(&&T) -> bool) -> usize {
         self.0.iter().filter(like).count()
     }

@@ -43,7 +43,7 @@ pub enum Outcome {
     TimedOut(Option<Contention>),
     /// Too few nodes answered. Says why, for each that did not.
     NoQuorum(PerNode<Option<Failure>>),
-    /// So many nodes will refuse it again that no majority is left.
+    /// Too many nodes reject the request permanently for a majority to be possible.
     Refused(PerNode<Option<Failure>>),
     /// It was cancelled.
     Cancelled,

@@ -9,13 +9,13 @@ use super::message::{Command, Effect, Failure, Outbox, OwnerId, Reply, SendId};
 use super::nodes::{NodeId, PerNode};
 use super::settings::Settings;
 
-/// How long a program that ends waits for the slowest nodes: by then RELEASE was sent to them, or they do not answer.
+/// How long an exiting application waits for the slowest nodes. By then, RELEASE has been sent or they are unresponsive.
 const SENT_WITHIN_US: u64 = 30_000;
 
-/// How many requests to each node it waits for.
+/// How many attempts per node an exiting application waits for.
 const AWAITED_TRIES: u32 = 2;
 
-/// The first pause is this part of the node timeout.
+/// The first pause is the node timeout divided by this.
 const FIRST_PAUSE_PART: u64 = 16;
 
 /// The outcome of releasing a lock.
@@ -41,7 +41,7 @@ struct AtNode {
     step: Step,
     /// How many requests were answered or have failed.
     tries: u32,
-    /// The answer to the first request. A later 0 says nothing: the first one may have ended the lease.
+    /// The reply to the first request. A retry's "not held" proves nothing, because the first request may have ended the lease.
     was_held: Option<bool>,
 }
 

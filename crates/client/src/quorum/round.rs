@@ -1,4 +1,4 @@
-//! One round: ACQUIRE at all nodes at once under one owner, then one token for a majority of them.
+//! One round: sends ACQUIRE to all nodes under one owner, and then brings a majority of them to the same token, T.
 //!
 //! Usually all nodes answer with the token `MINTOKEN`, and the round is won when a majority did. Otherwise T is the
 //! lowest token that a majority can reach: nodes below it are raised to T with EXTEND, which acts on a live lease only.
@@ -50,7 +50,7 @@ pub(super) enum Ballot {
 pub(super) enum Question {
     /// ACQUIRE with `MINTOKEN`.
     Grant,
-    /// ACQUIRE without it: the node refused it as too far ahead of its clock.
+    /// ACQUIRE without `MINTOKEN`, after the node rejected that token as too far ahead of its clock.
     GrantAnyToken,
     /// EXTEND from the node's token to T.
     Raise { own: u64, to: u64 },
@@ -87,13 +87,13 @@ pub struct Grant {
     pub(super) tokens_may_be_higher: bool,
     /// The nodes at which another client had the lock.
     pub(super) refused: PerNode<bool>,
-    /// Requests of that round that slower nodes have not answered yet. Hand in the answers to the [`Hold`](super::Hold).
+    /// The winning round's unanswered requests. Pass their replies to the [`Hold`](super::Hold).
     pub(super) asked: PerNode<Option<SendId>>,
     pub(super) out: Outbox,
 }
 
 impl Grant {
-    /// The lock that the only node has granted to a request that was `sent` then.
+    /// The grant of a single node, whose lease counts from when the request was `sent`.
     pub(super) fn of_one_node(
         settings: &Settings,
         owner: OwnerId,
@@ -115,7 +115,7 @@ impl Grant {
     }
 }
 
-/// A round.
+/// The requests and replies of one round.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Round {
     settings: Settings,
@@ -127,7 +127,7 @@ pub struct Round {
     /// Set when a majority has answered: slower nodes are waited for until then.
     settles_at: Option<Instant>,
     is_over: bool,
-    /// Doubles the time for slower nodes, for each round that was lost before.
+    /// The number of rounds lost before this one. Each doubles the grace period for slower nodes.
     lost_before: u32,
 }
 
@@ -221,7 +221,7 @@ impl Round {
             {
                 Ballot::Below { own, refused: to }
             }
-            // A clock far ahead of this node's, this client's or another node's, must not shut the node out.
+            // Retry without `MINTOKEN`, so that a fast clock on this client or another node does not exclude this node.
             (Question::Grant, Reply::Failed(failure)) if failure.kind == FailureKind::TooFarAhead => {
                 let command = Command::Acquire { owner: self.owner, min_token: None, wait_ms: None };
                 let id = out.send(node, command, Some(self.settings.node_deadline(now)));
@@ -251,7 +251,7 @@ impl Round {
         self.proceed(now, out);
     }
 
-    /// When it wants to be called again.
+    /// When to call `on_time` next.
     pub(super) fn deadline(&self) -> Instant {
         self.settles_at.filter(|_| !self.is_over).map_or(self.valid_until(), |at| at.min(self.valid_until()))
     }
@@ -264,7 +264,7 @@ impl Round {
     pub(super) fn verdict(&self, now: Instant) -> Verdict {
         let majority = self.settings.majority();
         if now >= self.valid_until() {
-            // After a stall, replies that are not read yet tell whether the nodes are to blame.
+            // This process may have stalled. Wait for unread replies, so that the stall is not reported as a node failure.
             return if self.has_quorum() || self.is_settled() { Verdict::Lost } else { Verdict::Pending };
         }
         let (level, asked) = (self.level(), self.ballots.count(is_asked));
@@ -305,21 +305,22 @@ impl Round {
             > 0
     }
 
-    /// If no majority can be raised to one token: the token that a majority has not passed, and a majority has reached.
+    /// The fallback if no majority can be raised to one token: a token with a majority at or below it, and a majority at or
+    /// above.
     fn token_out_of_reach(&self) -> Option<u64> {
         if !self.is_token_refused() {
             return None;
         }
         let token = self.lowest_for_majority(Ballot::token)?;
         let reached = self.ballots.count(|ballot| ballot.token() >= Some(token));
-        // A lower node that has refused only a higher token can still give this one to a rival.
+        // A node below `token` that has rejected only a higher value could still issue `token` to another client.
         let in_reach = self.ballots.count(
             |ballot| matches!(**ballot, Ballot::Below { own, refused } if own < token && token < refused),
         );
         (reached >= self.settings.majority() && in_reach == 0).then_some(token)
     }
 
-    /// The lowest of these tokens that a majority has not passed.
+    /// The lowest token such that a majority of the nodes are at or below it.
     fn lowest_for_majority(&self, token: impl Fn(&Ballot) -> Option<u64>) -> Option<u64> {
         let mut tokens: Vec<u64> = self.ballots.iter().filter_map(|(_, ballot)| token(ballot)).collect();
         tokens.sort_unstable();
@@ -338,7 +339,7 @@ impl Round {
             started: self.started,
             valid_until: self.valid_until(),
             tokens: PerNode::new(self.settings.nodes, |node| self.ballots[node].token()),
-            // A node does not give a shared lease the token of another reader, but a higher one.
+            // If another reader already has the requested token, a node gives the shared lease a higher one.
             tokens_may_be_higher: self.settings.mode == Mode::Shared && self.settings.nodes > 1,
             refused: PerNode::new(self.settings.nodes, |node| is_taken(&&self.ballots[node])),
             asked: PerNode::new(self.settings.nodes, asked),
@@ -406,7 +407,8 @@ impl Round {
         }
     }
 
-    /// Whether the tokens so far are too far apart to be raised to one, as after a restart. Refusals would use the nodes up.
+    /// Whether the tokens so far are too far apart to be raised to one, as after a restart. A node that rejects a raise is not
+    /// asked again, so it is better to wait for more replies.
     fn needs_slower_nodes(&self) -> bool {
         let lowest = self.ballots.iter().filter_map(|(_, ballot)| ballot.token()).min();
         self.lowest_for_majority(Ballot::token)

@@ -8,7 +8,7 @@ use lockfence_core::limits;
 
 use super::message::OwnerId;
 
-/// The longest `WAIT` of a request that keeps a place.
+/// The longest `WAIT` of a request with `KEEP`.
 const LONGEST_WAIT_US: u64 = 1_000_000;
 
 /// Passed to each call: the time, read just before, and a source of random bits.
@@ -28,7 +28,7 @@ impl Context<'_> {
         OwnerId((self.bits)())
     }
 
-    /// `us`, less up to half of it at random: clients that collided once should not collide again.
+    /// A random time between half of `us` and `us`, so that clients that collided once do not collide again.
     pub(super) fn jittered(&mut self, us: u64) -> u64 {
         let bits = u64::try_from((self.bits)() & 0xffff).unwrap_or(0);
         us.saturating_sub((us / 2).saturating_mul(bits) >> 16)
@@ -50,7 +50,8 @@ pub struct Settings {
     pub ttl_ms: u64,
     /// How long a node may take to answer, in µs: a small part of the ttl.
     pub node_timeout_us: u64,
-    /// When a majority has answered, slower nodes have as long again, and at least this, in µs.
+    /// The minimum grace period for slower nodes once a majority has replied, in µs. They get at least as long as the majority
+    /// took.
     pub grace_us: u64,
     /// How far ahead of its own wall clock a client sets `MINTOKEN`, in µs. It should exceed the difference between the
     /// nodes' clocks, so that all nodes answer with that token.

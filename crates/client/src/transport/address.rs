@@ -54,7 +54,7 @@ impl std::fmt::Debug for Address {
 }
 
 impl Address {
-    /// The node of that address.
+    /// Parses and validates the address.
     pub(crate) fn target(&self, access: &Access) -> Result<Target, ConfigError> {
         let endpoints = |urls: &[String]| {
             let one =
@@ -73,7 +73,7 @@ impl Address {
     }
 }
 
-/// A misplaced slash shifts the parts of a URL, so the parser blames the host, the port or the database.
+/// Improves the error for a misplaced slash, which the URL parser reports as a bad host, port or database.
 fn explain(url: &str, error: ConfigError) -> ConfigError {
     let before_options = url.split(['?', '#']).next().unwrap_or_default();
     let (scheme, rest) = before_options.split_once("://").unwrap_or_default();
@@ -230,10 +230,10 @@ fn endpoint(url: &str, shown: &str, also_known: &[&str], access: &Access) -> Res
         return Err(bad("TLS needs the feature `tls` of lockfence-client".to_owned()));
     }
     let info = url.into_connection_info().map_err(|error| {
-        // redis-py accepts this form.
+        // redis-py accepts `unix://user:password@/path`, so explain how to write that here.
         let is_login_at_socket = url.contains("unix://") && url.contains("@/");
         let cause = if is_login_at_socket { SOCKET_LOGIN.to_owned() } else { error.to_string() };
-        // The detail repeats a part of the URL.
+        // Drop the error's detail, which quotes part of the URL and could reveal a password.
         bad(cause
             .trim_end_matches(error.detail().unwrap_or_default())
             .trim_end_matches([':', ' '])

@@ -3,10 +3,10 @@
 //! If the owner of a slot is unknown, the request goes to a server that has not failed, which redirects it. An owner that does
 //! not answer is forgotten. A redirected request was not carried out, so it can be sent again.
 //!
-//! `CLUSTER SLOTS` only adds to that: it names the servers to turn to, and the successor of one that hangs.
+//! `CLUSTER SLOTS` is used only to find fallback servers, and the successor of a server that hangs.
 //!
-//! The cluster client of redis-rs sends commands again whose outcome is unknown, and would need a connection to every server
-//! for each request that waits.
+//! The redis-rs cluster client is unsuitable: it resends commands whose outcome is unknown, and each blocking request would need
+//! a connection to every server.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -25,22 +25,23 @@ use crate::mutex::Mutex;
 
 /// How often a cluster that is in use is asked for its servers.
 const EXPLORE_EVERY: Duration = Duration::from_secs(30);
-/// The same while a server fails, and how many others are asked at once.
+/// How often other servers are asked for the slot map while one is failing, and how many are asked at once.
 const LOOK_BEYOND_EVERY: Duration = Duration::from_millis(200);
 const ASKED_AT_ONCE: usize = 8;
 const EXPLORE_WITHIN: Duration = Duration::from_secs(2);
-/// How long it is not explored after the user was refused that: each refusal adds to the server's `ACL LOG`.
+/// How long to stop exploring after `CLUSTER SLOTS` is denied, because each denial adds to the server's `ACL LOG`.
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(600);
 
 /// The servers of a cluster, as far as they are known.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     map: Mutex<Map>,
-    /// How many of the first pools are from the address. They stay: their host names may lead to new servers.
+    /// How many pools at the start of `pools` are configured seeds. They are never removed, as their names may resolve to new
+    /// servers.
     seeds: usize,
-    /// For writes: the same cluster as the locks know it. A standby may first write long after its seeds have died.
+    /// For data connections: the lock connections' view of the cluster. The first write may come long after the seeds have died.
     locks: Option<Arc<Self>>,
-    /// When `CLUSTER SLOTS` was last refused, to locks or writes.
+    /// When `CLUSTER SLOTS` was last denied. Shared by the lock and data connections.
     refused_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -48,12 +49,12 @@ pub(crate) struct Cluster {
 struct Map {
     owners: HashMap<u16, Arc<Pool>>,
     pools: Vec<Arc<Pool>>,
-    /// Those of the latest answer to `CLUSTER SLOTS`.
+    /// The primaries in the latest `CLUSTER SLOTS` reply.
     primaries: Vec<Arc<Pool>>,
     /// The index of the server to ask about an unknown slot.
     turn: usize,
     explored_at: Option<Instant>,
-    /// How many servers were asked to look beyond another, so that each gets its turn.
+    /// The round-robin offset into `pools` for `look_beyond`.
     asked: usize,
     /// Rises when `pools` or `turn` change.
     version: u64,
@@ -62,7 +63,7 @@ struct Map {
 }
 
 impl Map {
-    /// Whether it is time to explore again. If so, that counts as done.
+    /// Returns whether it is time to explore again, and if so restarts the interval.
     fn is_due(&mut self, every: Duration) -> bool {
         let is_due = self.explored_at.is_none_or(|at| at.elapsed() >= every);
         if is_due {
@@ -97,7 +98,7 @@ impl Cluster {
         Self { locks: Some(locks.clone()), refused_at: locks.refused_at.clone(), ..self }
     }
 
-    /// Adds the servers that the locks have found, and turns to the one that they would ask.
+    /// Copies the servers that the lock connections have found, and their choice of server for unknown slots.
     pub(crate) fn catch_up(&self) {
         let Some(locks) = &self.locks else { return };
         let (mut map, known) = (self.map.lock(), locks.map.lock());
@@ -178,8 +179,8 @@ impl Cluster {
         });
     }
 
-    /// As [`Self::explore`], for a plain address that has never redirected. Behind a tunnel, it may be the only one that
-    /// the client can reach, and the announced ones may lead elsewhere. So they count only if this cluster answers there.
+    /// Like [`Self::explore`], for a single-server address that has never redirected. Behind a tunnel, the announced addresses
+    /// may lead elsewhere, so they are used only if the first that replies belongs to the same cluster.
     pub(crate) fn discover(self: &Arc<Self>, from: &Arc<Pool>) {
         if !self.is_exploring_due() {
             return;
@@ -240,7 +241,7 @@ impl Cluster {
         Some(found)
     }
 
-    /// Adds the servers that `from` names, forgets those that have left, and turns to `from`.
+    /// Adds the servers that `from` lists, forgets those that have left, and sends requests for unknown slots to `from`.
     fn learn_servers(&self, shards: &[Shard], from: &Arc<Pool>) {
         let addresses = shards.iter().flat_map(Shard::servers);
         let named = addresses.filter_map(|address| self.pool_to(address, from));
@@ -329,7 +330,6 @@ mod tests {
 
     #[test]
     fn redirects_lead_to_the_named_server() {
-        // what a server says, and where that leads to
         for (to, leads_to) in [
             ("10.0.0.1:7001", Some("10.0.0.1:7001")),
             ("2001:db8::1:7001", Some("2001:db8::1:7001")),

@@ -1,10 +1,10 @@
-//! When a request has `DEFER`, and how a connection learns that it may.
+//! Decides when to send a request with `DEFER`, and detects whether the server supports it.
 //!
-//! With `lockfence.replica-wait-ms`, a server holds each reply, and the connection with it, for a round trip to the replicas.
-//! So a request among many is deferred: its reply comes at once with a receipt, which [`super::receipts`] has confirmed.
+//! With `lockfence.replica-wait-ms`, each reply blocks its connection for a round trip to the replicas. Under load, requests are
+//! therefore deferred: the server replies at once with a receipt, which [`super::receipts`] then confirms.
 //!
-//! A server that can defer says so in the maps of `LOCK.ACQUIRE … WITHINFO` and `LOCK.INFO`. Here, a request for such a map
-//! is a question.
+//! The server reports support in its replies to `LOCK.ACQUIRE … WITHINFO` and `LOCK.INFO`. A request that is used to find this
+//! out is called a "question" here.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,11 +19,11 @@ use super::wire::{Answer, bytes, field, line, not_understood, number, refusal};
 use crate::mutex::Mutex;
 use crate::quorum::{Failure, FailureKind};
 
-/// So many open requests are held. A confirmation costs a round trip to the primary, which only more of them repay.
+/// Up to this many concurrent requests are sent without `DEFER`. Its extra round trip to confirm pays off only with more.
 pub(super) const HELD_MAX: usize = 8;
-/// How long a no counts: the setting can be turned on at any time.
+/// How long to remember that the server does not defer. `lockfence.replica-wait-ms` can be turned on at any time.
 const NO_COUNTS_FOR: Duration = Duration::from_secs(5);
-/// How often `LOCK.INFO` is sent while it tells nothing.
+/// How often `LOCK.INFO` is resent while its replies do not show whether the server can defer.
 const INFO_EVERY: Duration = Duration::from_secs(1);
 
 /// What all connections of a client to one node have in common, whether they are for locks or for data.
@@ -58,7 +58,7 @@ impl Traffic {
 #[derive(Debug, Default)]
 pub(super) struct OpenRequests(AtomicUsize);
 
-/// One of them, until this is dropped.
+/// Counts as one open request until it is dropped.
 pub(super) struct Counted<'o> {
     all: &'o OpenRequests,
     pub(super) is_among_many: bool,
@@ -82,7 +82,7 @@ pub(super) enum Step {
     Send {
         defers: bool,
     },
-    /// Send it without `DEFER`. It is a question.
+    /// Send it without `DEFER`. Its reply will show whether the server can defer.
     SendAsQuestion,
     /// Wait for the answer that is under way.
     Wait,
@@ -94,7 +94,7 @@ pub(super) enum Step {
 #[derive(Debug)]
 pub(super) struct Deferral {
     traffic: Arc<Traffic>,
-    /// Whether the server has said yes, and when it last answered.
+    /// Whether the server can defer, and when it last reported that.
     answer: Option<(bool, Instant)>,
     open_questions: usize,
     info_sent_at: Option<Instant>,
@@ -105,7 +105,8 @@ impl Deferral {
         Self { traffic, answer: None, open_questions: 0, info_sent_at: None }
     }
 
-    /// After a step with a question, call [`Self::question_ended`] when that has ended.
+    /// Decides how to send `request`. After `SendAsQuestion` or `AskAndWait`, call [`Self::question_ended`] once the question
+    /// ends.
     pub(super) fn next(&mut self, request: &Request, is_among_many: bool) -> Step {
         let wants_to_defer = is_among_many && request.role.can_be_deferred();
         if self.is_known() {
@@ -158,7 +159,7 @@ impl Deferral {
     fn learn(&mut self, role: &Role, read: &Read) {
         let can_defer = match (role, read) {
             (_, Read::SettingIsOff(_) | Read::TooOld) => false,
-            // The next request may be for a slot that is here.
+            // Allow another question at once, because the next request may be for a slot on this server.
             (Role::Info, Read::Final(Ok(Value::ServerError(error))))
                 if matches!(error.code(), "MOVED" | "ASK") =>
             {
@@ -186,11 +187,11 @@ impl Deferral {
     }
 }
 
-/// An answer, apart from its receipt.
+/// A reply, classified by whether it still needs confirmation.
 #[derive(Debug)]
 pub(super) enum Read {
     Final(Answer),
-    /// It is final too, although the request was deferred.
+    /// A deferred request's reply with a null receipt. It is final, because the server does not wait for replicas.
     SettingIsOff(Value),
     /// The caller must not get this reply before the receipt is confirmed.
     Unconfirmed {
@@ -217,7 +218,7 @@ impl Read {
                 _ => Self::Final(Err(not_understood(&Value::Array(pair)))),
             },
             Ok(Value::ServerError(_)) | Err(_) => Self::Final(answer),
-            // Only a lock's refusal has no receipt.
+            // Only a `LOCK` command that was refused may reply without a receipt.
             Ok(other) if matches!(role, Role::Fenced { .. }) => Self::Final(Err(not_understood(&other))),
             Ok(_) => Self::Final(answer),
         }
@@ -252,7 +253,7 @@ pub(super) fn deferred(role: &Role, cmd: &Cmd) -> Cmd {
         match word {
             Arg::Simple(token) if index == TOKEN_INDEX => deferred.arg([token, b":DEFER"].concat()),
             Arg::Simple(word) => deferred.arg(word),
-            // A cursor, which `append` has replaced by its number.
+            // Unreachable in practice: `guard::append` has already replaced any cursor argument with a number.
             _ => &mut deferred,
         };
     }

@@ -13,7 +13,7 @@ use redis::{Cmd, RedisResult, Value};
 use super::wire::{bytes, field};
 use crate::mutex::Mutex;
 
-/// How often it is sent while it gets no answer.
+/// How often `HELLO` is resent until it gets a reply.
 const GREET_EVERY: Duration = Duration::from_millis(200);
 
 /// What one server has answered to `HELLO`.
@@ -29,7 +29,7 @@ impl Greeting {
         self.is_cluster.get().copied()
     }
 
-    /// Whether to send `HELLO` now. If so, that counts as done.
+    /// Returns whether to send `HELLO` now, and if so records it as sent.
     pub(super) fn is_due(&self) -> bool {
         let mut sent_at = self.sent_at.lock();
         let is_due = self.is_cluster().is_none() && sent_at.is_none_or(|at| at.elapsed() >= GREET_EVERY);
@@ -39,7 +39,8 @@ impl Greeting {
         is_due
     }
 
-    /// Returns the answer to `cmd`. In a pipeline, redis-rs would report an unreadable answer as a broken connection.
+    /// Sends `HELLO` and then `cmd`, and returns the reply to `cmd`. This avoids a pipeline, in which redis-rs would report an
+    /// unreadable reply as a broken connection.
     pub(super) async fn send_before(
         &self,
         cmd: &Cmd,

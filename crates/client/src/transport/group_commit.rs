@@ -16,7 +16,7 @@ const GROUPS_MAX: usize = 8;
 
 struct Write {
     cmd: Cmd,
-    /// The commands that wait for it.
+    /// The `WAIT` or `WAITAOF` commands that follow the write.
     waits: Request,
     tell: oneshot::Sender<Answer>,
 }
@@ -64,12 +64,13 @@ impl GroupCommit {
                 Ok(other) => Err(not_understood(other)),
                 Err(failure) => Err(failure.clone()),
             };
-            // Its time may be over.
+            // The caller may have timed out.
             let _ = write.tell.send(own);
         }
     }
 
-    /// The oldest write, and all that wait in the same way. ASKING covers only the first command.
+    /// Takes the oldest write and all others with the same wait commands. `ASKING` covers one command, so only the first may need
+    /// it.
     fn next_group(&self) -> Vec<Write> {
         let mut pending = self.pending.lock();
         pending.retain(|write| !write.tell.is_closed());

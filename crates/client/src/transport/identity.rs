@@ -22,9 +22,9 @@ pub(crate) struct Identities {
 #[derive(Debug, Default)]
 struct Seen {
     name: String,
-    /// The server, if this node has its vote.
+    /// The server's `run_id`, unless it is unknown or another node already votes for that server.
     run_id: Option<String>,
-    /// The node that has the vote of the same server.
+    /// The other node that already votes for the same server.
     same_as: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The connections that blocking requests have left for the next ones. They close when no request has used them for a while.
+//! Idle connections that blocking requests can reuse. They are closed after a period without use.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,7 +15,7 @@ const IDLE_FOR: Duration = Duration::from_secs(60);
 /// A connection that was used this recently is not checked.
 pub(super) const SURELY_OPEN: Duration = Duration::from_millis(10);
 
-/// A connection of an earlier epoch is not used again.
+/// A connection tagged with its pool's epoch. The pool discards all of its connections by incrementing the epoch.
 pub(super) struct Epoch<T> {
     pub(super) epoch: u64,
     pub(super) runtime: runtime::Id,
@@ -41,7 +41,7 @@ pub(super) struct Idle(Arc<Mutex<State>>);
 struct State {
     /// The oldest is the first.
     connections: Vec<Epoch<Connection>>,
-    /// A task for each runtime, since any of them may stop.
+    /// The tasks that close expired connections: one per runtime, since any runtime may stop.
     closers: Vec<(runtime::Id, JoinHandle<()>)>,
 }
 
@@ -78,7 +78,7 @@ impl Idle {
 }
 
 impl State {
-    /// Returns when the next connection expires. If none is left, this runtime's task counts as ended.
+    /// Closes expired connections, and returns the next expiry. If none is left, it unregisters this runtime's closer task.
     fn close_expired(&mut self) -> Option<Instant> {
         self.connections.retain(|idle| idle.used_at.elapsed() < IDLE_FOR);
         if self.connections.is_empty() {
@@ -94,7 +94,7 @@ impl Drop for State {
     }
 }
 
-/// Ends with the last connection, so that an idle client does not wake.
+/// Closes connections as they expire. Exits when none is left, so that an idle client has no timer running.
 async fn close_in_time(state: Weak<Mutex<State>>, first: Instant) {
     let mut next = Some(first);
     while let Some(at) = next {

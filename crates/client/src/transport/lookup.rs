@@ -1,6 +1,6 @@
 //! Looks up host names. Connections that need the same host at the same time share one lookup.
 //!
-//! No address is kept: a server can still run after its name has moved on, and would grant locks that are held.
+//! Addresses are not cached: after a DNS change, the old server may still be running, and would grant locks held on the new one.
 //!
 //! The system's resolver blocks, and cannot be cancelled. So a lookup has a thread of its own, where it delays neither the
 //! program's `spawn_blocking` nor the end of a runtime.
@@ -21,9 +21,9 @@ use crate::quorum::{Failure, FailureKind};
 
 /// How long a connection waits for DNS. A name server that is down costs 5 s.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(7);
-/// Without it, each lock of a quorum would ask for the name of a node that is gone.
+/// How long a failed lookup is cached. Otherwise, every lock on a quorum would look up a missing node again.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(200);
-/// After a lost packet, the resolver asks again only after 5 s. This many questions, this far apart, fill that time.
+/// The resolver retries a lost packet only after 5 s. This many extra queries, at the interval below, cover that time.
 const QUESTIONS_MAX: usize = 12;
 const PAUSE_BETWEEN_QUESTIONS: Duration = Duration::from_millis(400);
 
@@ -56,7 +56,7 @@ pub(super) async fn find(
     Ok(Found { addresses })
 }
 
-/// The text lacks the name, which may be a part of a password that was not escaped.
+/// The message omits the host name, which could be part of an unescaped password.
 pub(super) fn too_slow(within: Duration) -> Failure {
     Failure::new(FailureKind::NotSent, format!("{SLOW_LOOKUP} {}", clock::in_ms(within)))
 }
@@ -80,7 +80,7 @@ fn join_or_start(name: &str, first_pause: Duration) -> Result<Lookup, String> {
     Ok(lookup)
 }
 
-/// Repeats the question while it stalls. A repeat that fails does not end the wait for the first question.
+/// Starts more queries while the first one stalls. Returns the first success, or the failure of the original query.
 fn first_answer(name: &str, mut pause: Duration) -> Answer {
     let (tell, answers) = mpsc::channel();
     for number in 0..QUESTIONS_MAX {

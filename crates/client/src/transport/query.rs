@@ -9,7 +9,7 @@ use redis::RedisConnectionInfo;
 
 use crate::warnings::TARGET;
 
-/// Other drivers take these for the server's address, or put them before each name.
+/// Other drivers treat these options as the server's address or as a key prefix, and would therefore use a different lock.
 const ANOTHER_LOCK: [&str; 4] = ["host", "port", "path", "keyPrefix"];
 /// Besides `&`, these begin an option for Lettuce, for .NET, or in a URL that was put together from two parts.
 const OTHER_SEPARATORS: [char; 3] = [';', ',', '?'];
@@ -18,7 +18,7 @@ const OFF: [&str; 9] = ["", "0", "f", "false", "n", "no", "off", "disable", "dis
 const CONNECTION_STRING: &str = "this is not one server's URL: write redis://user:password@host:port for each server, or rediss:// for TLS";
 const NOT_ESCAPED: &str = "percent-encode the password: # is %23, & is %26 and ? is %3F";
 
-/// What an address means, to compare its options with.
+/// The address's effective settings, against which its options are checked.
 #[derive(Clone, Copy)]
 struct Meaning {
     has_tls: bool,
@@ -64,7 +64,7 @@ pub(super) fn apply(
                     "the option {name}= is not supported: with it, other drivers mean another lock"
                 ));
             }
-            // If the system knows the host, the address means what it seems to mean.
+            // A host that resolves is assumed to be real, and not part of an unescaped password.
             _ if !is_socket && may_end_a_login(&name, &value) && url.socket_addrs(|| Some(0)).is_err() => {
                 return Err(format!("its host is unknown, and may be a part of the password: {NOT_ESCAPED}"));
             }
@@ -127,7 +127,7 @@ fn check_before_options(written: &str, host: &str, path: &str, is_socket: bool) 
     Ok(())
 }
 
-/// Whether text without a `?` has options all the same, as in `host:port,password=secret`.
+/// Whether `text` contains options, even without a `?`, as in `host:port,password=secret`.
 pub(super) fn has_options(text: &str) -> bool {
     text.split_once([',', ';', '&', '?', ' ']).is_some_and(|(_, rest)| rest.contains('='))
 }
@@ -153,7 +153,7 @@ fn all_agree(option: &str, meaning: Meaning) -> Result<bool, &'static str> {
     parts.filter(|part| part.contains('=')).try_fold(first, |all, part| Ok(agrees(part, meaning)? && all))
 }
 
-/// Whether `name=value` asks for what the address means without it. An error if ignoring it would be unsafe.
+/// Whether the option `name=value` only restates the address's settings. Fails if ignoring the option would be unsafe.
 fn agrees(option: &str, meaning: Meaning) -> Result<bool, &'static str> {
     let Meaning { has_tls, declines_tls, database } = meaning;
     let option = option.to_ascii_lowercase();
@@ -165,7 +165,7 @@ fn agrees(option: &str, meaning: Meaning) -> Result<bool, &'static str> {
         "" => return Ok(true),
         "db" | "dbindex" | "dbnum" | "database" | "databaseindex" | "defaultdb" | "defaultdatabase"
         | "redisdb" | "select" | "virtualhost" => {
-            // To obey it would move the locks of those who have used this address.
+            // Reject a mismatch. Applying the option would move existing users' locks to another database.
             let agrees = value.is_empty() || value.trim().parse() == Ok(database);
             return if agrees {
                 Ok(true)

@@ -1,7 +1,7 @@
-//! Replies that wait until the replicas have their change.
+//! Confirms deferred replies. The server sends these before replicating the change, with a receipt to pass to `CONFIRM`.
 //!
-//! Each receipt has one `CONFIRM` under way. That covers only the replies that arrived before it was sent, so later ones
-//! gather for the next.
+//! At most one `CONFIRM` per receipt is in flight. It covers only the replies that arrived before it was sent, so later replies
+//! are batched for the next one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use super::wire::{Answer, line, not_understood, refusal};
 use crate::mutex::Mutex;
 use crate::quorum::{Failure, FailureKind};
 
-/// How many slots one confirmation tries, while they turn out to have moved.
+/// The most slots that one confirmation tries while the server keeps redirecting it.
 const SLOTS_TRIED: usize = 4;
 
-/// How a reply was reached. A key only routes the `CONFIRM`, so it may be that of a lock that has been released.
+/// How to route a reply's `CONFIRM`. The key is used only for routing, so its lock may already be released.
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) key: Vec<u8>,
-    /// The lock of the fence `key`, if it is on the same server. A user may be allowed to check only locks.
+    /// The lock for the fence `key`, if it is on the same server. Used if the ACL denies `FENCE.CHECK` on the fence.
     pub(super) lock: Option<Arc<[u8]>>,
     pub(super) asking: bool,
     /// How long the server may be silent.
@@ -41,7 +41,7 @@ struct Unconfirmed {
 pub(super) struct Receipts(Mutex<HashMap<Vec<u8>, Vec<Unconfirmed>>>);
 
 impl Receipts {
-    /// Tells whether the replicas have a reply that has just arrived. `send` reaches the server that gave the receipt.
+    /// Reports whether the replicas have the change behind a new reply. `send` must reach the server that issued the receipt.
     pub(super) fn confirm<Sent: Future<Output = Answer> + Send>(
         self: &Arc<Self>,
         receipt: Vec<u8>,
@@ -56,7 +56,7 @@ impl Receipts {
         }
         all.insert(receipt.clone(), vec![Unconfirmed { route, tell }]);
         drop(all);
-        // In a task of its own: it confirms the replies of others, too.
+        // Spawned, because it also confirms other callers' replies and must continue if this caller is cancelled.
         let receipts = self.clone();
         tokio::spawn(async move {
             while let Some(batch) = receipts.next_batch(&receipt).await {
@@ -71,7 +71,7 @@ impl Receipts {
     }
 
     async fn next_batch(&self, receipt: &[u8]) -> Option<Vec<Unconfirmed>> {
-        // Lets the other replies of the same packet join.
+        // Yield, so that other replies from the same packet can join the batch.
         tokio::task::yield_now().await;
         let mut all = self.0.lock();
         let mut batch = std::mem::take(all.get_mut(receipt)?);
@@ -84,7 +84,7 @@ impl Receipts {
     }
 }
 
-/// A redirect is not followed, because no other server knows the receipt. The key of another slot may still lead here.
+/// Sends the batch's `CONFIRM`. No other server knows the receipt, so after a redirect it retries here with another slot's key.
 async fn confirm_batch<Sent: Future<Output = Answer>>(
     receipt: &[u8],
     batch: &[Unconfirmed],
@@ -120,7 +120,7 @@ async fn confirm_batch<Sent: Future<Output = Answer>>(
     }
 }
 
-/// Tries made-up keys, until the server does not redirect one. `None` if it has no slot left, or does not name the slots.
+/// Tries made-up keys until one is not redirected. `None` if the server has no slots left, or `CLUSTER SLOTS` fails.
 async fn confirm_by_spare<Sent: Future<Output = Answer>>(
     key: &[u8],
     receipt: &[u8],
@@ -129,7 +129,7 @@ async fn confirm_by_spare<Sent: Future<Output = Answer>>(
 ) -> Option<Answer> {
     let shards = shards(&send(Request::plain(["CLUSTER", "SLOTS"], within)).await.ok()?)?;
     for spare in spare_keys(key, &shards) {
-        // A NOPERM for a made-up key must not end the deferring.
+        // With `Role::Confirm`, a `NOPERM` for a made-up key would turn off deferral.
         let answer = send(confirmation(&spare, receipt, within).with_role(Role::Other)).await;
         if !has_moved(&answer) {
             return Some(answer);

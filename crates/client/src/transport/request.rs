@@ -12,19 +12,19 @@ use super::wire::{Answer, UNREADABLE_ERROR, command_of};
 use crate::clock;
 use crate::quorum::{Command, Failure, FailureKind};
 
-/// How many round trips a request waits for a connection, which a more patient request may have begun to open.
+/// How many round-trip timeouts a request waits for a connection, which a request with a longer timeout may be opening.
 const CONNECTING_ROUND_TRIPS_MAX: u32 = 8;
 
 /// Which connection a request uses, and how long its answer may take.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
-    /// On the shared connection. The server may hold its answer back for this long, even if a round trip is shorter.
+    /// On the shared connection. The reply may wait this long for the replicas, even if the round-trip timeout is shorter.
     Plain(Duration),
     /// On the shared connection. It may change data, so it must not run after its limit, which includes connecting.
     Write(Limit),
     /// It waits in a lock's queue for up to this long, on a connection that closes if its future is dropped.
     Waiting(Duration),
-    /// A write, followed by commands that wait until replicas or the disk have it, at the longest until then.
+    /// A write followed by `WAIT` or `WAITAOF`, with the deadline for all of their replies.
     Durable(Instant),
 }
 
@@ -32,7 +32,8 @@ pub(crate) enum Kind {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limit {
     pub(super) expires: Instant,
-    /// If it is set, the server must also have been silent for this long: the answers to earlier requests come first.
+    /// If set, the request times out only once the server has also been silent this long, since earlier requests are answered
+    /// first.
     pub(super) silence: Option<Duration>,
 }
 
@@ -42,13 +43,13 @@ impl Limit {
         Self { expires: deadline(within), silence: None }
     }
 
-    /// That time from now, or from the last answer to an earlier request.
+    /// Expires `within` from now, or `within` after the latest reply on the connection if that is later.
     pub(crate) fn patient(within: Duration) -> Self {
         Self { expires: deadline(within), silence: Some(within) }
     }
 }
 
-/// What a request has to do with replies that wait for replicas.
+/// A request's role in deferral, where the server replies at once with a receipt and replication is confirmed separately.
 #[derive(Clone, Debug)]
 pub(crate) enum Role {
     /// `LOCK.ACQUIRE … WITHINFO` without `WAIT`.
@@ -63,7 +64,7 @@ pub(crate) enum Role {
     Info,
     /// `FENCE.CHECK … CONFIRM`.
     Confirm,
-    /// Nothing.
+    /// Not involved in deferral.
     Other,
 }
 
@@ -91,7 +92,7 @@ pub(crate) struct Request {
     pub(super) greeting: Option<Arc<Greeting>>,
     pub(super) kind: Kind,
     pub(super) role: Role,
-    /// How long a round trip may take, also each of connecting.
+    /// The timeout for each round trip, including those for connecting.
     pub(super) within: Duration,
 }
 
@@ -113,7 +114,7 @@ impl Request {
         if let Kind::Write(limit) = self.kind { Some(limit.expires) } else { None }
     }
 
-    /// Starts the time of a write again, unless its limit is strict. Returns whether it did.
+    /// Restarts a write's timeout, unless its limit is strict. Returns whether it did.
     pub(super) fn restart_limit(&mut self) -> bool {
         let Kind::Write(Limit { silence: Some(within), .. }) = self.kind else { return false };
         self.kind = Kind::Write(Limit::patient(within));
@@ -143,7 +144,7 @@ impl Request {
         }
     }
 
-    /// A lock of this process on the server that gets this request.
+    /// The name of a lock that this process holds on the request's server, if one is known.
     pub(super) fn held_lock(&self) -> Option<&[u8]> {
         match (&self.role, self.cmds.first()?.args_iter().nth(1)?) {
             (Role::Renewal, Arg::Simple(lock)) => Some(lock),
@@ -186,7 +187,7 @@ impl Request {
 fn outcome(answer: RedisResult<Value>) -> Answer {
     answer.map_err(|error| {
         let text = error.to_string();
-        // redis-rs reports a connection that ends within an answer as one that it cannot parse.
+        // redis-rs reports a connection that closes in the middle of a reply as a parse error.
         let garbled = error.kind() == ErrorKind::Parse && !text.contains("end of input");
         match garbled {
             true if text.contains("utf-8") => Failure::new(FailureKind::NotUnderstood, UNREADABLE_ERROR),
@@ -196,7 +197,7 @@ fn outcome(answer: RedisResult<Value>) -> Answer {
     })
 }
 
-/// The end of that time from now, at most in a hundred years: the clock could overflow.
+/// The instant `within` from now, capped at 100 years to avoid overflow.
 pub(crate) fn deadline(within: Duration) -> Instant {
     const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
     let now = Instant::now();

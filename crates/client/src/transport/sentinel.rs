@@ -3,7 +3,7 @@
 //! A primary that was replaced goes on answering as one, for seconds or until a partition ends. So the sentinels are asked
 //! again and again while the node is in use. They disagree during a failover: the highest configuration epoch is the latest.
 //!
-//! The sentinel client of redis-rs asks only when it connects, and takes the first answer.
+//! The redis-rs Sentinel client is unsuitable: it asks only when it connects, and takes the first answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,11 +21,11 @@ use crate::quorum::{Failure, FailureKind};
 
 /// How often each sentinel is asked while requests are sent.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// After this long without a question, a request waits for new reports.
+/// If the sentinels have not been queried for this long, a request waits for fresh reports.
 const STALE_AFTER: Duration = Duration::from_millis(500);
-/// How long it waits for slow sentinels, if a primary is known.
+/// How long a request waits for slow sentinels if a primary is already known.
 const PATIENCE: Duration = Duration::from_millis(50);
-/// How long a sentinel may take for a round trip, at least. An answer that is too late for one request serves the next.
+/// The minimum timeout for a sentinel query. A reply that is too late for one request still serves the next.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
 
 /// A primary's name, and the sentinels that know its address.
@@ -49,7 +49,7 @@ struct Report {
 #[derive(Debug)]
 struct Sentinel {
     pool: Arc<Pool>,
-    /// Set while a question is open. One that is still open then is replaced: its runtime does not run.
+    /// Set while a query is in flight. After this time the query is replaced, because its runtime has presumably stopped.
     overdue_at: Option<Instant>,
     report: Result<Report, Failure>,
     reported_at: Option<Instant>,
@@ -91,11 +91,11 @@ impl Primary {
         }
     }
 
-    /// The connections to the primary. It returns when the time of `request` for connecting has ended, at the latest.
+    /// Returns the primary's pool, waiting no longer than the connection deadline of `request`.
     pub(super) async fn pool(self: &Arc<Self>, request: &Request) -> Result<Arc<Pool>, Failure> {
         let (within, by) = (request.within, request.connected_by());
         self.ask_if_due(within.max(REPORT_WITHIN));
-        // If these waits time out, the view says why.
+        // Timeouts are ignored here, because the error is built from the view below.
         let mut view = self.view.subscribe();
         let _ = timeout_at(by, view.wait_for(|view| view.primary.is_some() || view.is_complete())).await;
         let (awaited_until, by) = (view.borrow().awaited_until, by.min(deadline(within / 4)));
@@ -204,8 +204,8 @@ impl View {
         self.sentinels.iter().all(|sentinel| sentinel.overdue_at.is_none())
     }
 
-    /// Whether sentinels that are still awaited may have made a failover. That takes half of all sentinels, and those
-    /// that this client cannot reach count too.
+    /// Whether to wait for pending reports, because a failover may have gone unnoticed. That is possible if at least half of the
+    /// sentinels are pending or unreachable.
     fn is_outdated(&self) -> bool {
         let unheard =
             self.sentinels.iter().filter(|sentinel| sentinel.is_awaited() || sentinel.report.is_err());
@@ -225,7 +225,7 @@ impl View {
     }
 }
 
-/// A question to one sentinel. It is recorded when it is dropped, so also if its runtime ends.
+/// A query to one sentinel. Its result is recorded on drop, so that this happens even if its runtime shuts down.
 struct Question {
     primary: Arc<Primary>,
     index: usize,

@@ -27,7 +27,7 @@ use crate::quorum::{Failure, FailureKind};
 pub(super) struct SharedConnection {
     state: Mutex<State>,
     was_reset: Notify,
-    /// They belong to a connection so that their task runs on the runtime of its requests.
+    /// Kept per connection, so that the confirmation task runs on the same runtime as the requests.
     pub(super) receipts: Arc<Receipts>,
 }
 
@@ -65,7 +65,7 @@ enum Way {
 pub(super) enum Exchange {
     Ended(Read),
     TimedOut,
-    /// The connection was reset before.
+    /// The connection was reset before the request was sent.
     NotSent,
 }
 
@@ -112,7 +112,7 @@ impl SharedConnection {
         unconstrained(ended).await
     }
 
-    /// Whether this connection would defer `request` among many. It asks the server if it must.
+    /// Whether `request` would be sent with `DEFER` under load. Asks the server if its support is unknown.
     pub(super) async fn would_defer(self: &Arc<Self>, request: &Request) -> bool {
         let step = self.state.lock().deferral.next(request, true);
         if let Step::AskAndWait(lock) = step {
@@ -133,7 +133,7 @@ impl SharedConnection {
         time.checked_sub(self.state.lock().answered_at?.elapsed())
     }
 
-    /// Whether open requests are much more patient than one that got no answer `within` its time.
+    /// Whether, after a request has timed out, others are still in flight and the latest deadline is more than `within` away.
     pub(super) fn is_worth_keeping(&self, within: Duration) -> bool {
         let state = self.state.lock();
         state.open_requests > 0 && state.awaited_until > deadline(within)
@@ -156,7 +156,7 @@ impl SharedConnection {
         state.open_requests += 1;
         state.awaited_until = state.awaited_until.max(limit.expires);
         let step = match request.role {
-            // The step of another request has counted it.
+            // `Deferral::next` already counted this question when it returned `AskAndWait` for another request.
             Role::Info => Step::SendAsQuestion,
             _ if !state.backlog.is_empty() => Step::Wait,
             _ => state.deferral.next(request, is_among_many),
@@ -173,14 +173,14 @@ impl SharedConnection {
         drop(state);
         if let Step::AskAndWait(lock) = &step {
             let (shared, question) = (self.clone(), question(lock, request));
-            // In a task of its own: the backlog must not depend on one caller.
+            // Spawned, so that the backlog still gets its answer if this caller is cancelled.
             tokio::spawn(async move { drop(shared.exchange(&question, false).await) });
         }
         let is_question = step == Step::SendAsQuestion;
         Some((OpenRequest { shared: self, request, is_question, is_answered: false }, way))
     }
 
-    /// Answers come in order, so that of a PING shows that all earlier requests have run.
+    /// Resets the connection unless a `PING` is answered within `limit`. Its reply proves that all earlier requests have run.
     async fn reset_unless_answered(self: Arc<Self>, limit: Limit) {
         let ping = Request::plain(["PING"], limit.silence.unwrap_or_else(|| left(limit.expires)));
         let is_answered = tokio::select! {
@@ -195,7 +195,7 @@ impl SharedConnection {
 }
 
 impl State {
-    /// Sends the backlog, unless the answer that it waits for is still under way.
+    /// Sends the backlog, unless the server has yet to say whether it supports `DEFER`.
     fn send_backlog(&mut self) {
         if self.backlog.is_empty() || self.deferral.is_answer_under_way() {
             return;
@@ -239,7 +239,7 @@ async fn send(request: &Request, defers: bool, connection: &mut MultiplexedConne
     Request { cmds, role: request.role.clone(), greeting: None, ..*request }.exchange(connection).await
 }
 
-/// Asks whether the server can defer, by the same route as `request` and as patiently.
+/// Builds the `LOCK.INFO` that asks whether the server supports `DEFER`, with the routing and timeout of `request`.
 fn question(lock: &[u8], request: &Request) -> Request {
     let cmds = vec![command_of([b"LOCK.INFO", lock])];
     Request { cmds, kind: Kind::Plain(request.patience()), role: Role::Info, greeting: None, ..*request }

@@ -1,4 +1,4 @@
-//! A cluster's slots: that of a key, and the answer to `CLUSTER SLOTS`.
+//! Computes a key's cluster slot, and parses `CLUSTER SLOTS`.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::{Range, RangeInclusive};
@@ -59,25 +59,25 @@ fn address(server: &Value) -> Option<String> {
     Some(format!("{}:{port}", std::str::from_utf8(bytes(host).unwrap_or_default()).ok()?))
 }
 
-/// The slot of a key, which depends only on the part in braces if there is one.
+/// The slot of a key, which depends only on its hash tag if it has one.
 pub(super) fn slot(key: &[u8]) -> u16 {
     const CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
     CRC.checksum(tag(key).and_then(|tag| key.get(tag)).unwrap_or(key)) % SLOTS
 }
 
-/// Where the part in braces is.
+/// The byte range of the key's hash tag.
 fn tag(key: &[u8]) -> Option<Range<usize>> {
     let start = key.iter().position(|byte| *byte == b'{')? + 1;
     let length = key.get(start..)?.iter().position(|byte| *byte == b'}')?;
     (length > 0).then_some(start..start + length)
 }
 
-/// A few keys of each primary. They resemble `key`, so that the user's permissions are likely to cover them.
+/// Makes up a few keys that route to each primary. They resemble `key`, so that the user's ACL patterns probably cover them.
 pub(super) fn spare_keys(key: &[u8], shards: &[Shard]) -> impl Iterator<Item = Vec<u8>> {
     let (before, after) = key.split_at(tag(key).map_or(key.len(), |tag| tag.end));
     let mut found = HashMap::new();
     (0..SLOTS).filter_map(move |number| {
-        // Fourteen binary digits reach each slot once.
+        // The 14-digit binary numbers hash to every slot exactly once.
         let spare = [before, format!("{number:014b}").as_bytes(), after].concat();
         let slot = slot(&spare);
         let shard = shards.iter().find(|shard| shard.slots.contains(&slot))?;
@@ -107,7 +107,7 @@ mod tests {
         }
     }
 
-    /// Numbers of `CLUSTER KEYSLOT`.
+    /// The expected values come from `CLUSTER KEYSLOT`.
     #[test]
     fn slots_are_those_of_the_server() {
         for (key, number) in [

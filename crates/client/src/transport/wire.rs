@@ -5,7 +5,7 @@ use redis::{ServerError, ToRedisArgs, Value};
 
 use crate::quorum::{Command, Contention, Failure, FailureKind, OwnerId, Reply};
 
-/// redis-rs discards such an error. Those for an unknown command and for a forbidden key quote the lock's name.
+/// Stands in for an error that redis-rs discards as invalid UTF-8. Unknown-command and ACL errors can quote a binary lock name.
 pub(super) const UNREADABLE_ERROR: &str = "the server's error message is not UTF-8";
 
 /// The server's answer to a request, which may be an error, or why there is none. An array for several commands.
@@ -26,7 +26,7 @@ pub(crate) fn refusal(answer: &Answer) -> Option<&ServerError> {
 pub(crate) struct LockRequest {
     /// The lock's name.
     pub(crate) lock: Vec<u8>,
-    /// The lease.
+    /// The lease's TTL.
     pub(crate) ttl_ms: u64,
     pub(crate) owners: Owners,
     /// Exclusive, shared, or a semaphore.
@@ -36,7 +36,7 @@ pub(crate) struct LockRequest {
 /// How a lock's owners are written.
 #[derive(Clone, Debug)]
 pub(crate) enum Owners {
-    /// The client's name, if it has one, and the digits.
+    /// `name/<random digits>`, or only the digits if the client's name is empty.
     Named(String),
     /// The owner that another process chose.
     Resumed(crate::owner::Owner),
@@ -168,7 +168,7 @@ fn contention(value: &Value) -> Contention {
     Contention { owner, ttl_ms: number("ttl-ms"), waiters: number("waiters") }
 }
 
-/// The mode that LOCK.INFO names; `None` while the lock is free, and of an answer without one.
+/// The mode in a `LOCK.INFO` reply, or `None` if the lock is free or the reply has no mode.
 pub(crate) fn mode(value: &Value) -> Option<Mode> {
     match bytes(field(value, "mode")?)? {
         b"exclusive" => Some(Mode::Exclusive),
@@ -190,7 +190,7 @@ pub(crate) fn bytes(value: &Value) -> Option<&[u8]> {
     }
 }
 
-/// A field of a map, in either protocol.
+/// A field of a map reply, in RESP2 or RESP3.
 pub(crate) fn field<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
     let mut fields = value.as_map_iter()?;
     fields.find(|(key, _)| bytes(key) == Some(name.as_bytes())).map(|(_, value)| value)
@@ -209,7 +209,7 @@ pub(crate) fn failure(error: &ServerError) -> Failure {
     Failure::new(kind, line(error))
 }
 
-/// Says what to do if a server does not know one of the module's commands, or a lock's name is taken.
+/// Appends a remedy if the server lacks the module, or the lock's key holds other data.
 pub(crate) fn with_hint(cause: String) -> String {
     if cause.starts_with("ERR unknown command") {
         // A sentinel refuses with the same words as a server without the module.
@@ -231,7 +231,7 @@ pub(crate) fn with_hint(cause: String) -> String {
     cause
 }
 
-/// The error for an unknown command quotes the arguments, which may be an owner or a password.
+/// Removes the quoted arguments from an unknown-command error, because they may include an owner or a password.
 pub(super) fn without_arguments(error: &str) -> &str {
     error.split_once(", with args").map_or(error, |(cause, _)| cause)
 }
@@ -242,7 +242,7 @@ pub(crate) fn minimum_ttl_ms(reply: &Reply) -> Option<u64> {
     failure.text.strip_prefix("ERR ttl-ms must be at least ")?.split(' ').next()?.parse().ok()
 }
 
-/// The server's own line.
+/// The error as the server sent it: the code, followed by the message.
 pub(crate) fn line(error: &ServerError) -> String {
     match error.details() {
         Some(details) => format!("{} {details}", error.code()),
@@ -276,7 +276,6 @@ mod tests {
 
     #[test]
     fn the_mode_goes_to_the_server() {
-        // mode, and its words
         for (mode, words) in [(Mode::Exclusive, ""), (Mode::Shared, " SHARED"), (Mode::Limit(3), " LIMIT 3")]
         {
             let request = LockRequest {

@@ -189,7 +189,7 @@ fn read_token(reader: &mut Reader<'_>) -> Result<u64, Corrupt> {
     if (1..=limits::TOKEN_MAX).contains(&token) { Ok(token) } else { Err(Corrupt::OutOfBounds("token")) }
 }
 
-/// Written instead of a lease's end time if that equals the grant time plus the lease's length.
+/// Written instead of a live lease's end time if that equals the grant time plus the lease's length.
 const IN_FULL: u64 = 1;
 
 /// Appends the grant time and the lease. Most tokens equal their grant time in µs, so the time is stored relative to the token.

@@ -1,8 +1,9 @@
 //! The head of the queue has the queue node's lease. If it loses a round, it keeps its leases and repeats the round.
 //!
-//! Meanwhile it waits at the next node that refused. That ends the pause as soon as the last holder's release arrives there,
-//! and keeps a holder that cannot reach the queue node from taking the lock again and again. The next node comes after all
-//! leases in the lock's order, so heads never wait for each other in a circle.
+//! Meanwhile it waits at the next node that refused. That ends the pause as soon as the last holder's release arrives there, and
+//! keeps a holder that cannot reach the queue node from taking the lock again and again.
+//!
+//! A head waits only at a node that follows all of its leases in the lock's node order, so two heads cannot deadlock.
 
 use lockfence_core::clock::Instant;
 
@@ -14,19 +15,20 @@ use crate::quorum::outcome::WaitLimit;
 use crate::quorum::round::{Ballot, Round};
 use crate::quorum::settings::Context;
 
-/// How often it repeats the round if it has no next node.
+/// How many times the head repeats the round if it has no node to wait at.
 const REPEATS: u32 = 8;
 
-/// How long it repeats the round while a node fails and an earlier one refuses. The head there may be waiting for this one.
+/// How long the head retries while one node is failing and an earlier one refuses. It then joins that earlier node's queue, whose
+/// head may be waiting for this one.
 const MERGES_AFTER_US: u64 = 100_000;
 
-/// The least for a client that does not wait.
+/// The minimum number of repeats for a non-blocking acquire.
 const TRY_REPEATS: u32 = 3;
 
 /// The shortest first pause.
 const PAUSE_MIN_US: u64 = 100;
 
-/// The same while it waits at a node. A repeat that beats that node's grant costs a connection.
+/// The shortest first pause while waiting at a node. A round that wins before that wait returns must close its connection.
 const PAUSE_MIN_WAITING_US: u64 = 2_000;
 
 pub(super) enum AfterLoss {
@@ -39,7 +41,7 @@ pub(super) enum AfterLoss {
 enum Wait {
     None,
     Open(NodeId, SendId),
-    /// Since the last pause. That node is not asked again without one.
+    /// The wait at this node has ended. The head does not wait there again until after a pause.
     Ended(NodeId),
 }
 
@@ -64,7 +66,7 @@ impl Head {
         self.backoff.pauses() > 0
     }
 
-    /// How often the next round doubles the time for slow nodes. After a grant they are probably not needed.
+    /// How many times the next round doubles the grace period for slow nodes. After a grant, they are probably not needed.
     pub(super) const fn lost_before(&self) -> u32 {
         if matches!(self.wait, Wait::Ended(_)) { 0 } else { self.backoff.pauses() }
     }
@@ -90,7 +92,8 @@ impl Head {
         let next = after_leases.and_then(|nodes| nodes.iter().copied().find(refuses));
         let next = next.filter(|_| plan.limit != WaitLimit::None);
         let is_outvoted = plan.order.iter().copied().filter(refuses).count() >= plan.settings.majority();
-        // If its nodes refuse each other's tokens, its leases only block the head that could win.
+        // Leave this queue if outvoted, or if the granted tokens are too far apart: these leases only block a head that could
+        // win.
         let moves = is_outvoted || (round.is_any_below() && plan.order.iter().any(refuses));
         let queues_at =
             plan.order.iter().copied().find(|node| refuses(node) || (*node == self.node && !moves));
@@ -113,9 +116,9 @@ impl Head {
     fn goes_on(&self, plan: &Plan, next: Option<NodeId>, now: Instant) -> bool {
         let (repeats, head_for_us) = (self.backoff.pauses(), now.since_us(self.since));
         match (plan.limit, next) {
-            // Long enough that of several clients that try at the same moment one wins.
+            // Retry for long enough that one of several simultaneous clients wins.
             (WaitLimit::None, _) => repeats < TRY_REPEATS || head_for_us < plan.settings.node_timeout_us / 4,
-            // Not longer: a holder that lacks the queue node's lease survives fewer failures.
+            // Give up after one TTL: the holder tolerates fewer node failures while this head has the queue node's lease.
             (_, Some(_)) => head_for_us < plan.settings.ttl_us(),
             (_, None) => repeats < REPEATS,
         }

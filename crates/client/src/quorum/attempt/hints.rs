@@ -6,7 +6,7 @@ use crate::owner::Owner;
 use crate::quorum::message::Contention;
 use crate::quorum::nodes::NodeId;
 
-/// For this long after a round, waiters queue at the same node without another.
+/// For this long after a round, waiters reuse its queue node without running a new round.
 const QUEUE_KNOWN_MS: u64 = 1_000;
 
 /// What a client has learned about one lock on a quorum. Safety does not depend on it, so it may be dropped at any time.
@@ -14,7 +14,7 @@ const QUEUE_KNOWN_MS: u64 = 1_000;
 pub struct Hints {
     /// The queue node, and until when to rely on that.
     queue: Option<(NodeId, Instant)>,
-    /// At most one for each node.
+    /// The owners of stray leases, which block a node although they do not hold the lock. At most one per node.
     strays: Vec<(NodeId, Owner)>,
 }
 
@@ -23,8 +23,8 @@ impl Hints {
         self.queue.filter(|(_, until)| now < *until).map(|(node, _)| node)
     }
 
-    /// If the last queue node `is_late` in this round, the other waiters may still be there. A client that stayed in a queue
-    /// of its own would get every second turn, so its next wait begins with a round.
+    /// Remembers the queue node, unless the previous one `is_late` in this round and may still have the other waiters. A client
+    /// that stayed in a separate queue would unfairly get every second turn.
     pub(super) fn queued_at(&mut self, node: NodeId, is_late: impl Fn(NodeId) -> bool, now: Instant) {
         let is_in_doubt = self.queue.is_some_and(|(last, _)| is_late(last));
         self.queue = (!is_in_doubt).then(|| (node, now.plus_ms(QUEUE_KNOWN_MS)));

@@ -1,4 +1,4 @@
-//! Joining the queue: which node has it, and whether a newcomer may keep a lock that a majority has granted.
+//! Chooses the queue node, where a lock's waiters queue, and decides whether a newcomer may keep a lock that a majority granted.
 
 use lockfence_core::clock::Instant;
 
@@ -15,7 +15,7 @@ const SIMULTANEOUS_MS: u64 = 50;
 pub(super) fn known_queue_node(plan: &Plan, hints: &Hints, now: Instant) -> Option<NodeId> {
     let (timeout_us, left_us) = (plan.settings.node_timeout_us, plan.limit.left_us(now));
     if let [only] = plan.order[..] {
-        // A wait that times out must have had time for an answer, which tells a held lock from a silent node.
+        // Queue only if there is time for a reply. Without one, a held lock looks the same as an unresponsive node.
         return (left_us > timeout_us / 2).then_some(only);
     }
     // If the node is silent, there must be time to notice that, and for a round at the others.
@@ -37,15 +37,15 @@ pub(super) fn queue_node(plan: &Plan, hints: &Hints, round: &Round) -> Option<No
     };
     let mut nodes = plan.order.iter().copied().filter(may_have_queue);
     if nodes.clone().count() <= plan.settings.majority() {
-        // The head will need them all, and can wait only at later ones.
+        // The head of the queue will need all of these nodes, and can wait only at later ones, so choose the first.
         return nodes.next();
     }
     // `max_by_key` returns the last of several equal ones, hence `rev`.
     nodes.rev().max_by_key(waiters)
 }
 
-/// The state of a newcomer's round. It needs the consent of the queue node, which the head has. Otherwise a client that
-/// releases and asks again at once would always win.
+/// The verdict on a newcomer's round. The queue node must grant too, or a client that releases and immediately reacquires would
+/// always overtake the waiters.
 pub(super) fn verdict(plan: &Plan, hints: &Hints, round: &Round, now: Instant) -> Verdict {
     if awaits_first_node_until(plan, round).is_some_and(|until| now < until) {
         return Verdict::Pending;
@@ -62,8 +62,8 @@ pub(super) fn deadline(plan: &Plan, round: &Round) -> Instant {
     awaits_first_node_until(plan, round).map_or(round.deadline(), |until| until.min(round.deadline()))
 }
 
-/// A client that does not wait, and has lost to a simultaneous try, gives the first node more time. If that node has granted,
-/// the rival gives way, and neither would have the lock.
+/// The extended deadline for the first node's reply, when a non-blocking acquire has lost to a simultaneous one. If that node
+/// granted ours, the rival backs off, so giving up early would leave neither with the lock.
 fn awaits_first_node_until(plan: &Plan, round: &Round) -> Option<Instant> {
     let settles_at = round.settles_at()?;
     let awaits = plan.limit == WaitLimit::None

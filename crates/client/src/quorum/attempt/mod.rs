@@ -34,7 +34,7 @@ enum Phase {
         round: Round,
         head: Option<Head>,
     },
-    /// A pause before the next round. A head keeps its owner, and so its leases.
+    /// A pause before the next round. The head of the queue keeps its owner and leases during the pause.
     Pausing {
         until: Instant,
         head: Option<Head>,
@@ -224,12 +224,12 @@ impl Attempt {
         let Phase::Asking { round, head } = &mut self.phase else { return };
         self.causes.note_round(round);
         let queue_node = join::queue_node(&self.plan, &self.hints, round);
-        // With the queue node's lease it is the head, even if it has not waited there.
+        // A client that got the queue node's lease is the head of the queue, even if it never waited there.
         if let (None, Some(node)) = (&head, queue_node.filter(|node| round.has_granted(*node))) {
             *head = Some(Head::new(node, round.owner(), round.started()));
         }
         let queues_at = match head {
-            // A node that grants nothing for now may still give places.
+            // A node that temporarily grants no locks may still queue waiters.
             None if self.plan.settings.nodes == 1 => self.plan.order.first().copied(),
             _ if !round.has_quorum() => None,
             None => queue_node,
@@ -264,7 +264,7 @@ impl Attempt {
                 let grant = Grant::of_one_node(&self.plan.settings, place.owner, token, sent, out);
                 self.phase = Phase::Ended(Some(Outcome::Won(grant)));
             }
-            // That lease began at an unknown time, so the round asks for it again.
+            // The lease began at an unknown time during the wait, so a new round must restart it.
             News::Granted => {
                 let head = Head::new(place.node, place.owner, cx.mono());
                 self.ask_all(Some(head), cx);

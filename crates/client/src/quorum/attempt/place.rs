@@ -1,4 +1,4 @@
-//! A place in the queue of one node, kept by one short request after the other.
+//! A waiter's position ("place") in one node's queue, which it keeps with a series of short requests.
 //!
 //! Each request has `KEEP`, so the place lasts from one request to the next, and ends soon after this client falls silent.
 
@@ -15,7 +15,7 @@ use crate::quorum::settings::Context;
 /// What a reply means for the attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum News {
-    /// The only node has granted this token so soon that the lease can count from when the request was sent.
+    /// The only node granted this token quickly enough for the lease to count from the given send time.
     Won(u64, Instant),
     Granted,
     /// The queue is blocked by a lease of this owner, who does not hold the lock.
@@ -64,7 +64,7 @@ impl Place {
             may_be_known: false,
             stray: StrayWatch::new(plan.settings.nodes, node),
         };
-        // An answer must come before the deadline: it tells a held lock from a silent node.
+        // Wait for at most half of the time left. Without a reply by the deadline, a held lock looks like an unresponsive node.
         place.ask(plan, plan.limit.left_us(now) / 2, now, out);
         place
     }

@@ -1,4 +1,4 @@
-//! What all phases of an attempt share: its terms, and the way it pauses.
+//! The parameters and backoff that all phases of an attempt share.
 
 use lockfence_core::clock::Instant;
 use lockfence_core::limits;
@@ -17,7 +17,7 @@ const LONGEST_PAUSE_US: u64 = 1_000_000;
 /// Pauses start over after a wait that lasted this long.
 const LASTING_US: u64 = 100_000;
 
-/// The terms of an attempt. They do not change.
+/// The fixed parameters of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Plan {
     pub(super) settings: Settings,
@@ -58,7 +58,7 @@ impl Backoff {
         cx.mono().plus_us(cx.jittered(doubled_us.min(settings.node_timeout_us).min(LONGEST_PAUSE_US)))
     }
 
-    /// A wait that lasted shows that the node works.
+    /// Resets the backoff after a wait that lasted long enough to show that the node works.
     pub(super) fn start_over_if_lasted(&mut self, since: Instant, now: Instant) {
         if now.since_us(since) >= LASTING_US {
             self.pauses = 0;

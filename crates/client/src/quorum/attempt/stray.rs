@@ -1,5 +1,5 @@
-//! Notices a stray lease: one at the queue node whose owner does not hold the lock. A head that crashes leaves one, and so
-//! does a release that misses that node. It would block the queue until it expires, although a majority is free.
+//! Detects a stray lease: one at the queue node whose owner does not hold the lock, left by a crashed waiter or a lost release.
+//! It would block the queue until it expires, although a majority of the nodes is free.
 
 use lockfence_core::clock::Instant;
 
@@ -8,8 +8,8 @@ use crate::quorum::message::{Contention, Outbox, Reply, SendId};
 use crate::quorum::nodes::{NodeId, PerNode};
 use crate::quorum::settings::Settings;
 
-/// How far a lease must run down while a majority denies its owner. A majority also denies a head that has not won yet, but
-/// each of its rounds renews the lease.
+/// A lease is stray once its TTL has dropped this much while a majority reports no lease for its owner. A live waiter that is
+/// still gathering a majority is not affected, because each of its rounds renews the lease.
 const RUNS_DOWN_MS: u64 = 800;
 
 /// What the latest `LOCK.INFO` shows of a node.
@@ -32,7 +32,7 @@ pub(super) struct StrayWatch {
     named: Option<Owner>,
     /// What was left of its lease.
     ttl_ms: u64,
-    /// The owner that was denied after each refusal, and the most that was left of its lease meanwhile.
+    /// The owner that has lacked a majority in every check, and the highest remaining TTL seen for its lease, in ms.
     suspect: Option<(Owner, u64)>,
 }
 
@@ -79,7 +79,7 @@ impl StrayWatch {
     fn denied(&self, settings: &Settings) -> Option<&Owner> {
         let denies = |view: &&View| match view {
             View::Holder(holder) => *holder != self.named,
-            // Of several holders, each node may name another.
+            // Several holders rule out the owner only if the queue node does not have several too, since it may be one of them.
             View::SeveralHolders => matches!(self.views[self.queue_node], View::Holder(_)),
             View::Nothing | View::Asked(_) | View::NotToBeAsked => false,
         };

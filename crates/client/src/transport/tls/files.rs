@@ -50,7 +50,7 @@ impl Files {
         Ok(Arc::new(Self { paths, last_good: Mutex::new(Loaded { tls: tls.clone(), connector: None }) }))
     }
 
-    /// The connector for the last good files; `None` while those are the first ones.
+    /// Reloads the files, and returns a connector for the last valid ones, or `None` if they have never changed.
     pub(in crate::transport) async fn renewed(self: &Arc<Self>, within: Duration) -> Option<Connector> {
         let files = self.clone();
         // A file system that hangs must stop neither the renewals nor this connection.
@@ -58,7 +58,7 @@ impl Files {
         self.last_good.lock().connector.clone()
     }
 
-    /// The authorities and the identity are renewed apart, so a fault in one does not hold back the other.
+    /// Reloads the CAs and the client certificate separately, so that a bad file for one does not block the other.
     fn reload(&self) {
         if let Some(file) = &self.paths.authorities {
             warn_if_unusable(file, self.reload_authorities(file));
@@ -113,7 +113,7 @@ fn read_again(file: &Path, old: &[u8]) -> Result<Vec<u8>, String> {
     read(file).map_err(|error| error.to_string())
 }
 
-/// rustls cannot compare a key with a certificate of version 1, which `openssl x509 -req` makes.
+/// Checks with OpenSSL that the key matches the certificate. rustls cannot for X.509 v1, which `openssl x509 -req` produces.
 fn check_pair(pem: &ClientTlsConfig) -> Result<(), String> {
     let pair = identity(pem, ClientConfig::builder().crypto_provider())?;
     let (Some(certificate), Some(key)) = (pair.cert.first(), pair.key.public_key()) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! TLS with the user's authorities and certificate. redis-rs takes no verifier, so the handshake is made here.
+//! TLS with custom CAs and client certificates. redis-rs accepts no custom verifier, so this module performs the handshake.
 #![cfg(feature = "tls-no-provider")]
 
 pub(crate) mod files;
@@ -49,7 +49,7 @@ impl Tls {
         self.authorities.is_none() && self.identity.is_none() && self.name.is_none()
     }
 
-    /// `None` without settings on a system without authorities: redis-rs may have its own.
+    /// Returns `None` if nothing is configured and the system has no CAs, because redis-rs may have bundled ones.
     pub(super) fn connector(&self) -> Result<Option<Connector>, String> {
         ensure_provider()?;
         let builder = ClientConfig::builder();
@@ -151,7 +151,7 @@ mod tests {
 
     use super::*;
 
-    /// A certificate is public. Redis refuses to start with another key, so this server is made here.
+    /// Anyone can present a copied certificate. Redis will not start with a mismatched key, so the test runs its own TLS server.
     #[tokio::test]
     async fn a_server_must_have_the_key_of_its_certificate() {
         let [own, other] =

@@ -1,7 +1,7 @@
 //! Verifies a server against authorities that the user has named, for `Builder::tls_lenient`.
 //!
-//! rustls follows the rules of the public web, which certificates from a few `openssl` commands break. So OpenSSL verifies
-//! the chain here, as it does for `redis-cli`. Only the host's name is checked in addition: `redis-cli` ignores it.
+//! rustls enforces Web PKI rules, which simple self-made certificates often break. So OpenSSL verifies the chain here, as it does
+//! for `redis-cli`. Unlike `redis-cli`, this also checks the host name.
 //!
 //! Three things that `redis-cli` accepts are still refused: a `TRUSTED CERTIFICATE` block, an RSA-PSS key, and a server's
 //! certificate whose extension `certificatePolicies` is critical. The program has a hint for each.
@@ -31,7 +31,7 @@ pub(super) struct LenientVerifier {
     up_to_root: X509Store,
     /// The same, for chains that end at any of them.
     up_to_any: X509Store,
-    /// Each of them as the only root. Of several with the same subject, OpenSSL may try only the first.
+    /// One store per CA, because OpenSSL may try only the first of several CAs with the same subject.
     each_root: Vec<X509Store>,
     algorithms: WebPkiSupportedAlgorithms,
     /// The user has said which name the certificate must have.
@@ -70,7 +70,8 @@ impl LenientVerifier {
                 })
             })
         };
-        // The root's constraints and dates count. Only if the user has not named it is an intermediate authority enough.
+        // Verify up to the root, so that its constraints and dates apply. An intermediate CA suffices only if the root is
+        // missing.
         let verdict = match verify(&self.up_to_root).map_err(other)? {
             Err(error) if error.as_raw() == openssl_sys::X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT => {
                 verify(&self.up_to_any).map_err(other)?
@@ -109,7 +110,7 @@ impl ServerCertVerifier for LenientVerifier {
         } else if chain.iter().all(|link| is_unconstrained(link)) {
             self.check_common_name(&certificate, server)?;
         } else {
-            // Name constraints do not bind a label, or an IP address in the common name.
+            // A CA has name constraints, which a bare label or an IP address in the common name would bypass.
             return Err(wrong_name(server, Vec::new()));
         }
         Ok(ServerCertVerified::assertion())
