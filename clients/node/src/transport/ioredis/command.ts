@@ -37,6 +37,7 @@ const catchers = new WeakMap<object, Catcher<Command>>();
 export function senderOf(redis: Commander): Pick<Driver, 'send' | 'hasHook' | 'hasOwnWays'> {
   const { options, isCluster } = redis;
   const plain = plainMethodsOf(redis);
+  const unprefixed = unprefixedViewOf(redis);
   const hasSendHook = () => {
     const catcher = catchers.get(options);
     return catcher?.wrapper === redis.sendCommand ? catcher.wrapsHook : redis.sendCommand !== plain?.sendCommand;
@@ -65,7 +66,7 @@ export function senderOf(redis: Commander): Pick<Driver, 'send' | 'hasHook' | 'h
       if (redis.call !== plain?.call || (options.enableAutoPipelining && !avoidsPipelines))
         return sendByCall(redis, request, catchers.get(options) ?? addCatcher());
       if (avoidsPipelines) sendAutoPipelines(redis);
-      return sendDirectly(redis, key, request);
+      return sendDirectly(redis, unprefixed, key, request);
     },
   };
 }
@@ -77,13 +78,19 @@ function plainMethodsOf(object: object): (Commander & { duplicate(options: objec
   return plainMethodsOf(parent) ?? (Object.hasOwn(parent, 'duplicate') ? parent : undefined);
 }
 
+/** The prototype of the stand-ins. It has a `sendCommand`, so that setting theirs never reaches a client's Proxy. */
+function unprefixedViewOf(redis: Commander): Commander {
+  return Object.create(redis, { options: { value: {} }, sendCommand: { writable: true } });
+}
+
 /** `call` builds a command of the client's own version of ioredis for a stand-in, which has no key prefix. */
-function sendDirectly(redis: Commander, key: string, request: Request): Promise<unknown> {
+function sendDirectly(redis: Commander, unprefixed: Commander, key: string, request: Request): Promise<unknown> {
   const send = (command: Command) => {
     if (redis.isCluster) command.getSlot = () => slotOf(key);
     return control(redis, command, request, () => redis.sendCommand(command));
   };
-  const standIn: Commander = Object.create(redis, { options: { value: {} }, sendCommand: { value: send } });
+  const standIn: Commander = Object.create(unprefixed);
+  standIn.sendCommand = send;
   return Object.getPrototypeOf(redis).call.call(standIn, ...request.words);
 }
 
