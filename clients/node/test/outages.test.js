@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { describe, test } from 'node:test';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 import { Lockfence } from 'lockfence';
 import { Outages } from '../dist/transport/outages.js';
 import { DRIVERS, defer, serve, startProxy, times, until, warningsOf } from './helpers.js';
@@ -44,6 +44,11 @@ test('what counts as an outage', async (t) => {
   }
 });
 
+// Only requests show an outage, and a lock that expires while this process stalls sends no more of them. So the locks
+// last longer than the test, which renews them itself.
+const LONG_TTL = 3_600_000;
+const RENEW_EVERY_MS = 1000;
+
 describe('side by side', { concurrency: true }, () => {
   for (const driver of DRIVERS) {
     test(`${driver.name}: each failing server is reported once, and a slow one is not`, async (t) => {
@@ -54,26 +59,40 @@ describe('side by side', { concurrency: true }, () => {
       await guarded.run('ACL SETUSER worker on >secret ~* +@all');
       await guarded.run('ACL SETUSER default off');
       const healthy = [await driver.single(t, first), await driver.single(t, second)];
+      const failing = [dead, hung, guarded];
+      const clients = [];
+      for (const third of [...failing, slow])
+        clients.push(await driver.single(t, third, third === guarded && { username: 'worker', password: 'secret' }));
       const locks = [];
-      for (const third of [dead, hung, guarded, slow]) {
-        const client = await driver.single(t, third, third === guarded && { username: 'worker', password: 'secret' });
-        locks.push(await new Lockfence([...healthy, client]).acquire(`lock${third.port}`, { ttl: 6000 }));
-      }
+      const acquire = async (quorum) => {
+        locks.push(await new Lockfence(quorum).acquire(`lock${locks.length}`, { ttl: LONG_TTL }));
+      };
+      const renewUntilWarnings = (count) =>
+        until(async () => {
+          await Promise.all([...locks.map((lock) => lock.extend()), sleep(RENEW_EVERY_MS)]);
+          return failing.every((server) => about(server).length >= count);
+        });
 
+      for (const client of clients) await acquire([...healthy, client]);
       await dead.stop();
       hung.freeze();
       await guarded.run('ACL DELUSER worker');
-      const failing = [dead, hung, guarded];
-      await until(() => failing.every((server) => about(server).length > 0));
+      await renewUntilWarnings(1);
+      // After a stall, those warnings can come from requests that were stuck in the clients, which do not show the cause.
+      // By now the library uses its own connections, so the warnings of new quorums must name it.
+      for (const client of clients) await acquire([client, ...healthy]);
+      await renewUntilWarnings(2);
       await serve(t, { port: dead.port });
       hung.thaw();
       await guarded.run('ACL SETUSER worker on >secret ~* +@all');
-      await until(() => failing.every((server) => about(server).length > 1));
+      await renewUntilWarnings(4);
       for (const lock of locks) await lock.release();
 
-      assert.match(about(dead).join('\n'), /^.*ECONNREFUSED.*\n.* is back$/);
-      assert.match(about(hung).join('\n'), /^.*no answer\n.* is back$/);
-      assert.match(about(guarded).join('\n'), /^.*(WRONGPASS|NOAUTH).*\n.* is back$/);
+      for (const server of failing)
+        assert.match(about(server).join('\n'), /^server 3 .* failing.*\nserver 1 .* failing.*(\n.* is back){2}$/);
+      assert.match(about(dead)[1], /ECONNREFUSED/);
+      assert.match(about(hung)[1], /no answer$/);
+      assert.match(about(guarded)[1], /WRONGPASS|NOAUTH/);
       assert.deepEqual(about(slow), []);
       assert.doesNotMatch(warnings.join(), /secret/);
     });
