@@ -25,7 +25,7 @@ use crate::state::{self, State};
 use crate::{before_sleep, clock};
 
 const RECEIPT_DIGITS: usize = 16;
-/// The [`Window`] relies on the reported offset, so a shared report is replaced after this many bytes of deferred writes.
+/// The [`Window`] relies on the reported offset, so a shared report is replaced after writes with this many bytes of arguments.
 const SHARED_REPORT_BYTES: u64 = 16 * 1024;
 
 const SUBSCRIBED: &str = "ERR with lockfence.replica-wait-ms, this server cannot run this command on a connection that is \
