@@ -29,6 +29,8 @@ pub(crate) enum Part {
     Fenced,
     /// A write with lockfence.replica-wait-ms, beside WAIT and etcd
     Confirmed,
+    /// Lock, read, write and release with each library, compared with a peer
+    Cycle,
     /// Each library with 200 concurrent requests, with lockfence.replica-wait-ms and without
     Load,
     /// Handing a lock to a waiter, beside BLPOP
@@ -37,16 +39,27 @@ pub(crate) enum Part {
     Others,
     /// The memory of a lock and of a waiter
     Memory,
-    /// The libraries and their peers on one server
+    /// The libraries and their peers on one server, except Java
     Single,
-    /// The same on three servers
+    /// The same for Java, which takes several minutes to warm up
+    Java,
+    /// The libraries and their peers on three servers
     Quorum,
     /// Three servers with fsync, beside etcd
     Durable,
-    /// The Rust library on three servers and on one, with 1 to 32 workers
+    /// The Rust library on three servers and on one, with 1 to 32 workers. Only --check shows it
     Contention,
     /// The libraries beside those of a release. Only --check shows it
     Released,
+}
+
+impl Part {
+    /// The races that the chart, the ratio table and the goals combine.
+    pub(crate) const ONE_SERVER: [Self; 2] = [Self::Single, Self::Java];
+
+    pub(crate) fn has_table(self) -> bool {
+        !matches!(self, Self::Contention | Self::Released)
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -71,6 +84,10 @@ impl Results {
             Figures::Columns(_) => None,
         }
     }
+
+    pub(crate) fn rivalries_on_one_server(&self) -> impl Iterator<Item = Rivalry<'_>> {
+        Part::ONE_SERVER.into_iter().filter_map(|part| self.race(part)).flat_map(Race::rivalries)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,8 +99,8 @@ pub(crate) struct Measured {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Machine {
-    pub(crate) processor: String,
-    pub(crate) cores: usize,
+    processor: String,
+    cores: usize,
     /// The load average before the part began, which includes earlier parts.
     load: Option<f64>,
 }
@@ -98,6 +115,10 @@ impl Machine {
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             load: load.split(' ').next().and_then(|load| load.parse().ok()),
         }
+    }
+
+    pub(crate) fn title(&self) -> String {
+        format!("{}, {} cores", self.processor, self.cores)
     }
 }
 

@@ -73,6 +73,7 @@ const REDIS_PY: Library = Library { language: Python, name: "redis-py", tunings:
 const PYTHON_REDIS_LOCK: Library = Library { language: Python, name: "python-redis-lock", tunings: &[] };
 const REDLOCK: Library = Library { language: Node, name: "redlock", tunings: RETRIES };
 const REDIS_SEMAPHORE: Library = Library { language: Node, name: "redis-semaphore", tunings: RETRIES };
+const RSLOCK: Library = Library { language: Rust, name: "rslock", tunings: RETRIES };
 const REDSYNC: Library = Library { language: Go, name: "redsync", tunings: RETRIES };
 const REDISLOCK: Library = Library { language: Go, name: "redislock", tunings: RETRIES };
 const ON_LETTUCE: Library = Library { language: Java, name: "lockfence-lettuce", tunings: &[] };
@@ -101,16 +102,19 @@ pub(crate) const SINGLE: Lineup = Lineup {
     heats: &[
         &[ours(Python), REDIS_PY, PYTHON_REDIS_LOCK],
         &[ours(Node), REDLOCK, REDIS_SEMAPHORE],
-        &[ours(Rust), ours(Go), REDSYNC, REDISLOCK, ETCD],
-        &[ON_LETTUCE, ON_JEDIS, REDISSON, REDISSON_FAIR],
+        &[ours(Rust), RSLOCK],
+        &[ours(Go), REDSYNC, REDISLOCK, ETCD],
     ],
 };
+
+pub(crate) const JAVA: Lineup =
+    Lineup { heats: &[&[ON_LETTUCE, ON_JEDIS, REDISSON, REDISSON_FAIR]], ..SINGLE };
 
 pub(crate) const QUORUM: Lineup = Lineup {
     title: "Three servers, no fsync",
     servers: 3,
     fsync: false,
-    heats: &[&[ours(Python)], &[ours(Node), REDLOCK, REDIS_SEMAPHORE], &[ours(Rust)]],
+    heats: &[&[ours(Python)], &[ours(Node), REDLOCK, REDIS_SEMAPHORE], &[ours(Rust), RSLOCK]],
 };
 
 pub(crate) const DURABLE: Lineup = Lineup {

@@ -1,9 +1,10 @@
 //! What the safe setup costs a busy process: its rate with `lockfence.replica-wait-ms`, and with that setting and fsync,
 //! beside its rate with neither.
 //!
-//! A worker gets the driver's name and the primary's port as arguments. It reads a line for each round:
-//! `<lock> <requests> <round ms>`. That many requests run concurrently. Each takes its own lock, writes once and releases
-//! the lock, again and again until the round ends. Then the worker prints how often that happened in a second.
+//! A worker's arguments are the name of a driver or a peer, and the server's port. It reads a line for each round:
+//! `<lock> <requests> <round ms> <reads> <writes>`. That many requests run concurrently. Each repeats one cycle until the
+//! round ends: it acquires its own lock, reads and writes one key, and releases the lock. The worker then prints the
+//! number of cycles per second. `cycle.rs` uses the same workers.
 
 use std::io;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::rounds::in_turns;
 use crate::server::replicated::{REPLICAS, hold_replies};
 use crate::server::title;
 
-const REQUESTS: usize = 200;
+const BUSY: Load = Load { requests: 200, reads: 0, writes: 1 };
 const ROUND: Duration = Duration::from_millis(800);
 /// In each direction. With the proxy's own time, a round trip takes 1.5 to 2 ms.
 const DELAY: Duration = Duration::from_micros(750);
@@ -28,7 +29,7 @@ const DRIVERS: [(Language, &str); 11] = [
     (Python, "asyncio"),
     (Node, "ioredis"),
     (Node, "node-redis"),
-    (Rust, "tokio"),
+    (Rust, "tokio with one worker"),
     (Go, "go-redis"),
     (Go, "go-redis with a pool of 64"),
     (Go, "go-redis with a pool of 200"),
@@ -36,6 +37,13 @@ const DRIVERS: [(Language, &str); 11] = [
     (Java, "jedis"),
     (Java, "jedis with a pool of 64"),
 ];
+
+#[derive(Clone, Copy)]
+pub(super) struct Load {
+    pub(super) requests: usize,
+    pub(super) reads: usize,
+    pub(super) writes: usize,
+}
 
 impl Arena {
     pub(crate) fn load(&mut self) -> io::Result<Vec<Column>> {
@@ -63,21 +71,30 @@ impl Arena {
         driver: &str,
         sides: &[&FarReplicas],
     ) -> io::Result<Vec<Vec<f64>>> {
-        let program = self.programs.load_worker(language)?;
-        let workers = sides.iter().map(|side| Worker::start(&program, driver, &[side.primary.port()]));
+        let workers =
+            sides.iter().map(|side| self.warm_worker(language, driver, &[side.primary.port()], BUSY));
         let mut workers = workers.collect::<io::Result<Vec<_>>>()?;
-        for worker in &mut workers {
-            rate(worker, 1, Duration::from_millis(10)); // connects
-            rate(worker, REQUESTS, self.effort.length(warm_up(language)));
-        }
         Ok(in_turns(workers.len(), self.effort.times(FEW_ROUNDS), |side| {
-            rate(&mut workers[side], REQUESTS, self.effort.length(ROUND))
+            rate(&mut workers[side], BUSY, self.effort.length(ROUND))
         }))
+    }
+
+    pub(super) fn warm_worker(
+        &mut self,
+        language: Language,
+        driver: &str,
+        ports: &[u16],
+        load: Load,
+    ) -> io::Result<Worker> {
+        let mut worker = Worker::start(&self.programs.load_worker(language)?, driver, ports)?;
+        rate(&mut worker, Load { requests: 1, ..load }, Duration::from_millis(10)); // connects
+        rate(&mut worker, load, self.effort.length(warm_up(language)));
+        Ok(worker)
     }
 }
 
 /// Shorter than a team's, since only one JIT compiler runs at a time.
-fn warm_up(language: Language) -> Duration {
+pub(super) fn warm_up(language: Language) -> Duration {
     match language {
         Java => Duration::from_secs(8),
         Node => Duration::from_secs(3),
@@ -85,11 +102,19 @@ fn warm_up(language: Language) -> Duration {
     }
 }
 
-fn rate(worker: &mut Worker, requests: usize, length: Duration) -> f64 {
-    worker.write(&format!("{} {requests} {}", worker.name(), length.as_millis()));
+pub(super) fn rate(worker: &mut Worker, load: Load, length: Duration) -> f64 {
+    let Load { requests, reads, writes } = load;
+    worker.write(&format!("{} {requests} {} {reads} {writes}", worker.name(), length.as_millis()));
     let rate = worker.read().parse().expect("a rate");
     await_rest(std::slice::from_ref(worker));
     rate
+}
+
+pub(super) fn delaying_proxy(server: &Server, each_way: Duration) -> Proxy {
+    let proxy = Proxy::to(server);
+    proxy.delay(Direction::ToServer, each_way);
+    proxy.delay(Direction::ToClient, each_way);
+    proxy
 }
 
 struct FarReplicas {
@@ -103,9 +128,7 @@ impl FarReplicas {
         let aof = if fsync { "yes" } else { "no" };
         let start = || Server::builder(kind).arg("appendonly", aof).arg("appendfsync", "always").start();
         let primary = start();
-        let cable = Proxy::to(&primary);
-        cable.delay(Direction::ToServer, DELAY);
-        cable.delay(Direction::ToClient, DELAY);
+        let cable = delaying_proxy(&primary, DELAY);
         let replicas: Vec<Server> = (0..REPLICAS).map(|_| start()).collect();
         for replica in &replicas {
             cmd!(replica.connect(), "REPLICAOF", "127.0.0.1", cable.port()).ok();

@@ -1,6 +1,7 @@
 //! Processes that contend for one lock. Every library gets the same warm-up, work and number of rounds.
 
 mod confirmed;
+mod cycle;
 mod etcd;
 pub(crate) mod lineup;
 mod load;

@@ -2,7 +2,7 @@
 //! All bars of a panel share one linear scale.
 
 use super::text::{label, quantity};
-use crate::results::{Entry, HOLD_MS, Part, Race, Results, WORKERS};
+use crate::results::{Entry, HOLD_MS, Part, Results, WORKERS};
 
 // In pixels.
 const MARGIN: f64 = 20.0;
@@ -46,7 +46,7 @@ pub(super) fn draw(results: &Results) -> String {
     let headings_y = y;
 
     let mut rows = Vec::new();
-    let mut rivalries: Vec<_> = results.race(Part::Single).into_iter().flat_map(Race::rivalries).collect();
+    let mut rivalries: Vec<_> = results.rivalries_on_one_server().collect();
     rivalries.dedup_by_key(|rivalry| &rivalry.ours.language);
     for rivalry in rivalries {
         let Some(peer) = rivalry.fairest() else { continue };
@@ -64,6 +64,18 @@ pub(super) fn draw(results: &Results) -> String {
         shapes += &text(x, headings_y, "heading", panel.heading);
         shapes += &panel.draw(x, &rows);
         x += PANEL_WIDTH;
+    }
+
+    if let [Some(others), Some(java)] = Part::ONE_SERVER.map(|part| results.0.get(&part))
+        && java.machine.title() != others.machine.title()
+    {
+        y += LINE + GAP;
+        shapes += &text(
+            MARGIN,
+            y,
+            "note",
+            "Compare only within a language. Java was measured on a different machine.",
+        );
     }
 
     let (width, height) = (x + GAP, y + MARGIN);

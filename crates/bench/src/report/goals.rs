@@ -14,7 +14,7 @@ pub(super) fn all(results: &Results) -> Vec<(String, Row)> {
 
 /// A column for each language.
 fn of_libraries(results: &Results) -> impl Iterator<Item = Column> {
-    results.race(Part::Single).into_iter().flat_map(Race::rivalries).map(|rivalry| {
+    results.rivalries_on_one_server().map(|rivalry| {
         let rows = rates(&rivalry).into_iter().chain(fairness(&rivalry, results.race(Part::Quorum)));
         Column { title: rivalry.title(), rows: rows.flatten().collect() }
     })

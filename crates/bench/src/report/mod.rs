@@ -7,7 +7,7 @@ mod tables;
 mod tests;
 mod text;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,7 @@ pub(crate) const JSON: &str = "performance.json";
 const CHART: &str = "performance.svg";
 const SUMMARY_PAGE: &str = "performance.md";
 const TABLES_PAGE: &str = "internals/benchmark.md";
-const SUMMARY: &str = "summary";
+const OVERVIEW: &str = "overview";
 
 /// A page has each of its sections between `<!-- its name -->` and this line.
 const END: &str = "<!-- end -->";
@@ -57,7 +57,7 @@ pub(crate) fn publish(results: &Results, docs: &Path) -> Result<(), Box<dyn Erro
 }
 
 fn page_of(section: &str) -> &'static str {
-    if section == SUMMARY { SUMMARY_PAGE } else { TABLES_PAGE }
+    if section == OVERVIEW { SUMMARY_PAGE } else { TABLES_PAGE }
 }
 
 fn fill(file: &str, mut page: String, results: &Results) -> Result<String, String> {
@@ -76,8 +76,11 @@ fn fill(file: &str, mut page: String, results: &Results) -> Result<String, Strin
 
 /// The name of each section, and its text if it was measured.
 fn sections(results: &Results) -> Vec<(String, Option<String>)> {
-    let mut sections = vec![(SUMMARY.to_owned(), results.race(Part::Single).and_then(tables::summary))];
-    for &part in Part::value_variants().iter().filter(|part| **part != Part::Released) {
+    let mut sections = vec![
+        (OVERVIEW.to_owned(), tables::overview(results.columns(Part::Cycle))),
+        ("summary".to_owned(), tables::summary(results)),
+    ];
+    for &part in Part::value_variants().iter().filter(|part| part.has_table()) {
         let table = results.race(part).map(tables::race).or_else(|| tables::columns(results.columns(part)));
         sections.push((format!("{part:?}").to_lowercase(), table));
     }
@@ -86,9 +89,11 @@ fn sections(results: &Results) -> Vec<(String, Option<String>)> {
 }
 
 fn machines(results: &Results) -> String {
-    let machines = results.0.values().map(|part| &part.machine);
-    let kinds: BTreeSet<_> = machines.map(|machine| (&machine.processor, machine.cores)).collect();
-    let list: Vec<_> =
-        kinds.iter().map(|(processor, cores)| format!("* {processor}, with {cores} cores\n")).collect();
-    format!("Each table was measured on one machine of this list:\n\n{}", list.concat())
+    let mut machines = BTreeMap::<_, Vec<_>>::new();
+    for (part, measured) in results.0.iter().filter(|(part, _)| part.has_table()) {
+        machines.entry(measured.machine.title()).or_default().push(format!("`{part:?}`").to_lowercase());
+    }
+    let rows: Vec<_> =
+        machines.iter().map(|(machine, parts)| format!("| {machine} | {} |\n", parts.join(", "))).collect();
+    format!("| Machine | Parts |\n|---|---|\n{}", rows.concat())
 }

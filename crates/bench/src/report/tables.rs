@@ -1,7 +1,7 @@
 //! Tables in Markdown.
 
 use super::text::{label, quantity};
-use crate::results::{Column, Goal, Race, Rivalry, Row};
+use crate::results::{Column, Goal, Race, Results, Rivalry, Row};
 
 pub(super) fn race(race: &Race) -> String {
     let mut table = format!(
@@ -25,7 +25,7 @@ pub(super) fn race(race: &Race) -> String {
 }
 
 /// Where lockfence wins and where it loses: a column for each language.
-pub(super) fn summary(race: &Race) -> Option<String> {
+pub(super) fn summary(results: &Results) -> Option<String> {
     let column = |rivalry: Rivalry<'_>| {
         let rows = vec![
             rivalry.wait("longest wait")?,
@@ -35,7 +35,12 @@ pub(super) fn summary(race: &Race) -> Option<String> {
         ];
         Some(Column { title: rivalry.title(), rows })
     };
-    grid(&race.rivalries().filter_map(column).collect::<Vec<_>>(), ratio)
+    grid(&results.rivalries_on_one_server().filter_map(column).collect::<Vec<_>>(), ratio)
+}
+
+/// Only the median ratios, for readers who do not need the rates and the spread.
+pub(super) fn overview(columns: &[Column]) -> Option<String> {
+    grid(columns, |row| format!("{:.2}×", row.ratio()))
 }
 
 pub(super) fn columns(columns: &[Column]) -> Option<String> {

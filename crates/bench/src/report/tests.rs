@@ -66,7 +66,7 @@ fn go_has_its_goal_beside_redsync_but_the_page_shows_the_fastest_peer() {
         ("Go", "etcd", 10.0),
     ]);
     assert_eq!(check(&results), Ok(()));
-    let page = fill(SUMMARY_PAGE, published(SUMMARY_PAGE), &results).unwrap();
+    let page = fill(TABLES_PAGE, published(TABLES_PAGE), &results).unwrap();
     assert!(page.contains("| longest wait | 1.00× |\n| rate alone | 0.50× |"), "{page}");
 }
 

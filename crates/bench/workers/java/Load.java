@@ -13,34 +13,85 @@ import lockfence.HeldLock;
 import lockfence.JedisLockfence;
 import lockfence.LettuceLockfence;
 import lockfence.Lockfence;
+import org.redisson.Redisson;
+import org.redisson.api.RBucket;
+import org.redisson.api.RLock;
+import org.redisson.api.RedissonClient;
+import org.redisson.client.codec.StringCodec;
+import org.redisson.config.Config;
 import redis.clients.jedis.ConnectionPoolConfig;
 import redis.clients.jedis.RedisClient;
 
-/** Many concurrent requests with the Java library; src/libraries/load.rs describes the input and output. */
+/** Many concurrent requests with lockfence or Redisson; src/libraries/load.rs describes the input and output. */
 @SuppressWarnings("DefaultPackage") // a program of one file
 public final class Load {
+    private static final long TTL_SECONDS = 30;
     private static final double NANOS_PER_SECOND = 1e9;
     private static final ExecutorService THREADS = Executors.newCachedThreadPool();
+
+    private record Work(int reads, int writes) {}
+
+    private interface Cycle {
+        /** Acquires a lock, reads and writes its data, and releases the lock. */
+        void run(String name, Work work) throws InterruptedException;
+    }
 
     private Load() {}
 
     public static void main(String[] arguments) throws Exception {
-        Lockfence locks = connect(arguments[0], Integer.parseInt(arguments[1]));
+        Cycle cycle = connect(arguments[0], Integer.parseInt(arguments[1]));
         BufferedReader rounds = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         for (String line = rounds.readLine(); line != null; line = rounds.readLine()) {
             String[] words = line.split(" ", -1);
-            System.out.println(rate(locks, words[0], Integer.parseInt(words[1]), Long.parseLong(words[2])));
+            Work work = new Work(Integer.parseInt(words[3]), Integer.parseInt(words[4]));
+            System.out.println(rate(cycle, work, words[0], Integer.parseInt(words[1]), Long.parseLong(words[2])));
         }
         System.exit(0);
     }
 
-    private static Lockfence connect(String driver, int port) {
+    private static Cycle connect(String driver, int port) {
         String url = "redis://127.0.0.1:" + port;
         return switch (driver) {
-            case "lettuce" -> LettuceLockfence.create(io.lettuce.core.RedisClient.create(url));
-            case "jedis" -> JedisLockfence.create(RedisClient.create(url));
-            case "jedis with a pool of 64" -> JedisLockfence.create(jedisWithPoolOf(64, port));
+            case "lettuce" -> ours(LettuceLockfence.create(io.lettuce.core.RedisClient.create(url)));
+            case "jedis" -> ours(JedisLockfence.create(RedisClient.create(url)));
+            case "jedis with a pool of 64" -> ours(JedisLockfence.create(jedisWithPoolOf(64, port)));
+            case "redisson" -> redisson(url);
             default -> throw new IllegalArgumentException("no such driver: " + driver);
+        };
+    }
+
+    private static Cycle ours(Lockfence locks) {
+        return (name, work) -> {
+            try (HeldLock lock = locks.acquire(name)) {
+                for (int done = 0; done < work.reads(); done++) {
+                    lock.call("GET", name + ":data");
+                }
+                for (int done = 0; done < work.writes(); done++) {
+                    lock.write(name + ":data", "value");
+                }
+            }
+        };
+    }
+
+    /** Saves Redisson the work of its watchdog, its replica check and its default serialization. */
+    private static Cycle redisson(String url) {
+        Config config = new Config().setCheckLockSyncedSlaves(false).setCodec(StringCodec.INSTANCE);
+        config.useSingleServer().setAddress(url);
+        RedissonClient client = Redisson.create(config);
+        return (name, work) -> {
+            RLock lock = client.getLock(name);
+            RBucket<String> data = client.getBucket(name + ":data");
+            lock.lock(TTL_SECONDS, TimeUnit.SECONDS);
+            try {
+                for (int done = 0; done < work.reads(); done++) {
+                    data.get();
+                }
+                for (int done = 0; done < work.writes(); done++) {
+                    data.set("value");
+                }
+            } finally {
+                lock.unlock();
+            }
         };
     }
 
@@ -54,14 +105,14 @@ public final class Load {
                 .build();
     }
 
-    private static double rate(Lockfence locks, String name, int requests, long roundMs)
+    private static double rate(Cycle cycle, Work work, String name, int requests, long roundMs)
             throws InterruptedException, ExecutionException {
         long began = System.nanoTime();
         long end = began + TimeUnit.MILLISECONDS.toNanos(roundMs);
         List<Future<Long>> all = new ArrayList<>();
         for (int number = 0; number < requests; number++) {
             String own = name + ":" + number;
-            all.add(THREADS.submit(() -> repeat(locks, own, end)));
+            all.add(THREADS.submit(() -> repeat(cycle, work, own, end)));
         }
         long turns = 0;
         for (Future<Long> request : all) {
@@ -70,12 +121,10 @@ public final class Load {
         return turns * NANOS_PER_SECOND / (System.nanoTime() - began);
     }
 
-    private static long repeat(Lockfence locks, String name, long end) throws InterruptedException {
+    private static long repeat(Cycle cycle, Work work, String name, long end) throws InterruptedException {
         long turns = 0;
         while (System.nanoTime() - end < 0) {
-            try (HeldLock lock = locks.acquire(name)) {
-                lock.write(name + ":data", "value");
-            }
+            cycle.run(name, work);
             turns++;
         }
         return turns;
