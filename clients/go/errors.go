@@ -17,14 +17,14 @@ import (
 
 // Test for these errors with [errors.Is].
 var (
-	// ErrHeld means that another client holds the lock. Try again later, or wait longer. It is also returned if a wait
-	// ends while locking is paused because a replica is missing. The message then names that replica.
+	// ErrHeld means that another client holds the lock. Try again later, or wait longer. It is also returned if your wait
+	// ends while the server has paused locking because a replica is missing. The message then names that replica.
 	ErrHeld = errors.New("lockfence: another client holds the lock")
 	// ErrLost means that you no longer hold the lock. Stop working, because another client may already have acquired
 	// it. [LostError] gives the reason.
 	ErrLost = errors.New("lockfence: the lock is lost")
-	// ErrFenced means that a fenced command was rejected, and changed nothing. Stop working. The error also matches
-	// [ErrLost], unless the cause is that the key of a [Fence] is missing.
+	// ErrFenced means that the server rejected a command's fencing token, so the command changed nothing. Stop working.
+	// The error also matches [ErrLost], except when the key in which a [Fence] records its token is missing.
 	ErrFenced = errors.New("lockfence: the write was rejected")
 	// ErrUnavailable means that the server did not answer, or is temporarily refusing requests. A write may or may not
 	// have run, unless the error also matches [ErrNotRun].

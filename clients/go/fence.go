@@ -11,8 +11,8 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Fence reads and writes data on another Redis server, which rejects its commands once it has seen a newer token.
-// Create one with [Lock.Fence]. It is safe for concurrent use.
+// Fence reads and writes data on a Redis server other than the lock's. That server rejects the commands once it has
+// seen a newer fencing token. Create a Fence with [Lock.Fence]. It is safe for concurrent use.
 //
 // Its methods return the same errors as [Lock.Write], with one difference. If the fence's key has expired or is
 // missing, the error matches [ErrFenced] but not [ErrLost], because the lock may still be held.
@@ -28,9 +28,9 @@ type fenceOptions struct {
 	expiry time.Duration // 0 for none
 }
 
-// FenceExpiry sets the TTL of the fence's key, from 1 ms to 365 days. By default the key never expires, unless an
-// earlier holder set an expiry. An expired fence rejects all commands, so choose a time much longer than you ever hold
-// the lock.
+// FenceExpiry sets the TTL of the key in which [Lock.Fence] records the token, from 1 ms to 365 days. By default the
+// key never expires, unless an earlier holder set an expiry. An expired fence rejects all commands, so choose a time
+// much longer than you ever hold the lock.
 func FenceExpiry(expiry time.Duration) FenceOption {
 	return func(o *fenceOptions) error {
 		o.expiry = expiry
@@ -45,10 +45,10 @@ var lacksCommand = regexp.MustCompile(`(?i)^(ERR )?(unknown|unsupported) command
 // lock's token on that server, which then rejects fenced commands from earlier holders. The fence's key is "fence:"
 // followed by the lock's full key.
 //
-// To get the data argument, call [New] once with the data server's client. That server needs Redis 6.2 or later, but
-// not the module.
+// The data argument identifies the server that stores your data: create it once, by calling [New] with a client for
+// that server. The server needs Redis 6.2 or later, but not the module.
 //
-// Fence returns [ErrFenced] if the data server has seen a newer token, [ErrUnavailable] if it does not answer, and
+// Fence returns [ErrFenced] if that server has seen a newer token, [ErrUnavailable] if it does not answer, and
 // [ErrLost] or [ErrReleased] if you no longer hold the lock. It also fails for a lock with [Shared] or [Limit].
 func (h *hold) Fence(ctx context.Context, data *Lockfence, options ...FenceOption) (*Fence, error) {
 	var chosen fenceOptions
@@ -129,8 +129,8 @@ func (s *server) noteMissingModule(ctx context.Context) error {
 	return nil
 }
 
-// Write sets a key on the data server, or returns [ErrFenced] if the fence rejects the token. See [Lock.Write] for the
-// expiration, and for when a failed write is safe to retry.
+// Write sets a key on the server that you passed to [Lock.Fence], or returns [ErrFenced] if that server rejects the
+// lock's token. See [Lock.Write] for the expiration, and for when a failed write is safe to retry.
 func (f *Fence) Write(ctx context.Context, key string, value any, expiration time.Duration) error {
 	if !f.usesScript {
 		return f.guard.write(ctx, key, value, expiration)
@@ -142,11 +142,11 @@ func (f *Fence) Write(ctx context.Context, key string, value any, expiration tim
 	return f.Call(ctx, command...).Err()
 }
 
-// Call runs a data command on the data server, like [Lock.Call]. The result's error is [ErrFenced] if the fence rejects
-// the token.
+// Call runs a data command like [Lock.Call], but on the server that you passed to [Lock.Fence]. The result's error is
+// [ErrFenced] if the fence rejects the token.
 //
-// For a group, or on a server without the module, the reply passes through a Lua script. It then has its RESP2 form,
-// and integers above 2^53 are rounded.
+// For a [Group], or on a server without the lockfence module, the command runs in a Lua script. The reply then uses
+// RESP2 types, and integers above 2^53 are rounded.
 func (f *Fence) Call(ctx context.Context, command ...any) *redis.Cmd {
 	if !f.usesScript {
 		return f.guard.call(ctx, command)
@@ -161,9 +161,9 @@ func (f *Fence) Call(ctx context.Context, command ...any) *redis.Cmd {
 	return redis.NewCmdResult(replies[0], nil)
 }
 
-// Transaction runs several commands on the data server in one step, and returns their replies. It returns [ErrFenced]
-// and changes nothing if the fence, or any of a group's fences, rejects its token. See [Lock.Transaction] for the other
-// errors.
+// Transaction runs several commands in one step on the server that you passed to [Lock.Fence], and returns their
+// replies. It returns [ErrFenced] and changes nothing if that server rejects the lock's token, or any token of a
+// [Group]. See [Lock.Transaction] for the other errors.
 func (f *Fence) Transaction(ctx context.Context, commands ...[]any) ([]any, error) {
 	g, call := f.guard, scriptCall{mode: "fence", commands: commands}
 	if g.server.cluster != nil || len(commands) == 0 {

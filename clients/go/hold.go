@@ -44,7 +44,7 @@ func asGroup(h *hold, err error) (*Group, error) {
 	return &Group{h}, nil
 }
 
-// Held is a [*Lock] or a [*Group].
+// Held is a [*Lock] or a [*Group]. It lets [FencePgx] accept either.
 type Held interface{ asHold() *hold }
 
 func (h *hold) asHold() *hold { return h }

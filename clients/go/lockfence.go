@@ -19,7 +19,8 @@ import (
 )
 
 // Lockfence acquires locks through one go-redis client. Create one per client with [New]. It is safe for concurrent
-// use, and does not need to be closed. A Lockfence also identifies the data server in a call to [Lock.Fence].
+// use, and does not need to be closed. To protect data on another Redis server, create a second Lockfence for that
+// server and pass it to [Lock.Fence].
 type Lockfence struct {
 	server   *server
 	queues   localQueues

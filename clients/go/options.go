@@ -65,8 +65,9 @@ func Limit(holders int) Option {
 	}
 }
 
-// HoldAtLeast keeps other clients out until this long after the lock was acquired, even if you release it sooner. If
-// the process dies before the release, the lock still expires after its [TTL]. The default is 0.
+// HoldAtLeast sets the minimum time that the lock stays held, counted from when it is acquired. If you release it
+// sooner, other clients still cannot acquire it until that time has passed. If the process dies before the release, the
+// lock still expires after its [TTL]. The default is 0.
 func HoldAtLeast(minimum time.Duration) Option {
 	return func(o *options) error {
 		if o.holdAtLeast = minimum; minimum == 0 {
@@ -76,8 +77,9 @@ func HoldAtLeast(minimum time.Duration) Option {
 	}
 }
 
-// MaxHold releases the lock this long after it was acquired, and reports it as lost with the reason [HeldTooLong]. Use
-// it for work that may hang. By default there is no limit.
+// MaxHold limits how long you can hold the lock, counted from when it is acquired. At the limit, the lock is released
+// and reported as lost with the reason [HeldTooLong]. Use this option for work that may hang. By default there is no
+// limit.
 func MaxHold(maximum time.Duration) Option {
 	return func(o *options) error {
 		o.maxHold = maximum
@@ -85,7 +87,8 @@ func MaxHold(maximum time.Duration) Option {
 	}
 }
 
-// Holder sets the name that [Lockfence.Info] and "lockfence ls" show, from 1 to 479 bytes. The default is "host:pid".
+// Holder sets the holder name that [Lockfence.Info] and "lockfence ls" show, from 1 to 479 bytes. The default is
+// "host:pid".
 func Holder(name string) Option {
 	return func(o *options) error {
 		if name == "" || len(name) > maxHolderBytes {

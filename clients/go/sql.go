@@ -22,7 +22,7 @@ ON CONFLICT (name) DO UPDATE SET token = excluded.token WHERE lockfence_fences.t
 RETURNING token`
 )
 
-// CreateTable creates the PostgreSQL table lockfence_fences, unless the connection can already see one. Call it once
+// CreateTable creates the PostgreSQL table lockfence_fences, unless it already exists in the search path. Call it once
 // before you use [Lock.FenceSQL].
 func CreateTable(ctx context.Context, db *sql.DB) error {
 	_, err := db.ExecContext(ctx, createTable)
@@ -43,12 +43,12 @@ func creationFailure(err error) error {
 }
 
 // FenceSQL protects a PostgreSQL transaction against earlier holders of the lock. Call it before any read, and then
-// read and write your data through tx. A later holder's fence waits until the transaction ends. The database needs the
-// table from [CreateTable].
+// read and write your data through tx. If a later holder calls FenceSQL, that call blocks until your transaction ends.
+// The database needs the table from [CreateTable].
 //
 // Roll back after any error. The error matches [ErrFenced] if the database has seen a newer token or the lock is lost.
-// If ctx is the lock's own context, a lost lock can match only [ErrLost] and [context.Canceled] instead. FenceSQL also
-// fails for a lock with [Shared] or [Limit].
+// If ctx comes from [Lock.Context], losing the lock also cancels ctx, so the error may match [ErrLost] and
+// [context.Canceled] but not [ErrFenced]. FenceSQL also fails for a lock with [Shared] or [Limit].
 func (h *hold) FenceSQL(ctx context.Context, tx *sql.Tx) error {
 	return h.advanceFences(ctx, func(name string, token int64) (bool, error) {
 		err := tx.QueryRowContext(ctx, advanceFence, name, token).Scan(new(int64))

@@ -15,8 +15,8 @@ import (
 // the key does not expire, and [redis.KeepTTL] keeps its current TTL.
 //
 // It returns [ErrFenced] and changes nothing if the server rejects the token, and [ErrReleased] after Release or
-// Detach. If the lock was lost first, the write is still sent, and the server decides. If ctx is already done, Write
-// sends nothing and returns the context's error and cause.
+// Detach. If the lock was lost before its release, Write still sends the command, and the server checks the token. If
+// ctx is already done, Write sends nothing and returns the context's error and cause.
 //
 // The library never runs a write twice. After [ErrUnavailable], you can retry if the error also matches [ErrNotRun].
 // Otherwise the write may or may not have run, so read the data first.
@@ -33,7 +33,8 @@ func (l *Lock) Call(ctx context.Context, command ...any) *redis.Cmd {
 	return l.guard().call(ctx, command)
 }
 
-// Transaction checks every token and runs the commands in one step. It returns their replies in order, in RESP2 form.
+// Transaction runs several commands in one step, provided that each lock's fencing token is still valid. It returns
+// their replies in order, in RESP2 form.
 //
 // It returns [ErrFenced] and changes nothing if any token is no longer valid. If a command fails after earlier ones
 // have run, those are not rolled back, and the error is a [*PartlyAppliedError].

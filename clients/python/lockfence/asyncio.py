@@ -111,7 +111,7 @@ class _Lockable(AsyncWriter, Lockable):
     async def owned(self) -> bool:
         """Ask the servers whether this object holds the lock. Raises `NoQuorum` if they are unavailable.
 
-        The answer is about the object, regardless of which task acquired it.
+        It does not matter which task acquired the lock through this object.
         """
         return await self._owned()
 
@@ -185,13 +185,13 @@ class Lock(_Lockable, BaseLock):
         This records the lock's token in a key on that server, which then rejects fenced commands from earlier holders.
 
         Args:
-            redis: A client for the data server, which does not need the module.
-            name: The fence's key. Defaults to `fence:` followed by the lock's name.
+            redis: A client for the server that stores your data. It does not need the lockfence module.
+            name: The key that records the token. Defaults to `fence:` followed by the lock's name.
             expiry: The key's TTL, in seconds or as a `timedelta`. By default none is set. An expired fence rejects all
-                commands, so choose a time much longer than your work plus any pause.
+                commands, so choose a time much longer than your work can take, even if it stalls.
 
         Raises:
-            Fenced: The data server has seen a newer token, or the lock is known to be lost or released.
+            Fenced: That server has seen a newer token, or the lock is known to be lost or released.
             LockError: This is a shared lock or a semaphore.
         """
         return await self._fence(AsyncFence, redis, name, expiry)
@@ -223,9 +223,10 @@ class LockGroup(_Lockable, BaseLockGroup[Lock]):
     """
 
     async def fence(self, redis: AsyncClient, *, expiry: Duration | None = None) -> AsyncFences:
-        """Protect data on another Redis server, with one fence for each lock in the group.
+        """Protect data on another Redis server, by recording the token of each lock in the group there.
 
-        Commands sent through the result check all of those fences. See `Lock.fence()` for the arguments and errors.
+        Read and write through the returned object, whose commands are rejected if any token is stale. See
+        `Lock.fence()` for the arguments and errors.
         """
         return await self._fences(AsyncFences, redis, expiry)
 
@@ -252,7 +253,7 @@ class Lockfence(BaseLockfence[Lock, AsyncClient]):
         on_lost: OnLost | None = None,
         **options: Unpack[LockOptions],
     ) -> LockGroup:
-        """Create a group that acquires either all of the named locks or none, without acquiring them yet.
+        """Create a group of locks, without acquiring them yet. Acquiring the group gets all of them or none.
 
         The locks are acquired in sorted order, so that groups cannot deadlock with each other. The other arguments are
         the same as for `lock()`, and `blocking_timeout` limits the total wait.

@@ -65,9 +65,10 @@ class BaseLockfence(Generic[L, C]):
             shared: If True, acquire a shared (read) lock.
             limit: Make the lock a semaphore with up to this many holders. Not available with `shared` or on a quorum.
             renew: If False, turn off automatic renewal: the lock expires after `timeout` unless you call `extend()`.
-            hold_at_least: Keep other clients out until this long after the lock was acquired, even if you release it
-                sooner. If the process dies before the release, the lock still expires after `timeout`.
-            max_hold: Report the lock as lost and release it after this long. By default there is no limit.
+            hold_at_least: The minimum time that the lock stays held once acquired, even if you release it sooner. If
+                the process dies before the release, the lock still expires after `timeout`.
+            max_hold: The maximum time to hold the lock, after which it is released and reported as lost. By default
+                there is no limit.
             holder: The name that other clients see in `info()`. Defaults to `host:pid`.
             min_replicas: How many replicas must acknowledge the acquire and each renewal. Defaults to 0. Not available
                 on a quorum.

@@ -161,7 +161,7 @@ class Fence(Writer):
     raise `Fenced`. The server does not need the module.
 
     Attributes:
-        redis: The client for the data server.
+        redis: The client for the server that stores your data.
         name: The fence's key.
         token: The fencing token that is sent with each command.
     """
@@ -255,7 +255,7 @@ class Fence(Writer):
 
 
 class Fences(Writer):
-    """Reads and writes data under the fences of all locks in a group. `LockGroup.fence()` returns one."""
+    """Reads and writes data under the fencing tokens of a group of locks. `LockGroup.fence()` returns one."""
 
     def __init__(self, redis: Any, tokens: Mapping[str, int]) -> None:
         self.redis, self.tokens = redis, tokens

@@ -42,7 +42,7 @@ const LINGER: Duration = Duration::from_secs(1);
 ///
 /// Inside a tokio runtime, call its methods from `spawn_blocking`. You can drop it anywhere.
 ///
-/// Dropping a guard blocks for up to a second while the lock is released, unless the previous such release timed out. Dropping
+/// Dropping a lock's guard waits up to a second for the release. That wait is skipped if the previous one timed out. Dropping
 /// the last clone or guard of a client also waits up to a second for pending releases.
 #[derive(Clone, Debug)]
 pub struct Lockfence(Arc<Inner>);
@@ -184,7 +184,7 @@ impl Lockfence {
         self.0.run(self.0.client.info(name))
     }
 
-    /// Returns the lock counters of this client and its clones.
+    /// Returns how many locks this client and its clones have requested, acquired, failed to acquire and lost.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.0.client.stats()
@@ -285,19 +285,24 @@ impl Held {
         lost.or_else(|| self.loss())
     }
 
-    /// Records your token on a separate data server, and returns a handle for fenced reads and writes there.
+    /// Protects data on another Redis server, and returns a handle for reading and writing that data.
+    ///
+    /// This records your token on that server, which then rejects fenced commands from earlier holders.
     ///
     /// Create one [`DataServer`] and reuse it. See [`crate::Held::fence`] for details and errors.
     pub fn fence(&self, data: impl Into<DataServer>) -> Result<Fenced, Error> {
         self.inner.run(self.held.fence(data)).map(|fenced| self.with(fenced))
     }
 
-    /// Works like [`Self::fence`], but stores the fence under the key `fence`. See [`crate::Held::fence_at`].
+    /// Protects data on another Redis server like [`Self::fence`], but lets you name the key that records the token. See
+    /// [`crate::Held::fence_at`].
     pub fn fence_at(&self, data: impl Into<DataServer>, fence: impl Into<Vec<u8>>) -> Result<Fenced, Error> {
         self.inner.run(self.held.fence_at(data, fence)).map(|fenced| self.with(fenced))
     }
 
-    /// Returns a handle for fenced reads and writes of data on the lock server, or `None` on a quorum.
+    /// Returns a handle for fenced reads and writes of data on the same server as the lock.
+    ///
+    /// Returns `None` if the client uses a quorum of servers, which stores only locks.
     #[must_use]
     pub fn fence_here(&self) -> Option<Fenced> {
         self.held.fence_here().map(|fenced| self.with(fenced))
@@ -328,7 +333,8 @@ impl Held {
         self.inner.run(self.held.release())
     }
 
-    /// Releases the lock, ignoring [`Options::hold_at_least`]. Use this if the job could not start.
+    /// Releases the lock immediately, ignoring [`Options::hold_at_least`]. Use this if your job could not start, so that another
+    /// host can run it.
     #[must_use = "it may not have been held any more"]
     pub fn release_now(self) -> Released {
         self.inner.run(self.held.release_now())
@@ -402,7 +408,9 @@ impl Group {
         Transaction { transaction: self.group.transaction(), inner: self.inner.clone() }
     }
 
-    /// Records each lock's token on a separate data server, and returns a handle whose commands check all of those tokens. See
+    /// Protects data on another Redis server, and returns a handle for reading and writing that data.
+    ///
+    /// This records each lock's token on that server, which rejects the handle's commands if any token is stale. See
     /// [`crate::Held::fence`] for the errors.
     pub fn fence(&self, data: impl Into<DataServer>) -> Result<Fenced, Error> {
         Ok(Fenced { fenced: self.inner.run(self.group.fence(data))?, inner: self.inner.clone() })

@@ -136,7 +136,7 @@ impl Builder {
     ///
     /// It must be between 1 ms and a quarter of the TTL. The default is a tenth of the TTL, limited to between 10 ms and 1 s.
     ///
-    /// Setting a timeout also turns off two longer defaults:
+    /// If you do not set a timeout, the client waits longer in two cases:
     /// * A client with one node waits 1.5 s for a reply, or a quarter of the TTL if that is less, to allow for replication.
     /// * `try_acquire` and `Options::try_once` wait up to 7 s for DNS. `Options::wait_up_to(Duration::ZERO)` never does.
     #[must_use]

@@ -45,8 +45,8 @@ impl Lockfence {
     /// `options` sets how long to wait. By default, the lock has a TTL of 30 s and is renewed in the background. Locks are not
     /// reentrant. Dropping the future cancels the attempt, and releases the lock if it was already granted.
     ///
-    /// Waiters that share a client are served in order, and different clients take turns. If a backlog makes a client's first
-    /// waiter give up, its waiter with the most time left goes next.
+    /// Waiters that share a client are served in order, and different clients take turns. There is one exception: when a client's
+    /// queue is so long that the first waiter gives up, the waiter with the most time left goes next.
     ///
     /// # Errors
     /// * [`Error::Held`] if the lock is taken and `options` allows no wait, or [`Error::TimedOut`] if the wait times out.
@@ -166,7 +166,7 @@ impl Lockfence {
         is_settled
     }
 
-    /// Returns the lock counters of this client and its clones.
+    /// Returns how many locks this client and its clones have requested, acquired, failed to acquire and lost.
     #[must_use]
     pub fn stats(&self) -> Stats {
         *self.0.stats.lock()

@@ -7,8 +7,8 @@ use crate::owner::Owner;
 use crate::transport::address::Address;
 
 impl Builder {
-    /// Splits a long wait into requests of at most `slice`, which must be between 100 ms and 365 days. The waiter can lose its
-    /// position in the queue between requests.
+    /// Splits a long wait for a lock into requests that each block for at most `slice`. The value must be between 100 ms and 365
+    /// days. The waiter can lose its position in the queue between requests.
     #[deprecated(note = "a waiter whose connection is closed queues again by itself")]
     #[must_use]
     pub const fn wait_slice(mut self, slice: Duration) -> Self {
@@ -16,8 +16,9 @@ impl Builder {
         self
     }
 
-    /// Adds the primary that these sentinels monitor as `name`. The credentials and database in the first address apply to the
-    /// primary.
+    /// Adds a primary that is found through Sentinel, given its master `name` and the addresses of its `sentinels`.
+    ///
+    /// The client connects to the primary with the credentials and database from the first address.
     #[deprecated(note = "use `node(\"redis+sentinel://host,host/name\")`")]
     #[must_use]
     pub fn sentinel(
@@ -40,7 +41,9 @@ impl Builder {
 }
 
 impl Owner {
-    /// Returns a prefix of the owner that is safe to log. For an owner created by this crate, that is the name and eight digits.
+    /// Returns the start of the owner string, which is safe to log.
+    ///
+    /// This crate's owners have the form `<client name>/<32 hex digits>`. The result omits the last 24 digits.
     #[deprecated(note = "use `name`, or `Display`")]
     #[must_use]
     pub fn beginning(&self) -> &[u8] {

@@ -100,7 +100,7 @@ pub enum Lost {
     Released,
     /// The lock reached its [`max_hold`](crate::Options::max_hold) limit.
     HeldTooLong,
-    /// Never reported.
+    /// No longer used. A lock that another client has taken is reported as [`Self::Broken`].
     #[deprecated(note = "a lock that another client has is reported as `Broken`")]
     Taken {
         /// The holder.
@@ -206,7 +206,8 @@ pub enum ConfigError {
         /// The maximum allowed value.
         most: Duration,
     },
-    /// A quorum was used as a data server, but it stores only locks. Use [`Held::fence`](crate::Held::fence) with another server.
+    /// You tried to read or write data on a quorum of servers, which stores only locks. Use [`Held::fence`](crate::Held::fence)
+    /// with another server.
     #[error("a quorum of {nodes} nodes holds locks, not data: fence writes on the server where the data is")]
     DataOnQuorum {
         /// The number of nodes in the quorum.
@@ -236,8 +237,8 @@ pub enum ConfigError {
         /// The number of nodes in the quorum.
         nodes: usize,
     },
-    /// A shared lock or semaphore cannot use a separate fence, which would reject all holders but the newest. Use
-    /// [`Held::fence_here`](crate::Held::fence_here).
+    /// `fence` was called on a shared lock or semaphore. A fence accepts only the newest token, so it would reject the other
+    /// holders. Keep the data on the same server as the lock, and use [`Held::fence_here`](crate::Held::fence_here).
     #[error("a {mode} lock cannot have a separate fence: use fence_here")]
     FenceNotExclusive {
         /// The lock's mode.
@@ -276,15 +277,15 @@ pub enum ConfigError {
         /// The operating system's error message.
         cause: String,
     },
-    /// Never returned.
+    /// No longer used. A duration that is out of range is reported as [`Self::BadTime`].
     #[deprecated(note = "reported as `BadTime`")]
     #[error("the ttl {0:?} is out of range")]
     BadTtl(Duration),
-    /// Never returned.
+    /// No longer used. A duration that is out of range is reported as [`Self::BadTime`].
     #[deprecated(note = "reported as `BadTime`")]
     #[error("the time for a fenced command {0:?} is out of range")]
     BadFenceTimeout(Duration),
-    /// Never returned.
+    /// No longer used. A duration that is out of range is reported as [`Self::BadTime`].
     #[deprecated(note = "reported as `BadTime`")]
     #[error("the node timeout {timeout:?} is out of range for the ttl {ttl:?}")]
     BadNodeTimeout {

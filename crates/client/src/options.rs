@@ -21,7 +21,7 @@ pub(crate) const MAX_TIME: Duration = Duration::from_millis(limits::TTL_MS_MAX);
 pub enum Wait {
     /// Do not wait.
     No,
-    /// Wait for at most this long.
+    /// Wait for at most the given duration.
     UpTo(Duration),
     /// Wait with no timeout.
     Forever,
@@ -120,7 +120,7 @@ impl Options {
     /// readers nor writers starve.
     ///
     /// Each holder has its own token, and can make fenced writes only on the lock server, with
-    /// [`Held::fence_here`](crate::Held::fence_here). A separate fence would reject all holders but the newest.
+    /// [`Held::fence_here`](crate::Held::fence_here). A fence on another server would reject all holders but the newest.
     #[must_use]
     pub const fn shared(self) -> Self {
         Self { mode: Mode::Shared, ..self }
@@ -128,7 +128,7 @@ impl Options {
 
     /// Makes the lock a semaphore that admits up to `holders` holders at once.
     ///
-    /// Use the same limit in all clients, because the server checks each request against that request's own limit. Fenced writes
+    /// Use the same limit in all clients, because the server applies whichever limit the acquiring client sends. Fenced writes
     /// work only on the lock server, as for [shared](Self::shared) locks.
     ///
     /// `acquire` returns [`ConfigError::LimitOnQuorum`] on a quorum, and [`ConfigError::BadLimit`] unless `holders` is between 1

@@ -7,13 +7,13 @@ const SHOWN: usize = 8;
 
 /// The string that identifies a lock's holder to the server.
 ///
-/// Anyone who knows it can release or extend the lock, so `Display`, `Debug` and errors redact it. For an owner of the form
-/// `name/random`, they show only the name. For any other owner, they show a short prefix such as `9b2d7c1e…`.
+/// Anyone who knows it can release or extend the lock, so `Display`, `Debug` and errors redact it. It normally has the form
+/// `<name>/<random ID>`, and they show only the name. If it has no name, they show a short prefix such as `9b2d7c1e…`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner(Vec<u8>);
 
 impl Owner {
-    /// Returns the unredacted owner, for use with `LOCK.EXTEND` or `LOCK.RELEASE`. Keep it out of logs.
+    /// Returns the full string that identifies the holder, for use with `LOCK.EXTEND` or `LOCK.RELEASE`. Keep it out of logs.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.0
@@ -25,7 +25,9 @@ impl Owner {
         self.0
     }
 
-    /// Returns the part before the last slash of a `name/random` owner, or `None` if there is no name. It is safe to log.
+    /// Returns the holder's name, which is safe to log, or `None` if the owner string contains no name.
+    ///
+    /// An owner string normally has the form `<name>/<random ID>`. The name is everything before the last slash.
     #[must_use]
     pub fn name(&self) -> Option<&[u8]> {
         let slash = self.0.iter().rposition(|byte| *byte == b'/')?;

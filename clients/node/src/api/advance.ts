@@ -10,13 +10,13 @@ import { Guard } from './guard.js';
 import { checkedTime } from './options.js';
 import type { Renewal } from './renewal.js';
 
-/** Options for a fence on another Redis server. */
+/** Options for `lock.fence()`, which protects data on another Redis server. */
 export interface FenceOptions {
-  /** The fence's key. Defaults to `fence:` followed by the lock's name. */
+  /** The key in which the server records the newest token. Defaults to `fence:` followed by the lock's name. */
   name?: string | undefined;
   /**
    * The TTL of the fence's key, in milliseconds. By default none is set. An expired fence rejects all commands, so
-   * choose a time much longer than your work plus any pause.
+   * choose a time much longer than your work can take, even if it stalls.
    */
   expiry?: number | undefined;
 }

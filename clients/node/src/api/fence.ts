@@ -66,7 +66,8 @@ export class Writer {
   }
 
   /**
-   * Checks every token and runs several commands in one step. Resolves to their replies, in order.
+   * Runs several commands in one step, provided that each lock's fencing token is still valid. Resolves to their
+   * replies, in order.
    *
    * The transaction never runs twice. If the connection breaks or times out, it may or may not have run. Retry it
    * only if it is idempotent. Otherwise, release the lock and acquire it again, so that a delayed write is rejected.
@@ -111,7 +112,7 @@ export class Fence extends Writer {
   /** @internal */
   constructor(
     guard: () => Guard,
-    /** The name of the lock or fence. */
+    /** The key that the token is checked against: the lock's name, or the key created by `lock.fence()`. */
     readonly name: string,
     /** The fencing token, which increases with each grant of the lock. */
     readonly token: number,
@@ -122,9 +123,10 @@ export class Fence extends Writer {
   }
 
   /**
-   * Records the token in the fence again, and restarts the fence's `expiry`. `lock.fence()` has already done this once.
+   * Records the token in the fence's key again, and resets that key's TTL to the `expiry` option. You do not need this
+   * for a new fence, because `lock.fence()` records the token.
    *
-   * If you call this on the lock itself, or no longer hold the lock, it only checks the token, like `check()`.
+   * On a `Lock` object, or once you no longer hold the lock, this method only checks the token, like `check()`.
    *
    * @throws `Fenced` if the server rejects the token.
    */

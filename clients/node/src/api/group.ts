@@ -35,9 +35,10 @@ export class LockGroup extends Writer {
   }
 
   /**
-   * Protects data on another Redis server, with one fence for each lock in the group.
+   * Protects data on another Redis server, by recording the token of each lock in the group there.
    *
-   * Commands sent through the result check all of those fences. See {@link Lock.fence} for the errors.
+   * Read and write through the returned object, whose commands are rejected if any token is stale. See
+   * {@link Lock.fence} for the errors.
    */
   async fence(redis: Redis, options: Omit<FenceOptions, 'name'> = {}): Promise<Writer> {
     warnOfUnknown(options, ['expiry']);

@@ -26,7 +26,7 @@ export interface LockInfo {
   readonly mode: 'exclusive' | 'shared' | 'limit';
   /** The current number of holders. */
   readonly holders: number;
-  /** The number of waiters in the server's queue. More can be queued inside each process. */
+  /** The number of waiters in the server's queue. Client processes may queue more locally. */
   readonly waiters: number;
 }
 

@@ -26,7 +26,7 @@ export class Lock extends Fence {
     return this.#renewal.signal;
   }
 
-  /** The milliseconds left if the lock is not renewed again, or 0 if you no longer hold it. */
+  /** The milliseconds until the lock expires unless it is renewed, or 0 if you no longer hold it. */
   get remaining(): number {
     return this.#renewal.remaining;
   }
@@ -36,9 +36,9 @@ export class Lock extends Fence {
    *
    * This records the lock's token in a key on that server, which then rejects fenced commands from earlier holders.
    *
-   * @param redis - A client for the data server, which does not need the module.
+   * @param redis - A client for the server that stores your data. It does not need the lockfence module.
    * @param options - The fence's key and expiry. A string is short for `{ name }`.
-   * @throws `Fenced` if the data server has seen a newer token.
+   * @throws `Fenced` if that server has seen a newer token.
    * @throws `LockLost` if you no longer hold the lock.
    * @throws `TypeError` if this is a shared lock or a semaphore.
    */
@@ -79,9 +79,9 @@ export class Lock extends Fence {
   /**
    * Hands the lock over: renews it one last time, and resolves to a string for `Lockfence.resume`.
    *
-   * Another process then has one TTL to resume the lock, and `release` does nothing here. Keep the string secret,
-   * because anyone who has it can release the lock. Stop writing through this object, even though the server still
-   * accepts its token.
+   * Another process then has one TTL to resume the lock, and this object's `release` does nothing. Keep the string
+   * secret, because anyone who has it can release the lock. Stop writing through this object, even though the server
+   * still accepts its token.
    *
    * @throws `LockLost` if you no longer hold the lock.
    * @throws `NoQuorum` if the renewal was not confirmed. The lock was not detached, and may have been lost.

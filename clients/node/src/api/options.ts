@@ -22,13 +22,13 @@ export interface Options {
   /** If `false`, turns off automatic renewal: the lock expires after `ttl` unless you call `extend()`. */
   renew?: boolean | undefined;
   /**
-   * Keeps other clients out until this many milliseconds after the lock was acquired, even if you release it sooner. If
+   * The minimum time that the lock stays held once acquired, in milliseconds, even if you release it sooner. If
    * the process dies before the release, the lock still expires after `ttl`. Defaults to 0.
    */
   holdAtLeast?: number | undefined;
   /**
-   * Reports the lock as lost and releases it after this many milliseconds. Use it for work that may hang. By default
-   * there is no limit.
+   * The maximum time to hold the lock, in milliseconds, after which it is released and reported as lost. Use this for
+   * work that may hang. By default there is no limit.
    */
   maxHold?: number | undefined;
   /** How many replicas must acknowledge the acquire and each renewal. Defaults to 0. Not available on a quorum. */

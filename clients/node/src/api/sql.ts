@@ -3,11 +3,17 @@ import { isDeepStrictEqual } from '../builtins.js';
 import { Fenced, quoted } from './errors.js';
 import type { Renewal } from './renewal.js';
 
-/** A `pg` client, or an adapter for an ORM's transaction. docs/sql.md has one for each common ORM. */
+/** A `pg` client, or an adapter for an ORM's transaction. docs/sql.md has an adapter for each common ORM. */
 export interface SqlClient {
-  /** Runs a statement in your transaction. `rows` must be exactly its rows, or a stale holder may be accepted. */
+  /**
+   * Runs a SQL statement in your transaction. The result's `rows` must contain exactly the rows that the statement
+   * returned. Otherwise, `fenceSql` may accept a stale token.
+   */
   query(text: string, values?: string[]): Promise<{ readonly rows: readonly unknown[] }>;
-  /** Returns `'T'` inside a transaction. Without this method, `fenceSql` needs one more statement to find out. */
+  /**
+   * Returns `'T'` inside a transaction. If you omit this method, `fenceSql` runs an extra statement to check that a
+   * transaction is open.
+   */
   getTransactionStatus?(): string | null;
 }
 
@@ -41,7 +47,7 @@ const REMEDIES = new Map([
   ['42P01', "the table lockfence_fences is missing: call createTable() from 'lockfence/sql' once"],
 ]);
 
-/** Creates the `lockfence_fences` table that `fenceSql` needs, unless the client can already see one. */
+/** Creates the `lockfence_fences` table that `fenceSql` needs, unless it already exists in the search path. */
 export async function createTable(client: SqlClient): Promise<void> {
   checkClient(client);
   await client.query(CREATE);

@@ -23,7 +23,7 @@ class LockInfo:
         mode: "exclusive", "shared", or "limit" for a semaphore.
         limit: The maximum number of holders, or None for a shared lock.
         holders: The current number of holders.
-        waiters: The number of waiters in the server's queue. More can be queued inside each process.
+        waiters: The number of waiters in the server's queue. Client processes may queue more locally.
         ttl: The seconds until the earliest lease expires, unless it is renewed.
         held_for: The seconds since the holder acquired the lock.
     """

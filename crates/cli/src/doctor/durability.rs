@@ -11,7 +11,7 @@ const DEFAULT_TTL_MS: i64 = 30_000;
 const FSYNC: &str = "first send CONFIG SET appendonly yes appendfsync always no-appendfsync-on-rewrite no, and wait for the \
                      AOF's rewrite; only then put these settings into redis.conf, or the server can restart empty. \
                      See \"Turn the AOF on\" in operations.md";
-const QUARANTINE_OR_FSYNC: &str = "set lockfence.quarantine-ms to your longest TTL, with CONFIG SET and in redis.conf; \
+const QUARANTINE_OR_FSYNC: &str = "set lockfence.quarantine-ms to your longest TTL, with CONFIG SET and in redis.conf, so that a restarted server waits for old leases to expire; \
                                    or follow \"Turn the AOF on\" in operations.md";
 
 pub(super) fn restart(server: &Server, setup: &Setup) -> Result<(), Problem> {

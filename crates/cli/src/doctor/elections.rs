@@ -68,7 +68,7 @@ pub(super) fn voters(server: &Server, setup: &Setup) -> Result<(), Problem> {
             "a failover needs a cluster of {VOTERS} primaries with slots, and this one has {}; a failover by force can give a lock a second holder",
             cluster.voters
         ),
-        "add empty primaries until there are three, and move at least one slot to each",
+        "add empty primaries until the cluster has three primaries, and move at least one slot to each",
     )
 }
 

@@ -20,7 +20,7 @@ pub(super) fn replica(primary: &Server, setup: &Setup) -> Result<(), Problem> {
                     "its replica {} was moved from another shard, and can be elected without this shard's data",
                     replica.address
                 ),
-                "set cluster-replica-no-failover yes with CONFIG SET on that replica. Set it back to no when this primary's INFO lockfence lists the replica as counted",
+                "set cluster-replica-no-failover yes with CONFIG SET on that replica. Set it back to no once the replica has caught up, which INFO lockfence on this primary shows as state=counted",
             );
         }
     }

@@ -101,7 +101,7 @@ pub(super) fn unlisted(server: &Server, setup: &Setup) -> Result<(), Problem> {
     match server.cluster {
         Some(Ok(cluster)) if cluster.replicas.len() < connected => note(
             format!("the cluster lists {} of its {connected} replicas", cluster.replicas.len()),
-            "if the replica is new, wait until CLUSTER NODES lists it. Always stop a replica that the cluster has forgotten",
+            "if the replica is new, wait until CLUSTER NODES lists it. If it was removed with CLUSTER FORGET, shut it down: you must always stop a replica that the cluster has forgotten",
         ),
         _ => Ok(()),
     }

@@ -6,10 +6,11 @@ use super::commands::argument;
 use super::remark::{Problem, Verdict};
 use super::setup::Server;
 
-const SEND: &str = "if the user has selectors, follow \"On Redis 7.0\" in permissions.md. Otherwise enter this line at the \
-                    prompt of redis-cli, and then CONFIG REWRITE, or ACL SAVE with an ACL file";
-const FOR_WORKERS: &str = ". If the user is a worker, append its commands from permissions.md to the line";
-const BY_HAND: &str = "check the users yourself, as described under \"On Redis 7.0\" in permissions.md. To check them, doctor needs +acl|users +acl|dryrun";
+const SEND: &str = "if the user has ACL selectors (rules in parentheses), follow \"On Redis 7.0\" in permissions.md. Otherwise enter the following command at the \
+                    prompt of redis-cli, and save the change with CONFIG REWRITE (or ACL SAVE if you use an ACL file)";
+const FOR_WORKERS: &str =
+    ". If the user needs locks, append the lock permissions from permissions.md to this command";
+const BY_HAND: &str = "grant +acl|users +acl|dryrun to the user that runs doctor, or check the users yourself as described under \"On Redis 7.0\" in permissions.md";
 /// Without the module's own writes, the user `default` would skip still more of the AOF.
 const AOF_FIRST: &str = "follow the remedy of the \"aof\" finding, which fixes this one too";
 

@@ -31,19 +31,19 @@ pub(super) enum Depth {
     Full,
 }
 
-/// The result of inspecting one of a node's primaries or replicas.
+/// The result of inspecting one server, which can be a primary or a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Inspected {
-    /// `host:port`, or the path of its socket.
+    /// The server's `host:port`, or the path of its Unix socket.
     pub address: String,
     /// Whether this server was discovered as another server's replica.
     pub replica: bool,
-    /// The address of the server that it replicates, or `None` if it was not discovered as a replica.
+    /// The address of this server's primary, or `None` if this server was not discovered as a replica.
     pub replica_of: Option<String>,
     /// The server's state and settings, or the reason why it could not be queried.
     pub report: Result<Report, NoAnswer>,
-    /// The sentinels' view of this server. `None` unless it is the primary of a Sentinel address.
+    /// The sentinels' view of this server. `None` unless it is a primary that was found through Sentinel.
     pub sentinels: Option<Result<SentinelReport, NoAnswer>>,
     /// This server's view of its cluster. `None` unless it is a cluster primary.
     pub cluster: Option<Result<ClusterReport, NoAnswer>>,
@@ -67,7 +67,7 @@ pub struct Report {
     pub settings: Result<BTreeMap<String, String>, NoAnswer>,
     /// Which of `ROLE`, `WAIT`, `REPLCONF` and `CLUSTER` are renamed or disabled.
     pub renamed: Result<Vec<String>, NoAnswer>,
-    /// Whether a sentinel is connected to it.
+    /// Whether a sentinel is connected to the server.
     pub has_sentinel: Result<bool, NoAnswer>,
     /// Always `None`, because listing the users' ACL rules can stall or crash a server.
     pub users: Option<Result<Vec<Vec<u8>>, NoAnswer>>,

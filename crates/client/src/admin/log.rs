@@ -15,13 +15,14 @@ use crate::transport::wire::{bytes, field, not_understood, number};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogEntry {
-    /// The kind of event: `fenced` (a token was rejected), `expired` or `broken`.
+    /// The kind of event: `fenced` (a token was rejected), `expired` (a lease ran out) or `broken` (a lock was forcibly
+    /// released).
     pub event: String,
     /// The number of times that the event occurred.
     pub count: u64,
-    /// When it first happened, by the server's clock.
+    /// When the event first happened, by the server's clock.
     pub first: SystemTime,
-    /// When it last happened.
+    /// When the event last happened, by the server's clock.
     pub last: SystemTime,
     /// The lock's database.
     pub db: u64,

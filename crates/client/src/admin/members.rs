@@ -23,7 +23,8 @@ pub struct Listed {
     pub address: String,
     /// Whether the replica is flagged as down.
     pub is_down: bool,
-    /// Whether the listing server has no connection to the replica. The replica may be new, or down but not yet flagged.
+    /// Whether the sentinel or cluster node that lists this replica has no connection to it. The replica may be new, or may have
+    /// failed without being flagged as down yet.
     pub is_unreached: bool,
 }
 
@@ -31,7 +32,7 @@ pub struct Listed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SentinelReport {
-    /// The name under which they monitor the primary.
+    /// The name under which the sentinels monitor the primary.
     pub master_name: String,
     /// The `host:port` of each sentinel.
     pub addresses: Vec<String>,
@@ -41,7 +42,7 @@ pub struct SentinelReport {
     pub lists: Vec<(String, Vec<Listed>)>,
     /// The addresses of sentinels that did not reply, and that another sentinel also reports as down or disconnected.
     pub down: Vec<String>,
-    /// The address of each sentinel, and how many sentinels must agree before it begins a failover.
+    /// The address of each sentinel, and its `quorum` setting: how many sentinels must agree that the primary is down.
     pub quorums: Vec<(String, Result<u32, NoAnswer>)>,
     /// The address, settings and version of each sentinel that replied.
     pub details: Vec<(String, SentinelDetails)>,
@@ -51,11 +52,11 @@ pub struct SentinelReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SentinelDetails {
-    /// Its `down-after-milliseconds` for the primary. `None` if it refuses `SENTINEL MASTER`.
+    /// The sentinel's `down-after-milliseconds` for the primary, or `None` if `SENTINEL MASTER` was rejected.
     pub down_after_ms: Option<i64>,
-    /// Its `failover-timeout` for the primary. `None` if it refuses `SENTINEL MASTER`.
+    /// The sentinel's `failover-timeout` for the primary, or `None` if `SENTINEL MASTER` was rejected.
     pub failover_timeout_ms: Option<i64>,
-    /// Its version of Valkey, such as `9.1.0`. `None` if it is Redis.
+    /// The sentinel's Valkey version, such as `9.1.0`, or `None` if it runs Redis.
     pub valkey_version: Result<Option<String>, NoAnswer>,
 }
 
@@ -63,7 +64,7 @@ pub struct SentinelDetails {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterReport {
-    /// The replicas of that primary.
+    /// The replicas of the inspected primary.
     pub replicas: Vec<Listed>,
     /// The primaries that are down. A primary that was replaced stays in this list until it returns as a replica.
     pub down: Vec<String>,

@@ -49,7 +49,7 @@ const WITHIN: Duration = Duration::from_secs(5);
 /// How many locks a node is asked about at once.
 const AT_ONCE: usize = 256;
 
-/// A handle for inspecting and breaking locks on all of a client's nodes. It is cheap to clone.
+/// A handle for inspecting and forcibly releasing locks on all of a client's nodes. It is cheap to clone.
 ///
 /// Requests go to all nodes concurrently, and return one `AtNode` per node. If a node fails, its `answer` holds the error.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ pub struct AtNode<T> {
 }
 
 impl Lockfence {
-    /// Returns a handle for inspecting and breaking locks on this client's nodes.
+    /// Returns a handle for inspecting and forcibly releasing locks on this client's nodes.
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin { client: self.clone(), within: WITHIN }
@@ -78,7 +78,8 @@ impl Lockfence {
 impl Admin {
     /// Sets the timeout for each reply from a node. The default is 5 s.
     ///
-    /// A call can make several requests to each node, so it can take longer than this. It gives up on a node that times out.
+    /// A call can make several requests to each node, so its total time can exceed the timeout. The call gives up on a node that
+    /// times out.
     #[must_use]
     pub fn within(self, within: Duration) -> Self {
         Self { within, ..self }
@@ -148,10 +149,10 @@ impl Admin {
         self.send_breaks(lock.as_ref(), |_| Ok(Some(Break::default()))).await
     }
 
-    /// Works like [`Admin::break_lock`], but spares holders that acquired the lock after [`Admin::look`] returned `seen`.
+    /// Forcibly releases `lock` like [`Admin::break_lock`], but spares holders that acquired it after the snapshot `seen`. Get
+    /// the snapshot from [`Admin::look`].
     ///
-    /// Nothing is sent to a node that had no record of the lock in `seen`, which reports 0, or that failed, which reports its
-    /// error.
+    /// A node is skipped if its entry in `seen` is `None` or an error. Its result is then 0 or that error, respectively.
     pub async fn break_seen(
         &self,
         lock: impl AsRef<[u8]>,
@@ -179,7 +180,8 @@ impl Admin {
         self.at_all(|node| inspect::all(node, Depth::Quick, self.within)).await
     }
 
-    /// Works like [`Admin::inspect`], but also covers cluster shards without slots and fills in [`Report::excess_rights`].
+    /// Returns the servers' state and settings like [`Admin::inspect`], but also covers cluster shards without slots and fills in
+    /// [`Report::excess_rights`].
     ///
     /// On Redis 7.0, this sends several requests for each ACL user.
     pub async fn inspect_fully(&self) -> Vec<AtNode<Vec<Inspected>>> {

@@ -56,9 +56,10 @@ pub struct LockState {
 /// A holder of a lock at one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// The holder's owner string. Anyone who knows it can release the lock.
+    /// The secret string that identifies the holder. Anyone who knows it can release the lock.
     pub owner: Owner,
-    /// The fencing token on this node. On a quorum, it can differ from the token that the holder uses.
+    /// The fencing token that this node has for the holder. Each node of a quorum issues its own tokens, so the holder may use a
+    /// different one.
     pub token: u64,
     /// The time until the lease expires, unless it is renewed.
     pub left: Duration,
@@ -69,9 +70,9 @@ pub struct Holder {
 /// A client that waits for a lock at one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiter {
-    /// The waiter's owner string.
+    /// The secret string that identifies the waiter.
     pub owner: Owner,
-    /// The requested mode: `exclusive`, `shared` or `limit`.
+    /// The requested mode: `exclusive`, `shared`, or `limit` for a semaphore.
     pub mode: String,
     /// The time spent waiting so far.
     pub waited: Duration,

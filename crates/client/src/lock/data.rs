@@ -24,7 +24,8 @@ pub struct DataServer {
 }
 
 impl DataServer {
-    /// Makes each fence expire this long after the last call to `fence`. By default, fences never expire.
+    /// Sets the TTL of the fence keys, which record each lock's newest token on this server. By default, they never expire. Each
+    /// call to [`Held::fence`](crate::Held::fence) restarts its key's TTL.
     ///
     /// Choose a time that is longer than your work, because fenced commands fail once their fence has expired.
     #[must_use]

@@ -68,7 +68,9 @@ impl Group {
         Transaction::new(guards.and_then(|guards| self.joined(guards)))
     }
 
-    /// Records each lock's token on a separate data server, and returns a handle whose commands check all of those tokens.
+    /// Protects data on another Redis server, and returns a handle for reading and writing that data.
+    ///
+    /// This records each lock's token on that server, which rejects the handle's commands if any token is stale.
     ///
     /// # Errors
     /// See [`Held::fence`].

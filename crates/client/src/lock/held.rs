@@ -97,10 +97,10 @@ impl Held {
     /// responding, the lock is lost when its lease expires.
     /// Stop your work and then drop the guard, which releases any leases that remain on the servers.
     ///
-    /// Before it returns, this waits up to 250 ms for the loss to be logged, so that your application can exit. It starts by
-    /// blocking its thread, for at most 50 ms, or 1% of the shortest TTL that this process has used if that is less. Losses in quick
-    /// succession share that limit. Beyond it, **the other branches of a `select!` keep running** for the rest of the wait.
-    /// [`with_lock`](crate::Lockfence::with_lock) and [`Self::is_held`] have no such delay.
+    /// Before returning, this waits up to 250 ms for the loss to be logged, so that you can exit without losing the message. The
+    /// first part of that wait blocks the thread. During the rest, **the other branches of a `select!` keep running**. Blocking
+    /// is limited to 50 ms or 1% of the shortest TTL that this process has used, whichever is less, and losses in quick
+    /// succession share that limit. [`with_lock`](crate::Lockfence::with_lock) and [`Self::is_held`] have no such delay.
     ///
     /// # Examples
     /// ```no_run
@@ -230,7 +230,8 @@ impl Held {
         self.lease.why_not_held().map_or(Released::Unconfirmed, |_| Released::NotHeld)
     }
 
-    /// Returns a handle for fenced reads and writes on a separate data server. Call this before you read the data.
+    /// Protects data on another Redis server, and returns a handle for reading and writing that data. Call this before you read
+    /// the data.
     ///
     /// It records your token on that server, in a *fence* with the key `fence:<lock name>`. From then on, the server rejects
     /// fenced commands from earlier holders. The key never expires unless you set [`DataServer::fence_expiry`].
@@ -258,7 +259,7 @@ impl Held {
         self.fence_at(data, [b"fence:", self.name()].concat()).await
     }
 
-    /// Works like [`Self::fence`], but stores the fence under the key `fence`.
+    /// Protects data on another Redis server like [`Self::fence`], but lets you name the key that records the token.
     ///
     /// The key must differ from the lock's name. In a cluster, give it the same hash tag as the data, such as `fence:{acct:42}`
     /// for `{acct:42}:balance`.
@@ -283,7 +284,7 @@ impl Held {
         Ok(fenced)
     }
 
-    /// Returns a handle for fenced reads and writes of data on the lock server.
+    /// Returns a handle for fenced reads and writes of data on the same server as the lock.
     ///
     /// Returns `None` on a quorum, which stores only locks. Use [`Self::fence`] there.
     ///

@@ -25,7 +25,8 @@ pub enum Released {
     Ended,
     /// The lock had already been lost.
     NotHeld,
-    /// Too few nodes confirmed the release. The client retries in the background, and otherwise the lease expires by itself.
+    /// Too few nodes confirmed the release. The client retries in the background. If the retries fail, the lease expires by
+    /// itself.
     Unconfirmed,
 }
 

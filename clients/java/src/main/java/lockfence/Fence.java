@@ -10,8 +10,8 @@ import java.util.function.Consumer;
  * {@link HeldLock#fence(Lockfence)}. Any thread may use it until the lock is closed or detached. A write is never sent
  * twice.
  *
- * <p>Replies pass through a Lua script in a transaction, for a group, and if the fence was created without the module.
- * They then have their RESP2 form, and integers above 2^53 are rounded.
+ * <p>Commands run in a Lua script in three cases: in a transaction, for a group of locks, or if the fence was created
+ * on a server without the lockfence module. Replies then use RESP2 types, and integers above 2^53 are rounded.
  */
 public final class Fence {
     private final DataServer server;
@@ -76,7 +76,7 @@ public final class Fence {
     }
 
     /**
-     * Checks every token and runs several commands in one step.
+     * Runs several commands in one step, provided that each lock's fencing token is still valid.
      *
      * @param commands a function that queues the commands. Nothing is sent if it throws
      * @return the commands' replies, in order
@@ -92,8 +92,8 @@ public final class Fence {
     }
 
     /**
-     * Asks the data server whether it still accepts the token. This can succeed after the lock is lost, because that
-     * server only knows the tokens that it has seen.
+     * Asks the server that stores your data whether it still accepts the fencing token. This can succeed after the lock
+     * is lost, because that server only knows the tokens that it has seen.
      *
      * @throws FencedException if the fence has seen a newer token or has expired
      * @throws UnavailableException if the server does not answer, or is temporarily refusing requests

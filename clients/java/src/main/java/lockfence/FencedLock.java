@@ -103,7 +103,8 @@ public final class FencedLock implements Lock {
     /**
      * Decrements the current thread's hold count, and releases the lock when the count reaches zero.
      *
-     * @throws LockLostException if the count reaches zero and the lock had already been lost. It is still unlocked
+     * @throws LockLostException if the count reaches zero and the lock had already been lost. The unlock takes effect
+     *     anyway
      * @throws IllegalMonitorStateException if the current thread has not locked this lock
      */
     @Override

@@ -79,7 +79,7 @@ public final class HeldLock implements AutoCloseable {
         checkNotReleased();
     }
 
-    /** Returns the time left if the lock is not renewed again, or zero if you no longer hold it. */
+    /** Returns the time until the lock expires unless it is renewed, or zero if you no longer hold it. */
     public Duration remaining() {
         return leases.stream()
                 .map(Renewal::remaining)
@@ -144,7 +144,7 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * Checks every token and runs several commands in one step.
+     * Runs several commands in one step, provided that each lock's fencing token is still valid.
      *
      * @param commands a function that queues the commands. Nothing is sent if it throws
      * @return the commands' replies, in order
@@ -160,9 +160,9 @@ public final class HeldLock implements AutoCloseable {
     /**
      * Asks the server whether it still accepts the token.
      *
-     * <p>This can succeed after the lock has expired, until it has a new holder or has been free for
-     * {@code lockfence.idle-ttl-ms}. Before a side effect that cannot be fenced, such as sending an email, call this
-     * and then {@link #ensureHeld}.
+     * <p>This can succeed after the lock has expired: the server accepts the token until the lock has a new holder, or
+     * has been free for the time set by {@code lockfence.idle-ttl-ms}. Before a side effect that cannot be fenced, such
+     * as sending an email, call this and then {@link #ensureHeld}.
      *
      * @throws FencedException if the token is no longer valid
      * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
@@ -180,10 +180,11 @@ public final class HeldLock implements AutoCloseable {
      * fence's key is {@code fence:} followed by the lock's name. It never expires, unless an earlier holder set an
      * expiry.
      *
-     * @param data a {@code Lockfence} created from the data server's client. That server does not need the module
-     * @throws FencedException if the data server has seen a newer token
+     * @param data a {@code Lockfence} for the server that stores your data. That server does not need the lockfence
+     *     module
+     * @throws FencedException if that server has seen a newer token
      * @throws LockLostException if the lock is lost
-     * @throws UnavailableException if the data server is unavailable
+     * @throws UnavailableException if that server is unavailable
      * @throws IllegalStateException if the lock is shared, a semaphore, or already released or detached
      */
     public Fence fence(Lockfence data) {
@@ -194,7 +195,7 @@ public final class HeldLock implements AutoCloseable {
      * Protects data on another Redis server like {@link #fence(Lockfence)}, with a fence that expires.
      *
      * @param expiry the TTL of the fence's key, at least 1 ms. An expired fence rejects all commands, so choose a time
-     *     much longer than your work plus any pause
+     *     much longer than your work can take, even if it stalls
      */
     public Fence fence(Lockfence data, Duration expiry) {
         LockOptions.check("expiry", expiry, Duration.ofMillis(1));

@@ -1,8 +1,8 @@
 package lockfence;
 
 /**
- * Thrown when a wait ends while another client holds the lock, or while locking is paused because a replica is missing.
- * Try again later, or wait longer.
+ * Thrown when a lock is not acquired in time. Either another client holds it, or the server has paused locking because
+ * a replica is missing. Try again later, or wait longer.
  */
 public final class LockHeldException extends LockfenceException {
     private static final long serialVersionUID = 1;

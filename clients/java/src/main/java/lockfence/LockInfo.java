@@ -14,7 +14,7 @@ import java.util.Optional;
  * @param ttl the time until the earliest lease expires, unless it is renewed
  * @param mode {@code exclusive}, {@code shared}, or {@code limit} for a semaphore
  * @param holders the current number of holders
- * @param waiters the number of waiters in the server's queue. More can be queued inside each process
+ * @param waiters the number of waiters in the server's queue. Client processes may queue more locally
  */
 public record LockInfo(String holder, long token, Duration ttl, String mode, long holders, long waiters) {
     static Optional<LockInfo> parse(Object reply) {

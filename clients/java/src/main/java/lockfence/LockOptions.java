@@ -80,8 +80,9 @@ public final class LockOptions {
     }
 
     /**
-     * Keeps other clients out until this long after the lock was acquired, even if you release it sooner. If the
-     * process dies before the release, the lock still expires after its TTL. The default is zero.
+     * Sets the minimum time that the lock stays held, counted from when it is acquired. If you release it sooner, other
+     * clients still cannot acquire it until that time has passed. If the process dies before the release, the lock
+     * still expires after its TTL. The default is zero.
      */
     public LockOptions holdAtLeast(Duration holdAtLeast) {
         check("holdAtLeast", holdAtLeast, Duration.ZERO);
@@ -89,8 +90,11 @@ public final class LockOptions {
     }
 
     /**
-     * Reports the lock as lost and releases it this long after it was acquired, although {@code holdAtLeast} still
-     * applies. Use it for work that may hang. By default there is no limit.
+     * Limits how long you can hold the lock, counted from when it is acquired. Use this for work that may hang. By
+     * default there is no limit.
+     *
+     * <p>At the limit, the lock is reported as lost and released. If {@code holdAtLeast} is longer, other clients must
+     * still wait until that time has passed.
      */
     public LockOptions maxHold(Duration maxHold) {
         check("maxHold", maxHold, Duration.ofMillis(1));
@@ -116,7 +120,7 @@ public final class LockOptions {
         return withMode(List.of("LIMIT", limit));
     }
 
-    /** Sets the name that {@link Lockfence#info} shows, from 1 to 479 bytes. The default is {@code host:pid}. */
+    /** Sets the holder name that {@link Lockfence#info} shows, from 1 to 479 bytes. The default is {@code host:pid}. */
     public LockOptions holder(String holder) {
         if (holder == null || holder.isEmpty() || holder.getBytes(UTF_8).length > Names.MAX_HOLDER_BYTES) {
             throw new IllegalArgumentException("holder must have 1 to " + Names.MAX_HOLDER_BYTES + " bytes");

@@ -116,8 +116,8 @@ public class Lockfence implements AutoCloseable {
     }
 
     /**
-     * Takes over a lock that another process has detached. The lock keeps its token, its TTL and the rest of
-     * {@code holdAtLeast}, but not {@code maxHold}.
+     * Takes over a lock that another process has detached. The lock keeps its token, its TTL and any remaining
+     * {@code holdAtLeast} time. Its {@code maxHold} limit no longer applies.
      *
      * @param detached the string from {@link HeldLock#detach}, in any lockfence library. Give it to only one process,
      *     because every process that resumes it holds the lock

@@ -5,11 +5,19 @@ import org.springframework.data.redis.connection.RedisConnectionFactory;
 import org.springframework.data.redis.connection.jedis.JedisConnectionFactory;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 
-/** Makes a {@link Lockfence} on the driver behind Spring Data Redis, with the application's Redis settings. */
+/** Creates a {@link Lockfence} from a Spring Data Redis connection factory, using your application's Redis settings. */
 public final class SpringLockfence {
     private SpringLockfence() {}
 
-    /** Make the result a bean. Then open requests get up to 2 s to end before Spring stops the factory. */
+    /**
+     * Creates a {@code Lockfence} from a Spring Data Redis connection factory.
+     *
+     * <p>Register the result as a bean, so that requests in progress get up to 2 seconds to finish before Spring stops
+     * the factory.
+     *
+     * @throws IllegalArgumentException if the factory is not a {@code LettuceConnectionFactory} or a
+     *     {@code JedisConnectionFactory}
+     */
     public static Lockfence create(RedisConnectionFactory factory) {
         if (factory instanceof LettuceConnectionFactory lettuce) {
             return OnLettuce.create(lettuce);

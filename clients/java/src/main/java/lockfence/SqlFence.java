@@ -32,8 +32,8 @@ public final class SqlFence {
     private SqlFence() {}
 
     /**
-     * Creates the {@code lockfence_fences} table, unless the connection can already see one. If auto-commit is off, you
-     * must commit afterwards.
+     * Creates the {@code lockfence_fences} table, unless it already exists in the search path. If auto-commit is off,
+     * you must commit afterwards.
      */
     public static void createTable(Connection connection) throws SQLException {
         try (Statement statement = connection.createStatement()) {

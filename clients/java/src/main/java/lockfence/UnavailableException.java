@@ -57,8 +57,8 @@ public final class UnavailableException extends LockfenceException {
     }
 
     /**
-     * Returns whether the request may have run. If so, it can also still arrive late. Before you retry a write that is
-     * not idempotent, acquire the lock again and read the data under the new token.
+     * Returns whether the request may have run. If true, the request may also be delayed and run later. Before you
+     * retry a write that is not idempotent, acquire the lock again and read the data under the new token.
      */
     public boolean mayHaveRun() {
         return mayHaveRun;
