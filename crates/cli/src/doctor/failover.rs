@@ -194,7 +194,7 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
     if server.replica_count() == 0 && !server.is_in_cluster() {
         return finding(
             "it has lockfence.replica-wait-ms but no replica, and so grants no locks",
-            "first check that no other server has become the primary or has newer data; only then connect its replicas, which discard their own data. To run without replicas, first check the other servers in the same way, and then set lockfence.replica-wait-ms 0 with CONFIG SET and in redis.conf",
+            "first check that no other server has become the primary or has newer data; only then connect its replicas, which discard their own data. To run without replicas, make the same check and set lockfence.replica-wait-ms 0 with CONFIG SET and in redis.conf",
         );
     }
     if server.info("lockfence_replica_wait_state")? != "paused" {
