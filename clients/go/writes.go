@@ -14,12 +14,13 @@ import (
 // Write sets a key, provided that the lock's token is still valid. As in go-redis's Set, an expiration of 0 means that
 // the key does not expire, and [redis.KeepTTL] keeps its current TTL.
 //
-// It returns [ErrFenced] and changes nothing if the server rejects the token, and [ErrReleased] after Release or
-// Detach. If the lock was lost before its release, Write still sends the command, and the server checks the token. If
-// ctx is already done, Write sends nothing and returns the context's error and cause.
+// It returns [ErrFenced] and changes nothing if the server rejects the token. If you released or detached the lock
+// while you still held it, Write returns [ErrReleased]. If you lost the lock, Write still sends the command, even after
+// Release, and the server checks the token. If ctx is already done, Write sends nothing and returns the context's error
+// and cause.
 //
 // The library never runs a write twice. After [ErrUnavailable], you can retry if the error also matches [ErrNotRun].
-// Otherwise the write may or may not have run, so read the data first.
+// Otherwise the write may or may not have run, so first reacquire the lock and read the data under the new token.
 func (l *Lock) Write(ctx context.Context, key string, value any, expiration time.Duration) error {
 	return l.guard().write(ctx, key, value, expiration)
 }

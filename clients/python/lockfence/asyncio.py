@@ -71,8 +71,8 @@ class _Lockable(AsyncWriter, Lockable):
         Raises:
             NoQuorum: The server, or too many servers of a quorum, did not answer or refused the request.
             LockLost: A group lost one of its locks while acquiring the others, and had no time left to retry.
-            LockError: This object is already in use, or it would wait forever for a lock that an enclosing block holds.
-                Locks are not reentrant.
+            LockError: Locks are not reentrant. Either this object is already acquired or being acquired, or you are
+                waiting without a timeout inside an `async with` block that holds the same lock.
         """
         caller = _caller()
         use = self._entering.pop(caller, None) or Use(caller, self._tell)

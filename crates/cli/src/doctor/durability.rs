@@ -55,7 +55,7 @@ pub(super) fn held_leases(server: &Server, setup: &Setup) -> Result<(), Problem>
     match setup.locks.get(server.node).map(|node| &node.answer) {
         Some(Err(why)) => Err(refused(
             why,
-            "allow +scan +lock.info for this user, so that doctor can compare the quarantine with the held leases",
+            "allow +scan +lock.info for this user, so that doctor can check that lockfence.quarantine-ms covers the remaining TTL of every held lock",
         )),
         _ => Ok(()),
     }
