@@ -1,6 +1,6 @@
 //! The data that a client and its locks share.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -23,8 +23,6 @@ use crate::warnings::OddNames;
 const RETRIES_MAX: usize = 16_384;
 /// The same for releases that a majority has confirmed: while one node is down, that is every release.
 const MINORITY_RETRIES_MAX: usize = 256;
-/// See [`ClientState::has_many_locks`].
-const FEW_LOCKS_MAX: u64 = 16;
 
 /// The settings of a client.
 #[derive(Clone, Debug)]
@@ -120,13 +118,6 @@ impl ClientState {
             [node] => Ok(self.data.get_or_init(|| DataState::new(node.beside())).clone()),
             nodes => Err(ConfigError::DataOnQuorum { nodes: nodes.len() }),
         }
-    }
-
-    /// Whether several locks are awaited, and many are in use. Waiters then start with a non-blocking request, because those
-    /// are pipelined on one connection, whereas each blocking request needs its own.
-    pub(super) fn has_many_locks(&self) -> bool {
-        let awaited = self.queues.count() as u64;
-        awaited > 1 && awaited.saturating_add(self.held.load(Ordering::Relaxed)) > FEW_LOCKS_MAX
     }
 
     pub(super) fn count(&self, counter: impl FnOnce(&mut Stats) -> &mut u64) {

@@ -16,6 +16,9 @@ use crate::clock;
 use crate::error::{Error, Lost};
 use crate::quorum::{Action, Attempt, Grant, Outcome, OwnerId, Resume, WaitLimit};
 
+/// If more locks than this have waiters, each waiter starts with a non-blocking request, which needs no connection of its own.
+const QUEUED_AT_ONCE_MAX: usize = 16;
+
 pub(super) struct Task {
     pub(super) acquisition: Arc<Acquisition>,
     in_flight: InFlight,
@@ -58,8 +61,9 @@ impl Task {
         let Acquisition { client, request, settings, order, options, .. } = &*self.acquisition;
         // Queueing at once counts the lease from before the wait, which shortens it, so a renewal must be able to follow
         // promptly.
-        let queues_at_once =
-            options.renew && !client.config.durability.is_asked() && !client.has_many_locks();
+        let queues_at_once = options.renew
+            && !client.config.durability.is_asked()
+            && client.queues.count() <= QUEUED_AT_ONCE_MAX;
         let seen = client.seen.load(Ordering::Relaxed);
         let hints = (settings.nodes > 1).then(|| client.learned.hints(&request.lock));
         let mut attempt = step(|cx| match hints.clone() {

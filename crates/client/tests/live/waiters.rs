@@ -48,19 +48,6 @@ fn all_are_served(server: &Server, waiters: usize, names: usize) {
     });
 }
 
-#[tokio::test]
-async fn a_client_with_many_locks_gets_free_ones_on_its_shared_connection() {
-    let server = Server::start(ServerKind::System);
-    let locks = patient(&server).build().unwrap();
-    let held = join_all((0..16).map(|n| locks.try_acquire(format!("held:{n}")))).await;
-    let awaited =
-        join_all((0..10).map(|n| locks.acquire(format!("free:{n}"), Options::wait_forever()))).await;
-    assert!(held.iter().chain(&awaited).all(Result::is_ok));
-    // The first waiter was the only one, so it got a connection of its own.
-    let clients = cmd!(server.connect(), "CLIENT", "LIST").text().to_lowercase();
-    assert!((1..=2).contains(&clients.matches("cmd=lock.acquire").count()), "{clients}");
-}
-
 #[test]
 #[ignore = "long: make test-all"]
 fn ten_thousand_waiters_are_served() {
