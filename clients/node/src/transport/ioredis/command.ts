@@ -37,7 +37,7 @@ const catchers = new WeakMap<object, Catcher<Command>>();
 export function senderOf(redis: Commander): Pick<Driver, 'send' | 'hasHook' | 'hasOwnWays'> {
   const { options, isCluster } = redis;
   const plain = plainMethodsOf(redis);
-  const unprefixed = unprefixedViewOf(redis);
+  const unprefixed = standInPrototypeOf(redis);
   const hasSendHook = () => {
     const catcher = catchers.get(options);
     return catcher?.wrapper === redis.sendCommand ? catcher.wrapsHook : redis.sendCommand !== plain?.sendCommand;
@@ -78,8 +78,11 @@ function plainMethodsOf(object: object): (Commander & { duplicate(options: objec
   return plainMethodsOf(parent) ?? (Object.hasOwn(parent, 'duplicate') ? parent : undefined);
 }
 
-/** The prototype of the stand-ins. It has a `sendCommand`, so that setting theirs never reaches a client's Proxy. */
-function unprefixedViewOf(redis: Commander): Commander {
+/**
+ * Hides the client's options, such as its key prefix. Without a writable `sendCommand` here, assigning a stand-in's
+ * would reach the `set` trap of a client behind a Proxy.
+ */
+function standInPrototypeOf(redis: Commander): Commander {
   return Object.create(redis, { options: { value: {} }, sendCommand: { writable: true } });
 }
 
