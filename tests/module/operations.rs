@@ -494,7 +494,7 @@ fn a_target_that_passes_the_check_keeps_a_moved_lock() {
                 printed.lines().eq(script.lines().filter_map(|line| line.strip_prefix("# => ")))
             };
             assert!(!check(&Server::builder(kind).without_module().start()));
-            let cluster = Cluster::builder(kind).primaries(2).start();
+            let cluster = Cluster::builder(kind).primaries(2).replicas(1).start();
             let (from, token) = (cluster.owner_index(LOCK), hold(&mut cluster.connect_for(LOCK), LOCK, "me"));
             cmd!(cluster.connect_for(LOCK), "FENCE.WRITE", LOCK, token, "{report}:state", "kept").ok();
             let target = cluster.node(1 - from);
@@ -506,6 +506,9 @@ fn a_target_that_passes_the_check_keeps_a_moved_lock() {
             let read = || cmd!(target.connect(), "FENCE.CALL", LOCK, token, "GET", "{report}:state");
             let moved = |reply: &Reply| !reply.is_err() || !reply.err().starts_with("MOVED");
             assert_eq!(wait_until("the migration", SOON, read, moved).text(), "kept");
+            cluster.replicas_of(1 - from)[0].wait_in_sync(target);
+            target.config_set("min-replicas-to-write", "1");
+            cmd!(target.connect(), "FENCE.WRITE", LOCK, token, "{report}:state", "newer").ok();
             assert_eq!(owner(&mut target.connect(), LOCK).as_deref(), Some("me"));
         },
     );

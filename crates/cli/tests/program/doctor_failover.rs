@@ -1,9 +1,10 @@
 //! `lockfence doctor` and the conditions of `lockfence.replica-wait-ms`.
 
+use std::fs;
 use std::process::Command;
 
 use lockfence_testkit::{
-    Cluster, Sentinel, Server, ServerBuilder, ServerKind, cmd, released_module, wait_until,
+    Cluster, Sentinel, Server, ServerBuilder, ServerKind, cmd, module, released_module, wait_until,
 };
 
 use crate::common::*;
@@ -49,6 +50,30 @@ fn an_older_module_must_be_upgraded_before_it_gets_the_setting() {
         let ended = end(lockfence([&primary]).arg("doctor"));
         ended.prints("upgrade the module on every server, and only then set");
     }
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn during_an_upgrade_each_server_with_the_old_module_is_reported() {
+    let (old, new) = (released_module("931e33a"), module());
+    let primary = sound().module(&old).start();
+    let replica = replica_of(&primary, sound().module(&old));
+    let upgrade = |server: &Server| {
+        cmd!(server.connect(), "CONFIG", "REWRITE").ok();
+        server.shutdown_clean();
+        let file = server.dir().join("redis.conf");
+        let config = fs::read_to_string(&file).unwrap();
+        fs::write(file, config.replace(old.to_str().unwrap(), new.to_str().unwrap())).unwrap();
+        server.restart();
+        replica.wait_in_sync(&primary);
+        wait_aof(&replica);
+    };
+    wait_aof(&replica);
+    finds(lockfence([&primary]), &[("version", primary.port()), ("version", replica.port())]);
+    upgrade(&replica);
+    finds(lockfence([&primary]), &[("version", primary.port())]);
+    upgrade(&primary);
+    finds(lockfence([&primary]), &[]);
 }
 
 #[test]
