@@ -27,6 +27,8 @@ def install_with_disks_that_can_turn_slow(release: Release) -> None:
     release.install(options="--set maintenance=true")  # no server starts before the patch
     patch = json.dumps({"spec": {"template": {"spec": pod}}})
     release.cluster.sh(f"kubectl patch statefulset/lockfence --patch '{patch}'")
+    # No claim exists yet, so these pods would race the servers' pods to choose the volumes' nodes.
+    release.cluster.sh("kubectl delete pod lockfence-volume-{0,1,2}")
     release.upgrade("--set maintenance=false")
     release.wait_until_ready()
 
