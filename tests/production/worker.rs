@@ -83,6 +83,12 @@ impl<'a> Account<'a> {
         assert_eq!(replies[1].int(), JOBS, "half of a transaction was applied");
     }
 
+    /// Shows whether a missing reply is stuck in the module or in the server's buffers.
+    fn server_state(&self) -> String {
+        let replies = self.server.connect().pipeline(&[args!["CLIENT", "LIST"], args!["INFO", "lockfence"]]);
+        replies.iter().map(Reply::text).collect()
+    }
+
     fn key(&self, name: &str) -> String {
         format!("{}:{name}", self.tag)
     }
@@ -149,7 +155,12 @@ impl<'a> Worker<'a> {
                     replies.resize(calls.len(), Reply::Error(CLOSED.to_owned()));
                     *self = Self::new(self.account, self.coverage, self.random.number());
                 }
-                other => panic!("{other:?} after {} of {} replies", replies.len(), calls.len()),
+                other => panic!(
+                    "{other:?} after {} of {} replies\n{}",
+                    replies.len(),
+                    calls.len(),
+                    self.account.server_state()
+                ),
             }
         }
         replies
