@@ -2,7 +2,6 @@
 //! while clients hold locks, wait and write.
 
 use std::env;
-use std::fs;
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -63,7 +62,7 @@ impl Pair {
         let [first, second] = &self.servers;
         for (primary, replica) in [(first, second), (second, first)] {
             self.wait_for_deposits();
-            restart_with_module(replica, from, to);
+            replica.restart_with_module(from, to);
             replica.wait_in_sync(primary);
             self.wait_for_deposits();
             let mut conn = primary.connect();
@@ -82,17 +81,6 @@ impl Pair {
         wait_until("a held reply", PATIENCE, held, |held| held != "0");
         self.wait_for_deposits();
     }
-}
-
-fn restart_with_module(server: &Server, from: &Path, to: &Path) {
-    cmd!(server.connect(), "CONFIG", "REWRITE").ok();
-    server.shutdown_saving();
-    let file = server.dir().join("redis.conf");
-    let [old, new] = [from, to].map(|path| path.to_str().unwrap());
-    fs::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
-    server.restart();
-    let loaded = cmd!(server.connect(), "MODULE", "LIST");
-    assert!(loaded.items().iter().any(|module| module.field("path").text() == new), "{loaded:?}");
 }
 
 /// The operator does `work` on servers that start with `old_module`.

@@ -211,6 +211,19 @@ impl Server {
         }
     }
 
+    /// Saves its data and settings, and restarts it with the module `to` in place of `from`.
+    #[track_caller]
+    pub fn restart_with_module(&self, from: &Path, to: &Path) {
+        self.connect().cmd(["CONFIG", "REWRITE"]).ok();
+        self.shutdown_saving();
+        let file = self.dir().join("redis.conf");
+        let [old, new] = [from, to].map(|path| path.to_str().unwrap());
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
+        self.restart();
+        let loaded = self.connect().cmd(["MODULE", "LIST"]);
+        assert!(loaded.items().iter().any(|module| module.field("path").text() == new), "{loaded:?}");
+    }
+
     /// Like [`restart`](Self::restart), for a start that may fail.
     #[track_caller]
     pub fn try_restart(&self) -> Result<(), StartFailure> {

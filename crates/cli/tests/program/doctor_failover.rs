@@ -1,6 +1,5 @@
 //! `lockfence doctor` and the conditions of `lockfence.replica-wait-ms`.
 
-use std::fs;
 use std::process::Command;
 
 use lockfence_testkit::{
@@ -59,12 +58,7 @@ fn during_an_upgrade_each_server_with_the_old_module_is_reported() {
     let primary = sound().module(&old).start();
     let replica = replica_of(&primary, sound().module(&old));
     let upgrade = |server: &Server| {
-        cmd!(server.connect(), "CONFIG", "REWRITE").ok();
-        server.shutdown_clean();
-        let file = server.dir().join("redis.conf");
-        let config = fs::read_to_string(&file).unwrap();
-        fs::write(file, config.replace(old.to_str().unwrap(), new.to_str().unwrap())).unwrap();
-        server.restart();
+        server.restart_with_module(&old, &new);
         replica.wait_in_sync(&primary);
         wait_aof(&replica);
     };
