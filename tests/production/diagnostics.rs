@@ -65,8 +65,9 @@ fn use_lock(server: &Server, conn: &mut Conn, form: Form) {
     let token = ask(conn, form, &format!("LOCK.ACQUIRE {LOCK} me {LONG_MS}")).token();
     let mut waiter = server.connect();
     waiter.send(args!["LOCK.ACQUIRE", LOCK, "next", LONG_MS, "WAIT", 0]);
-    let waiters = || ask(conn, form, &format!("LOCK.INFO {LOCK}")).field("waiters").int();
+    let waiters = || cmd!(conn, "LOCK.INFO", LOCK).field("waiters").int();
     wait_until("the waiter", PATIENCE, waiters, |count| *count == 1);
+    ask(conn, form, &format!("LOCK.INFO {LOCK}"));
 
     let write = format!("FENCE.WRITE {LOCK} {token} {{s}}text v GET");
     // These two ask for keys while a write waits for its replication.

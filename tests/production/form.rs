@@ -1,13 +1,12 @@
 //! The forms in which a client can send a command: plainly, in `MULTI`, in a script and in a function.
-//!
-//! All commands of a pipeline have one form, and only plain ones can block. So no script's list follows a blocked command,
-//! where Valkey's I/O threads can drop bytes of the reply (valkey#4060).
 
 use lockfence_testkit::{Reply, Server, args, cmd};
 
-const SCRIPT: &str = "return redis.call(unpack(ARGV))";
-const LIBRARY: &str = "#!lua name=production
-    redis.register_function('run', function(_, words) return redis.call(unpack(words)) end)";
+/// Returns only the length of a list, because Valkey's I/O threads can drop a list that a script returns (valkey#4060).
+const SCRIPT: &str = "
+    local reply = redis.call(unpack(ARGV))
+    if type(reply) == 'table' and not reply.ok then return #reply end
+    return reply";
 /// How servers say `NOPERM` in a script.
 const DENIALS: [&str; 2] = ["ERR The user executing the script can't access", "ERR ACL failure in script"];
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
@@ -55,7 +54,9 @@ impl Form {
 }
 
 pub(crate) fn load_function(server: &Server) {
-    cmd!(server.connect(), "FUNCTION", "LOAD", LIBRARY).no_err();
+    let library =
+        format!("#!lua name=production\nredis.register_function('run', function(_, ARGV) {SCRIPT} end)");
+    cmd!(server.connect(), "FUNCTION", "LOAD", library).no_err();
 }
 
 /// The reply of one command, from the replies to its form.

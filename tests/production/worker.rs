@@ -251,7 +251,12 @@ impl<'a> Worker<'a> {
         assert!(self.account.permits_in_use.fetch_add(1, SeqCst) < PERMITS, "too many holders");
         let form = self.form();
         let info = &self.ask_in(form, &[args!["LOCK.INFO", lock, "FULL"]])[0];
-        assert!(form.lacked_memory(info) || info.field("holders").token() <= PERMITS);
+        if !form.lacked_memory(info) {
+            match form {
+                Form::Plain | Form::Multi => assert!(info.field("holders").token() <= PERMITS),
+                Form::Script | Form::Function => assert!(info.int() > 0),
+            }
+        }
         self.account.permits_in_use.fetch_sub(1, SeqCst);
     }
 
