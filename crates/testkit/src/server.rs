@@ -217,8 +217,9 @@ impl Server {
         self.connect().cmd(["CONFIG", "REWRITE"]).ok();
         self.shutdown_saving();
         let file = self.dir().join("redis.conf");
-        let [old, new] = [from, to].map(|path| path.to_str().unwrap());
-        fs::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
+        let [old, new] = [from, to].map(|path| path.to_str().expect("a UTF-8 path"));
+        let config = fs::read_to_string(&file).expect("reading redis.conf");
+        fs::write(&file, config.replace(old, new)).expect("writing redis.conf");
         self.restart();
         let loaded = self.connect().cmd(["MODULE", "LIST"]);
         assert!(loaded.items().iter().any(|module| module.field("path").text() == new), "{loaded:?}");
