@@ -67,7 +67,11 @@ fn use_lock(server: &Server, conn: &mut Conn, form: Form) {
     waiter.send(args!["LOCK.ACQUIRE", LOCK, "next", LONG_MS, "WAIT", 0]);
     let waiters = || cmd!(conn, "LOCK.INFO", LOCK).field("waiters").int();
     wait_until("the waiter", PATIENCE, waiters, |count| *count == 1);
-    ask(conn, form, &format!("LOCK.INFO {LOCK}"));
+    let info = ask(conn, form, &format!("LOCK.INFO {LOCK}"));
+    match form {
+        Form::Plain | Form::Multi => assert_eq!(info.field("waiters").int(), 1),
+        Form::Script | Form::Function => assert!(info.int() > 0),
+    }
 
     let write = format!("FENCE.WRITE {LOCK} {token} {{s}}text v GET");
     // These two ask for keys while a write waits for its replication.
