@@ -60,6 +60,9 @@ interface Driver {
         return false;
     }
 
+    /** Runs twice a second on the timer that all locks share, so it must not block. */
+    default void onHeartbeat() {}
+
     /** Closes the connections that the library has opened. */
     void close();
 }

@@ -148,6 +148,11 @@ final class JedisDriver implements Driver {
     }
 
     @Override
+    public void onHeartbeat() {
+        pools.wakeStrandedThreads();
+    }
+
+    @Override
     public void close() {}
 
     private CompletableFuture<Object> start(Request request) {

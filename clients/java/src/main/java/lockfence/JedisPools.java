@@ -15,6 +15,8 @@ import redis.clients.jedis.util.Pool;
 
 /** The pools behind the user's client, and what a failover does to them. They are known from the first request on. */
 final class JedisPools {
+    private final JedisClosedPools closedPools = new JedisClosedPools();
+
     /** A {@code UnifiedJedis}, or the pool of a {@code Jedis}. */
     private volatile Object source;
 
@@ -27,6 +29,19 @@ final class JedisPools {
         } else if (client != source) {
             provider = JedisInternals.providerOf((UnifiedJedis) client).orElse(null);
             source = client;
+            watchCurrentPools();
+        }
+    }
+
+    void wakeStrandedThreads() {
+        watchCurrentPools();
+        closedPools.wakeWaiters();
+    }
+
+    private void watchCurrentPools() {
+        boolean replacesPools = cluster() != null || provider instanceof SentineledConnectionProvider;
+        if (replacesPools && source instanceof UnifiedJedis client) {
+            closedPools.watch(JedisInternals.poolsOf(client));
         }
     }
 

@@ -44,7 +44,8 @@ class Session {
         Log.keepLogger();
         timer.setRemoveOnCancelPolicy(true);
         // A task that is due before all others wakes the timer's thread. With this one ahead, a new lock does not.
-        var unused = timer.scheduleWithFixedDelay(() -> {}, HEARTBEAT_MS, HEARTBEAT_MS, TimeUnit.MILLISECONDS);
+        var unused =
+                timer.scheduleWithFixedDelay(driver::onHeartbeat, HEARTBEAT_MS, HEARTBEAT_MS, TimeUnit.MILLISECONDS);
     }
 
     final Deadline now() {

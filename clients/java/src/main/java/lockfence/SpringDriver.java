@@ -87,6 +87,11 @@ final class SpringDriver implements Driver {
     }
 
     @Override
+    public void onHeartbeat() {
+        driver.onHeartbeat();
+    }
+
+    @Override
     public void close() {
         restart.stopWaiting();
         driver.close();

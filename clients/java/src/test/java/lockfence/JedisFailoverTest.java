@@ -52,9 +52,38 @@ class JedisFailoverTest extends Scenario {
         Server next = starting.result();
         UnifiedJedis client = client("cluster", former.port(), 1, NO_TIMEOUT);
         Task<Boolean> isInterrupted = tryAtFullPool(client);
-        var provider =
-                (ClusterConnectionProvider) JedisInternals.providerOf(client).orElseThrow();
-        provider.renewSlotCache(own(new Connection(Server.HOST, next.port())));
+        learnSlots(client, next);
+        assertFalse(isInterrupted.result());
+        assertEquals(1, next.count("{a}", "holders"));
+    }
+
+    /** While another thread opens the pool's last connection, the try is not yet among the waiters that are interrupted. */
+    @ParameterizedTest
+    @ValueSource(strings = {"sentinel", "cluster"})
+    void aTryThatMissesTheClosingOfItsPoolGoesToTheNewPrimary(String topology) throws Exception {
+        boolean isCluster = topology.equals("cluster");
+        Task<Server> starting = Task.start(() -> isCluster ? clusterOfOne() : server());
+        Server former = isCluster ? clusterOfOne() : server();
+        Server next = starting.result();
+        Server entry = isCluster ? former : own(Server.sentinelOf(former));
+        UnifiedJedis client = client(topology, entry.port(), 1, NO_TIMEOUT);
+        Lockfence locks = own(JedisLockfence.create(client));
+        takeAndRelease(locks, "{a}");
+        Pool<?> pool = JedisInternals.poolsOf(client).get(0);
+
+        pool.clear();
+        former.pause();
+        awaitMethod(Task.start(pool::getResource), "ConnectionFactory.makeObject");
+        Task<Boolean> isInterrupted = startTry(locks);
+        awaitMethod(isInterrupted, "GenericObjectPool.create");
+        if (isCluster) {
+            learnSlots(client, next);
+        } else {
+            announce(entry, next);
+        }
+        eventually(pool::isClosed);
+        former.resume();
+
         assertFalse(isInterrupted.result());
         assertEquals(1, next.count("{a}", "holders"));
     }
@@ -203,17 +232,32 @@ class JedisFailoverTest extends Scenario {
         return pool;
     }
 
-    /** The result says whether the thread is interrupted after its try. */
     private Task<Boolean> tryAtFullPool(UnifiedJedis client) throws Exception {
         Lockfence locks = own(JedisLockfence.create(client));
         takeAndRelease(locks, "{a}");
         Pool<?> pool = fillPool(client);
-        Task<Boolean> attempt = Task.start(() -> {
+        Task<Boolean> attempt = startTry(locks);
+        eventually(() -> pool.getNumWaiters() == 1);
+        return attempt;
+    }
+
+    /** The result says whether the thread is interrupted after its try. */
+    private static Task<Boolean> startTry(Lockfence locks) {
+        return Task.start(() -> {
             assertTrue(locks.tryAcquire("{a}", LONG).isPresent());
             return Thread.interrupted();
         });
-        eventually(() -> pool.getNumWaiters() == 1);
-        return attempt;
+    }
+
+    private static void awaitMethod(Task<?> task, String method) throws Exception {
+        eventually(() -> Stream.of(task.thread().getStackTrace())
+                .anyMatch(frame -> (frame.getClassName() + "." + frame.getMethodName()).endsWith(method)));
+    }
+
+    private void learnSlots(UnifiedJedis client, Server node) {
+        var provider =
+                (ClusterConnectionProvider) JedisInternals.providerOf(client).orElseThrow();
+        provider.renewSlotCache(own(new Connection(Server.HOST, node.port())));
     }
 
     private static Pool<?> fillPool(UnifiedJedis client) {
