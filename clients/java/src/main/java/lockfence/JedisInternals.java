@@ -90,6 +90,10 @@ final class JedisInternals {
         return read(LENDING_POOL, borrowed);
     }
 
+    static Optional<Object> poolOf(SentineledConnectionProvider sentinels) {
+        return read(SENTINELS_POOL, sentinels);
+    }
+
     static boolean isUsersSubclass(UnifiedJedis client) {
         return !client.getClass().getPackageName().equals(UnifiedJedis.class.getPackageName());
     }
@@ -121,8 +125,8 @@ final class JedisInternals {
         if (provider instanceof ClusterConnectionProvider cluster) {
             return List.copyOf(cluster.getNodes().values());
         }
-        Object found = provider instanceof SentineledConnectionProvider
-                ? read(SENTINELS_POOL, provider).orElse(null)
+        Object found = provider instanceof SentineledConnectionProvider sentinels
+                ? poolOf(sentinels).orElse(null)
                 : invokeIfPresent(provider instanceof PooledConnectionProvider ? provider : client, "getPool");
         return found instanceof Pool<?> pool ? List.of(pool) : List.of();
     }

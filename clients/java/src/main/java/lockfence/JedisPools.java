@@ -55,9 +55,14 @@ final class JedisPools {
         if (provider instanceof ClusterConnectionProvider cluster) {
             return Objects.toString(cluster.getNode(JedisClusterCRC16.getSlot(request.key())), "");
         }
-        return provider instanceof SentineledConnectionProvider sentinels
-                ? Objects.toString(sentinels.getCurrentMaster(), "")
-                : "";
+        return provider instanceof SentineledConnectionProvider sentinels ? primaryOf(sentinels) : "";
+    }
+
+    /** Identifies the primary by its pool, because Jedis shows the new address while it still uses the old pool. */
+    private static String primaryOf(SentineledConnectionProvider sentinels) {
+        return JedisInternals.poolOf(sentinels)
+                .map(pool -> Integer.toHexString(System.identityHashCode(pool)))
+                .orElseGet(() -> Objects.toString(sentinels.getCurrentMaster(), ""));
     }
 
     /** Whether Jedis has closed this node's pool because of a failover, and not because the client was closed. */
@@ -69,8 +74,7 @@ final class JedisPools {
             Set<String> nodes = cluster.getNodes().keySet();
             return !nodes.isEmpty() && !nodes.contains(node);
         }
-        return provider instanceof SentineledConnectionProvider sentinels
-                && !node.equals(String.valueOf(sentinels.getCurrentMaster()));
+        return provider instanceof SentineledConnectionProvider sentinels && !node.equals(primaryOf(sentinels));
     }
 
     /** A pool that closes interrupts the threads that await its {@link Condition}, and none that wait in another way. */

@@ -9,6 +9,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.LongAccumulator;
 import java.util.stream.Stream;
 import lockfence.conformance.JedisClients;
@@ -53,6 +54,34 @@ class JedisFailoverTest extends Scenario {
         UnifiedJedis client = client("cluster", former.port(), 1, NO_TIMEOUT);
         Task<Boolean> isInterrupted = tryAtFullPool(client);
         learnSlots(client, next);
+        assertFalse(isInterrupted.result());
+        assertEquals(1, next.count("{a}", "holders"));
+    }
+
+    /** Jedis names the new primary, then reads the settings for its pool, and only then stops using the old pool. */
+    @Test
+    void aTryThatBeginsWhileASentinelsClientReplacesItsPoolGoesToTheNewPrimary() throws Exception {
+        Semaphore settings = new Semaphore(1);
+        var config = new GenericObjectPoolConfig<Connection>() {
+            @Override
+            public int getMaxTotal() {
+                settings.acquireUninterruptibly();
+                settings.release();
+                return 1;
+            }
+        };
+        Server next = server();
+        Server sentinel = own(Server.sentinelOf(server()));
+        var sentinels = Set.of(new HostAndPort(Server.HOST, sentinel.port()));
+        var defaults = DefaultJedisClientConfig.builder().build();
+        UnifiedJedis client = own(JedisClients.create("sentinel", sentinels, defaults, config));
+
+        settings.acquire();
+        announce(sentinel, next);
+        eventually(settings::hasQueuedThreads);
+        Task<Boolean> isInterrupted = tryAtFullPool(client);
+        settings.release();
+
         assertFalse(isInterrupted.result());
         assertEquals(1, next.count("{a}", "holders"));
     }
