@@ -1,6 +1,8 @@
 package lockfence;
 
+import java.lang.ref.WeakReference;
 import java.time.Duration;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -43,9 +45,14 @@ class Session {
         this.probeFrom = now();
         Log.keepLogger();
         timer.setRemoveOnCancelPolicy(true);
+        startHeartbeat(new WeakReference<>(driver));
+    }
+
+    /** The reference is weak, so that the timer of an unclosed {@code Lockfence} does not keep its client in memory. */
+    private void startHeartbeat(WeakReference<Driver> weakDriver) {
+        Runnable heartbeat = () -> Optional.ofNullable(weakDriver.get()).ifPresent(Driver::onHeartbeat);
         // A task that is due before all others wakes the timer's thread. With this one ahead, a new lock does not.
-        var unused =
-                timer.scheduleWithFixedDelay(driver::onHeartbeat, HEARTBEAT_MS, HEARTBEAT_MS, TimeUnit.MILLISECONDS);
+        var unused = timer.scheduleWithFixedDelay(heartbeat, HEARTBEAT_MS, HEARTBEAT_MS, TimeUnit.MILLISECONDS);
     }
 
     final Deadline now() {

@@ -5,17 +5,21 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.lang.management.ManagementFactory;
 import java.lang.management.ThreadMXBean;
+import java.lang.ref.WeakReference;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.logging.Level;
 import java.util.logging.Logger;
 import lockfence.conformance.Clients;
+import lockfence.conformance.JedisClients;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Programs;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
+import org.junit.jupiter.api.Test;
 import redis.clients.jedis.Jedis;
+import redis.clients.jedis.UnifiedJedis;
 
 class ThreadsTest extends Scenario {
     @EachDriver
@@ -49,6 +53,33 @@ class ThreadsTest extends Scenario {
             int added = threads.getPeakThreadCount() - before;
             System.out.println(added < 60 ? "few threads" : added + " more threads");
             System.exit(0);
+        }
+    }
+
+    @Test
+    void theTimerOfAnUnclosedLockfenceDoesNotKeepItsClientInMemory() throws Exception {
+        String port = String.valueOf(server().port());
+        Programs.run(Programs.ROOT, Programs.java(path -> true, ForgetfulJob.class.getName(), port));
+    }
+
+    /** Closes its client, but not its {@code Lockfence}. */
+    static final class ForgetfulJob {
+        public static void main(String[] arguments) throws Exception {
+            WeakReference<UnifiedJedis> client = run(Integer.parseInt(arguments[0]));
+            eventually(() -> {
+                System.gc();
+                return client.refersTo(null);
+            });
+        }
+
+        private static WeakReference<UnifiedJedis> run(int port) {
+            try (UnifiedJedis client = JedisClients.single(port)) {
+                JedisLockfence.create(client)
+                        .tryAcquire("a", LONG)
+                        .orElseThrow()
+                        .close();
+                return new WeakReference<>(client);
+            }
         }
     }
 }
