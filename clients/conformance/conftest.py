@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 from postgres import Postgres
@@ -131,17 +132,23 @@ def plain():
 
 
 @pytest.fixture
-def start_redis_6() -> Iterator[Callable[..., Server]]:
-    """Starts the oldest server that can have a fence. It takes lines of configuration."""
-    program = installed_server("redis-6.2")
+def start_plain() -> Iterator[Callable[..., Server]]:
+    """Starts a server without the module. It takes a name from `scripts/servers`, and lines of configuration."""
 
-    def start(*lines: str) -> Server:
+    def start(name: str, *lines: str) -> Server:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("REDIS_SERVER", program)
+            if name != "system":
+                patch.setenv("REDIS_SERVER", installed_server(name))
             return stack.enter_context(closing(Server(*lines, plain=True)))
 
     with ExitStack() as stack:
         yield start
+
+
+@pytest.fixture
+def start_redis_6(start_plain: Callable[..., Server]) -> Callable[..., Server]:
+    """Starts the oldest server that can have a fence. It takes lines of configuration."""
+    return partial(start_plain, "redis-6.2")
 
 
 @pytest.fixture

@@ -39,6 +39,7 @@ class TwoShards(Topology):
 
     def __init__(self, server, plain=False):
         super().__init__()
+        self.name = server
         self.program = None if server == "system" else installed_server(server)
         self.plain = plain
         self.tags = (f"{{{number}}}" for number in range(1000))
@@ -58,10 +59,11 @@ class TwoShards(Topology):
     def start_node(self):
         # A plain server may be Redis 6, which chooses its bus port itself.
         bus = "" if self.plain else f"cluster-port {free_port()}"
+        debug = "" if self.name == "redis-6.2" else "enable-debug-command yes"
         with pytest.MonkeyPatch.context() as patch:
             if self.program:
                 patch.setenv("REDIS_SERVER", self.program)
-            return self.start("cluster-enabled yes", bus, plain=self.plain)
+            return self.start("cluster-enabled yes", bus, debug, plain=self.plain)
 
     def migrating(self, key):
         return Migration(self.source, self.target, key)

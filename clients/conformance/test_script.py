@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 import redis
-from servers import free_port
+from servers import eventually, free_port
 from topologies import HOST, connect
 from worker import HERE, ROOT
 
@@ -113,3 +113,50 @@ def test_a_read_changes_nothing_and_works_on_a_primary_that_refuses_writes(plain
         run(plain, ["g"], "fence", "", [5], "GET a")
     assert client.info("persistence")["rdb_changes_since_last_save"] == changes
     assert client.acl_log() == []
+
+
+def fail_snapshots(server):
+    client = connect(server)
+    (server.folder / "dump.rdb").mkdir()
+    client.config_set("save", "3600 1")
+    client.bgsave()
+    eventually(lambda: client.info("persistence")["rdb_last_bgsave_status"] == "err")
+
+
+def fill_memory(server):
+    connect(server).config_set("replica-ignore-maxmemory", "no")
+    connect(server).config_set("maxmemory", 1)
+
+
+def login(server, rules):
+    connect(server).execute_command("ACL", "SETUSER", "app", "reset", "on", ">secret", "~*", "+@all", *rules.split())
+    return server.client(username="app", password="secret", protocol=2, decode_responses=True, retry=None)
+
+
+def read_as(user):
+    return user.eval(SCRIPT, 1, "f", "fence", "", 5, 2, "GET", "a")
+
+
+@pytest.mark.parametrize("fault", [fail_snapshots, fill_memory])
+@pytest.mark.parametrize("name", ["system", "redis-6.2", "redis-8.8", "valkey-9.1"])
+def test_another_refusal_does_not_hide_that_a_server_is_a_replica(start_plain, name, fault):
+    server = start_plain(name)
+    run(server, ["f"], "advance", "", [5], "SET a 1")
+    fault(server)
+    for rules in ["", "-@dangerous", "-set"]:
+        assert read_as(login(server, rules)) == ["1"], rules
+    connect(server).replicaof(HOST, free_port())
+    for rules in ["", "-set"]:
+        with pytest.raises(redis.ReadOnlyError):
+            read_as(login(server, rules))
+    for rules in ["-@dangerous", "-info -wait"]:
+        with rejected("read only replica|MISCONF|maxmemory"):
+            read_as(login(server, rules))
+
+
+def test_a_read_adds_nothing_to_the_aof_of_redis_6(start_redis_6):
+    server = start_redis_6("appendonly yes")
+    run(server, ["f"], "advance", "", [5], "SET a 1")
+    size = connect(server).info("persistence")["aof_current_size"]
+    assert run(server, ["f"], "fence", "", [5], "GET a") == ["1"]
+    assert connect(server).info("persistence")["aof_current_size"] == size

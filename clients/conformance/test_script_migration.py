@@ -3,6 +3,7 @@
 import pytest
 import redis
 from migration import TwoShards
+from servers import eventually
 from test_script import SCRIPT
 from topologies import HOST
 
@@ -26,6 +27,13 @@ REMOVING = [
     "SORT @set LIMIT 5 1 STORE @text; SET @text 2",
     "DEL @text; MSET @other 2 @text 2",
     "FLUSHALL; SET @text 2",
+]
+HARMLESS = [
+    "XLEN @stream; XADD @stream * field 2; XTRIM @stream MAXLEN 0; XINFO STREAM @stream; xlen @stream",
+    "GETBIT @text 1; SETRANGE @text 0 2; BITFIELD @text INCRBY u8 0 1; SETBIT @text 1 1",
+    "SRANDMEMBER @set; SINTER @set @set; SADD @set 2",
+    "LPOS @list job; LINSERT @list BEFORE job first; RPUSHX @list last; LLEN @list",
+    "HGET @hash field; HLEN @hash; HSET @hash field 2",
 ]
 DOCUMENTED = "-@all +info +command +cluster|nodes +eval +type +exists +get +set +del"
 
@@ -87,6 +95,33 @@ def test_other_transactions_run_during_the_migration(shards, slot):
         assert slot.run("SET @text 0 EX 3600 NX; EXPIRE @text 3600; INCR @text") == [None, 1, 4]
         assert slot.run("LREM @list 1 absent; SREM @set absent") == [0, 0]
         assert slot.run("LPOP @list; RPUSH @done job; DEL @text") == ["job", 2, 1]
+
+
+@pytest.mark.parametrize("transaction", HARMLESS)
+def test_a_transaction_that_cannot_remove_a_key_runs(shards, slot, transaction):
+    slot.run("XADD @stream * field 1; HSET @hash field 1")
+    with shards.migrating(slot.tag):
+        assert len(slot.run(transaction)) == len(transaction.split(";"))
+
+
+@pytest.mark.parametrize("shards", ["redis-8.8", "valkey-9.1"], indirect=True)
+def test_a_read_that_could_remove_an_expired_hash_does_not_begin(shards, slot):
+    slot.admin.execute_command("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    slot.run("HSET @hash field 1; HPEXPIRE @hash 50 FIELDS 1 field")
+    eventually(lambda: slot.admin.hscan(f"{slot.tag}hash") == (0, {}))
+    with shards.migrating(slot.tag):
+        slot.assert_postponed("SET @text 2; HGET @hash field; HSET @hash field 2")
+        slot.admin.delete(f"{slot.tag}hash")
+    slot.admin.execute_command("DEBUG", "SET-ACTIVE-EXPIRE", 1)
+
+
+# On Redis 6.2, such a user may not run CLUSTER at all.
+@pytest.mark.parametrize("shards", ["system", "redis-8.8", "valkey-9.1"], indirect=True)
+def test_a_cluster_is_recognised_without_info(shards, slot):
+    slot.admin.execute_command("ACL", "SETUSER", "careful", "on", ">secret", "~*", "+@all", "-@dangerous")
+    slot.client = shards.source.client(username="careful", password="secret", protocol=2, retry=None)
+    with pytest.raises(redis.exceptions.ClusterCrossSlotError, match="nothing was changed"):
+        slot.run("SET @text 2; SET elsewhere 2")
 
 
 @pytest.mark.parametrize("patterns", ["~fence:@ ~@*", "~fence:* ~@text", "~fence:@ ~@text"])

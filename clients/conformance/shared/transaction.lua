@@ -12,6 +12,7 @@ local fences = #KEYS - data_keys
 local PLAIN = 'lockfence:'
 -- Lua passes at most 8,000 values to a function.
 local MAX_WORDS = 7900
+local FROM_VALKEY_9_1 = (redis.VALKEY_VERSION_NUM or 0) >= 0x090100
 
 -- Clients act on an error's code. When Redis 6 refuses a script's command, the error begins with the script's line instead.
 local function with_code(failure)
@@ -30,6 +31,12 @@ local function is_allowed(...)
   if not redis.acl_check_cmd then return true end
   local known, allowed = pcall(redis.acl_check_cmd, ...)
   return known and allowed
+end
+
+-- The reply to a question about the server; nil if the user may not ask, or the server cannot answer.
+local function ask(...)
+  local reply = is_allowed(...) and redis.pcall(...)
+  if reply and not error_of(reply) then return reply end
 end
 
 local function quoted(text)
@@ -63,11 +70,24 @@ local function ask_module(key, token)
   return reply[1]
 end
 
+local function role()
+  return string.match(ask('INFO', 'replication') or '', 'role:(%a+)')
+end
+
 -- A demoted primary would answer from outdated data. This write changes nothing, but a replica refuses it.
 local function check_primary(key, token, exists)
+  -- Redis 6 logs and replicates an empty transaction even for such a write.
+  if not redis.acl_check_cmd and role() == 'master' then return end
   local no_op = {'SET', key, PLAIN .. token, exists and 'NX' or 'XX'}
-  local refusal = is_allowed(unpack(no_op)) and error_of(redis.pcall(unpack(no_op)))
-  return refusal and string.match(refusal, '^READONLY.*')
+  local may_write = is_allowed(unpack(no_op))
+  local refusal = may_write and error_of(redis.pcall(unpack(no_op)))
+  if may_write and not refusal then return end
+  if refusal and string.find(refusal, '^READONLY') then return refusal end
+
+  local known_role = role()
+  if known_role then return known_role ~= 'master' and "READONLY You can't read through a fence on a replica." end
+  -- From 9.1, Valkey reports a disk error or a lack of memory before READONLY. Only a primary accepts WAIT.
+  if FROM_VALKEY_9_1 and not ask('WAIT', 0, 0) then return refusal end
 end
 
 -- Each check returns an error, or nil and the command that raises the fence, if it needs one.
@@ -99,15 +119,11 @@ local function check_fence(key, token)
   if token ~= highest then return nil, {'SET', key, PLAIN .. token, 'KEEPTTL'} end
 end
 
--- The reply to a question about the server; nil if the user may not ask, or the server cannot answer.
-local function ask(...)
-  local reply = is_allowed(...) and redis.pcall(...)
-  if reply and not error_of(reply) then return reply end
-end
-
 local function is_cluster()
   local info = ask('INFO', 'cluster')
   if info then return string.find(info, 'cluster_enabled:1') end
+  -- From 9.1, Valkey answers CLUSTER KEYSLOT outside a cluster too.
+  if FROM_VALKEY_9_1 and is_allowed('CLUSTER', 'MYID') then return ask('CLUSTER', 'MYID') end
   return ask('CLUSTER', 'KEYSLOT', KEYS[1])
 end
 
@@ -155,28 +171,47 @@ local function is_migrating(key)
   return string.find(ask('CLUSTER', 'NODES') or '', ' [' .. slot_of(key) .. '-', 1, true)
 end
 
--- Reads of a hash are not listed: they remove it if they find that its last field has expired.
+-- The replies to COMMAND INFO, by the name as the transaction spells it.
+local descriptions = {}
+
+local function has_flag(name, wanted)
+  for _, flag in ipairs(descriptions[name] and descriptions[name][1][3] or {}) do
+    if flag.ok == wanted then return true end
+  end
+end
+
+-- The common reads are listed too, for users who may not run COMMAND INFO.
 local KEEP_KEYS = ' GET MGET STRLEN EXISTS TYPE TTL PTTL LINDEX LLEN LRANGE SCARD SISMEMBER SMEMBERS ZCARD ZRANGE ZSCORE' ..
-  ' MSET SETEX PSETEX SETNX SETBIT GETSET APPEND PERSIST INCR INCRBY INCRBYFLOAT DECR DECRBY' ..
-  ' HSET HSETNX HMSET HINCRBY HINCRBYFLOAT LPUSH RPUSH LSET SADD ZADD ZINCRBY PFADD XADD XACK '
+  ' MSET MSETNX SETEX PSETEX SETNX SETBIT SETRANGE BITFIELD GETSET APPEND PERSIST INCR INCRBY INCRBYFLOAT DECR DECRBY' ..
+  ' HSET HSETNX HMSET HINCRBY HINCRBYFLOAT LPUSH LPUSHX RPUSH RPUSHX LINSERT LSET SADD ZADD ZINCRBY GEOADD PFADD PFMERGE' ..
+  ' XADD XACK XDEL XTRIM XCLAIM XAUTOCLAIM XGROUP XINFO XREADGROUP XSETID OBJECT MEMORY PUBLISH SPUBLISH '
 
 local function may_remove_keys(name, words)
   -- Up to Redis 7.0, a very short expiry can pass while its own command runs.
   if name == 'PEXPIRE' then return (tonumber(words[3]) or 0) < 1000 end
   if name == 'EXPIRE' then return (tonumber(words[3]) or 0) < 1 end
   if name == 'SET' then return string.find(string.upper(table.concat(words, ' ', 4)), '[EP]XAT') end
+  -- A read of a hash removes it if it finds that the last field has expired.
+  if has_flag(words[1], 'readonly') then return string.find(name, '^H') end
   return not string.find(KEEP_KEYS, ' ' .. name .. ' ', 1, true)
 end
 
+-- More exact, at the cost of a command. HSCAN skips expired fields, and time stands still during a script.
+local function may_remove_keys_now(name, words)
+  if not may_remove_keys(name, words) then return false end
+  local scan = has_flag(words[1], 'readonly') and ask('HSCAN', words[2], 0)
+  return not scan or #scan[2] == 0
+end
+
 -- Returns a key that one command uses after another may have removed it. Every word with the hash tag counts as a key.
-local function key_at_risk(commands)
+local function key_at_risk(commands, may_remove)
   local tag, removable, is_flushed = hash_tag(KEYS[1]), {}, false
   for _, words in ipairs(commands) do
     for index = 2, #words do
       if (is_flushed or removable[words[index]]) and hash_tag(words[index]) == tag then return words[index] end
     end
     local name = string.upper(words[1])
-    if may_remove_keys(name, words) then
+    if may_remove(name, words) then
       for index = 2, #words do removable[words[index]] = true end
     end
     is_flushed = is_flushed or name == 'FLUSHDB' or name == 'FLUSHALL'
@@ -202,20 +237,17 @@ local function check_slot(words)
 end
 
 -- Finds what MULTI finds while it queues: an unknown command, a wrong number of arguments, a missing permission.
-local descriptions = {}
 local function check_command(words)
   local name = words[1]
   descriptions[name] = descriptions[name] or ask('COMMAND', 'INFO', name)
   if descriptions[name] then
     local description = descriptions[name][1]
     if not description then return 'ERR unknown command ' .. quoted(name) end
-    local arity, flags = description[2], description[3]
+    local arity = description[2]
     if #words < math.abs(arity) or (arity > 0 and #words > arity) then
       return 'ERR wrong number of arguments for ' .. quoted(name)
     end
-    for _, flag in ipairs(flags) do
-      if flag.ok == 'noscript' then return 'ERR a transaction cannot run ' .. quoted(name) end
-    end
+    if has_flag(name, 'noscript') then return 'ERR a transaction cannot run ' .. quoted(name) end
   end
   if not is_allowed(unpack(words)) then
     return 'NOPERM this user may not run ' .. quoted(name) .. ' with these arguments'
@@ -248,8 +280,10 @@ while at <= #ARGV do
   at = at + 1 + count
 end
 
-local at_risk = has_slots and key_at_risk(commands)
-if at_risk and is_migrating(at_risk) then return redis.error_reply(try_again() .. '; nothing was changed') end
+local at_risk = has_slots and key_at_risk(commands, may_remove_keys)
+if at_risk and is_migrating(at_risk) and key_at_risk(commands, may_remove_keys_now) then
+  return redis.error_reply(try_again() .. '; nothing was changed')
+end
 
 for _, raise in ipairs(raises) do
   local failure = error_of(redis.pcall(unpack(raise)))
