@@ -17,6 +17,10 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
     if has(Verdict::Finding, &[MODULE, ROLE]) || setup.servers.is_empty() {
         return UNKNOWN.to_owned();
     }
+    // This comes first, because it needs no crash or failover.
+    if has(Verdict::Finding, &[REPLIES]) {
+        return "While I/O threads damage replies, a client can mistake a rejected lock or write for a successful one.".to_owned();
+    }
     if !setup.is_quorum
         && let Some(loss) = loss_by_design(setup)
     {
@@ -42,9 +46,6 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
     }
     if has(Verdict::Note, &[SENTINEL]) {
         return "If a sentinel is cut off and returns, a failover can lose locks and writes, and give a lock a second holder.".to_owned();
-    }
-    if has(Verdict::Note, &[REPLIES]) {
-        return "While I/O threads damage replies, a client can mistake a rejected lock or write for a successful one.".to_owned();
     }
     if has(Verdict::NotChecked, &[DATA, MIGRATION, REPLICAS, REPLIES, SENTINEL]) {
         return UNKNOWN.to_owned();

@@ -1,9 +1,9 @@
-//! The checks for faults of Valkey that break the promise of `lockfence.replica-wait-ms`.
+//! The checks for faults of Valkey that can give a lock a second holder.
 
 use lockfence_client::admin::SentinelDetails;
 
 use super::commands::set_on_sentinels;
-use super::remark::{Problem, not_checked, note};
+use super::remark::{Problem, finding, not_checked, note};
 use super::setup::{Server, Setup};
 
 /// A sentinel asks for votes this long after it has lost the primary, unless its `failover-timeout` is shorter.
@@ -60,15 +60,15 @@ pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Proble
     verdict
 }
 
-/// The threads can drop bytes of the replies that follow a held reply (valkey#4060).
-pub(super) fn io_threads(server: &Server, setup: &Setup) -> Result<(), Problem> {
+/// The threads can drop replies in any setup (valkey#4060), and later replies then answer the wrong requests.
+pub(super) fn io_threads(server: &Server, _: &Setup) -> Result<(), Problem> {
     let Ok(version) = server.info("valkey_version") else { return Ok(()) };
-    if !setup.waits_for_replicas(server) || !drops_bytes(version) || server.setting("io-threads")? == "1" {
+    if !drops_bytes(version) || server.setting("io-threads")? == "1" {
         return Ok(());
     }
-    note(
+    finding(
         format!(
-            "with io-threads, Valkey {version} can drop bytes of replies, and a later reply then answers the wrong request"
+            "with io-threads, Valkey {version} can drop replies, so a client can mistake another reply for a grant"
         ),
         "set io-threads 1 with CONFIG SET and in redis.conf; server-faults.md lists the versions that fix this bug",
     )

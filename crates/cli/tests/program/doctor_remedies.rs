@@ -267,17 +267,23 @@ fn io_threads_that_damage_replies_are_turned_off() {
         let threaded = || sound_of(kind).arg("io-threads", "2").arg("repl-diskless-sync", "no");
         let primary = threaded().start();
         fill(&primary);
-        assert!(passes(&primary.url()).contains(PROMISE));
-        let replica = replica_of(&primary, threaded());
-        turn_on(&primary, &[&replica], "15000");
-        if kind.is_valkey() {
-            for server in [&primary, &replica] {
-                let risk =
-                    advises(&primary.url(), "notes", "set io-threads 1 with CONFIG SET and in redis.conf");
-                assert!(!risk.contains(PROMISE), "{risk}");
+        let turn_off = |server: &Server| {
+            if kind.is_valkey() {
+                let remedy = "set io-threads 1 with CONFIG SET and in redis.conf";
+                let risk = advises(&primary.url(), "findings", remedy);
+                assert!(risk.contains("mistake a rejected lock"), "{risk}");
                 configure(server, "io-threads 1");
             }
-        }
+        };
+        // The summary names this risk even where a crash can lose locks too.
+        configure(&primary, "appendfsync everysec");
+        turn_off(&primary);
+        configure(&primary, "appendfsync always");
+        assert!(passes(&primary.url()).contains(PROMISE));
+
+        let replica = replica_of(&primary, threaded());
+        turn_on(&primary, &[&replica], "15000");
+        turn_off(&replica);
         assert!(passes(&primary.url()).contains(PROMISE));
         assert_filled(&primary);
     }
