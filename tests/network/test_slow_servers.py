@@ -1,6 +1,7 @@
 """Follows "A server is slow" in docs/operations.md beside a bank."""
 
 import json
+import re
 import signal
 import subprocess
 import threading
@@ -16,7 +17,7 @@ from bounds import IS_FULL, Bounds
 from business import LIBRARIES, Business, longest_gap
 from fleet import ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Host, Network
-from manual import blocks
+from manual import blocks, procedure
 from setups import observe
 from terminal import Terminal
 from topologies import installed_server
@@ -25,6 +26,12 @@ Start = Callable[[Network], Fleet]
 Fault = Callable[[Fleet, Unit], AbstractContextManager[None]]
 
 DOCTOR, SLOWLOG, STOP, CHECK, START = blocks("operations.md", "A server is slow")
+# Runs for ARGV[1] microseconds.
+BUSY_SCRIPT = """
+local function now() local time = redis.call('TIME') return time[1] * 1e6 + time[2] end
+local finish = now() + ARGV[1]
+while now() < finish do end
+"""
 
 pytestmark = pytest.mark.usefixtures("password", "disks")
 long = pytest.mark.skipif(not IS_FULL, reason="needs LOCKFENCE_YEAR=full")
@@ -59,21 +66,28 @@ def slow_disk(_fleet: Fleet, server: Unit) -> Iterator[None]:
 
 
 @contextmanager
-def flapping_link(fleet: Fleet, server: Unit) -> Iterator[None]:
-    repaired = threading.Event()
+def repeating(action: Callable[[], object], pause: float) -> Iterator[None]:
+    ended = threading.Event()
 
-    def flap() -> None:
-        while not repaired.wait(5):
-            with fleet.network.isolation(server.host):
-                repaired.wait(1.5)
+    def repeat() -> None:
+        while not ended.wait(pause):
+            action()
 
     with ThreadPoolExecutor() as threads:
-        flapping = threads.submit(flap)
+        repeated = threads.submit(repeat)
         try:
             yield
         finally:
-            repaired.set()
-        flapping.result()
+            ended.set()
+        repeated.result()
+
+
+def flapping_link(fleet: Fleet, server: Unit) -> AbstractContextManager[None]:
+    def flap() -> None:
+        with fleet.network.isolation(server.host):
+            time.sleep(1.5)
+
+    return repeating(flap, 5)
 
 
 def packet_loss(fleet: Fleet, server: Unit) -> AbstractContextManager[None]:
@@ -81,9 +95,12 @@ def packet_loss(fleet: Fleet, server: Unit) -> AbstractContextManager[None]:
 
 
 def run(fleet: Fleet, host: Host, block: str) -> tuple[int, str]:
-    nodes = f"redis+cluster://{fleet.servers[2]}"
-    if fleet.sentinels:
+    if isinstance(fleet, ClusterFleet):
+        nodes = f"redis+cluster://{fleet.other_primaries[1]}"
+    elif fleet.sentinels:
         nodes = f"redis+sentinel://{','.join(fleet.addresses())}/main"
+    else:
+        nodes = f"redis://{next(server for server in fleet.running() if server.ask('ROLE')[0] == 'master')}"
     return fleet.run(host, ["env", f"LOCKFENCE_NODES={nodes}", "sh", "-c", block])
 
 
@@ -104,6 +121,21 @@ def await_alerts(server: Unit, count: int) -> None:
     while alerts(server) != count:
         assert time.monotonic() < end, server.redis.info("lockfence")
         time.sleep(0.5)
+
+
+def stop_as_advised(fleet: Fleet, desk: Host, slow: Unit, remedy: str) -> float:
+    """Steps 2 to 5. Returns the time of the stop."""
+    assert remedy.startswith("stop this server")
+    assert run(fleet, slow.host, SLOWLOG) == (1, "")
+    check = CHECK
+    if isinstance(fleet, ClusterFleet):
+        (lock,) = re.findall("'(.*)'", remedy)
+        assert slow.ask("CLUSTER", "KEYSLOT", lock) >= 10_000  # the slots of the shard that has replicas
+        check = CHECK.replace("lock:{check}", lock)
+    assert fleet.ssh(slow.host.address, STOP.split()) == 0
+    stopped = time.monotonic()
+    assert run(fleet, desk, check)[0] == 0
+    return stopped
 
 
 def assert_failover_is_refused(fleet: Fleet, host: Host, replica: Unit) -> None:
@@ -163,20 +195,81 @@ def test_stopping_the_slow_server_restores_locking(
                 assert_failover_is_refused(fleet, desk, slow)
             advice = remedies(fleet, desk)
             assert list(advice) == [slow.address]
-            assert advice[slow.address].startswith("stop this server")
-            if role == "primary":
-                assert run(fleet, slow.host, f"{SLOWLOG.strip()} >/dev/null") == (0, "")
-                assert all(entry[2] < 1e6 for entry in slow.redis.execute_command("SLOWLOG", "GET", NEVER_DECODE=True))
-
-            assert fleet.ssh(slow.host.address, STOP.split()) == 0
-            stopped = time.monotonic()
-            assert run(fleet, desk, CHECK)[0] == 0
+            stopped = stop_as_advised(fleet, desk, slow, advice[slow.address])
             business.await_transfers()
             bounds.at_most(35, "seconds without locks", {role: longest_gap(business.grants, stopped)})
             assert remedies(fleet, desk) == {}
         assert fleet.ssh(slow.host.address, START.split()) == 0
         observe(lambda: fleet.counted() == 2)
         observe(lambda: "loses no lock" in run(fleet, desk, DOCTOR)[1])
+    business.check_books()
+
+
+def fail_over_and_stop(fleet: Fleet, desk: Host, slow: Unit, replica: Unit, heading: str) -> None:
+    """Follows the remedy for a slow primary that no election would replace."""
+    remedy = remedies(fleet, desk)[slow.address]
+    assert remedy.startswith("do not stop any server")
+    assert "lockfence-maintain failover" in remedy
+    code, printed = run(fleet, desk, procedure(heading, replica))
+    assert code == 0, printed
+    with repeating(lambda: replica.redis.incr("{a}writes"), 4):
+        await_alerts(replica, 1)
+        stop_as_advised(fleet, desk, slow, remedies(fleet, desk)[slow.address])
+
+
+@long
+@pytest.mark.parametrize("kind", ["system", "valkey-9.1"])
+def test_a_primary_that_elections_need_is_demoted_before_it_is_stopped(
+    network: Network, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    if kind != "system":
+        monkeypatch.setenv("REDIS_SERVER", installed_server(kind))
+    fleet, desk = in_a_cluster(network), network.add_host()
+    primary, other, replica = fleet.primary(), fleet.other_primaries[0], fleet.replicas()[0]
+    business = Business(fleet, LIBRARIES[:1], 60)
+    with business.running():
+        business.await_transfers()
+        with slow_disk(fleet, primary), slow_disk(fleet, other), repeating(lambda: other.redis.incr("{b}writes"), 3):
+            await_alerts(primary, 1)
+            await_alerts(other, 1)
+            fail_over_and_stop(fleet, desk, primary, replica, "Fail over in a cluster")
+            business.await_transfers()
+    business.check_books()
+
+
+@long
+def test_a_primary_without_sentinels_is_demoted_before_it_is_stopped(network: Network) -> None:
+    fleet, desk = under_sentinel(network), network.add_host()
+    primary, replica = fleet.primary(), fleet.replicas()[0]
+    while fleet.sentinels:
+        fleet.sentinels.pop().stop()
+    assert primary.try_lock("ann")
+    with slow_disk(fleet, primary):
+        with repeating(lambda: primary.redis.incr("{a}writes"), 3):
+            await_alerts(primary, 1)
+        fail_over_and_stop(fleet, desk, primary, replica, "Fail over by hand")
+    assert "ann" in str(replica.ask("LOCK.INFO", "{a}lock"))
+
+
+@long
+def test_slow_reads_on_a_replica_are_found_before_it_is_stopped(network: Network) -> None:
+    def report() -> None:
+        replica.ask("EVAL_RO", BUSY_SCRIPT, 0, 2_000_000)
+        for _ in range(12):  # more than a plain SLOWLOG GET shows
+            replica.ask("EVAL_RO", BUSY_SCRIPT, 0, 20_000)
+
+    fleet, desk = under_sentinel(network), network.add_host()
+    primary, replica = fleet.primary(), fleet.replicas()[1]
+    business = Business(fleet, LIBRARIES[:1], 60)
+    with business.running():
+        with repeating(report, 4):
+            await_alerts(primary, 1)
+            assert "unless slow commands (see SLOWLOG GET 128" in remedies(fleet, desk)[replica.address]
+        code, printed = run(fleet, replica.host, SLOWLOG)
+        assert code == 0
+        assert "EVAL_RO" in printed
+        await_alerts(primary, 0)
+        assert run(fleet, desk, CHECK)[0] == 0
     business.check_books()
 
 

@@ -11,6 +11,7 @@ mod hosts;
 mod late;
 mod moved;
 mod remark;
+mod replacement;
 mod replicas;
 mod rights;
 mod risk;

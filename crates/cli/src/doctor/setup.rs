@@ -163,6 +163,11 @@ impl<'a> Server<'a> {
         self.info("master_link_status").is_ok_and(|status| status != "up")
     }
 
+    /// Whether it keeps stalling for more than a second. Older modules do not report that.
+    pub(super) fn is_stalling(&self) -> bool {
+        self.info("lockfence_stalling").is_ok_and(|flag| flag == "1")
+    }
+
     /// The address of each connected replica, as `INFO replication` has it. Backup tools have port 0, and are left out.
     pub(super) fn links(&self) -> Vec<String> {
         let address = |line: &str| {

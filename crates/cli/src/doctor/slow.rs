@@ -1,18 +1,21 @@
 //! Names a server that the module reports as slow. Stopping that server helps only if the others are healthy.
 
 use super::remark::{Problem, Remark, Verdict};
+use super::replacement;
 use super::setup::{Server, Setup};
 
 pub(super) const SLOW: &str = "slow";
 
-const STOP_REPLICA: &str = "stop this server, and keep it stopped until its disk or network is repaired. Leave any sentinels running";
-const STOP_PRIMARY: &str = "stop this server, unless slow commands (see SLOWLOG GET) or large transactions cause the stalls. \
+// The manual tells operators to look for "stop this server", so no other remedy may contain those words.
+const STOP_REPLICA: &str = "stop this server, unless slow commands (see SLOWLOG GET 128 on this replica) cause the pauses. \
+                            Keep it stopped until its disk or network is repaired. Leave any sentinels running";
+const STOP_PRIMARY: &str = "stop this server, unless slow commands (see SLOWLOG GET 128) or large transactions cause the stalls. \
                             Keep it stopped until its disk or host is repaired. Leave any sentinels running";
 const SEVERAL: &str = "do not stop any server, because more than one is affected. Throttle bulk writes, and check the disks \
                        and the primary's network";
 const NO_SPARE: &str = "do not stop any server until two others are up and have caught up. Throttle bulk writes, and check \
                         this server's disk and network";
-const FIND_CAUSE: &str = "check this server's disk and load, and look for slow commands with SLOWLOG GET";
+const FIND_CAUSE: &str = "check this server's disk and load, and look for slow commands with SLOWLOG GET 128";
 const PROCEDURE: &str = "See \"A server is slow\" in operations.md";
 
 /// A replica that has recently paused locking.
@@ -26,7 +29,7 @@ struct Lagging<'a> {
 pub(super) fn remarks<'a>(primary: &Server<'a>, setup: &Setup<'a>) -> Vec<Remark<'a>> {
     let slow = lagging(primary).filter(|replica| replica.is_slow);
     let mut remarks = Vec::from_iter(slow.map(|replica| of_replica(&replica, primary)));
-    if is_stalling(primary) && primary.info("role").is_ok_and(|role| role == "master") {
+    if primary.is_stalling() && primary.info("role").is_ok_and(|role| role == "master") {
         remarks.push(of_primary(primary, setup));
     }
     remarks
@@ -42,33 +45,41 @@ pub(super) fn remedy_or(primary: &Server, replica: &str, usual: &'static str) ->
 }
 
 fn of_replica<'a>(replica: &Lagging<'a>, primary: &Server) -> Remark<'a> {
-    let advice = if lagging(primary).count() > 1 || is_stalling(primary) {
-        SEVERAL
+    let advice = if lagging(primary).count() > 1 || primary.is_stalling() {
+        SEVERAL.to_owned()
     } else if primary.replicas_in_state("counted").all(|other| other == replica.address) {
-        NO_SPARE
+        NO_SPARE.to_owned()
     } else {
-        STOP_REPLICA
+        with_check(STOP_REPLICA, primary)
     };
     let message = format!("this replica has paused locking {} times in quick succession", replica.pauses);
-    remark(replica.address, Verdict::Finding, message, advice)
+    remark(replica.address, Verdict::Finding, message, &advice)
 }
 
 fn of_primary<'a>(primary: &Server<'a>, setup: &Setup<'a>) -> Remark<'a> {
-    let (verdict, advice) = if primary.replica_wait_ms() == 0 {
-        (Verdict::Note, FIND_CAUSE)
-    } else if lagging(primary).next().is_some() || setup.replicas_of(primary).any(is_stalling) {
-        (Verdict::Finding, SEVERAL)
+    let message = "this primary repeatedly stalls for more than a second".to_owned();
+    if primary.replica_wait_ms() == 0 {
+        return remark(primary.address, Verdict::Note, message, FIND_CAUSE);
+    }
+    let advice = if lagging(primary).next().is_some() || setup.replicas_of(primary).any(Server::is_stalling) {
+        SEVERAL.to_owned()
     } else if primary.replicas_in_state("counted").count() < 2 {
-        (Verdict::Finding, NO_SPARE)
+        NO_SPARE.to_owned()
+    } else if let Err(obstacle) = replacement::check(primary, setup) {
+        format!("do not stop any server yet, because {obstacle}. Then run doctor again")
     } else {
-        (Verdict::Finding, STOP_PRIMARY)
+        with_check(STOP_PRIMARY, primary)
     };
-    remark(
-        primary.address,
-        verdict,
-        "this primary repeatedly stalls for more than a second".to_owned(),
-        advice,
-    )
+    remark(primary.address, Verdict::Finding, message, &advice)
+}
+
+/// In a cluster, only a lock in this primary's shard shows whether the stop has helped.
+fn with_check(stop: &str, primary: &Server) -> String {
+    let Some(cluster) = primary.cluster else { return stop.to_owned() };
+    match cluster.as_ref().ok().and_then(|cluster| cluster.hash_tag.as_ref()) {
+        Some(tag) => format!("{stop}. Then check this shard with the lock 'lock:check:{{{tag}}}'"),
+        None => format!("{stop}. Then check with a lock in this shard"),
+    }
 }
 
 fn remark<'a>(server: &'a str, verdict: Verdict, message: String, advice: &str) -> Remark<'a> {
@@ -76,11 +87,7 @@ fn remark<'a>(server: &'a str, verdict: Verdict, message: String, advice: &str) 
     Remark { server, check: SLOW, problem: Problem { verdict, message, remedy } }
 }
 
-/// Older modules have neither this field nor those of [`lagging`].
-fn is_stalling(server: &Server) -> bool {
-    server.info("lockfence_stalling").is_ok_and(|flag| flag == "1")
-}
-
+/// Older modules do not have these fields.
 fn lagging<'a>(primary: &Server<'a>) -> impl Iterator<Item = Lagging<'a>> {
     primary.numbered("lockfence_lagging_replica").filter_map(|line| {
         let part = |name| line.split(',').find_map(|part| part.strip_prefix(name));

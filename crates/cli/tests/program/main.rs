@@ -18,6 +18,7 @@ mod doctor_remedies;
 mod doctor_replicas;
 mod doctor_rights;
 mod doctor_slow;
+mod doctor_stops;
 mod errors;
 mod host;
 mod interrupted;

@@ -1,8 +1,10 @@
 //! The servers that sentinels and clusters list. They also remember servers that are down.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use crc::{CRC_16_XMODEM, Crc};
 use futures_util::future::join_all;
 use redis::Value;
 
@@ -14,16 +16,17 @@ use crate::transport::wire::{bytes, field};
 
 /// With `extended-redis-compatibility`, every Valkey answers `HELLO` as this version of Redis.
 const FORKED_VERSION: &[u8] = b"7.2.4";
+const SLOTS: u16 = 16_384;
 
-/// A replica as listed by a sentinel or by `CLUSTER NODES`.
+/// A replica or a sentinel, as listed by a sentinel or by `CLUSTER NODES`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Listed {
-    /// The replica's `host:port`, or its node ID if the cluster has no address for it.
+    /// The server's `host:port`, or its node ID if the cluster has no address for it.
     pub address: String,
-    /// Whether the replica is flagged as down.
+    /// Whether the server is flagged as down.
     pub is_down: bool,
-    /// Whether the sentinel or cluster node that lists this replica has no connection to it. The replica may be new, or may have
+    /// Whether the sentinel or cluster node that lists this server has no connection to it. The server may be new, or may have
     /// failed without being flagged as down yet.
     pub is_unreached: bool,
 }
@@ -58,6 +61,8 @@ pub struct SentinelDetails {
     pub failover_timeout_ms: Option<i64>,
     /// The sentinel's Valkey version, such as `9.1.0`, or `None` if it runs Redis.
     pub valkey_version: Result<Option<String>, NoAnswer>,
+    /// The other sentinels that this one knows, including those that are down.
+    pub peers: Vec<Listed>,
 }
 
 /// A primary's view of its cluster, from `CLUSTER NODES`.
@@ -70,6 +75,10 @@ pub struct ClusterReport {
     pub down: Vec<String>,
     /// The number of primaries that own slots. Only these vote in a failover.
     pub voters: usize,
+    /// How many of the voters the inspected primary is connected to and does not flag as down, including itself.
+    pub reachable_voters: usize,
+    /// A hash tag, without its braces, that maps to one of the inspected primary's slots. `None` if the primary has no slots.
+    pub hash_tag: Option<String>,
     /// The primaries that have no slots, and are not down.
     pub(super) empty: Vec<String>,
 }
@@ -132,23 +141,19 @@ impl View {
     async fn of(sentinel: &Endpoint, primary: &str, within: Duration) -> Result<Self, NoAnswer> {
         let pool = Pool::new(sentinel.clone(), Checks::default());
         let replicas: Vec<Fields> = ask(&pool, &format!("SENTINEL REPLICAS {primary}"), within).await??;
-        let sentinels = ask(&pool, &format!("SENTINEL SENTINELS {primary}"), within).await??;
+        let sentinels: Vec<Fields> = ask(&pool, &format!("SENTINEL SENTINELS {primary}"), within).await??;
         let settings = ask::<Fields>(&pool, &format!("SENTINEL MASTER {primary}"), within).await?;
         let number = |name: &str| settings.as_ref().ok()?.get(name)?.parse().ok();
         let details = SentinelDetails {
             down_after_ms: number("down-after-milliseconds"),
             failover_timeout_ms: number("failover-timeout"),
             valkey_version: valkey_version(&pool, within).await,
+            peers: sentinels.iter().map(listed).collect(),
         };
         let quorum = settings.and_then(|fields| {
             let quorum = fields.get("quorum").and_then(|quorum| quorum.parse().ok());
             quorum.ok_or_else(|| NoAnswer::passing("it reports no quorum"))
         });
-        let listed = |replica: &Fields| Listed {
-            address: address(replica),
-            is_down: has_flag(replica, "s_down"),
-            is_unreached: is_lost(replica),
-        };
         let replicas = replicas.iter().filter(|replica| !is_backup(replica)).map(listed).collect();
         Ok(Self { replicas, sentinels, quorum, details })
     }
@@ -183,6 +188,10 @@ async fn first_view<'e>(
     answer
 }
 
+fn listed(entry: &Fields) -> Listed {
+    Listed { address: address(entry), is_down: has_flag(entry, "s_down"), is_unreached: is_lost(entry) }
+}
+
 fn address(entry: &Fields) -> String {
     let [host, port] = ["ip", "port"].map(|name| entry.get(name).map_or("", String::as_str));
     format!("{host}:{port}")
@@ -205,15 +214,18 @@ pub(super) async fn of_cluster(primary: &Endpoint, within: Duration) -> Result<C
     let pool = Pool::new(primary.clone(), Checks::default());
     let table: String = ask(&pool, "CLUSTER NODES", within).await??;
     let nodes: Vec<Node> = table.lines().filter_map(Node::parse).collect();
-    let own = nodes.iter().find(|node| node.flags.contains(&"myself")).map(|node| node.id);
+    let myself = nodes.iter().find(|node| node.flags.contains(&"myself"));
+    let hash_tag = myself.and_then(Node::hash_tag);
+    let own = myself.map(|node| node.id);
     let replicas = nodes.iter().filter(|node| Some(node.primary) == own).map(Node::listed).collect();
     let primaries = nodes.iter().filter(|node| node.flags.contains(&"master")).map(Node::listed);
     let down = primaries.filter(|node| node.is_down).map(|node| node.address).collect();
-    let voters = nodes.iter().filter(|node| node.has_slots).count();
+    let voters = Vec::from_iter(nodes.iter().filter(|node| !node.slots.is_empty()).map(Node::listed));
+    let reachable_voters = voters.iter().filter(|node| !node.is_down && !node.is_unreached).count();
     let empty =
-        nodes.iter().filter(|node| node.flags.contains(&"master") && !node.has_slots).map(Node::listed);
+        nodes.iter().filter(|node| node.flags.contains(&"master") && node.slots.is_empty()).map(Node::listed);
     let empty = empty.filter(|node| !node.is_down).map(|node| node.address).collect();
-    Ok(ClusterReport { replicas, down, voters, empty })
+    Ok(ClusterReport { replicas, down, voters: voters.len(), reachable_voters, hash_tag, empty })
 }
 
 /// A line of `CLUSTER NODES`: `id host:port@bus-port flag,flag primary ping pong epoch link slots…`.
@@ -223,7 +235,7 @@ struct Node<'t> {
     flags: Vec<&'t str>,
     primary: &'t str,
     link: &'t str,
-    has_slots: bool,
+    slots: Vec<RangeInclusive<u16>>,
 }
 
 impl<'t> Node<'t> {
@@ -235,8 +247,16 @@ impl<'t> Node<'t> {
             flags: words.next()?.split(',').collect(),
             primary: words.next()?,
             link: words.nth(3)?,
-            // A slot that is being imported is in brackets.
-            has_slots: words.any(|slots| !slots.starts_with('[')),
+            slots: words.filter_map(slot_range).collect(),
+        })
+    }
+
+    fn hash_tag(&self) -> Option<String> {
+        const CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+        // The 14-digit binary numbers hash to every slot exactly once.
+        (0..SLOTS).map(|number| format!("{number:014b}")).find(|tag| {
+            let slot = CRC.checksum(tag.as_bytes()) % SLOTS;
+            self.slots.iter().any(|range| range.contains(&slot))
         })
     }
 
@@ -246,4 +266,10 @@ impl<'t> Node<'t> {
         let is_down = ["fail", "fail?", "noaddr"].iter().any(|flag| self.flags.contains(flag));
         Listed { address: address.to_owned(), is_down, is_unreached: self.link != "connected" }
     }
+}
+
+/// Parses `7` or `0-5460`. The entry for a slot that is moving is in brackets, and gives `None`.
+fn slot_range(word: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = word.split_once('-').unwrap_or((word, word));
+    Some(first.parse().ok()?..=last.parse().ok()?)
 }
