@@ -57,7 +57,7 @@ func (a *attempt) run(ctx context.Context, how patience) (lease, error) {
 		return lease{}, asking.err
 	}
 	if how == waiting && isWithdrawn && a.leftTrace {
-		a.answer.record(withdrawing.err)
+		a.answer.recordContact(withdrawing.err)
 	}
 	return lease{}, a.answer.explain(ctx, a.name)
 }
@@ -71,13 +71,18 @@ func (a *attempt) try(ctx context.Context) error {
 
 func (a *attempt) wait(ctx context.Context) error {
 	var pauses backoff
+	var failing failingWait
 	for isFirst := true; ctx.Err() == nil; isFirst = false {
 		if err := a.checkReachable(ctx); err != nil {
 			return err
 		}
+		began := time.Now()
 		err := a.queue(ctx, isFirst)
 		if ctx.Err() == nil {
 			a.answer.record(err)
+			failing.note(&a.lease, began, err)
+		} else if errors.Is(err, ErrHeld) {
+			a.answer.record(err) // any other error may only say that the context has ended
 		}
 		switch {
 		case errors.Is(err, ErrHeld):
@@ -113,7 +118,9 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 			words = append(words, "WAIT", wait.Milliseconds())
 		}
 	}
+	a.answer.setOpen(time.Now())
 	err = a.request(lenient{ctx}, words...)
+	a.answer.setOpen(time.Time{})
 	if code, _ := errorReply(err); code == "QUEUEFULL" {
 		sleep(ctx, maxBackoff)
 		return held(a.name)

@@ -23,8 +23,9 @@ var (
 	// ErrLost means that you no longer hold the lock. Stop working, because another client may already have acquired
 	// it. [LostError] gives the reason.
 	ErrLost = errors.New("lockfence: the lock is lost")
-	// ErrFenced means that the server rejected a command's fencing token, so the command changed nothing. Stop working.
-	// The error also matches [ErrLost], except when the key in which a [Fence] records its token is missing.
+	// ErrFenced means that a command was rejected because its fencing token is stale. The command changed nothing, and
+	// you must stop working. The error normally also matches [ErrLost]. It does not if the command was rejected because
+	// the key of its [Fence] has expired or been deleted.
 	ErrFenced = errors.New("lockfence: the write was rejected")
 	// ErrUnavailable means that the server did not answer, or is temporarily refusing requests. A write may or may not
 	// have run, unless the error also matches [ErrNotRun].

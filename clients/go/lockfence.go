@@ -14,6 +14,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 )
@@ -55,6 +56,9 @@ func New(client redis.UniversalClient, defaults ...Option) (*Lockfence, error) {
 // If ctx is done during the wait, the error matches both ctx.Err() and either [ErrHeld] or [ErrUnavailable]. Acquire
 // keeps waiting through outages, with one exception: if ctx has no deadline and the server has never answered, it gives
 // up after one TTL. Permanent errors, such as [ErrModule], are returned immediately.
+//
+// If an acquire fails because of the server, or a wait keeps failing for 5 seconds, a warning with the cause goes to
+// [log/slog], at most every ten minutes for each cause.
 func (l *Lockfence) Acquire(ctx context.Context, name string, options ...Option) (*Lock, error) {
 	return asLock(l.acquire(ctx, []string{name}, waiting, options))
 }
@@ -91,9 +95,19 @@ func (l *Lockfence) acquire(ctx context.Context, names []string, how patience, o
 	if ctx.Err() != nil {
 		return nil, ended(ctx)
 	}
+	var last stage
+	h, err := l.gatherUntilWhole(ctx, names, chosen, how, &last)
+	if err != nil {
+		l.server.warnOfFailure(last, err)
+	}
+	return h, err
+}
+
+// gatherUntilWhole starts a waiting group again if it loses a member.
+func (l *Lockfence) gatherUntilWhole(ctx context.Context, names []string, chosen options, how patience, last *stage) (*hold, error) {
 	for {
 		h := newHold(ctx, l.server, chosen)
-		err := l.gather(ctx, h, names, how)
+		err := l.gather(ctx, h, names, how, last)
 		if err == nil {
 			h.begin()
 			return h, nil
@@ -122,7 +136,7 @@ func explainLoss(loss *LostError, gathering error, first string) error {
 }
 
 // gather takes the locks in order. It fails if one of them is lost before the last one is granted.
-func (l *Lockfence) gather(ctx context.Context, h *hold, names []string, how patience) error {
+func (l *Lockfence) gather(ctx context.Context, h *hold, names []string, how patience, last *stage) error {
 	if len(names) > 1 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)
@@ -130,12 +144,14 @@ func (l *Lockfence) gather(ctx context.Context, h *hold, names []string, how pat
 		defer context.AfterFunc(h.ctx, cancel)()
 	}
 	for _, name := range names {
+		*last = stage{name: name, began: time.Now()}
 		granted, err := l.take(ctx, name, h.options, how)
 		if err != nil {
 			return err
 		}
 		h.add(granted)
 	}
+	*last = stage{name: names[0], began: time.Now()}
 	return renewAll(ctx, h.renewals[:len(names)-1])
 }
 
@@ -164,10 +180,10 @@ func (l *Lockfence) waitInLine(ctx context.Context, name string, chosen options)
 		return attempt.run(ctx, waiting)
 	}
 	l.queues.leave(name, queue, waiter)
-	if !queue.isFresh() {
+	if queue.isUnknown() {
 		// The head's first request may still be blocked, or the server may hang.
 		spawn(func() error {
-			queue.record(l.server.ask(context.WithoutCancel(ctx), "LOCK.INFO", name).Err())
+			queue.recordContact(l.server.ask(context.WithoutCancel(ctx), "LOCK.INFO", name).Err())
 			return nil
 		}).awaitFor(l.server.grace())
 	}

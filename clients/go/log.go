@@ -15,6 +15,7 @@ var stalledWarning atomic.Pointer[task]
 // warn returns when the log has the warning, unless the log has stalled. Its callers limit the number of warnings.
 func warn(message string, attributes ...any) {
 	logging := spawn(func() error {
+		defer func() { _ = recover() }() // the application cannot recover a panic of its handler on this goroutine
 		slog.Warn(message, attributes...)
 		return nil
 	})

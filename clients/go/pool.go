@@ -36,6 +36,7 @@ type pool struct {
 	resetsAll     atomic.Bool // no connection from before New is left to look for
 	nodeHookOnce  sync.Once   // adds the nodeHook if the client is a node of a cluster
 	pauseQuestion sharedQuestion
+	failedDial    atomic.Pointer[failedDial] // nil unless the latest dial failed
 
 	passing  semaphore // of one renewal that passes a hanging request
 	dropping sync.Mutex
@@ -69,7 +70,9 @@ func newPool(client *redis.Client) *pool {
 
 // A pool is its client's hook.
 
-func (*pool) DialHook(next redis.DialHook) redis.DialHook { return resetNewConnections(next) }
+func (p *pool) DialHook(next redis.DialHook) redis.DialHook {
+	return p.noteFailedDials(resetNewConnections(next))
+}
 
 func (p *pool) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return followSends(p, next) }
 

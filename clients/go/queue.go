@@ -126,17 +126,39 @@ func (w *waiter) awaitTurn() bool {
 // lastAnswer is the outcome of the latest request for a lock. It tells a waiter that gives up whether the lock was held or
 // the server unavailable.
 type lastAnswer struct {
-	mutex   sync.Mutex
-	at      time.Time
-	failure error
+	mutex     sync.Mutex
+	at        time.Time
+	failure   error
+	openSince time.Time // when the head sent its open request; zero if it has none
 }
 
+func (a *lastAnswer) setOpen(since time.Time) {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	a.openSince = since
+}
+
+// record takes the outcome of an acquire. A permanent error, such as a wrong password, does not show that the lock is held.
 func (a *lastAnswer) record(err error) {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
-	a.at, a.failure = time.Now(), nil
+	switch {
+	case err == nil, errors.Is(err, ErrHeld):
+		a.at, a.failure = time.Now(), nil
+	case errors.Is(err, ErrUnavailable):
+		a.failure = err
+	}
+}
+
+// recordContact takes the outcome of another command. That clears no failure: a server that refuses locks, for example at
+// maxmemory, still answers LOCK.INFO and LOCK.RELEASE.
+func (a *lastAnswer) recordContact(err error) {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
 	if errors.Is(err, ErrUnavailable) {
 		a.failure = err
+	} else {
+		a.at = time.Now()
 	}
 }
 
@@ -147,11 +169,23 @@ func (a *lastAnswer) lastFailure() error {
 	return a.failure
 }
 
-// isFresh reports whether the server has answered lately.
+// isFailing needs the mutex.
+func (a *lastAnswer) isFailing() bool {
+	return a.failure != nil || !a.openSince.IsZero() && time.Since(a.openSince) >= overdue
+}
+
+// isFresh reports whether the server has answered lately, and has not failed since.
 func (a *lastAnswer) isFresh() bool {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
-	return a.failure == nil && time.Since(a.at) < keep
+	return !a.isFailing() && time.Since(a.at) < keep
+}
+
+// isUnknown reports whether the server has neither answered lately nor failed.
+func (a *lastAnswer) isUnknown() bool {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	return !a.isFailing() && time.Since(a.at) >= keep
 }
 
 // explain returns the error of a wait whose context has ended.

@@ -25,6 +25,7 @@ const (
 // server is the user's client: one server, the primary that Sentinel names, or a cluster.
 type server struct {
 	client    redis.UniversalClient
+	address   string   // for warnings
 	cluster   *cluster // nil unless the client is one
 	single    *pool    // nil in a cluster
 	young     youngLeases
@@ -39,11 +40,11 @@ type server struct {
 func newServer(client redis.UniversalClient) (*server, error) {
 	switch client := client.(type) {
 	case *redis.Client:
-		return &server{client: client, single: sharedBy(client, newPool)}, nil
+		return &server{client: client, address: client.Options().Addr, single: sharedBy(client, newPool)}, nil
 	case *redis.ClusterClient:
 		cluster := sharedBy(client, newCluster)
 		cluster.adoptingOlder.Do(cluster.adoptOlderNodes)
-		return &server{client: client, cluster: cluster}, nil
+		return &server{client: client, address: strings.Join(client.Options().Addrs, ","), cluster: cluster}, nil
 	case *redis.Ring:
 		return nil, errors.New("lockfence: a *redis.Ring moves keys when a shard fails, so a lock could have two holders")
 	}

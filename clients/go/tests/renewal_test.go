@@ -81,3 +81,16 @@ func TestHoldersWaitersAndReleasesOutlastARestart(t *testing.T) {
 	equal(t, waiter().Token() > released.Token(), true)
 	eventually(t, "the holder renews", func() bool { return kept.Renew(background) == nil })
 }
+
+func TestAFailedReleaseEndsTheRenewals(t *testing.T) {
+	s := startServer(t)
+	locks := s.locks(t, lockfence.TTL(2*time.Second))
+	group, err := locks.AcquireAll(background, []string{"a", "b"})
+	must(t, err)
+	s.do(t, "ACL", "SETUSER", "default", "-lock.release")
+	// The usual guard is local, so the server's state cannot make it skip the release.
+	must(t, group.Err())
+	mentions(t, group.Release(background), "NOPERM")
+	s.await(t, "a", "holders", 0)
+	s.await(t, "b", "holders", 0)
+}

@@ -147,6 +147,12 @@ func (s *server) calls(command string) (calls int) {
 	return calls
 }
 
+// refusals returns how often the server has replied with this error code.
+func (s *server) refusals(code string) (count int) {
+	fmt.Sscanf(s.admin.InfoMap(background, "errorstats").Item("Errorstats", "errorstat_"+code), "count=%d", &count)
+	return count
+}
+
 // info returns a number from INFO.
 func (s *server) info(section, field string) (number int) {
 	_, rest, _ := strings.Cut(s.admin.Info(background, section).Val(), "\n"+field+":")
