@@ -3,7 +3,8 @@
 
 import { acquireAll, makeWhole, resume } from './api/acquire.js';
 import { now } from './api/clock.js';
-import { Fenced, LockHeld, NoQuorum } from './api/errors.js';
+import { detailsOf, Fenced, LockHeld, NoQuorum } from './api/errors.js';
+import { FailingWait, warnOfError } from './api/failures.js';
 import { holdingOf } from './api/info.js';
 import { Lock as Held } from './api/lock.js';
 import { checkName, merged, termsOf, warnOfUnknown } from './api/options.js';
@@ -130,7 +131,7 @@ export class Redlock extends EventEmitter {
     try {
       await Promise.all(renewals.map(makeWhole));
     } catch (error) {
-      await lock.release().catch(() => {});
+      await Promise.all([lock.release().catch(() => {}), warnOfError(error)]);
       throw this.#failure('lock', resources, error);
     }
     for (const renewal of renewals) renewal.stopRenewing();
@@ -236,7 +237,7 @@ export class Redlock extends EventEmitter {
       for (const [index, renewal] of renewals.entries()) held.set(sorted[index] as string, heldOf(renewal));
       await this.#takeKeys({ resources, value }, duration, given);
     } catch (error) {
-      await Promise.all(renewals.map((renewal) => renewal.discard()));
+      await Promise.all([...renewals.map((renewal) => renewal.discard()), warnOfError(error)]);
       throw this.#failure('lock', resources, error);
     }
     return { lock: this.#lockOf(resources, value, duration, held), renewals };
@@ -247,10 +248,12 @@ export class Redlock extends EventEmitter {
     const { retryCount, retryDelay, retryJitter } = settings;
     // In an outage each try takes seconds, so the time counts as well.
     const until = retryCount < 0 ? Number.POSITIVE_INFINITY : now() + retryCount * retryDelay;
+    const failing = new FailingWait(this.#quorum, keys.resources.join());
     for (let retries = 0; this.#keys; retries++) {
       const result = await this.#keys.take(keys, duration).catch(errorOf);
       if (result === true) return;
       if (retries === retryCount || (result && now() > until)) throw result || new LockHeld(KEYS_TAKEN);
+      failing.note(result ? detailsOf.get(result)?.failures : undefined);
       await sleep(retryDelay + (2 * Math.random() - 1) * retryJitter);
     }
   }

@@ -5,7 +5,11 @@ const given = new Set<string>();
 
 /** Node.js calls the listeners later, and does not wait for a full pipe. */
 export function warn(text: string): void {
-  process.emitWarning(text, 'LockfenceWarning');
+  try {
+    process.emitWarning(text, 'LockfenceWarning');
+  } catch {
+    // The program has replaced that function. Its error must not interrupt a lock's request.
+  }
 }
 
 /** Gives each warning once. */

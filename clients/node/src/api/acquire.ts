@@ -5,6 +5,7 @@ import { Resume } from '../protocol/resume.js';
 import type { Quorum } from '../transport/quorum.js';
 import { now } from './clock.js';
 import { LockLost, lockLost, noQuorum } from './errors.js';
+import { warnOfError } from './failures.js';
 import { onAbort, waitFor } from './local-queue.js';
 import type { Terms } from './options.js';
 import { Renewal } from './renewal.js';
@@ -22,7 +23,7 @@ export function acquire(quorum: Quorum, terms: Terms): Promise<Renewal> {
       await (terms.minReplicas > 0 ? renewal.confirm('acquired') : makeWhole(renewal));
       return renewal;
     } catch (error) {
-      await renewal.discard();
+      await Promise.all([renewal.discard(), warnOfError(error)]);
       throw error;
     }
   });
@@ -82,8 +83,10 @@ async function confirmAll(renewals: readonly Renewal[], terms: Terms): Promise<v
   try {
     await Promise.all([...earlier, ...(terms.renew ? [] : renewals.slice(-1).map(makeWhole))]);
   } catch (error) {
-    if (isTimeUp(terms.limit, now()) || renewals.some((renewal) => renewal.isRefused)) throw error;
-    throw new LockLost('the group was not confirmed');
+    const isFinal = isTimeUp(terms.limit, now()) || renewals.some((renewal) => renewal.isRefused);
+    if (!isFinal) throw new LockLost('the group was not confirmed');
+    await warnOfError(error);
+    throw error;
   }
 }
 

@@ -66,12 +66,15 @@ export function lockLost(name: string, why: string): LockLost {
   return new LockLost(`lock ${quoted(name)} is lost: ${why}. Stop working.`);
 }
 
-export function noQuorum(
-  quorum: Quorum,
-  name: string,
-  verb: string,
-  failures: readonly (Pick<Failure, 'error'> | undefined)[],
-): NoQuorum {
+/** For each server of a quorum, why it has failed. */
+export type Failures = readonly (Pick<Failure, 'error'> | undefined)[];
+
+/** What each NoQuorum was made from. */
+export const detailsOf = new WeakMap<Error, { quorum: Quorum; name: string; failures: Failures }>();
+
+export function noQuorum(quorum: Quorum, name: string, verb: string, failures: Failures): NoQuorum {
   const errors = failures.flatMap((failed) => failed?.error ?? []);
-  return new NoQuorum(errors, `lock ${quoted(name)} could not be ${verb}: ${quorum.describe(failures)}`);
+  const error = new NoQuorum(errors, `lock ${quoted(name)} could not be ${verb}: ${quorum.describe(failures)}`);
+  detailsOf.set(error, { quorum, name, failures });
+  return error;
 }

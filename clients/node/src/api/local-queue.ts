@@ -3,9 +3,9 @@ import { setMaxListeners } from '../builtins.js';
 import { Attempt, type Outcome } from '../protocol/attempt.js';
 import type { WaitLimit } from '../protocol/limit.js';
 import type { Quorum } from '../transport/quorum.js';
-import { warnOnce } from '../warnings.js';
 import { Alarm, now } from './clock.js';
-import { LockHeld, noQuorum, quoted } from './errors.js';
+import { type Failures, LockHeld, noQuorum, quoted } from './errors.js';
+import { FailingWait, warnOfFailures } from './failures.js';
 import type { Terms } from './options.js';
 import { patiently } from './patience.js';
 import { askForPause } from './pause.js';
@@ -14,6 +14,8 @@ import { Runner } from './runner.js';
 
 /** How long a failed attempt waits for its release: the program may exit next. */
 const RELEASE_MS = 100;
+/** A signal that times out sooner than this says nothing about a server that has not answered. */
+const SILENCE_MS = 250;
 
 interface LocalQueue {
   /** The one that asks the servers; undefined for a moment after it has left. */
@@ -63,6 +65,9 @@ class Waiter {
   /** If it has stood behind others: since when, and when its turn came. */
   #joinedAt = 0;
   #turnAt = 0;
+  /** What was known when it was cancelled: the servers had failed, or they had not answered yet. */
+  #outage: Failures | undefined;
+  #silence: Failures | undefined;
 
   constructor(runner: Runner, resolve: (renewal: Renewal) => void, reject: (reason: unknown) => void) {
     this.#runner = runner;
@@ -141,8 +146,12 @@ class Waiter {
 
   /** A signal hides why it was aborted. A second missed turn, after a wait mostly behind others, shows a backlog too. */
   #showsBacklog(outcome: Outcome | undefined, { missedTurns }: LocalQueue): boolean {
-    if (outcome?.kind === 'held' || this.#terms.signal?.reason?.name === 'TimeoutError') return true;
+    if (outcome?.kind === 'held' || this.#hasTimedOut) return true;
     return outcome?.kind === 'cancelled' && missedTurns > 1 && now() - this.#turnAt < this.#turnAt - this.#joinedAt;
+  }
+
+  get #hasTimedOut(): boolean {
+    return this.#terms.signal?.reason?.name === 'TimeoutError';
   }
 
   #takeTurn(isContended: boolean): void {
@@ -160,15 +169,15 @@ class Waiter {
 
   #ask(limit: WaitLimit, isContended = false, onRefusal?: () => void): void {
     const runner = this.#runner;
-    const { order, hints } = runner.quorum.memoryOf(this.#terms.name);
-    const startedAt = now();
-    const attempt = new Attempt(this.#terms, runner, { limit, isContended, order, hints }, startedAt);
+    const { name, ttl } = this.#terms;
+    const { order, hints } = runner.quorum.memoryOf(name);
+    const attempt = new Attempt(this.#terms, runner, { limit, isContended, order, hints }, now());
+    // A wrong address must show within one ttl.
+    const failing = new FailingWait(runner.quorum, name, limit === 'forever' ? ttl : undefined);
     this.#attempt = attempt;
     runner.run(attempt, true, () => {
       const { outcome, outage } = attempt;
-      // A wrong address must not look like a lock that is held.
-      if (outage && limit === 'forever' && now() - startedAt >= this.#terms.ttl)
-        warnOnce(`lockfence is still waiting for its servers: ${runner.quorum.describe(outage)}`);
+      failing.note(outage);
       if (!outcome) return;
       this.#attempt = undefined;
       if (outcome.kind !== 'won') runner.stop();
@@ -179,6 +188,8 @@ class Waiter {
 
   readonly #cancel = (): void => {
     this.#runner.context.run(() => {
+      this.#outage = (this.#queue?.first ?? this).#attempt?.outage;
+      if (this.#hasTimedOut) this.#silence = this.#attempt?.silenceOf(SILENCE_MS, now());
       if (!this.#attempt) this.#end({ kind: 'cancelled' });
       this.#attempt?.cancel();
       this.#runner.step();
@@ -186,13 +197,28 @@ class Waiter {
   };
 
   #end(outcome: Outcome): void {
-    const { released } = this.#runner;
     this.#terms.signal?.removeEventListener('abort', this.#cancel);
     if (outcome.kind === 'won') this.#resolve(new Renewal(this.#runner, outcome.grant));
     else if (this.#mayHidePause(outcome)) void this.#rejectWithPause();
-    else if (released) void patiently(released, RELEASE_MS).then(() => this.#reject(this.#reasonOf(outcome)));
-    else this.#reject(this.#reasonOf(outcome));
+    else if (this.#runner.released) void this.#awaitRelease().then(() => this.#fail(outcome));
+    else this.#fail(outcome);
     this.#leave(outcome);
+  }
+
+  async #awaitRelease(): Promise<void> {
+    const { released, quorum } = this.#runner;
+    if (!released) return;
+    // If the servers answer the release, or are only busy, their silence was no failure.
+    void released.then(() => (this.#silence = undefined));
+    await patiently(released, RELEASE_MS);
+    if (this.#silence && quorum.hasBacklog(this.#terms.name)) this.#silence = undefined;
+  }
+
+  #fail(outcome: Outcome): void {
+    const failures = ('failures' in outcome && outcome.failures) || this.#outage || this.#silence;
+    const reject = () => this.#reject(this.#reasonOf(outcome));
+    if (failures) void warnOfFailures(this.#runner.quorum, this.#terms.name, failures).then(reject);
+    else reject();
   }
 
   #mayHidePause(outcome: Outcome): boolean {
@@ -202,10 +228,9 @@ class Waiter {
   }
 
   async #rejectWithPause(): Promise<void> {
-    const { released } = this.#runner;
-    const [error] = await Promise.all([askForPause(this.#runner), released && patiently(released, RELEASE_MS)]);
+    const [error] = await Promise.all([askForPause(this.#runner), this.#awaitRelease()]);
     const failures = error && [{ kind: 'failed', cause: 'temporary', error } as const];
-    this.#reject(this.#reasonOf(failures ? { kind: 'held', failures } : { kind: 'held' }));
+    this.#fail(failures ? { kind: 'held', failures } : { kind: 'held' });
   }
 
   #reasonOf(outcome: Outcome): unknown {

@@ -2,6 +2,7 @@
 import { randomBytes } from '../builtins.js';
 import { Context } from '../context.js';
 import { Attempt } from '../protocol/attempt.js';
+import { Hold } from '../protocol/hold.js';
 import { type Command, type Effects, type Machine, Owner, type Reply, type Request } from '../protocol/message.js';
 import { Release } from '../protocol/release.js';
 import { STEP_MS } from '../protocol/timeout.js';
@@ -32,7 +33,8 @@ export class Runner implements Effects {
   #wasConnecting = false;
   readonly #alarm: Alarm = new Alarm(() => {
     const wasConnecting = this.#wasConnecting;
-    this.#wasConnecting = this.quorum.isConnecting;
+    // A lease ends on time, whatever the client is doing.
+    this.#wasConnecting = !(this.#machine instanceof Hold) && this.quorum.isConnecting;
     if (this.#wasConnecting || this.#isInBacklog) return this.#alarm.set(now() + LOOK_AGAIN_MS);
     // Connecting has used up a step of the timeout. A cluster's client needs it, to connect to the lock's server.
     if (wasConnecting && this.#isAwaited) return this.#alarm.set(now() + STEP_MS);

@@ -85,6 +85,12 @@ export class Attempt extends Procedure<Outcome> {
     return !this.outcome && this.#leaveNoMajority(Boolean) ? this.#failures : undefined;
   }
 
+  /** Why servers have failed, if no majority has answered a round that began `ms` ago or earlier. */
+  silenceOf(ms: number, now: number): readonly (Failure | undefined)[] | undefined {
+    const round = this.#round;
+    return round && !round.hasQuorum && now - round.startedAt >= ms ? round.ballots.map(failureOf) : undefined;
+  }
+
   override get deadline(): number | undefined {
     const next = super.deadline;
     return next === undefined ? undefined : Math.min(next, this.#cutoff);

@@ -8,7 +8,7 @@ import { warn } from '../warnings.js';
 import { codeOf, explained, refusesConnection } from './wire.js';
 
 /** A restart takes less. */
-const WARNS_AFTER_MS = 5000;
+export const WARNS_AFTER_MS = 5000;
 /** After a longer time without a request, the server may have worked meanwhile, so the time counts anew. */
 const LONGEST_GAP_MS = 15_000;
 /** A client that seldom asks is warned all the same, when it finds the server failing for the third time in a row. */
@@ -90,7 +90,7 @@ function showsLease(reply: Reply): boolean {
   return reply.kind === 'granted' || reply.kind === 'confirmed' || ('owner' in reply && reply.owner !== undefined);
 }
 
-/** If a host has several addresses, the error of a failed connection has a code, but no message. */
-function causeOf(error: Error): string {
+/** An error's text for a warning. If a host has several addresses, a failed connection has a code, but no message. */
+export function causeOf(error: Error): string {
   return explained(new Error(error.message.replace(ECHO, '') || Object(error).code || error.constructor.name));
 }
