@@ -1,7 +1,9 @@
 """The options, the fixtures, and the summary of what was measured."""
 
+import subprocess
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -61,6 +63,14 @@ def password(monkeypatch: pytest.MonkeyPatch) -> None:
     """Gives the workers the password of a fleet."""
     monkeypatch.setenv("SERVER_PASSWORD", PASSWORD)
     monkeypatch.setenv("REDISCLI_AUTH", PASSWORD)
+
+
+@pytest.fixture
+def disks(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Gives the servers and sentinels disks that can turn slow."""
+    library = tmp_path / "slow_disk.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True)
+    monkeypatch.setenv("LD_PRELOAD", str(library))
 
 
 @pytest.fixture

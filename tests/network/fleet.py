@@ -8,6 +8,7 @@ import signal
 import subprocess
 from abc import ABC, abstractmethod
 from contextlib import suppress
+from pathlib import Path
 
 import redis
 
@@ -49,6 +50,11 @@ class Unit(Node):
 
     def configure(self, *lines: str) -> None:
         (self._folder / "config").write_text(self.config() + "\n".join(lines) + "\n")
+
+    @property
+    def slow_mark(self) -> Path:
+        """With the fixture `disks`, each sync takes 1.5 s while this file exists."""
+        return self._folder / "slow"
 
     def try_lock(self, owner: str) -> int | None:
         with suppress(redis.ResponseError):
@@ -190,6 +196,7 @@ class SentinelFleet(Fleet):
 
     kind = "sentinel"
     ttl = 30  # as advised
+    master = "main"
 
     def __init__(self, network: Network, *settings: str, sentinel_password: str = "") -> None:
         super().__init__(network, *settings)
@@ -207,10 +214,11 @@ class SentinelFleet(Fleet):
         """Returns its server."""
         server = self._install_server(*([f"replicaof {primary.host.address} {primary.port}"] if primary else []))
         advised = blocks("replicas.md", "Turn it on", "text")[1]
-        lines = advised.replace("mymaster", "main").replace("10.0.0.1", (primary or server).host.address).splitlines()
-        lines.append(f"sentinel auth-pass main {PASSWORD}")
+        lines = advised.replace("10.0.0.1", (primary or server).host.address).splitlines()
+        lines.append(f"sentinel auth-pass mymaster {PASSWORD}")
         if keeps_old_reports():
-            lines.append(f"sentinel down-after-milliseconds main {advised_for_valkey('down-after-milliseconds')}")
+            lines.append(f"sentinel down-after-milliseconds mymaster {advised_for_valkey('down-after-milliseconds')}")
+        lines = [line.replace("mymaster", self.master) for line in lines]
         if self.sentinel_password:
             lines.append(f"requirepass {self.sentinel_password}")
         sentinel = Unit(server.host, self.network.folder, 26379, lines, "--sentinel")
@@ -230,7 +238,7 @@ class SentinelFleet(Fleet):
         return [sentinel.address for sentinel in self.sentinels]
 
     def primary(self) -> Unit:
-        views = [as_map(sentinel.ask("SENTINEL", "MASTER", "main")) for sentinel in self.sentinels if sentinel.is_up]
+        views = [as_map(each.ask("SENTINEL", "MASTER", self.master)) for each in self.sentinels if each.is_up]
         latest = max(views, key=lambda view: int(view["config-epoch"]))
         return next(server for server in self.servers if server.host.address == latest["ip"])
 

@@ -9,7 +9,9 @@ from worker import ROOT
 
 
 def blocks(page: str, heading: str, language: str = "sh") -> list[str]:
-    section = (ROOT / "docs" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    """Those in the section with this heading, and in its subsections."""
+    _, level, rest = re.split(rf"\n(##+) {re.escape(heading)}\n", (ROOT / "docs" / page).read_text(), maxsplit=1)
+    section = re.split(rf"\n#{{2,{len(level)}}} ", rest)[0]
     return [textwrap.dedent(block) for block in re.findall(rf"```{language}\n(.*?) *```", section, re.DOTALL)]
 
 

@@ -62,13 +62,13 @@ def test_a_failover_in_a_cluster_ends_during_a_backup(network: Network) -> None:
     Task(fleet, replica.address).await_end()
 
 
-def test_a_failover_waits_for_a_sentinel_that_has_stalled(network: Network) -> None:
+def test_a_failover_waits_if_all_sentinels_have_stalled(network: Network) -> None:
     fleet = SentinelFleet(network)
     fleet.await_replicas()
-    sentinel = fleet.sentinels[0]
-    with sentinel.paused():
+    first, second, third = fleet.sentinels
+    with first.paused(), second.paused(), third.paused():
         time.sleep(2.5)  # a sentinel notices a stall of over 2 s
-    observe(lambda: sentinel.redis.info()["sentinel_tilt"])
+    observe(lambda: all(sentinel.redis.info()["sentinel_tilt"] for sentinel in fleet.sentinels))
     task = Task(fleet)
     task.await_text("TILT")
     task.await_end()
