@@ -23,10 +23,10 @@ interface Driver {
      */
     Object ask(Request request, Optional<Deadline> waitEnds) throws InterruptedException;
 
-    /** As {@link #call}, but returns at once. */
+    /** As {@link #call}, but does not wait for the reply. It can wait for a lock of the client: see {@link Session#dispatch}. */
     CompletableFuture<Object> send(Request request);
 
-    /** A renewal on its way. {@code hangs} does not block, and says whether a new renewal could get past this one. */
+    /** A renewal on its way. {@code hangs} says whether a new renewal could get past this one. */
     record OpenRenewal(CompletableFuture<Object> reply, BooleanSupplier hangs) {}
 
     /** As {@link #send}. No renewal hangs in a driver that has short timeouts of its own. */
@@ -60,7 +60,7 @@ interface Driver {
         return false;
     }
 
-    /** Runs twice a second on the timer that all locks share, so it must not block. */
+    /** Runs twice a second on the timer that all locks share, so it must not block or call the client. */
     default void onHeartbeat() {}
 
     /** Closes the connections that the library has opened. */

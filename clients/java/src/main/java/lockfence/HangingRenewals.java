@@ -48,7 +48,8 @@ final class HangingRenewals {
     }
 
     private void lookLater(Hanging renewal, BooleanSupplier hangs, CompletableFuture<?> outOfTheWay) {
-        var unused = session.schedule(session.after(session.retryPause()), () -> look(renewal, hangs, outOfTheWay));
+        var unused = session.schedule(
+                session.after(session.retryPause()), () -> session.dispatch(() -> look(renewal, hangs, outOfTheWay)));
     }
 
     private void look(Hanging renewal, BooleanSupplier hangs, CompletableFuture<?> outOfTheWay) {

@@ -63,7 +63,7 @@ public final class HeldLock implements AutoCloseable {
                 .token;
     }
 
-    /** Returns true until the lock is lost, released or detached. This does not contact the server. */
+    /** Returns true until the lock is lost, released or detached. This does not contact the server or wait for your Redis client. */
     public boolean isHeld() {
         return !isLost() && !isReleased();
     }
@@ -92,7 +92,7 @@ public final class HeldLock implements AutoCloseable {
      * listener is called right away. Exceptions from the listener are logged.
      *
      * <p>A lost lock is normally noticed within a second. While the server is unreachable, the lock counts as held
-     * until its lease expires.
+     * until its lease expires. The expiry is reported within a second, even if your Redis client is blocked.
      */
     public void onLoss(Consumer<? super LockLostException> listener) {
         var unused = loss().thenAcceptAsync(
@@ -387,7 +387,8 @@ public final class HeldLock implements AutoCloseable {
     /** A program may exit as soon as it hears of the loss, so the log gets its line first. */
     private void awaitLog() {
         if (!hasAwaitedLog && !session.driver.isOnEventLoop()) {
-            Log.written(LOG_PATIENCE).join();
+            // This thread keeps the time too, because the log's timer also runs a driver's timeouts.
+            Deadline.after(LOG_PATIENCE).awaitUninterruptibly(Log.written(LOG_PATIENCE));
             hasAwaitedLog = true;
         }
     }

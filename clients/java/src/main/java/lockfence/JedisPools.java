@@ -3,6 +3,7 @@ package lockfence;
 import java.util.List;
 import java.util.Objects;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.Condition;
 import java.util.stream.Stream;
 import redis.clients.jedis.Jedis;
@@ -21,6 +22,8 @@ final class JedisPools {
     private volatile Object source;
 
     private volatile ConnectionProvider provider;
+    /** Only the timer's thread uses it. */
+    private CompletableFuture<Void> waking = CompletableFuture.completedFuture(null);
 
     /** Spring's factory has another client or pool after each start. */
     void learnFrom(Object client) {
@@ -33,14 +36,24 @@ final class JedisPools {
         }
     }
 
+    /** On another thread, because Jedis locks its list of pools while it closes one, which can take many timeouts. */
     void wakeStrandedThreads() {
-        watchCurrentPools();
-        closedPools.wakeWaiters();
+        if (replacesPools() && waking.isDone()) {
+            waking = CompletableFuture.runAsync(
+                    () -> {
+                        watchCurrentPools();
+                        closedPools.wakeWaiters();
+                    },
+                    Background.THREADS);
+        }
+    }
+
+    private boolean replacesPools() {
+        return cluster() != null || provider instanceof SentineledConnectionProvider;
     }
 
     private void watchCurrentPools() {
-        boolean replacesPools = cluster() != null || provider instanceof SentineledConnectionProvider;
-        if (replacesPools && source instanceof UnifiedJedis client) {
+        if (replacesPools() && source instanceof UnifiedJedis client) {
             closedPools.watch(JedisInternals.poolsOf(client));
         }
     }

@@ -37,7 +37,7 @@ final class JedisRenewal {
     private volatile Deadline trialAt = Deadline.after(Deadline.FOREVER);
     private volatile boolean isAnswered;
     private volatile boolean isConnectionDead;
-    /** Only the timer's thread uses it. */
+    /** Only the session's dispatcher uses it. */
     private int trials;
 
     JedisRenewal(JedisPools pools, Request request, Duration patience) {
@@ -59,7 +59,7 @@ final class JedisRenewal {
         });
     }
 
-    /** Whether a new renewal could get past this one. Never blocks. */
+    /** Whether a new renewal could get past this one. */
     boolean hangs() {
         if (isConnectionDead || !node.equals(pools.nodeOf(request))) {
             return true;

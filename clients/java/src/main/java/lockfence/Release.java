@@ -59,7 +59,7 @@ final class Release {
     }
 
     private void attempt(CompletableFuture<Void> done) {
-        var unused = session.driver.send(request()).whenComplete((reply, wrapped) -> {
+        var unused = session.send(request()).whenComplete((reply, wrapped) -> {
             Throwable failure = Background.unwrap(wrapped);
             if (failure == null) {
                 session.queues.wakeFirst(name);

@@ -6,7 +6,10 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.function.BooleanSupplier;
 
-/** Drives one lease: renews it, checks it in between, and notices its loss. It never blocks the timer. */
+/**
+ * Drives one lease: renews it, checks it in between, and notices its loss. It never calls the driver on the timer or
+ * under its monitor, so a driver that blocks delays neither the report of a loss nor {@link #isHeld}.
+ */
 final class Renewal {
     private static final Duration CHECK_INTERVAL = Duration.ofMillis(750);
     private static final String NOT_THE_HOLDER = "the server no longer has its lease: it expired, or was broken";
@@ -244,15 +247,18 @@ final class Renewal {
         } else if (renewing.isWanted().getAsBoolean()) {
             Deadline sent = session.now();
             Duration certain = hanging.certainPartOf(ttl);
-            Driver.OpenRenewal renewal = session.driver.renew(
-                    Request.of("LOCK.EXTEND", name, owner, ttl.toMillis()), HangingRenewals.patienceFor(ttl));
-            CompletableFuture<Void> ended = renewal.reply()
+            Request request = Request.of("LOCK.EXTEND", name, owner, ttl.toMillis());
+            Duration patience = HangingRenewals.patienceFor(ttl);
+            CompletableFuture<Driver.OpenRenewal> renewal =
+                    CompletableFuture.supplyAsync(() -> session.driver.renew(request, patience), session::dispatch);
+            CompletableFuture<Void> ended = renewal.thenCompose(Driver.OpenRenewal::reply)
                     .thenAccept(reply -> renewed(reply, sent, certain))
                     .exceptionally(failure -> {
                         retrySoon();
                         return failed(failure, sent);
                     });
-            pending = hanging.watch(ended, ttl, renewal.hangs());
+            // This join never waits, because the question is dispatched after the renewal.
+            pending = hanging.watch(ended, ttl, () -> renewal.join().hangs().getAsBoolean());
         }
     }
 

@@ -6,6 +6,7 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -14,7 +15,7 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import java.util.function.Function;
 
-/** What the locks of one {@link Lockfence} share. Tests override {@link #schedule}, with a simulated clock. */
+/** What the locks of one {@link Lockfence} share. Tests with a simulated clock override {@link #schedule} and {@link #dispatch}. */
 class Session {
     private static final Duration CLOSE_PATIENCE = Duration.ofSeconds(3);
     private static final Duration WARNING_INTERVAL = Duration.ofSeconds(10);
@@ -29,10 +30,13 @@ class Session {
 
     final Driver driver;
     final LocalQueues queues = new LocalQueues();
+    /** The threads in line for each {@link FencedLock}. A thread stays first here for as long as it holds the lock. */
+    final LocalQueues turns = new LocalQueues();
 
     private final Clock clock;
     private final ScheduledThreadPoolExecutor timer = new ScheduledThreadPoolExecutor(
             1, Background.daemons("lockfence-timer"), new ThreadPoolExecutor.DiscardPolicy());
+    private final Executor dispatcher = Background.oneThread("lockfence-dispatcher");
     private final Set<CompletableFuture<?>> unfinished = ConcurrentHashMap.newKeySet();
     private final Set<Renewal> held = ConcurrentHashMap.newKeySet();
     private final AtomicReference<Deadline> quietUntil = new AtomicReference<>(Deadline.now());
@@ -68,9 +72,22 @@ class Session {
         after(Deadline.FOREVER).awaitUninterruptibly(work);
     }
 
-    /** The task must not block: all locks share one thread. */
+    /** The task must not block or call the driver: this thread reports the expiry of all leases. */
     Future<?> schedule(Deadline time, Runnable task) {
         return timer.schedule(task, time.nanosLeft(), TimeUnit.NANOSECONDS);
+    }
+
+    /**
+     * Runs a task that calls the driver for the timer, or for a thread that holds a lease's monitor. Even a call that
+     * only starts a request can wait for one of the driver's locks. Tasks run in order.
+     */
+    void dispatch(Runnable task) {
+        dispatcher.execute(task);
+    }
+
+    /** As {@link Driver#send}, but never blocks, whatever the driver does. */
+    CompletableFuture<Object> send(Request request) {
+        return CompletableFuture.completedFuture(request).thenComposeAsync(driver::send, this::dispatch);
     }
 
     boolean canSchedule() {
@@ -104,9 +121,9 @@ class Session {
     CompletableFuture<Void> probe(String name, long token) {
         Request check = Request.of("FENCE.CHECK", name, token);
         if (!probeFrom.hasPassed()) {
-            return driver.send(check).thenAccept(reply -> {});
+            return send(check).thenAccept(reply -> {});
         }
-        return driver.send(check.with("PROBE")).thenAccept(reply -> {}).exceptionallyCompose(failure -> {
+        return send(check.with("PROBE")).thenAccept(reply -> {}).exceptionallyCompose(failure -> {
             if (!ServerErrors.hasCode(Background.unwrap(failure), "ERR wrong number of arguments")) {
                 return CompletableFuture.failedFuture(failure);
             }

@@ -27,6 +27,11 @@ class LateAnswersTest {
         Future<?> schedule(Deadline time, Runnable task) {
             return clock.schedule(time.nanosLeft(), true, task);
         }
+
+        @Override
+        void dispatch(Runnable task) {
+            task.run();
+        }
     };
     private String commandToHang;
 
