@@ -15,7 +15,7 @@ import lockfence.LocalLocks.Hold;
  *
  * <p>If the lock is lost, other threads can acquire it without waiting for {@link #unlock}, and re-entering it throws
  * {@link LockLostException}. However, once {@code maxHold} has elapsed or {@link #isHeldByCurrentThread} has returned
- * false, locking it again starts a new acquisition.
+ * false, locking it again starts a new acquisition. The same applies once {@link #isLocked} has returned false or thrown.
  */
 public final class FencedLock implements Lock {
     private final Lockfence locks;
@@ -72,7 +72,8 @@ public final class FencedLock implements Lock {
     }
 
     /**
-     * Makes one attempt to acquire the lock, and returns whether it succeeded.
+     * Makes one attempt to acquire the lock, and returns whether it succeeded. If another thread of this process is
+     * already asking the server for the lock, this waits briefly for that answer instead of sending a request.
      *
      * @throws LockLostException if this thread is re-entering a lock that it has lost
      * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
@@ -82,7 +83,7 @@ public final class FencedLock implements Lock {
         return reenter()
                 || enter(
                         Deadline.now(),
-                        turn -> turn.isFirst() ? locks.tryAcquire(name, ofThisThread()) : Optional.empty());
+                        turn -> isBusyFor(turn) ? Optional.empty() : locks.tryAcquire(name, ofThisThread()));
     }
 
     /**
@@ -153,6 +154,29 @@ public final class FencedLock implements Lock {
         return !hold.isDisowned;
     }
 
+    /**
+     * Returns whether any thread or process holds the lock. If the current thread holds it, this does not contact the
+     * server, so an outage cannot make {@code if (lock.isLocked() && lock.isHeldByCurrentThread())} skip the unlock.
+     * Otherwise, it calls {@link Lockfence#info}.
+     *
+     * @throws UnavailableException if the current thread does not hold the lock, and the server is unavailable
+     */
+    public boolean isLocked() {
+        Hold hold = localLocks.find(name);
+        if (hold != null && !hold.held.isLost()) {
+            return true;
+        }
+        boolean isLocked = false;
+        try {
+            isLocked = locks.info(name).isPresent();
+            return isLocked;
+        } finally {
+            if (hold != null && !isLocked) {
+                hold.isDisowned = true; // the caller skips its unlock, and must still be able to lock again
+            }
+        }
+    }
+
     /** Always throws {@link UnsupportedOperationException}, because conditions are not supported. */
     @Override
     public Condition newCondition() {
@@ -192,13 +216,18 @@ public final class FencedLock implements Lock {
     }
 
     private Optional<HeldLock> await(LocalQueues.Ticket turn, Deadline deadline) throws InterruptedException {
-        while (!turn.isFirst()) {
-            if (deadline.hasPassed()) {
-                return Optional.empty();
-            }
+        while (!turn.isFirst() && !deadline.hasPassed()) {
             turn.sleep(deadline);
         }
+        if (isBusyFor(turn)) {
+            return Optional.empty();
+        }
         return locks.await(name, ofThisThread().maxWait(Duration.ofNanos(deadline.nanosLeft())));
+    }
+
+    /** A thread that is not first asks the server itself only if the lock might not be what stops those ahead. */
+    private static boolean isBusyFor(LocalQueues.Ticket turn) {
+        return !turn.isFirst() && turn.isLockKnownToBeBusy();
     }
 
     private interface Taker<E extends Exception> {
@@ -212,6 +241,7 @@ public final class FencedLock implements Lock {
         try {
             granted = taker.take(turn);
             granted.ifPresent(held -> {
+                turn.markAsHolder();
                 localLocks.add(name, new Hold(held, turn));
                 var unused = held.loss().thenRun(() -> turn.leave(true));
             });

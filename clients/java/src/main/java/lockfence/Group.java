@@ -14,6 +14,20 @@ final class Group {
     static Optional<HeldLock> acquire(
             Session session, List<String> names, LockOptions options, Consumer<String> onRefusal)
             throws InterruptedException {
+        Optional<HeldLock> held = Optional.empty();
+        try {
+            held = repeatUntilWhole(session, names, options, onRefusal);
+            return held;
+        } finally {
+            if (held.isEmpty()) {
+                Outages.awaitLog(); // only now, so that a stalled log delays no release
+            }
+        }
+    }
+
+    private static Optional<HeldLock> repeatUntilWhole(
+            Session session, List<String> names, LockOptions options, Consumer<String> onRefusal)
+            throws InterruptedException {
         Deadline deadline = session.after(options.maxWait);
         Function<String, Waiter> waiterFor = name -> {
             // A thread that is stuck in the log could not give back the group's earlier locks.
@@ -28,9 +42,12 @@ final class Group {
                 if (isWhole) {
                     return Optional.of(new HeldLock(session, leases, options));
                 }
-            } catch (UnavailableException outage) {
-                if (deadline.hasPassed()) {
-                    throw outage;
+            } catch (LockfenceException failure) {
+                if (!(failure instanceof UnavailableException) || deadline.hasPassed()) {
+                    if (leases.size() == names.size()) { // otherwise, a waiter has warned with its own lock's name
+                        Outages.acquireFailed(names.get(0), failure);
+                    }
+                    throw failure;
                 }
             } finally {
                 if (!isWhole) {

@@ -7,8 +7,7 @@ import java.util.Map;
 final class LocalLocks {
     private static final int MIN_REMEMBERED = 1000;
 
-    /** A thread stays first here for as long as it holds the lock. */
-    final LocalQueues turns = new LocalQueues();
+    final LocalQueues turns;
 
     @SuppressWarnings("ThreadLocalUsage") // each Lockfence has its own locks
     private final ThreadLocal<Holds> holds = new ThreadLocal<>();
@@ -32,6 +31,10 @@ final class LocalLocks {
     private static final class Holds {
         final Map<String, Hold> byName = new HashMap<>();
         int forgetAt = MIN_REMEMBERED;
+    }
+
+    LocalLocks(LocalQueues turns) {
+        this.turns = turns;
     }
 
     /** The current thread's, or null. */

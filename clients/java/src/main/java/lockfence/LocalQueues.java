@@ -8,6 +8,7 @@ import java.util.Deque;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentMap;
+import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
  * This process's waiters for each lock. Only the first of them is in the server's queue, so they need one connection,
@@ -18,6 +19,8 @@ final class LocalQueues {
     private static final long MAX_POLL_MS = 1000;
     /** After a timeout, waiters with more time left than this keep their order. */
     private static final long AMPLE_MS = Duration.ofHours(1).toMillis();
+    /** How long a waiter that gives up waits for the answer to another waiter's request. */
+    private static final Duration ANSWER_PATIENCE = Duration.ofMillis(500);
 
     /** A queue is used only inside the map's atomic operations. */
     private final ConcurrentMap<String, Deque<Ticket>> queues = new ConcurrentHashMap<>();
@@ -32,6 +35,14 @@ final class LocalQueues {
     void wakeFirst(String name) {
         queues.computeIfPresent(name, (key, queue) -> {
             queue.getFirst().wake();
+            return queue;
+        });
+    }
+
+    /** Tells the lock's waiters how a request for it has ended. */
+    void recordAnswer(String name, boolean isFailure) {
+        queues.computeIfPresent(name, (key, queue) -> {
+            queue.getFirst().lastAnswer.record(isFailure);
             return queue;
         });
     }
@@ -53,6 +64,9 @@ final class LocalQueues {
         private volatile CompletableFuture<Void> wakeup = new CompletableFuture<>();
         private volatile boolean first;
         private volatile boolean hasSteppedOut;
+        private volatile boolean holdsLock;
+        /** All tickets of a queue share it. */
+        private volatile LastAnswer lastAnswer;
 
         private Ticket(String name, Deadline deadline) {
             this.name = name;
@@ -63,6 +77,32 @@ final class LocalQueues {
 
         boolean isFirst() {
             return first;
+        }
+
+        /** For a thread that keeps its ticket while it holds the lock. */
+        void markAsHolder() {
+            holdsLock = true;
+        }
+
+        /** Whether a thread ahead holds the lock, or has just found it held. If not, only a request can tell. */
+        boolean isLockKnownToBeBusy() {
+            if (isBehindHolder()) {
+                return true;
+            }
+            if (!first) {
+                Deadline.after(ANSWER_PATIENCE)
+                        .awaitUninterruptibly(CompletableFuture.anyOf(lastAnswer.fresh(), wakeup));
+            }
+            return lastAnswer.showsHolder();
+        }
+
+        private boolean isBehindHolder() {
+            AtomicBoolean found = new AtomicBoolean();
+            queues.computeIfPresent(name, (key, queue) -> {
+                found.set(queue.getFirst().holdsLock);
+                return queue;
+            });
+            return found.get();
         }
 
         /** Ends early if this ticket becomes the first, or if this process releases the lock. */
@@ -90,6 +130,7 @@ final class LocalQueues {
             queues.compute(name, (key, found) -> {
                 Deque<Ticket> queue = found == null ? new ArrayDeque<>() : found;
                 first = queue.isEmpty();
+                lastAnswer = first ? new LastAnswer() : queue.getFirst().lastAnswer;
                 queue.add(this);
                 return queue;
             });

@@ -17,11 +17,14 @@ import java.util.concurrent.atomic.AtomicReference;
  *     lock.write("{invoice:42}:state", "charged");
  * }
  * }</pre>
+ *
+ * <p>If an acquire fails because of the server, the library also logs a warning to the {@code lockfence} logger, at
+ * most every ten minutes for each cause.
  */
 public class Lockfence implements AutoCloseable {
     private final Session session;
     private final DataServer dataServer;
-    private final LocalLocks localLocks = new LocalLocks();
+    private final LocalLocks localLocks;
 
     Lockfence(Driver driver) {
         this(new Session(driver, Clock.SYSTEM));
@@ -29,6 +32,7 @@ public class Lockfence implements AutoCloseable {
 
     Lockfence(Session session) {
         this.session = session;
+        this.localLocks = new LocalLocks(session.turns);
         this.dataServer = new DataServer(session);
     }
 

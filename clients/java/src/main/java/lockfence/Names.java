@@ -68,15 +68,19 @@ final class Names {
 
     /** A name for a message, with control characters escaped. */
     static String quoted(String name) {
-        StringBuilder text = new StringBuilder("\"");
-        name.codePoints().forEach(c -> {
+        return '"' + escaped(name) + '"';
+    }
+
+    static String escaped(String words) {
+        StringBuilder text = new StringBuilder();
+        words.codePoints().forEach(c -> {
             if (Character.isISOControl(c) || c == BYTE_ORDER_MARK) {
                 text.append(String.format("\\u%04x", c));
             } else {
                 text.appendCodePoint(c);
             }
         });
-        return text.append('"').toString();
+        return text.toString();
     }
 
     private static boolean looksMistyped(String name) {

@@ -37,6 +37,7 @@ final class ServerErrors {
             Pattern.compile("ERR unknown command .(LOCK|FENCE)\\.", Pattern.CASE_INSENSITIVE);
     private static final Pattern NO_DEFER =
             Pattern.compile("ERR (unexpected argument \"DEFER\"|token must be a decimal)");
+    private static final Pattern INVALID_ARGUMENT = Pattern.compile("ERR \\S+ must be ");
 
     private ServerErrors() {}
 
@@ -65,6 +66,10 @@ final class ServerErrors {
     static boolean isUnknownCommand(LockfenceException error) {
         return error.getMessage().equals(LOAD_THE_MODULE)
                 || UNKNOWN_TO_PROXY.matcher(error.getMessage()).lookingAt();
+    }
+
+    static boolean isInvalidArgument(LockfenceException error) {
+        return INVALID_ARGUMENT.matcher(String.valueOf(error.getMessage())).lookingAt();
     }
 
     static boolean isSlotMoving(Throwable error) {

@@ -30,6 +30,10 @@ final class Waiter {
     private boolean mayBeKnown;
 
     private boolean isUnavailable;
+    /** The latest failure that this wait has survived. Null once the server has answered again. */
+    private UnavailableException lastOutage;
+
+    private Deadline failingSince;
     private CompletableFuture<Object> blocked = CompletableFuture.completedFuture(null);
 
     /** {@code onRefusal} hears why the server granted nothing at the deadline, unless another holder is the reason. */
@@ -60,6 +64,14 @@ final class Waiter {
             session.checkUsable();
             granted = deadline.hasPassed() ? ask(request) : queue(isWanted);
             return granted;
+        } catch (LockfenceException failure) {
+            giveUpAfter(failure);
+            throw failure;
+        } catch (InterruptedException interrupt) {
+            if (lastOutage != null) {
+                Outages.acquireFailed(name, lastOutage);
+            }
+            throw interrupt;
         } finally {
             if (granted.isEmpty() && mayBeKnown) {
                 withdraw();
@@ -85,6 +97,9 @@ final class Waiter {
                 if (!ticket.isFirst()) {
                     ticket.sleep(deadline.orEarlier(session.after(SLICE)));
                     continue;
+                }
+                if (lastOutage == null) {
+                    failingSince = session.now(); // if this slice fails
                 }
                 try {
                     granted = waitOneSlice(ticket);
@@ -133,6 +148,7 @@ final class Waiter {
         try {
             return ask(request);
         } catch (UnavailableException failure) {
+            giveUpAfter(failure);
             isUnavailable = UnavailableException.isOfConnection(failure);
             if (!isUnavailable) {
                 onRefusal.accept("the server did not grant the lock " + Names.quoted(name) + " in time: "
@@ -142,7 +158,17 @@ final class Waiter {
         }
     }
 
+    private void giveUpAfter(LockfenceException failure) {
+        session.turns.recordAnswer(name, /* isFailure= */ true);
+        Outages.acquireFailed(name, failure);
+    }
+
     private void pauseAfter(UnavailableException outage, LocalQueues.Ticket ticket) throws InterruptedException {
+        lastOutage = outage;
+        session.turns.recordAnswer(name, /* isFailure= */ true);
+        if (failingSince.plus(Outages.LONG_FAILURE).hasPassed() && !deadline.hasPassed()) {
+            Outages.waitKeepsFailing(name, outage);
+        }
         session.warnOfOutage(name, outage, line -> warn(line, ticket));
         ticket.sleep(deadline.orEarlier(session.after(RETRY_PAUSE.plus(session.queues.pollInterval()))));
         if (deadline.hasPassed()) {
@@ -155,6 +181,8 @@ final class Waiter {
         Future<?> stepOut = session.schedule(session.after(LOG_PATIENCE), ticket::stepOut);
         try {
             log.accept(line);
+        } catch (RuntimeException brokenLog) {
+            // The wait goes on, because a log must never cost a lock.
         } finally {
             stepOut.cancel(false);
         }
@@ -166,6 +194,8 @@ final class Waiter {
     }
 
     private Optional<Renewal> accept(Object reply, Deadline sent, Request question) throws InterruptedException {
+        lastOutage = null;
+        session.turns.recordAnswer(name, /* isFailure= */ false);
         // The lease counts from before its request. If that was long ago, ask again: that renews it.
         if (reply != null && sent.plus(options.ttl.dividedBy(3)).hasPassed()) {
             Deadline sentAgain = session.now();

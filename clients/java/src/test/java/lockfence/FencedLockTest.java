@@ -19,6 +19,8 @@ import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 class FencedLockTest extends Scenario {
     @EachDriver
@@ -78,6 +80,90 @@ class FencedLockTest extends Scenario {
         assertInstanceOf(InterruptedException.class, interrupted.failure());
         server.vacate("a");
         assertTrue(Task.start(() -> lock.tryLock(1, TimeUnit.MINUTES)).result());
+    }
+
+    @EachDriver
+    void threadsBehindAWaiterHearThatTheServerIsDown(String driver) throws Exception {
+        Server server = server();
+        FencedLock lock = connect(driver, server).getLock("a");
+        server.kill();
+        Task<Boolean> first = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
+        eventually(first::isWaitingOrDone);
+        assertThrows(UnavailableException.class, lock::tryLock);
+        assertThrows(UnavailableException.class, () -> lock.tryLock(50, TimeUnit.MILLISECONDS));
+    }
+
+    @EachDriver
+    void aTryBehindARequestWithoutAnAnswerDoesNotCallTheLockBusy(String driver) throws Exception {
+        Server server = server();
+        FencedLock lock = connect(driver, server).getLock("a");
+        server.send("CLIENT", "PAUSE", HOUR.toMillis(), "WRITE");
+        Task<Boolean> first = Task.start(lock::tryLock);
+        eventually(
+                () -> server.statistic("blocked_clients:") > 0 || first.future().isDone());
+        assertThrows(UnavailableException.class, lock::tryLock);
+        assertInstanceOf(UnavailableException.class, first.failure());
+    }
+
+    @Test
+    void threadsBehindAHolderSendNothing() throws Exception {
+        Server server = server();
+        FencedLock lock = connect("jedis", server).getLock("a", LONG);
+        assertTrue(lock.tryLock());
+        server.send("CONFIG", "RESETSTAT");
+        assertFalse(Task.start(lock::tryLock).result());
+        assertFalse(Task.start(() -> lock.tryLock(2500, TimeUnit.MILLISECONDS)).result());
+        assertEquals(0, server.statistic("cmdstat_lock.acquire:calls="));
+    }
+
+    @Test
+    void threadsBehindAWaiterShareItsAnswers() throws Exception {
+        Server server = server();
+        Lockfence locks = connect("jedis", server);
+        server.occupy("a");
+        FencedLock lock = locks.getLock("a");
+        Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
+        eventually(() -> server.count("a", "waiters") == 1);
+        long before = server.statistic("cmdstat_lock.acquire:calls=");
+        int tries = 1000;
+        for (int attempt = 0; attempt < tries; attempt++) {
+            assertFalse(lock.tryLock());
+        }
+        // The waiter itself sends a few requests each second.
+        assertTrue(server.statistic("cmdstat_lock.acquire:calls=") - before < tries / 2);
+    }
+
+    @Test
+    void isLockedAsksTheServerUnlessThisThreadHoldsTheLock() throws Exception {
+        Server server = server();
+        FencedLock lock = connect("jedis", server).getLock("a", LONG);
+        assertFalse(lock.isLocked());
+        server.occupy("a");
+        assertTrue(lock.isLocked());
+        server.vacate("a");
+        assertTrue(lock.tryLock());
+        server.kill();
+        assertTrue(lock.isLocked());
+        assertInstanceOf(UnavailableException.class, Task.start(lock::isLocked).failure());
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"+lock.info", "-lock.info"})
+    void aThreadWhoseGuardSkipsTheUnlockOfALostLockCanLockAgain(String permission) throws Exception {
+        Server server = server();
+        FencedLock lock = connect("jedis", server).getLock("a", LONG);
+        assertTrue(lock.tryLock());
+        long first = lock.token();
+        server.send("LOCK.BREAK", "a");
+        eventually(() -> !lock.held().isHeld());
+        server.send("ACL", "SETUSER", "default", permission);
+        if (permission.startsWith("+")) {
+            assertFalse(lock.isLocked());
+        } else {
+            assertThrows(LockfenceException.class, lock::isLocked);
+        }
+        assertTrue(lock.tryLock());
+        assertTrue(lock.token() > first);
     }
 
     @Test
