@@ -15,13 +15,14 @@ from .options import Duration, Options, lease_ms
 from .protocol.attempt import Attempt
 from .protocol.deadline import Deadline
 from .protocol.detached import Detached
-from .protocol.hold import HELD_TOO_LONG, Hold
-from .protocol.messages import Port, Procedure, Steps
+from .protocol.hold import DROPPED, HELD_TOO_LONG, Hold
+from .protocol.messages import Failures, Port, Procedure, Steps
 from .protocol.release import release_later
 from .protocol.terms import Grant, Terms
-from .transport import clock
+from .transport import clock, log
 from .transport.coroutines import resolved
 from .transport.locks.driver import Driver, Drivers
+from .transport.locks.outages import warn_of_acquire, warn_of_wait
 from .use import Enclosing, Use
 
 Notify = Callable[[Callable[[], object]], object]
@@ -39,6 +40,7 @@ class Acquisition:
     is_held = False  # granted, and not given back. It may be lost
     is_resumed = False  # held, and free for a `with` block
     _attempt: Attempt | None = None  # until it is won or given up
+    _unanswered: Failures | None = None  # why the latest `refresh` has failed
     _keeping: Procedure[None] | None = None
     _leaves_lease = False  # it was detached, or stays for `hold_at_least`
     _is_detached = False
@@ -61,6 +63,11 @@ class Acquisition:
         use = self.use
         return use is not None and use.is_running()
 
+    def was_left_by(self, caller: int) -> bool:
+        """Whether that caller has acquired it, and may have skipped the release."""
+        use = self.use
+        return use is not None and use.may_skip_release and use.caller == caller
+
     async def take(self, deadline: Deadline) -> bool:
         assert self.use
         driver, terms = self._drivers.current(), self.terms
@@ -69,8 +76,9 @@ class Acquisition:
         if outer and deadline.end == inf and await outer._keeps_out_for_ever(terms):
             why = "a `with` block around this code holds it. Locks are not reentrant: pass the lock on"
             raise LockError(f"{about(self.name)} would wait for ever: {why}", self.name)
+        self._unanswered = None
         attempt = self._attempt = Attempt(terms, self.options.holder_name(), deadline, driver.servers.memory)
-        grant = await driver.take(attempt)
+        grant = await driver.take(attempt, self._warn_of_wait)
         if grant is None:
             if not attempt.has_quorum and not deadline.is_called_off:
                 raise no_quorum(self.name, "acquired", terms, attempt.failures)
@@ -79,6 +87,17 @@ class Acquisition:
         if self.use.is_block and not (outer and outer._seems_owned()):  # of nested readers, the outermost counts
             self._listed, enclosing[key] = (enclosing, key), self
         return True
+
+    def warn_if_failing(self) -> bool:
+        """For an acquire that ends with an exception. Returns whether the servers are to blame."""
+        attempt = self._attempt
+        failures = attempt.failures if attempt and attempt.is_failing else self._unanswered
+        if failures:
+            warn_of_acquire(about(self.name), self.terms.server_names, failures, clock.now())
+        return bool(failures)
+
+    def _warn_of_wait(self, attempt: Attempt) -> None:
+        warn_of_wait(about(self.name), attempt, clock.now())
 
     async def resume(self, detached: Detached) -> None:
         driver = self._drivers.current()
@@ -101,6 +120,7 @@ class Acquisition:
     async def refresh(self, seconds: float | None = None) -> None:
         """Lets the lease last for `seconds`, or only asks the servers. Raises `LockLost` unless they still have it."""
         failures = await self._drivers.current().run_with_renewals(partial(self._own_hold().refresh, seconds=seconds))
+        self._unanswered = failures
         if lost := self.lost:
             raise lost
         if failures:
@@ -191,7 +211,7 @@ class Acquisition:
         """Runs with the renewals, so the members of a group report their losses one after the other."""
         driver.kept.add(hold)
         try:
-            yield from hold.keep(port, self.is_wanted, driver.kept)
+            yield from hold.keep(port, lambda: self.is_wanted() and not self._was_dropped(), driver.kept)
         except Exception as error:
             hold.lose(f"its renewal failed: {error!r}")
         driver.kept.discard(hold)
@@ -201,11 +221,16 @@ class Acquisition:
             if not self._leaves_lease:
                 yield from release_later(port, hold.terms, hold.owner, [*stray])
             return
-        hold.lose("its block has ended")
         use = self.use
+        if use and self._was_dropped() and not self.lost:
+            hold.lose(DROPPED)
+            if not use.was_drop_logged:
+                use.was_drop_logged = True
+                log.warn_soon("lockfence: %s is no longer renewed: %s", about(self.name), DROPPED)
+        hold.lose("its block has ended")
         if use and use.is_running() and not (use.is_gathering or use.was_told) and (lost := self.lost):
             use.was_told = True
-            notify(partial(use.tell, lost))
+            notify(partial(use.report, lost))
         is_too_long = hold.loss(port.now()) == HELD_TOO_LONG
         if self.is_wanted() and not is_too_long:
             return  # the leases that remain keep others out until `give_back`
@@ -213,6 +238,11 @@ class Acquisition:
             yield from release_later(port, hold.terms, hold.owner, [*hold.may_have_lease])
         elif is_too_long:
             yield from hold.linger(port, self._not_before)
+
+    def _was_dropped(self) -> bool:
+        """A lease that is not renewed ends by itself."""
+        use = self.use
+        return use is not None and use.was_dropped and self.options.renew
 
     def _stop_keeping(self, hold: Hold, leaves_lease: bool) -> None:
         self._leaves_lease, hold.is_kept = leaves_lease, False

@@ -176,7 +176,12 @@ class Fence(Writer):
         """Record this token in the fence, so that the server rejects fenced commands with lower tokens.
 
         `Lock.fence()` does this for you. `expiry` sets the TTL of the fence's key, in seconds or as a `timedelta`.
-        Raises `Fenced` if the fence has already seen a newer token.
+
+        Raises:
+            Fenced: The fence has already seen a newer token.
+            redis.ConnectionError, redis.TimeoutError: The server could not be reached or did not answer. It is safe to
+                call this again. A valkey-py client raises its own classes.
+            redis.ResponseError: The server refused the command, for example with `READONLY` or `OOM`.
         """
         return self._result(self._advance(expiry))
 

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
+from weakref import ref
 
 from redis.exceptions import LockError
 
@@ -25,7 +26,9 @@ from .protocol.info import LockInfo, read_info
 from .protocol.terms import EXCLUSIVE, Terms
 from .script import Check, Commands, Tokens
 from .sql import advance_all
+from .tether import Tether
 from .transaction import Commit
+from .transport import log
 from .transport.clients import is_for_asyncio
 from .transport.coroutines import resolved
 from .use import Use
@@ -43,6 +46,7 @@ class Lockable(Writer):
     _check = Check.LOCK
     _on_lost: OnLost | None
     _entering: dict[int, Use]  # by caller: the block that is about to call `acquire`
+    _granted: ref[Use] | None = None  # the latest use that has acquired through this object
 
     @property
     def lost(self) -> LockLost | None:
@@ -62,22 +66,30 @@ class Lockable(Writer):
     def _members(self) -> Sequence[BaseLock]:
         raise NotImplementedError
 
+    def _tell(self, reason: LockLost) -> None:
+        raise NotImplementedError
+
     async def _acquire(self, use: Use, blocking: bool | None, timeout: Duration | None) -> bool:
         """After an exception, the caller must `_abort`."""
         timeout = self.blocking_timeout if timeout is None else timeout
         deadline = deadline_of(self.blocking if blocking is None else blocking, timeout)
         members = self._members
         acquisitions = [await member._claim(use) for member in members]
-        if len(acquisitions) > 1:
-            refused = await take_all(acquisitions, use, deadline)
-        else:
-            refused = None if await acquisitions[0].take(deadline) else acquisitions[0]
+        try:
+            if len(acquisitions) > 1:
+                refused = await take_all(acquisitions, use, deadline)
+            else:
+                refused = None if await acquisitions[0].take(deadline) else acquisitions[0]
+        except BaseException:  # also a cancellation, which may be the caller's own timeout
+            use.may_have_warned = any(each.warn_if_failing() for each in acquisitions)
+            raise
         if refused:
             use.refused = refused.name
             await self._abort(use)
             return False
         for member in members:
             member._note_token()
+        self._granted = ref(use)
         return True
 
     async def _enter(self, use: Use, acquire: Callable[[], bool | Awaitable[bool]]) -> None:
@@ -119,13 +131,43 @@ class Lockable(Writer):
         use.was_aborted = True  # if this is interrupted too, the next use completes it
         with suppress(LockError):
             await self._end(use, work_was_done)
+        if use.may_have_warned:  # the process may exit next. A slow log must not delay the release above
+            await log.catch_up(self._members[0]._backend.drivers.current().sleep)
 
     async def _extend(self, additional_time: Duration | None, replace_ttl: bool) -> None:
         for member in self._members:
             await member._acquired().extend(additional_time, replace_ttl)
 
-    async def _owned(self) -> bool:
-        return all([member._acquisition is not None and await member._acquisition.owned() for member in self._members])
+    async def _owned(self, caller: int) -> bool:
+        is_owned = False
+        try:
+            is_owned = all([each is not None and await each.owned() for each in self._acquisitions()])
+            return is_owned
+        finally:
+            self._note_guard(caller, has_passed=is_owned)
+
+    def _note_guard(self, caller: int, has_passed: bool) -> None:
+        """After a question that may guard a release. A block releases its lock in any case."""
+        use = self._granted() if self._granted else None
+        if use is None or use.is_block:
+            return
+        if caller == use.caller:
+            use.may_skip_release = not has_passed
+        if has_passed and not use.may_skip_release:
+            use.tell = self._tell
+        else:
+            self._tether_of(use).loosen()
+
+    def _tether_of(self, use: Use) -> Tether:
+        """A group's members share it, because the program can still release those that it keeps."""
+        first = self._members[0]
+        with first._mutex:
+            if first._tether is None or first._tether.use is not use:
+                tether = Tether(use, self._on_lost)
+                for member in self._members:
+                    member._tether = tether
+                return tether
+            return first._tether
 
     async def _fence_sql(self, connection: object, may_await: bool) -> None:
         tokens = {as_text(member.name): member.token for member in self._members}
@@ -159,6 +201,8 @@ class Lockable(Writer):
 
 
 class BaseLock(Lockable, Fence):
+    _tether: Tether | None = None
+
     def __init__(
         self,
         servers: Backend,
@@ -192,9 +236,11 @@ class BaseLock(Lockable, Fence):
         return Terms(key, lease_ms("timeout", self.timeout), servers.names, options.mode, options.min_replicas)
 
     async def _claim(self, use: Use) -> Acquisition:
-        if (earlier := self._acquisition) and earlier.use and not earlier.is_wanted():
-            with suppress(LockError):
-                await earlier.end(work_was_done=False)
+        if (earlier := self._acquisition) and earlier.use:
+            was_left = earlier.was_left_by(use.caller)
+            if was_left or not earlier.is_wanted():
+                with suppress(LockError):
+                    await earlier.end(work_was_done=was_left)
         acquisition = Acquisition(self._backend.drivers, self.name, self._terms(), self._options, use)
         with self._mutex:
             if self._acquisition and self._acquisition.use:
@@ -214,6 +260,17 @@ class BaseLock(Lockable, Fence):
     async def _resume(self, use: Use, detached: Detached) -> None:
         await (await self._claim(use)).resume(detached)
         self._note_token()
+        self._granted = ref(use)
+
+    async def _locked(self, caller: int) -> bool:
+        """The holder may be another client, so True does not undo a failed `owned`."""
+        is_locked = False
+        try:
+            is_locked = await self._info() is not None
+            return is_locked
+        finally:
+            if not is_locked:
+                self._note_guard(caller, has_passed=False)
 
     async def _info(self) -> LockInfo | None:
         terms = self._terms()

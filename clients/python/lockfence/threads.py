@@ -44,7 +44,8 @@ class _Lockable(Lockable):
             True if the lock was acquired, or False if another client still held it when the wait ended.
 
         Raises:
-            NoQuorum: The server, or too many servers of a quorum, did not answer or refused the request.
+            NoQuorum: The server, or too many servers of a quorum, did not answer or refused the request. The cause is
+                also logged as a warning, at most every ten minutes.
             LockLost: A group lost one of its locks while acquiring the others, and had no time left to retry.
             LockError: Locks are not reentrant. Either this object is already acquired or being acquired, or you are
                 waiting without a timeout inside a `with` block that holds the same lock.
@@ -87,8 +88,11 @@ class _Lockable(Lockable):
         """Ask the servers whether this object holds the lock. Raises `NoQuorum` if they are unavailable.
 
         It does not matter which thread acquired the lock through this object.
+
+        `release()` needs no such guard. If this raises or returns False and you skip the release, the thread that
+        acquired the lock may acquire this object again. If you drop the object instead, the lock is lost and expires.
         """
-        return complete(self._owned())
+        return complete(self._owned(threading.get_ident()))
 
     def fence_sql(self, connection: object) -> None:
         """Protect the current SQL transaction against earlier holders of the lock.
@@ -157,12 +161,18 @@ class Lock(_Lockable, BaseLock):
         Raises:
             Fenced: That server has seen a newer token, or the lock is known to be lost or released.
             LockError: This is a shared lock or a semaphore.
+            redis.ConnectionError, redis.TimeoutError: That server could not be reached or did not answer. It is safe
+                to call this again. A valkey-py client raises its own classes.
+            redis.ResponseError: That server refused the command, for example with `READONLY` or `OOM`.
         """
         return complete(self._fence(Fence, redis, name, expiry))
 
     def locked(self) -> bool:
-        """Ask the servers whether any client holds the lock. Raises `NoQuorum` if they are unavailable."""
-        return complete(self._info()) is not None
+        """Ask the servers whether any client holds the lock. Raises `NoQuorum` if they are unavailable.
+
+        If this raises or returns False and you skip a release because of it, the effect is the same as with `owned()`.
+        """
+        return complete(self._locked(threading.get_ident()))
 
     def detach(self) -> str:
         """Hand the lock over: renew it one last time, and return a string for `Lockfence.resume()`.

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from weakref import ref
 
+from .errors import LockLost
 from .options import OnLost
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -25,10 +26,18 @@ class Use:
     is_gathering = False  # a group has not got all its members yet
     was_told = False
     was_aborted = False
+    may_have_warned = False  # that its acquire has failed
+    may_skip_release = False  # the caller's guard has failed: see `tether`
+    was_dropped = False  # after that, the program has dropped the lock object
+    was_drop_logged = False
     refused: str | None = None  # the lock that another client has kept
 
     def __init__(self, caller: int, tell: OnLost, is_block: bool = False, exit: ref[Any] | None = None) -> None:
         self.caller, self.tell, self.is_block, self._exit = caller, tell, is_block, exit
+
+    def report(self, reason: LockLost) -> None:
+        """A tether may replace `tell` between a loss and its report."""
+        self.tell(reason)
 
     def is_running(self) -> bool:
         return not self.was_aborted and (self._exit is None or self._exit() is not None)

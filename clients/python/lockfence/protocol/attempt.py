@@ -34,18 +34,33 @@ class Attempt:
         self._owner = b""
         self._place: Place | None = None  # lasts from one run to the next
         self._backoff = FIRST_PAUSE
+        self._waits_at: Place | None = None  # while its requests follow one another
+        self._failing_since: float | None = None
 
     @property
     def has_quorum(self) -> bool:
         """Whether a majority has answered. Without a grant, that means that another client has the lock."""
         return not self.terms.no_majority_without(len(self.failures)) and not self._has_second_vote
 
+    @property
+    def is_failing(self) -> bool:
+        """Also right in the middle of a run, when `failures` may be from before a wait that is going well."""
+        return not self.has_quorum and not (self._waits_at and self._waits_at.was_renewed)
+
+    def failing_for(self, now: float) -> float:
+        """Between two runs: for how many seconds no majority has answered."""
+        return 0.0 if self._failing_since is None else now - self._failing_since
+
     def run(self, port: Port, may_block: bool) -> Steps[Grant | None]:
         """`may_block`: there is a connection to wait on. Without one, each run renews the place in the queue."""
+        if self._failing_since is None:
+            self._failing_since = port.now()
         if self.terms.is_quorum:
             grant = yield from self._on_quorum(port, may_block)
         else:
             grant = yield from self._on_one_server(port, may_block)
+        if self.has_quorum:
+            self._failing_since = None
         if grant is None:
             is_hopeless = self.terms.is_hopeless(self.failures) or self._has_second_vote
             self.is_over = self.is_over or is_hopeless or not self._has_time(port)
@@ -126,11 +141,14 @@ class Attempt:
         """Returns the token of the place's server. Drops the place if it is of no more use."""
         server = place.server
         earlier, self.may_have_lease = self.may_have_lease, self.may_have_lease | {server}
+        self._waits_at = place
         last = yield from place.wait(port, may_block)
-        if (token := granted_token(last)) is not None:
-            return token
+        self._waits_at = None
         if place.was_renewed:
-            self._backoff = FIRST_PAUSE
+            self._backoff, self._failing_since = FIRST_PAUSE, place.asked
+        if (token := granted_token(last)) is not None:
+            self.failures.pop(server, None)
+            return token
         if not place.may_exist:
             self.may_have_lease = earlier
         self.failures.pop(server, None)
@@ -169,6 +187,7 @@ class Attempt:
             if head.gives_up(port.now(), round, queues_at):
                 return None, queues_at
             yield from head.pause(port, round)
+            self._failing_since = port.now()
 
     def _ask_all(self, port: Port, doublings: int) -> Steps[Round]:
         earlier, self.may_have_lease = self.may_have_lease, set(self.terms.servers)

@@ -33,6 +33,7 @@ EARLY_RETAKES = 3
 
 BROKEN = "it was broken or deleted, or another client has it"
 HELD_TOO_LONG = "it was held for as long as max_hold allows"
+DROPPED = "its object was dropped without a release, after owned() or locked() had raised or returned False"
 NOT_GRANTED = Failure(Cause.REFUSED, "it has not granted the lease")
 GRANTED_TOO_LATE = Failure(Cause.REFUSED, "it granted the lease too late to count")
 

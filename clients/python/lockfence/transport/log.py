@@ -13,6 +13,7 @@ import os
 import sys
 import traceback
 from collections import deque
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import cache, partial
@@ -23,6 +24,8 @@ PATIENCE = 0.25
 """Seconds. Nobody waits for a log that is further behind than this."""
 MOST_QUEUED = 1000
 """Further records are dropped."""
+POLL_INTERVAL = 0.001
+"""Seconds."""
 
 _logger = logging.getLogger("lockfence")
 
@@ -63,6 +66,13 @@ def flush() -> None:
     _queue_of(os.getpid()).wait()
 
 
+async def catch_up(sleep: Callable[[float], Awaitable[None]]) -> None:
+    """As `flush`, but an event loop goes on meanwhile."""
+    queue, end = _queue_of(os.getpid()), clock.now() + PATIENCE
+    while queue.patience_left() > 0 and clock.now() < end:
+        await sleep(POLL_INTERVAL)
+
+
 def _log(level: int, message: str, arguments: tuple[object, ...], has_traceback: bool = False) -> None:
     if _logger.isEnabledFor(level):
         file, line, function, _ = _logger.findCaller(stacklevel=3)
@@ -92,13 +102,18 @@ class _Queue:
             except RuntimeError:  # there are no more threads, as in an exit handler
                 self._run()
 
-    def wait(self) -> None:
-        with suppress(IndexError):  # all is done
+    def patience_left(self) -> float:
+        try:
             queued, _ = self._work[0]
-            if (seconds := queued + PATIENCE - clock.now()) > 0:
-                done = host.Flag()
-                self.add(done.set)
-                done.wait(seconds)
+        except IndexError:  # all is done
+            return 0.0
+        return queued + PATIENCE - clock.now()
+
+    def wait(self) -> None:
+        if (seconds := self.patience_left()) > 0:
+            done = host.Flag()
+            self.add(done.set)
+            done.wait(seconds)
 
     def _run(self) -> None:
         with suppress(IndexError):  # another thread has the turn

@@ -11,6 +11,6 @@ client were chosen for other commands.
     idle                       closing those that are no longer used
     deferral, receipts         many requests on it share a round trip to the replicas
     quorum                     all servers of one `Lockfence`. One server is a quorum of one
-    outages                    the warning that one of them keeps failing
+    outages                    the warnings that they fail
     voter, sentinel, cluster   one of those servers, and its address
 """

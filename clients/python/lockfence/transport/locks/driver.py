@@ -81,7 +81,7 @@ class Driver(ABC):
         finally:
             self._spare_connections.leave(waiter)
 
-    async def take(self, attempt: Attempt) -> Grant | None:
+    async def take(self, attempt: Attempt, on_retry: Callable[[Attempt], None]) -> Grant | None:
         """Runs an attempt to its end. After an exception, call `leave`."""
         name, deadline, waits = attempt.terms.name, attempt.deadline, not attempt.deadline.is_try
         # At its deadline a waiter tries once, which tells a held lock from an outage.
@@ -93,14 +93,14 @@ class Driver(ABC):
             await self.wait_at(self._turns, attempt, name, until)
         turn = clock.now()
         try:
-            return await self._ask(attempt)
+            return await self._ask(attempt, on_retry)
         except BaseException:
             # `asyncio.timeout` hides its deadline. If most of the wait was spent in line, that was a backlog too.
             if clock.now() - turn < turn - deadline.started:
                 self._turns.leave(attempt, name, attrgetter("deadline.end", "deadline.started"))
             raise
 
-    async def _ask(self, attempt: Attempt) -> Grant | None:
+    async def _ask(self, attempt: Attempt, on_retry: Callable[[Attempt], None]) -> Grant | None:
         deadline = attempt.deadline
         while True:
             may_block = not deadline.is_try and self._waiting_connections.enter(attempt)
@@ -108,6 +108,7 @@ class Driver(ABC):
             if grant or attempt.is_over or self._seems_misconfigured(attempt):
                 self.leave(attempt, has_timed_out=grant is None and not deadline.has_time(clock.now()))
                 return grant
+            on_retry(attempt)
             if may_block:
                 self._waiting_connections.leave(attempt)
                 await self.sleep(attempt.pause)

@@ -1,0 +1,171 @@
+"""`if lock.owned(): lock.release()` skips the release in an outage. The lock must not stay renewed for ever."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from redis.exceptions import LockError
+from servers import SHORT_TTL, Server, eventually
+from test_failed_acquires import Kinds, locks_of
+from test_threads import info, is_free
+
+from lockfence import LockLost, NoQuorum
+from lockfence.testing import AsyncFakeLockfence, FakeLockfence
+from lockfence.transport.coroutines import resolved
+
+
+@pytest.fixture
+def durable(start: Callable[..., Server]) -> Server:
+    return start("appendonly yes", "appendfsync always")
+
+
+@pytest.fixture
+def without_collector() -> Iterator[None]:
+    """An idle worker may not collect garbage for hours."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+async def until(check: Callable[[], object]) -> None:
+    await asyncio.to_thread(eventually, check, 30)
+
+
+async def held(lock: Any) -> Any:
+    assert await resolved(lock.acquire(blocking=False))
+    return lock
+
+
+async def fails(guard: Callable[[], Any]) -> None:
+    try:
+        await resolved(guard())
+    except NoQuorum:
+        return
+    pytest.fail("the server has answered")
+
+
+class Job:
+    """Its callback refers to its lock."""
+
+    def __init__(self, locks: Any, name: str, losses: list[LockLost]) -> None:
+        self.losses, self.lock = losses, locks.lock(name, 2 * SHORT_TTL, on_lost=self.stop)
+
+    def stop(self, reason: LockLost) -> None:
+        self.losses.append(reason)
+
+
+@Kinds
+@pytest.mark.usefixtures("without_collector")
+def test_only_an_object_that_is_dropped_after_a_failed_guard_loses_its_lock(
+    durable: Server, kind: str, mistakes: pytest.LogCaptureFixture
+) -> None:
+    losses: list[LockLost] = []
+    ending, staying = ["owned", "locked", "group1", "group2", "cycle"], ["unasked", "kept", "recovered"]
+
+    async def main() -> None:
+        locks, options = locks_of(kind, durable), {"timeout": 2 * SHORT_TTL, "on_lost": losses.append}
+        each = {name: await held(locks.lock(name, **options)) for name in ["owned", "locked", "released", *staying]}
+        each["group"] = await held(locks.lock_all(["group1", "group2"], **options))
+        each["cycle"] = await held(Job(locks, "cycle", losses).lock)
+        durable.kill()
+        for name in ("owned", "group", "cycle", "kept", "recovered"):
+            await fails(each[name].owned)
+        await fails(each["locked"].locked)
+        await resolved(each["released"].release())
+        durable.start()
+        assert await resolved(each["recovered"].owned())
+        kept = each["kept"]
+        each.clear()
+        await until(lambda: len(losses) == 3)
+        gc.collect()
+        await until(lambda: len(losses) == 4)
+        assert not any(is_free(durable, name) for name in ending), "work may go on until the lease ends"
+        await until(lambda: all(is_free(durable, name) for name in [*ending, "released"]))
+        assert [info(durable, name)["state"] for name in staying] == ["held"] * 3
+        assert ["dropped" in str(loss) for loss in losses] == [True] * 4
+        await resolved(kept.release())
+
+    asyncio.run(main())
+    assert len([line for line in mistakes.messages if "dropped" in line]) == 4
+
+
+@Kinds
+@pytest.mark.parametrize("names", [["a"], ["a", "b"]])
+def test_only_the_same_caller_may_acquire_the_object_again(durable: Server, kind: str, names: list[str]) -> None:
+    async def intrude(lock: Any) -> None:
+        await fails(lock.owned)
+        with pytest.raises(LockError, match="in use"):
+            await resolved(lock.acquire(blocking=False))
+
+    async def elsewhere(lock: Any) -> None:
+        await (asyncio.create_task(intrude(lock)) if kind == "asyncio" else asyncio.to_thread(in_new_loop, lock))
+
+    def in_new_loop(lock: Any) -> None:
+        asyncio.run(intrude(lock))
+
+    async def main() -> None:
+        locks = locks_of(kind, durable)
+        lock = await held(locks.lock_all(names) if len(names) > 1 else locks.lock("a"))
+        first = info(durable, "a")["token"]
+        durable.kill()
+        await elsewhere(lock)
+        with pytest.raises(LockError, match="in use"):
+            await resolved(lock.acquire(blocking=False))
+        await fails(lock.owned)
+        await elsewhere(lock)
+        durable.start()
+        await held(lock)
+        assert info(durable, "a")["token"] > first
+        with pytest.raises(LockError, match="in use"):
+            await resolved(lock.acquire(blocking=False))
+        await resolved(lock.release())
+        assert all(is_free(durable, name) for name in names)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("fake", [FakeLockfence, AsyncFakeLockfence])
+def test_a_guard_that_returns_false(fake: Any) -> None:
+    losses: list[LockLost] = []
+
+    async def main() -> None:
+        locks = fake()
+        lock = await held(locks.lock("a"))
+        locks.break_lock("a")
+        assert not await resolved(lock.owned())
+        await held(lock)
+        await resolved(lock.release())
+
+        group = await held(locks.lock_all(["a", "b"], SHORT_TTL, on_lost=losses.append))
+        locks.break_lock("a")
+        assert not await resolved(group.owned())
+        del group
+        assert await resolved(locks.lock("b", renew=False).acquire(blocking_timeout=30))
+
+    asyncio.run(main())
+    assert len(losses) == 1
+
+
+def test_a_block_is_not_affected() -> None:
+    locks = FakeLockfence()
+    with suppress(LockLost), locks.lock("a") as lock:
+        locks.break_lock("a")
+        assert not lock.owned()
+        with pytest.raises(LockError, match="in use"):
+            lock.acquire()
+
+
+@pytest.mark.usefixtures("without_collector")
+def test_a_released_object_is_freed_at_once() -> None:
+    lock = FakeLockfence().lock("a")
+    assert lock.acquire() and lock.owned()
+    lock.release()
+    reference = weakref.ref(lock)
+    del lock
+    assert reference() is None
