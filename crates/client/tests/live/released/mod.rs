@@ -1,6 +1,7 @@
 //! Programs written against each release. Never change them: if one stops compiling or working, so do those of users.
 #![allow(deprecated, reason = "they use the names of their time")]
 
+mod at_02daee96;
 mod at_2c75dc3;
 mod at_339a251;
 mod at_47dda2c;
@@ -90,10 +91,11 @@ server_tests! {
         assert_eq!(run(at_89106d9::nodes_that_are_down(&server.url())).len(), 1);
     }
 
-    fn a_program_of_version_1_7_works(kind: ServerKind) {
+    fn programs_of_versions_1_7_and_1_8_work(kind: ServerKind) {
         let server = Server::start(kind);
         let sentinel = Sentinel::watch(&server);
         let address = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
         assert!(run(at_881214c::failover_timeout(&address)) > Some(0));
+        assert_eq!(run(at_02daee96::master_name(&address)), sentinel.name());
     }
 }
