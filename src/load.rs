@@ -5,7 +5,7 @@ use std::ffi::c_int;
 
 use redis_module::raw;
 
-use crate::compat::{aof_permissions, first_release, outbox, renamed, stalled_pipeline};
+use crate::compat::{aof_permissions, dropped_replies, first_release, outbox, renamed, stalled_pipeline};
 use crate::ffi::{Ctx, Level, ServerStr, api, guard, log, missing, server_flags, server_version};
 use crate::{
     clock, commands, config, events, execute, incomplete, info, periodic, replicas, state, timer, types,
@@ -93,6 +93,7 @@ fn load(ctx: Ctx, words: &[&[u8]]) -> Result<(), String> {
     stalled_pipeline::prepare(ctx);
     warnings::check_eviction(ctx);
     outbox::check_settings(ctx);
+    dropped_replies::check_settings(ctx);
     first_release::prepare(ctx);
     aof_permissions::prepare(ctx);
     incomplete::restore(ctx);

@@ -49,6 +49,14 @@ server_tests! {
         assert!(cmd!(server.connect(), "CONFIG", "SET", "io-threads", 2).is_err() || kind.is_valkey());
     }
 
+    fn the_log_warns_if_the_threads_can_drop_replies(kind: ServerKind) {
+        const WARNING: &str = "can drop replies";
+        let version = kind.version();
+        let is_affected = matches!((version.major, version.minor, version.patch), (9, 0, ..5) | (9, 1, 0)) && kind.is_valkey();
+        assert_eq!(with_threads(Server::builder(kind)).start().log().contains(WARNING), is_affected);
+        assert!(!Server::start(kind).log().contains(WARNING));
+    }
+
     fn every_key_needs_its_permission(kind: ServerKind) {
         on_both(kind, |server| {
             let mut admin = server.connect();
