@@ -16,9 +16,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use lockfence_testkit::{
-    Conn, PortLease, Reply, Server, ServerKind, client_library, key_slot, module, program, redis_cli,
-    server_tests, wait_until,
+    Conn, Direction, PortLease, Reply, Server, ServerKind, client_library, key_slot, module, program,
+    redis_cli, server_tests, wait_until,
 };
+
+use crate::common::replicas::{FOREVER_MS, Group};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const README: &str = include_str!("../../README.md");
@@ -40,6 +42,15 @@ server_tests! {
         for page in SESSIONS {
             follow(page, &Server::start(kind), &["console"]);
         }
+    }
+
+    /// In the safe setup, the example of a script ends only when the replica has its writes.
+    fn the_script_that_moves_money_is_confirmed(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        group.links[0].delay(Direction::ToClient, Duration::from_millis(100));
+        let example = block_with(SESSIONS[0], "DECRBY");
+        follow(&format!("```console\n{example}\n```"), &group.primary, &["console"]);
+        assert_eq!(group.replicas[0].connect().cmd(["GET", "{bank}:b"]).text(), "30");
     }
 
     /// The README's commands run one after the other on one server, as on that of `make run`.
