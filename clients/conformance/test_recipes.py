@@ -7,8 +7,10 @@ import io
 import os
 import re
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, redirect_stdout
-from types import SimpleNamespace
+from threading import Barrier
+from types import FunctionType, SimpleNamespace
 
 import psycopg
 import pymysql
@@ -19,7 +21,8 @@ from postgres import Postgres
 from redis import ResponseError
 from releases import listed_permissions
 from safe_setup import PASSWORDS, safe_setup
-from servers import Server
+from servers import Server, eventually
+from topologies import PATIENCE
 from worker import TARGET
 
 from lockfence import Fenced, LockHeld, LockLost, NoQuorum
@@ -90,6 +93,54 @@ def test_the_shell_command_runs_once(page, servers):
     lines = [block, replaced(block, "--wait 1m", "--wait 100ms")]  # test_examples.py waits for the whole minute
     printed = [subprocess.check_output(servers.addressed(line), shell=True, env=env, text=True) for line in lines]
     assert [text.splitlines() for text in printed] == [shown(block), []]
+
+
+def test_a_period_counts_even_if_the_work_fails_and_then_ends(page, capsys):
+    [recipe] = [block for block in blocks(PAGE, "python") if "def remind" in block]
+    failing = dict(vars(page))
+    exec(replaced(recipe.partition("\n\n")[0], r'print\("reminding", user\)', "1 / 0"), failing)
+    with pytest.raises(ZeroDivisionError):
+        failing["remind"]("bob")
+    page.remind("bob")
+    assert capsys.readouterr().out == "too soon for bob\n"
+
+    page.remind("eve", period=2)
+    eventually(lambda: page.locks.info("lock:remind:eve") is None)
+    page.remind("eve")
+    assert capsys.readouterr().out == 2 * "reminding eve\n"
+
+
+def test_many_waiters_share_one_computation_after_a_failed_one(page):
+    callers, attempts = 20, []
+    missed = Barrier(callers)
+
+    def get(key):
+        value = page.client.get(key)
+        missed.wait(PATIENCE)
+        return value
+
+    def compute():
+        attempts.append(None)
+        if len(attempts) == 1:
+            raise ValueError("the first attempt fails")
+        return f"attempt {len(attempts)}"
+
+    cached = FunctionType(page.cached.__code__, {"client": SimpleNamespace(get=get), "locks": page.locks})
+    with ThreadPoolExecutor(callers) as threads:
+        calls = [threads.submit(cached, "{herd}", compute) for _ in range(callers)]
+    assert [call.result() for call in calls if not call.exception()] == ["attempt 2"] * (callers - 1)
+    assert page.client.ttl("{herd}") > 0
+
+
+def test_a_stalled_computation_cannot_overwrite_a_newer_entry(page):
+    def stall():
+        page.client.execute_command("LOCK.BREAK", "lock:{stalled}")
+        page.cached("{stalled}", lambda: "newer")
+        return "older"
+
+    with pytest.raises(Fenced):
+        page.cached("{stalled}", stall)
+    assert page.client.get("{stalled}") == "newer"
 
 
 def test_a_deposed_leader_cannot_write(page, capsys):
