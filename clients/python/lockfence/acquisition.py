@@ -119,12 +119,14 @@ class Acquisition:
 
     async def refresh(self, seconds: float | None = None) -> None:
         """Lets the lease last for `seconds`, or only asks the servers. Raises `LockLost` unless they still have it."""
-        failures = await self._drivers.current().run_with_renewals(partial(self._own_hold().refresh, seconds=seconds))
-        self._unanswered = failures
+        failures = self._unanswered = await self._ask_servers(seconds)
         if lost := self.lost:
             raise lost
         if failures:
             raise no_quorum(self.name, "checked" if seconds is None else "extended", self.terms, failures)
+
+    async def _ask_servers(self, seconds: float | None) -> Failures:
+        return await self._drivers.current().run_with_renewals(partial(self._own_hold().refresh, seconds=seconds))
 
     async def extend(self, additional_time: Duration | None = None, replace_ttl: bool = False) -> None:
         left = self._own_hold().time_left(clock.now())
@@ -134,12 +136,14 @@ class Acquisition:
             await self.refresh(lease_ms("additional_time", additional_time) / 1000 + (0 if replace_ttl else left))
 
     async def owned(self) -> bool:
+        """It does not raise the stored `LockLost`, whose traceback would keep the lock object from being freed."""
         if not self._seems_owned():
             return False
-        try:
-            await self.refresh()
-        except LockLost:
+        failures = await self._ask_servers(None)
+        if self.lost:
             return False
+        if failures:
+            raise no_quorum(self.name, "checked", self.terms, failures)
         return True
 
     async def detach(self) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import subprocess
 import sys
 import threading
@@ -191,9 +190,9 @@ try:
 finally:
     os._exit(0)
 """
-    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[1])}
     command = [sys.executable, "-c", program, str(start(plain=True).port)]
-    assert f'"job" {PHRASE}' in subprocess.run(command, env=environment, capture_output=True, text=True).stderr
+    ended = subprocess.run(command, cwd=Path(__file__).parents[1], capture_output=True, text=True)
+    assert f'"job" {PHRASE}' in ended.stderr
 
 
 def test_a_stalled_log_does_not_block_the_event_loop(

@@ -169,3 +169,15 @@ def test_a_released_object_is_freed_at_once() -> None:
     reference = weakref.ref(lock)
     del lock
     assert reference() is None
+
+
+@pytest.mark.usefixtures("without_collector")
+def test_a_guard_that_discovers_a_loss_does_not_keep_the_object(server: Server, name: str) -> None:
+    """From Python 3.12 on, the traceback of a stored error refers to the callers of a coroutine."""
+    group = locks_of("threads", server).lock_all([name, f"{name}2"], SHORT_TTL)
+    assert group.acquire()
+    server.client().execute_command("LOCK.BREAK", name)
+    assert not group.owned()
+    reference = weakref.ref(group)
+    del group
+    assert reference() is None

@@ -71,7 +71,7 @@ def test_all_or_none(server, locks, names):
 def test_one_request_that_is_never_repeated(start, client, proxy, names):
     with Lockfence(proxy.client()).lock_all(names) as both:
         transfer(both, names)
-        proxy.harm[b"DECRBY"] = inf
+        proxy.harm[b"\nDECRBY\r"] = inf
         with pytest.raises(redis.ConnectionError, match="may or may not"):
             transfer(both, names)
     assert client.get(data(names[1])) == b"60"
