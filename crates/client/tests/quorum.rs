@@ -47,7 +47,7 @@ impl Story {
     fn wait(&mut self, attempt: &mut Attempt) -> Vec<Sent> {
         self.at = attempt.deadline().unwrap().max(self.at);
         self.step(|cx| attempt.on_time(cx));
-        sent(|| attempt.effect())
+        requests(attempt)
     }
 
     fn answer(&mut self, attempt: &mut Attempt, sent: &[Sent], replies: impl IntoIterator<Item = Reply>) {
@@ -59,7 +59,7 @@ impl Story {
     /// A lock that was won at once and is renewed.
     fn held(&mut self, settings: Settings) -> Hold {
         let mut attempt = self.attempt(settings, WaitLimit::None);
-        let asked = sent(|| attempt.effect());
+        let asked = requests(&mut attempt);
         self.answer(&mut attempt, &asked, std::iter::repeat(granted()));
         self.hold(settings, attempt)
     }
@@ -78,8 +78,8 @@ fn sent(effect: impl FnMut() -> Option<Effect>) -> Vec<Sent> {
     std::iter::from_fn(effect).filter_map(send).collect()
 }
 
-/// As [`sent`], for a client that sends `KEEP`.
-fn kept(attempt: &mut Attempt) -> Vec<Sent> {
+/// As [`sent`], for an attempt. Its requests may have `KEEP`.
+fn requests(attempt: &mut Attempt) -> Vec<Sent> {
     let send = |action| match action {
         Action::Keep { id, node, command, .. } | Action::Effect(Effect::Send { id, node, command, .. }) => {
             Some((id, node, command))
@@ -206,10 +206,10 @@ fn a_raised_shared_lock_is_lost_only_when_a_renewal_fails() {
         let mut story = Story::new();
         let settings = Settings { mode: Mode::Shared, ..Settings::new(3, TTL_MS) };
         let mut attempt = story.attempt(settings, WaitLimit::None);
-        let asked = sent(|| attempt.effect());
+        let asked = requests(&mut attempt);
         let higher = Reply::Granted { token: TOKEN + 1 };
         story.answer(&mut attempt, &asked, [granted(), higher, failed(FailureKind::NotSent)]);
-        let raise = sent(|| attempt.effect());
+        let raise = requests(&mut attempt);
         assert!(
             matches!(raise[..], [(_, NodeId(0), Command::Extend { min_token: Some(_), .. })]),
             "{raise:?}"
@@ -241,7 +241,7 @@ fn a_node_that_hangs_is_not_waited_for() {
             let mut story = Story::new();
             let began = story.at;
             let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::None);
-            let mut asked = sent(|| attempt.effect());
+            let mut asked = requests(&mut attempt);
             asked.remove(silent);
             story.at = story.at.plus_us(300);
             story.answer(&mut attempt, &asked, std::iter::repeat(reply.clone()));
@@ -258,14 +258,14 @@ fn a_node_that_hangs_is_not_waited_for() {
 /// The head of the queue at node 0, whose first round the nodes answer so. Returns what it sends next.
 fn head(story: &mut Story, replies: Vec<Reply>) -> (Attempt, Vec<Sent>) {
     let mut attempt = story.attempt(Settings::new(replies.len(), TTL_MS), WaitLimit::Forever);
-    let asked = sent(|| attempt.effect());
+    let asked = requests(&mut attempt);
     story.answer(&mut attempt, &asked, std::iter::repeat(taken(0)));
-    let wait = sent(|| attempt.effect());
+    let wait = requests(&mut attempt);
     assert!(matches!(wait[..], [(_, NodeId(0), command)] if waits(command)), "{wait:?}");
     story.answer(&mut attempt, &wait, [granted()]);
-    let asked = sent(|| attempt.effect());
+    let asked = requests(&mut attempt);
     story.answer(&mut attempt, &asked, replies);
-    let next = sent(|| attempt.effect());
+    let next = requests(&mut attempt);
     (attempt, next)
 }
 
@@ -276,7 +276,7 @@ fn the_head_of_the_queue_asks_again_as_soon_as_the_next_node_grants() {
     let (mut attempt, wait) = head(&mut story, vec![granted(), taken(0), taken(0)]);
     assert!(matches!(wait[..], [(_, NodeId(1), command)] if waits(command)), "{wait:?}");
     story.answer(&mut attempt, &wait, [granted()]);
-    let asked = sent(|| attempt.effect());
+    let asked = requests(&mut attempt);
     story.answer(&mut attempt, &asked, std::iter::repeat(granted()));
     assert!(matches!(attempt.outcome(), Some(Outcome::Won(_))), "{attempt:?}");
 }
@@ -314,17 +314,20 @@ fn after_one_ttl_a_head_gives_up_its_lease_and_queues_behind_the_holder() {
     let mut story = Story::new();
     let began = story.at;
     let (mut attempt, first) = head(&mut story, vec![granted(), taken(0), taken(0)]);
-    let mut effects = Vec::new();
-    while effects.is_empty() && story.at.since_ms(began) < 2 * TTL_MS {
+    let mut actions = Vec::new();
+    while actions.is_empty() && story.at.since_ms(began) < 2 * TTL_MS {
         let asked = story.wait(&mut attempt);
         story.answer(&mut attempt, &asked, [granted(), taken(1), taken(0)]);
-        effects.extend(std::iter::from_fn(|| attempt.effect()));
+        actions.extend(std::iter::from_fn(|| attempt.action()));
     }
     assert!((TTL_MS..=TTL_MS + 1_000).contains(&story.at.since_ms(began)));
-    let [Effect::Abandon(id), Effect::Release { nodes, .. }, Effect::Send { node, command, .. }] =
-        &effects[..]
+    let [
+        Action::Effect(Effect::Abandon(id)),
+        Action::Effect(Effect::Release { nodes, .. }),
+        Action::Keep { node, command, .. },
+    ] = &actions[..]
     else {
-        panic!("{effects:?}")
+        panic!("{actions:?}")
     };
     assert_eq!((*id, nodes.len(), *node, waits(*command)), (first[0].0, 3, NodeId(1), true));
 }
@@ -340,17 +343,14 @@ fn two_queues_that_block_each_other_merge_at_the_earlier_node() {
         let mut story = Story::new();
         let began = story.at;
         let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::Forever);
-        let asked = sent(|| attempt.effect());
+        let asked = requests(&mut attempt);
         story.answer(&mut attempt, &asked, joins);
-        let wait = sent(|| attempt.effect());
+        let wait = requests(&mut attempt);
         story.answer(&mut attempt, &wait, [granted()]);
-        let mut asked = sent(|| attempt.effect());
+        let mut asked = requests(&mut attempt);
         loop {
             story.answer(&mut attempt, &asked, replies.clone());
-            if sent(|| attempt.effect())
-                .iter()
-                .any(|(_, node, command)| *node == NodeId(0) && waits(*command))
-            {
+            if requests(&mut attempt).iter().any(|(_, node, command)| *node == NodeId(0) && waits(*command)) {
                 break;
             }
             asked = story.wait(&mut attempt);
@@ -366,9 +366,9 @@ fn a_waiter_leaves_the_queue_only_for_a_lease_that_runs_down() {
         let mut story = Story::new();
         let began = story.at;
         let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::Forever);
-        let asked = sent(|| attempt.effect());
+        let asked = requests(&mut attempt);
         story.answer(&mut attempt, &asked, std::iter::repeat(taken(0)));
-        let mut wait = kept(&mut attempt);
+        let mut wait = requests(&mut attempt);
         let mut has_left = false;
         while !has_left && story.at.since_ms(began) < 2_000 {
             story.at = story.at.plus_ms(1_000);
@@ -403,15 +403,15 @@ fn a_wait_that_ends_early_keeps_its_owner_and_its_place() {
     ] {
         let mut story = Story::new();
         let mut attempt = story.attempt(Settings::new(nodes, TTL_MS), WaitLimit::Forever);
-        let asked = kept(&mut attempt);
+        let asked = requests(&mut attempt);
         story.answer(&mut attempt, &asked, std::iter::repeat(taken(0)));
-        let first = kept(&mut attempt);
+        let first = requests(&mut attempt);
         let mut wait = first.clone();
         for reply in &replies {
             story.answer(&mut attempt, &wait, [reply.clone()]);
             story.at = attempt.deadline().unwrap();
             story.step(|cx| attempt.on_time(cx));
-            wait = kept(&mut attempt);
+            wait = requests(&mut attempt);
         }
         assert_eq!(wait[0].2 == first[0].2, stays, "{replies:?}");
     }
@@ -423,7 +423,7 @@ fn of_clients_that_try_at_the_same_time_the_one_with_the_queue_node_wins() {
     let mut story = Story::new();
     let mut winner = story.attempt(Settings::new(3, TTL_MS), WaitLimit::None);
     let mut other = story.attempt(Settings::new(3, TTL_MS), WaitLimit::None);
-    let [for_winner, for_other] = [&mut winner, &mut other].map(|attempt| sent(|| attempt.effect()));
+    let [for_winner, for_other] = [&mut winner, &mut other].map(requests);
     story.answer(&mut winner, &for_winner, [granted(), taken(0), taken(0)]);
     story.answer(&mut other, &for_other, [taken(0), granted(), granted()]);
     assert!(matches!(other.outcome(), Some(Outcome::Held(_))), "{other:?}");
@@ -439,7 +439,7 @@ fn a_try_that_a_rival_has_just_beaten_waits_a_moment_for_the_queue_node() {
         let mut story = Story::new();
         let began = story.at;
         let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::None);
-        let asked = sent(|| attempt.effect());
+        let asked = requests(&mut attempt);
         let rival = Contention { owner: Some(b"rival".to_vec().into()), waiters: 0, ttl_ms: TTL_MS - 1 };
         story.answer(&mut attempt, &asked[1..], std::iter::repeat(Reply::Taken(rival)));
         story.wait(&mut attempt);
@@ -462,9 +462,9 @@ fn a_try_that_a_rival_has_just_beaten_waits_a_moment_for_the_queue_node() {
 fn a_client_queues_where_others_wait() {
     let mut story = Story::new();
     let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::Forever);
-    let asked = sent(|| attempt.effect());
+    let asked = requests(&mut attempt);
     story.answer(&mut attempt, &asked, [taken(0), taken(2), taken(1)]);
-    let wait = sent(|| attempt.effect());
+    let wait = requests(&mut attempt);
     assert!(matches!(wait[..], [(_, NodeId(1), command)] if waits(command)), "{wait:?}");
 }
 
@@ -476,7 +476,7 @@ fn a_waiter_that_missed_the_queue_node_looks_for_it_once_more() {
         let (settings, order) = (Settings::new(3, TTL_MS), (0..3).map(NodeId).collect());
         let mut attempt =
             story.step(|cx| Attempt::start_with(settings, order, WaitLimit::Forever, 0, hints.clone(), cx));
-        let asked = kept(&mut attempt);
+        let asked = requests(&mut attempt);
         let is_round = asked.len() == 3;
         if is_round {
             story.answer(&mut attempt, &asked[..answering], [taken(0), taken(0), taken(30)]);
@@ -497,9 +497,9 @@ fn a_module_without_keep_gets_one_wait_that_is_as_long_as_it_allows() {
     let mut story = Story::new();
     let limit = WaitLimit::Until(story.at.plus_us(u64::MAX));
     let mut attempt = story.attempt(Settings::new(1, TTL_MS), limit);
-    let asked = kept(&mut attempt);
+    let asked = requests(&mut attempt);
     story.answer(&mut attempt, &asked, [taken(0)]);
-    let short = kept(&mut attempt);
+    let short = requests(&mut attempt);
     assert!(matches!(short[..], [(_, _, Command::Acquire { wait_ms: Some(1_000), .. })]), "{short:?}");
     let refusal = Failure::new(FailureKind::Fatal, "ERR unexpected argument \"KEEP\"");
     story.answer(&mut attempt, &short, [Reply::Failed(refusal)]);
@@ -509,18 +509,42 @@ fn a_module_without_keep_gets_one_wait_that_is_as_long_as_it_allows() {
     assert!(matches!(command, Command::Acquire { wait_ms: Some(limits::TTL_MS_MAX), .. }), "{command:?}");
 }
 
+/// The client calls `action`, but `effect` is released API for callers that send neither `KEEP` nor `LOCK.INFO`.
+#[test]
+fn effect_turns_a_request_with_keep_into_an_unlimited_wait_and_skips_looks() {
+    let mut story = Story::new();
+    let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::Forever);
+    let asked = sent(|| attempt.effect());
+    story.answer(&mut attempt, &asked, std::iter::repeat(taken(0)));
+    for has_looks in [false, true] {
+        let mut same = attempt.clone();
+        let actions: Vec<Action> = std::iter::from_fn(|| same.action()).collect();
+        assert_eq!(actions.iter().any(|action| matches!(action, Action::Look { .. })), has_looks);
+        let Some(&Action::Keep { id, node, command: Command::Acquire { owner, min_token, .. }, .. }) =
+            actions.last()
+        else {
+            panic!("{actions:?}")
+        };
+        let command = Command::Acquire { owner, min_token, wait_ms: Some(0) };
+        let effects: Vec<Effect> = std::iter::from_fn(|| attempt.effect()).collect();
+        assert_eq!(effects, [Effect::Send { id, node, command, answer_by: None }]);
+        story.at = story.at.plus_ms(1_000);
+        story.answer(&mut attempt, &[(id, node, command)], [taken(1)]);
+    }
+}
+
 /// The two near nodes answer at once, but one has restarted. The distant one has a later token than `MINTOKEN`.
 #[test]
 fn a_distant_node_is_waited_for_if_the_near_ones_cannot_agree() {
     let mut story = Story::new();
     let began = story.at;
     let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::None);
-    let asked = sent(|| attempt.effect());
+    let asked = requests(&mut attempt);
     story.answer(&mut attempt, &asked, [Reply::Granted { token: TOKEN + 15_000_000 }, granted()]);
     assert!(attempt.deadline() > Some(began.plus_ms(400)));
     story.at = began.plus_ms(400);
     story.answer(&mut attempt, &asked[2..], [Reply::Granted { token: TOKEN + 1 }]);
-    let raise = sent(|| attempt.effect());
+    let raise = requests(&mut attempt);
     story.answer(&mut attempt, &raise, [Reply::Done(true)]);
     assert!(matches!(attempt.outcome(), Some(Outcome::Won(grant)) if grant.token == TOKEN + 1));
 }
@@ -531,7 +555,7 @@ fn a_distant_node_is_waited_for_if_the_near_ones_cannot_agree() {
 fn a_node_that_refuses_a_high_token_is_not_reported_as_held() {
     let mut story = Story::new();
     let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::None);
-    let mut asked = sent(|| attempt.effect());
+    let mut asked = requests(&mut attempt);
     let outcome = loop {
         for (id, node, command) in std::mem::take(&mut asked) {
             let reply = match (node, command) {
@@ -545,7 +569,7 @@ fn a_node_that_refuses_a_high_token_is_not_reported_as_held() {
         if let Some(outcome) = attempt.outcome() {
             break outcome;
         }
-        asked = sent(|| attempt.effect());
+        asked = requests(&mut attempt);
         if asked.is_empty() {
             asked = story.wait(&mut attempt);
         }
@@ -561,11 +585,11 @@ fn a_node_that_refuses_every_wait_is_asked_again_only_after_a_pause() {
         let until = story.at.plus_ms(60_000);
         let mut attempt = story.attempt(Settings::new(1, TTL_MS), WaitLimit::Forever);
         while story.at < until {
-            let mut requests = sent(|| attempt.effect());
-            if requests.is_empty() {
-                requests = story.wait(&mut attempt);
+            let mut open = requests(&mut attempt);
+            if open.is_empty() {
+                open = story.wait(&mut attempt);
             }
-            for (id, _, command) in requests {
+            for (id, _, command) in open {
                 asked += 1;
                 story.at = story.at.plus_us(100);
                 let reply = if waits(command) { to_wait.clone() } else { taken(1) };
@@ -583,7 +607,7 @@ fn a_free_lock_is_won_although_nodes_refuse_each_others_tokens() {
     for (floors, expected) in [(&[0, 30, 32][..], 32), (&[30, 41, 52], 41), (&[0, 30, 41, 52, 63], 41)] {
         let mut story = Story::new();
         let mut attempt = story.attempt(Settings::new(floors.len(), TTL_MS), WaitLimit::None);
-        while let Some(Effect::Send { id, node, command, .. }) = attempt.effect() {
+        while let Some(Action::Effect(Effect::Send { id, node, command, .. })) = attempt.action() {
             let reply = match command {
                 Command::Extend { min_token, .. } if min_token > Some(token(floors[node.0] + 10)) => {
                     failed(FailureKind::TooFarAhead)
@@ -643,9 +667,9 @@ fn a_lease_that_expires_beside_a_node_that_does_not_count_names_both_nodes() {
 fn a_wait_that_ends_during_a_round_does_not_blame_the_nodes() {
     let mut story = Story::new();
     let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::Until(story.at.plus_ms(5)));
-    let asked = sent(|| attempt.effect());
+    let asked = requests(&mut attempt);
     story.answer(&mut attempt, &asked, std::iter::repeat(taken(0)));
-    let wait = sent(|| attempt.effect());
+    let wait = requests(&mut attempt);
     story.answer(&mut attempt, &wait, [granted()]);
     story.wait(&mut attempt);
     assert!(matches!(attempt.outcome(), Some(Outcome::TimedOut(Some(_)))));
@@ -657,7 +681,7 @@ fn a_short_wait_learns_its_cause_before_it_ends() {
         let mut story = Story::new();
         let (settings, limit) = (Settings::new(1, TTL_MS), WaitLimit::Until(story.at.plus_ms(800)));
         let mut attempt = story.step(|cx| Attempt::start_in_queue(settings, vec![NodeId(0)], limit, 0, cx));
-        let wait = kept(&mut attempt);
+        let wait = requests(&mut attempt);
         assert!(matches!(wait[..], [(_, _, Command::Acquire { wait_ms: Some(400), .. })]), "{wait:?}");
         story.at = story.at.plus_ms(400);
         story.answer(&mut attempt, &wait, reply.clone());
@@ -682,10 +706,10 @@ fn a_grant_from_the_queue_counts_from_its_request_or_is_renewed_first() {
         let (began, settings) = (story.at, Settings::new(1, TTL_MS));
         let mut attempt =
             story.step(|cx| Attempt::start_in_queue(settings, vec![NodeId(0)], WaitLimit::Forever, 0, cx));
-        let wait = sent(|| attempt.effect());
+        let wait = requests(&mut attempt);
         story.at = began.plus_ms(waited_ms);
         story.answer(&mut attempt, &wait, [granted()]);
-        let round = sent(|| attempt.effect());
+        let round = requests(&mut attempt);
         assert_eq!(round.is_empty(), is_won);
         story.answer(&mut attempt, &round, [granted()]);
         let counts_from = if is_won { began } else { story.at };
