@@ -1,5 +1,6 @@
 //! Fenced writes while the first name server is down, so that each lookup takes 5 s.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::{env, fs};
 
@@ -11,11 +12,17 @@ use crate::{LONG, client_of, ms, run};
 
 const RESOLVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/tests/program/scripted_dns.c");
 
-/// Runs the test `name` again, in a process whose lookups are slow. Its locks are on `server`.
-fn run_with_slow_dns(name: &str, server: &Server, data_urls: &[String]) {
+/// Builds the library for `LD_PRELOAD` in the server's directory.
+pub(crate) fn scripted_resolver(server: &Server) -> PathBuf {
     let library = server.dir().join("resolver.so");
     let built = Command::new("cc").args(["-shared", "-fPIC", RESOLVER, "-ldl", "-o"]).arg(&library).status();
     assert!(built.unwrap().success());
+    library
+}
+
+/// Runs the test `name` again, in a process whose lookups are slow. Its locks are on `server`.
+fn run_with_slow_dns(name: &str, server: &Server, data_urls: &[String]) {
+    let library = scripted_resolver(server);
     fs::write(server.dir().join("answer"), "5050 127.0.0.1").unwrap();
     let mut test = Command::new(env::current_exe().unwrap());
     test.args(["--ignored", name]).env("LD_PRELOAD", library).env("DNS_FOLDER", server.dir());

@@ -92,10 +92,11 @@ impl Files {
 
     /// Changes the settings, unless they cannot work.
     fn change(&self, change: impl FnOnce(&mut Tls)) -> Result<(), String> {
-        let mut last_good = self.last_good.lock();
-        let mut tls = last_good.tls.clone();
+        let mut tls = self.last_good.lock().tls.clone();
         change(&mut tls);
-        *last_good = Loaded { connector: tls.connector()?, tls };
+        // This may read the system's CAs, so it must not hold the mutex, which the runtime's threads also take.
+        let connector = tls.connector()?;
+        *self.last_good.lock() = Loaded { tls, connector };
         Ok(())
     }
 }
