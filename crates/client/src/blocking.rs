@@ -258,7 +258,7 @@ impl Held {
         self.held.remaining()
     }
 
-    /// Returns `true` if the lease has not expired and no loss has been detected. This sends no request.
+    /// Returns `true` if the lease has not expired and no loss has been detected. This sends no request and never blocks.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.held.is_held()
@@ -280,9 +280,7 @@ impl Held {
     #[must_use]
     pub fn wait_lost(&self, within: Duration) -> Option<Lost> {
         // The timer must be made inside the runtime.
-        let lost = self.inner.run(async { tokio::time::timeout(within, self.held.lost()).await.ok() });
-        // `lost` also waits for the loss to be logged, so it can time out although the lock is already lost.
-        lost.or_else(|| self.loss())
+        self.inner.run(async { tokio::time::timeout(within, self.held.lost()).await.ok() })
     }
 
     /// Protects data on another Redis server, and returns a handle for reading and writing that data.

@@ -57,6 +57,9 @@ impl Lockfence {
     ///
     /// If a failed attempt was granted a lease, that lease is released in the background, or expires after one TTL.
     ///
+    /// The client logs a warning if the call fails because of the servers, if you drop it while they are failing, or if its wait
+    /// has kept failing for 5 s. Each cause is logged at most once in ten minutes. A lock that is merely held logs nothing.
+    ///
     /// # Examples
     /// ```no_run
     /// # use std::time::Duration;

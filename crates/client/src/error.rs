@@ -300,6 +300,6 @@ fn name(owner: &Option<Owner>) -> String {
     owner.as_ref().map_or_else(|| "another client".to_owned(), Owner::to_string)
 }
 
-fn list(nodes: &[NodeError]) -> String {
+pub(crate) fn list(nodes: &[NodeError]) -> String {
     nodes.iter().map(NodeError::to_string).collect::<Vec<_>>().join("; ")
 }

@@ -55,6 +55,7 @@ mod client;
 mod clock;
 mod deprecated;
 mod error;
+mod failures;
 mod info;
 mod lock;
 mod logging;

@@ -81,7 +81,7 @@ struct Queue {
     busy_since: Option<Instant>,
     /// [`BLOCKING_PATIENCE`], or less once this process has held a lock with a short TTL.
     blocking_patience: Duration,
-    /// The callers of [`written_up_to`], keyed by the event count that they wait for. Dropping a sender wakes its caller.
+    /// The callers of [`written`], keyed by the event count that they wait for. Dropping a sender wakes its caller.
     waiters: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
     writer: Thread,
     timer: Thread,
@@ -226,12 +226,7 @@ pub(crate) fn count() -> u64 {
 
 /// Waits until the queued events are logged, unless the log has stalled. Do not call this from a task that renews a lease.
 pub(crate) async fn written() {
-    written_up_to(count()).await;
-}
-
-/// Like `written`, but waits only for the events that were queued when [`count`] was read.
-pub(crate) async fn written_up_to(count: u64) {
-    if let Some(told) = join_waiters(count) {
+    if let Some(told) = join_waiters() {
         let _ = told.await;
     }
 }
@@ -257,15 +252,12 @@ pub(crate) fn block_briefly_up_to(count: u64) {
     BLOCKED.set(Some((Instant::now(), spent + now.elapsed())));
 }
 
-fn join_waiters(count: u64) -> Option<oneshot::Receiver<()>> {
+fn join_waiters() -> Option<oneshot::Receiver<()>> {
     let mut queue = QUEUE.lock();
-    if count <= queue.logged
-        || queue.patience().is_none()
-        || !queue.timer.start_if_ended(end_waits_at_a_stall)
-    {
+    if queue.patience().is_none() || !queue.timer.start_if_ended(end_waits_at_a_stall) {
         return None;
     }
-    let (tell, told) = oneshot::channel();
+    let (count, (tell, told)) = (queue.queued, oneshot::channel());
     queue.waiters.entry(count).or_default().push(tell);
     WAKE_TIMER.notify_one();
     Some(told)

@@ -5,13 +5,15 @@
 use std::collections::HashSet;
 use std::io::{self, Write};
 use std::process::{self, Command};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
+use futures_util::future::join_all;
 use lockfence_client::{Error, Lockfence, Options, Released};
-use lockfence_testkit::{Server, ServerKind, cmd, wait_until};
+use lockfence_testkit::{Proxy, Server, ServerKind, cmd, wait_until};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -64,6 +66,17 @@ impl Log {
         while !self.text().contains(part) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    /// Waits for all earlier events, however slow the log is. It provokes one more warning, which is logged after them.
+    async fn flushed(&self, locks: &Lockfence) {
+        let name = format!("flush {} ", self.text().len());
+        drop(tokio::time::timeout(Duration::ZERO, locks.try_acquire(&name)).await);
+        self.shows(&name).await;
+    }
+
+    fn failed_acquires(&self) -> Vec<String> {
+        self.text().lines().filter(|line| line.contains("could not be acquired")).map(str::to_owned).collect()
     }
 }
 
@@ -148,7 +161,7 @@ fn a_program_that_exits_at_a_loss_has_logged_it() {
         let began = Instant::now();
         lose(&locks).await;
         // On a busy machine, even this log can count as stalled.
-        if began.elapsed() >= Duration::from_millis(250) {
+        if began.elapsed() >= Duration::from_millis(50) {
             thread::sleep(Duration::from_secs(2));
         }
         // As a watchdog does: this thread has never used the client.
@@ -158,81 +171,72 @@ fn a_program_that_exits_at_a_loss_has_logged_it() {
 }
 
 #[test]
-fn work_beside_lost_is_not_polled_while_the_log_keeps_up() {
-    let log = log_of_program("work_beside_lost_is_not_polled_while_the_log_keeps_up", async |locks| {
-        let slow_output = || {
-            thread::sleep(Duration::from_millis(5));
-            io::sink()
-        };
-        tracing_subscriber::fmt().with_writer(slow_output).init();
-        let began = Instant::now();
-        let options = Options::wait_forever().max_hold(Duration::from_millis(1));
-        let held = locks.acquire("job", options).await.unwrap();
-        let work = std::future::poll_fn(|_| held.loss().map_or(Poll::Pending, Poll::Ready));
-        tokio::select! {
-            biased;
-            _ = held.lost() => {}
-            // On a busy machine, even this log can fall behind.
-            _ = work => assert!(began.elapsed() >= Duration::from_millis(50)),
-        }
-        io::stderr().write_all(b"stopped").unwrap();
+#[expect(clippy::await_holding_lock, reason = "this stalls the log")]
+fn work_beside_lost_is_not_polled_after_the_loss() {
+    let (server, log) = (Server::start(ServerKind::System), Log::default());
+    log.of(Level::WARN, async {
+        let locks = Lockfence::builder().node(server.url()).build().unwrap();
+        let stall = log.stall.lock().unwrap();
+        let jobs = (0..20).map(async |job| {
+            let options = Options::wait_forever().max_hold(Duration::from_millis(1));
+            let held = locks.acquire(format!("job:{job}"), options).await.unwrap();
+            let work = std::future::poll_fn(|_| held.loss().map_or(Poll::Pending, Poll::Ready));
+            tokio::select! {
+                biased;
+                _ = held.lost() => false,
+                _ = work => true,
+            }
+        });
+        let was_polled = join_all(jobs).await;
+        drop(stall);
+        assert_eq!(was_polled, [false; 20]);
+        log.flushed(&locks).await;
+        assert_eq!(log.text().matches("the lock was lost").count(), 20);
     });
-    assert_eq!(log, "stopped");
+}
+
+/// Loses locks one after another, with a log that takes 20 ms for a line. Prints whether `lost` has returned before its line
+/// was written three times in a row. On a busy machine, a single line can be late for other reasons.
+async fn outrun_a_slow_log(locks: Lockfence, ttl: Duration, pause: Duration) {
+    static LINES: AtomicUsize = AtomicUsize::new(0);
+    let slow_output = || {
+        thread::sleep(Duration::from_millis(20));
+        LINES.fetch_add(1, Ordering::Relaxed);
+        io::sink()
+    };
+    tracing_subscriber::fmt().with_max_level(Level::WARN).with_writer(slow_output).init();
+    let mut in_a_row = 0;
+    for _ in 0..50 {
+        let options = Options::wait_forever().ttl(ttl).max_hold(Duration::from_millis(1));
+        let lines_before = LINES.load(Ordering::Relaxed);
+        let held = locks.acquire("job", options).await.unwrap();
+        held.lost().await;
+        in_a_row = if LINES.load(Ordering::Relaxed) == lines_before { in_a_row + 1 } else { 0 };
+        if in_a_row == 3 {
+            return io::stderr().write_all(b"outran").unwrap();
+        }
+        // This lets the log catch up.
+        held.release().await;
+        tokio::time::sleep(pause).await;
+    }
 }
 
 /// A blocked thread would delay the renewals of other locks.
 #[test]
-fn lost_yields_to_a_slow_log_if_a_ttl_is_short() {
-    let log = log_of_program("lost_yields_to_a_slow_log_if_a_ttl_is_short", async |locks| {
-        let slow_output = || {
-            thread::sleep(Duration::from_millis(20));
-            io::sink()
-        };
-        tracing_subscriber::fmt().with_writer(slow_output).init();
-        // On a busy machine, the log can finish before `lost` looks at it.
-        for _ in 0..20 {
-            let options =
-                Options::wait_forever().ttl(Duration::from_secs(1)).max_hold(Duration::from_millis(1));
-            let held = locks.acquire("job", options).await.unwrap();
-            let other_work = std::future::poll_fn(|_| held.loss().map_or(Poll::Pending, Poll::Ready));
-            tokio::select! {
-                biased;
-                _ = held.lost() => {}
-                _ = other_work => return io::stderr().write_all(b"yielded").unwrap(),
-            }
-        }
+fn lost_does_not_wait_for_a_slow_log_if_a_ttl_is_short() {
+    let log = log_of_program("lost_does_not_wait_for_a_slow_log_if_a_ttl_is_short", async |locks| {
+        outrun_a_slow_log(locks, Duration::from_secs(1), Duration::from_millis(100)).await;
     });
-    assert_eq!(log, "yielded");
+    assert_eq!(log, "outran");
 }
 
 /// Each line is logged in time, but the waits for them must not add up.
 #[test]
-fn lost_yields_if_many_locks_are_lost_in_a_row() {
-    let log = log_of_program("lost_yields_if_many_locks_are_lost_in_a_row", async |locks| {
-        let slow_output = || {
-            thread::sleep(Duration::from_millis(20));
-            io::sink()
-        };
-        tracing_subscriber::fmt().with_writer(slow_output).init();
-        let mut yields_in_a_row = 0;
-        for _ in 0..200 {
-            let options = Options::wait_forever().max_hold(Duration::from_millis(1));
-            let held = locks.acquire("job", options).await.unwrap();
-            let other_work = std::future::poll_fn(|_| held.loss().map_or(Poll::Pending, Poll::Ready));
-            yields_in_a_row = tokio::select! {
-                biased;
-                _ = held.lost() => 0,
-                _ = other_work => yields_in_a_row + 1,
-            };
-            // On a busy machine, a single yield can also come from a late line.
-            if yields_in_a_row == 3 {
-                return io::stderr().write_all(b"yielded").unwrap();
-            }
-            // This lets the log catch up.
-            held.release().await;
-        }
+fn lost_stops_waiting_if_many_locks_are_lost_in_a_row() {
+    let log = log_of_program("lost_stops_waiting_if_many_locks_are_lost_in_a_row", async |locks| {
+        outrun_a_slow_log(locks, LONG, Duration::ZERO).await;
     });
-    assert_eq!(log, "yielded");
+    assert_eq!(log, "outran");
 }
 
 #[test]
@@ -261,4 +265,99 @@ fn lost_returns_although_the_log_has_stalled() {
         io::stderr().write_all(b"heard").unwrap();
     });
     assert_eq!(log, "heard");
+}
+
+/// Each client stands for one job of an application that takes any error for a busy lock.
+#[test]
+fn a_refused_acquire_is_logged_once_for_each_cause() {
+    let (server, log) = (Server::start(ServerKind::System), Log::default());
+    let plain = Server::builder(ServerKind::System).without_module().start();
+    let mut control = server.connect();
+    cmd!(control, "ACL", "SETUSER", "reader", "on", ">secret", "~*", "+get").ok();
+    cmd!(control, "CONFIG", "SET", "maxmemory", 1).ok();
+    let login = |login: &str| format!("redis://{login}@127.0.0.1:{}", server.port());
+    let causes = [
+        (plain.url(), "module"),
+        (login("reader:wrong-secret"), "authentication failed"),
+        (login("reader:secret"), "NOPERM"),
+        (server.url(), "OOM"),
+    ];
+    log.of(Level::WARN, async {
+        let healthy = Server::start(ServerKind::System);
+        for (url, _) in &causes {
+            let job =
+                || Lockfence::builder().node(url).name("owner").node_timeout(LONG / 10).build().unwrap();
+            job().try_acquire("first\njob").await.unwrap_err();
+            job().acquire_all(["a", "b"], Options::try_once()).await.unwrap_err();
+        }
+        log.flushed(&Lockfence::builder().node(healthy.url()).build().unwrap()).await;
+    });
+    let lines = log.failed_acquires();
+    assert_eq!(lines.len(), causes.len(), "{lines:#?}");
+    for (line, (_, cause)) in lines.iter().zip(causes) {
+        assert!(line.contains("WARN") && line.contains("lock=first\\njob") && line.contains(cause), "{line}");
+        assert!(!line.contains("owner") && !line.contains("secret"), "{line}");
+    }
+}
+
+#[test]
+fn a_failing_wait_is_logged_and_never_looks_like_a_busy_lock() {
+    let (server, log) = (Server::start(ServerKind::System), Log::default());
+    let proxies = [(); 3].map(|()| Proxy::to(&server));
+    proxies.iter().for_each(Proxy::refuse);
+    let client = |url| Lockfence::builder().node(url).build().unwrap();
+    let [down, cancelled, queued] = proxies.each_ref().map(|proxy| client(proxy.url()));
+    log.of(Level::WARN, async {
+        let began = Instant::now();
+        let (short, long) = (Options::wait_up_to(Duration::from_millis(100)), Options::wait_up_to(LONG));
+        let waits = join_all([queued.acquire("queued", long), down.acquire("down", Options::wait_forever())]);
+        let checks = async {
+            let behind = queued.acquire("queued", short).await;
+            assert!(matches!(behind, Err(Error::NoQuorum(_))), "{behind:?}");
+            tokio::time::timeout(Duration::from_secs(3), cancelled.acquire("cancelled", long))
+                .await
+                .unwrap_err();
+            log.shows("lock=down why").await;
+            assert!(began.elapsed() >= Duration::from_secs(5));
+        };
+        let early = tokio::select! {
+            biased;
+            early = waits => early,
+            () = checks => Vec::new(),
+        };
+        assert!(early.is_empty(), "{early:?}");
+        log.flushed(&client(server.url())).await;
+    });
+    let lines = log.failed_acquires();
+    for (lock, keeps_trying) in [("queued", false), ("cancelled", false), ("down", true)] {
+        let line = lines.iter().find(|line| line.contains(&format!("lock={lock} why"))).expect(lock);
+        assert_eq!(line.contains("keeps trying"), keeps_trying, "{line}");
+    }
+}
+
+#[test]
+fn a_busy_lock_a_short_outage_and_a_bad_argument_are_not_logged() {
+    let (server, log) = (Server::start(ServerKind::System), Log::default());
+    let mut control = server.connect();
+    log.of(Level::WARN, async {
+        let locks = Lockfence::builder().node(server.url()).node_timeout(LONG / 10).build().unwrap();
+        let _held = locks.try_acquire("job").await.unwrap();
+        let short = Duration::from_millis(50);
+        assert!(matches!(locks.try_acquire("job").await, Err(Error::Held { .. })));
+        let late = locks.acquire("job", Options::wait_up_to(short)).await;
+        assert!(matches!(late, Err(Error::TimedOut { .. })), "{late:?}");
+        tokio::time::timeout(short, locks.acquire("job", Options::wait_forever())).await.unwrap_err();
+        assert!(matches!(locks.acquire_all([""], Options::try_once()).await, Err(Error::Config(_))));
+
+        cmd!(control, "CONFIG", "SET", "maxmemory", 1).ok();
+        let recover = async {
+            while !cmd!(control, "INFO", "errorstats").text().contains("OOM") {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            cmd!(control, "CONFIG", "SET", "maxmemory", 0).ok();
+        };
+        assert!(tokio::join!(locks.acquire("other", Options::wait_forever()), recover).0.is_ok());
+        log.flushed(&locks).await;
+    });
+    assert_eq!(log.text().lines().count(), 1, "{}", log.text());
 }

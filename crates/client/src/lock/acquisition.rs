@@ -7,9 +7,12 @@ use super::client_state::ClientState;
 use super::ending::Ending;
 use crate::clock::micros;
 use crate::error::{ConfigError, Error, Lost, NodeError};
+use crate::failures::{self, Failures};
 use crate::mutex::Mutex;
 use crate::options::Options;
-use crate::quorum::{Contention, Failure, FailureKind, Loss, NodeId, Outcome, PerNode, Settings, order};
+use crate::quorum::{
+    Contention, Failure, FailureKind, Loss, NodeId, Outcome, PerNode, Settings, WaitLimit, order,
+};
 use crate::transport::server::Server;
 use crate::transport::wire::{LockRequest, Owners};
 
@@ -28,6 +31,7 @@ pub(crate) struct Acquisition {
     pub(super) held_for: Duration,
     /// Set from when the program drops the lock, or its future, until the release has an outcome.
     pub(super) ending: Mutex<Option<Ending>>,
+    pub(super) failures: Failures,
 }
 
 impl Acquisition {
@@ -57,6 +61,7 @@ impl Acquisition {
             order: order(name, &names),
             held_for: if awaits_replicas { HELD_FOR.min(ttl / 4) } else { Duration::ZERO },
             ending: Mutex::default(),
+            failures: Failures::default(),
         }))
     }
 
@@ -67,6 +72,17 @@ impl Acquisition {
         let result = result.await;
         abandoned.0 = None;
         result
+    }
+
+    /// Records the error with which a wait would end now, or `None` if the servers work.
+    pub(super) fn note_wait(&self, limit: WaitLimit, error: Option<&Error>) {
+        let mut patience = failures::WARNS_AFTER;
+        if limit == WaitLimit::Forever {
+            // An unlimited wait reports a wrong address within about one TTL.
+            patience = patience.min(Duration::from_millis(self.settings.ttl_ms));
+        }
+        let causes = error.map(|error| failures::causes(error, self.client.first_node()));
+        self.failures.note(&self.request.lock, causes.unwrap_or_default(), patience);
     }
 
     pub(super) const fn node_timeout(&self) -> Duration {

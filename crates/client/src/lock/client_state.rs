@@ -120,6 +120,11 @@ impl ClientState {
         }
     }
 
+    /// The name of the only node, or of a quorum's first.
+    pub(super) fn first_node(&self) -> &str {
+        self.servers.first().map_or("", Server::name)
+    }
+
     pub(super) fn count(&self, counter: impl FnOnce(&mut Stats) -> &mut u64) {
         *counter(&mut self.stats.lock()) += 1;
     }

@@ -62,13 +62,17 @@ impl Fenced {
         }
     }
 
-    /// Runs `SET key value` if the token is still valid.
+    /// Sets `key` to `value`, unless the server rejects your fencing token as stale. This is a fenced `SET`.
     ///
     /// # Errors
-    /// * [`Error::Fenced`] if the token is stale, or [`Error::Lost`] if a group has lost a lock. Nothing was written.
-    /// * [`Error::Refused`] if the server is unreachable or rejects the command. Nothing was written.
-    /// * [`Error::Indeterminate`] if the write may or may not have run. You can retry an idempotent command such as `SET`. For
-    ///   others, release and reacquire the lock, and then read through the fence with the new token to see whether it ran.
+    /// Nothing was written after these errors:
+    /// * [`Error::Fenced`]: the token is stale, so stop working.
+    /// * [`Error::Lost`]: this handle belongs to a group that has lost one of its locks, so stop working.
+    /// * [`Error::Refused`]: the server is unreachable, or rejected the command for another reason.
+    ///
+    /// After [`Error::Indeterminate`], the write may or may not have run. It is safe to repeat the same `SET`. Before you repeat
+    /// a command that is not idempotent, such as an `INCR` sent with [`Self::call`], release the lock and acquire it again. Then
+    /// read the data through the fence to see whether the command ran.
     pub async fn write(&self, key: impl ToRedisArgs, value: impl ToRedisArgs) -> Result<(), Error> {
         if self.needs_script {
             return self.call(redis::cmd("SET").arg(key).arg(value)).await.map(drop);

@@ -85,7 +85,7 @@ impl Held {
         self.lease.remaining()
     }
 
-    /// Returns `true` if the lease has not expired and no loss has been detected. This sends no request.
+    /// Returns `true` if the lease has not expired and no loss has been detected. This sends no request and never blocks.
     #[must_use]
     pub fn is_held(&self) -> bool {
         !self.remaining().is_zero()
@@ -93,14 +93,15 @@ impl Held {
 
     /// Waits until the lock is lost, and returns the reason.
     ///
-    /// A broken lock is detected within about a second, or later if the client holds over 1,000 locks. If the servers stop
-    /// responding, the lock is lost when its lease expires.
-    /// Stop your work and then drop the guard, which releases any leases that remain on the servers.
+    /// The client notices a broken lock within about a second, or later if it holds more than 1,000 locks. If the servers stop
+    /// responding, this returns when the lease expires. Stop your work first, and then drop the guard to release any leases that
+    /// remain on the servers.
     ///
-    /// Before returning, this waits up to 250 ms for the loss to be logged, so that you can exit without losing the message. The
-    /// first part of that wait blocks the thread. During the rest, **the other branches of a `select!` keep running**. Blocking
-    /// is limited to 50 ms or 1% of the shortest TTL that this process has used, whichever is less, and losses in quick
-    /// succession share that limit. [`with_lock`](crate::Lockfence::with_lock) and [`Self::is_held`] have no such delay.
+    /// Put this call first in a biased `select!`, as below. The other branches are then not polled again once the client knows of
+    /// the loss.
+    ///
+    /// To give the "lock was lost" warning time to reach your log before you exit, this may block its thread for up to 50 ms. It
+    /// returns without waiting further if the log is slow or many locks are lost at once.
     ///
     /// # Examples
     /// ```no_run
@@ -119,7 +120,6 @@ impl Held {
         if let Some(count) = self.lease.logged_at.get() {
             // Yielding here would let a `select!` poll the work that must stop.
             crate::logging::block_briefly_up_to(*count);
-            crate::logging::written_up_to(*count).await;
         }
         reason
     }

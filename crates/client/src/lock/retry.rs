@@ -21,6 +21,7 @@ pub(super) async fn acquire(task: &mut Task, limit: WaitLimit) -> Result<Grant, 
         if !is_outage || limit.left_us(clock::mono()) == 0 {
             return Err(error);
         }
+        task.acquisition.note_wait(limit, Some(&error));
         tokio::time::sleep(OUTAGE_PAUSE).await;
     }
 }

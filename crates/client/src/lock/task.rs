@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use tokio::sync::oneshot;
 
@@ -14,7 +13,7 @@ use super::release;
 use super::renewal::Renewal;
 use crate::clock;
 use crate::error::{Error, Lost};
-use crate::quorum::{Action, Attempt, Grant, Outcome, OwnerId, Resume, WaitLimit};
+use crate::quorum::{Action, Attempt, Grant, Outcome, OwnerId, Reply, Resume, SendId, WaitLimit};
 
 /// If more locks than this have waiters, each waiter starts with a non-blocking request, which needs no connection of its own.
 const QUEUED_AT_ONCE_MAX: usize = 16;
@@ -72,8 +71,6 @@ impl Task {
             None => Attempt::start(*settings, order.clone(), limit, seen, cx),
         });
         let mut refused = None;
-        let mut warns_from =
-            (limit == WaitLimit::Forever).then(|| clock::after(Duration::from_millis(settings.ttl_ms)));
         let outcome = loop {
             while let Some(action) = attempt.action() {
                 self.in_flight.carry_out(action);
@@ -81,19 +78,11 @@ impl Task {
             if let Some(outcome) = attempt.outcome() {
                 break outcome;
             }
-            // Warn about an outage during an unlimited wait, or a wrong address would look like a held lock.
-            if warns_from.is_some_and(|from| from <= clock::mono())
-                && let Some(outage) = attempt.outage()
-            {
-                warns_from = None;
-                let (lock, why) = (request.lock.escape_ascii().to_string(), self.acquisition.error(outage));
-                crate::logging::event!(WARN, [], %lock, %why, "still waiting for the nodes");
-            }
             tokio::select! {
                 biased;
                 () = self.tell.closed() => step(|cx| attempt.cancel(cx)),
                 reply = self.in_flight.next(attempt.deadline()) => match reply {
-                    Some((id, reply)) => step(|cx| attempt.on_reply(cx, id, reply)),
+                    Some((id, reply)) => self.on_reply(&mut attempt, limit, id, reply),
                     None => step(|cx| attempt.on_time(cx)),
                 },
             }
@@ -115,6 +104,15 @@ impl Task {
                 Err(refused.into())
             }
             (outcome, refused) => Err(refused.map_or_else(|| self.acquisition.error(outcome), Error::Config)),
+        }
+    }
+
+    /// Passes a reply to the attempt. If the attempt continues, this notes whether the servers are failing.
+    fn on_reply(&self, attempt: &mut Attempt, limit: WaitLimit, id: SendId, reply: Reply) {
+        step(|cx| attempt.on_reply(cx, id, reply));
+        if attempt.deadline().is_some() {
+            let outage = attempt.outage().map(|outage| self.acquisition.error(outage));
+            self.acquisition.note_wait(limit, outage.as_ref());
         }
     }
 
