@@ -3,15 +3,15 @@
 import json
 import re
 import signal
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
+import redis
 
 from bounds import IS_FULL, Bounds
 from business import LIBRARIES, Business, longest_gap
@@ -35,13 +35,6 @@ while now() < finish do end
 
 pytestmark = pytest.mark.usefixtures("password", "disks")
 long = pytest.mark.skipif(not IS_FULL, reason="needs LOCKFENCE_YEAR=full")
-
-
-@pytest.fixture
-def disks(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    library = tmp_path / "slow_disk.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True)
-    monkeypatch.setenv("LD_PRELOAD", str(library))
 
 
 def under_sentinel(network: Network) -> Fleet:
@@ -126,11 +119,13 @@ def await_alerts(server: Unit, count: int) -> None:
 def stop_as_advised(fleet: Fleet, desk: Host, slow: Unit, remedy: str) -> float:
     """Steps 2 to 5. Returns the time of the stop."""
     assert remedy.startswith("stop this server")
-    assert run(fleet, slow.host, SLOWLOG) == (1, "")
+    assert set(re.findall('"(.*)"', run(fleet, slow.host, SLOWLOG)[1])) <= {"CONFIG", "REWRITE"}
     check = CHECK
     if isinstance(fleet, ClusterFleet):
         (lock,) = re.findall("'(.*)'", remedy)
-        assert slow.ask("CLUSTER", "KEYSLOT", lock) >= 10_000  # the slots of the shard that has replicas
+        slot, witness = slow.ask("CLUSTER", "KEYSLOT", lock), fleet.other_primaries[1]
+        (shard,) = (servers for first, last, *servers in witness.ask("CLUSTER", "SLOTS") if first <= slot <= last)
+        assert slow.host.address in [server[0] for server in shard]
         check = CHECK.replace("lock:{check}", lock)
     assert fleet.ssh(slow.host.address, STOP.split()) == 0
     stopped = time.monotonic()
@@ -205,49 +200,63 @@ def test_stopping_the_slow_server_restores_locking(
     business.check_books()
 
 
-def fail_over_and_stop(fleet: Fleet, desk: Host, slow: Unit, replica: Unit, heading: str) -> None:
-    """Follows the remedy for a slow primary that no election would replace."""
-    remedy = remedies(fleet, desk)[slow.address]
-    assert remedy.startswith("do not stop any server")
-    assert "lockfence-maintain failover" in remedy
-    code, printed = run(fleet, desk, procedure(heading, replica))
-    assert code == 0, printed
-    with repeating(lambda: replica.redis.incr("{a}writes"), 4):
-        await_alerts(replica, 1)
-        stop_as_advised(fleet, desk, slow, remedies(fleet, desk)[slow.address])
-
-
 @long
 @pytest.mark.parametrize("kind", ["system", "valkey-9.1"])
-def test_a_primary_that_elections_need_is_demoted_before_it_is_stopped(
+def test_two_slow_primaries_of_three_are_stopped_in_turn(
     network: Network, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
+    def write(primary: Unit, key: str) -> None:
+        with suppress(redis.RedisError):  # it is stopped, or the cluster is down during the other's failover
+            primary.redis.incr(key)
+
     if kind != "system":
         monkeypatch.setenv("REDIS_SERVER", installed_server(kind))
-    fleet, desk = in_a_cluster(network), network.add_host()
-    primary, other, replica = fleet.primary(), fleet.other_primaries[0], fleet.replicas()[0]
-    business = Business(fleet, LIBRARIES[:1], 60)
-    with business.running():
-        business.await_transfers()
-        with slow_disk(fleet, primary), slow_disk(fleet, other), repeating(lambda: other.redis.incr("{b}writes"), 3):
-            await_alerts(primary, 1)
-            await_alerts(other, 1)
-            fail_over_and_stop(fleet, desk, primary, replica, "Fail over in a cluster")
-            business.await_transfers()
-    business.check_books()
+    fleet, desk = ClusterFleet(network, node_timeout=15), network.add_host()
+    one, other = fleet.primary(), fleet.other_primaries[0]
+    with closing(Terminal(fleet)) as terminal:
+        for primary in (one, other, other):
+            terminal.follow("Add a replica to a shard", fleet.start_node(), primary)
+    tokens = {key: primary.ask("LOCK.ACQUIRE", key, "ann", 600_000) for primary, key in [(one, "{a}"), (other, "{b}")]}
+    slow = {primary.address: primary for primary in (one, other)}
+    with (
+        slow_disk(fleet, one),
+        slow_disk(fleet, other),
+        repeating(lambda: write(one, "{a}writes"), 1),
+        repeating(lambda: write(other, "{b}writes"), 1),
+    ):
+        while slow:
+            for primary in slow.values():
+                await_alerts(primary, 1)
+            advice = remedies(fleet, desk)
+            assert advice.keys() == slow.keys()
+            (address,) = (address for address, remedy in advice.items() if "stop this server" in remedy)
+            stop_as_advised(fleet, desk, slow.pop(address), advice[address])
+    for key, token in tokens.items():
+        check = f"redis-cli -c -h {fleet.other_primaries[1].host.address} FENCE.WRITE '{key}' {token} '{key}data' kept"
+        assert run(fleet, desk, check) == (0, "OK\n")
 
 
 @long
 def test_a_primary_without_sentinels_is_demoted_before_it_is_stopped(network: Network) -> None:
+    def write() -> None:
+        for server in fleet.running():
+            with suppress(redis.RedisError):  # it is a replica
+                server.redis.incr("writes")
+
     fleet, desk = under_sentinel(network), network.add_host()
-    primary, replica = fleet.primary(), fleet.replicas()[0]
+    slow, replica = fleet.primary(), fleet.replicas()[0]
     while fleet.sentinels:
         fleet.sentinels.pop().stop()
-    assert primary.try_lock("ann")
-    with slow_disk(fleet, primary):
-        with repeating(lambda: primary.redis.incr("{a}writes"), 3):
-            await_alerts(primary, 1)
-        fail_over_and_stop(fleet, desk, primary, replica, "Fail over by hand")
+    assert slow.try_lock("ann")
+    with slow_disk(fleet, slow), repeating(write, 1):
+        await_alerts(slow, 1)
+        remedy = remedies(fleet, desk)[slow.address]
+        assert remedy.startswith("do not stop any server")
+        assert "lockfence-maintain failover" in remedy
+        code, printed = run(fleet, desk, procedure("Fail over by hand", replica))
+        assert code == 0, printed
+        await_alerts(replica, 1)
+        stop_as_advised(fleet, desk, slow, remedies(fleet, desk)[slow.address])
     assert "ann" in str(replica.ask("LOCK.INFO", "{a}lock"))
 
 

@@ -9,8 +9,8 @@ const UNKNOWN: &str =
     "it is unknown whether a replica can be elected. Follow the remedies that are marked \"not checked\"";
 const NO_ELECTION: &str = "doctor sees no sentinels that would replace this primary. If you use Sentinel, run doctor with the \
                            sentinels' URL. Otherwise promote a replica with lockfence-maintain failover";
-const FEW_PRIMARIES: &str = "too few healthy primaries would remain to elect a replica. Start any primary that is down. If \
-                             several are slow, promote a replica of this one with lockfence-maintain failover";
+const FEW_PRIMARIES: &str =
+    "too few primaries would remain to elect a replica. Start any primary that is down";
 const FEW_SENTINELS: &str = "the sentinels on the other hosts cannot elect a replica. Start any sentinel that is down, and check \
                              that each has a quorum of 2 and reaches the other sentinels and both replicas";
 const NO_FAILOVER: &str = "no replica may be elected. On a replica that has caught up, set cluster-replica-no-failover no with \
@@ -36,13 +36,12 @@ pub(super) fn check<'a>(primary: &Server<'a>, setup: &Setup<'a>) -> Result<(), O
     }
 }
 
-/// No slow primary counts as a voter, because the operator may stop all of them at once.
+/// A slow primary counts as a voter, because an election waits for twice `cluster-node-timeout`.
 fn cluster_votes(primary: &Server, cluster: &ClusterReport, setup: &Setup) -> Result<(), Obstacle> {
     let has_slots = |server: &Server| matches!(server.cluster, Some(Ok(own)) if own.hash_tag.is_some());
-    let seen = Vec::from_iter(setup.primaries().filter(|one| one.node == primary.node && has_slots(one)));
-    let slow = seen.iter().filter(|one| one.is_stalling()).count();
-    let healthy = seen.len().min(cluster.reachable_voters).saturating_sub(slow);
-    if healthy > cluster.voters / 2 { Ok(()) } else { Err(FEW_PRIMARIES) }
+    let answered = setup.primaries().filter(|one| one.node == primary.node && has_slots(one)).count();
+    let others = answered.min(cluster.reachable_voters).saturating_sub(1);
+    if others > cluster.voters / 2 { Ok(()) } else { Err(FEW_PRIMARIES) }
 }
 
 fn sentinel_votes(primary: &Server, sentinels: &SentinelReport) -> Result<(), Obstacle> {

@@ -3,6 +3,7 @@
 use super::remark::{Problem, Remark, Verdict};
 use super::replacement;
 use super::setup::{Server, Setup};
+use crate::text::one_line;
 
 pub(super) const SLOW: &str = "slow";
 
@@ -61,16 +62,34 @@ fn of_primary<'a>(primary: &Server<'a>, setup: &Setup<'a>) -> Remark<'a> {
     if primary.replica_wait_ms() == 0 {
         return remark(primary.address, Verdict::Note, message, FIND_CAUSE);
     }
-    let advice = if lagging(primary).next().is_some() || setup.replicas_of(primary).any(Server::is_stalling) {
-        SEVERAL.to_owned()
-    } else if primary.replicas_in_state("counted").count() < 2 {
-        NO_SPARE.to_owned()
-    } else if let Err(obstacle) = replacement::check(primary, setup) {
-        format!("do not stop any server yet, because {obstacle}. Then run doctor again")
-    } else {
-        with_check(STOP_PRIMARY, primary)
-    };
+    let advice = obstacle(primary, setup)
+        .or_else(|| wait_for_turn(primary, setup))
+        .unwrap_or_else(|| with_check(STOP_PRIMARY, primary));
     remark(primary.address, Verdict::Finding, message, &advice)
+}
+
+/// The advice if stopping this primary would not restore locking.
+fn obstacle<'a>(primary: &Server<'a>, setup: &Setup<'a>) -> Option<String> {
+    if lagging(primary).next().is_some() || setup.replicas_of(primary).any(Server::is_stalling) {
+        Some(SEVERAL.to_owned())
+    } else if primary.replicas_in_state("counted").count() < 2 {
+        Some(NO_SPARE.to_owned())
+    } else {
+        let why = replacement::check(primary, setup).err()?;
+        Some(format!("do not stop any server yet, because {why}. Then run doctor again"))
+    }
+}
+
+/// Only one of a cluster's slow primaries is to be stopped at a time, because its replica needs the others' votes.
+fn wait_for_turn<'a>(primary: &Server<'a>, setup: &Setup<'a>) -> Option<String> {
+    let slow = setup.primaries().filter(|other| other.node == primary.node && other.is_stalling());
+    let stoppable = slow.filter(|other| other.replica_wait_ms() > 0 && obstacle(other, setup).is_none());
+    let first = stoppable.map(|other| other.address).min().filter(|first| *first != primary.address)?;
+    Some(format!(
+        "keep this server running for now, because the cluster needs its vote to replace {}. Follow the remedy for that \
+         primary first, and then run doctor again",
+        one_line(first)
+    ))
 }
 
 /// In a cluster, only a lock in this primary's shard shows whether the stop has helped.

@@ -77,20 +77,30 @@ fn a_primary_is_stopped_only_if_its_cluster_can_replace_it() {
     let cluster = Cluster::builder(ServerKind::System).replicas(2).start();
     // No failover may replace the primary that is down.
     cluster.nodes().iter().for_each(|node| send(node, "CONFIG SET cluster-node-timeout 600000"));
-    let (primary, replicas) = (cluster.node(1), cluster.replicas_of(1));
-    let url = &format!("redis+cluster://127.0.0.1:{}", primary.port());
-    turn_on(primary, &replicas, "15000");
+    let mut shards = [1, 2];
+    shards.sort_by_key(|shard| cluster.node(*shard).port().to_string());
+    let [first, second] = shards.map(|shard| cluster.node(shard));
+    let url = &format!("redis+cluster://127.0.0.1:{}", first.port());
+    for shard in shards {
+        turn_on(cluster.node(shard), &cluster.replicas_of(shard), "15000");
+    }
+    let replicas = cluster.replicas_of(shards[0]);
     replicas.iter().for_each(|replica| configure(replica, "cluster-replica-no-failover yes"));
+    let is_stopped = |shard| {
+        let remedy = remedy_with(url, cluster.node(shard), STOP);
+        let lock = remedy.split('\'').nth(1).expect(&remedy);
+        assert_eq!(cluster.owner_index(lock), shard, "{lock}");
+    };
 
-    make_slow(&[primary, cluster.node(2)]);
-    is_kept(url, primary, "too few healthy primaries");
-    cluster.node(2).kill9();
-    is_kept(url, primary, "Start any primary that is down");
-    cluster.node(2).restart();
-    is_kept(url, primary, "set cluster-replica-no-failover no");
+    make_slow(&[first, second]);
+    is_kept(url, first, "set cluster-replica-no-failover no");
+    is_stopped(shards[1]);
     configure(replicas[0], "cluster-replica-no-failover no");
+    is_stopped(shards[0]);
+    assert!(!remedy_with(url, second, "needs its vote").contains(STOP));
 
-    let remedy = remedy_with(url, primary, STOP);
-    let lock = remedy.split('\'').nth(1).expect(&remedy);
-    assert_eq!(cluster.owner_index(lock), 1, "{lock}");
+    second.kill9();
+    is_kept(url, first, "Start any primary that is down");
+    second.restart();
+    is_stopped(shards[0]);
 }
