@@ -4,8 +4,12 @@ package lockfence_test
 
 import (
 	"os/exec"
+	"regexp"
 	"testing"
 )
+
+// Some of the programs make an acquire fail on purpose.
+var failureWarning = regexp.MustCompile(`(?m)^.* WARN lockfence: the lock could not be acquired .*(WRONGTYPE|NOREPLICAS).*\n`)
 
 // Never change these programs: the folder names the release that they were written against.
 func TestAProgramOfARelease(t *testing.T) {
@@ -13,7 +17,7 @@ func TestAProgramOfARelease(t *testing.T) {
 	for _, release := range []string{"aafa747", "931e33a", "a58176a", "339a251", "89106d9"} {
 		t.Run(release, func(t *testing.T) {
 			printed, err := exec.Command("go", "run", "./released/"+release, startServer(t).address).CombinedOutput()
-			equal(t, string(printed), "done\n")
+			equal(t, failureWarning.ReplaceAllString(string(printed), ""), "done\n")
 			must(t, err)
 		})
 	}
