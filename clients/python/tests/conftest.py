@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 import redis
+from relay import Relay
 from servers import Proxy, Server
 
 from lockfence import Lockfence
@@ -43,6 +44,13 @@ def proxy(server: Server) -> Iterator[Proxy]:
     proxy = Proxy(server)
     yield proxy
     proxy.close()
+
+
+@pytest.fixture
+def relay(server: Server) -> Iterator[Relay]:
+    relay = Relay(server)
+    yield relay
+    relay.close()
 
 
 @pytest.fixture

@@ -28,6 +28,7 @@ class Attempt:
         self.terms, self.deadline = terms, deadline
         self.failures: Failures = {}  # of the last run
         self.is_over = False
+        self.is_invited = False  # to `ask_once` from its position in the local queue
         self.pause = 0.0
         self.may_have_lease: set[int] = set()  # or a place
         self._holder, self._memory = holder, memory
@@ -67,6 +68,19 @@ class Attempt:
             self.pause = max(self.deadline.within(port.now(), jittered(port, self._backoff)), 0)
             self._backoff = min(2 * self._backoff, LONGEST_PAUSE)
         return grant
+
+    def ask_once(self, port: Port) -> Steps[Grant | None]:
+        """Asks a single server without joining its queue, before any `run`. Without a grant, it leaves no lease."""
+        self._owner = self._new_owner(port)
+        grant, _ = yield from self._rounds(port, may_block=False)
+        if grant and (not self.terms.min_replicas or (yield from self._is_replicated(port))):
+            return grant
+        yield from self.give_up(port)
+        self._owner = b""  # so that a late release cannot free the next lease
+        self.is_over = self.is_over or self.terms.is_hopeless(self.failures) or not self._has_time(port)
+        if not self.is_over:
+            self.failures, self._failing_since = {}, None  # the wait may go on for long, with a healthy server
+        return None
 
     def give_up(self, port: Port) -> Steps[None]:
         """Releases the leases and the place that it may have, also if `run` was interrupted at any point."""

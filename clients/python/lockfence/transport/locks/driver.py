@@ -18,6 +18,7 @@ from .. import clock
 from ..local_queue import LocalQueues
 from .link import Reactor
 from .quorum import Servers
+from .readers import AFTER_HEAD, AFTER_INVITED, LockQueues
 from .router import Router
 
 T = TypeVar("T")
@@ -36,7 +37,7 @@ class Driver(ABC):
         self.servers = background.servers
         self.background = background
         self.kept: set[Hold] = set()  # the locks that the background is renewing
-        self._turns = LocalQueues(1)  # by lock: only the first waiter asks the servers
+        self._turns = LockQueues()
         self._waiting_connections = LocalQueues(waiting_connections)
         self._spare_connections = LocalQueues(SPARE_CONNECTIONS)
         self._scheduled: dict[Procedure[None], None] = {}
@@ -89,6 +90,12 @@ class Driver(ABC):
             if deadline.is_called_off:
                 self.leave(attempt)
                 return None
+            if attempt.is_invited:
+                grant = await self.run(attempt.ask_once)
+                if grant or attempt.is_over:
+                    return self._conclude(attempt, grant, AFTER_INVITED)
+                attempt.is_invited = False
+                continue
             until = now + deadline.within(now, WAIT_SLICE) if deadline.is_wanted else deadline.end
             await self.wait_at(self._turns, attempt, name, until)
         turn = clock.now()
@@ -106,8 +113,7 @@ class Driver(ABC):
             may_block = not deadline.is_try and self._waiting_connections.enter(attempt)
             grant = await self.run(partial(attempt.run, may_block=may_block), may_block)
             if grant or attempt.is_over or self._seems_misconfigured(attempt):
-                self.leave(attempt, has_timed_out=grant is None and not deadline.has_time(clock.now()))
-                return grant
+                return self._conclude(attempt, grant, AFTER_HEAD)
             on_retry(attempt)
             if may_block:
                 self._waiting_connections.leave(attempt)
@@ -116,6 +122,12 @@ class Driver(ABC):
                 # In line for a connection. Those may all wait for locks that stay taken, so it polls for its place.
                 until = clock.now() + max(attempt.pause, LEAST_POLL_PAUSE)
                 await self.wait_at(self._waiting_connections, attempt, None, min(until, deadline.end))
+
+    def _conclude(self, attempt: Attempt, grant: Grant | None, invitations: int) -> Grant | None:
+        self.leave(attempt, has_timed_out=grant is None and not attempt.deadline.has_time(clock.now()))
+        if grant and self._turns.length(attempt.terms.name):
+            self._turns.invite(attempt.terms, invitations)
+        return grant
 
     def locally_waiting(self, name: bytes) -> int:
         """Behind the waiter that is in the server's queue."""
