@@ -23,7 +23,7 @@ from .transport import clock, log
 from .transport.coroutines import resolved
 from .transport.locks.driver import Driver, Drivers
 from .transport.locks.outages import warn_of_acquire, warn_of_wait
-from .use import Enclosing, Use
+from .use import Caller, Enclosing, Use
 
 Notify = Callable[[Callable[[], object]], object]
 
@@ -63,7 +63,7 @@ class Acquisition:
         use = self.use
         return use is not None and use.is_running()
 
-    def was_left_by(self, caller: int) -> bool:
+    def was_left_by(self, caller: Caller) -> bool:
         """Whether that caller has acquired it, and may have skipped the release."""
         use = self.use
         return use is not None and use.may_skip_release and use.caller == caller

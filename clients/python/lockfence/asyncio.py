@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Iterable
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, Unpack
+from weakref import ref
 
 from redis.asyncio import Redis, RedisCluster
 from redis.exceptions import LockError
@@ -17,7 +18,7 @@ from .lock import BaseLock, BaseLockGroup, Lockable
 from .options import Duration, LockOptions, OnLost
 from .protocol.info import LockInfo
 from .transport.clients import AsyncClient, Name, Value
-from .use import Use
+from .use import Caller, Use
 
 __all__ = ["AsyncFence", "AsyncFences", "Client", "Fence", "Lock", "LockGroup", "LockHeld", "LockLost", "Lockfence"]
 
@@ -206,9 +207,9 @@ class Lock(_Lockable, BaseLock):
     async def locked(self) -> bool:
         """Ask the servers whether any client holds the lock. Raises `NoQuorum` if they are unavailable.
 
-        If this raises or returns False and you skip a release because of it, the effect is the same as with `owned()`.
+        If this raises or returns False and you then drop the object without a release, the lock is lost and expires.
         """
-        return await self._locked(_caller())
+        return await self._locked()
 
     async def detach(self) -> str:
         """Hand the lock over: renew it one last time, and return a string for `Lockfence.resume()`.
@@ -265,8 +266,8 @@ class Lockfence(BaseLockfence[Lock, AsyncClient]):
     ) -> LockGroup:
         """Create a group of locks, without acquiring them yet. Acquiring the group gets all of them or none.
 
-        The locks are acquired in sorted order, so that groups cannot deadlock with each other. The other arguments are
-        the same as for `lock()`, and `blocking_timeout` limits the total wait.
+        Free locks are acquired in batches. A group waits for held locks in sorted order, so that groups cannot deadlock
+        with each other. The other arguments are the same as for `lock()`, and `blocking_timeout` limits the total wait.
         """
         locks = self._members(names, lambda name: self.lock(name, timeout, blocking, blocking_timeout, **options))
         return LockGroup(locks, on_lost)
@@ -301,5 +302,6 @@ class Lockfence(BaseLockfence[Lock, AsyncClient]):
         return await self.lock(name)._info()
 
 
-def _caller() -> int:
-    return id(asyncio.current_task())
+def _caller() -> Caller:
+    task = asyncio.current_task()
+    return ref(task) if task else None

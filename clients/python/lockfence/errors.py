@@ -12,6 +12,10 @@ from .protocol.terms import Terms
 
 
 class _Error(RedisError):
+    def __str__(self) -> str:
+        """Those of redis-py 5 would show the lock's name too, as a tuple."""
+        return str(self.args[0]) if self.args else ""
+
     def __repr__(self) -> str:
         """That of redis-py has no message."""
         return f"{type(self).__name__}({str(self)!r})"

@@ -31,7 +31,9 @@ from .transaction import Commit
 from .transport import log
 from .transport.clients import is_for_asyncio
 from .transport.coroutines import resolved
-from .use import Use
+from .use import Caller, Use
+
+_NOBODY: Caller = object()
 
 F = TypeVar("F", bound=Fence)
 G = TypeVar("G", bound=Fences)
@@ -45,7 +47,7 @@ class Lockable(Writer):
     blocking_timeout: Duration | None
     _check = Check.LOCK
     _on_lost: OnLost | None
-    _entering: dict[int, Use]  # by caller: the block that is about to call `acquire`
+    _entering: dict[Caller, Use]  # by caller: the block that is about to call `acquire`
     _granted: ref[Use] | None = None  # the latest use that has acquired through this object
 
     @property
@@ -138,7 +140,7 @@ class Lockable(Writer):
         for member in self._members:
             await member._acquired().extend(additional_time, replace_ttl)
 
-    async def _owned(self, caller: int) -> bool:
+    async def _owned(self, caller: Caller) -> bool:
         is_owned = False
         try:
             is_owned = all([each is not None and await each.owned() for each in self._acquisitions()])
@@ -146,7 +148,7 @@ class Lockable(Writer):
         finally:
             self._note_guard(caller, has_passed=is_owned)
 
-    def _note_guard(self, caller: int, has_passed: bool) -> None:
+    def _note_guard(self, caller: Caller, has_passed: bool) -> None:
         """After a question that may guard a release. A block releases its lock in any case."""
         use = self._granted() if self._granted else None
         if use is None or use.is_block:
@@ -262,15 +264,15 @@ class BaseLock(Lockable, Fence):
         self._note_token()
         self._granted = ref(use)
 
-    async def _locked(self, caller: int) -> bool:
-        """The holder may be another client, so True does not undo a failed `owned`."""
+    async def _locked(self) -> bool:
+        """Anybody may ask this while a job holds the lock, so it neither allows a new acquire nor undoes a guard."""
         is_locked = False
         try:
             is_locked = await self._info() is not None
             return is_locked
         finally:
             if not is_locked:
-                self._note_guard(caller, has_passed=False)
+                self._note_guard(_NOBODY, has_passed=False)
 
     async def _info(self) -> LockInfo | None:
         terms = self._terms()

@@ -1,8 +1,7 @@
-"""Locks for threads and greenlets. Requests go out on the calling thread; one thread renews all locks."""
+"""Locks for threads and greenlets. Most requests go out on the calling thread; one thread renews all locks."""
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack
 
@@ -16,7 +15,7 @@ from .options import Duration, LockOptions, OnLost
 from .protocol.info import LockInfo
 from .transport.clients import BlockingClient
 from .transport.coroutines import complete
-from .use import Use, entering, watched
+from .use import Use, entering, this_thread, watched
 
 if TYPE_CHECKING:
     from .deprecated import in_background
@@ -50,7 +49,7 @@ class _Lockable(Lockable):
             LockError: Locks are not reentrant. Either this object is already acquired or being acquired, or you are
                 waiting without a timeout inside a `with` block that holds the same lock.
         """
-        caller = threading.get_ident()
+        caller = this_thread()
         use = self._entering.pop(caller, None) or Use(caller, self._tell)
         return self._or_abort(use, lambda: self._acquire(use, blocking, blocking_timeout))
 
@@ -92,7 +91,7 @@ class _Lockable(Lockable):
         `release()` needs no such guard. If this raises or returns False and you skip the release, the thread that
         acquired the lock may acquire this object again. If you drop the object instead, the lock is lost and expires.
         """
-        return complete(self._owned(threading.get_ident()))
+        return complete(self._owned(this_thread()))
 
     def fence_sql(self, connection: object) -> None:
         """Protect the current SQL transaction against earlier holders of the lock.
@@ -170,9 +169,9 @@ class Lock(_Lockable, BaseLock):
     def locked(self) -> bool:
         """Ask the servers whether any client holds the lock. Raises `NoQuorum` if they are unavailable.
 
-        If this raises or returns False and you skip a release because of it, the effect is the same as with `owned()`.
+        If this raises or returns False and you then drop the object without a release, the lock is lost and expires.
         """
-        return complete(self._locked(threading.get_ident()))
+        return complete(self._locked())
 
     def detach(self) -> str:
         """Hand the lock over: renew it one last time, and return a string for `Lockfence.resume()`.
@@ -229,8 +228,8 @@ class Lockfence(BaseLockfence[Lock, BlockingClient]):
     ) -> LockGroup:
         """Create a group of locks, without acquiring them yet. Acquiring the group gets all of them or none.
 
-        The locks are acquired in sorted order, so that groups cannot deadlock with each other. The other arguments are
-        the same as for `lock()`, and `blocking_timeout` limits the total wait.
+        Free locks are acquired in batches. A group waits for held locks in sorted order, so that groups cannot deadlock
+        with each other. The other arguments are the same as for `lock()`, and `blocking_timeout` limits the total wait.
         """
         locks = self._members(names, lambda name: self.lock(name, timeout, blocking, blocking_timeout, **options))
         return LockGroup(locks, on_lost)
@@ -256,7 +255,7 @@ class Lockfence(BaseLockfence[Lock, BlockingClient]):
             LockError: The string is invalid, or the lock was acquired on a different number of servers.
         """
         lock, parsed = self._to_resume(detached, on_lost, renew, max_hold)
-        use = Use(threading.get_ident(), lock._tell)
+        use = Use(this_thread(), lock._tell)
         lock._or_abort(use, lambda: lock._resume(use, parsed))
         return lock
 

@@ -18,6 +18,15 @@ from .options import OnLost
 
 F = TypeVar("F", bound=Callable[..., object])
 T = TypeVar("T")
+Caller = Hashable
+"""Identifies a thread or task. Its ID would not do, because a later one can get the same."""
+
+_thread = threading.local()
+
+
+def this_thread() -> Caller:
+    """The ID tells greenlets apart even if gevent has patched `threading` only after this import."""
+    return threading.get_ident(), _thread.__dict__.setdefault("marker", object())
 
 
 class Use:
@@ -32,7 +41,7 @@ class Use:
     was_drop_logged = False
     refused: str | None = None  # the lock that another client has kept
 
-    def __init__(self, caller: int, tell: OnLost, is_block: bool = False, exit: ref[Any] | None = None) -> None:
+    def __init__(self, caller: Caller, tell: OnLost, is_block: bool = False, exit: ref[Any] | None = None) -> None:
         self.caller, self.tell, self.is_block, self._exit = caller, tell, is_block, exit
 
     def report(self, reason: LockLost) -> None:
@@ -51,7 +60,7 @@ class _WatchedExit:
         if instance is None:
             return self._method
         bound = partial(self._method, instance)
-        instance._next_exit = (threading.get_ident(), ref(bound))
+        instance._next_exit = (this_thread(), ref(bound))
         return bound
 
 
@@ -62,7 +71,7 @@ def watched(exit_method: F) -> F:
 def entering(instance: object, tell: OnLost) -> Use:
     """For `__enter__`. Without a `with` statement, as from `ExitStack`, there is nothing to watch."""
     thread, exit = instance.__dict__.pop("_next_exit", (None, None))
-    caller = threading.get_ident()
+    caller = this_thread()
     return Use(caller, tell, is_block=True, exit=exit if thread == caller and exit() else None)
 
 
@@ -74,9 +83,9 @@ class Enclosing(Generic[T]):
     """
 
     def __init__(self) -> None:
-        self._held: ContextVar[tuple[int, dict[Hashable, T]]] = ContextVar("lockfence")
+        self._held: ContextVar[tuple[Caller, dict[Hashable, T]]] = ContextVar("lockfence")
 
-    def of(self, caller: int) -> dict[Hashable, T]:
+    def of(self, caller: Caller) -> dict[Hashable, T]:
         found = self._held.get(None)
         if found is None or found[0] != caller:
             found = (caller, {})

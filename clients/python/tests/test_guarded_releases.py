@@ -6,6 +6,7 @@ import asyncio
 import gc
 import weakref
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
@@ -126,6 +127,41 @@ def test_only_the_same_caller_may_acquire_the_object_again(durable: Server, kind
             await resolved(lock.acquire(blocking=False))
         await resolved(lock.release())
         assert all(is_free(durable, name) for name in names)
+
+    asyncio.run(main())
+
+
+@Kinds
+def test_a_status_query_does_not_let_a_second_job_take_over(durable: Server, kind: str) -> None:
+    """Each request has its own thread or task, whose ID a later one can get."""
+
+    async def request(handler: Callable[[], Any]) -> None:
+        await asyncio.create_task(handler())
+        await asyncio.sleep(0)
+
+    async def in_thread(handler: Callable[[], Any]) -> None:
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(asyncio.run, handler()).result()
+
+    async def main() -> None:
+        lock, serve = locks_of(kind, durable).lock("a"), request if kind == "asyncio" else in_thread
+
+        async def ask_and_start() -> None:
+            await fails(lock.owned)
+            with pytest.raises(LockError, match="in use"):
+                await resolved(lock.acquire(blocking=False))
+
+        await serve(lambda: held(lock))
+        pooled = await held(locks_of(kind, durable).lock("b"))
+        durable.kill()
+        for _ in range(3):
+            await serve(ask_and_start)
+        await fails(pooled.locked)
+        with pytest.raises(LockError, match="in use"):
+            await resolved(pooled.acquire(blocking=False))
+        durable.start()
+        for each in (lock, pooled):
+            await resolved(each.release())
 
     asyncio.run(main())
 
