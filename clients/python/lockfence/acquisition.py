@@ -43,6 +43,7 @@ class Acquisition:
     _unanswered: Failures | None = None  # why the latest `refresh` has failed
     _keeping: Procedure[None] | None = None
     _leaves_lease = False  # it was detached, or stays for `hold_at_least`
+    _given_back: tuple[float, Failures] | None = None  # when it stopped holding, and why its lease could not stay
     _is_detached = False
     _listed: tuple[dict[Hashable, Acquisition], Hashable] | None = None  # its place in `_enclosing`
 
@@ -68,25 +69,43 @@ class Acquisition:
         use = self.use
         return use is not None and use.may_skip_release and use.caller == caller
 
+    @property
+    def driver(self) -> Driver:
+        return self._drivers.current()
+
     async def take(self, deadline: Deadline) -> bool:
         assert self.use
         driver, terms = self._drivers.current(), self.terms
-        enclosing, key = _enclosing.of(self.use.caller), (terms.name, driver.servers.names)
-        outer = enclosing.get(key)
+        outer = _enclosing.of(self.use.caller).get((terms.name, driver.servers.names))
         if outer and deadline.end == inf and await outer._keeps_out_for_ever(terms):
             why = "a `with` block around this code holds it. Locks are not reentrant: pass the lock on"
             raise LockError(f"{about(self.name)} would wait for ever: {why}", self.name)
-        self._unanswered = None
-        attempt = self._attempt = Attempt(terms, self.options.holder_name(), deadline, driver.servers.memory)
+        attempt = self.new_attempt(driver, deadline)
         grant = await driver.take(attempt, self._warn_of_wait)
         if grant is None:
-            if not attempt.has_quorum and not deadline.is_called_off:
-                raise no_quorum(self.name, "acquired", terms, attempt.failures)
+            self.raise_if_failed(attempt)
             return False
-        await self._begin(driver, grant)
-        if self.use.is_block and not (outer and outer._seems_owned()):  # of nested readers, the outermost counts
-            self._listed, enclosing[key] = (enclosing, key), self
+        await self.accept(driver, grant)
         return True
+
+    def new_attempt(self, driver: Driver, deadline: Deadline) -> Attempt:
+        """Unless its grant is accepted, `give_back` frees whatever it may have."""
+        self._unanswered = None
+        attempt = self._attempt = Attempt(self.terms, self.options.holder_name(), deadline, driver.servers.memory)
+        return attempt
+
+    def raise_if_failed(self, attempt: Attempt) -> None:
+        """For an attempt that is over without a grant. A failure must not look like a held lock."""
+        if not attempt.has_quorum and not attempt.deadline.is_called_off:
+            raise no_quorum(self.name, "acquired", self.terms, attempt.failures)
+
+    async def accept(self, driver: Driver, grant: Grant) -> None:
+        await self._begin(driver, grant)
+        if self.use and self.use.is_block:
+            enclosing, key = _enclosing.of(self.use.caller), (self.terms.name, driver.servers.names)
+            outer = enclosing.get(key)
+            if not (outer and outer._seems_owned()):  # of nested readers, the outermost counts
+                self._listed, enclosing[key] = (enclosing, key), self
 
     def warn_if_failing(self) -> bool:
         """For an acquire that ends with an exception. Returns whether the servers are to blame."""
@@ -119,14 +138,21 @@ class Acquisition:
 
     async def refresh(self, seconds: float | None = None) -> None:
         """Lets the lease last for `seconds`, or only asks the servers. Raises `LockLost` unless they still have it."""
-        failures = self._unanswered = await self._ask_servers(seconds)
+        self.judge_refresh(await self._ask_servers(seconds), seconds)
+
+    def refreshing(self, seconds: float | None = None) -> Procedure[Failures]:
+        """The requests of `refresh`. Run them with the renewals, and pass the result to `judge_refresh`."""
+        return partial(self._own_hold().refresh, seconds=seconds)
+
+    def judge_refresh(self, failures: Failures, seconds: float | None = None) -> None:
+        self._unanswered = failures
         if lost := self.lost:
             raise lost
         if failures:
             raise no_quorum(self.name, "checked" if seconds is None else "extended", self.terms, failures)
 
     async def _ask_servers(self, seconds: float | None) -> Failures:
-        return await self._drivers.current().run_with_renewals(partial(self._own_hold().refresh, seconds=seconds))
+        return await self._drivers.current().run_with_renewals(self.refreshing(seconds))
 
     async def extend(self, additional_time: Duration | None = None, replace_ttl: bool = False) -> None:
         left = self._own_hold().time_left(clock.now())
@@ -170,33 +196,50 @@ class Acquisition:
 
     async def give_back(self, work_was_done: bool) -> None:
         """Raises `LockLost` if the lock was lost before."""
+        if last_requests := self.let_go(work_was_done):
+            driver = self._drivers.current()
+            await (driver.run_with_renewals if self.ends_with_renewals else driver.finish)(last_requests)
+        self._attempt = None
+        hold, given_back = self.hold, self._given_back
+        self.is_held, self._given_back = False, None
+        if hold is None or given_back is None:
+            return
+        stopped, failures = given_back
+        if failures:
+            raise self.lost or no_quorum(self.name, "held for its minimum time", self.terms, failures)
+        if hold.loss(stopped) and (lost := self.lost):  # a slow release does not make the work before it unsafe
+            raise lost
+
+    def let_go(self, work_was_done: bool) -> Procedure[None] | None:
+        """Stops waiting or renewing, and returns what `give_back` still has to send. A group sends that ahead of it."""
         if self._listed:
             enclosing, key = self._listed
             if enclosing.get(key) is self:
                 enclosing.pop(key, None)
             self._listed = None
         if attempt := self._attempt:
-            driver = self._drivers.current()
-            driver.leave(attempt)
-            if attempt.may_have_lease:
-                await driver.finish(attempt.give_up)
-            self._attempt = None
+            self._drivers.current().leave(attempt)
+            return attempt.give_up if attempt.may_have_lease else None
         hold = self.hold
-        if hold is None or not self.is_held or self._is_detached or os.getpid() != self._pid:
-            self.is_held = False
-            return
-        driver, now, failures = self._drivers.current(), clock.now(), None
+        if hold is None or not self.is_held or self._given_back or self._is_detached or os.getpid() != self._pid:
+            return None
+        now = clock.now()
         hold.loss(now)
         self._stop_keeping(hold, leaves_lease=work_was_done and now < self._not_before)
+        return partial(self._end_lease, hold, now)
+
+    @property
+    def ends_with_renewals(self) -> bool:
+        """Whether what `let_go` returns must not overtake an earlier request on the connection of the renewals."""
+        return self._attempt.is_in_batch if self._attempt else self._leaves_lease
+
+    def _end_lease(self, hold: Hold, stopped: float, port: Port) -> Steps[None]:
+        failures: Failures = {}
         if self._leaves_lease:
-            failures = await driver.run_with_renewals(partial(hold.linger, until=self._not_before))
+            failures = yield from hold.linger(port, self._not_before)
         else:
-            await driver.finish(hold.release)
-        self.is_held = False
-        if failures:
-            raise self.lost or no_quorum(self.name, "held for its minimum time", self.terms, failures)
-        if hold.loss(now) and (lost := self.lost):  # a slow release does not make the work before it unsafe
-            raise lost
+            yield from hold.release(port)
+        self._given_back = (stopped, failures)
 
     async def _begin(self, driver: Driver, grant: Grant) -> None:
         memory = driver.servers.memory

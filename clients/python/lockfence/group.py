@@ -1,16 +1,24 @@
-"""Taking several locks, all or none."""
+"""Taking several locks, all or none.
+
+A group asks for free locks in batches that double. It waits for only one lock at a time, and holds no later one
+meanwhile, so groups cannot deadlock.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import takewhile
 
 from redis.exceptions import LockError
 
 from .acquisition import Acquisition
 from .errors import LockLost, NoQuorum
 from .protocol.deadline import Deadline
+from .protocol.hold import LATEST_RENEWAL
 from .transport import clock
+from .transport.locks.driver import Driver
+from .transport.locks.together import together
 from .use import Use
 
 
@@ -20,29 +28,91 @@ async def take_all(members: Sequence[Acquisition], use: Use, deadline: Deadline)
     while True:
         is_last_try = not deadline.has_time(clock.now())
         use.is_gathering, use.was_told = True, False
-        refused = await _take_each(members, while_whole)
+        refused = await _take_each(members, deadline, while_whole)
         failure = _loss(members) if refused else await _complete(members, use)
         if failure is None or (refused and is_last_try):
             return refused
         if is_last_try or (isinstance(failure, NoQuorum) and failure._is_final):
             raise failure
-        for member in reversed(members):
-            with suppress(LockError):
-                await member.give_back(work_was_done=False)
+        await _give_back_unused(members)
 
 
-async def _take_each(members: Sequence[Acquisition], deadline: Deadline) -> Acquisition | None:
-    for member in members:
-        if not await member.take(deadline):
-            return member
+async def let_all_go(members: Sequence[Acquisition], work_was_done: bool) -> None:
+    """Sends the releases of three or more members at once. Each member's `give_back` must follow."""
+    if len(members) <= 2 or not (driver := _common_driver(members)):
+        return
+    sending = {member: requests for member in reversed(members) if (requests := member.let_go(work_was_done))}
+    if sending:
+        run = driver.run_with_renewals if any(member.ends_with_renewals for member in sending) else driver.finish
+        await run(together(list(sending.values())))
+
+
+async def _give_back_unused(members: Sequence[Acquisition]) -> None:
+    await let_all_go(members, work_was_done=False)
+    for member in reversed(members):
+        with suppress(LockError):
+            await member.give_back(work_was_done=False)
+
+
+async def _take_each(members: Sequence[Acquisition], deadline: Deadline, while_whole: Deadline) -> Acquisition | None:
+    driver = _common_driver(members)
+    taken, size = 0, 1
+    while taken < len(members):
+        batch = _unawaited(driver, members[taken : taken + size]) if driver else []
+        if driver and len(batch) > 1:
+            granted, refused = await _take_batch(driver, batch, deadline)
+            if refused:
+                return refused
+            taken += granted
+            if granted == len(batch):
+                size *= 2
+                continue
+        if not await members[taken].take(while_whole):
+            return members[taken]
+        taken, size = taken + 1, 1 if len(batch) > 1 else 2
     return None
+
+
+def _unawaited(driver: Driver, members: Sequence[Acquisition]) -> list[Acquisition]:
+    """Those before the first lock that has a waiter in this process, whom a batch would pass."""
+    return list(takewhile(lambda member: not driver.is_awaited(member.terms.name), members))
+
+
+async def _take_batch(
+    driver: Driver, batch: Sequence[Acquisition], deadline: Deadline
+) -> tuple[int, Acquisition | None]:
+    """Asks for all without waiting. Returns how many of the first it keeps, and a member that is refused for good."""
+    attempts = [member.new_attempt(driver, deadline) for member in batch]
+    for attempt in attempts:
+        attempt.is_in_batch = True
+    grants = await driver.run_shared(together([attempt.ask_once for attempt in attempts]))
+    if None in grants:
+        first = grants.index(None)
+        if attempts[first].is_over:
+            batch[first].raise_if_failed(attempts[first])
+            return 0, batch[first]
+    kept = 0
+    for member, grant in zip(batch, grants, strict=True):
+        # Nothing has renewed a lease while the batch waited for a slow server.
+        if grant is None or clock.now() > grant.sent + member.terms.ttl * LATEST_RENEWAL:
+            break
+        await member.accept(driver, grant)
+        kept += 1
+    await _give_back_unused(batch[kept:])
+    return kept, None
+
+
+def _common_driver(members: Sequence[Acquisition]) -> Driver | None:
+    """None if the members must go one at a time, as on a quorum, whose rounds are timed by the servers' answers."""
+    driver = members[0].driver
+    is_common = all(member.driver is driver for member in members)
+    return driver if is_common and not members[0].terms.is_quorum else None
 
 
 async def _complete(members: Sequence[Acquisition], use: Use) -> LockError | None:
     """The grant of the group: the earlier members get a whole lease, and the times of the options begin."""
     try:
-        for member in members[:-1]:
-            await member.refresh()
+        await _refresh_all(members[:-1])
     except (LockLost, NoQuorum) as error:
         return error
     use.is_gathering = False  # before the last look: a later loss is then reported
@@ -52,6 +122,16 @@ async def _complete(members: Sequence[Acquisition], use: Use) -> LockError | Non
     for member in members:
         member.apply_options()
     return None
+
+
+async def _refresh_all(members: Sequence[Acquisition]) -> None:
+    if driver := _common_driver(members):
+        outcomes = await driver.run_with_renewals(together([member.refreshing() for member in members]))
+        for member, failures in zip(members, outcomes, strict=True):
+            member.judge_refresh(failures)
+    else:
+        for member in members:
+            await member.refresh()
 
 
 def _loss(members: Sequence[Acquisition]) -> LockLost | None:

@@ -18,7 +18,7 @@ from .acquisition import Acquisition, not_held
 from .backend import Backend
 from .errors import LockHeld, LockLost, LostAndFenced, NoQuorum, no_quorum
 from .fence import Fence, Fences, Writer
-from .group import take_all
+from .group import let_all_go, take_all
 from .names import about, as_text, hashable, warn_if_odd
 from .options import Duration, OnLost, Options, deadline_of, lease_ms, seconds
 from .protocol.detached import Detached
@@ -120,6 +120,11 @@ class Lockable(Writer):
 
     async def _end(self, use: Use, work_was_done: bool) -> None:
         errors: list[BaseException] = []
+        if len(self._members) > 1:
+            try:
+                await let_all_go([each for each in self._acquisitions() if each and each.use is use], work_was_done)
+            except BaseException as error:  # each member then sends what is left
+                errors.append(error)
         for member in reversed(self._members):
             try:
                 if (acquisition := member._acquisition) and acquisition.use is use:

@@ -43,7 +43,7 @@ def interrupted(work, at):
 
 @pytest.mark.long
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize("kind", ["one", "group", "quorum"])
+@pytest.mark.parametrize("kind", ["one", "group", "batch", "quorum"])
 def test_a_signal_handler_raises_at_any_point(server, name, kind):
     clients = [server.client(db=db) for db in range(3 if kind == "quorum" else 1)]
     locks = Lockfence(clients)
@@ -56,7 +56,8 @@ def test_a_signal_handler_raises_at_any_point(server, name, kind):
     for point in range(5000):
         work(locks.lock(name))
         own = f"{name}{point}"
-        lock = locks.lock_all([own, own + "b"], 600) if kind == "group" else locks.lock(own, 600)
+        names = {"group": [own, own + "b"], "batch": [own, own + "b", own + "c"]}.get(kind)
+        lock = locks.lock_all(names, 600) if names else locks.lock(own, 600)
         error = interrupted(lambda lock=lock: work(lock), point)
         if error is None:
             break

@@ -29,6 +29,7 @@ class Attempt:
         self.failures: Failures = {}  # of the last run
         self.is_over = False
         self.is_invited = False  # to `ask_once` from its position in the local queue
+        self.is_in_batch = False  # with those of a group's other members
         self.pause = 0.0
         self.may_have_lease: set[int] = set()  # or a place
         self._holder, self._memory = holder, memory

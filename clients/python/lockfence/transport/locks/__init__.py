@@ -8,6 +8,7 @@ client were chosen for other commands.
     blocking, loop             the driver for threads and greenlets
     aio                        the driver for asyncio
     router                     which connection a request takes
+    together                   the procedures of a group's members, run as one
     link, exchange             one pipelined connection
     idle                       closing those that are no longer used
     deferral, receipts         many requests on it share a round trip to the replicas

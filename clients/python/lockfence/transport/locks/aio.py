@@ -172,6 +172,8 @@ class AsyncDriver(Driver):
         finally:
             job.cancel()
 
+    run_shared = run
+
     async def finish(self, procedure: Procedure[T]) -> T:
         # Cancelling the task cancels the future that it awaits, so there are two.
         result: asyncio.Future[T] = self._loop.create_future()

@@ -136,6 +136,8 @@ class BlockingDriver(Driver):
             raise results[0]
         return results[0]
 
+    run_shared = run_with_renewals
+
     async def sleep(self, seconds: float) -> None:
         host.Flag().wait(seconds)
 

@@ -59,6 +59,10 @@ class Driver(ABC):
         """Runs it on the thread and the connections of the renewals, so that none of them overtakes it."""
 
     @abstractmethod
+    async def run_shared(self, procedure: Procedure[T]) -> T:
+        """As `run`, but on the connections of the renewals, where many grants share a round trip to the replicas."""
+
+    @abstractmethod
     async def sleep(self, seconds: float) -> None: ...
 
     @abstractmethod
@@ -128,6 +132,9 @@ class Driver(ABC):
         if grant and self._turns.length(attempt.terms.name):
             self._turns.invite(attempt.terms, invitations)
         return grant
+
+    def is_awaited(self, name: bytes) -> bool:
+        return self._turns.has_head(name)
 
     def locally_waiting(self, name: bytes) -> int:
         """Behind the waiter that is in the server's queue."""

@@ -33,6 +33,9 @@ class LockQueues(LocalQueues):
                 wake()
             return super().enter(waiter, key, wake)
 
+    def has_head(self, name: bytes) -> bool:
+        return bool(self._inside.get(name))
+
     def invite(self, granted: Terms, most: int) -> None:
         """After a waiter with these terms has been granted and has left. Nobody passes a waiter of another mode."""
         mode = granted.mode

@@ -1,0 +1,145 @@
+"""A group asks for free locks in batches, and keeps no later lock while it waits for an earlier one."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from concurrent.futures import ThreadPoolExecutor
+from itertools import accumulate
+
+import pytest
+import redis
+from relay import Relay, is_ask
+from servers import Server, eventually
+from test_asyncio import connect
+from test_readers import until
+from test_threads import in_line, info, is_free
+
+from lockfence import Lockfence, LockHeld, LockLost, NoQuorum
+from lockfence.testing import FakeLockfence
+
+
+@pytest.fixture
+def names(name: str) -> list[str]:
+    """The first lock goes alone, then two, and then four."""
+    return [f"{name}{number}" for number in range(7)]
+
+
+@pytest.mark.parametrize("kind", ["threads", "asyncio"])
+def test_a_hundred_locks_take_eight_round_trips_and_one_to_release(
+    server: Server, relay: Relay, name: str, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("lockfence.transport.locks.deferral.ASK_AGAIN_AFTER", 600)
+    names = [f"{name}{number}" for number in range(100)]
+    complete = {0, *accumulate([1, 2, 4, 8, 16, 32, 37, 99, 100])}
+
+    def sent() -> int:
+        return sum(map(relay.count, [b"LOCK.ACQUIRE", b"LOCK.EXTEND", b"LOCK.RELEASE"]))
+
+    async def main() -> None:
+        async with connect(relay) as (_, locks), locks.lock_all(names, 600, blocking=False):
+            assert sent() == 199
+
+    relay.holds = lambda latest: sent() not in complete  # no reply until all requests of a round trip have arrived
+    if kind == "asyncio":
+        asyncio.run(main())
+    else:
+        with Lockfence(relay.client()).lock_all(names, 600, blocking=False):
+            assert sent() == 199
+    assert sent() == 299 and is_free(server, names[-1])
+
+
+def test_it_holds_no_later_lock_while_it_waits(
+    server: Server, client: redis.Redis, locks: Lockfence, names: list[str]
+) -> None:
+    client.execute_command("LOCK.ACQUIRE", names[4], "other", 600_000)
+    group = locks.lock_all(names, 600, hold_at_least=600)
+    with ThreadPoolExecutor(1) as threads:
+        waiting = threads.submit(group.acquire, blocking_timeout=60)
+        eventually(lambda: info(server, names[4])["waiters"])
+        states = [info(server, each)["state"] for each in names]
+        client.execute_command("LOCK.RELEASE", names[4], "other")
+        assert waiting.result() and group.owned() and states == ["held"] * 5 + ["free"] * 2
+    group.release()
+    assert not any(is_free(server, each) for each in names)
+
+
+def test_a_batch_does_not_pass_a_local_waiter(server: Server, relay: Relay, names: list[str]) -> None:
+    async def main() -> None:
+        async with connect(relay) as (client, locks):
+            await client.execute_command("LOCK.ACQUIRE", names[4], "other", 600_000)
+            relay.requests.clear()
+            ahead = asyncio.create_task(locks.lock(names[4]).acquire())
+            group = locks.lock_all(names, 600)
+            waiting = asyncio.create_task(group.acquire())
+            while not in_line(locks, names[4]):
+                await asyncio.sleep(0.01)
+            assert [ask[1].decode() for ask in relay.asks()] == names[1:3]
+            ahead.cancel()
+            await client.execute_command("LOCK.RELEASE", names[4], "other")
+            assert await waiting
+            await group.release()
+
+    asyncio.run(asyncio.wait_for(main(), 60))
+
+
+def test_errors_name_the_first_lock(server: Server, client: redis.Redis, locks: Lockfence, names: list[str]) -> None:
+    client.set(names[5], "data")
+    client.execute_command("LOCK.ACQUIRE", names[4], "other", 600_000)
+    with pytest.raises(LockHeld) as held, locks.lock_all(names, 600, blocking=False):
+        pass
+    client.execute_command("LOCK.RELEASE", names[4], "other")
+    with pytest.raises(NoQuorum, match="WRONGTYPE") as failed:
+        locks.lock_all(names, 600).acquire()
+    client.delete(names[5])
+    assert all(is_free(server, each) for each in names)
+    with pytest.raises(LockLost) as lost, locks.lock_all(names, 600):
+        client.execute_command("LOCK.BREAK", names[2])
+    assert [error.value.lock_name for error in (held, failed, lost)] == [names[4], names[5], names[2]]
+    assert all(is_free(server, each) for each in names)
+
+
+@pytest.mark.parametrize("is_fake", [False, True])
+def test_overlapping_groups_all_finish(server: Server, names: list[str], is_fake: bool) -> None:
+    processes = [FakeLockfence()] if is_fake else [Lockfence(server.client()) for _ in range(3)]
+    holders: dict[str, int] = {}
+
+    def work(number: int) -> None:
+        choice = random.Random(number)
+        for _ in range(15):
+            own = choice.sample(names, choice.randint(3, 6))
+            with processes[number % len(processes)].lock_all(own, 600, blocking_timeout=60):
+                assert all(holders.setdefault(each, number) == number for each in own)
+                for each in own:
+                    del holders[each]
+
+    with ThreadPoolExecutor(6) as threads:
+        list(threads.map(work, range(6)))
+    assert all(processes[0].info(each) is None for each in names)
+
+
+def test_a_cancelled_batch_leaves_no_lease(server: Server, relay: Relay, names: list[str]) -> None:
+    async def main() -> None:
+        async with connect(relay) as (_, locks):
+            relay.holds = lambda latest: is_ask(latest) and len(relay.asks()) > 2
+            task = asyncio.create_task(locks.lock_all(names, 600, hold_at_least=600).acquire())
+            await until(lambda: not is_free(server, names[-1]))
+            task.cancel()
+            await asyncio.wait([task])
+            assert task.cancelled() and all(is_free(server, each) for each in names)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+def test_lost_replies_leave_no_lease(server: Server, relay: Relay, names: list[str], blocking: bool) -> None:
+    relay.cuts = lambda latest: is_ask(latest) and latest[1].decode() in names[3:]
+    group = Lockfence(relay.client()).lock_all(names, 600)
+    if blocking:
+        assert group.acquire(blocking_timeout=60) and group.owned()
+        group.release()
+    else:
+        with pytest.raises(NoQuorum) as failed:
+            group.acquire(blocking=False)
+        assert failed.value.lock_name == names[3]
+    eventually(lambda: all(is_free(server, each) for each in names))
