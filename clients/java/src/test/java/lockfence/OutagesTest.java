@@ -66,8 +66,8 @@ class OutagesTest extends Scenario {
             assertOneLine("first", "module");
             assertEquals(List.of(), linesAbout("second"));
 
-            eventually(() -> linesAbout("endless").toString().contains(arguments[3]));
-            assertOneLine("endless", arguments[3]);
+            eventually(() -> linesAbout("endless").toString().contains("Connection refused"));
+            assertOneLine("endless", "Connection refused");
             assertTrue(linesAbout("endless").get(0).contains("keeps trying"));
             assertFalse(endless.future().isDone());
             assertFalse(LINES.toString().contains("secret"), LINES.toString());
