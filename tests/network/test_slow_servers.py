@@ -213,9 +213,11 @@ def test_two_slow_primaries_of_three_are_stopped_in_turn(
         monkeypatch.setenv("REDIS_SERVER", installed_server(kind))
     fleet, desk = ClusterFleet(network, node_timeout=15), network.add_host()
     one, other = fleet.primary(), fleet.other_primaries[0]
+    barred: dict[str, Unit] = {}  # one of each primary's two replicas
     with closing(Terminal(fleet)) as terminal:
         for primary in (one, other, other):
-            terminal.follow("Add a replica to a shard", fleet.start_node(), primary)
+            barred[primary.address] = fleet.start_node()
+            terminal.follow("Add a replica to a shard", barred[primary.address], primary)
     tokens = {key: primary.ask("LOCK.ACQUIRE", key, "ann", 600_000) for primary, key in [(one, "{a}"), (other, "{b}")]}
     slow = {primary.address: primary for primary in (one, other)}
     with (
@@ -224,6 +226,12 @@ def test_two_slow_primaries_of_three_are_stopped_in_turn(
         repeating(lambda: write(one, "{a}writes"), 1),
         repeating(lambda: write(other, "{b}writes"), 1),
     ):
+        for primary in slow.values():
+            await_alerts(primary, 1)
+        advice = remedies(fleet, desk)
+        assert all("cluster-replica-no-failover yes" in advice[address] for address in slow)
+        for replica in barred.values():
+            replica.redis.config_set("cluster-replica-no-failover", "yes")
         while slow:
             for primary in slow.values():
                 await_alerts(primary, 1)
@@ -231,6 +239,7 @@ def test_two_slow_primaries_of_three_are_stopped_in_turn(
             assert advice.keys() == slow.keys()
             (address,) = (address for address, remedy in advice.items() if "stop this server" in remedy)
             stop_as_advised(fleet, desk, slow.pop(address), advice[address])
+            barred[address].redis.config_set("cluster-replica-no-failover", "no")
     for key, token in tokens.items():
         check = f"redis-cli -c -h {fleet.other_primaries[1].host.address} FENCE.WRITE '{key}' {token} '{key}data' kept"
         assert run(fleet, desk, check) == (0, "OK\n")

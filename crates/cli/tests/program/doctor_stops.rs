@@ -94,6 +94,8 @@ fn a_primary_is_stopped_only_if_its_cluster_can_replace_it() {
 
     make_slow(&[first, second]);
     is_kept(url, first, "set cluster-replica-no-failover no");
+    is_kept(url, second, "cluster-replica-no-failover yes with CONFIG SET on all but one");
+    cluster.replicas_of(shards[1])[0].config_set("cluster-replica-no-failover", "yes");
     is_stopped(shards[1]);
     configure(replicas[0], "cluster-replica-no-failover no");
     is_stopped(shards[0]);
