@@ -1,7 +1,8 @@
-// The waiters of this process. Those for one lock form a local queue, and only the first of them asks the servers.
+// The waiters of this process. Those for one lock form a local queue, and only the first of them waits at the servers.
 import { setMaxListeners } from '../builtins.js';
 import { Attempt, type Outcome } from '../protocol/attempt.js';
-import type { WaitLimit } from '../protocol/limit.js';
+import { isTimeUp, type WaitLimit } from '../protocol/limit.js';
+import type { Mode } from '../protocol/settings.js';
 import type { Quorum } from '../transport/quorum.js';
 import { Alarm, now } from './clock.js';
 import { type Failures, LockHeld, noQuorum, quoted } from './errors.js';
@@ -9,6 +10,7 @@ import { FailingWait, warnOfFailures } from './failures.js';
 import type { Terms } from './options.js';
 import { patiently } from './patience.js';
 import { askForPause } from './pause.js';
+import { AFTER_FIRST, AFTER_INVITED, invited } from './readers.js';
 import { Renewal } from './renewal.js';
 import { Runner } from './runner.js';
 
@@ -18,7 +20,7 @@ const RELEASE_MS = 100;
 const SILENCE_MS = 250;
 
 interface LocalQueue {
-  /** The one that asks the servers; undefined for a moment after it has left. */
+  /** The one that waits at the servers; undefined for a moment after it has left. */
   first: Waiter | undefined;
   /** The others, in order. */
   behind: Set<Waiter> | undefined;
@@ -77,6 +79,14 @@ class Waiter {
     this.#reject = reject;
   }
 
+  get mode(): Mode {
+    return this.#terms.mode;
+  }
+
+  get isAsking(): boolean {
+    return this.#attempt !== undefined;
+  }
+
   start(): void {
     const { name, signal, limit, mode } = this.#terms;
     if (signal) {
@@ -110,7 +120,7 @@ class Waiter {
     // One try tells whether the lock is held or the servers fail.
     this.#alarm = new Alarm(() => {
       this.#leave();
-      this.#ask('none');
+      if (!this.isAsking) this.#ask('none');
     }, this.#runner.context);
     this.#alarm.set(limit.until);
   }
@@ -122,7 +132,10 @@ class Waiter {
     this.#alarm?.clear();
     queue.behind?.delete(this);
     if (this.#terms.mode !== 'shared') queue.writers--;
-    if (queue.first !== this) return;
+    if (queue.first !== this) {
+      if (outcome?.kind === 'won') void Promise.resolve().then(() => this.#invite(queue, AFTER_INVITED));
+      return;
+    }
     queue.first = undefined;
     // Not at once: the signal that has cancelled this waiter may cancel the next ones, too.
     if (queue.behind?.size) void Promise.resolve().then(() => this.#advance(queue, outcome));
@@ -142,6 +155,22 @@ class Waiter {
     queue.behind?.delete(next);
     next.#alarm?.clear();
     next.#takeTurn(outcome?.kind === 'won');
+    if (outcome?.kind === 'won') this.#invite(queue, AFTER_FIRST);
+  }
+
+  /** After its own grant, lets others of its mode try. They keep their positions meanwhile. */
+  #invite({ first, behind = new Set() }: LocalQueue, most: number): void {
+    // On a quorum, a refused try can take a minority of the servers from a writer.
+    if (!this.#runner.quorum.only) return;
+    for (const waiter of invited(this.mode, first, behind, most)) {
+      waiter.#runner.context.run(() => waiter.#ask('none', false, (refusal) => waiter.#stay(refusal)));
+    }
+  }
+
+  /** After an invited try has failed. Meanwhile its time may have run out, or its turn may have come. */
+  #stay(refusal: Outcome): void {
+    if (!this.#queue || isTimeUp(this.#terms.limit, now())) this.#end(refusal);
+    else if (this.#queue.first === this) this.#takeTurn(true);
   }
 
   /** A signal hides why it was aborted. A second missed turn, after a wait mostly behind others, shows a backlog too. */
@@ -156,7 +185,7 @@ class Waiter {
 
   #takeTurn(isContended: boolean): void {
     this.#turnAt = now();
-    this.#runner.context.run(() => this.#ask(this.#terms.limit, isContended));
+    if (!this.isAsking) this.#runner.context.run(() => this.#ask(this.#terms.limit, isContended));
   }
 
   /** A signal hides its deadline, so the latest waiter with one counts as having more time than earlier ones. */
@@ -167,7 +196,7 @@ class Waiter {
     return waiters.reduce((best, waiter) => (outlasts(waiter.#terms, best.#terms) ? waiter : best));
   }
 
-  #ask(limit: WaitLimit, isContended = false, onRefusal?: () => void): void {
+  #ask(limit: WaitLimit, isContended = false, onRefusal?: (refusal: Outcome) => void): void {
     const runner = this.#runner;
     const { name, ttl } = this.#terms;
     const { order, hints } = runner.quorum.memoryOf(name);
@@ -181,7 +210,7 @@ class Waiter {
       if (!outcome) return;
       this.#attempt = undefined;
       if (outcome.kind !== 'won') runner.stop();
-      if (onRefusal && (outcome.kind === 'held' || outcome.kind === 'noQuorum')) onRefusal();
+      if (onRefusal && (outcome.kind === 'held' || outcome.kind === 'noQuorum')) onRefusal(outcome);
       else this.#end(outcome);
     });
   }

@@ -1,0 +1,138 @@
+// Readers and the waiters of a semaphore ask together after a grant.
+import assert from 'node:assert/strict';
+import { describe, test } from 'node:test';
+import { Lockfence, LockHeld } from 'lockfence';
+import { FakeLockfence } from 'lockfence/testing';
+import { DRIVERS, ioredis, serve, stat, times, until, waitersAt } from './helpers.js';
+import { startRelay } from './relay.js';
+
+const SHARED = { shared: true };
+
+/** A writer in another process holds the lock. */
+async function behindWriter(t, single = ioredis.single) {
+  const server = await serve(t);
+  const relay = await startRelay(t, server);
+  const redis = await single(t, relay);
+  await server.run('LOCK.ACQUIRE a writer 600000');
+  const locks = new Lockfence(redis);
+  const granted = [];
+  /** Resolves when they are all in the local queue. */
+  async function enqueue(count, options) {
+    const all = times(count, async () => granted.push(await locks.acquire('a', options)));
+    await assert.rejects(locks.acquire('a', { wait: 0 }), LockHeld);
+    await until(() => waitersAt(server, 'a'));
+    return { all };
+  }
+  return { server, relay, locks, granted, enqueue };
+}
+
+const holdersAt = async (server) => (await server.run('LOCK.INFO a'))?.holders ?? 0;
+
+describe('readers', { concurrency: 4 }, () => {
+  for (const { name, single } of DRIVERS) {
+    for (const options of [SHARED, { limit: 1000 }]) {
+      test(`${name}: 200 waiters with ${Object.keys(options)} follow a writer in a few round trips`, async (t) => {
+        const { server, relay, enqueue } = await behindWriter(t, single);
+        const { all } = await enqueue(200, options);
+        const { trips } = await relay.measure(() => Promise.all([server.run('LOCK.RELEASE a writer'), all]));
+        assert(trips <= 10, `${trips} round trips`);
+        assert.equal(await holdersAt(server), 200);
+      });
+    }
+
+    for (const fault of ['cancelled', 'cut off']) {
+      test(`${name}: readers that are ${fault} while they ask together leave no lease`, async (t) => {
+        const { server, relay, granted, enqueue } = await behindWriter(t, single);
+        const controller = new AbortController();
+        const { all } = await enqueue(30, { ...SHARED, ttl: 600_000, signal: controller.signal });
+        relay.hold();
+        await server.run('LOCK.RELEASE a writer');
+        await relay.tripsUntil(() => relay.count('LOCK.ACQUIRE') >= 10);
+        assert((await holdersAt(server)) > granted.length + 1);
+        if (fault === 'cancelled') {
+          controller.abort();
+          relay.open();
+          await assert.rejects(all, { name: 'AbortError' });
+        } else {
+          relay.cut();
+          await all;
+        }
+        await Promise.all(granted.map((lock) => lock.release()));
+        await until(async () => (await holdersAt(server)) === 0);
+      });
+    }
+  }
+
+  test('readers do not pass a writer of their own process', async (t) => {
+    const { server, granted, enqueue } = await behindWriter(t);
+    await enqueue(20, SHARED);
+    await enqueue(1, {});
+    const { all } = await enqueue(20, SHARED);
+    await server.run('LOCK.RELEASE a writer');
+    await until(async () => granted.length >= 20 && (await waitersAt(server, 'a')));
+    assert.equal(await holdersAt(server), 20);
+    await Promise.all(granted.splice(0).map((lock) => lock.release()));
+    await until(() => granted.length > 0);
+    assert.equal((await server.run('LOCK.INFO a')).mode, 'exclusive');
+    await granted[0].release();
+    await all;
+  });
+
+  test('readers do not pass a writer of another process, and only one of them is refused', async (t) => {
+    const { server, relay, granted, enqueue } = await behindWriter(t);
+    const { all } = await enqueue(200, SHARED);
+    const writing = new Lockfence(await ioredis.single(t, server)).acquire('a');
+    await until(async () => (await waitersAt(server, 'a')) === 2);
+    relay.sent = '';
+    await server.run('LOCK.RELEASE a writer');
+    await until(async () => granted.length > 0 && (await waitersAt(server, 'a')) === 2);
+    await granted[0].release();
+    const writer = await writing;
+    assert.equal(granted.length, 1);
+    assert.equal(relay.count('LOCK.ACQUIRE') - relay.count('KEEP'), 1);
+    await writer.release();
+    await all;
+  });
+
+  test('a full semaphore refuses at most one request for each grant', async (t) => {
+    const { server, granted, enqueue } = await behindWriter(t);
+    await enqueue(200, { limit: 5 });
+    await server.run('LOCK.RELEASE a writer');
+    await until(() => granted.length === 5);
+    await server.run('CONFIG RESETSTAT');
+    for (let turn = 0; turn < 195; turn++) {
+      await granted[turn].release();
+      await until(() => granted.length === turn + 6);
+    }
+    const requests = await stat(server, 'cmdstat_lock.acquire');
+    assert(requests < 3 * 195, `${requests} requests`);
+  });
+
+  test('a reader whose time ends while it asks gets that grant, and no second lease', async (t) => {
+    const { server, relay, locks, granted, enqueue } = await behindWriter(t);
+    await enqueue(2, SHARED);
+    const endsAt = performance.now() + 1000;
+    const last = locks.acquire('a', { ...SHARED, wait: 1000 });
+    await assert.rejects(locks.acquire('a', { wait: 0 }), LockHeld);
+    relay.hold();
+    await server.run('LOCK.RELEASE a writer');
+    await relay.tripsUntil(() => granted.length > 0);
+    await until(() => performance.now() > endsAt + 100);
+    relay.open();
+    await last;
+    await until(() => granted.length === 2);
+    assert.equal(await holdersAt(server), 3);
+  });
+
+  test('the fake admits the readers before a writer, and then those behind it', async () => {
+    const locks = new FakeLockfence();
+    const first = await locks.acquire('a');
+    const order = [];
+    const read = (label) => times(20, () => locks.using('a', SHARED, () => order.push(label)));
+    const before = read('before');
+    await assert.rejects(locks.acquire('a', { wait: 20 }), LockHeld);
+    const rest = [locks.using('a', () => order.push('writer')), read('after')];
+    await Promise.all([first.release(), before, ...rest]);
+    assert.deepEqual(order, [...Array(20).fill('before'), 'writer', ...Array(20).fill('after')]);
+  });
+});
