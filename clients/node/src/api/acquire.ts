@@ -3,8 +3,9 @@ import { isTimeUp } from '../protocol/limit.js';
 import { Owner } from '../protocol/message.js';
 import { Resume } from '../protocol/resume.js';
 import type { Quorum } from '../transport/quorum.js';
+import { batchOf, doubled } from './batches.js';
 import { now } from './clock.js';
-import { LockLost, lockLost, noQuorum } from './errors.js';
+import { LockLost, lockLost, NoQuorum, noQuorum } from './errors.js';
 import { warnOfError } from './failures.js';
 import { onAbort, waitFor } from './local-queue.js';
 import type { Terms } from './options.js';
@@ -14,8 +15,9 @@ import { Runner } from './runner.js';
 /** A lease counts as whole while this part of it is left. */
 const WHOLE_FACTOR = 0.97;
 
-export function acquire(quorum: Quorum, terms: Terms): Promise<Renewal> {
-  const granted = waitFor(quorum, terms);
+/** Without `warns`, the caller decides whether NoQuorum needs a warning. */
+export function acquire(quorum: Quorum, terms: Terms, warns = true): Promise<Renewal> {
+  const granted = waitFor(quorum, terms, warns);
   if (terms.renew && terms.minReplicas === 0) return granted;
   return granted.then(async (renewal) => {
     try {
@@ -23,7 +25,7 @@ export function acquire(quorum: Quorum, terms: Terms): Promise<Renewal> {
       await (terms.minReplicas > 0 ? renewal.confirm('acquired') : makeWhole(renewal));
       return renewal;
     } catch (error) {
-      await Promise.all([renewal.discard(), warnOfError(error)]);
+      await Promise.all([renewal.discard(), warns && warnOfError(error)]);
       throw error;
     }
   });
@@ -54,13 +56,20 @@ async function tryAll(quorum: Quorum, names: readonly string[], terms: Terms): P
   const renewals: Renewal[] = [];
   const waiting = new AbortController();
   const cancel = () => waiting.abort(terms.signal?.reason);
+  const keep = (renewal: Renewal) => {
+    renewals.push(renewal);
+    if (renewal.lost) waiting.abort(renewal.lost);
+    renewal.signal.addEventListener('abort', () => waiting.abort(renewal.lost));
+  };
   if (terms.signal) onAbort(terms.signal, cancel);
   try {
     const whileWaiting = { ...terms, renew: true, maxHold: Number.POSITIVE_INFINITY, signal: waiting.signal };
-    for (const name of names) {
-      const renewal = await acquire(quorum, { ...whileWaiting, name });
-      renewals.push(renewal);
-      renewal.signal.addEventListener('abort', () => waiting.abort(renewal.lost));
+    for (let size = 1; renewals.length < names.length; ) {
+      const batch = batchOf(quorum, names, renewals.length, size);
+      const isRefused = batch.length > 1 && !(await tryBatch(quorum, batch, whileWaiting, keep));
+      if (batch.length <= 1 || isRefused)
+        keep(await acquire(quorum, { ...whileWaiting, name: names[renewals.length] as string }));
+      size = isRefused ? 1 : doubled(Math.max(batch.length, 1));
     }
     await confirmAll(renewals, terms);
     for (const renewal of renewals) {
@@ -75,6 +84,35 @@ async function tryAll(quorum: Quorum, names: readonly string[], terms: Terms): P
   } finally {
     terms.signal?.removeEventListener('abort', cancel);
   }
+}
+
+/**
+ * Asks for these locks together, without waiting, and resolves to whether all were granted. `keep` gets the grants
+ * before the first refusal or error, and the later ones are released.
+ */
+async function tryBatch(
+  quorum: Quorum,
+  names: readonly string[],
+  terms: Terms,
+  keep: (renewal: Renewal) => void,
+): Promise<boolean> {
+  const tries = await Promise.allSettled(
+    names.map((name) => acquire(quorum, { ...terms, name, limit: 'none' }, false)),
+  );
+  const discarded: Promise<void>[] = [];
+  let refusal: PromiseRejectedResult | undefined;
+  for (const each of tries) {
+    if (each.status === 'rejected') refusal ??= each;
+    else if (refusal) discarded.push(each.value.discard());
+    else keep(each.value);
+  }
+  await Promise.all(discarded);
+  // Asking a failing server again would overrun the limit. A held lock is worth it: a rival's batch may have let go.
+  if (refusal?.reason instanceof NoQuorum && isTimeUp(terms.limit, now())) {
+    await warnOfError(refusal.reason);
+    throw refusal.reason;
+  }
+  return !refusal;
 }
 
 /** An earlier lock may have been broken since its last check. While there is time, an outage counts as such a loss. */

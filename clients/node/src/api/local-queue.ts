@@ -39,9 +39,13 @@ function queuesOf(quorum: Quorum): Map<string, LocalQueue> {
   return queues;
 }
 
-/** Resolves when the lock is granted. */
-export function waitFor(quorum: Quorum, terms: Terms): Promise<Renewal> {
-  return new Promise((resolve, reject) => new Waiter(new Runner(quorum, terms), resolve, reject).start());
+export function hasWaiters(quorum: Quorum, name: string): boolean {
+  return queuesOf(quorum).has(name);
+}
+
+/** Resolves when the lock is granted. Without `warns`, the caller decides whether NoQuorum needs a warning. */
+export function waitFor(quorum: Quorum, terms: Terms, warns: boolean): Promise<Renewal> {
+  return new Promise((resolve, reject) => new Waiter(new Runner(quorum, terms), warns, resolve, reject).start());
 }
 
 /** Many waits may share a signal, and Node.js would warn at the eleventh. */
@@ -57,6 +61,7 @@ export function onAbort(signal: AbortSignal, listener: () => void): void {
 class Waiter {
   readonly #runner: Runner;
   readonly #terms: Terms;
+  readonly #warns: boolean;
   readonly #resolve: (renewal: Renewal) => void;
   readonly #reject: (reason: unknown) => void;
   readonly #queues: Map<string, LocalQueue>;
@@ -71,9 +76,10 @@ class Waiter {
   #outage: Failures | undefined;
   #silence: Failures | undefined;
 
-  constructor(runner: Runner, resolve: (renewal: Renewal) => void, reject: (reason: unknown) => void) {
+  constructor(runner: Runner, warns: boolean, resolve: (renewal: Renewal) => void, reject: (reason: unknown) => void) {
     this.#runner = runner;
     this.#terms = runner.terms;
+    this.#warns = warns;
     this.#queues = queuesOf(runner.quorum);
     this.#resolve = resolve;
     this.#reject = reject;
@@ -246,7 +252,8 @@ class Waiter {
   #fail(outcome: Outcome): void {
     const failures = ('failures' in outcome && outcome.failures) || this.#outage || this.#silence;
     const reject = () => this.#reject(this.#reasonOf(outcome));
-    if (failures) void warnOfFailures(this.#runner.quorum, this.#terms.name, failures).then(reject);
+    const warns = this.#warns || outcome.kind === 'cancelled';
+    if (failures && warns) void warnOfFailures(this.#runner.quorum, this.#terms.name, failures).then(reject);
     else reject();
   }
 
