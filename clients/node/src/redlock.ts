@@ -84,7 +84,10 @@ export class Lock {
     readonly value: string,
     readonly attempts: ExecutionResult['attempts'],
     public expiration: number,
-    /** The lockfence lock of each resource. Extensions share them. */
+    /**
+     * The lockfence lock of each resource. Extensions share them. After `acquire`, a lock is checked in the background
+     * only once you have used its `signal`, `remaining`, `fence` or `fenceSql`.
+     */
     readonly held: Map<string, Held> = new Map(),
   ) {}
 
@@ -134,7 +137,11 @@ export class Redlock extends EventEmitter {
       await Promise.all([lock.release().catch(() => {}), warnOfError(error)]);
       throw this.#failure('lock', resources, error);
     }
-    for (const renewal of renewals) renewal.stopRenewing();
+    for (const renewal of renewals) {
+      renewal.stopRenewing();
+      // Programs leave such locks to expire, and redlock's API has no signal for them.
+      renewal.pauseChecks();
+    }
     return this.#lockOf(resources, lock.value, duration, lock.held);
   }
 
@@ -259,7 +266,7 @@ export class Redlock extends EventEmitter {
   }
 
   #lockOf(resources: string[], value: string, duration: number, held: Lock['held']): Lock {
-    const remaining = Math.min(duration, ...[...held.values()].map((lock) => lock.remaining));
+    const remaining = Math.min(duration, ...[...held.values()].map(remainingOf));
     return new Lock(this, resources, value, this.#attempts(), Date.now() + Math.floor(remaining), held);
   }
 
@@ -293,15 +300,20 @@ function heldOf(renewal: Renewal): Held {
   return held;
 }
 
+/** Unlike `held.remaining`, this does not resume the lock's checks. */
+function remainingOf(held: Held | undefined): number {
+  return held ? (renewalOf.get(held) ?? held).remaining : 0;
+}
+
 function isHeld({ resources, held }: Lock): boolean {
-  return resources.every((resource) => (held.get(resource)?.remaining ?? 0) > 0);
+  return resources.every((resource) => remainingOf(held.get(resource)) > 0);
 }
 
 /** Finds the leases of a lock by its value, and throws a `Gone` if they have ended. They keep their time. */
 async function takeOver(quorum: Quorum, lock: Lock, Gone: new (message: string) => Error = Error): Promise<void> {
   for (const resource of lock.resources) {
     const own = lock.held.get(resource);
-    if (own?.remaining) continue;
+    if (remainingOf(own) > 0) continue;
     if (own && renewalOf.get(own)?.hasLeftLeases) throw new Gone(EXPIRED); // They must not revive a lost lock.
     const name = lockNameOf(resource);
     const holding = await holdingOf(quorum, name);
@@ -313,6 +325,7 @@ async function takeOver(quorum: Quorum, lock: Lock, Gone: new (message: string) 
       if (minTtl === 0) throw error;
       return resumeFor(minTtl);
     });
+    renewal.pauseChecks();
     lock.held.set(resource, heldOf(renewal));
   }
 }

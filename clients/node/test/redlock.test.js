@@ -7,8 +7,8 @@ import { Redis } from 'ioredis';
 import { createClient } from 'redis';
 import OldRedlock from 'redlock';
 import { LockLost } from 'lockfence';
-import Redlock, { ExecutionError, Fenced, ResourceLockedError } from 'lockfence/redlock';
-import { until } from './helpers.js';
+import Redlock, { ExecutionError, Fenced, Lock, ResourceLockedError } from 'lockfence/redlock';
+import { ioredis, serve, stat, until } from './helpers.js';
 import { startServer } from './servers.js';
 
 let server, redis, redlock;
@@ -135,4 +135,28 @@ test('three servers, and node-redis', async (t) => {
   await lock.release();
   await redlock.using(['a', 'b'], 5000, async () => {});
   servers[0].thaw();
+});
+
+test('locks that are left to expire send nothing until someone can observe a loss', async (t) => {
+  const server = await serve(t);
+  const redlock = new Redlock([await ioredis.single(t, server)]);
+  const take = (...resources) => redlock.acquire(resources, 600_000);
+  const [heard, polled, written, released] = await Promise.all([take('a'), take('b'), take('c', 'd'), take('e')]);
+  const extended = await (await take('f')).extend(600_000);
+  const original = await take('g');
+  await new Lock(redlock, ['g'], original.value, [], original.expiration).extend(600_000);
+
+  await server.run('CONFIG RESETSTAT');
+  await redlock.using(['h'], 600_000, async () => {
+    // The second check of this lock is due after the first of all the others.
+    await until(async () => (await stat(server, 'cmdstat_fence.check')) >= 2);
+    assert.equal(await stat(server, 'cmdstat_fence.check'), 2);
+  });
+
+  for (const resource of 'abcef') await server.run(`LOCK.BREAK lockfence:{${resource}}`);
+  const { signal } = heard.held.get('a');
+  await until(() => signal.aborted && polled.held.get('b').remaining === 0);
+  await assert.rejects(written.write('c', 'key', 1), Fenced);
+  await assert.rejects(released.release(), ExecutionError);
+  await assert.rejects(extended.extend(1000), ExecutionError);
 });

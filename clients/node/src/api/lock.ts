@@ -28,6 +28,7 @@ export class Lock extends Fence {
 
   /** The milliseconds until the lock expires unless it is renewed, or 0 if you no longer hold it. */
   get remaining(): number {
+    this.#renewal.resumeChecks();
     return this.#renewal.remaining;
   }
 

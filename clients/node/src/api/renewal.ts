@@ -83,11 +83,13 @@ export class Renewal {
 
   get signal(): AbortSignal {
     this.#controller ??= new AbortController();
+    this.resumeChecks();
     if (this.lost) this.#controller.abort(this.#lost);
     return this.#controller.signal;
   }
 
   checkHeld(): void {
+    this.resumeChecks();
     if (!this.isHeld) throw this.#lost ?? lockLost(this.terms.name, 'it was released or detached');
   }
 
@@ -132,7 +134,7 @@ export class Renewal {
     throw noQuorum(this.quorum, this.terms.name, verb, this.#hold.failures);
   }
 
-  /** Calls `watcher` at least once a second while the lock is held. */
+  /** Calls `watcher` at least once a second while the lock is held, unless its checks are paused. */
   watch(watcher: () => void): void {
     this.#watchers ??= new Set();
     this.#watchers.add(watcher);
@@ -140,6 +142,18 @@ export class Renewal {
 
   stopRenewing(): void {
     this.#hold.renews = false;
+  }
+
+  /** For a lock whose loss nobody can observe. If it is not renewed either, it sends nothing. */
+  pauseChecks(): void {
+    this.#hold.checks = false;
+  }
+
+  /** Call this when the program looks at the lock's local state. */
+  resumeChecks(): void {
+    if (this.#hold.checks) return;
+    this.#hold.checks = true;
+    this.#runner.step();
   }
 
   /** Counts the minimum and the maximum time from now. */

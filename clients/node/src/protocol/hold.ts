@@ -71,6 +71,8 @@ export class Hold implements Machine {
   givesUpAt = Number.POSITIVE_INFINITY;
   /** Until when the lock stays taken if it is given up. */
   keepUntil = 0;
+  /** Whether the servers are asked between renewals. */
+  checks = true;
   loss?: Loss;
   readonly #settings: Settings;
   readonly #effects: Effects;
@@ -122,7 +124,7 @@ export class Hold implements Machine {
   onTime(now: number): void {
     if (!this.isHeld(now)) return;
     if (this.renews && this.#renewsAt <= now) this.renew(this.ttl, now);
-    else if (this.#nextCheck <= now) this.#check(now);
+    else if (this.#checksAt <= now) this.#check(now);
   }
 
   onReply(request: Request, reply: Reply, now: number): void {
@@ -173,8 +175,12 @@ export class Hold implements Machine {
   }
 
   get #nextStep(): number {
-    const next = Math.min(this.endsAt, this.givesUpAt, this.#nextCheck);
+    const next = Math.min(this.endsAt, this.givesUpAt, this.#checksAt);
     return this.renews ? Math.min(next, this.#renewsAt) : next;
+  }
+
+  get #checksAt(): number {
+    return this.checks ? this.#nextCheck : Number.POSITIVE_INFINITY;
   }
 
   /** When the next renewal is due. After a success it comes early if that can make another server count. */
