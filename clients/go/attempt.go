@@ -17,6 +17,8 @@ type patience int
 const (
 	trying patience = iota
 	waiting
+	// tryingFirst is a non-blocking request of a caller that waits if it fails.
+	tryingFirst
 )
 
 // attempt asks for one lock, always with the same owner, so a request whose reply was lost can be sent again.
@@ -28,6 +30,10 @@ type attempt struct {
 
 	// leftTrace says that the server may have a place or a lease for this owner.
 	leftTrace bool
+
+	// looksForRoom keeps a wait's first request from blocking. A grant then shows that others may be granted too.
+	looksForRoom bool
+	foundRoom    bool
 }
 
 func newAttempt(server *server, name string, chosen options, answer *lastAnswer) *attempt {
@@ -42,8 +48,11 @@ func newAttempt(server *server, name string, chosen options, answer *lastAnswer)
 // run returns the lease, or leaves nothing behind on the server.
 func (a *attempt) run(ctx context.Context, how patience) (lease, error) {
 	asking := start(ctx, func() error {
-		if how == trying {
+		switch how {
+		case trying:
 			return a.try(ctx)
+		case tryingFirst:
+			return a.tryFirst(ctx)
 		}
 		return a.wait(ctx)
 	})
@@ -68,6 +77,18 @@ func (a *attempt) try(ctx context.Context) error {
 	}
 	return a.request(ctx)
 }
+
+// tryFirst records its answer, so that a caller who gives up gets the error of a wait.
+func (a *attempt) tryFirst(ctx context.Context) error {
+	err := a.try(ctx)
+	if ctx.Err() == nil || err == nil || errors.Is(err, ErrHeld) {
+		a.answer.record(err)
+	}
+	return err
+}
+
+// isWorthWaiting tells the error of a request after which a waiter asks again.
+func isWorthWaiting(err error) bool { return errors.Is(err, ErrHeld) || errors.Is(err, ErrUnavailable) }
 
 func (a *attempt) wait(ctx context.Context) error {
 	var pauses backoff
@@ -112,15 +133,19 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 		return err
 	}
 	words := []any{"KEEP", keep.Milliseconds()}
+	isLooking := isFirst && a.looksForRoom
 	if reserved := pool.reserve(ctx, isFirst); reserved != nil {
 		defer reserved.release()
-		if wait := pool.waitFor(ctx); reserved == pool.blocking && wait >= time.Millisecond {
+		// After a failure, an immediate reply tells the other waiters that the server is back.
+		mayBlock := reserved == pool.blocking && a.answer.lastFailure() == nil
+		if wait := pool.waitFor(ctx); mayBlock && wait >= time.Millisecond && !isLooking {
 			words = append(words, "WAIT", wait.Milliseconds())
 		}
 	}
 	a.answer.setOpen(time.Now())
 	err = a.request(lenient{ctx}, words...)
 	a.answer.setOpen(time.Time{})
+	a.foundRoom = isLooking && err == nil
 	if code, _ := errorReply(err); code == "QUEUEFULL" {
 		sleep(ctx, maxBackoff)
 		return held(a.name)

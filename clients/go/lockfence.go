@@ -158,9 +158,9 @@ func (l *Lockfence) gather(ctx context.Context, h *hold, names []string, how pat
 // take gets one lock.
 func (l *Lockfence) take(ctx context.Context, name string, chosen options, how patience) (lease, error) {
 	// Readers try first: in the local queue, each would wait for the round trip of the one before it.
-	if how == trying || chosen.shared {
+	if how == trying || chosen.shared && !l.queues.hasOtherMode(name, chosen.mode()) {
 		granted, err := newAttempt(l.server, name, chosen, new(lastAnswer)).run(ctx, trying)
-		if how == trying || ctx.Err() != nil || !(errors.Is(err, ErrHeld) || errors.Is(err, ErrUnavailable)) {
+		if how == trying || ctx.Err() != nil || !isWorthWaiting(err) {
 			return granted, err
 		}
 	}
@@ -173,11 +173,21 @@ func (l *Lockfence) take(ctx context.Context, name string, chosen options, how p
 
 // waitInLine waits in the local queue, and then in the server's.
 func (l *Lockfence) waitInLine(ctx context.Context, name string, chosen options) (lease, error) {
-	queue, waiter := l.queues.join(ctx, name)
+	queue, waiter := l.queues.join(ctx, name, chosen.mode())
 	attempt := newAttempt(l.server, name, chosen, &queue.lastAnswer)
-	if waiter.awaitTurn() {
-		defer l.queues.leave(name, queue, waiter)
-		return attempt.run(ctx, waiting)
+	isHead, invited := waiter.await()
+	for ; invited != nil; isHead, invited = waiter.await() {
+		// This request has an owner of its own, so its late release cannot end a later grant.
+		granted, err := newAttempt(l.server, name, chosen, &queue.lastAnswer).run(ctx, tryingFirst)
+		if !isWorthWaiting(err) {
+			l.queues.leave(name, queue, waiter)
+			invited <- err == nil
+			return granted, err
+		}
+		invited <- false
+	}
+	if isHead {
+		return l.waitAsHead(queue, waiter, attempt)
 	}
 	l.queues.leave(name, queue, waiter)
 	if queue.isUnknown() {
@@ -188,4 +198,17 @@ func (l *Lockfence) waitInLine(ctx context.Context, name string, chosen options)
 		}).awaitFor(l.server.grace())
 	}
 	return lease{}, queue.explain(ctx, name)
+}
+
+// waitAsHead waits in the server's queue, and then passes the turn on.
+func (l *Lockfence) waitAsHead(queue *localQueue, head *waiter, a *attempt) (granted lease, err error) {
+	a.looksForRoom = head.mode.admitsSeveral() && len(l.queues.followers(queue, 1)) > 0
+	defer func() {
+		if err == nil && a.foundRoom {
+			go l.admitFollowers(a.name, queue, l.queues.replaceHead(queue))
+		} else {
+			l.queues.leave(a.name, queue, head)
+		}
+	}()
+	return a.run(head.ctx, waiting)
 }

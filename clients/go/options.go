@@ -45,7 +45,7 @@ func TTL(ttl time.Duration) Option {
 }
 
 // Shared requests a shared (read) lock, which admits other shared holders but no exclusive holder. It cannot be
-// combined with [Limit].
+// combined with [Limit]. A reader that waits never passes a writer that was waiting first.
 func Shared() Option {
 	return func(o *options) error {
 		o.shared = true

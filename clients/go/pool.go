@@ -21,13 +21,14 @@ const (
 )
 
 // pool rations the connections of one go-redis pool. Blocked waiters get a quarter of them, and polls and checks another
-// quarter. The rest is always left for renewals, releases and the application.
+// quarter. A batch takes half of those that are unused, so the rest is left for renewals, releases and the application.
 type pool struct {
 	client    *redis.Client
 	sentinels *sentinels // nil without Sentinel
 	size      int
 	blocking  semaphore
 	polling   semaphore
+	batching  semaphore // keeps batches that begin together from taking half each
 	pollers   atomic.Int64
 	waitSlice time.Duration
 
@@ -49,6 +50,15 @@ type semaphore chan struct{}
 
 func (s semaphore) release() { <-s }
 
+func (s semaphore) tryAcquire() bool {
+	select {
+	case s <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
 func newPool(client *redis.Client) *pool {
 	settings := client.Options()
 	size := settings.PoolSize
@@ -57,6 +67,7 @@ func newPool(client *redis.Client) *pool {
 	}
 	p := &pool{client: client, sentinels: sentinelsOf(client), size: size, polling: make(semaphore, max(size/4, 1)), waitSlice: maxWaitSlice}
 	p.passing = make(semaphore, 1)
+	p.batching = make(semaphore, max(size/2-1, 0))
 	if settings.ReadTimeout > 0 {
 		p.waitSlice = min(maxWaitSlice, settings.ReadTimeout/3)
 	}
@@ -83,10 +94,8 @@ func (*pool) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPi
 // reserve returns the semaphore of which it has acquired a unit, or nil: for the first request of a wait, which does not
 // stand in line, and if ctx ends. A later request waits until it may block, or until it is time to poll.
 func (p *pool) reserve(ctx context.Context, isFirst bool) semaphore {
-	select {
-	case p.blocking <- struct{}{}:
+	if p.blocking.tryAcquire() {
 		return p.blocking
-	default:
 	}
 	if isFirst {
 		return nil
@@ -110,10 +119,13 @@ func (p *pool) reserve(ctx context.Context, isFirst bool) semaphore {
 }
 
 // canSpare reports whether a further request would leave a connection for the application.
-func (p *pool) canSpare() bool {
+func (p *pool) canSpare() bool { return p.unused() > 1 }
+
+// unused returns how many further requests would get a connection without waiting.
+func (p *pool) unused() int {
 	stats := p.client.PoolStats()
 	busy := int(stats.TotalConns) - int(stats.IdleConns) + int(stats.PendingRequests)
-	return busy+1 < p.size
+	return p.size - busy
 }
 
 // waitFor returns how long a request may block.

@@ -28,13 +28,15 @@ type localQueue struct {
 }
 
 type waiter struct {
-	ctx    context.Context
-	joined time.Time
-	turn   chan struct{} // closed when the waiter becomes the head; nil if it joined as the head
+	ctx         context.Context
+	mode        mode
+	joined      time.Time
+	turn        chan struct{}   // closed when the waiter becomes the head; nil if it joined as the head
+	invitations chan invitation // nil unless it may ask out of turn
 }
 
-func (q *localQueues) join(ctx context.Context, name string) (*localQueue, *waiter) {
-	w := &waiter{ctx: ctx, joined: time.Now()}
+func (q *localQueues) join(ctx context.Context, name string, wanted mode) (*localQueue, *waiter) {
+	w := &waiter{ctx: ctx, mode: wanted, joined: time.Now()}
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
 	queue := q.byName[name]
@@ -43,6 +45,9 @@ func (q *localQueues) join(ctx context.Context, name string) (*localQueue, *wait
 		q.byName[name] = queue
 	} else {
 		w.turn = make(chan struct{})
+		if wanted.admitsSeveral() {
+			w.invitations = make(chan invitation)
+		}
 	}
 	queue.waiters = append(queue.waiters, w)
 	return queue, w
@@ -110,16 +115,18 @@ func (q *localQueue) mostPatient() int {
 	return best
 }
 
-// awaitTurn returns false if the waiter's context ends first.
-func (w *waiter) awaitTurn() bool {
+// await waits until the waiter is the head or is invited. It returns neither if the waiter's context ends first.
+func (w *waiter) await() (isHead bool, invited invitation) {
 	if w.turn == nil {
-		return true
+		return true, nil
 	}
 	select {
 	case <-w.turn:
-		return true
+		return true, nil
+	case invited = <-w.invitations:
+		return false, invited
 	case <-w.ctx.Done():
-		return false
+		return false, nil
 	}
 }
 
@@ -142,10 +149,10 @@ func (a *lastAnswer) setOpen(since time.Time) {
 func (a *lastAnswer) record(err error) {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
-	switch {
+	switch code, _ := errorReply(err); {
 	case err == nil, errors.Is(err, ErrHeld):
 		a.at, a.failure = time.Now(), nil
-	case errors.Is(err, ErrUnavailable):
+	case errors.Is(err, ErrUnavailable), errors.Is(err, ErrModule), code != "ERR": // ERR may be about one caller's options
 		a.failure = err
 	}
 }
@@ -162,7 +169,7 @@ func (a *lastAnswer) recordContact(err error) {
 	}
 }
 
-// lastFailure returns nil unless the latest request found the server unavailable.
+// lastFailure returns nil unless the latest request has failed.
 func (a *lastAnswer) lastFailure() error {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
