@@ -65,6 +65,19 @@ test("leases and waits follow Sinon's clock if its timers are from before the im
     return 'done';`,
   ));
 
+test("a failed acquire rejects under Sinon's default fakes from before the import", (t) =>
+  run(
+    t,
+    `const closed = redis.duplicate({ lazyConnect: true });
+    closed.disconnect();
+    const clock = ${SINON}.install();
+    const locks = new (require('lockfence').Lockfence)(closed);
+    const error = await locks.acquire('a', { wait: 0 }).catch((thrown) => thrown);
+    clock.uninstall();
+    require('node:assert').equal(error.name, 'NoQuorum');
+    return 'done';`,
+  ));
+
 test('works where built-in modules cannot be required, as in a bundle that is an ES module', (t) =>
   run(
     t,

@@ -34,6 +34,8 @@ export function warnOfFailures(quorum: Quorum, name: string, failures: Failures,
   for (const { cause } of failing) reported.set(cause, time);
   const causes = failing.map(({ server, error }) => `${server}: ${causeOf(error)}`);
   warn(`lock ${quoted(name)} could not be acquired${sequel}: ${causes.join('; ')}`);
+  // Sinon's fake timers, if they are from before the import, would never end the wait below.
+  if ('clock' in setImmediate) return printed;
   // Node.js prints it in the next tick. A test may have replaced nextTick with a fake that never calls back.
   printed = new Promise((resolve) => {
     process.nextTick(resolve);
