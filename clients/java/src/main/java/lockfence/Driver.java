@@ -23,8 +23,16 @@ interface Driver {
      */
     Object ask(Request request, Optional<Deadline> waitEnds) throws InterruptedException;
 
-    /** As {@link #call}, but does not wait for the reply. It can wait for a lock of the client: see {@link Session#dispatch}. */
+    /** As {@link #call}, but does not wait for the reply. It can wait for a lock of the client: see {@link #dispatch}. */
     CompletableFuture<Object> send(Request request);
+
+    /**
+     * Runs a task that starts or watches a request, for a thread that must not block: the timer, or one that holds a
+     * lease's monitor. A driver that could block in such a task runs them elsewhere, in order.
+     */
+    default void dispatch(Runnable task) {
+        task.run();
+    }
 
     /** A renewal on its way. {@code hangs} says whether a new renewal could get past this one. */
     record OpenRenewal(CompletableFuture<Object> reply, BooleanSupplier hangs) {}

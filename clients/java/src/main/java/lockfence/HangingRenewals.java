@@ -49,7 +49,8 @@ final class HangingRenewals {
 
     private void lookLater(Hanging renewal, BooleanSupplier hangs, CompletableFuture<?> outOfTheWay) {
         var unused = session.schedule(
-                session.after(session.retryPause()), () -> session.dispatch(() -> look(renewal, hangs, outOfTheWay)));
+                session.after(session.retryPause()),
+                () -> session.driver.dispatch(() -> look(renewal, hangs, outOfTheWay)));
     }
 
     private void look(Hanging renewal, BooleanSupplier hangs, CompletableFuture<?> outOfTheWay) {

@@ -75,6 +75,7 @@ final class JedisDriver implements Driver {
     private final SlotRefresh slots = new SlotRefresh();
     private final SpareKeys spareKeys = new SpareKeys(this::callAsConfigured, JedisClusterCRC16::getSlot);
     private final JedisPools pools = new JedisPools();
+    private final InOrder inOrder = new InOrder();
     /** Null until a waiter needs it. */
     private volatile Integer timeoutMs;
     /** If new connections lead to a replica too, replacing them does not help for now. */
@@ -111,6 +112,16 @@ final class JedisDriver implements Driver {
     public CompletableFuture<Object> send(Request request) {
         return (request.isCheck() ? share.checking : share.renewing)
                 .passLater(pools.nodeOf(request), () -> start(request));
+    }
+
+    /** Only a cluster's client can block here: finding a request's node needs the lock of its slot map. */
+    @Override
+    public void dispatch(Runnable task) {
+        if (isCluster()) {
+            inOrder.execute(task);
+        } else {
+            task.run();
+        }
     }
 
     @Override

@@ -37,7 +37,7 @@ final class JedisRenewal {
     private volatile Deadline trialAt = Deadline.after(Deadline.FOREVER);
     private volatile boolean isAnswered;
     private volatile boolean isConnectionDead;
-    /** Only the session's dispatcher uses it. */
+    /** Only tasks of {@link Driver#dispatch} use it, one at a time. */
     private int trials;
 
     JedisRenewal(JedisPools pools, Request request, Duration patience) {

@@ -7,8 +7,8 @@ import java.util.concurrent.Future;
 import java.util.function.BooleanSupplier;
 
 /**
- * Drives one lease: renews it, checks it in between, and notices its loss. It never calls the driver on the timer or
- * under its monitor, so a driver that blocks delays neither the report of a loss nor {@link #isHeld}.
+ * Drives one lease: renews it, checks it in between, and notices its loss. The timer reaches the driver only through
+ * {@link Driver#dispatch}, so a client that blocks delays neither the report of a loss nor {@link #isHeld}.
  */
 final class Renewal {
     private static final Duration CHECK_INTERVAL = Duration.ofMillis(750);
@@ -249,8 +249,8 @@ final class Renewal {
             Duration certain = hanging.certainPartOf(ttl);
             Request request = Request.of("LOCK.EXTEND", name, owner, ttl.toMillis());
             Duration patience = HangingRenewals.patienceFor(ttl);
-            CompletableFuture<Driver.OpenRenewal> renewal =
-                    CompletableFuture.supplyAsync(() -> session.driver.renew(request, patience), session::dispatch);
+            CompletableFuture<Driver.OpenRenewal> renewal = CompletableFuture.supplyAsync(
+                    () -> session.driver.renew(request, patience), session.driver::dispatch);
             CompletableFuture<Void> ended = renewal.thenCompose(Driver.OpenRenewal::reply)
                     .thenAccept(reply -> renewed(reply, sent, certain))
                     .exceptionally(failure -> {

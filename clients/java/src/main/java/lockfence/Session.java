@@ -6,7 +6,6 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -15,7 +14,7 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import java.util.function.Function;
 
-/** What the locks of one {@link Lockfence} share. Tests with a simulated clock override {@link #schedule} and {@link #dispatch}. */
+/** What the locks of one {@link Lockfence} share. Tests override {@link #schedule}, with a simulated clock. */
 class Session {
     private static final Duration CLOSE_PATIENCE = Duration.ofSeconds(3);
     private static final Duration WARNING_INTERVAL = Duration.ofSeconds(10);
@@ -36,7 +35,6 @@ class Session {
     private final Clock clock;
     private final ScheduledThreadPoolExecutor timer = new ScheduledThreadPoolExecutor(
             1, Background.daemons("lockfence-timer"), new ThreadPoolExecutor.DiscardPolicy());
-    private final Executor dispatcher = Background.oneThread("lockfence-dispatcher");
     private final Set<CompletableFuture<?>> unfinished = ConcurrentHashMap.newKeySet();
     private final Set<Renewal> held = ConcurrentHashMap.newKeySet();
     private final AtomicReference<Deadline> quietUntil = new AtomicReference<>(Deadline.now());
@@ -72,22 +70,14 @@ class Session {
         after(Deadline.FOREVER).awaitUninterruptibly(work);
     }
 
-    /** The task must not block or call the driver: this thread reports the expiry of all leases. */
+    /** The task must not block, because this thread reports the expiry of all leases. See {@link Driver#dispatch}. */
     Future<?> schedule(Deadline time, Runnable task) {
         return timer.schedule(task, time.nanosLeft(), TimeUnit.NANOSECONDS);
     }
 
-    /**
-     * Runs a task that calls the driver for the timer, or for a thread that holds a lease's monitor. Even a call that
-     * only starts a request can wait for one of the driver's locks. Tasks run in order.
-     */
-    void dispatch(Runnable task) {
-        dispatcher.execute(task);
-    }
-
     /** As {@link Driver#send}, but never blocks, whatever the driver does. */
     CompletableFuture<Object> send(Request request) {
-        return CompletableFuture.completedFuture(request).thenComposeAsync(driver::send, this::dispatch);
+        return CompletableFuture.completedFuture(request).thenComposeAsync(driver::send, driver::dispatch);
     }
 
     boolean canSchedule() {

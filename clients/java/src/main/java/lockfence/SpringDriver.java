@@ -62,6 +62,11 @@ final class SpringDriver implements Driver {
     }
 
     @Override
+    public void dispatch(Runnable task) {
+        driver.dispatch(task);
+    }
+
+    @Override
     public OpenRenewal renew(Request request, Duration patience) {
         return driver.renew(request, patience);
     }

@@ -69,11 +69,6 @@ class DecisionsTest {
             Future<?> schedule(Deadline time, Runnable task) {
                 return clock.schedule(time.nanosLeft(), true, task);
             }
-
-            @Override
-            void dispatch(Runnable task) {
-                task.run();
-            }
         };
         try (Lockfence locks = new Lockfence(session)) {
             HeldLock lock = acquire(locks, script);

@@ -27,11 +27,6 @@ class LateAnswersTest {
         Future<?> schedule(Deadline time, Runnable task) {
             return clock.schedule(time.nanosLeft(), true, task);
         }
-
-        @Override
-        void dispatch(Runnable task) {
-            task.run();
-        }
     };
     private String commandToHang;
 

@@ -9,6 +9,8 @@ import java.lang.ref.WeakReference;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Set;
+import java.util.TreeSet;
 import java.util.logging.Level;
 import java.util.logging.Logger;
 import lockfence.conformance.Clients;
@@ -29,11 +31,15 @@ class ThreadsTest extends Scenario {
                 Programs.ROOT, Programs.java(path -> !path.contains("logback"), Holder.class.getName(), driver, port));
         // Warnings about the lost locks can follow while the process exits.
         assertTrue(output.lines().anyMatch("few threads"::equals), output);
+        assertTrue(output.lines().anyMatch("new kinds of thread: []"::equals), output);
     }
 
     /** A process of its own, so that no other test's threads count. */
     static final class Holder {
         private static final Logger LOG = Logger.getLogger("lockfence");
+        /** The kinds of thread that 1.8.0 has. */
+        private static final Set<String> RELEASED_THREADS = Set.of(
+                "lockfence-timer", "lockfence-timeouts", "lockfence-worker", "lockfence-courier", "lockfence-log");
 
         public static void main(String[] arguments) throws Exception {
             LOG.setLevel(Level.OFF);
@@ -49,10 +55,22 @@ class ThreadsTest extends Scenario {
             try (var admin = new Jedis(Server.HOST, Integer.parseInt(arguments[1]))) {
                 admin.clientPause(HOUR.toMillis());
             }
-            eventually(() -> held.stream().noneMatch(HeldLock::isHeld));
+            Set<String> newKinds = new TreeSet<>();
+            eventually(() -> {
+                newKinds.addAll(newKindsOfThread());
+                return held.stream().noneMatch(HeldLock::isHeld);
+            });
+            System.out.println("new kinds of thread: " + newKinds);
             int added = threads.getPeakThreadCount() - before;
             System.out.println(added < 60 ? "few threads" : added + " more threads");
             System.exit(0);
+        }
+
+        private static List<String> newKindsOfThread() {
+            return Thread.getAllStackTraces().keySet().stream()
+                    .map(Thread::getName)
+                    .filter(name -> name.startsWith("lockfence") && !RELEASED_THREADS.contains(name))
+                    .toList();
         }
     }
 
