@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"os"
 	"regexp"
 	"sync"
 	"time"
@@ -34,7 +35,7 @@ type stage struct {
 
 // warnOfFailure logs the error that has ended an acquire, if the server is to blame.
 func (s *server) warnOfFailure(last stage, err error) {
-	if errors.Is(err, errNoAnswer) {
+	if errors.Is(err, errNoAnswer) || errors.Is(err, os.ErrDeadlineExceeded) {
 		err = s.explainSilence(last.began, err)
 	}
 	if isOfServer(err) {

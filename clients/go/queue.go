@@ -53,6 +53,12 @@ func (q *localQueues) join(ctx context.Context, name string, wanted mode) (*loca
 	return queue, w
 }
 
+func (q *localQueues) hasWaiters(name string) bool {
+	q.mutex.Lock()
+	defer q.mutex.Unlock()
+	return q.byName[name] != nil
+}
+
 func (q *localQueues) leave(name string, queue *localQueue, w *waiter) {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()

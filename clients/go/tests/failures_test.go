@@ -217,3 +217,72 @@ func TestAFrozenServerDoesNotLookLikeAHeldLock(t *testing.T) {
 	must(t, holder.Release(background))
 	head()
 }
+
+func TestAFailureIsForgottenOnceTheServerAnswers(t *testing.T) {
+	s := startServer(t)
+	holder, locks := take(t, s.locks(t), "a", anHour), s.locks(t)
+	s.do(t, "CONFIG", "SET", "maxmemory", 1)
+	head := queueFor(t, locks, "a")
+	eventually(t, "the head has read a refusal", func() bool { return s.refusals("OOM") > 1 })
+	s.do(t, "CONFIG", "SET", "maxmemory", 0)
+	eventually(t, "the head blocks", func() bool { return s.info("clients", "blocked_clients") == 1 })
+	_, err := locks.Acquire(within(t, 50*time.Millisecond), "a")
+	failsWith(t, err, lockfence.ErrHeld)
+	must(t, holder.Release(background))
+	head()
+}
+
+func TestWaitersLearnOfAnErrorThatEndedTheWaitBeforeThem(t *testing.T) {
+	s := startServer(t)
+	var requests atomic.Int64
+	first, second := make(chan struct{}), make(chan struct{})
+	defer close(second)
+	holdBack := hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if command.Name() == "lock.acquire" && command.Args()[1] == "a" && command.Args()[2] != "lockfence" {
+			<-[]chan struct{}{first, second}[min(requests.Add(1)-1, 1)]
+		}
+		return next(ctx, command)
+	})
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", holdBack)
+	must(t, take(t, locks, "first use").Release(background))
+	s.do(t, "ACL", "SETUSER", "default", "-lock.acquire")
+
+	var contexts []*staged
+	var results []func() (*lockfence.Lock, error)
+	for range 3 {
+		ctx := stage(t, time.Hour)
+		contexts = append(contexts, ctx)
+		results = append(results, later(func() (*lockfence.Lock, error) { return locks.Acquire(ctx, "a") }))
+		<-ctx.isAwaited
+	}
+	close(first)
+	eventually(t, "the second waiter asks", func() bool { return requests.Load() == 2 })
+	contexts[2].expire()
+	_, err := results[2]()
+	mentions(t, err, "NOPERM")
+}
+
+func TestADeadlineThatIsShorterThanARoundTripDoesNotWarn(t *testing.T) {
+	warnings := failureWarnings(t)
+	// With ContextTimeoutEnabled, the socket can time out just before the context ends.
+	timeOut := hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if command.Name() == "lock.acquire" && command.Args()[1] == "late" {
+			return &net.OpError{Op: "read", Err: os.ErrDeadlineExceeded}
+		}
+		return next(ctx, command)
+	})
+	// After a stall of the machine the warning is right, so that try does not count.
+	eventually(t, "a call ends without a stall", func() bool {
+		s := startBare(t, withModule())
+		locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", timeOut)
+		must(t, take(t, locks, "first use").Release(background))
+		began := time.Now()
+		_, err := locks.TryAcquire(background, "late")
+		if time.Since(began) > 200*time.Millisecond {
+			return false
+		}
+		failsWith(t, err, lockfence.ErrUnavailable)
+		equal(t, fmt.Sprint(warnings(s)), "[]")
+		return true
+	})
+}
