@@ -121,7 +121,7 @@ def test_overlapping_groups_all_finish(server: Server, names: list[str], is_fake
 def test_a_cancelled_batch_leaves_no_lease(server: Server, relay: Relay, names: list[str]) -> None:
     async def main() -> None:
         async with connect(relay) as (_, locks):
-            relay.holds = lambda latest: is_ask(latest) and len(relay.asks()) > 2
+            relay.holds = lambda latest: len(relay.asks()) > 2 and not relay.count(b"LOCK.RELEASE")
             task = asyncio.create_task(locks.lock_all(names, 600, hold_at_least=600).acquire())
             await until(lambda: not is_free(server, names[-1]))
             task.cancel()

@@ -134,7 +134,7 @@ def test_an_unanswered_ask_leaves_no_lease(server: Server, relay: Relay, name: s
             if fault == "lost":
                 relay.cuts = is_ask
             else:
-                relay.holds = is_ask
+                relay.holds = lambda latest: bool(relay.asks()) and not relay.count(b"LOCK.RELEASE")
             tasks = await line_up(locks, name, [READER] * 3)
             if fault == "lost":
                 await asyncio.gather(*tasks)
@@ -142,8 +142,10 @@ def test_an_unanswered_ask_leaves_no_lease(server: Server, relay: Relay, name: s
                 assert not any(owner in request and b"KEEP" in request for request in relay.requests)
             else:
                 await until(lambda: info(server, name).get("holders") == 3)
-                tasks[2].cancel()
-                await asyncio.wait([tasks.pop()])
+                last = tasks.pop()
+                last.cancel()
+                await asyncio.wait([last])
+                assert last.cancelled()
             await release(tasks)
             await until(lambda: is_free(server, name))
 
