@@ -63,6 +63,11 @@ interface Driver {
         return false;
     }
 
+    /** Whether threads are waiting for a connection of the pool that would serve this request. */
+    default boolean isPoolExhausted(Request request) {
+        return false;
+    }
+
     /** Whether the client is known to be a cluster's. The first request shows that. */
     default boolean isCluster() {
         return false;

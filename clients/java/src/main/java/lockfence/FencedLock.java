@@ -226,8 +226,8 @@ public final class FencedLock implements Lock {
     }
 
     /** A thread that is not first asks the server itself only if the lock might not be what stops those ahead. */
-    private static boolean isBusyFor(LocalQueues.Ticket turn) {
-        return !turn.isFirst() && turn.isLockKnownToBeBusy();
+    private boolean isBusyFor(LocalQueues.Ticket turn) {
+        return !turn.isFirst() && turn.isLockKnownToBeBusy(() -> locks.isPoolExhausted(name));
     }
 
     private interface Taker<E extends Exception> {

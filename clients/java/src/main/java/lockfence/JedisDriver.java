@@ -154,6 +154,11 @@ final class JedisDriver implements Driver {
     }
 
     @Override
+    public boolean isPoolExhausted(Request request) {
+        return pools.poolsOf(pools.nodeOf(request)).stream().anyMatch(pool -> pool.getNumWaiters() > 0);
+    }
+
+    @Override
     public boolean isCluster() {
         return pools.cluster() != null;
     }

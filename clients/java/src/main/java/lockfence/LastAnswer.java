@@ -23,6 +23,10 @@ final class LastAnswer {
         next = new CompletableFuture<>();
     }
 
+    synchronized boolean hasFailed() {
+        return hasFailed;
+    }
+
     synchronized boolean showsHolder() {
         return !hasFailed && !freshUntil.hasPassed();
     }

@@ -9,6 +9,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentMap;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.BooleanSupplier;
 
 /**
  * This process's waiters for each lock. Only the first of them is in the server's queue, so they need one connection,
@@ -85,15 +86,20 @@ final class LocalQueues {
         }
 
         /** Whether a thread ahead holds the lock, or has just found it held. If not, only a request can tell. */
-        boolean isLockKnownToBeBusy() {
-            if (isBehindHolder()) {
+        boolean isLockKnownToBeBusy(BooleanSupplier isPoolExhausted) {
+            if (isBehindHolder() || lastAnswer.showsHolder() || mayStarveFirst(isPoolExhausted)) {
                 return true;
             }
             if (!first) {
                 Deadline.after(ANSWER_PATIENCE)
                         .awaitUninterruptibly(CompletableFuture.anyOf(lastAnswer.fresh(), wakeup));
             }
-            return lastAnswer.showsHolder();
+            return lastAnswer.showsHolder() || mayStarveFirst(isPoolExhausted);
+        }
+
+        /** This thread may have the connection that the first one needs, so it must not wait for the pool too. */
+        private boolean mayStarveFirst(BooleanSupplier isPoolExhausted) {
+            return !first && !lastAnswer.hasFailed() && isPoolExhausted.getAsBoolean();
         }
 
         private boolean isBehindHolder() {

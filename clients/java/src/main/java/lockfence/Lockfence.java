@@ -179,6 +179,10 @@ public class Lockfence implements AutoCloseable {
         return dataServer;
     }
 
+    boolean isPoolExhausted(String name) {
+        return session.driver.isPoolExhausted(Request.of("LOCK.ACQUIRE", name));
+    }
+
     void checkUsable() {
         session.checkUsable();
     }

@@ -87,6 +87,11 @@ final class SpringDriver implements Driver {
     }
 
     @Override
+    public boolean isPoolExhausted(Request request) {
+        return driver.isPoolExhausted(request);
+    }
+
+    @Override
     public boolean isCluster() {
         return driver.isCluster();
     }

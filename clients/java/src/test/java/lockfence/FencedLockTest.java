@@ -21,6 +21,9 @@ import lockfence.kit.Task;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import redis.clients.jedis.Jedis;
+import redis.clients.jedis.JedisPool;
+import redis.clients.jedis.JedisPoolConfig;
 
 class FencedLockTest extends Scenario {
     @EachDriver
@@ -103,6 +106,23 @@ class FencedLockTest extends Scenario {
                 () -> server.statistic("blocked_clients:") > 0 || first.future().isDone());
         assertThrows(UnavailableException.class, lock::tryLock);
         assertInstanceOf(UnavailableException.class, first.failure());
+    }
+
+    @Test
+    @SuppressWarnings("deprecation") // many programs still have a JedisPool
+    void aTryDoesNotWaitBehindAThreadThatNeedsItsConnection() throws Exception {
+        JedisPoolConfig two = new JedisPoolConfig();
+        two.setMaxTotal(2);
+        JedisPool pool = own(new JedisPool(two, Server.HOST, server().port()));
+        Lockfence locks = own(JedisLockfence.create(pool));
+        takeAndRelease(locks, "first use");
+        FencedLock lock = locks.getLock("a", LONG);
+        List<Jedis> borrowed = List.of(pool.getResource(), pool.getResource());
+        Task<Boolean> first = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
+        eventually(() -> pool.getNumWaiters() > 0);
+        assertFalse(Task.start(lock::tryLock).result());
+        borrowed.forEach(Jedis::close);
+        assertTrue(first.result());
     }
 
     @Test
