@@ -9,8 +9,8 @@ const UNKNOWN: &str =
     "it is unknown whether a replica can be elected. Follow the remedies that are marked \"not checked\"";
 const NO_ELECTION: &str = "doctor sees no sentinels that would replace this primary. If you use Sentinel, run doctor with the \
                            sentinels' URL. Otherwise promote a replica with lockfence-maintain failover";
-const FEW_PRIMARIES: &str =
-    "too few primaries would remain to elect a replica. Start any primary that is down";
+const FEW_PRIMARIES: &str = "too few primaries would remain to elect a replica. Start any primary that is down. An election \
+                             also needs a cluster of at least three shards";
 const SPLIT_VOTE: &str = "the election needs the vote of another slow primary, so two candidates can easily tie. Set \
                           cluster-replica-no-failover yes with CONFIG SET on all but one of this primary's replicas, and \
                           set it back to no once this primary has been replaced";
