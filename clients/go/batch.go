@@ -1,9 +1,6 @@
 package lockfence
 
-import (
-	"context"
-	"sync"
-)
+import "context"
 
 // A batch is several non-blocking requests at once, each on a connection of the pool. It is not a pipeline, because a
 // pipeline skips the client's ProcessHook. If only that hook added a key prefix, a pipeline would take other locks.
@@ -45,18 +42,25 @@ func (b batch) end() {
 	}
 }
 
-// run calls work for each request at once, waits for all of them, and ends the batch.
+// run calls work for each request at once, and then ends the batch.
 func (b batch) run(work func(int)) {
 	defer b.end()
-	var others sync.WaitGroup
-	for i := 1; i < b.size; i++ {
-		others.Add(1)
-		go func() {
-			defer others.Done()
-			growStack()
+	concurrently(b.size, work)
+}
+
+// concurrently returns when all calls have. The first runs on the caller's goroutine.
+func concurrently(count int, work func(int)) {
+	var others []*task
+	for i := 1; i < count; i++ {
+		others = append(others, spawn(func() error {
 			work(i)
-		}()
+			return nil
+		}))
 	}
-	work(0)
-	others.Wait()
+	if count > 0 {
+		work(0)
+	}
+	for _, other := range others {
+		<-other.done
+	}
 }

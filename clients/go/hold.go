@@ -3,6 +3,7 @@ package lockfence
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 )
@@ -102,11 +103,8 @@ func (h *hold) startRelease(ctx context.Context) *task {
 				return nil
 			}
 			values := context.WithoutCancel(ctx)
-			var failures []error
-			for _, r := range h.renewals {
-				failures = append(failures, r.finish(values, h.notBefore))
-			}
-			return errors.Join(failures...)
+			finish := func(r *renewal) error { return r.finish(values, h.notBefore) }
+			return errors.Join(slices.Collect(inBatches(values, h.renewals, finish))...)
 		})
 	})
 	return h.releasing

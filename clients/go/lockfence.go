@@ -71,6 +71,9 @@ func (l *Lockfence) TryAcquire(ctx context.Context, name string, options ...Opti
 
 // AcquireAll acquires either all of the named locks or none. It acquires them in sorted order, so that groups cannot
 // deadlock with each other. It waits until ctx is done, and returns the same errors as [Lockfence.Acquire].
+//
+// While the locks are free, it asks for several at once, on up to half of the pool's unused connections. If one is held,
+// it releases the later ones before it waits.
 func (l *Lockfence) AcquireAll(ctx context.Context, names []string, options ...Option) (*Group, error) {
 	return asGroup(l.acquire(ctx, names, waiting, options))
 }
@@ -143,13 +146,8 @@ func (l *Lockfence) gather(ctx context.Context, h *hold, names []string, how pat
 		defer cancel()
 		defer context.AfterFunc(h.ctx, cancel)()
 	}
-	for _, name := range names {
-		*last = stage{name: name, began: time.Now()}
-		granted, err := l.take(ctx, name, h.options, how)
-		if err != nil {
-			return err
-		}
-		h.add(granted)
+	if err := l.takeAll(ctx, h, names, how, last); err != nil {
+		return err
 	}
 	*last = stage{name: names[0], began: time.Now()}
 	return renewAll(ctx, h.renewals[:len(names)-1])

@@ -212,10 +212,13 @@ func renewAll(ctx context.Context, renewals []*renewal) error {
 		return nil
 	}
 	renewing := start(ctx, func() error {
-		for _, r := range renewals {
+		values := context.WithoutCancel(ctx)
+		renew := func(r *renewal) error {
 			r.turn.Lock()
-			err := r.renew(context.WithoutCancel(ctx))
-			r.turn.Unlock()
+			defer r.turn.Unlock()
+			return r.renew(values)
+		}
+		for err := range inBatches(values, renewals, renew) {
 			if err != nil {
 				return err
 			}

@@ -3,7 +3,11 @@ package lockfence_test
 import (
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
 	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -94,4 +98,166 @@ func TestAGroupWhoseServerFallsSilentIsNotCalledHeld(t *testing.T) {
 	locks := locksOn(t, redis.NewClient(&redis.Options{Addr: s.address, Dialer: dial}))
 	_, err := locks.TryAcquireAll(background, []string{"first", "second"}, lockfence.TTL(time.Second))
 	failsWith(t, err, lockfence.ErrUnavailable)
+}
+
+func numbered(count int) (names []string) {
+	for i := range count {
+		names = append(names, fmt.Sprintf("%03d", i))
+	}
+	return names
+}
+
+func gather(ctx context.Context, locks *lockfence.Lockfence, names []string, options ...lockfence.Option) func() (*lockfence.Group, error) {
+	return later(func() (*lockfence.Group, error) { return locks.AcquireAll(ctx, names, options...) })
+}
+
+func TestTheRoundTripsOfAGroup(t *testing.T) {
+	s := startServer(t)
+	tens := func(count int) []int { return slices.Repeat([]int{10}, count) }
+	for _, c := range []struct {
+		locks, poolSize         int
+		acquire, renew, release []int // the first acquire is not among them
+	}{
+		{100, 20, slices.Concat([]int{2, 4, 8}, tens(8), []int{5}), append(tens(9), 9), tens(10)},
+		{100, 80, []int{2, 4, 8, 16, 32, 37}, []int{40, 40, 19}, []int{40, 40, 20}},
+		{100, 200, []int{2, 4, 8, 16, 32, 37}, []int{99}, []int{100}},
+		{2, 80, nil, []int{1}, []int{1, 1}},
+		{3, 1, nil, []int{1, 1}, []int{1, 1, 1}},
+	} {
+		locks, r := relayed(t, s, c.poolSize)
+		r.hold("lock.acquire", "lock.extend", "lock.release")
+		gathering := gather(within(t, patience), locks, numbered(c.locks))
+		r.pass(t, slices.Concat(c.acquire, c.renew)...)
+		group, err := gathering()
+		must(t, err)
+		releasing := later(func() (any, error) { return nil, group.Release(background) })
+		r.pass(t, c.release...)
+		_, err = releasing()
+		must(t, err)
+	}
+}
+
+func TestAGroupHoldsNoLaterLockWhileItWaits(t *testing.T) {
+	s, names := startServer(t), numbered(7)
+	locks, _ := relayed(t, s, 20)
+	rival := take(t, s.locks(t), "004")
+	take(t, s.locks(t), "006", lockfence.Shared())
+	_, err := locks.TryAcquireAll(background, names, lockfence.HoldAtLeast(time.Hour))
+	failsWith(t, err, lockfence.ErrHeld)
+	mentions(t, err, "004")
+
+	gathering := gather(within(t, patience), locks, names[:6], lockfence.HoldAtLeast(time.Hour))
+	s.await(t, "004", "waiters", 1)
+	equal(t, [3]int64{s.count("003", "holders"), s.count("005", "grants"), s.count("005", "holders")}, [3]int64{1, 2, 0})
+	must(t, rival.Release(background))
+	group, err := gathering()
+	must(t, err)
+	equal(t, group.Tokens()["005"], s.count("005", "token"))
+	must(t, group.Release(background))
+}
+
+func TestABatchOfAGroupLeavesNoLease(t *testing.T) {
+	s, names := startServer(t), numbered(7)
+	locks, r := relayed(t, s, 20)
+	for _, isCancelled := range []bool{true, false} {
+		ctx, cancel := context.WithCancel(within(t, patience))
+		defer cancel()
+		r.hold("lock.acquire")
+		gathering := gather(ctx, locks, names)
+		r.pass(t, 2)
+		r.await(t, 4)
+		if isCancelled {
+			cancel()
+			_, err := gathering()
+			equal(t, errors.Is(err, context.Canceled), true)
+			r.hold()
+		} else {
+			r.lose(errors.New("the reply is lost"))
+			r.hold()
+			group, err := gathering()
+			must(t, err)
+			must(t, group.Release(background))
+		}
+		for _, name := range names {
+			s.await(t, name, "holders", 0)
+		}
+	}
+}
+
+func TestABatchLeavesConnectionsForRenewals(t *testing.T) {
+	s := startServer(t)
+	var isStalled atomic.Bool
+	var stalled atomic.Int64
+	resume := make(chan struct{})
+	dial := func(_ context.Context, network, address string) (net.Conn, error) {
+		connection, err := net.Dial(network, address)
+		return stallingConn{connection, func(request []byte) {
+			if isStalled.Load() && bytes.Contains(request, []byte("LOCK.RELEASE")) {
+				stalled.Add(1)
+				<-resume
+			}
+		}}, err
+	}
+	locks := locksOn(t, redis.NewClient(&redis.Options{Addr: s.address, Dialer: dial, PoolSize: 8, ReadTimeout: patience}), anHour)
+	holder, names := take(t, locks, "mine"), numbered(40)
+	var groups [2]*lockfence.Group
+	for i := range groups {
+		var err error
+		groups[i], err = gather(background, locks, names[20*i:][:20])()
+		must(t, err)
+	}
+	isStalled.Store(true)
+	var failures [2]error
+	releasing := crowd(2, func(i int) { failures[i] = groups[i].Release(background) })
+	eventually(t, "the releases are under way", func() bool { return stalled.Load() >= 3 })
+	renewal, taken := holder.Renew(within(t, patience)), stalled.Load()
+	close(resume)
+	releasing.Wait()
+	must(t, errors.Join(renewal, failures[0], failures[1]))
+	equal(t, taken <= 5, true) // one for each caller, and three that they share
+}
+
+type stallingConn struct {
+	net.Conn
+	before func(request []byte)
+}
+
+func (c stallingConn) Write(request []byte) (int, error) {
+	c.before(request)
+	return c.Conn.Write(request)
+}
+
+func TestOverlappingGroupsAllFinish(t *testing.T) {
+	s, names := startServer(t), numbered(16)
+	processes := []*lockfence.Lockfence{s.locks(t, anHour), s.locks(t, anHour), s.locks(t, anHour)}
+	var holders [16]atomic.Int64
+	ctx := within(t, patience)
+	crowd(6, func(i int) {
+		for range 15 {
+			places := rand.Perm(len(names))[:8]
+			var wanted []string
+			for _, place := range places {
+				wanted = append(wanted, names[place])
+			}
+			group, err := processes[i%3].AcquireAll(ctx, wanted)
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			for _, change := range []int64{1, -1} {
+				for _, place := range places {
+					if holders[place].Add(change) > 1 {
+						t.Error("two groups hold ", names[place])
+					}
+				}
+				time.Sleep(time.Millisecond)
+			}
+			if err := group.Release(ctx); err != nil {
+				t.Error(err)
+			}
+		}
+	}).Wait()
+	for _, name := range names {
+		equal(t, s.count(name, "holders"), 0)
+	}
 }

@@ -31,6 +31,15 @@ func releaseEach(t *testing.T, waiters []pending) {
 	}
 }
 
+// handOver releases a writer's lock once the waiter behind it has reached the server's queue.
+func handOver(t *testing.T, s *server, writer []pending) {
+	t.Helper()
+	_, err := writer[0]()
+	must(t, err)
+	s.await(t, "a", "waiters", 1)
+	releaseEach(t, writer)
+}
+
 func TestWaitersOfOneModeAskTogether(t *testing.T) {
 	s := startServer(t)
 	for _, mode := range []lockfence.Option{lockfence.Shared(), lockfence.Limit(1000)} {
@@ -40,7 +49,7 @@ func TestWaitersOfOneModeAskTogether(t *testing.T) {
 		waiters, _ := lineUp(t, locks, 60, mode)
 		r.hold("lock.acquire")
 		must(t, holder.Release(background))
-		releaseEach(t, writer)
+		handOver(t, s, writer)
 		r.pass(t, 4, 16, 32, 6) // after two heads, and at most half of the pool
 		s.await(t, "a", "holders", 60)
 		releaseEach(t, waiters)
@@ -57,7 +66,7 @@ func TestReadersPassNoWriter(t *testing.T) {
 	localWriter, _ := lineUp(t, locks, 1)
 	r.hold("lock.acquire")
 	must(t, holder.Release(background))
-	releaseEach(t, first)
+	handOver(t, s, first)
 	r.await(t, 4)
 
 	// The server has no queue at this moment, and would grant a new reader.
@@ -106,7 +115,7 @@ func TestABatchOfReadersLeavesNoLease(t *testing.T) {
 		waiters, cancels := lineUp(t, locks, 6, lockfence.Shared())
 		r.hold("lock.acquire")
 		must(t, holder.Release(background))
-		releaseEach(t, writer)
+		handOver(t, s, writer)
 		r.await(t, 4)
 		if isCancelled {
 			cancels[5]()

@@ -23,12 +23,16 @@ func relayed(t *testing.T, s *server, poolSize int) (*lockfence.Lockfence, *rela
 	r, client := new(relay), redis.NewClient(&redis.Options{Addr: s.address, PoolSize: poolSize})
 	client.AddHook(hook(r.process))
 	locks := locksOn(t, client, anHour)
+	fillPool(t, client, poolSize/2)
 	must(t, take(t, locks, "first use").Release(background))
 	t.Cleanup(func() { r.hold() })
 	return locks, r
 }
 
 func (r *relay) process(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+	if command.Name() == "fence.check" {
+		return nil // a background check would take a connection, and so shrink a batch
+	}
 	err := next(ctx, command)
 	verdict := make(chan error, 1)
 	r.mutex.Lock()

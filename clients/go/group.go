@@ -1,0 +1,124 @@
+package lockfence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"time"
+)
+
+// takeAll adds the locks to h in order. It asks for the first alone, and then in batches that double while every lock is free.
+// It waits for a lock only while it holds no later one, so groups cannot deadlock.
+func (l *Lockfence) takeAll(ctx context.Context, h *hold, names []string, how patience, last *stage) error {
+	for most := 1; len(h.renewals) < len(names); {
+		rest := names[len(h.renewals):]
+		b := l.batchOfGroup(ctx, rest[:min(most, len(rest))], how)
+		most = 2 * b.size
+		if b.size > 1 {
+			began := time.Now()
+			err := l.takeBatch(ctx, h, b, rest, how)
+			if err == nil {
+				continue
+			}
+			*last = stage{name: names[len(h.renewals)], began: began}
+			if how == trying || !isWorthWaiting(err) {
+				return err
+			}
+			if ctx.Err() != nil {
+				return withEnd(ctx, err)
+			}
+			most = 1
+		}
+		*last = stage{name: names[len(h.renewals)], began: time.Now()}
+		granted, err := l.take(ctx, last.name, h.options, how)
+		if err != nil {
+			return err
+		}
+		h.add(granted)
+	}
+	return nil
+}
+
+// withEnd makes sure that the error of a wait also matches that of its context.
+func withEnd(ctx context.Context, err error) error {
+	if errors.Is(err, ctx.Err()) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", err, ended(ctx))
+}
+
+// batchOfGroup ends a waiting group's batch before a lock that has local waiters, since the group must line up behind them.
+func (l *Lockfence) batchOfGroup(ctx context.Context, names []string, how patience) batch {
+	if how == waiting && len(names) > 1 {
+		if place := slices.IndexFunc(names, l.queues.hasWaiters); place >= 0 {
+			names = names[:place]
+		}
+	}
+	if len(names) < 2 {
+		return batch{size: 1}
+	}
+	return l.server.reserveBatch(ctx, len(names), func(i int) string { return names[i] })
+}
+
+// takeBatch asks for the first locks of names at once. It adds those before the first failure to h, and releases those after it.
+func (l *Lockfence) takeBatch(ctx context.Context, h *hold, b batch, names []string, how patience) error {
+	defer b.end()
+	if how == waiting {
+		how = tryingFirst
+	}
+	grants, asks := make([]lease, b.size), make([]*task, b.size)
+	for i := range asks {
+		asks[i] = spawn(func() (err error) {
+			grants[i], err = newAttempt(l.server, names[i], h.options, new(lastAnswer)).run(ctx, how)
+			return err
+		})
+	}
+	// Each grant is renewed from here on, even if a later request hangs.
+	for i, ask := range asks {
+		if <-ask.done; ask.err != nil {
+			l.giveBack(ctx, asks[i+1:], grants[i+1:])
+			return ask.err
+		}
+		h.add(grants[i])
+	}
+	return nil
+}
+
+// giveBack releases what these requests are granted. If ctx ends first, it goes on in the background.
+func (l *Lockfence) giveBack(ctx context.Context, asks []*task, grants []lease) {
+	releasing := spawn(func() error {
+		concurrently(len(asks), func(i int) {
+			if <-asks[i].done; asks[i].err == nil {
+				grants[i].release(context.WithoutCancel(ctx), time.Time{})
+			}
+		})
+		return nil
+	})
+	if !releasing.await(ctx) {
+		releasing.awaitFor(l.server.grace())
+	}
+}
+
+// inBatches calls work for the members of each batch at once, and yields their results in the members' order. A batch begins
+// only when the caller has taken the results of the one before.
+func inBatches(ctx context.Context, members []*renewal, work func(*renewal) error) iter.Seq[error] {
+	return func(yield func(error) bool) {
+		for rest := members; len(rest) > 0; {
+			b := batch{size: 1}
+			// A pair would gain too little from a second connection, which may have to be opened first.
+			if len(members) > 2 {
+				b = rest[0].server.reserveBatch(ctx, len(rest), func(i int) string { return rest[i].name })
+			}
+			results := make([]error, b.size)
+			b.run(func(i int) { results[i] = work(rest[i]) })
+			for _, err := range results {
+				if !yield(err) {
+					return
+				}
+			}
+			rest = rest[b.size:]
+		}
+	}
+}
