@@ -5,6 +5,7 @@ import java.util.ArrayDeque;
 import java.util.Collections;
 import java.util.Comparator;
 import java.util.Deque;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentMap;
@@ -13,7 +14,8 @@ import java.util.function.BooleanSupplier;
 
 /**
  * This process's waiters for each lock. Only the first of them is in the server's queue, so they need one connection,
- * and processes take turns however many waiters each has.
+ * and processes take turns however many waiters each has. After a grant to a reader or a semaphore's holder, waiters
+ * of the same mode are invited to try once, without leaving their positions.
  */
 final class LocalQueues {
     private static final long MIN_POLL_MS = 10;
@@ -22,14 +24,34 @@ final class LocalQueues {
     private static final long AMPLE_MS = Duration.ofHours(1).toMillis();
     /** How long a waiter that gives up waits for the answer to another waiter's request. */
     private static final Duration ANSWER_PATIENCE = Duration.ofMillis(500);
+    /** Only this many waiters at the front can be invited, so a grant takes little time however long the queue is. */
+    private static final int MAX_INVITED = 256;
 
     /** A queue is used only inside the map's atomic operations. */
     private final ConcurrentMap<String, Deque<Ticket>> queues = new ConcurrentHashMap<>();
 
     Ticket join(String name, Deadline deadline) {
-        Ticket ticket = new Ticket(name, deadline);
+        return join(name, deadline, List.of());
+    }
+
+    /** {@code mode} is that of {@link LockOptions}. */
+    Ticket join(String name, Deadline deadline, List<Object> mode) {
+        Ticket ticket = new Ticket(name, deadline, mode);
         ticket.enter();
         return ticket;
+    }
+
+    /** Invites up to {@code count} more waiters of this mode, and none behind a waiter of another mode. */
+    void invite(String name, List<Object> mode, int count) {
+        queues.computeIfPresent(name, (key, queue) -> {
+            queue.stream()
+                    .limit(MAX_INVITED)
+                    .takeWhile(ticket -> ticket.mode.equals(mode))
+                    .filter(ticket -> !ticket.first && !ticket.isInvited)
+                    .limit(count)
+                    .forEach(Ticket::invite);
+            return queue;
+        });
     }
 
     /** Lets the lock's first waiter ask at once, if it polls. */
@@ -56,6 +78,7 @@ final class LocalQueues {
     final class Ticket {
         private final String name;
         private final Deadline deadline;
+        private final List<Object> mode;
         private final long joinedAt;
         /** When this ticket became the first. It is used only inside the map's atomic operations. */
         private long turnBeganAt;
@@ -64,13 +87,15 @@ final class LocalQueues {
 
         private volatile CompletableFuture<Void> wakeup = new CompletableFuture<>();
         private volatile boolean first;
+        private volatile boolean isInvited;
         private volatile boolean hasSteppedOut;
         private volatile boolean holdsLock;
         /** All tickets of a queue share it. */
         private volatile LastAnswer lastAnswer;
 
-        private Ticket(String name, Deadline deadline) {
+        private Ticket(String name, Deadline deadline, List<Object> mode) {
             this.name = name;
+            this.mode = mode;
             this.deadline = deadline;
             this.joinedAt = deadline.clock().nanoTime();
             this.turnBeganAt = joinedAt;
@@ -78,6 +103,15 @@ final class LocalQueues {
 
         boolean isFirst() {
             return first;
+        }
+
+        boolean isInvited() {
+            return isInvited;
+        }
+
+        /** A later grant can invite this ticket again. */
+        void endInvitation() {
+            isInvited = false;
         }
 
         /** For a thread that keeps its ticket while it holds the lock. */
@@ -111,7 +145,7 @@ final class LocalQueues {
             return found.get();
         }
 
-        /** Ends early if this ticket becomes the first, or if this process releases the lock. */
+        /** Ends early if this ticket becomes the first or is invited, or if this process releases the lock. */
         void sleep(Deadline until) throws InterruptedException {
             if (until.await(wakeup)) {
                 wakeup = new CompletableFuture<>();
@@ -174,6 +208,11 @@ final class LocalQueues {
         private void beginTurn() {
             turnBeganAt = deadline.clock().nanoTime();
             first = true;
+            wake();
+        }
+
+        private void invite() {
+            isInvited = true;
             wake();
         }
 

@@ -16,6 +16,8 @@ final class Waiter {
     private static final Duration RETRY_PAUSE = Duration.ofMillis(200);
     private static final Duration LOG_PATIENCE = Duration.ofMillis(500);
     private static final Duration WITHDRAW_PATIENCE = Duration.ofMillis(500);
+    /** The most waiters that one grant invites, and so the most refusals that it can cause. */
+    private static final int INVITATIONS = 16;
 
     private final Session session;
     private final String name;
@@ -29,6 +31,7 @@ final class Waiter {
     /** Whether the server may have a place or a lease for this owner. */
     private boolean mayBeKnown;
 
+    private boolean hasQueuedAtServer;
     private boolean isUnavailable;
     /** The latest failure that this wait has survived. Null once the server has answered again. */
     private UnavailableException lastOutage;
@@ -81,7 +84,7 @@ final class Waiter {
     }
 
     private Optional<Renewal> queue(BooleanSupplier isWanted) throws InterruptedException {
-        LocalQueues.Ticket ticket = session.queues.join(name, deadline);
+        LocalQueues.Ticket ticket = session.queues.join(name, deadline, options.mode);
         Optional<Renewal> granted = Optional.empty();
         try {
             // isWanted is asked only after a wait, because a group checks all its leases for the answer.
@@ -95,7 +98,10 @@ final class Waiter {
                 }
                 ticket.returnIfSteppedOut();
                 if (!ticket.isFirst()) {
-                    ticket.sleep(deadline.orEarlier(session.after(SLICE)));
+                    granted = waitInLine(ticket);
+                    if (granted.isPresent()) {
+                        return granted;
+                    }
                     continue;
                 }
                 if (lastOutage == null) {
@@ -117,7 +123,43 @@ final class Waiter {
             return Optional.empty();
         } finally {
             ticket.leave(granted.isPresent());
+            if (granted.isPresent() && !options.isExclusive()) {
+                // A lock that was contended probably still is, so one request finds out first.
+                int count = hasQueuedAtServer ? 1 : INVITATIONS;
+                session.queues.invite(name, options.mode, Math.min(count, options.maxHolders() - 1));
+            }
         }
+    }
+
+    private Optional<Renewal> waitInLine(LocalQueues.Ticket ticket) throws InterruptedException {
+        // A waiter that has stepped out of line can still have a place at the server, under its own owner.
+        if (!ticket.isInvited() || mayBeKnown) {
+            ticket.sleep(deadline.orEarlier(session.after(SLICE)));
+            return Optional.empty();
+        }
+        // A separate owner, so that the release after a lost reply cannot end this waiter's later grant.
+        Optional<Renewal> granted = new Waiter(session, name, options, deadline, onRefusal, log).askByInvitation();
+        if (granted.isEmpty()) {
+            ticket.endInvitation();
+        }
+        return granted;
+    }
+
+    /** The server refuses this request if anybody is in its queue, so it overtakes no other process. */
+    private Optional<Renewal> askByInvitation() throws InterruptedException {
+        Optional<Renewal> granted = Optional.empty();
+        try {
+            granted = ask(request);
+        } catch (UnavailableException outage) {
+            if (deadline.hasPassed()) {
+                throw outage; // until then, the first waiter retries and warns
+            }
+        } finally {
+            if (granted.isEmpty() && mayBeKnown) {
+                withdraw();
+            }
+        }
+        return granted;
     }
 
     /** The first request makes or renews the place in the queue, and shows that the server answers. */
@@ -128,6 +170,7 @@ final class Waiter {
             return granted;
         }
         mayBeKnown = true;
+        hasQueuedAtServer = true;
         Deadline sent = session.now();
         long waitMs = Math.min(deadline.millisLeft(), SLICE.toMillis());
         if (waitMs == 0) {

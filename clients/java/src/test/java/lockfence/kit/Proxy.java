@@ -28,9 +28,12 @@ public final class Proxy implements AutoCloseable {
     private final CountDownLatch delayEnds = new CountDownLatch(1);
     private final CompletableFuture<Boolean> swallowedWasReset = new CompletableFuture<>();
     private final Duration roundTrip;
+    private volatile Hold hold;
     private volatile Server server;
     private volatile List<Socket> silenced = List.of();
     private volatile boolean isDown;
+
+    private record Hold(String text, CountDownLatch end) {}
 
     public Proxy(Server server) throws IOException {
         this(server, Duration.ZERO);
@@ -78,6 +81,13 @@ public final class Proxy implements AutoCloseable {
         delayEnds.countDown();
     }
 
+    /** A connection that carries a request with this text gets no more replies until the result is opened. */
+    public CountDownLatch holdRepliesFrom(String text) {
+        CountDownLatch end = new CountDownLatch(1);
+        hold = new Hold(text, end);
+        return end;
+    }
+
     /** All further requests vanish on the connections that are open now. New connections work. */
     public void silenceOpenConnections() {
         silenced = List.copyOf(sockets);
@@ -101,10 +111,11 @@ public final class Proxy implements AutoCloseable {
         upstream.setTcpNoDelay(true);
         sockets.addAll(List.of(client, upstream));
         AtomicBoolean losesReply = new AtomicBoolean();
+        AtomicReference<CountDownLatch> repliesFlow = new AtomicReference<>(new CountDownLatch(0));
         Task.start(() -> {
             try (client;
                     upstream) {
-                forwardRequests(client, upstream, losesReply);
+                forwardRequests(client, upstream, losesReply, repliesFlow);
             }
             return null;
         });
@@ -112,6 +123,7 @@ public final class Proxy implements AutoCloseable {
             try (client;
                     upstream) {
                 for (byte[] data = read(upstream); data.length > 0 && !losesReply.get(); data = read(upstream)) {
+                    repliesFlow.get().await();
                     client.getOutputStream().write(data);
                 }
             }
@@ -119,7 +131,8 @@ public final class Proxy implements AutoCloseable {
         });
     }
 
-    private void forwardRequests(Socket client, Socket upstream, AtomicBoolean losesReply)
+    private void forwardRequests(
+            Socket client, Socket upstream, AtomicBoolean losesReply, AtomicReference<CountDownLatch> repliesFlow)
             throws IOException, InterruptedException {
         Thread.sleep(roundTrip.toMillis());
         for (byte[] data = read(client); data.length > 0; data = read(client)) {
@@ -134,6 +147,10 @@ public final class Proxy implements AutoCloseable {
             if (triggers(delay, data)) {
                 delayed.countDown();
                 delayEnds.await();
+            }
+            Hold current = hold;
+            if (current != null && new String(data, UTF_8).contains(current.text)) {
+                repliesFlow.set(current.end);
             }
             losesReply.compareAndSet(false, triggers(loseReplyOf, data));
             upstream.getOutputStream().write(data);
@@ -163,6 +180,9 @@ public final class Proxy implements AutoCloseable {
     public void close() throws IOException {
         listener.close();
         endDelay();
+        if (hold != null) {
+            hold.end.countDown();
+        }
         setDown(true);
     }
 }
