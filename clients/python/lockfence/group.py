@@ -1,7 +1,7 @@
 """Taking several locks, all or none.
 
 A group asks for free locks in batches that double. It waits for only one lock at a time, and holds no later one
-meanwhile, so groups cannot deadlock.
+meanwhile, so groups cannot deadlock. A group that may not wait asks one at a time: two batches can refuse each other.
 """
 
 from __future__ import annotations
@@ -58,7 +58,8 @@ async def _take_each(members: Sequence[Acquisition], deadline: Deadline, while_w
     driver = _common_driver(members)
     taken, size = 0, 1
     while taken < len(members):
-        batch = _unawaited(driver, members[taken : taken + size]) if driver else []
+        may_wait = deadline.has_time(clock.now())
+        batch = _unawaited(driver, members[taken : taken + size]) if driver and may_wait else []
         if driver and len(batch) > 1:
             granted, refused = await _take_batch(driver, batch, deadline)
             if refused:

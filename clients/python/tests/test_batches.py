@@ -37,14 +37,14 @@ def test_a_hundred_locks_take_eight_round_trips_and_one_to_release(
         return sum(map(relay.count, [b"LOCK.ACQUIRE", b"LOCK.EXTEND", b"LOCK.RELEASE"]))
 
     async def main() -> None:
-        async with connect(relay) as (_, locks), locks.lock_all(names, 600, blocking=False):
+        async with connect(relay) as (_, locks), locks.lock_all(names, 600):
             assert sent() == 199
 
     relay.holds = lambda latest: sent() not in complete  # no reply until all requests of a round trip have arrived
     if kind == "asyncio":
         asyncio.run(main())
     else:
-        with Lockfence(relay.client()).lock_all(names, 600, blocking=False):
+        with Lockfence(relay.client()).lock_all(names, 600):
             assert sent() == 199
     assert sent() == 299 and is_free(server, names[-1])
 
