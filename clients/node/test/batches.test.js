@@ -21,7 +21,8 @@ async function heldOf(server, names) {
   return names.filter((_, index) => infos[index]?.holders > 0);
 }
 
-describe('batches', { concurrency: 4 }, () => {
+// One at a time: a busy event loop would hold replies for so long that requests time out.
+describe('batches', () => {
   for (const { name, single } of DRIVERS) {
     test(`${name}: 100 free locks take at most 12 round trips, and 3 to release`, async (t) => {
       const { relay, redis, locks } = await relayed(t, single);

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Lockfence, LockHeld } from 'lockfence';
 import { FakeLockfence } from 'lockfence/testing';
-import { DRIVERS, ioredis, serve, stat, times, until, waitersAt } from './helpers.js';
+import { DRIVERS, defer, ioredis, serve, stat, times, until, waitersAt } from './helpers.js';
 import { startRelay } from './relay.js';
 
 const SHARED = { shared: true };
@@ -16,6 +16,8 @@ async function behindWriter(t, single = ioredis.single) {
   await server.run('LOCK.ACQUIRE a writer 600000');
   const locks = new Lockfence(redis);
   const granted = [];
+  // Their background checks would slow the later tests down.
+  defer(t, () => Promise.allSettled(granted.map((lock) => lock.release())));
   /** Resolves when they are all in the local queue. */
   async function enqueue(count, options) {
     const all = times(count, async () => granted.push(await locks.acquire('a', options)));
@@ -28,7 +30,8 @@ async function behindWriter(t, single = ioredis.single) {
 
 const holdersAt = async (server) => (await server.run('LOCK.INFO a'))?.holders ?? 0;
 
-describe('readers', { concurrency: 4 }, () => {
+// One at a time: a busy event loop would hold replies for so long that requests time out.
+describe('readers', () => {
   for (const { name, single } of DRIVERS) {
     for (const options of [SHARED, { limit: 1000 }]) {
       test(`${name}: 200 waiters with ${Object.keys(options)} follow a writer in a few round trips`, async (t) => {

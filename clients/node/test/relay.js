@@ -11,15 +11,18 @@ export async function startRelay(t, server) {
   const clients = new Set();
   let held;
 
-  /** Resolves when the requests that are under way have been answered, unless they block. */
+  /**
+   * Resolves when the lock commands that are under way have been answered, unless they block. Background checks do not
+   * count, because those of many locks never pause.
+   */
   async function settle() {
     let before;
     do {
-      before = relay.sent.length + held.length;
+      before = relay.count('LOCK.');
       for (let turn = 0; turn < 3; turn++) await nextTurn();
       await server.run('PING');
       await server.run('PING');
-    } while (before !== relay.sent.length + held.length);
+    } while (before !== relay.count('LOCK.'));
   }
 
   const relay = {
