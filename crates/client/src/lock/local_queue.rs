@@ -1,14 +1,36 @@
 //! A client's waiters for each lock, first come, first served. Only the first of them waits at a server.
+//!
+//! After a shared or semaphore grant, the next waiters of that mode are invited to ask without waiting, and keep their positions
+//! meanwhile. The server refuses such a request if anybody is in its queue, so they pass no writer of another client.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use lockfence_core::clock::Instant;
+use lockfence_core::ids::Mode;
 use tokio::sync::oneshot;
 
 use crate::clock;
 use crate::mutex::Mutex;
 use crate::quorum::WaitLimit;
+
+/// A grant looks at no more waiters than this, so that it costs the same in a queue of any length.
+const INVITED_MAX: u32 = 256;
+/// How many refused waiters a grant invites again. This bounds the refusals, and still doubles the grants in each round trip.
+const INVITED_AGAIN_MAX: usize = 2;
+
+/// Receives a message when the waiter is invited, and closes when it is the first.
+type Turn = oneshot::Receiver<()>;
+
+/// A waiter behind the first.
+#[derive(Debug)]
+struct Position {
+    limit: WaitLimit,
+    mode: Mode,
+    /// `None` while the waiter is invited.
+    tell: Option<oneshot::Sender<()>>,
+    was_refused: bool,
+}
 
 /// The waiters behind the first, by the number of their arrival.
 #[derive(Debug, Default)]
@@ -18,7 +40,32 @@ struct Queue {
     turn_began: Option<Instant>,
     /// Whether the previous first waiter left without the lock.
     missed_last_turn: bool,
-    behind: BTreeMap<u64, (WaitLimit, oneshot::Sender<()>)>,
+    first_mode: Mode,
+    behind: BTreeMap<u64, Position>,
+}
+
+impl Queue {
+    /// Invites waiters in their order, after a grant in `mode`. Nobody passes a waiter of another mode.
+    fn invite(&mut self, mode: Mode) {
+        let room = match mode {
+            Mode::Shared if self.first_mode == mode => INVITED_MAX,
+            // The grant has one slot, and the first waiter needs another.
+            Mode::Limit(slots) if self.first_mode == mode => slots.saturating_sub(2).min(INVITED_MAX),
+            _ => return,
+        };
+        let next = self.behind.values_mut().take(room as usize).take_while(|position| position.mode == mode);
+        let mut invited_again = 0;
+        for position in next.filter(|position| position.tell.is_some()) {
+            invited_again += usize::from(position.was_refused);
+            if invited_again > INVITED_AGAIN_MAX {
+                break;
+            }
+            if let Some(tell) = position.tell.take() {
+                // A waiter that is about to leave no longer listens.
+                let _ = tell.send(());
+            }
+        }
+    }
 }
 
 /// The queues of the locks that have waiters.
@@ -30,6 +77,7 @@ pub(super) struct Waiter<'q> {
     queues: &'q LocalQueues,
     lock: &'q [u8],
     limit: WaitLimit,
+    mode: Mode,
     arrival: u64,
     joined_at: Instant,
     /// Set this when it has got the lock.
@@ -37,21 +85,21 @@ pub(super) struct Waiter<'q> {
 }
 
 impl LocalQueues {
-    /// The channel closes when the waiter is the first.
-    pub(super) fn join<'q>(
-        &'q self,
-        lock: &'q [u8],
-        limit: WaitLimit,
-    ) -> (Waiter<'q>, oneshot::Receiver<()>) {
+    pub(super) fn join<'q>(&'q self, lock: &'q [u8], limit: WaitLimit, mode: Mode) -> (Waiter<'q>, Turn) {
         let (mut queues, (tell, turn)) = (self.0.lock(), oneshot::channel());
         let queue = queues.entry(lock.to_vec()).or_default();
         if queue.arrivals > 0 {
-            queue.behind.insert(queue.arrivals, (limit, tell));
+            queue
+                .behind
+                .insert(queue.arrivals, Position { limit, mode, tell: Some(tell), was_refused: false });
+        } else {
+            queue.first_mode = mode;
         }
         let waiter = Waiter {
             queues: self,
             lock,
             limit,
+            mode,
             arrival: queue.arrivals,
             joined_at: clock::mono(),
             is_served: false,
@@ -66,15 +114,21 @@ impl LocalQueues {
     }
 }
 
-impl Drop for Waiter<'_> {
-    fn drop(&mut self) {
-        let (mut queues, now) = (self.queues.0.lock(), clock::mono());
-        let Some(Queue { behind, turn_began, missed_last_turn, .. }) = queues.get_mut(self.lock) else {
-            return;
-        };
-        if behind.remove(&self.arrival).is_some() {
-            return;
+impl Waiter<'_> {
+    /// Resumes the wait after an invitation that brought no grant.
+    pub(super) fn refused(&self) -> Turn {
+        let (mut queues, (tell, turn)) = (self.queues.0.lock(), oneshot::channel());
+        if let Some(position) =
+            queues.get_mut(self.lock).and_then(|queue| queue.behind.get_mut(&self.arrival))
+        {
+            (position.tell, position.was_refused) = (Some(tell), true);
         }
+        turn
+    }
+
+    /// Makes another waiter the first, and returns whether there is one.
+    fn pass_turn(&self, queue: &mut Queue) -> bool {
+        let (Queue { behind, turn_began, missed_last_turn, first_mode, .. }, now) = (queue, clock::mono());
         // A caller may time out by dropping its future, so its deadline is unknown. Assume a backlog if two waiters in a row left
         // without the lock, and this one spent most of its wait in the local queue.
         let began = turn_began.replace(now).unwrap_or(self.joined_at);
@@ -84,14 +138,27 @@ impl Drop for Waiter<'_> {
         // The next waiter starts at the back of the server's queue. In a backlog the oldest would time out there too, so choose
         // the one with the most time left.
         let next = match self.limit.left_us(now) {
-            0 => behind.iter().min_by_key(|(_, (limit, _))| Reverse(limit.left_us(now))),
+            0 => behind.iter().min_by_key(|(_, position)| Reverse(position.limit.left_us(now))),
             // Of several with the same time left, this is the newest.
-            _ if gave_up_in_backlog => behind.iter().max_by_key(|(_, (limit, _))| limit.left_us(now)),
+            _ if gave_up_in_backlog => behind.iter().max_by_key(|(_, position)| position.limit.left_us(now)),
             _ => behind.first_key_value(),
         };
-        match next.map(|(arrival, _)| *arrival) {
-            Some(arrival) => drop(behind.remove(&arrival)),
-            None => drop(queues.remove(self.lock)),
+        let next = next.map(|(arrival, _)| *arrival).and_then(|arrival| behind.remove(&arrival));
+        let Some(next) = next else { return false };
+        *first_mode = next.mode;
+        true
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        let mut queues = self.queues.0.lock();
+        let Some(queue) = queues.get_mut(self.lock) else { return };
+        let was_first = queue.behind.remove(&self.arrival).is_none();
+        if was_first && !self.pass_turn(queue) {
+            queues.remove(self.lock);
+        } else if self.is_served {
+            queue.invite(self.mode);
         }
     }
 }

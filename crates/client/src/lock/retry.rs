@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use lockfence_core::ids::Mode;
+
 use super::task::{Task, abandoned};
 use crate::clock;
 use crate::error::{Error, NodeError};
@@ -46,12 +48,25 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
         return try_once(task).await;
     }
     let acquisition = task.acquisition.clone();
-    let (mut waiter, turn) = acquisition.client.queues.join(&acquisition.request.lock, limit);
-    let is_first = tokio::select! {
-        biased;
-        () = task.tell.closed() => return Err(abandoned()),
-        _ = turn => true,
-        () = clock::sleep_until(limit.ends_at()) => false,
+    // On a quorum, only one node has the queue that protects a writer, so readers take turns as exclusive waiters do.
+    let mode = if acquisition.settings.nodes == 1 { acquisition.request.mode } else { Mode::Exclusive };
+    let (mut waiter, mut turn) = acquisition.client.queues.join(&acquisition.request.lock, limit, mode);
+    let is_first = loop {
+        let is_invited = tokio::select! {
+            biased;
+            () = task.tell.closed() => return Err(abandoned()),
+            invitation = turn => invitation.is_ok(),
+            () = clock::sleep_until(limit.ends_at()) => break false,
+        };
+        if !is_invited {
+            break true;
+        }
+        let result = task.attempt(WaitLimit::None).await;
+        if result.is_ok() || limit.left_us(clock::mono()) == 0 {
+            waiter.is_served = result.is_ok();
+            return result.map_err(timed_out);
+        }
+        turn = waiter.refused();
     };
     let left_us = limit.left_us(clock::mono());
     if is_first && left_us > 0 {
@@ -68,8 +83,13 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
     }
     drop(waiter);
     // The wait has timed out. One try tells who has the lock, or that the nodes are down.
-    task.attempt(WaitLimit::None).await.map_err(|error| match error {
+    task.attempt(WaitLimit::None).await.map_err(timed_out)
+}
+
+/// Converts the error of a wait's last, non-blocking attempt.
+fn timed_out(error: Error) -> Error {
+    match error {
         Error::Held { by, .. } => Error::TimedOut { by },
         error => error,
-    })
+    }
 }

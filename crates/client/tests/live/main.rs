@@ -32,6 +32,7 @@ mod outages;
 mod permissions;
 mod places;
 mod quorum;
+mod readers;
 mod refused;
 mod released;
 mod replica_wait;
@@ -71,6 +72,26 @@ pub(crate) fn client_of<'u>(urls: impl IntoIterator<Item = &'u str>) -> Builder 
 pub(crate) fn client(servers: &[Server]) -> Lockfence {
     let urls: Vec<String> = servers.iter().map(Server::url).map(|url| url.to_string()).collect();
     client_of(urls.iter().map(String::as_str)).build().unwrap()
+}
+
+/// A client whose requests and leases outlast every wait of a test.
+pub(crate) fn patient_client(url: &str) -> Lockfence {
+    client_of([url]).ttl(10 * LONG).node_timeout(LONG / 2).build().unwrap()
+}
+
+/// Runs a test on one thread, where the locks' tasks begin in the order in which they were spawned.
+pub(crate) fn run_in_order<T>(test: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(LONG * 4, test).await.expect("in time") })
+}
+
+/// Waits for a condition, and lets other tasks run meanwhile.
+pub(crate) async fn until(condition: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < LONG, "the condition was never met");
+        tokio::time::sleep(ms(5)).await;
+    }
 }
 
 pub(crate) fn info(server: &Server, field: &str) -> String {

@@ -1,0 +1,128 @@
+//! Readers, and the waiters of a semaphore, ask together instead of one after another.
+
+use std::sync::Mutex;
+
+use futures_util::future::join_all;
+use lockfence_client::{Lockfence, Options};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
+
+use crate::{LONG, get, is_free, ms, patient_client, run_in_order, until};
+
+const WAIT: Options = Options::wait_up_to(LONG);
+const MANY: usize = 200;
+
+fn count(server: &Server, field: &str) -> i64 {
+    let info = cmd!(server.connect(), "LOCK.INFO", "lock");
+    if info.is_nil() { 0 } else { info.field(field).int() }
+}
+
+fn acquire_requests(server: &Server) -> usize {
+    let stats = cmd!(server.connect(), "INFO", "commandstats").text().to_lowercase();
+    let (_, calls) = stats.split_once("cmdstat_lock.acquire:calls=").unwrap();
+    calls.split(',').next().unwrap().parse().unwrap()
+}
+
+/// Acquires and releases the lock, and records `name` while it is held.
+async fn take_turn(locks: &Lockfence, options: Options, name: char, turns: &Mutex<String>) {
+    let held = get(locks, options).await;
+    turns.lock().unwrap().push(name);
+    held.release().await;
+}
+
+#[test]
+fn the_waiters_of_a_lock_with_room_share_their_round_trips() {
+    let server = Server::start(ServerKind::System);
+    let proxy = Proxy::to(&server);
+    let locks = patient_client(&proxy.url());
+    run_in_order(async {
+        get(&locks, WAIT).await.release().await;
+        proxy.delay(Direction::ToClient, ms(50));
+        for options in [WAIT.shared(), WAIT.limit(1_000)] {
+            let before = proxy.stats().round_trips;
+            let holders = join_all((0..MANY).map(|_| get(&locks, options))).await;
+            let round_trips = proxy.stats().round_trips - before;
+            assert!(round_trips <= 10, "{round_trips}");
+            drop(holders);
+            assert!(locks.settled(LONG).await);
+        }
+    });
+}
+
+#[test]
+fn readers_do_not_pass_a_writer_of_their_own_client() {
+    let server = Server::start(ServerKind::System);
+    let (locks, turns) = (patient_client(&server.url()), Mutex::default());
+    let order = "rrrrWrrrWWrrr";
+    let turn = |name| take_turn(&locks, if name == 'r' { WAIT.shared() } else { WAIT }, name, &turns);
+    run_in_order(join_all(order.chars().map(turn)));
+    assert_eq!(*turns.lock().unwrap(), order);
+}
+
+#[test]
+fn readers_do_not_pass_a_writer_of_another_client() {
+    let server = Server::start(ServerKind::System);
+    let (locks, other) = (patient_client(&server.url()), patient_client(&server.url()));
+    let turns = Mutex::default();
+    run_in_order(async {
+        let held = get(&other, WAIT).await;
+        let readers = join_all((0..5).map(|_| take_turn(&locks, WAIT.shared(), 'r', &turns)));
+        let writer = async {
+            until(|| count(&server, "waiters") == 1).await;
+            take_turn(&other, WAIT, 'W', &turns).await;
+        };
+        let release = async {
+            until(|| count(&server, "waiters") == 2).await;
+            held.release().await;
+        };
+        tokio::join!(readers, writer, release);
+    });
+    assert_eq!(*turns.lock().unwrap(), "rWrrrr");
+}
+
+#[test]
+fn a_grant_causes_few_refusals() {
+    for options in [WAIT.limit(10), WAIT.shared()] {
+        let server = Server::start(ServerKind::System);
+        let (locks, other) = (patient_client(&server.url()), patient_client(&server.url()));
+        let turns = Mutex::default();
+        run_in_order(async {
+            let ours = join_all((0..MANY).map(|_| take_turn(&locks, options, 'r', &turns)));
+            let writers = join_all((0..MANY).map(|_| take_turn(&other, WAIT, 'W', &turns)));
+            tokio::join!(ours, writers);
+        });
+        // Each waiter has a granted request and a first refusal, and each grant causes at most two more refusals.
+        let ours = acquire_requests(&server) - MANY;
+        assert!(ours <= 5 * MANY, "{ours}");
+    }
+}
+
+#[test]
+fn readers_whose_replies_are_lost_leave_no_lease() {
+    for cancels in [true, false] {
+        let server = Server::start(ServerKind::System);
+        let proxy = Proxy::to(&server);
+        let locks = patient_client(&proxy.url());
+        run_in_order(async {
+            get(&locks, WAIT).await.release().await;
+            // Only the first reader gets its reply.
+            proxy.hold_after(Direction::ToClient, 1);
+            let mut readers = Box::pin(join_all((0..4).map(|_| get(&locks, WAIT.shared()))));
+            tokio::select! {
+                _ = &mut readers => panic!("granted without a reply"),
+                () = until(|| count(&server, "holders") == 4) => {}
+            }
+            proxy.cut();
+            proxy.pass();
+            if cancels {
+                drop(readers);
+            } else {
+                let holders = readers.await;
+                until(|| count(&server, "holders") == 4).await;
+                for held in holders {
+                    held.extend().await.unwrap();
+                }
+            }
+            until(|| is_free(&server)).await;
+        });
+    }
+}
