@@ -108,6 +108,10 @@ impl LocalQueues {
         (waiter, turn)
     }
 
+    pub(super) fn has_waiters(&self, lock: &[u8]) -> bool {
+        self.0.lock().contains_key(lock)
+    }
+
     /// How many locks have waiters.
     pub(super) fn count(&self) -> usize {
         self.0.lock().len()

@@ -10,6 +10,7 @@
 
 mod addresses;
 mod admin;
+mod batches;
 mod blocked_driver;
 mod blocked_workers;
 mod cancel;

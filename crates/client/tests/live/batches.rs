@@ -1,0 +1,136 @@
+//! A group asks for its free locks in batches.
+
+use futures_util::future::join_all;
+use lockfence_client::{Error, Options, Released, Stats};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
+
+use crate::{LONG, ms, patient_client, run, run_in_order, until};
+
+const WAIT: Options = Options::wait_up_to(LONG);
+
+/// The batches of eight locks are 0, 1, 2 to 3, and 4 to 7.
+fn names(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("{number:02}")).collect()
+}
+
+/// Which of the first eight locks are held.
+fn held(server: &Server) -> Vec<usize> {
+    let (mut conn, names) = (server.connect(), names(8));
+    let is_held = |number: &usize| {
+        let info = cmd!(conn, "LOCK.INFO", &names[*number]);
+        !info.is_nil() && info.field("holders").int() > 0
+    };
+    (0..8).filter(is_held).collect()
+}
+
+fn has_waiter(server: &Server, name: &str) -> bool {
+    cmd!(server.connect(), "LOCK.INFO", name).field("waiters").int() == 1
+}
+
+#[test]
+fn a_hundred_free_locks_take_few_round_trips() {
+    let server = Server::start(ServerKind::System);
+    let proxy = Proxy::to(&server);
+    let locks = patient_client(&proxy.url());
+    run_in_order(async {
+        locks.acquire("connect", WAIT).await.unwrap().release().await;
+        proxy.delay(Direction::ToClient, ms(50));
+        for options in [WAIT, Options::try_once()] {
+            let before = proxy.stats().round_trips;
+            let group = locks.acquire_all(names(100), options).await.unwrap();
+            let granted = proxy.stats().round_trips;
+            assert_eq!(group.release().await, Released::Ended);
+            let (acquire, release) = (granted - before, proxy.stats().round_trips - granted);
+            assert!(acquire <= 12 && release <= 3, "{acquire} to acquire, {release} to release");
+        }
+    });
+}
+
+#[test]
+fn a_group_keeps_no_later_lock_while_it_waits() {
+    let server = Server::start(ServerKind::System);
+    let locks = patient_client(&server.url());
+    cmd!(server.connect(), "LOCK.ACQUIRE", "05", "five/1", 600_000).token();
+    cmd!(server.connect(), "LOCK.ACQUIRE", "06", "six/1", 600_000).token();
+    run(async {
+        let refused = locks.acquire_all(names(8), Options::try_once().hold_at_least(LONG)).await;
+        assert!(matches!(&refused, Err(Error::Held { by: Some(by), .. }) if by.to_string() == "five"));
+        assert_eq!(held(&server), [5, 6]);
+        assert_eq!(locks.stats(), Stats { asked: 6, granted: 5, refused: 1, lost: 0 });
+        let release = async {
+            until(|| has_waiter(&server, "05")).await;
+            assert_eq!(held(&server), [0, 1, 2, 3, 4, 5, 6]);
+            assert_eq!(cmd!(server.connect(), "LOCK.RELEASE", "05", "five/1").int(), 1);
+            assert_eq!(cmd!(server.connect(), "LOCK.RELEASE", "06", "six/1").int(), 1);
+        };
+        let (group, ()) = tokio::join!(locks.acquire_all(names(8), WAIT.hold_at_least(LONG)), release);
+        assert!(
+            group.unwrap().locks().iter().map(|held| held.name()).eq(names(8).iter().map(String::as_bytes))
+        );
+        assert_eq!(locks.stats(), Stats { asked: 14, granted: 13, refused: 1, lost: 0 });
+    });
+}
+
+#[test]
+fn a_batch_does_not_pass_a_waiter_of_its_own_client() {
+    let server = Server::start(ServerKind::System);
+    let locks = patient_client(&server.url());
+    run_in_order(async {
+        let reader = locks.acquire("03", WAIT.shared()).await.unwrap();
+        let writer = async { locks.acquire("03", WAIT).await.unwrap().token() };
+        let group = async { locks.acquire_all(names(4), WAIT.shared()).await.unwrap().locks()[3].token() };
+        let release = async {
+            until(|| held(&server) == [0, 1, 2, 3]).await;
+            reader.release().await;
+        };
+        let (writer, group, ()) = tokio::join!(biased; writer, group, release);
+        assert!(writer < group);
+    });
+}
+
+#[test]
+fn overlapping_groups_all_get_their_turns() {
+    let server = Server::start(ServerKind::System);
+    let clients = [(); 2].map(|()| patient_client(&server.url()));
+    let work = async |worker: usize| {
+        // Each group begins with a lock of its own, so that the groups meet in their batches.
+        let common = names(20).into_iter().skip(worker).step_by(1 + worker % 2);
+        let names: Vec<String> = common.chain([format!("-{worker}")]).collect();
+        for _ in 0..10 {
+            let group = clients[worker / 3].acquire_all(&names, WAIT).await.unwrap();
+            assert_eq!(group.release().await, Released::Ended);
+        }
+    };
+    run(join_all((0..6).map(work)));
+    assert!(held(&server).is_empty());
+}
+
+#[test]
+fn a_batch_whose_replies_are_lost_leaves_no_lease() {
+    for (options, cancels) in [(WAIT, true), (WAIT, false), (Options::try_once(), false)] {
+        let server = Server::start(ServerKind::System);
+        let proxy = Proxy::to(&server);
+        let locks = patient_client(&proxy.url());
+        run_in_order(async {
+            locks.acquire("connect", WAIT).await.unwrap().release().await;
+            // Only the first two locks get their replies.
+            proxy.hold_after(Direction::ToClient, 2);
+            let mut group = Box::pin(locks.acquire_all(names(4), options));
+            tokio::select! {
+                _ = &mut group => panic!("ended without a reply"),
+                () = until(|| held(&server) == [0, 1, 2, 3]) => {}
+            }
+            proxy.cut();
+            proxy.pass();
+            if cancels {
+                drop(group);
+            } else if options == WAIT {
+                assert_eq!(group.await.unwrap().release().await, Released::Ended);
+            } else {
+                let failed = group.await;
+                assert!(matches!(failed, Err(Error::Indeterminate(_))), "{failed:?}");
+            }
+            until(|| held(&server).is_empty()).await;
+        });
+    }
+}
