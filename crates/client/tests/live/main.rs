@@ -32,6 +32,7 @@ mod modes;
 mod outages;
 mod permissions;
 mod places;
+mod plain_driver;
 mod quorum;
 mod readers;
 mod refused;

@@ -1,0 +1,40 @@
+//! Follows the advice for redis-rs under "Driver pitfalls" in docs/clients/README.md.
+
+use lockfence_testkit::{Server, ServerKind, cmd};
+
+use crate::{LONG, ms, run};
+
+#[test]
+fn a_default_async_connection_gets_a_held_lock_by_polling() {
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/clients/README.md");
+    let page = std::fs::read_to_string(page).unwrap();
+    let line = |start: &str| page.lines().find(|line| line.starts_with(start)).unwrap();
+    assert!(line("| redis-rs |").contains("Omit `WAIT` and poll every 50 ms."));
+    let words: Vec<&str> = line("LOCK.ACQUIRE ").split_whitespace().take_while(|word| *word != "#").collect();
+    let wait = words.iter().position(|word| *word == "WAIT").unwrap();
+    let mut acquire = redis::cmd(words[0]);
+    acquire.arg(&words[1..wait]).arg(&words[wait + 2..]);
+
+    let server = Server::start(ServerKind::System);
+    let (lock, owner) = (words[1], words[2]);
+    let earlier = cmd!(server.connect(), "LOCK.ACQUIRE", lock, "other", 600_000).token();
+    run(async {
+        let client = redis::Client::open(server.url()).unwrap();
+        let mut conn = client.get_multiplexed_async_connection().await.unwrap();
+        let poll = async {
+            loop {
+                if let Some(token) = acquire.query_async::<Option<u64>>(&mut conn).await.unwrap() {
+                    break token;
+                }
+                tokio::time::sleep(ms(50)).await;
+            }
+        };
+        let release = async {
+            tokio::time::sleep(ms(1_000)).await;
+            assert_eq!(cmd!(server.connect(), "LOCK.RELEASE", lock, "other").int(), 1);
+        };
+        let (token, ()) = tokio::join!(tokio::time::timeout(LONG, poll), release);
+        assert!(token.unwrap() > earlier);
+    });
+    assert_eq!(cmd!(server.connect(), "LOCK.RELEASE", lock, owner).int(), 1);
+}
