@@ -13,7 +13,7 @@ type batch struct {
 
 // reserveBatch returns a batch for as many of the locks as their pools can spare, from the first on. It never waits: the
 // first request needs no reservation, since the caller would send it in any case.
-func (s *server) reserveBatch(ctx context.Context, most int, nameAt func(int) string) batch {
+func (s *server) reserveBatch(ctx context.Context, most int, nameAt func(int) string, share func(*pool) int) batch {
 	var b batch
 	spare := map[*pool]int{}
 	for ; b.size < most; b.size++ {
@@ -22,7 +22,7 @@ func (s *server) reserveBatch(ctx context.Context, most int, nameAt func(int) st
 			break
 		}
 		if _, isKnown := spare[p]; !isKnown {
-			spare[p] = p.unused() / 2
+			spare[p] = share(p)
 		}
 		if b.size > 0 {
 			if spare[p] <= 0 || !p.batching.tryAcquire() {
@@ -34,6 +34,18 @@ func (s *server) reserveBatch(ctx context.Context, most int, nameAt func(int) st
 	}
 	b.size = max(b.size, 1)
 	return b
+}
+
+// shareOfGroup is half of the unused connections, since one caller should not make others wait.
+func (p *pool) shareOfGroup() int { return p.unused() / 2 }
+
+// shareOfReaders is half of the pool, even if it is busy: each reader is a caller, and the releases of one batch would shrink
+// the next. go-redis serves requests in order, so a renewal waits for at most one batch.
+func (p *pool) shareOfReaders() int {
+	if p.size < p.client.Options().PoolSize {
+		return p.shareOfGroup() // at MaxActiveConns, a request fails instead of waiting
+	}
+	return p.size / 2
 }
 
 func (b batch) end() {

@@ -59,7 +59,7 @@ func (l *Lockfence) batchOfGroup(ctx context.Context, names []string, how patien
 	if len(names) < 2 {
 		return batch{size: 1}
 	}
-	return l.server.reserveBatch(ctx, len(names), func(i int) string { return names[i] })
+	return l.server.reserveBatch(ctx, len(names), func(i int) string { return names[i] }, (*pool).shareOfGroup)
 }
 
 // takeBatch asks for the first locks of names at once. It adds those before the first failure to h, and releases those after it.
@@ -109,7 +109,7 @@ func inBatches(ctx context.Context, members []*renewal, work func(*renewal) erro
 			b := batch{size: 1}
 			// A pair would gain too little from a second connection, which may have to be opened first.
 			if len(members) > 2 {
-				b = rest[0].server.reserveBatch(ctx, len(rest), func(i int) string { return rest[i].name })
+				b = rest[0].server.reserveBatch(ctx, len(rest), func(i int) string { return rest[i].name }, (*pool).shareOfGroup)
 			}
 			results := make([]error, b.size)
 			b.run(func(i int) { results[i] = work(rest[i]) })

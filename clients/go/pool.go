@@ -21,7 +21,7 @@ const (
 )
 
 // pool rations the connections of one go-redis pool. Blocked waiters get a quarter of them, and polls and checks another
-// quarter. A batch takes half of those that are unused, so the rest is left for renewals, releases and the application.
+// quarter. The rest is for renewals, releases, the application and batches, whose requests never block.
 type pool struct {
 	client    *redis.Client
 	sentinels *sentinels // nil without Sentinel

@@ -70,7 +70,7 @@ func (l *Lockfence) admitFollowers(name string, queue *localQueue, placeholder *
 			return
 		}
 		queue.setOpen(time.Now())
-		b := l.server.reserveBatch(placeholder.ctx, len(followers), func(int) string { return name })
+		b := l.server.reserveBatch(placeholder.ctx, len(followers), func(int) string { return name }, (*pool).shareOfReaders)
 		b.run(func(i int) {
 			if !followers[i].invite() {
 				hasFailed.Store(true)
