@@ -65,6 +65,8 @@ async function tryAll(quorum: Quorum, names: readonly string[], terms: Terms): P
   try {
     const whileWaiting = { ...terms, renew: true, maxHold: Number.POSITIVE_INFINITY, signal: waiting.signal };
     for (let size = 1; renewals.length < names.length; ) {
+      // Two groups that cannot wait could refuse each other's batches, and both fail.
+      if (isTimeUp(terms.limit, now())) size = 1;
       const batch = batchOf(quorum, names, renewals.length, size);
       const isRefused = batch.length > 1 && !(await tryBatch(quorum, batch, whileWaiting, keep));
       if (batch.length <= 1 || isRefused)

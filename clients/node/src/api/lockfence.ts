@@ -113,8 +113,8 @@ export class Lockfence {
   /**
    * Acquires either all of the named locks or none. Release the group in a `finally` block or with `await using`.
    *
-   * The group waits for its locks in sorted order, so that groups cannot deadlock with each other. Except on a quorum,
-   * it asks for free locks in batches.
+   * The group waits for its locks in sorted order, so that groups cannot deadlock with each other. Except on a quorum
+   * or if `wait` is 0, it asks for free locks in batches.
    *
    * @throws `LockHeld` if the locks are not all granted within `wait`, which limits the total wait.
    * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request.
