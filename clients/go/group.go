@@ -18,12 +18,12 @@ func (l *Lockfence) takeAll(ctx context.Context, h *hold, names []string, how pa
 		most = 2 * b.size
 		if b.size > 1 {
 			began := time.Now()
-			err := l.takeBatch(ctx, h, b, rest, how)
+			err := l.takeBatch(ctx, h, b, rest)
 			if err == nil {
 				continue
 			}
 			*last = stage{name: names[len(h.renewals)], began: began}
-			if how == trying || !isWorthWaiting(err) {
+			if !isWorthWaiting(err) {
 				return err
 			}
 			if ctx.Err() != nil {
@@ -49,29 +49,25 @@ func withEnd(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", err, ended(ctx))
 }
 
-// batchOfGroup ends a waiting group's batch before a lock that has local waiters, since the group must line up behind them.
+// batchOfGroup ends a batch before a lock that has local waiters, since the group must line up behind them.
 func (l *Lockfence) batchOfGroup(ctx context.Context, names []string, how patience) batch {
-	if how == waiting && len(names) > 1 {
-		if place := slices.IndexFunc(names, l.queues.hasWaiters); place >= 0 {
-			names = names[:place]
-		}
-	}
-	if len(names) < 2 {
+	// If groups that do not wait asked past a held lock, two that overlap could refuse each other.
+	if how == trying || len(names) == 1 {
 		return batch{size: 1}
+	}
+	if place := slices.IndexFunc(names, l.queues.hasWaiters); place >= 0 {
+		names = names[:place]
 	}
 	return l.server.reserveBatch(ctx, len(names), func(i int) string { return names[i] }, (*pool).shareOfGroup)
 }
 
 // takeBatch asks for the first locks of names at once. It adds those before the first failure to h, and releases those after it.
-func (l *Lockfence) takeBatch(ctx context.Context, h *hold, b batch, names []string, how patience) error {
+func (l *Lockfence) takeBatch(ctx context.Context, h *hold, b batch, names []string) error {
 	defer b.end()
-	if how == waiting {
-		how = tryingFirst
-	}
 	grants, asks := make([]lease, b.size), make([]*task, b.size)
 	for i := range asks {
 		asks[i] = spawn(func() (err error) {
-			grants[i], err = newAttempt(l.server, names[i], h.options, new(lastAnswer)).run(ctx, how)
+			grants[i], err = newAttempt(l.server, names[i], h.options, new(lastAnswer)).run(ctx, tryingFirst)
 			return err
 		})
 	}

@@ -79,7 +79,8 @@ func (l *Lockfence) AcquireAll(ctx context.Context, names []string, options ...O
 }
 
 // TryAcquireAll is like [Lockfence.AcquireAll], but makes one attempt instead of waiting. It returns [ErrHeld] if
-// another client holds any of the locks, and [ErrUnavailable] if the server is unavailable.
+// another client holds any of the locks, and [ErrUnavailable] if the server is unavailable. It asks for one
+// lock at a time, and stops at the first that is held.
 func (l *Lockfence) TryAcquireAll(ctx context.Context, names []string, options ...Option) (*Group, error) {
 	return asGroup(l.acquire(ctx, names, trying, options))
 }

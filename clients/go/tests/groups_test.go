@@ -145,10 +145,11 @@ func TestAGroupHoldsNoLaterLockWhileItWaits(t *testing.T) {
 	_, err := locks.TryAcquireAll(background, names, lockfence.HoldAtLeast(time.Hour))
 	failsWith(t, err, lockfence.ErrHeld)
 	mentions(t, err, "004")
+	equal(t, s.count("005", "grants"), 0)
 
 	gathering := gather(within(t, patience), locks, names[:6], lockfence.HoldAtLeast(time.Hour))
 	s.await(t, "004", "waiters", 1)
-	equal(t, [3]int64{s.count("003", "holders"), s.count("005", "grants"), s.count("005", "holders")}, [3]int64{1, 2, 0})
+	equal(t, [3]int64{s.count("003", "holders"), s.count("005", "grants"), s.count("005", "holders")}, [3]int64{1, 1, 0})
 	must(t, rival.Release(background))
 	group, err := gathering()
 	must(t, err)
