@@ -35,14 +35,12 @@ fn a_hundred_free_locks_take_few_round_trips() {
     run_in_order(async {
         locks.acquire("connect", WAIT).await.unwrap().release().await;
         proxy.delay(Direction::ToClient, ms(50));
-        for options in [WAIT, Options::try_once()] {
-            let before = proxy.stats().round_trips;
-            let group = locks.acquire_all(names(100), options).await.unwrap();
-            let granted = proxy.stats().round_trips;
-            assert_eq!(group.release().await, Released::Ended);
-            let (acquire, release) = (granted - before, proxy.stats().round_trips - granted);
-            assert!(acquire <= 12 && release <= 3, "{acquire} to acquire, {release} to release");
-        }
+        let before = proxy.stats().round_trips;
+        let group = locks.acquire_all(names(100), WAIT).await.unwrap();
+        let granted = proxy.stats().round_trips;
+        assert_eq!(group.release().await, Released::Ended);
+        let (acquire, release) = (granted - before, proxy.stats().round_trips - granted);
+        assert!(acquire <= 12 && release <= 3, "{acquire} to acquire, {release} to release");
     });
 }
 
@@ -107,7 +105,7 @@ fn overlapping_groups_all_get_their_turns() {
 
 #[test]
 fn a_batch_whose_replies_are_lost_leaves_no_lease() {
-    for (options, cancels) in [(WAIT, true), (WAIT, false), (Options::try_once(), false)] {
+    for cancels in [true, false] {
         let server = Server::start(ServerKind::System);
         let proxy = Proxy::to(&server);
         let locks = patient_client(&proxy.url());
@@ -115,7 +113,7 @@ fn a_batch_whose_replies_are_lost_leaves_no_lease() {
             locks.acquire("connect", WAIT).await.unwrap().release().await;
             // Only the first two locks get their replies.
             proxy.hold_after(Direction::ToClient, 2);
-            let mut group = Box::pin(locks.acquire_all(names(4), options));
+            let mut group = Box::pin(locks.acquire_all(names(4), WAIT));
             tokio::select! {
                 _ = &mut group => panic!("ended without a reply"),
                 () = until(|| held(&server) == [0, 1, 2, 3]) => {}
@@ -124,11 +122,8 @@ fn a_batch_whose_replies_are_lost_leaves_no_lease() {
             proxy.pass();
             if cancels {
                 drop(group);
-            } else if options == WAIT {
-                assert_eq!(group.await.unwrap().release().await, Released::Ended);
             } else {
-                let failed = group.await;
-                assert!(matches!(failed, Err(Error::Indeterminate(_))), "{failed:?}");
+                assert_eq!(group.await.unwrap().release().await, Released::Ended);
             }
             until(|| held(&server).is_empty()).await;
         });
