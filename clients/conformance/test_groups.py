@@ -25,6 +25,46 @@ def test_several_locks_are_taken_in_one_order_and_all_or_none(topology, me, riva
     me.release()
 
 
+@on(*EVERYWHERE, *STAND_INS)
+def test_a_large_group_waits_with_only_its_earlier_locks(topology, workers, name):
+    """While a group waits for a lock, it holds only those that come before it."""
+
+    @at_once(workers, name)
+    def _(me, name):
+        names = [f"{name}{number:02}" for number in range(16)]
+        busy = 9
+
+        def holders():
+            return [topology.count(member, "holders") > 0 for member in names]
+
+        release = topology.occupy(names[busy])
+        with raises("^LockHeld"):
+            me.acquire_all(names=names, wait=1000, ttl=HOUR, hold_at_least=HOUR)
+        eventually(lambda: holders() == [member == names[busy] for member in names])
+        eventually(lambda: topology.count(names[busy], "waiters") == 0)
+        me.send("acquire_all", names=names, ttl=HOUR)
+        topology.await_waiters(names[busy], 1)
+        assert holders() == [number <= busy for number in range(len(names))]
+        release()
+        me.result()
+        assert all(holders())
+        me.release()
+        eventually(lambda: not any(holders()))
+
+
+@on(Single)
+def test_a_group_that_does_not_wait_stops_at_the_held_lock(topology, workers, name):
+    """A non-blocking group never asks for a lock after a held one, so one of two overlapping groups succeeds."""
+
+    @at_once(workers, name)
+    def _(me, name):
+        names = [f"{name}{number}" for number in range(3)]
+        topology.occupy(names[1])
+        with raises("^LockHeld"):
+            me.acquire_all(names=names, wait=0)
+        assert topology.ask("EXISTS", names[2]) == [0]
+
+
 @on(Single, Quorum, *STAND_INS)
 def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, workers, name):
     """A group that loses a lock while it waits releases the others and starts again, with the same deadline."""

@@ -47,6 +47,21 @@ def test_a_frozen_holder_is_told_and_gets_no_fence(topology, workers, plain, nam
         assert worker.lost()
 
 
+@on(Single)
+def test_a_lease_expires_while_its_renewal_hangs(topology, workers, name):
+    """Whatever the driver does, an expired lease is reported within a second, and the local check never blocks."""
+    for library, worker in workers.items():
+        worker.acquire(name=name + library, ttl=SHORT_TTL)
+    [server] = topology.primaries
+    server.pause()
+    try:
+        time.sleep(SHORT_TTL / 1000)
+        for worker in workers.values():
+            eventually(worker.lost, 10)  # each library's own tests block its driver in other ways
+    finally:
+        server.resume()
+
+
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_lock_stays_for_its_minimum_time(topology, me, rival, name):
     """With `hold_at_least`, a released lock stays held until that long after its grant."""

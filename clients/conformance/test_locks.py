@@ -4,7 +4,8 @@ import itertools
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from scenario import EVERYWHERE, WITH_DATA, at_once, on, raises
+import pytest
+from scenario import EVERYWHERE, HOUR, WITH_DATA, at_once, on, raises
 from servers import eventually
 from stand_ins import STAND_INS, AsyncioStandIn, ThreadsStandIn
 from topologies import PATIENCE, Quorum, Single, connect
@@ -187,3 +188,26 @@ def test_a_frozen_waiter_loses_its_place_and_queues_again(topology, workers, nam
         release()
         me.result()
         me.release()
+
+
+@on(*WITH_DATA)
+@pytest.mark.parametrize("mode", [{"shared": True}, {"limit": 100}], ids=["readers", "semaphore"])
+def test_a_crowd_stays_behind_an_earlier_writer(topology, workers, name, mode):
+    """Waiters that ask together never overtake a writer that was waiting first."""
+    crowd = 20
+
+    @at_once(workers, f"{name} {mode}")
+    def _(me, name):
+        def ask_as_writer():
+            return topology.ask("LOCK.ACQUIRE", name, "writer", HOUR, "KEEP", 60_000)[0]
+
+        release = topology.occupy(name)
+        me.send("burst", names=[name] * crowd, wait=HOUR, **mode)
+        topology.await_waiters(name, 1)
+        assert not ask_as_writer()
+        release()
+        eventually(ask_as_writer)
+        # Only the process's first waiter was in the server's queue before the writer.
+        assert int(topology.ask("GET", f"{name}:count")[0] or 0) <= 1
+        topology.ask("LOCK.RELEASE", name, "writer")
+        assert sorted(outcome["count"] for outcome in me.result()) == list(range(1, crowd + 1))
