@@ -76,6 +76,28 @@ describe('batches', () => {
     );
   });
 
+  test('many groups share a limit on their batches', async (t) => {
+    const { relay, locks } = await relayed(t);
+    const groups = 20;
+    let [sent, mostOpen, isDone] = [0, 0, false];
+    relay.hold();
+    const acquire = (_, group) =>
+      locks.acquireAll(
+        namesOf(63).map((name) => `${group}:${name}`),
+        { ttl: 600_000 },
+      );
+    const all = Promise.all(Array.from({ length: groups }, acquire)).finally(() => (isDone = true));
+    await relay.tripsUntil(
+      () => isDone,
+      () => {
+        mostOpen = Math.max(mostOpen, relay.count('LOCK.ACQUIRE') - sent);
+        sent = relay.count('LOCK.ACQUIRE');
+      },
+    );
+    await all;
+    assert(mostOpen > 100 && mostOpen <= 256 + groups, `${mostOpen} requests at once`);
+  });
+
   test('a group of two asks for one lock after the other', async (t) => {
     const { relay, locks } = await relayed(t);
     const { trips } = await relay.measure(() => locks.acquireAll(['b', 'a']));

@@ -42,11 +42,12 @@ export async function startRelay(t, server) {
       for (const client of clients) client.destroy();
     },
     /** Delivers one round of replies after another, until `isDone()`. Resolves to the number of rounds. */
-    async tripsUntil(isDone) {
+    async tripsUntil(isDone, beforeEach = () => {}) {
       for (let trips = 0; trips < TRIPS_MAX; trips++) {
         await until(() => isDone() || held.length > 0);
         await settle();
         if (isDone()) return trips;
+        beforeEach();
         for (const deliver of held.splice(0)) deliver();
       }
       throw new Error(`still not true: ${isDone}`);

@@ -6,8 +6,8 @@ meanwhile, so groups cannot deadlock. A group that may not wait asks one at a ti
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from itertools import takewhile
 
 from redis.exceptions import LockError
@@ -18,8 +18,11 @@ from .protocol.deadline import Deadline
 from .protocol.hold import LATEST_RENEWAL
 from .transport import clock
 from .transport.locks.driver import Driver
-from .transport.locks.together import together
+from .transport.locks.together import MOST_AT_ONCE, together
 from .use import Use
+
+MOST_IN_BATCHES = 2 * MOST_AT_ONCE
+"""For all groups of a client. More replies at once could keep its event loop from renewing other locks."""
 
 
 async def take_all(members: Sequence[Acquisition], use: Use, deadline: Deadline) -> Acquisition | None:
@@ -39,12 +42,15 @@ async def take_all(members: Sequence[Acquisition], use: Use, deadline: Deadline)
 
 async def let_all_go(members: Sequence[Acquisition], work_was_done: bool) -> None:
     """Sends the releases of three or more members at once. Each member's `give_back` must follow."""
-    if len(members) <= 2 or not (driver := _common_driver(members)):
+    if len(members) <= 2:
         return
-    sending = {member: requests for member in reversed(members) if (requests := member.let_go(work_was_done))}
-    if sending:
-        run = driver.run_with_renewals if any(member.ends_with_renewals for member in sending) else driver.finish
-        await run(together(list(sending.values())))
+    with _batching(members) as driver:
+        if not driver:
+            return
+        sending = {member: requests for member in reversed(members) if (requests := member.let_go(work_was_done))}
+        if sending:
+            run = driver.run_with_renewals if any(member.ends_with_renewals for member in sending) else driver.finish
+            await run(together(list(sending.values())))
 
 
 async def _give_back_unused(members: Sequence[Acquisition]) -> None:
@@ -60,13 +66,13 @@ async def _take_each(members: Sequence[Acquisition], deadline: Deadline, while_w
     while taken < len(members):
         may_wait = deadline.has_time(clock.now())
         batch = _unawaited(driver, members[taken : taken + size]) if driver and may_wait else []
-        if driver and len(batch) > 1:
-            granted, refused = await _take_batch(driver, batch, deadline)
+        if len(batch) > 1:
+            granted, refused = await _take_batch(batch, deadline)
             if refused:
                 return refused
             taken += granted
             if granted == len(batch):
-                size *= 2
+                size = min(2 * size, MOST_AT_ONCE)
                 continue
         if not await members[taken].take(while_whole):
             return members[taken]
@@ -79,14 +85,15 @@ def _unawaited(driver: Driver, members: Sequence[Acquisition]) -> list[Acquisiti
     return list(takewhile(lambda member: not driver.is_awaited(member.terms.name), members))
 
 
-async def _take_batch(
-    driver: Driver, batch: Sequence[Acquisition], deadline: Deadline
-) -> tuple[int, Acquisition | None]:
+async def _take_batch(batch: Sequence[Acquisition], deadline: Deadline) -> tuple[int, Acquisition | None]:
     """Asks for all without waiting. Returns how many of the first it keeps, and a member that is refused for good."""
-    attempts = [member.new_attempt(driver, deadline) for member in batch]
-    for attempt in attempts:
-        attempt.is_in_batch = True
-    grants = await driver.run_shared(together([attempt.ask_once for attempt in attempts]))
+    with _batching(batch) as driver:
+        if not driver:
+            return 0, None
+        attempts = [member.new_attempt(driver, deadline) for member in batch]
+        for attempt in attempts:
+            attempt.is_in_batch = True
+        grants = await driver.run_shared(together([attempt.ask_once for attempt in attempts]))
     if None in grants:
         first = grants.index(None)
         if attempts[first].is_over:
@@ -110,6 +117,21 @@ def _common_driver(members: Sequence[Acquisition]) -> Driver | None:
     return driver if is_common and not members[0].terms.is_quorum else None
 
 
+@contextmanager
+def _batching(members: Sequence[Acquisition]) -> Iterator[Driver | None]:
+    """The driver through which these members may send together, or None if they must go one at a time."""
+    driver, size = _common_driver(members), min(len(members), MOST_AT_ONCE)
+    if not driver or sum(driver.batches.values()) + size > MOST_IN_BATCHES:
+        yield None
+        return
+    batch = object()
+    try:
+        driver.batches[batch] = size
+        yield driver
+    finally:
+        driver.batches.pop(batch, None)
+
+
 async def _complete(members: Sequence[Acquisition], use: Use) -> LockError | None:
     """The grant of the group: the earlier members get a whole lease, and the times of the options begin."""
     try:
@@ -126,13 +148,14 @@ async def _complete(members: Sequence[Acquisition], use: Use) -> LockError | Non
 
 
 async def _refresh_all(members: Sequence[Acquisition]) -> None:
-    if driver := _common_driver(members):
-        outcomes = await driver.run_with_renewals(together([member.refreshing() for member in members]))
-        for member, failures in zip(members, outcomes, strict=True):
-            member.judge_refresh(failures)
-    else:
-        for member in members:
-            await member.refresh()
+    with _batching(members) as driver:
+        if driver:
+            outcomes = await driver.run_with_renewals(together([member.refreshing() for member in members]))
+            for member, failures in zip(members, outcomes, strict=True):
+                member.judge_refresh(failures)
+            return
+    for member in members:
+        await member.refresh()
 
 
 def _loss(members: Sequence[Acquisition]) -> LockLost | None:

@@ -9,7 +9,7 @@ from itertools import accumulate
 
 import pytest
 import redis
-from relay import Relay, is_ask
+from relay import Relay, Request, is_ask
 from servers import Server, eventually
 from test_asyncio import connect
 from test_readers import until
@@ -143,3 +143,24 @@ def test_lost_replies_leave_no_lease(server: Server, relay: Relay, names: list[s
             group.acquire(blocking=False)
         assert failed.value.lock_name == names[3]
     eventually(lambda: all(is_free(server, each) for each in names))
+
+
+def test_groups_share_a_limit_on_their_batches(relay: Relay, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without one, the replies to many groups would keep the event loop from renewing other locks."""
+    monkeypatch.setattr("lockfence.group.MOST_IN_BATCHES", 2)
+
+    async def main() -> None:
+        async with connect(relay) as (_, locks):
+            first, second = (locks.lock_all([f"{name}{group}{number}" for number in range(3)], 600) for group in "ab")
+            relay.holds = lambda latest: is_ask(latest) and name in latest[1].decode()
+            batching = asyncio.create_task(first.acquire())
+            await until(lambda: len(asked(f"{name}a")) == 2)
+            waiting = asyncio.create_task(second.acquire())
+            await until(lambda: not is_free(relay.server, f"{name}b2"))
+            relay.holds = lambda latest: False
+            assert await batching and await waiting and not asked(f"{name}b")
+
+    def asked(prefix: str) -> list[Request]:
+        return [request for request in relay.asks() if request[1].decode().startswith(prefix)]
+
+    asyncio.run(main())

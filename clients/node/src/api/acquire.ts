@@ -3,7 +3,7 @@ import { isTimeUp } from '../protocol/limit.js';
 import { Owner } from '../protocol/message.js';
 import { Resume } from '../protocol/resume.js';
 import type { Quorum } from '../transport/quorum.js';
-import { batchOf, doubled } from './batches.js';
+import { batchOf, doubled, settled } from './batches.js';
 import { now } from './clock.js';
 import { LockLost, lockLost, NoQuorum, noQuorum } from './errors.js';
 import { warnOfError } from './failures.js';
@@ -98,9 +98,7 @@ async function tryBatch(
   terms: Terms,
   keep: (renewal: Renewal) => void,
 ): Promise<boolean> {
-  const tries = await Promise.allSettled(
-    names.map((name) => acquire(quorum, { ...terms, name, limit: 'none' }, false)),
-  );
+  const tries = await settled(names.map((name) => acquire(quorum, { ...terms, name, limit: 'none' }, false)));
   const discarded: Promise<void>[] = [];
   let refusal: PromiseRejectedResult | undefined;
   for (const each of tries) {

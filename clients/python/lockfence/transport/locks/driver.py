@@ -37,6 +37,7 @@ class Driver(ABC):
         self.servers = background.servers
         self.background = background
         self.kept: set[Hold] = set()  # the locks that the background is renewing
+        self.batches: dict[object, int] = {}  # the size of each open batch of a group
         self._turns = LockQueues()
         self._waiting_connections = LocalQueues(waiting_connections)
         self._spare_connections = LocalQueues(SPARE_CONNECTIONS)

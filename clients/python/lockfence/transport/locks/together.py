@@ -11,7 +11,7 @@ from .router import Job, reporting
 
 T = TypeVar("T")
 
-MOST_AT_ONCE = 500
+MOST_AT_ONCE = 100
 """A huge group must not keep renewals waiting."""
 LOOK_AGAIN_AFTER = 1.0
 """Seconds. A procedure has to yield some time, but here the last result wakes it."""
