@@ -80,7 +80,7 @@ func (a *attempt) try(ctx context.Context) error {
 
 // tryFirst records its answer, so that a caller who gives up gets the error of a wait.
 func (a *attempt) tryFirst(ctx context.Context) error {
-	err := a.try(ctx)
+	err := a.try(lenient{ctx})
 	if ctx.Err() == nil || err == nil || errors.Is(err, ErrHeld) {
 		a.answer.record(err)
 	}

@@ -1,6 +1,12 @@
 package lockfence
 
-import "context"
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/redis/go-redis/v9"
+)
 
 // A batch is several non-blocking requests at once, each on a connection of the pool. It is not a pipeline, because a
 // pipeline skips the client's ProcessHook. If only that hook added a key prefix, a pipeline would take other locks.
@@ -41,12 +47,7 @@ func (p *pool) shareOfGroup() int { return p.unused() / 2 }
 
 // shareOfReaders is half of the pool, even if it is busy: each reader is a caller, and the releases of one batch would shrink
 // the next. go-redis serves requests in order, so a renewal waits for at most one batch.
-func (p *pool) shareOfReaders() int {
-	if p.size < p.client.Options().PoolSize {
-		return p.shareOfGroup() // at MaxActiveConns, a request fails instead of waiting
-	}
-	return p.size / 2
-}
+func (p *pool) shareOfReaders() int { return p.size / 2 }
 
 func (b batch) end() {
 	for _, reserved := range b.reserved {
@@ -58,6 +59,51 @@ func (b batch) end() {
 func (b batch) run(work func(int)) {
 	defer b.end()
 	concurrently(b.size, work)
+}
+
+// siblings are the requests of one batch. A server can refuse new connections while an open one works, for example after a
+// change of password. A request that fails in this way is repeated alone, when its siblings have returned their connections.
+type siblings struct {
+	sending    sync.RWMutex
+	isHopeless bool // a request has also failed alone; guarded by sending
+}
+
+type siblingsKey struct{}
+
+// withSiblings returns the context for the batch's requests.
+func (b batch) withSiblings(ctx context.Context) context.Context {
+	if b.size == 1 {
+		return ctx
+	}
+	return context.WithValue(ctx, siblingsKey{}, new(siblings))
+}
+
+func (s *siblings) send(ctx context.Context, through *server, r request) *redis.Cmd {
+	s.sending.RLock()
+	first := through.send(ctx, r)
+	s.sending.RUnlock()
+	if !lackedConnection(first.Err()) {
+		return first
+	}
+	s.sending.Lock()
+	defer s.sending.Unlock()
+	if s.isHopeless || ctx.Err() != nil {
+		return first
+	}
+	second := through.send(ctx, r)
+	s.isHopeless = lackedConnection(second.Err())
+	if mayHaveRun(first.Err()) && (s.isHopeless || r.hidesEarlierRun(second)) {
+		return first
+	}
+	return second
+}
+
+// lackedConnection tells a classified error that may only mean that a new connection was refused.
+func lackedConnection(err error) bool {
+	if code, _ := errorReply(err); code != "" {
+		return code == "WRONGPASS" || code == "NOAUTH" || code == "ERR" && errors.Is(err, ErrNotRun) // maxclients
+	}
+	return errors.Is(err, ErrNotRun) || isFromNetwork(err) && !isTimeout(err)
 }
 
 // concurrently returns when all calls have. The first runs on the caller's goroutine.

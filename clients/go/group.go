@@ -11,7 +11,9 @@ import (
 
 // takeAll adds the locks to h in order. It asks for the first alone, and then in batches that double while every lock is free.
 // It waits for a lock only while it holds no later one, so groups cannot deadlock.
-func (l *Lockfence) takeAll(ctx context.Context, h *hold, names []string, how patience, last *stage) error {
+// It returns the members that may have been lost before the last grant: all, unless the last was asked for alone.
+func (l *Lockfence) takeAll(ctx context.Context, h *hold, names []string, how patience, last *stage) ([]*renewal, error) {
+	var unconfirmed []*renewal
 	for most := 1; len(h.renewals) < len(names); {
 		rest := names[len(h.renewals):]
 		b := l.batchOfGroup(ctx, rest[:min(most, len(rest))], how)
@@ -20,25 +22,27 @@ func (l *Lockfence) takeAll(ctx context.Context, h *hold, names []string, how pa
 			began := time.Now()
 			err := l.takeBatch(ctx, h, b, rest)
 			if err == nil {
+				unconfirmed = h.renewals
 				continue
 			}
 			*last = stage{name: names[len(h.renewals)], began: began}
 			if !isWorthWaiting(err) {
-				return err
+				return nil, err
 			}
 			if ctx.Err() != nil {
-				return withEnd(ctx, err)
+				return nil, withEnd(ctx, err)
 			}
 			most = 1
 		}
 		*last = stage{name: names[len(h.renewals)], began: time.Now()}
 		granted, err := l.take(ctx, last.name, h.options, how)
 		if err != nil {
-			return err
+			return nil, err
 		}
+		unconfirmed = h.renewals
 		h.add(granted)
 	}
-	return nil
+	return unconfirmed, nil
 }
 
 // withEnd makes sure that the error of a wait also matches that of its context.
@@ -64,6 +68,7 @@ func (l *Lockfence) batchOfGroup(ctx context.Context, names []string, how patien
 // takeBatch asks for the first locks of names at once. It adds those before the first failure to h, and releases those after it.
 func (l *Lockfence) takeBatch(ctx context.Context, h *hold, b batch, names []string) error {
 	defer b.end()
+	ctx = b.withSiblings(ctx)
 	grants, asks := make([]lease, b.size), make([]*task, b.size)
 	for i := range asks {
 		asks[i] = spawn(func() (err error) {
@@ -99,7 +104,7 @@ func (l *Lockfence) giveBack(ctx context.Context, asks []*task, grants []lease) 
 
 // inBatches calls work for the members of each batch at once, and yields their results in the members' order. A batch begins
 // only when the caller has taken the results of the one before.
-func inBatches(ctx context.Context, members []*renewal, work func(*renewal) error) iter.Seq[error] {
+func inBatches(ctx context.Context, members []*renewal, work func(context.Context, *renewal) error) iter.Seq[error] {
 	return func(yield func(error) bool) {
 		for rest := members; len(rest) > 0; {
 			b := batch{size: 1}
@@ -107,8 +112,8 @@ func inBatches(ctx context.Context, members []*renewal, work func(*renewal) erro
 			if len(members) > 2 {
 				b = rest[0].server.reserveBatch(ctx, len(rest), func(i int) string { return rest[i].name }, (*pool).shareOfGroup)
 			}
-			results := make([]error, b.size)
-			b.run(func(i int) { results[i] = work(rest[i]) })
+			results, shared := make([]error, b.size), b.withSiblings(ctx)
+			b.run(func(i int) { results[i] = work(shared, rest[i]) })
 			for _, err := range results {
 				if !yield(err) {
 					return

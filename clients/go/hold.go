@@ -102,9 +102,8 @@ func (h *hold) startRelease(ctx context.Context) *task {
 			if errors.Is(context.Cause(h.ctx), errDetached) {
 				return nil
 			}
-			values := context.WithoutCancel(ctx)
-			finish := func(r *renewal) error { return r.finish(values, h.notBefore) }
-			return errors.Join(slices.Collect(inBatches(values, h.renewals, finish))...)
+			finish := func(values context.Context, r *renewal) error { return r.finish(values, h.notBefore) }
+			return errors.Join(slices.Collect(inBatches(context.WithoutCancel(ctx), h.renewals, finish))...)
 		})
 	})
 	return h.releasing

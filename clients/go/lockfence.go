@@ -147,11 +147,12 @@ func (l *Lockfence) gather(ctx context.Context, h *hold, names []string, how pat
 		defer cancel()
 		defer context.AfterFunc(h.ctx, cancel)()
 	}
-	if err := l.takeAll(ctx, h, names, how, last); err != nil {
+	unconfirmed, err := l.takeAll(ctx, h, names, how, last)
+	if err != nil {
 		return err
 	}
 	*last = stage{name: names[0], began: time.Now()}
-	return renewAll(ctx, h.renewals[:len(names)-1])
+	return renewAll(ctx, unconfirmed)
 }
 
 // take gets one lock.
@@ -178,12 +179,12 @@ func (l *Lockfence) waitInLine(ctx context.Context, name string, chosen options)
 	for ; invited != nil; isHead, invited = waiter.await() {
 		// This request has an owner of its own, so its late release cannot end a later grant.
 		granted, err := newAttempt(l.server, name, chosen, &queue.lastAnswer).run(ctx, tryingFirst)
-		if !isWorthWaiting(err) {
+		if err == nil {
 			l.queues.leave(name, queue, waiter)
-			invited <- err == nil
-			return granted, err
+			invited <- true
+			return granted, nil
 		}
-		invited <- false
+		invited <- false // even after a permanent error, which may be that of a new connection
 	}
 	if isHead {
 		return l.waitAsHead(queue, waiter, attempt)

@@ -28,7 +28,7 @@ type pool struct {
 	size      int
 	blocking  semaphore
 	polling   semaphore
-	batching  semaphore // keeps batches that begin together from taking half each
+	batching  semaphore // keeps batches that begin together from taking half each; nil allows no batches
 	pollers   atomic.Int64
 	waitSlice time.Duration
 
@@ -67,7 +67,10 @@ func newPool(client *redis.Client) *pool {
 	}
 	p := &pool{client: client, sentinels: sentinelsOf(client), size: size, polling: make(semaphore, max(size/4, 1)), waitSlice: maxWaitSlice}
 	p.passing = make(semaphore, 1)
-	p.batching = make(semaphore, max(size/2-1, 0))
+	// At a lower MaxActiveConns, the application's commands would fail instead of waiting for a batch.
+	if size == settings.PoolSize {
+		p.batching = make(semaphore, max(size/2-1, 0))
+	}
 	if settings.ReadTimeout > 0 {
 		p.waitSlice = min(maxWaitSlice, settings.ReadTimeout/3)
 	}

@@ -212,13 +212,12 @@ func renewAll(ctx context.Context, renewals []*renewal) error {
 		return nil
 	}
 	renewing := start(ctx, func() error {
-		values := context.WithoutCancel(ctx)
-		renew := func(r *renewal) error {
+		renew := func(values context.Context, r *renewal) error {
 			r.turn.Lock()
 			defer r.turn.Unlock()
 			return r.renew(values)
 		}
-		for err := range inBatches(values, renewals, renew) {
+		for err := range inBatches(context.WithoutCancel(ctx), renewals, renew) {
 			if err != nil {
 				return err
 			}

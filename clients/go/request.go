@@ -57,6 +57,11 @@ func (r request) needsOtherConnection(err error) bool {
 	return code == "READONLY" || r.isRepeatable && isClosed
 }
 
+// hidesEarlierRun tells a reply that misleads if the request may have run before: a refusal, or a release that looks like a loss.
+func (r request) hidesEarlierRun(reply *redis.Cmd) bool {
+	return errors.Is(reply.Err(), ErrNotRun) || r.words[0] == "LOCK.RELEASE" && reply.Val() == int64(0)
+}
+
 // unrepeated is a command that go-redis does not send again when its reply is lost. It still follows a cluster's redirections.
 //
 // It also knows whether it may have been sent. An error alone cannot tell: a circuit breaker or a hook may return any.

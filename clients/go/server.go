@@ -58,7 +58,11 @@ func (s *server) grace() time.Duration {
 // ask sends a command of the module that is safe to repeat.
 func (s *server) ask(ctx context.Context, command, name string, arguments ...any) *redis.Cmd {
 	words := slices.Concat([]any{command, name}, arguments)
-	return s.send(ctx, request{lock: name, words: words, isRepeatable: true})
+	r := request{lock: name, words: words, isRepeatable: true}
+	if others, isInBatch := ctx.Value(siblingsKey{}).(*siblings); isInBatch {
+		return others.send(ctx, s, r)
+	}
+	return s.send(ctx, r)
 }
 
 // send goes past the pool's useless connections at once: go-redis drops only one of them with each failure.
@@ -78,8 +82,7 @@ func (s *server) send(ctx context.Context, r request) *redis.Cmd {
 		}
 		reply = s.sendOnce(ctx, r)
 	}
-	// A later refusal must not hide that an earlier request may have run, nor may its release look like a loss.
-	if inDoubt != nil && (errors.Is(reply.Err(), ErrNotRun) || r.words[0] == "LOCK.RELEASE" && reply.Val() == int64(0)) {
+	if inDoubt != nil && r.hidesEarlierRun(reply) {
 		return inDoubt
 	}
 	return reply

@@ -118,9 +118,9 @@ func TestTheRoundTripsOfAGroup(t *testing.T) {
 		locks, poolSize         int
 		acquire, renew, release []int // the first acquire is not among them
 	}{
-		{100, 20, slices.Concat([]int{2, 4, 8}, tens(8), []int{5}), append(tens(9), 9), tens(10)},
-		{100, 80, []int{2, 4, 8, 16, 32, 37}, []int{40, 40, 19}, []int{40, 40, 20}},
-		{100, 200, []int{2, 4, 8, 16, 32, 37}, []int{99}, []int{100}},
+		{100, 20, slices.Concat([]int{2, 4, 8}, tens(8), []int{5}), tens(10), tens(10)},
+		{100, 80, []int{2, 4, 8, 16, 32, 37}, []int{40, 40, 20}, []int{40, 40, 20}},
+		{100, 200, []int{2, 4, 8, 16, 32, 37}, []int{100}, []int{100}},
 		{2, 80, nil, []int{1}, []int{1, 1}},
 		{3, 1, nil, []int{1, 1}, []int{1, 1, 1}},
 	} {

@@ -20,10 +20,14 @@ type relay struct {
 
 // relayed returns locks whose first use is behind them.
 func relayed(t *testing.T, s *server, poolSize int) (*lockfence.Lockfence, *relay) {
-	r, client := new(relay), redis.NewClient(&redis.Options{Addr: s.address, PoolSize: poolSize})
+	return relayedWith(t, &redis.Options{Addr: s.address, PoolSize: poolSize}, poolSize/2)
+}
+
+func relayedWith(t *testing.T, settings *redis.Options, connections int) (*lockfence.Lockfence, *relay) {
+	r, client := new(relay), redis.NewClient(settings)
 	client.AddHook(hook(r.process))
 	locks := locksOn(t, client, anHour)
-	fillPool(t, client, poolSize/2)
+	fillPool(t, client, connections)
 	must(t, take(t, locks, "first use").Release(background))
 	t.Cleanup(func() { r.hold() })
 	return locks, r
