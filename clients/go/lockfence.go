@@ -202,7 +202,7 @@ func (l *Lockfence) waitInLine(ctx context.Context, name string, chosen options)
 
 // waitAsHead waits in the server's queue, and then passes the turn on.
 func (l *Lockfence) waitAsHead(queue *localQueue, head *waiter, a *attempt) (granted lease, err error) {
-	a.looksForRoom = head.mode.admitsSeveral() && len(l.queues.followers(queue, 1)) > 0
+	a.looksForRoom = head.mode.shared && len(l.queues.followers(queue, 1)) > 0
 	defer func() {
 		if err == nil && a.foundRoom {
 			go l.admitFollowers(a.name, queue, l.queues.replaceHead(queue))

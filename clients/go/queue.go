@@ -45,7 +45,7 @@ func (q *localQueues) join(ctx context.Context, name string, wanted mode) (*loca
 		q.byName[name] = queue
 	} else {
 		w.turn = make(chan struct{})
-		if wanted.admitsSeveral() {
+		if wanted.shared {
 			w.invitations = make(chan invitation)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Readers, and waiters for a semaphore, ask in batches once a head has found room. Their requests are non-blocking, which
+// Readers ask in batches once a head has found room. Their requests are non-blocking, which
 // the server refuses if anybody is queued there. They keep their local positions until they are granted.
 
 // readerGrowth is the factor from one batch to the next, and so bounds the refused requests for each grant.
@@ -20,8 +20,6 @@ type mode struct {
 }
 
 func (o options) mode() mode { return mode{shared: o.shared, limit: o.limit} }
-
-func (m mode) admitsSeveral() bool { return m.shared || m.limit > 1 }
 
 // invitation lets a waiter ask out of turn. The waiter answers whether it was granted.
 type invitation chan<- bool
@@ -61,11 +59,7 @@ func (l *Lockfence) admitFollowers(name string, queue *localQueue, placeholder *
 	defer queue.setOpen(time.Time{})
 	var hasFailed atomic.Bool
 	for granted := 1; !hasFailed.Load(); {
-		most := readerGrowth * granted
-		if limit := placeholder.mode.limit; limit > 0 {
-			most = min(most, limit-1)
-		}
-		followers := l.queues.followers(queue, most)
+		followers := l.queues.followers(queue, readerGrowth*granted)
 		if len(followers) == 0 {
 			return
 		}

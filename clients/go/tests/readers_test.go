@@ -40,20 +40,18 @@ func handOver(t *testing.T, s *server, writer []pending) {
 	releaseEach(t, writer)
 }
 
-func TestWaitersOfOneModeAskTogether(t *testing.T) {
+func TestReadersAskTogether(t *testing.T) {
 	s := startServer(t)
-	for _, mode := range []lockfence.Option{lockfence.Shared(), lockfence.Limit(1000)} {
-		locks, r := relayed(t, s, 64)
-		holder := take(t, s.locks(t), "a")
-		writer, _ := lineUp(t, locks, 1) // readers behind it do not try first
-		waiters, _ := lineUp(t, locks, 60, mode)
-		r.hold("lock.acquire")
-		must(t, holder.Release(background))
-		handOver(t, s, writer)
-		r.pass(t, 4, 16, 32, 6) // after two heads, and at most half of the pool
-		s.await(t, "a", "holders", 60)
-		releaseEach(t, waiters)
-	}
+	locks, r := relayed(t, s, 64)
+	holder := take(t, s.locks(t), "a")
+	writer, _ := lineUp(t, locks, 1) // readers behind it do not try first
+	waiters, _ := lineUp(t, locks, 60, lockfence.Shared())
+	r.hold("lock.acquire")
+	must(t, holder.Release(background))
+	handOver(t, s, writer)
+	r.pass(t, 4, 16, 32, 6) // after two heads, and at most half of the pool
+	s.await(t, "a", "holders", 60)
+	releaseEach(t, waiters)
 }
 
 func TestReadersPassNoWriter(t *testing.T) {

@@ -1,4 +1,4 @@
-// Readers and the waiters of a semaphore ask together after a grant.
+// Readers ask together after a grant.
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Lockfence, LockHeld } from 'lockfence';
@@ -33,15 +33,13 @@ const holdersAt = async (server) => (await server.run('LOCK.INFO a'))?.holders ?
 // One at a time: a busy event loop would hold replies for so long that requests time out.
 describe('readers', () => {
   for (const { name, single } of DRIVERS) {
-    for (const options of [SHARED, { limit: 1000 }]) {
-      test(`${name}: 200 waiters with ${Object.keys(options)} follow a writer in a few round trips`, async (t) => {
-        const { server, relay, enqueue } = await behindWriter(t, single);
-        const { all } = await enqueue(200, options);
-        const { trips } = await relay.measure(() => Promise.all([server.run('LOCK.RELEASE a writer'), all]));
-        assert(trips <= 10, `${trips} round trips`);
-        assert.equal(await holdersAt(server), 200);
-      });
-    }
+    test(`${name}: 200 readers follow a writer in a few round trips`, async (t) => {
+      const { server, relay, enqueue } = await behindWriter(t, single);
+      const { all } = await enqueue(200, SHARED);
+      const { trips } = await relay.measure(() => Promise.all([server.run('LOCK.RELEASE a writer'), all]));
+      assert(trips <= 10, `${trips} round trips`);
+      assert.equal(await holdersAt(server), 200);
+    });
 
     for (const fault of ['cancelled', 'cut off']) {
       test(`${name}: readers that are ${fault} while they ask together leave no lease`, async (t) => {

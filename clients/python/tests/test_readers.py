@@ -1,4 +1,4 @@
-"""Readers and the waiters of a semaphore ask together, and pass no writer."""
+"""Readers ask together, and pass no writer."""
 
 from __future__ import annotations
 
@@ -42,13 +42,10 @@ async def release(tasks: list[asyncio.Task[Lock]]) -> None:
         await lock.release()
 
 
-@pytest.mark.parametrize("mode", [READER, {"limit": 100}])
-def test_threads_ask_together(
-    server: Server, client: redis.Redis, relay: Relay, name: str, mode: dict[str, Any]
-) -> None:
+def test_threads_ask_together(server: Server, client: redis.Redis, relay: Relay, name: str) -> None:
     client.execute_command("LOCK.ACQUIRE", name, "writer", 600_000)
     locks = Lockfence(relay.client())
-    readers = [locks.lock(name, 600, **mode) for _ in range(40)]
+    readers = [locks.lock(name, 600, **READER) for _ in range(40)]
 
     def holds(latest: list[bytes]) -> bool:
         """After the first ask, no acquire is answered until ten are in flight."""
@@ -108,7 +105,7 @@ def test_readers_do_not_pass_a_remote_writer(server: Server, client: redis.Redis
     asyncio.run(main())
 
 
-def test_a_full_semaphore_refuses_one_request_per_grant(server: Server, relay: Relay, name: str) -> None:
+def test_the_waiters_of_a_semaphore_never_ask_out_of_turn(server: Server, relay: Relay, name: str) -> None:
     async def main() -> None:
         async with connect(relay) as (client, locks):
             for other in range(19):
@@ -119,7 +116,7 @@ def test_a_full_semaphore_refuses_one_request_per_grant(server: Server, relay: R
                 granted, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
                 await until(lambda: info(server, name)["waiters"])
                 await release(list(granted))
-            assert 0 < len(relay.asks()) <= 21
+            assert not relay.asks()
             for task in waiting:
                 task.cancel()
             await asyncio.wait(waiting)

@@ -24,6 +24,9 @@ const RETRIES_MAX: usize = 16_384;
 /// The same for releases that a majority has confirmed: while one node is down, that is every release.
 const MINORITY_RETRIES_MAX: usize = 256;
 
+/// The most locks that all groups ask for in batches at once. Renewals wait behind these requests.
+const BATCHED_MAX: usize = 64;
+
 /// The settings of a client.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
@@ -71,6 +74,8 @@ pub(crate) struct ClientState {
     pub(crate) seen: AtomicU64,
     /// Each task that acquires, holds or releases a lock keeps a receiver. `settled` waits until none is left.
     pub(crate) busy: watch::Sender<()>,
+    /// One permit for each lock that a group may ask for in a batch.
+    pub(super) batches: Semaphore,
     /// How many locks are held.
     pub(super) held: AtomicU64,
     pub(crate) stats: Mutex<Stats>,
@@ -100,6 +105,7 @@ impl ClientState {
             config,
             seen: AtomicU64::new(0),
             busy: watch::Sender::new(()),
+            batches: Semaphore::new(BATCHED_MAX),
             held: AtomicU64::new(0),
             stats: Mutex::default(),
             queues: LocalQueues::default(),

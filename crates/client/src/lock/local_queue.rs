@@ -1,7 +1,7 @@
 //! A client's waiters for each lock, first come, first served. Only the first of them waits at a server.
 //!
-//! After a shared or semaphore grant, the next waiters of that mode are invited to ask without waiting, and keep their positions
-//! meanwhile. The server refuses such a request if anybody is in its queue, so they pass no writer of another client.
+//! After a reader's grant, the next readers are invited to ask without waiting, and keep their positions meanwhile. The server
+//! refuses such a request if anybody is in its queue, so they pass no writer of another client.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -14,8 +14,9 @@ use crate::clock;
 use crate::mutex::Mutex;
 use crate::quorum::WaitLimit;
 
-/// A grant looks at no more waiters than this, so that it costs the same in a queue of any length.
-const INVITED_MAX: u32 = 256;
+/// A grant looks at no more waiters than this, so that it costs the same in a queue of any length. The queues share it,
+/// because renewals would wait behind a larger burst.
+const INVITED_MAX: usize = 256;
 /// How many refused waiters a grant invites again. This bounds the refusals, and still doubles the grants in each round trip.
 const INVITED_AGAIN_MAX: usize = 2;
 
@@ -45,15 +46,12 @@ struct Queue {
 }
 
 impl Queue {
-    /// Invites waiters in their order, after a grant in `mode`. Nobody passes a waiter of another mode.
-    fn invite(&mut self, mode: Mode) {
-        let room = match mode {
-            Mode::Shared if self.first_mode == mode => INVITED_MAX,
-            // The grant has one slot, and the first waiter needs another.
-            Mode::Limit(slots) if self.first_mode == mode => slots.saturating_sub(2).min(INVITED_MAX),
-            _ => return,
-        };
-        let next = self.behind.values_mut().take(room as usize).take_while(|position| position.mode == mode);
+    /// Invites up to `most` readers in their order, after a reader's grant. Nobody passes a waiter of another mode.
+    fn invite(&mut self, most: usize) {
+        if self.first_mode != Mode::Shared {
+            return;
+        }
+        let next = self.behind.values_mut().take(most).take_while(|position| position.mode == Mode::Shared);
         let mut invited_again = 0;
         for position in next.filter(|position| position.tell.is_some()) {
             invited_again += usize::from(position.was_refused);
@@ -157,12 +155,13 @@ impl Waiter<'_> {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut queues = self.queues.0.lock();
+        let most_invited = INVITED_MAX / queues.len().max(1);
         let Some(queue) = queues.get_mut(self.lock) else { return };
         let was_first = queue.behind.remove(&self.arrival).is_none();
         if was_first && !self.pass_turn(queue) {
             queues.remove(self.lock);
-        } else if self.is_served {
-            queue.invite(self.mode);
+        } else if self.is_served && self.mode == Mode::Shared {
+            queue.invite(most_invited);
         }
     }
 }

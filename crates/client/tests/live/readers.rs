@@ -1,4 +1,4 @@
-//! Readers, and the waiters of a semaphore, ask together instead of one after another.
+//! Readers ask together instead of one after another.
 
 use std::sync::Mutex;
 
@@ -30,21 +30,30 @@ async fn take_turn(locks: &Lockfence, options: Options, name: char, turns: &Mute
 }
 
 #[test]
-fn the_waiters_of_a_lock_with_room_share_their_round_trips() {
+fn the_readers_of_a_free_lock_share_their_round_trips() {
     let server = Server::start(ServerKind::System);
     let proxy = Proxy::to(&server);
     let locks = patient_client(&proxy.url());
     run_in_order(async {
         get(&locks, WAIT).await.release().await;
         proxy.delay(Direction::ToClient, ms(50));
-        for options in [WAIT.shared(), WAIT.limit(1_000)] {
-            let before = proxy.stats().round_trips;
-            let holders = join_all((0..MANY).map(|_| get(&locks, options))).await;
-            let round_trips = proxy.stats().round_trips - before;
-            assert!(round_trips <= 10, "{round_trips}");
-            drop(holders);
-            assert!(locks.settled(LONG).await);
-        }
+        let before = proxy.stats().round_trips;
+        let holders = join_all((0..MANY).map(|_| get(&locks, WAIT.shared()))).await;
+        let round_trips = proxy.stats().round_trips - before;
+        assert!(round_trips <= 10, "{round_trips}");
+        drop(holders);
+        assert!(locks.settled(LONG).await);
+    });
+}
+
+/// Otherwise later waiters could take every slot from one whose result the application needs first.
+#[test]
+fn the_waiters_of_a_semaphore_keep_their_order() {
+    let server = Server::start(ServerKind::System);
+    let locks = patient_client(&server.url());
+    run_in_order(async {
+        let holders = join_all((0..MANY).map(|_| get(&locks, WAIT.limit(1_000)))).await;
+        assert!(holders.iter().map(lockfence_client::Held::token).is_sorted());
     });
 }
 

@@ -1,6 +1,6 @@
-"""The local queue of each lock, in which readers and the waiters of a semaphore can ask together.
+"""The local queue of each lock, in which readers can ask together.
 
-After a grant, some waiters of the same mode are invited to ask without waiting. The server refuses that if anybody is
+After a reader's grant, some more readers are invited to ask without waiting. The server refuses that if anybody is
 in its queue, so they pass no writer in another process. They keep their positions here until they are granted.
 """
 
@@ -14,7 +14,7 @@ from ...protocol.terms import Terms
 from ..local_queue import LocalQueues
 
 AFTER_HEAD = 1
-"""The head's grant may have taken the last slot, or a writer may be next, so one waiter finds out."""
+"""A writer may be next after the head, so one reader finds out."""
 AFTER_INVITED = 16
 """A grant without waiting shows that nobody is queued. This also bounds the refusals that one grant can cause."""
 WINDOW = 256
@@ -39,10 +39,8 @@ class LockQueues(LocalQueues):
     def invite(self, granted: Terms, most: int) -> None:
         """After a waiter with these terms has been granted and has left. Nobody passes a waiter of another mode."""
         mode = granted.mode
-        if granted.is_quorum or mode.excludes(mode):
+        if granted.is_quorum or mode.excludes(mode) or mode.limit is not None:
             return
-        if mode.limit is not None:
-            most = min(most, mode.limit - 1)
         with self._mutex:
             # Copies, because a signal handler may use this lock too.
             heads: list[Any] = list(self._inside.get(granted.name, ()))

@@ -14,8 +14,8 @@ import java.util.function.BooleanSupplier;
 
 /**
  * This process's waiters for each lock. Only the first of them is in the server's queue, so they need one connection,
- * and processes take turns however many waiters each has. After a grant to a reader or a semaphore's holder, waiters
- * of the same mode are invited to try once, without leaving their positions.
+ * and processes take turns however many waiters each has. After a grant to a reader, the next readers
+ * are invited to try once, without leaving their positions.
  */
 final class LocalQueues {
     private static final long MIN_POLL_MS = 10;

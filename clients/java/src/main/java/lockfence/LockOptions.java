@@ -133,11 +133,8 @@ public final class LockOptions {
         return new LockOptions(ttl, maxWait, holdAtLeast, maxHold, mode, holder, renewing);
     }
 
-    int maxHolders() {
-        if (isExclusive()) {
-            return 1;
-        }
-        return mode.get(mode.size() - 1) instanceof Integer limit ? limit : Integer.MAX_VALUE;
+    boolean isShared() {
+        return mode.contains("SHARED");
     }
 
     boolean isExclusive() {

@@ -123,10 +123,9 @@ final class Waiter {
             return Optional.empty();
         } finally {
             ticket.leave(granted.isPresent());
-            if (granted.isPresent() && !options.isExclusive()) {
+            if (granted.isPresent() && options.isShared()) {
                 // A lock that was contended probably still is, so one request finds out first.
-                int count = hasQueuedAtServer ? 1 : INVITATIONS;
-                session.queues.invite(name, options.mode, Math.min(count, options.maxHolders() - 1));
+                session.queues.invite(name, options.mode, hasQueuedAtServer ? 1 : INVITATIONS);
             }
         }
     }
