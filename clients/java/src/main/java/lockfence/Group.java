@@ -4,22 +4,11 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.function.Consumer;
+import java.util.function.Function;
 
 /** Takes one or more locks, in order and under one deadline: all or none. */
 final class Group {
-    private final Session session;
-    private final List<String> names;
-    private final LockOptions options;
-    private final Consumer<String> onRefusal;
-    private final Deadline deadline;
-
-    private Group(Session session, List<String> names, LockOptions options, Consumer<String> onRefusal) {
-        this.session = session;
-        this.names = names;
-        this.options = options;
-        this.onRefusal = onRefusal;
-        this.deadline = session.after(options.maxWait);
-    }
+    private Group() {}
 
     /** Empty if one of the locks is still held at the deadline. {@code onRefusal} is that of a {@link Waiter}. */
     static Optional<HeldLock> acquire(
@@ -27,7 +16,7 @@ final class Group {
             throws InterruptedException {
         Optional<HeldLock> held = Optional.empty();
         try {
-            held = new Group(session, names, options, onRefusal).repeatUntilWhole();
+            held = repeatUntilWhole(session, names, options, onRefusal);
             return held;
         } finally {
             if (held.isEmpty()) {
@@ -36,96 +25,57 @@ final class Group {
         }
     }
 
-    private Optional<HeldLock> repeatUntilWhole() throws InterruptedException {
+    private static Optional<HeldLock> repeatUntilWhole(
+            Session session, List<String> names, LockOptions options, Consumer<String> onRefusal)
+            throws InterruptedException {
+        Deadline deadline = session.after(options.maxWait);
+        Function<String, Waiter> waiterFor = name -> {
+            // A thread that is stuck in the log could not give back the group's earlier locks.
+            Consumer<String> log = name.equals(names.get(0)) ? Log::warnOnThisThread : Log::warn;
+            return new Waiter(session, name, options, deadline, onRefusal, log);
+        };
         while (true) {
             List<Renewal> leases = new ArrayList<>(names.size());
             boolean isWhole = false;
-            UnavailableException outage = null;
             try {
-                isWhole = takeAll(leases) && confirmEarlier(leases);
+                isWhole = takeAll(names, waiterFor, leases) && confirmEarlier(leases, options);
                 if (isWhole) {
                     return Optional.of(new HeldLock(session, leases, options));
                 }
             } catch (LockfenceException failure) {
-                if (isFinal(failure)) {
-                    if (leases.size() == names.size()) { // otherwise, the warning has named the lock that failed
+                if (!(failure instanceof UnavailableException) || deadline.hasPassed()) {
+                    if (leases.size() == names.size()) { // otherwise, a waiter has warned with its own lock's name
                         Outages.acquireFailed(names.get(0), failure);
                     }
                     throw failure;
                 }
-                outage = (UnavailableException) failure;
             } finally {
                 if (!isWhole) {
-                    Renewal.releaseAll(session, leases);
+                    leases.forEach(Renewal::release);
                 }
             }
             if (deadline.hasPassed()) {
-                // The releases after a failed batch can use up the wait, and that must not look like a busy lock.
-                if (outage != null && leases.size() < names.size()) {
-                    Outages.acquireFailed(names.get(leases.size()), outage);
-                    throw outage;
-                }
                 return Optional.empty();
             }
         }
     }
 
-    /** Batches double while all their locks are free. Stops early if one of the locks that it has taken is lost. */
-    private boolean takeAll(List<Renewal> leases) throws InterruptedException {
-        int batchSize = 1;
-        while (leases.size() < names.size()) {
-            List<String> batch = nextBatch(leases.size(), batchSize);
-            if (batch.size() > 1 && session.usesBatches(names.size()) && takeBatch(batch, leases)) {
-                batchSize = Math.min(2 * batchSize, Batch.MAX_SIZE);
-                continue;
-            }
-            Optional<Renewal> lease = waiterFor(names.get(leases.size()))
-                    .acquire(() -> leases.stream().allMatch(Renewal::isHeld));
+    /** Stops early if one of the locks that it has taken is lost. */
+    private static boolean takeAll(List<String> names, Function<String, Waiter> waiterFor, List<Renewal> leases)
+            throws InterruptedException {
+        for (String name : names) {
+            Optional<Renewal> lease =
+                    waiterFor.apply(name).acquire(() -> leases.stream().allMatch(Renewal::isHeld));
             if (lease.isEmpty()) {
                 return false;
             }
             leases.add(lease.get());
-            batchSize = 2;
         }
         return true;
     }
 
-    /** Ends before a lock that has waiters in this process, which a batch would overtake. */
-    private List<String> nextBatch(int from, int size) {
-        return names.subList(from, Math.min(from + size, names.size())).stream()
-                .takeWhile(name -> !session.queues.hasWaiters(name))
-                .toList();
-    }
-
-    private boolean takeBatch(List<String> batch, List<Renewal> leases) throws InterruptedException {
-        if (Thread.interrupted()) {
-            throw new InterruptedException();
-        }
-        try {
-            return new Batch(session, batch, options).takeInto(leases);
-        } catch (LockfenceException failure) {
-            if (isFinal(failure)) {
-                Outages.acquireFailed(names.get(leases.size()), failure);
-            }
-            throw failure;
-        }
-    }
-
-    private Waiter waiterFor(String name) {
-        // A thread that is stuck in the log could not give back the group's earlier locks.
-        Consumer<String> log = name.equals(names.get(0)) ? Log::warnOnThisThread : Log::warn;
-        return new Waiter(session, name, options, deadline, onRefusal, log);
-    }
-
     /** The earlier locks may have been broken since their last check. */
-    private boolean confirmEarlier(List<Renewal> leases) {
-        List<Renewal> earlier = leases.subList(0, leases.size() - 1);
-        return session.usesBatches(leases.size())
-                ? Renewal.confirmTogether(session, earlier, options.ttl)
-                : earlier.stream().allMatch(lease -> lease.extend(options.ttl));
-    }
-
-    private boolean isFinal(LockfenceException failure) {
-        return !(failure instanceof UnavailableException) || deadline.hasPassed();
+    private static boolean confirmEarlier(List<Renewal> leases, LockOptions options) {
+        return leases.subList(0, leases.size() - 1).stream().allMatch(lease -> lease.extend(options.ttl));
     }
 }

@@ -65,7 +65,7 @@ final class JedisCommand {
         return decode(raw);
     }
 
-    LockfenceException toException(Throwable failure) {
+    LockfenceException toException(RuntimeException failure) {
         return Causes.find(failure, JedisDataException.class)
                 .map(error -> ServerErrors.toException(error.getMessage()))
                 .or(() -> Causes.refusedCertificate(failure))

@@ -4,13 +4,11 @@ import java.net.SocketTimeoutException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
-import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.WeakHashMap;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Executor;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.BooleanSupplier;
@@ -124,31 +122,6 @@ final class JedisDriver implements Driver {
         } else {
             task.run();
         }
-    }
-
-    /** In a pool of one, a pipeline would keep renewals waiting. */
-    @Override
-    public boolean canPipeline() {
-        return share.poolSize > 1 && pools.lendConnections();
-    }
-
-    /** Uses one connection to each node, from the part of the pool that waiters may use to ask. */
-    @Override
-    public List<CompletableFuture<Object>> pipeline(List<Request> requests) {
-        Map<String, JedisPipeline> pipelines = new HashMap<>();
-        List<CompletableFuture<Object>> replies = new ArrayList<>();
-        for (Request request : requests) {
-            replies.add(pipelines
-                    .computeIfAbsent(pools.nodeOf(request), node -> new JedisPipeline())
-                    .add(request));
-        }
-        Executor executor = pipelines.size() == 1 ? Runnable::run : Background.THREADS;
-        List<CompletableFuture<?>> ends = new ArrayList<>();
-        pipelines.forEach((node, pipeline) -> ends.add(CompletableFuture.supplyAsync(
-                        () -> share.asking.passUninterruptibly(node, () -> runPipeline(pipeline)), executor)
-                .exceptionally(failure -> pipeline.fail(Background.unwrap(failure)))));
-        ends.forEach(Deadline.after(Deadline.FOREVER)::awaitUninterruptibly);
-        return replies;
     }
 
     @Override
@@ -271,19 +244,6 @@ final class JedisDriver implements Driver {
             }));
         } catch (RuntimeException failure) {
             throw command.toException(failure);
-        } finally {
-            if (interrupted) {
-                Thread.currentThread().interrupt();
-            }
-        }
-    }
-
-    private Object runPipeline(JedisPipeline pipeline) {
-        boolean interrupted = Thread.interrupted();
-        try {
-            return withClient(pipeline.firstRequest(), pipeline::run);
-        } catch (RuntimeException failure) {
-            throw pipeline.fail(failure);
         } finally {
             if (interrupted) {
                 Thread.currentThread().interrupt();

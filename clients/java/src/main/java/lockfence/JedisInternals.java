@@ -18,7 +18,6 @@ import redis.clients.jedis.Response;
 import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.commands.ProtocolCommand;
 import redis.clients.jedis.executors.ClusterCommandExecutor;
-import redis.clients.jedis.executors.DefaultCommandExecutor;
 import redis.clients.jedis.providers.ClusterConnectionProvider;
 import redis.clients.jedis.providers.ConnectionProvider;
 import redis.clients.jedis.providers.PooledConnectionProvider;
@@ -106,18 +105,9 @@ final class JedisInternals {
 
     /** Whether the client's commands pass Jedis's own retries for a cluster, and no subclass or executor of the user. */
     static boolean isPlainCluster(UnifiedJedis client) {
-        return hasPlainExecutor(client, ClusterCommandExecutor.class);
-    }
-
-    /** Whether a request that goes straight to a connection bypasses no subclass or executor of the user. */
-    static boolean isPlain(UnifiedJedis client) {
-        return hasPlainExecutor(client, DefaultCommandExecutor.class) || isPlainCluster(client);
-    }
-
-    private static boolean hasPlainExecutor(UnifiedJedis client, Class<?> type) {
         return !isUsersSubclass(client)
                 && read(EXECUTOR, client)
-                        .filter(executor -> executor.getClass() == type)
+                        .filter(executor -> executor.getClass() == ClusterCommandExecutor.class)
                         .isPresent();
     }
 

@@ -58,13 +58,6 @@ final class JedisPools {
         }
     }
 
-    /** Whether the library can borrow a connection without bypassing the user's own code. */
-    boolean lendConnections() {
-        return source instanceof UnifiedJedis client
-                ? provider != null && JedisInternals.isPlain(client)
-                : source != null;
-    }
-
     /** Null outside of a cluster. */
     ClusterConnectionProvider cluster() {
         return provider instanceof ClusterConnectionProvider cluster ? cluster : null;

@@ -6,7 +6,6 @@ import io.lettuce.core.api.StatefulConnection;
 import io.lettuce.core.cluster.RedisClusterClient;
 import io.lettuce.core.cluster.SlotHash;
 import java.time.Duration;
-import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -83,21 +82,6 @@ final class LettuceDriver implements Driver {
     @Override
     public CompletableFuture<Object> send(Request request) {
         return request.isCheck() ? start(request) : renewing.passLater(nodeOf(request), () -> start(request));
-    }
-
-    @Override
-    public boolean canPipeline() {
-        return true;
-    }
-
-    @Override
-    public List<CompletableFuture<Object>> pipeline(List<Request> requests) {
-        List<CompletableFuture<Object>> replies = requests.stream()
-                .map(request ->
-                        (request.isAcquire() ? asking : renewing).passLater(nodeOf(request), () -> start(request)))
-                .toList();
-        replies.forEach(Deadline.after(Deadline.FOREVER)::awaitUninterruptibly);
-        return replies;
     }
 
     @Override

@@ -1,7 +1,6 @@
 package lockfence;
 
 import java.time.Duration;
-import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
@@ -142,25 +141,6 @@ final class Renewal {
         }
     }
 
-    /**
-     * Renews leases in one pipeline, and says whether all are still held. They must have had this TTL from the start, so
-     * that the order among their renewals does not matter.
-     */
-    static boolean confirmTogether(Session session, List<Renewal> leases, Duration ttl) {
-        Deadline sent = session.now();
-        List<CompletableFuture<Object>> outcomes = session.driver.pipeline(leases.stream()
-                .map(lease -> Request.of("LOCK.EXTEND", lease.name, lease.owner, ttl.toMillis()))
-                .toList());
-        for (int index = 0; index < leases.size(); index++) {
-            if (!outcomes.get(index).isCompletedExceptionally()) {
-                leases.get(index).renewed(outcomes.get(index).join(), sent, ttl);
-            } else if (!leases.get(index).extend(ttl)) {
-                return false;
-            }
-        }
-        return leases.stream().allMatch(Renewal::isHeld);
-    }
-
     /** Renews the lease, and leaves no renewal on its way that could cut the minimum time after another process's release. */
     void extendForHandover() {
         while (extend(ttl()) && isMinimumTimeAtRisk()) {
@@ -187,7 +167,8 @@ final class Renewal {
         CompletableFuture<?> last;
         Release release;
         synchronized (this) {
-            wasHeld = stopForRelease();
+            wasHeld = isHeld();
+            stop();
             last = keepUntil.hasPassed() ? CompletableFuture.completedFuture(null) : pending;
             release = newRelease();
         }
@@ -204,36 +185,6 @@ final class Renewal {
             awaitHangingRenewals();
             newRelease().now();
         }
-    }
-
-    /** As {@link #release} for each lease. One with a minimum time must be renewed until its turn, so it goes alone. */
-    static void releaseAll(Session session, List<Renewal> leases) {
-        if (!session.usesBatches(leases.size())
-                || session.driver.isOnEventLoop()
-                || leases.stream().anyMatch(Renewal::hasMinimumTime)) {
-            leases.forEach(Renewal::release);
-            return;
-        }
-        List<Boolean> wereHeld = leases.stream().map(Renewal::stopForRelease).toList();
-        List<Release> releases = leases.stream().map(Renewal::newRelease).toList();
-        List<CompletableFuture<Object>> outcomes = Release.sendTogether(session, releases);
-        for (int index = 0; index < leases.size(); index++) {
-            CompletableFuture<Object> outcome = outcomes.get(index);
-            if (!releases.get(index).settle(() -> Background.join(outcome)) && wereHeld.get(index)) {
-                leases.get(index).report(NOT_THE_HOLDER);
-            }
-        }
-    }
-
-    private synchronized boolean hasMinimumTime() {
-        return !keepUntil.hasPassed();
-    }
-
-    /** Says whether the lease was still held. */
-    private synchronized boolean stopForRelease() {
-        boolean wasHeld = isHeld();
-        stop();
-        return wasHeld;
     }
 
     private synchronized void releaseInBackground() {
