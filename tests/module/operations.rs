@@ -24,7 +24,7 @@ const PAGE: &str = concat!(
     include_str!("../../docs/administration.md"),
     include_str!("../../docs/operations.md"),
     include_str!("../../docs/server-faults.md"),
-    include_str!("../../docs/internals/older-releases.md")
+    include_str!("../../docs/older-releases.md")
 );
 const MAINTENANCE: &str = include_str!("../../docs/maintenance.md");
 const LOCK: &str = "lock:{report}";

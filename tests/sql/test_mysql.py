@@ -23,7 +23,7 @@ SERVERS = {"mariadb": MariaDb, "mysql-8.0": partial(MySql, "8.0"), "mysql-9.6": 
 TABLE, FENCE = blocks("MySQL and MariaDB")
 _, CLEAN_UP = blocks("Running in production")
 TOKENS_A_DAY = 86_400_000_000
-[ALTER] = re.findall(r"```sql\n(.*?)```", (ROOT / "docs/internals/older-releases.md").read_text(), re.S)
+[ALTER] = re.findall(r"```sql\n(.*?)```", (ROOT / "docs/older-releases.md").read_text(), re.S)
 OLD_TABLE = "CREATE TABLE lockfence_fences (name VARBINARY(512) PRIMARY KEY, token BIGINT NOT NULL) ENGINE = InnoDB;"
 TABLES = {"created-by-example": "", "created-by-sql": TABLE, "upgraded": OLD_TABLE + ALTER}
 
