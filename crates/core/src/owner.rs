@@ -1,6 +1,9 @@
 //! Compact storage for owner names, of which a server may have millions.
 //!
-//! Most owners are hex strings or UUIDs, which are packed into 16 binary bytes.
+//! A name is packed into 16 bytes if it is that short, an even number of lower-case hex digits up to 32, or a
+//! lower-case UUID. Any other name is stored unchanged, in an allocation of its own. That includes the
+//! libraries' default owners, which are `host:pid/` followed by 32 hex digits.
+//!
 //! Packing is lossless, and each name has exactly one form, so names can be compared without unpacking.
 
 use core::ops::Deref;
