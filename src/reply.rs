@@ -107,9 +107,10 @@ pub(crate) fn defer_field() -> &'static [(&'static str, Field<'static>)] {
     if state::with(|state| state.replica_wait.is_on) { &[("defer", Field::Number(1))] } else { &[] }
 }
 
-fn info_map(ctx: Ctx, info: &[(&str, Field<'_>)]) {
+fn info_map(ctx: Ctx, info: &[(&str, Field<'_>)], optional: &[(&str, Field<'_>)]) {
     let last = defer_field();
-    begin_map(ctx, info, last.len());
+    begin_map(ctx, info, optional.len() + last.len());
+    fields(ctx, optional);
     fields(ctx, last);
 }
 
@@ -129,16 +130,14 @@ pub(crate) fn granted(ctx: Ctx, grant: Grant, with_info: bool) {
     if !with_info {
         return ctx.reply_number(grant.token.get());
     }
-    let (token, renewed) = (grant.token.get(), u64::from(grant.renewed));
-    info_map(
-        ctx,
-        &[
-            ("granted", 1.into()),
-            ("token", token.into()),
-            ("ttl-ms", grant.ttl_ms.into()),
-            ("renewed", renewed.into()),
-        ],
-    );
+    let info = [
+        ("granted", 1.into()),
+        ("token", grant.token.get().into()),
+        ("ttl-ms", grant.ttl_ms.into()),
+        ("renewed", u64::from(grant.renewed).into()),
+    ];
+    let available = grant.available.map(|slots| ("available", Field::Number(slots.into())));
+    info_map(ctx, &info, available.as_slice());
 }
 
 /// Replies that the lock was not granted; with WITHINFO also who holds it.
@@ -154,5 +153,6 @@ pub(crate) fn not_granted(ctx: Ctx, contention: &Contention, with_info: bool) {
             ("owner", contention.owner.as_deref().into()),
             ("waiters", (contention.waiters as u64).into()),
         ],
+        &[],
     );
 }

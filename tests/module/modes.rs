@@ -30,6 +30,21 @@ fn owners(conn: &mut Conn, lock: &str) -> Vec<String> {
 }
 
 server_tests! {
+    fn a_semaphores_grant_tells_how_many_slots_are_available(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        for (owner, available) in [("a", 2), ("b", 1), ("b", 1), ("c", 0)] {
+            assert_eq!(conn.cmd(request("free", owner, "LIMIT 3 WITHINFO")).field("available").int(), available);
+        }
+
+        take(&mut conn, "lock", "writer", "");
+        let mut first = waiter_with(&server, "lock", "first", "LIMIT 5 WAIT 0 WITHINFO", 1);
+        let mut second = waiter_with(&server, "lock", "second", "LIMIT 5 WAIT 0 WITHINFO", 2);
+        release(&mut conn, "lock", "writer");
+        assert_eq!(first.recv(SOON).field("available").int(), 0, "the second waiter was still queued");
+        assert_eq!(second.recv(SOON).field("available").int(), 3);
+    }
+
     fn shared_holders_exclude_the_other_modes(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();

@@ -86,6 +86,8 @@ pub struct Grant {
     pub ttl_ms: u64,
     /// Whether this owner held the lock already.
     pub renewed: bool,
+    /// How many more holders a semaphore would admit at once. `None` for other modes.
+    pub available: Option<u32>,
 }
 
 /// Why a request was not granted: who holds the lock and for how long, and how many wait.

@@ -227,7 +227,8 @@ impl<H> Transaction<'_, H> {
             if !held.same_kind(mode) {
                 return Err(Refusal::HeldInOtherMode(held));
             }
-            return self.renew(owner, (token, lease), asked, min);
+            let renewed = self.renew(owner, (token, lease), asked, min)?;
+            return Ok(Grant { available: self.available(owner, mode), ..renewed });
         }
         let token = self.issuer.next(self.lock.counter(), min, self.now)?;
         // A shared grant does not replace the other holders, so remove expired ones here.
@@ -244,7 +245,7 @@ impl<H> Transaction<'_, H> {
         }
         self.changes.notices.push(Notice::Granted);
         self.apply(&Event::Granted { owner, token: token.get(), mode, at, lease: asked });
-        Ok(Grant { token, ttl_ms: ttl.ms(), renewed: false })
+        Ok(Grant { token, ttl_ms: ttl.ms(), renewed: false, available: self.available(owner, mode) })
     }
 
     /// The same owner asks again: it keeps its token (raised to a higher `MINTOKEN`) and gets the longer of both leases.
@@ -260,7 +261,18 @@ impl<H> Transaction<'_, H> {
         // Emit the event even if the lease is unchanged, because it makes the module clear any TTL set with EXPIRE.
         self.apply(&Event::Extended { owner, token: raised, lease: longer });
         let token = Token::new(raised).ok_or(Refusal::Exhausted)?;
-        Ok(Grant { token, ttl_ms: longer.ends.left_ms(self.now.mono), renewed: true })
+        Ok(Grant { token, ttl_ms: longer.ends.left_ms(self.now.mono), renewed: true, available: None })
+    }
+
+    /// A semaphore's free slots after a grant to `owner`, who may still be in the queue. Any other waiter comes first.
+    /// Expired holders that are still in the record make the number too low, never too high.
+    fn available(&self, owner: OwnerName<'_>, mode: Mode) -> Option<u32> {
+        let Mode::Limit(limit) = mode else { return None };
+        let has_others = |queue: &Queue<H>| queue.len() > queue.of_owner(&owner.bytes()).count();
+        if self.queue.as_deref().is_some_and(has_others) {
+            return Some(0);
+        }
+        Some(limit.saturating_sub(u32::try_from(self.lock.holder_count()).unwrap_or(u32::MAX)))
     }
 
     /// Raises a holder's token to at least `min`.
