@@ -31,6 +31,8 @@ driver = redis.asyncio if is_async else redis
 holder = None if os.environ.get("DEFAULT_HOLDER") else library
 password = os.environ.get("SERVER_PASSWORD")
 settings = {"protocol": 3, "cache_config": CacheConfig()} if os.environ.get("CLIENT_CACHE") else {}
+observed = SimpleQueue()
+observer = {"observer": observed.put} if os.environ.get("OBSERVE") else {}  # released libraries lack the option
 
 
 def address(server):
@@ -128,6 +130,18 @@ class Worker:
 
     def ended(self):
         return [self.replies.get() for _ in range(self.replies.qsize())]
+
+    def events(self):
+        return [
+            {
+                "phase": event.phase,
+                "names": event.names,
+                "duration": 1000 * event.duration,
+                "outcome": event.outcome,
+                "error": event.error and describe(event.error),
+            }
+            for event in (observed.get() for _ in range(observed.qsize()))
+        ]
 
     async def retake(self, name, times):
         refused = 0
@@ -291,7 +305,7 @@ async def converse(locks, requests, replies):
 async def host_stand_in(port, path):
     from lockfence.testing import FakeLockfence  # here, because released libraries run this worker too
 
-    locks = FakeLockfence(connect("single", port), holder=holder)
+    locks = FakeLockfence(connect("single", port), holder=holder, **observer)
     listener = socket.create_server(path, family=socket.AF_UNIX)
     listener.setblocking(False)
     print("{}", flush=True)
@@ -310,7 +324,7 @@ async def main():
         await host_stand_in(*servers)
     api = lockfence.asyncio if is_async else lockfence
     min_replicas = int(os.environ.get("MIN_REPLICAS", 0))
-    locks = api.Lockfence(connect(topology, *servers), holder=holder, min_replicas=min_replicas)
+    locks = api.Lockfence(connect(topology, *servers), holder=holder, min_replicas=min_replicas, **observer)
     await converse(locks, sys.stdin, sys.stdout)
 
 

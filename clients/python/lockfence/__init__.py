@@ -14,6 +14,7 @@ At the top level:
     threads, asyncio, factory, backend   the public classes, and what the locks of one `Lockfence` share
     lock, group, use                     a lock object, several of them, and one call or block
     acquisition                          one lock from the call to its release
+    observer                             waits and holds, as events for the application
     fence, transaction, sql              fenced writes
     store, script                        how fenced writes reach the server
     deprecated, locks, servers           released names that nothing here imports
@@ -25,6 +26,7 @@ from typing import TYPE_CHECKING
 from . import sql
 from .errors import Fenced, LockHeld, LockLost, NoQuorum, PartlyApplied
 from .fence import Fence, Fences
+from .observer import LockEvent
 from .protocol.info import LockInfo
 from .threads import Lock, Lockfence, LockGroup
 from .transaction import Transaction
@@ -36,6 +38,7 @@ __all__ = [
     "Fenced",
     "Fences",
     "Lock",
+    "LockEvent",
     "LockGroup",
     "LockHeld",
     "LockInfo",

@@ -204,11 +204,17 @@ class Acquisition:
         self.is_held, self._given_back = False, None
         if hold is None or given_back is None:
             return
-        stopped, failures = given_back
+        error = self._error_of_release(hold, *given_back)
+        if self.use and self.use.observation:
+            unconfirmed = no_quorum(self.name, "released", self.terms, hold.unreleased) if hold.unreleased else None
+            self.use.observation.note_release(self.terms.name, error or unconfirmed)
+        if error:
+            raise error
+
+    def _error_of_release(self, hold: Hold, stopped: float, failures: Failures) -> LockError | None:
         if failures:
-            raise self.lost or no_quorum(self.name, "held for its minimum time", self.terms, failures)
-        if hold.loss(stopped) and (lost := self.lost):  # a slow release does not make the work before it unsafe
-            raise lost
+            return self.lost or no_quorum(self.name, "held for its minimum time", self.terms, failures)
+        return self.lost if hold.loss(stopped) else None  # a slow release does not make the work before it unsafe
 
     def let_go(self, work_was_done: bool) -> Procedure[None] | None:
         """Stops waiting or renewing, and returns what `give_back` still has to send. A group sends that ahead of it."""

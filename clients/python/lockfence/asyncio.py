@@ -89,7 +89,7 @@ class _Lockable(AsyncWriter, Lockable):
             LockError: This object has not acquired the lock, or has already released it.
         """
         use = self._holding_use()
-        await self._or_abort(use, self._end(use, work_was_done=True), work_was_done=True)
+        await self._or_abort(use, self._release(use), work_was_done=True)
 
     async def extend(self, additional_time: Duration | None = None, replace_ttl: bool = False) -> Literal[True]:
         """Renew the lock now, and return True once the servers have confirmed it.
@@ -162,8 +162,8 @@ class _Lockable(AsyncWriter, Lockable):
             return await work
         except GeneratorExit:  # the event loop is gone
             raise
-        except BaseException:
-            await self._abort(use, work_was_done)
+        except BaseException as error:
+            await self._fail(use, error, work_was_done)
             raise
 
     def _tell(self, reason: LockLost) -> None:
@@ -221,7 +221,7 @@ class Lock(_Lockable, BaseLock):
             LockLost: The lock has already been lost.
             NoQuorum: The renewal was not confirmed, so the lock was not detached.
         """
-        return await self._acquired().detach()
+        return await self._detach()
 
 
 class LockGroup(_Lockable, BaseLockGroup[Lock]):

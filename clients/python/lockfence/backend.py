@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from .observer import Observer
 from .store import ClientStore, DataServer, Store, store_of
 from .transport.locks.aio import AsyncDrivers
 from .transport.locks.blocking import BlockingDrivers
@@ -13,6 +14,8 @@ from .transport.locks.quorum import Servers
 
 class Backend:
     """One client, or several of independent servers."""
+
+    observer: Observer | None = None
 
     def __init__(self, clients: Any, is_async: bool) -> None:
         clients = list(clients) if isinstance(clients, Sequence) else [clients]

@@ -10,6 +10,7 @@ from redis.exceptions import LockError
 
 from .backend import Backend
 from .lock import BaseLock
+from .observer import Observer, OnEvent
 from .options import DEFAULT_TIMEOUT, Duration, LockOptions, OnLost, Options
 from .protocol.detached import Detached
 
@@ -22,7 +23,13 @@ class BaseLockfence(Generic[L, C]):
     _is_async: ClassVar[bool]
 
     def __init__(
-        self, redis: C | Sequence[C], *, holder: str | None = None, name: str | None = None, min_replicas: int = 0
+        self,
+        redis: C | Sequence[C],
+        *,
+        holder: str | None = None,
+        name: str | None = None,
+        min_replicas: int = 0,
+        observer: OnEvent | None = None,
     ) -> None:
         """Set up locking on the server that a Redis client points to.
 
@@ -32,8 +39,13 @@ class BaseLockfence(Generic[L, C]):
             holder: The default for the `holder` option of `lock()`.
             name: An alias for `holder`.
             min_replicas: The default for the `min_replicas` option of `lock()`.
+            observer: A regular (not async) function that receives a `LockEvent` after each wait and each hold, for your
+                traces, metrics and logs. It runs in the caller's thread or task. Its exceptions are ignored, and the
+                first one is logged.
         """
         self._backend = self._backend_for(redis)
+        if observer is not None:
+            self._backend.observer = Observer(observer)
         self._drivers, self._count = self._backend.drivers, len(self._backend.drivers.servers)
         self._options = Options().overridden({"holder": holder or name, "min_replicas": min_replicas}, self._count)
 

@@ -20,6 +20,7 @@ from .errors import LockHeld, LockLost, LostAndFenced, NoQuorum, no_quorum
 from .fence import Fence, Fences, Writer
 from .group import let_all_go, take_all
 from .names import about, as_text, hashable, warn_if_odd
+from .observer import Observation
 from .options import Duration, OnLost, Options, deadline_of, lease_ms, seconds
 from .protocol.detached import Detached
 from .protocol.info import LockInfo, read_info
@@ -28,7 +29,7 @@ from .script import Check, Commands, Tokens
 from .sql import advance_all
 from .tether import Tether
 from .transaction import Commit
-from .transport import log
+from .transport import clock, log
 from .transport.clients import is_for_asyncio
 from .transport.coroutines import resolved
 from .use import Caller, Use
@@ -72,11 +73,16 @@ class Lockable(Writer):
         raise NotImplementedError
 
     async def _acquire(self, use: Use, blocking: bool | None, timeout: Duration | None) -> bool:
-        """After an exception, the caller must `_abort`."""
+        """After an exception, the caller must call `_fail`."""
         timeout = self.blocking_timeout if timeout is None else timeout
         deadline = deadline_of(self.blocking if blocking is None else blocking, timeout)
         members = self._members
-        acquisitions = [await member._claim(use) for member in members]
+        self._observe(use, deadline.started)
+        try:
+            acquisitions = [await member._claim(use) for member in members]
+        except Exception:
+            use.observation = None  # an invalid name or TTL, or an object in use
+            raise
         try:
             if len(acquisitions) > 1:
                 refused = await take_all(acquisitions, use, deadline)
@@ -88,18 +94,32 @@ class Lockable(Writer):
         if refused:
             use.refused = refused.name
             await self._abort(use)
+            if use.observation:
+                use.observation.end_wait("held")
             return False
-        for member in members:
+        self._note_grant(use)
+        return True
+
+    def _observe(self, use: Use, started: float) -> None:
+        if observer := self._members[0]._backend.observer:
+            use.observation = Observation(observer, tuple(member.name for member in self._members), started)
+
+    def _note_grant(self, use: Use) -> None:
+        for member in self._members:
             member._note_token()
         self._granted = ref(use)
-        return True
+        if use.observation:
+            use.observation.end_wait("granted")
 
     async def _enter(self, use: Use, acquire: Callable[[], bool | Awaitable[bool]]) -> None:
         """Begins a `with` block. `acquire` is the public method, which programs override or wrap."""
         first = self._members[0]._acquisition
         if first and first.is_resumed:
+            use.observation = first.use.observation if first.use else None
             first.use, first.is_resumed = use, False
             if lost := first.lost:
+                if use.observation:
+                    use.observation.give_up()  # the block ends before it has begun
                 raise lost
             return
         try:
@@ -117,6 +137,14 @@ class Lockable(Writer):
             if (held := member._acquisition) and held.is_held and held.use and not held.use.is_gathering:
                 return held.use
         raise LockError(f"{about(self.name)} is not held", self.name)
+
+    async def _release(self, use: Use) -> None:
+        """After an exception, the caller must call `_fail`."""
+        if use.observation:
+            use.observation.give_up()
+        await self._end(use, work_was_done=True)
+        if use.observation:
+            use.observation.end_hold()
 
     async def _end(self, use: Use, work_was_done: bool) -> None:
         errors: list[BaseException] = []
@@ -140,6 +168,13 @@ class Lockable(Writer):
             await self._end(use, work_was_done)
         if use.may_have_warned:  # the process may exit next. A slow log must not delay the release above
             await log.catch_up(self._members[0]._backend.drivers.current().sleep)
+
+    async def _fail(self, use: Use, error: BaseException, work_was_done: bool) -> None:
+        try:
+            await self._abort(use, work_was_done)
+        finally:  # a task can be cancelled again
+            if use.observation:
+                use.observation.fail(error)
 
     async def _extend(self, additional_time: Duration | None, replace_ttl: bool) -> None:
         for member in self._members:
@@ -265,9 +300,25 @@ class BaseLock(Lockable, Fence):
         return self._acquisition
 
     async def _resume(self, use: Use, detached: Detached) -> None:
+        self._observe(use, clock.now())
         await (await self._claim(use)).resume(detached)
-        self._note_token()
-        self._granted = ref(use)
+        self._note_grant(use)
+
+    async def _detach(self) -> str:
+        acquisition = self._acquired()
+        observation = acquisition.use.observation if acquisition.use else None
+        if observation is None:
+            return await acquisition.detach()
+        observation.give_up()
+        try:
+            detached = await acquisition.detach()
+        except LockLost as lost:  # after any other error, the lock is still held
+            observation.note_release(acquisition.terms.name, lost)
+            observation.end_hold(lost)
+            raise
+        observation.note_detach(acquisition.terms.name)
+        observation.end_hold()
+        return detached
 
     async def _locked(self) -> bool:
         """Anybody may ask this while a job holds the lock, so it neither allows a new acquire nor undoes a guard."""

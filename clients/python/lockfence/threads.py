@@ -62,7 +62,7 @@ class _Lockable(Lockable):
             LockError: This object has not acquired the lock, or has already released it.
         """
         use = self._holding_use()
-        self._or_abort(use, lambda: self._end(use, work_was_done=True), work_was_done=True)
+        self._or_abort(use, lambda: self._release(use), work_was_done=True)
 
     def extend(self, additional_time: Duration | None = None, replace_ttl: bool = False) -> Literal[True]:
         """Renew the lock now, and return True once the servers have confirmed it.
@@ -126,8 +126,8 @@ class _Lockable(Lockable):
         """A signal handler can raise at any point, also when the coroutine has already returned."""
         try:
             return complete(work())
-        except BaseException:
-            complete(self._abort(use, work_was_done))
+        except BaseException as error:
+            complete(self._fail(use, error, work_was_done))
             raise
 
     def _tell(self, reason: LockLost) -> None:
@@ -183,7 +183,7 @@ class Lock(_Lockable, BaseLock):
             LockLost: The lock has already been lost.
             NoQuorum: The renewal was not confirmed, so the lock was not detached.
         """
-        return complete(self._acquired().detach())
+        return complete(self._detach())
 
 
 class LockGroup(_Lockable, BaseLockGroup[Lock]):

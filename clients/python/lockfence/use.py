@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar, cast
 from weakref import ref
 
 from .errors import LockLost
+from .observer import Observation
 from .options import OnLost
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -40,6 +41,7 @@ class Use:
     was_dropped = False  # after that, the program has dropped the lock object
     was_drop_logged = False
     refused: str | None = None  # the lock that another client has kept
+    observation: Observation | None = None  # if the client has an observer
 
     def __init__(self, caller: Caller, tell: OnLost, is_block: bool = False, exit: ref[Any] | None = None) -> None:
         self.caller, self.tell, self.is_block, self._exit = caller, tell, is_block, exit

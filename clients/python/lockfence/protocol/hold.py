@@ -71,6 +71,7 @@ class Hold:
         self.valid_until = end = terms.lease_end(grant.sent)
         self.limit = inf  # it counts as lost from then on
         self.is_kept = True
+        self.unreleased: Failures = {}  # why too few servers have confirmed `release` or `linger`
         self._loss: str | None = None
         self._leases = {server: Lease(token, grant.sent, end) for server, token in grant.tokens.items()}
         self._open: list[Asked] = []
@@ -148,12 +149,13 @@ class Hold:
         return failed
 
     def release(self, port: Port) -> Steps[None]:
-        self._note_gone((yield from release(port, self.terms, self.owner, self.may_have_lease, self.terms.timeout)))
+        gone, failed = yield from release(port, self.terms, self.owner, self.may_have_lease, self.terms.timeout)
+        self._note_end(gone, failed)
 
     def linger(self, port: Port, until: float) -> Steps[Failures]:
         """In place of a release, lets the lease end at `until`. Returns why no majority did that."""
         requests = yield from self._end_at(port, until, list(self.may_have_lease))
-        self._note_gone({request.server for request in requests if request.lease_is_gone})
+        self._note_end({request.server for request in requests if request.lease_is_gone}, failures(requests))
         if servers := to_ask_again(requests):
             port.background(partial(self._linger_later, until=until, servers=servers))
         lasts = until <= self.valid_until or sum(request.reply == 1 for request in requests) >= self.terms.majority
@@ -175,9 +177,11 @@ class Hold:
         lease = self._leases.get(request.server)
         return lease is not None and lease.counts and not request.lease_is_gone
 
-    def _note_gone(self, servers: set[int]) -> None:
-        if servers and len(self.may_have_lease - servers) < self.terms.majority:
+    def _note_end(self, gone: set[int], failed: Failures) -> None:
+        if gone and len(self.may_have_lease - gone) < self.terms.majority:
             self.lose(BROKEN)
+        if failed and self.terms.no_majority_without(len(failed)):
+            self.unreleased = failed
 
     def _must_renew(self, now: float) -> bool:
         if not self.renews:

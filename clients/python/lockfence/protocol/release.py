@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from .messages import NO_ANSWER, Cause, Port, Request, Steps, ask, pause
+from .messages import NO_ANSWER, Cause, Failures, Port, Request, Steps, ask, failures, pause
 from .terms import SHORT_TIMEOUT, Terms
 
 FIRST_PAUSE = SHORT_TIMEOUT / 16
@@ -13,8 +13,8 @@ FIRST_PAUSE = SHORT_TIMEOUT / 16
 
 def release(
     port: Port, terms: Terms, owner: bytes, servers: Iterable[int], timeout: float, *, is_hurried: bool = False
-) -> Steps[set[int]]:
-    """Releases the lease at `servers`. Returns those at which it was gone before.
+) -> Steps[tuple[set[int], Failures]]:
+    """Releases the lease at `servers`. Returns those at which it was gone before, and those that have failed.
 
     `is_hurried`: the caller's time is up, so it does not wait for a long line of earlier requests.
     """
@@ -24,14 +24,17 @@ def release(
     requests = yield from ask(port, asked, command, enough if terms.is_quorum else None)
     unconfirmed = [request for request in requests if request.reply != 1]
     if not unconfirmed:
-        return set()
+        return set(), {}
     # Also where the answer is 0: the request may have overtaken a LOCK.ACQUIRE on another connection.
     port.background(partial(release_later, terms=terms, owner=owner, servers=[each.server for each in unconfirmed]))
+    failed = failures(unconfirmed)
     if len(requests) - len(unconfirmed) < terms.majority:
         # The process may end now, so one repeat does not wait for the background.
         again = [request.server for request in unconfirmed if request.is_sent and request.reply is not NO_ANSWER]
-        yield from ask(port, again, terms.release(owner, SHORT_TIMEOUT))
-    return {request.server for request in unconfirmed if request.lease_is_gone}
+        for request in (yield from ask(port, again, terms.release(owner, SHORT_TIMEOUT))):
+            if request.is_answered:
+                failed.pop(request.server, None)
+    return {request.server for request in unconfirmed if request.lease_is_gone}, failed
 
 
 def release_later(port: Port, terms: Terms, owner: bytes, servers: list[int]) -> Steps[None]:
