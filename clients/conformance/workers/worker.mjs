@@ -14,6 +14,7 @@ const {
   DEFAULT_HOLDER,
   KEY_PREFIX: keyPrefix,
   MIN_REPLICAS = 0,
+  OBSERVE,
   SERVER_PASSWORD: password,
 } = process.env;
 const driver = require(library === 'ioredis' ? 'ioredis' : 'redis');
@@ -48,6 +49,7 @@ async function connect(topology, servers) {
 }
 
 const clients = {};
+const events = [];
 
 function clientOf(topology, servers) {
   clients[servers] ??= connect(topology, servers);
@@ -157,6 +159,10 @@ class User {
 
   ended() {
     return this.#ended.splice(0);
+  }
+
+  events() {
+    return events.splice(0).map(({ error, ...event }) => ({ ...event, error: error ? String(error) : null }));
   }
 
   pop({ key }) {
@@ -269,6 +275,7 @@ async function converse(locks, input, output) {
 }
 
 const defaults = { ...(!DEFAULT_HOLDER && { holder: library }), minReplicas: Number(MIN_REPLICAS) };
+if (OBSERVE === '1') defaults.observer = (event) => events.push(event);
 const usersClient = await (kind === 'stand-in' ? connect('single', [lockServers[0]]) : connect(kind, lockServers));
 if (kind === 'stand-in') {
   const [, path] = lockServers;

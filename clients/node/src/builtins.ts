@@ -15,7 +15,7 @@ export const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeou
   builtin('timers') ?? require('node:timers');
 export const { setTimeout: sleep }: typeof import('node:timers/promises') =
   builtin('timers/promises') ?? require('node:timers/promises');
-export const { isDeepStrictEqual }: typeof import('node:util') = builtin('util') ?? require('node:util');
+export const { inspect, isDeepStrictEqual }: typeof import('node:util') = builtin('util') ?? require('node:util');
 const { performance: clock }: typeof import('node:perf_hooks') = builtin('perf_hooks') ?? require('node:perf_hooks');
 /** Sinon puts a fake `now` on the object itself, perhaps before this runs. */
 const realClock = { now: (Object.getPrototypeOf(clock).now ?? clock.now).bind(clock) };

@@ -19,6 +19,7 @@ export { LockGroup } from './api/group.js';
 export type { LockInfo } from './api/info.js';
 export { Lock } from './api/lock.js';
 export { Lockfence } from './api/lockfence.js';
+export type { LockEvent, Observer } from './api/observer.js';
 export type { Defaults, Options, ResumeOptions } from './api/options.js';
 export type { Value } from './transport/driver.js';
 export type { Redis } from './transport/server.js';

@@ -7,6 +7,7 @@ import { detailsOf, Fenced, LockHeld, NoQuorum } from './api/errors.js';
 import { FailingWait, warnOfError } from './api/failures.js';
 import { holdingOf } from './api/info.js';
 import { Lock as Held } from './api/lock.js';
+import { Observation, type Observer, type Report, reportTo } from './api/observer.js';
 import { checkName, merged, termsOf, warnOfUnknown } from './api/options.js';
 import { lockNameOf, RedlockKeys } from './api/redlock-keys.js';
 import type { Renewal } from './api/renewal.js';
@@ -29,6 +30,12 @@ export interface Settings {
   readonly driftFactor: number;
   /** Also takes the keys that redlock takes, to keep processes with redlock out. Set it to false when none is left. */
   readonly redlockKeys: boolean;
+}
+
+/** The options of the constructor. */
+export interface Options extends Partial<Settings> {
+  /** Receives an event after each wait and each hold, for your traces, metrics and logs. Its errors are ignored. */
+  readonly observer?: Observer | undefined;
 }
 
 const DEFAULTS: Settings = {
@@ -111,18 +118,23 @@ export class Lock {
 
 type Routine<T> = (signal: RedlockAbortSignal, lock: Omit<Lock, 'extend' | 'release'>) => Promise<T>;
 
+/** By `Lock.held`, which a lock shares with its extensions. */
+const observations = new WeakMap<Lock['held'], Observation>();
+
 export class Redlock extends EventEmitter {
   readonly clients: Set<Redis>;
   readonly settings: Settings;
   readonly #quorum: Quorum;
   readonly #keys: RedlockKeys | undefined;
+  readonly #report: Report | undefined;
 
-  constructor(clients: Iterable<Redis>, settings: Partial<Settings> = {}) {
+  constructor(clients: Iterable<Redis>, settings: Options = {}) {
     super();
     this.on('error', () => {}); // Without a listener, an event of this name ends the process.
     this.clients = new Set(clients);
     if (this.clients.size === 0) throw new Error('Redlock needs at least one client');
-    warnOfUnknown(settings, Object.keys(DEFAULTS));
+    warnOfUnknown(settings, [...Object.keys(DEFAULTS), 'observer']);
+    this.#report = reportTo(settings?.observer);
     this.settings = merged(DEFAULTS, settings);
     this.#quorum = Quorum.of(this.clients);
     if (this.settings.redlockKeys) this.#keys = new RedlockKeys(this.#quorum, (error) => this.emit('error', error));
@@ -130,19 +142,21 @@ export class Redlock extends EventEmitter {
 
   /** Locks all resources, or none. It waits as long as redlock would keep trying. */
   async acquire(resources: string[], duration: number, settings?: Partial<Settings>): Promise<Lock> {
-    const { lock, renewals } = await this.#acquire(resources, duration, settings);
+    const { lock, renewals, observation } = await this.#acquire(resources, duration, settings);
     try {
       await Promise.all(renewals.map(makeWhole));
     } catch (error) {
       await Promise.all([lock.release().catch(() => {}), warnOfError(error)]);
-      throw this.#failure('lock', resources, error);
+      throw this.#failure('lock', resources, error, observation);
     }
     for (const renewal of renewals) {
       renewal.stopRenewing();
       // Programs leave such locks to expire, and redlock's API has no signal for them.
       renewal.pauseChecks();
     }
-    return this.#lockOf(resources, lock.value, duration, lock.held);
+    const granted = this.#lockOf(resources, lock.value, duration, lock.held);
+    if (observation) beginHold(granted, observation);
+    return granted;
   }
 
   /** Resolves with a new lock, which replaces `existing`. */
@@ -162,7 +176,12 @@ export class Redlock extends EventEmitter {
     return this.#lockOf(resources, value, duration, held);
   }
 
-  async release(lock: Lock, _settings?: Partial<Settings>): Promise<ExecutionResult> {
+  release(lock: Lock, _settings?: Partial<Settings>): Promise<ExecutionResult> {
+    // A missing lock must cause a rejection, not an exception.
+    return observations.get(lock?.held)?.giveUp(() => this.#release(lock)) ?? this.#release(lock);
+  }
+
+  async #release(lock: Lock): Promise<ExecutionResult> {
     lock.expiration = 0;
     const releaseAll = () => Promise.all([...lock.held.values()].map((held) => held.release()));
     try {
@@ -190,11 +209,13 @@ export class Redlock extends EventEmitter {
     ...rest: [Routine<T>] | [Partial<Settings>, Routine<T>]
   ): Promise<T> {
     const [settings, routine] = rest.length === 2 ? rest : [{}, rest[0]];
-    const { lock } = await this.#acquire(resources, duration, settings);
+    const { lock, observation } = await this.#acquire(resources, duration, settings);
+    if (observation) beginHold(lock, observation);
 
     const controller = new AbortController();
     const signal: RedlockAbortSignal = controller.signal;
     const abort = (error: Error) => {
+      observation?.onLoss(error);
       signal.error = error;
       controller.abort(error);
     };
@@ -226,12 +247,13 @@ export class Redlock extends EventEmitter {
     resources: string[],
     duration: number,
     settings?: Partial<Settings>,
-  ): Promise<{ lock: Lock; renewals: Renewal[] }> {
+  ): Promise<{ lock: Lock; renewals: Renewal[]; observation: Observation | undefined }> {
     const given = merged(this.settings, settings);
     const { retryCount, retryDelay } = given;
     const value = randomBytes(VALUE_BYTES).toString('hex');
     const held: Lock['held'] = new Map();
     let renewals: Renewal[] = [];
+    let observation: Observation | undefined;
     try {
       const wait = retryCount < 0 ? undefined : retryCount * retryDelay;
       const terms = termsOf('', { wait, ttl: duration }, this.clients.size);
@@ -240,14 +262,15 @@ export class Redlock extends EventEmitter {
       // All clients go by the same order. Otherwise two could wait for each other.
       const sorted = [...new Set(resources)].sort();
       for (const resource of sorted) checkName(String(resource));
+      observation = this.#report && new Observation(this.#report, Array.from(resources, String));
       renewals = await acquireAll(this.#quorum, sorted.map(lockNameOf), { ...terms, ownerPrefix });
       for (const [index, renewal] of renewals.entries()) held.set(sorted[index] as string, heldOf(renewal));
       await this.#takeKeys({ resources, value }, duration, given);
     } catch (error) {
       await Promise.all([...renewals.map((renewal) => renewal.discard()), warnOfError(error)]);
-      throw this.#failure('lock', resources, error);
+      throw this.#failure('lock', resources, error, observation);
     }
-    return { lock: this.#lockOf(resources, value, duration, held), renewals };
+    return { lock: this.#lockOf(resources, value, duration, held), renewals, observation };
   }
 
   /** Tries as often as redlock does. The last try tells whether the resources are locked or the servers fail. */
@@ -270,12 +293,13 @@ export class Redlock extends EventEmitter {
     return new Lock(this, resources, value, this.#attempts(), Date.now() + Math.floor(remaining), held);
   }
 
-  #failure(action: string, resources: string[], reason: unknown): ExecutionError {
+  #failure(action: string, resources: string[], reason: unknown, wait?: Observation): ExecutionError {
     const cause = reason instanceof LockHeld ? new ResourceLockedError(reason.message) : errorOf(reason);
     if (!this.#keys?.hasReported(cause)) this.emit('error', cause);
-    return new ExecutionError(`cannot ${action} ${resources.join(', ')}: ${cause.message}`, this.#attempts(cause), {
-      cause,
-    });
+    const message = `cannot ${action} ${resources.join(', ')}: ${cause.message}`;
+    const error = new ExecutionError(message, this.#attempts(cause), { cause });
+    wait?.onFailure(reason, error);
+    return error;
   }
 
   #attempts(error?: Error): ExecutionResult['attempts'] {
@@ -298,6 +322,11 @@ function heldOf(renewal: Renewal): Held {
   const held = new Held(renewal);
   renewalOf.set(held, renewal);
   return held;
+}
+
+function beginHold({ held }: Lock, observation: Observation): void {
+  observations.set(held, observation);
+  observation.onGrant(() => [...held.values()].flatMap((lock) => renewalOf.get(lock) ?? []));
 }
 
 /** Unlike `held.remaining`, this does not resume the lock's checks. */

@@ -3,9 +3,9 @@ import { lockLost } from './api/errors.js';
 import { Lockfence } from './api/lockfence.js';
 import { checkName, type Defaults } from './api/options.js';
 import { lockNameOf } from './api/redlock-keys.js';
-import { observers, type Renewal } from './api/renewal.js';
+import { grantListeners, type Renewal } from './api/renewal.js';
 import { MemoryServer } from './fake/server.js';
-import { Redlock, type Settings } from './redlock.js';
+import { type Options, Redlock } from './redlock.js';
 import { Quorum } from './transport/quorum.js';
 import type { Redis } from './transport/server.js';
 
@@ -42,7 +42,7 @@ export class FakeRedlock extends Redlock {
   readonly #servers: readonly MemoryServer[];
 
   /** Creates a fake. Pass one client to receive the fenced writes, or several to simulate a quorum. */
-  constructor(clients: Iterable<object> = [], settings: Partial<Settings> = {}) {
+  constructor(clients: Iterable<object> = [], settings: Options = {}) {
     const servers = serversFor([...clients]);
     super(clientsOf(servers), { ...settings, redlockKeys: false });
     this.#servers = servers;
@@ -62,7 +62,7 @@ function serversFor(clients: readonly (object | undefined)[]): MemoryServer[] {
   const servers = first.quorumOf(Math.max(clients.length, 1));
   const renewals = holders.get(first) ?? new Set();
   for (const server of servers) holders.set(server, renewals);
-  observers.set(Quorum.of(clientsOf(servers)), (granted) => {
+  grantListeners.set(Quorum.of(clientsOf(servers)), (granted) => {
     for (const renewal of renewals) if (!renewal.isHeld) renewals.delete(renewal);
     renewals.add(granted);
   });

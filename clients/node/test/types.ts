@@ -2,7 +2,7 @@
 import { FakeLockfence, FakeRedlock } from 'lockfence/testing';
 import { Cluster, Redis } from 'ioredis';
 import { createClient, createClientPool, createCluster, createSentinel } from 'redis';
-import { Lockfence, type Lock } from 'lockfence';
+import { Lockfence, type Lock, type LockEvent } from 'lockfence';
 import { createTable } from 'lockfence/sql';
 import type { Pool } from 'pg';
 import Redlock from 'lockfence/redlock';
@@ -42,6 +42,12 @@ export const length: Promise<number> = new Redlock([new Redis()]).using(
     return lock.resources.length;
   },
 );
+
+const observer = ({ phase, outcome, duration }: LockEvent) => console.log(`${phase} ${outcome}`, duration.toFixed());
+new Lockfence(redis, { observer });
+new Redlock([new Redis()], { observer, retryCount: 3 });
+// @ts-expect-error: only a client has an observer
+void new Lockfence(redis).acquire('a', { observer });
 
 export const fake: Lockfence = new FakeLockfence({}, { maxHold: 1000 });
 export const wasHeld: boolean = new FakeRedlock().breakLock('a');

@@ -4,6 +4,7 @@ import type { LockLost } from './errors.js';
 import { guardOfLocks, Writer } from './fence.js';
 import type { Guard } from './guard.js';
 import { Lock } from './lock.js';
+import type { Observation } from './observer.js';
 import { warnOfUnknown } from './options.js';
 import type { Renewal } from './renewal.js';
 import { fenceSql, type SqlClient } from './sql.js';
@@ -17,13 +18,15 @@ export class LockGroup extends Writer {
   /** The individual locks, sorted by name. */
   readonly locks: readonly Lock[];
   readonly #renewals: readonly Renewal[];
+  readonly #observation: Observation | undefined;
   readonly #lost = new AbortController();
 
   /** @internal */
-  constructor(renewals: readonly Renewal[]) {
+  constructor(renewals: readonly Renewal[], observation?: Observation) {
     super(() => this.#unlessLost(guardOfLocks(renewals)));
-    this.locks = renewals.map((renewal) => new Lock(renewal));
+    this.locks = renewals.map((renewal) => new Lock(renewal, observation));
     this.#renewals = renewals;
+    this.#observation = observation;
     for (const { signal } of renewals) signal.addEventListener('abort', () => this.#lose(signal.reason));
     this.#notice();
   }
@@ -69,14 +72,18 @@ export class LockGroup extends Writer {
    *
    * @throws `LockLost` if any of them had already been lost. Your work may still have taken effect.
    */
-  async release(): Promise<void> {
-    await Promise.allSettled(this.#renewals.map((renewal) => renewal.release()));
-    this.signal.throwIfAborted();
+  release(): Promise<void> {
+    return this.#observation?.giveUp(() => this.#release()) ?? this.#release();
   }
 
   /** Calls {@link LockGroup.release} at the end of an `await using` block. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.release();
+  }
+
+  async #release(): Promise<void> {
+    await Promise.allSettled(this.#renewals.map((renewal) => renewal.release()));
+    this.signal.throwIfAborted();
   }
 
   #unlessLost(guard: Guard): Guard {

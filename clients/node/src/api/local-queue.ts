@@ -5,7 +5,7 @@ import { isTimeUp, type WaitLimit } from '../protocol/limit.js';
 import type { Mode } from '../protocol/settings.js';
 import type { Quorum } from '../transport/quorum.js';
 import { Alarm, now } from './clock.js';
-import { type Failures, LockHeld, noQuorum, quoted } from './errors.js';
+import { type Failures, LockHeld, noQuorum, notGrantedInPause, quoted } from './errors.js';
 import { FailingWait, warnOfFailures } from './failures.js';
 import type { Terms } from './options.js';
 import { patiently } from './patience.js';
@@ -274,9 +274,7 @@ class Waiter {
     if (outcome.kind === 'cancelled') return signal?.reason;
     if (outcome.kind === 'noQuorum') return noQuorum(this.#runner.quorum, name, 'acquired', outcome.failures);
     if (outcome.kind === 'held' && outcome.failures)
-      return new LockHeld(
-        `lock ${quoted(name)} was not granted in time: ${this.#runner.quorum.describe(outcome.failures)}`,
-      );
+      return notGrantedInPause(this.#runner.quorum, name, outcome.failures);
     return new LockHeld(`lock ${quoted(name)} is held by another client: try later, or wait longer`);
   }
 }

@@ -2,6 +2,7 @@ import { TTL_MIN } from '../protocol/settings.js';
 import type { Redis } from '../transport/server.js';
 import { advance, type FenceOptions, fenceNameOf } from './advance.js';
 import { Fence, guardOfLocks } from './fence.js';
+import type { Observation } from './observer.js';
 import { checkedTime, warnOfUnknown } from './options.js';
 import type { Renewal } from './renewal.js';
 import { fenceSql, type SqlClient } from './sql.js';
@@ -14,11 +15,14 @@ import { fenceSql, type SqlClient } from './sql.js';
  */
 export class Lock extends Fence {
   readonly #renewal: Renewal;
+  readonly #observation: Observation | undefined;
+  #released: Promise<void> | undefined;
 
   /** @internal */
-  constructor(renewal: Renewal) {
+  constructor(renewal: Renewal, observation?: Observation) {
     super(() => guardOfLocks([renewal]), renewal.terms.name, renewal.token);
     this.#renewal = renewal;
+    this.#observation = observation;
   }
 
   /** A signal that is aborted with a `LockLost` error when the lock is lost. A normal release does not abort it. */
@@ -88,7 +92,7 @@ export class Lock extends Fence {
    * @throws `NoQuorum` if the renewal was not confirmed. The lock was not detached, and may have been lost.
    */
   detach(): Promise<string> {
-    return this.#renewal.detach();
+    return this.#observation?.giveUp(() => this.#renewal.detach()) ?? this.#renewal.detach();
   }
 
   /**
@@ -99,7 +103,8 @@ export class Lock extends Fence {
    * @throws `LockLost` if the lock had already been lost. Your work may still have taken effect.
    */
   release(): Promise<void> {
-    return this.#renewal.release();
+    this.#released ??= this.#observation?.giveUp(() => this.#renewal.release());
+    return this.#released ?? this.#renewal.release();
   }
 
   /** Calls {@link Lock.release} at the end of an `await using` block. */

@@ -6,6 +6,7 @@ import { quoted } from './errors.js';
 import { LockGroup } from './group.js';
 import { holdingOf, type LockInfo } from './info.js';
 import { Lock } from './lock.js';
+import { Observation, type Report, reportTo } from './observer.js';
 import {
   checkName,
   type Defaults,
@@ -36,17 +37,19 @@ const NO_OPTIONS: Options = {};
 export class Lockfence {
   readonly #quorum: Quorum;
   readonly #defaults: Options;
+  readonly #report: Report | undefined;
 
   /**
    * Sets up locking on the server that a Redis client points to.
    *
    * @param redis - A node-redis or ioredis client for a single server, Sentinel or a cluster. For a quorum, pass an
    *   array with one client for each independent server.
-   * @param defaults - Options for all locks, which each call can override.
-   * @throws `TypeError` if the client is not supported.
+   * @param defaults - Options for all locks, which each call can override, and the `observer`.
+   * @throws `TypeError` if the client is not supported, or the observer is not a function.
    */
   constructor(redis: Redis | Redis[], defaults: Defaults = {}) {
-    warnOfUnknown(defaults, [...OPTIONS, 'name']);
+    warnOfUnknown(defaults, [...OPTIONS, 'name', 'observer']);
+    this.#report = reportTo(defaults?.observer);
     this.#quorum = Quorum.of([redis].flat());
     this.#defaults = merged<Options>({ holder: defaults?.name }, defaults);
   }
@@ -88,7 +91,10 @@ export class Lockfence {
    * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request.
    */
   async acquire(name: string, options: Options = NO_OPTIONS): Promise<Lock> {
-    return new Lock(await acquire(this.#quorum, this.#termsOf(name, options)));
+    const terms = this.#termsOf(name, options);
+    const observation = this.#report && new Observation(this.#report, [name]);
+    const acquiring = acquire(this.#quorum, terms);
+    return new Lock(await (observation?.wait(acquiring, terms.signal) ?? acquiring), observation);
   }
 
   /**
@@ -125,7 +131,10 @@ export class Lockfence {
     distinct.forEach(checkName);
     const [first] = distinct.sort((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b)));
     if (first === undefined) throw new TypeError('expected a list of at least one name');
-    return new LockGroup(await acquireAll(this.#quorum, distinct, this.#termsOf(first, options)));
+    const terms = this.#termsOf(first, options);
+    const observation = this.#report && new Observation(this.#report, distinct);
+    const acquiring = acquireAll(this.#quorum, distinct, terms);
+    return new LockGroup(await (observation?.wait(acquiring, terms.signal) ?? acquiring), observation);
   }
 
   /**
@@ -147,7 +156,9 @@ export class Lockfence {
 
     const { renew, minReplicas, maxHold } = merged(this.#defaults, options);
     const terms = termsOf(key.slice(prefix.length), { ttl, holdAtLeast, renew, minReplicas, maxHold }, servers);
-    return new Lock(await resume(this.#quorum, { ...terms, mode }, owner, token));
+    const observation = this.#report && new Observation(this.#report, [terms.name]);
+    const resuming = resume(this.#quorum, { ...terms, mode }, owner, token);
+    return new Lock(await (observation?.wait(resuming) ?? resuming), observation);
   }
 
   /**

@@ -6,6 +6,7 @@ import type { Subject } from '../transport/server.js';
 import { warnOnce } from '../warnings.js';
 import { now } from './clock.js';
 import { quoted } from './errors.js';
+import type { Observer } from './observer.js';
 
 /** Options for acquiring and holding a lock. All times are in milliseconds. */
 export interface Options {
@@ -41,6 +42,8 @@ export interface Options {
 export interface Defaults extends Options {
   /** An alias for `holder`. */
   name?: string | undefined;
+  /** Receives an event after each wait and each hold, for your traces, metrics and logs. Its errors are ignored. */
+  observer?: Observer | undefined;
 }
 
 /** The options for `Lockfence.resume`. `maxHold` counts from when the lock is resumed. */

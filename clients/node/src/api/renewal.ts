@@ -23,7 +23,13 @@ const WHY_LOST = {
 };
 
 /** They are told of each grant on a quorum. The stand-in for tests needs that. */
-export const observers = new WeakMap<Quorum, (renewal: Renewal) => void>();
+export const grantListeners = new WeakMap<Quorum, (renewal: Renewal) => void>();
+
+/** How a hold has ended. */
+export interface Ending {
+  readonly outcome: 'released' | 'lost' | 'detached' | 'failed';
+  readonly error?: unknown;
+}
 
 export class Renewal {
   readonly quorum: Quorum;
@@ -36,6 +42,7 @@ export class Renewal {
   #controller?: AbortController;
   /** Set once it is released or detached. */
   #ended?: Promise<void>;
+  #endedBy?: Release | 'detach';
   /** Called whenever the state may have changed. */
   #watchers?: Set<() => void>;
 
@@ -50,7 +57,7 @@ export class Renewal {
     this.#hold.givesUpAt = time + this.terms.maxHold;
     this.quorum.noteToken(grant.token);
     runner.run(this.#hold, false, () => this.#onStep());
-    observers.get(this.quorum)?.(this);
+    grantListeners.get(this.quorum)?.(this);
   }
 
   /** Looks at the clock: after a stall, the program may run before the timer. */
@@ -61,6 +68,15 @@ export class Renewal {
 
   get isHeld(): boolean {
     return !this.lost && !this.#ended;
+  }
+
+  /** Undefined while the lock is held, or its release has no result. */
+  get ending(): Ending | undefined {
+    const endedBy = this.#endedBy;
+    if (this.lost) return { outcome: 'lost', error: this.#lost };
+    if (endedBy === 'detach') return { outcome: 'detached' };
+    if (endedBy?.result !== 'unconfirmed') return endedBy?.result && { outcome: 'released' };
+    return { outcome: 'failed', error: noQuorum(this.quorum, this.terms.name, 'released', endedBy.failures) };
   }
 
   get remaining(): number {
@@ -189,6 +205,7 @@ export class Renewal {
     this.checkHeld();
     this.#runner.stop();
     this.#ended = Promise.resolve();
+    this.#endedBy = 'detach';
     const { name, mode, servers } = this.terms;
     const { owner, token, ttl } = this.#hold;
     const holdAtLeast = Math.max(Math.ceil(this.#hold.keepUntil - now()), 0);
@@ -198,6 +215,7 @@ export class Renewal {
   #release(): Promise<void> {
     const settings = { servers: this.terms.servers, mode: this.terms.mode, ttl: this.#hold.ttl };
     const release = new Release(settings, this.#runner, this.#hold.owner, now(), this.#hold.keepUntil);
+    this.#endedBy = release;
     return new Promise((resolve, reject) => {
       this.#runner.runRelease(release, true, () => {
         if (release.result === 'notHeld') reject(this.#lose(this.#errorOf({ kind: 'broken' })));

@@ -1,6 +1,6 @@
 // Releasing a lock at every server that may have its lease. The caller gets the result as soon as a majority decides
 // it. Requests that fail are repeated after that, as long as the lease may be live.
-import type { Command, Effects, Owner, Request } from './message.js';
+import { type Command, type Effects, type Failure, NO_ANSWER, type Owner, type Request } from './message.js';
 import { Procedure, type Steps } from './procedure.js';
 import { count, longestPause, majorityOf, perServer, type Settings } from './settings.js';
 import { Timeout } from './timeout.js';
@@ -17,17 +17,24 @@ interface AtServer {
   /** The open request. It needs no timeout: the transport fails it if the server stays silent. */
   request?: Request | undefined;
   mustRepeat?: boolean;
+  failure?: Failure;
 }
 
 export class Release extends Procedure<never> {
   result?: Released;
   /** Whether every server has answered or failed once. */
   isAnswered = false;
+  #servers: readonly AtServer[] = [];
 
   /** With `keepUntil`, the lease is set to end then. */
   constructor(settings: Settings, effects: Effects, owner: Owner, now: number, keepUntil = now) {
     super(settings, effects, now);
     this.run(this.#release(owner, keepUntil));
+  }
+
+  /** Why each server has not confirmed the release. */
+  get failures(): (Failure | undefined)[] {
+    return this.#servers.map(({ vote, failure }) => (vote ? failure : NO_ANSWER));
   }
 
   *#release(owner: Owner, keepUntil: number): Steps<never> {
@@ -45,6 +52,7 @@ export class Release extends Procedure<never> {
     const servers = perServer<AtServer>(settings.servers, (server) =>
       owner.mayHaveLease(server) ? { request: send(server) } : { vote: 'notHeld' },
     );
+    this.#servers = servers;
     const timeout = new Timeout(startedAt);
     let pause = longestPause(settings.ttl) * FIRST_PAUSE_FACTOR;
     let repeatsAt: number | undefined;
@@ -66,6 +74,7 @@ export class Release extends Procedure<never> {
       if (reply.kind === 'failed') {
         at.mustRepeat = reply.cause !== 'final' && this.now < startedAt + settings.ttl;
         at.vote ??= 'unconfirmed';
+        at.failure = reply;
       } else {
         // The first request may have overtaken an ACQUIRE on another connection.
         at.mustRepeat = reply.kind === 'denied' && !at.vote;

@@ -5,7 +5,7 @@
 import type { Command, Failure, Reply, Request } from '../protocol/message.js';
 import { ANSWER_MS } from '../protocol/timeout.js';
 import { warn } from '../warnings.js';
-import { codeOf, explained, refusesConnection } from './wire.js';
+import { codeOf, ECHO, explained, refusesConnection } from './wire.js';
 
 /** A restart takes less. */
 export const WARNS_AFTER_MS = 5000;
@@ -15,8 +15,6 @@ const LONGEST_GAP_MS = 15_000;
 const GAPS_MAX = 1;
 
 const ABOUT_ONE_LOCK = /^(WRONGTYPE|QUEUEFULL|LOCKLOST|ERR (ttl-ms|MINTOKEN|unexpected argument))/;
-/** A server repeats the arguments of a command that it does not know, and a password may be among them. */
-const ECHO = /, with args beginning with.*/s;
 
 interface Outage {
   since: number;

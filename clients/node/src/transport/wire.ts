@@ -17,6 +17,9 @@ const NO_MODULE =
   "the server lacks the lockfence module; if it is a sentinel, name the sentinels and their primary in the client's options";
 const OTHER_DATA = 'this key holds other data: choose another name for the lock';
 
+/** A server repeats the arguments of a command that it does not know, and an owner or a password may be among them. */
+export const ECHO = /, with args beginning with.*/s;
+
 const CONFIRMED: Reply = { kind: 'confirmed' };
 const DENIED: Reply = { kind: 'denied' };
 
@@ -60,6 +63,7 @@ export function decodeError(command: Command, thrown: unknown, isClosed: boolean
   const isAboutLease = !acquires(command) && command.kind !== 'holders';
   if (isAboutLease && (code === 'FENCED' || code === 'WRONGTYPE')) return DENIED;
   const error = errorOf(thrown);
+  hideArguments(error);
   return { kind: 'failed', cause: isClosed ? 'final' : causeOf(error), error, minTtl: minTtlOf(error) };
 }
 
@@ -162,6 +166,14 @@ export function fieldsOf(answer: unknown): Readonly<Record<string, unknown>> {
   const fields: Record<string, unknown> = {};
   for (let at = 0; at < answer.length; at += 2) fields[String(answer[at])] = answer[at + 1];
   return fields;
+}
+
+/** Applications log their errors, and anyone who reads an owner there could release its lock. */
+function hideArguments(error: Error): void {
+  const [echo] = ECHO.exec(error.message) ?? [];
+  if (echo) Object.assign(error, { stack: error.stack?.replace(echo, ''), message: error.message.replace(echo, '') });
+  // ioredis attaches the command to its error.
+  if (Object.hasOwn(error, 'command')) Reflect.defineProperty(error, 'command', { enumerable: false });
 }
 
 function acquires({ kind }: Command): boolean {

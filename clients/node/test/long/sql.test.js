@@ -194,7 +194,8 @@ test('fenceSql', async (t) => {
     const [first, ...later] = [...readme.matchAll(/```js\n(.*?)```/gs)].map(([, block]) => block);
     const joined = first.replace(/.*\n$/, (lastLine) => later.join('') + lastLine);
     const program = joined.replace(/redis:\/\/127\.0\.0\.1:\d+/g, () => urls.shift());
-    const cwd = projectWith(t, ['redis@6.4.0', 'pg@8.23.1', 'ioredis@5.11.1', 'ioredis-mock@8.13.1']);
+    const packages = ['redis@6.4.0', 'pg@8.23.1', 'ioredis@5.11.1', 'ioredis-mock@8.13.1', '@opentelemetry/api@1.9.1'];
+    const cwd = projectWith(t, packages);
     const env = { ...process.env, PGHOST: host, PGPORT: pool.options.port, PGUSER: 'postgres' };
     await pool.query('DROP TABLE account');
     execFileSync(process.execPath, ['--input-type=module', '-e', program], { cwd, env, timeout: 120_000 });
