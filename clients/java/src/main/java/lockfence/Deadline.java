@@ -36,6 +36,11 @@ record Deadline(Clock clock, long nanoTime) {
         return Math.max(0, nanoTime - clock.nanoTime());
     }
 
+    /** For a time in the past. */
+    Duration elapsed() {
+        return Duration.ofNanos(clock.nanoTime() - nanoTime);
+    }
+
     /** Rounded up. */
     long millisLeft() {
         return (nanosLeft() + 999_999) / 1_000_000;

@@ -1,9 +1,11 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.Condition;
 import java.util.concurrent.locks.Lock;
 import lockfence.LocalLocks.Hold;
@@ -42,20 +44,8 @@ public final class FencedLock implements Lock {
      */
     @Override
     public void lock() {
-        boolean interrupted = false;
-        try {
-            while (true) {
-                try {
-                    lockInterruptibly();
-                    return;
-                } catch (InterruptedException later) {
-                    interrupted = true;
-                }
-            }
-        } finally {
-            if (interrupted) {
-                Thread.currentThread().interrupt();
-            }
+        if (!reenter()) {
+            acquire(Acquisition.uninterruptible(waitUntil(Deadline.after(Deadline.FOREVER))));
         }
     }
 
@@ -80,10 +70,7 @@ public final class FencedLock implements Lock {
      */
     @Override
     public boolean tryLock() {
-        return reenter()
-                || enter(
-                        Deadline.now(),
-                        turn -> isBusyFor(turn) ? Optional.empty() : locks.tryAcquire(name, ofThisThread()));
+        return reenter() || acquire(refusal -> enter(Deadline.now(), turn -> attempt(turn, refusal)));
     }
 
     /**
@@ -94,11 +81,11 @@ public final class FencedLock implements Lock {
      */
     @Override
     public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
-        if (Thread.interrupted()) {
+        if (isReentering() && Thread.interrupted()) {
             throw new InterruptedException();
         }
         Deadline deadline = Deadline.after(Duration.ofNanos(Math.max(0, unit.toNanos(time))));
-        return reenter() || enter(deadline, turn -> await(turn, deadline));
+        return reenter() || acquire(waitUntil(deadline));
     }
 
     /**
@@ -113,11 +100,7 @@ public final class FencedLock implements Lock {
         Hold hold = owned();
         if (--hold.count == 0) {
             localLocks.remove(name);
-            try {
-                hold.held.close();
-            } finally {
-                hold.turn.leave(true);
-            }
+            hold.held.closeAndRun(() -> hold.turn.leave(true));
         }
     }
 
@@ -205,24 +188,50 @@ public final class FencedLock implements Lock {
         return options.renewedWhile(Thread.currentThread()::isAlive, "its thread ended without unlock");
     }
 
-    private boolean reenter() {
+    private boolean isReentering() {
         Hold hold = localLocks.find(name);
-        if (hold == null || hold.isDisowned || (hold.held.hasReachedMaxHold() && hold.held.isLost())) {
+        return hold != null && !hold.isDisowned && !(hold.held.hasReachedMaxHold() && hold.held.isLost());
+    }
+
+    private boolean reenter() {
+        if (!isReentering()) {
             return false;
         }
+        Hold hold = owned();
         hold.held.ensureHeld();
         hold.count++;
         return true;
     }
 
-    private Optional<HeldLock> await(LocalQueues.Ticket turn, Deadline deadline) throws InterruptedException {
+    private <E extends Exception> boolean acquire(Acquisition<E> acquisition) throws E {
+        return locks.observeWait(List.of(name), acquisition).isPresent();
+    }
+
+    private Acquisition<InterruptedException> waitUntil(Deadline deadline) {
+        return refusal -> {
+            if (Thread.interrupted()) {
+                throw new InterruptedException();
+            }
+            return enter(deadline, turn -> await(turn, deadline, refusal));
+        };
+    }
+
+    private Optional<HeldLock> attempt(LocalQueues.Ticket turn, AtomicReference<String> refusal) {
+        return isBusyFor(turn)
+                ? Optional.empty()
+                : locks.oneAttempt(name, ofThisThread()).run(refusal);
+    }
+
+    private Optional<HeldLock> await(LocalQueues.Ticket turn, Deadline deadline, AtomicReference<String> refusal)
+            throws InterruptedException {
         while (!turn.isFirst() && !deadline.hasPassed()) {
             turn.sleep(deadline);
         }
         if (isBusyFor(turn)) {
             return Optional.empty();
         }
-        return locks.await(name, ofThisThread().maxWait(Duration.ofNanos(deadline.nanosLeft())));
+        return locks.waitFor(name, ofThisThread().maxWait(Duration.ofNanos(deadline.nanosLeft())))
+                .run(refusal);
     }
 
     /** A thread that is not first asks the server itself only if the lock might not be what stops those ahead. */
@@ -234,7 +243,7 @@ public final class FencedLock implements Lock {
         Optional<HeldLock> take(LocalQueues.Ticket turn) throws E;
     }
 
-    private <E extends Exception> boolean enter(Deadline deadline, Taker<E> taker) throws E {
+    private <E extends Exception> Optional<HeldLock> enter(Deadline deadline, Taker<E> taker) throws E {
         locks.checkUsable();
         LocalQueues.Ticket turn = localLocks.turns.join(name, deadline);
         Optional<HeldLock> granted = Optional.empty();
@@ -245,7 +254,7 @@ public final class FencedLock implements Lock {
                 localLocks.add(name, new Hold(held, turn));
                 var unused = held.loss().thenRun(() -> turn.leave(true));
             });
-            return granted.isPresent();
+            return granted;
         } finally {
             if (granted.isEmpty()) {
                 turn.leave(false);

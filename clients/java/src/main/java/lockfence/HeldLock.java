@@ -12,6 +12,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.function.Function;
+import lockfence.LockEvent.Outcome;
 
 /**
  * A lock, or a group of locks, that you have acquired. It is renewed automatically until you close it, and any thread
@@ -27,6 +28,7 @@ public final class HeldLock implements AutoCloseable {
     private final Session session;
     private final List<Renewal> leases;
     private final LockOptions grantedWith;
+    private final Deadline grantedAt = Deadline.now();
     private final AtomicBoolean released = new AtomicBoolean();
     private volatile boolean isDetached;
     private volatile boolean hasAwaitedLog;
@@ -245,6 +247,7 @@ public final class HeldLock implements AutoCloseable {
         if (leases.size() > 1) {
             throw new IllegalStateException("a group cannot be detached: take and detach its locks one by one");
         }
+        Duration heldFor = grantedAt.elapsed();
         ensureHeld();
         session.checkUsable();
         Renewal lease = leases.get(0);
@@ -255,9 +258,10 @@ public final class HeldLock implements AutoCloseable {
         Optional<Duration> minimumTime = lease.detach();
         if (minimumTime.isEmpty()) {
             lease.release();
-            throw new LockLostException(lossMessage().orElseThrow());
+            throw reportLoss(heldFor, lossMessage().orElseThrow());
         }
         isDetached = true;
+        session.observer.reportHold(leases, heldFor, Outcome.DETACHED, null);
         LockOptions rest = grantedWith.ttl(lease.ttl()).holdAtLeast(minimumTime.get());
         return new Detached(lease.name, lease.owner, lease.token, /* servers= */ 1, rest).format();
     }
@@ -270,7 +274,26 @@ public final class HeldLock implements AutoCloseable {
      */
     @Override
     public void close() {
-        if (released.compareAndSet(false, true)) {
+        closeAndRun(() -> {});
+    }
+
+    /** {@code afterRelease} always runs, and does so before the observer, which may be slow. */
+    void closeAndRun(Runnable afterRelease) {
+        Duration heldFor = grantedAt.elapsed();
+        boolean isFirstCall;
+        try {
+            isFirstCall = releaseOnce();
+        } finally {
+            afterRelease.run();
+        }
+        if (isFirstCall) {
+            reportRelease(heldFor);
+        }
+    }
+
+    private boolean releaseOnce() {
+        boolean isFirstCall = released.compareAndSet(false, true);
+        if (isFirstCall) {
             CompletableFuture<Void> finished = new CompletableFuture<>();
             session.finishBeforeClose(finished);
             try {
@@ -281,8 +304,29 @@ public final class HeldLock implements AutoCloseable {
             } finally {
                 finished.complete(null);
             }
-            throwIfLost();
         }
+        return isFirstCall;
+    }
+
+    /** Throws if the lock was lost. */
+    private void reportRelease(Duration heldFor) {
+        Optional<String> loss = lossMessage();
+        if (loss.isPresent()) {
+            throw reportLoss(heldFor, loss.get());
+        }
+        if (session.observer.isPresent()) {
+            Throwable failure = leases.stream()
+                    .flatMap(lease -> lease.releaseFailure().stream())
+                    .findFirst()
+                    .orElse(null);
+            session.observer.reportHold(leases, heldFor, failure == null ? Outcome.RELEASED : Outcome.FAILED, failure);
+        }
+    }
+
+    private LockLostException reportLoss(Duration heldFor, String message) {
+        LockLostException loss = new LockLostException(message);
+        session.observer.reportHold(leases, heldFor, Outcome.LOST, loss);
+        return loss;
     }
 
     /** Renews the lock now, with new times that count from now. */

@@ -1,6 +1,7 @@
 package lockfence;
 
 import java.util.Objects;
+import java.util.function.Consumer;
 import redis.clients.jedis.Jedis;
 import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.util.Pool;
@@ -18,8 +19,16 @@ public final class JedisLockfence {
      * the client.
      */
     public static Lockfence create(UnifiedJedis client) {
-        Objects.requireNonNull(client, "client");
-        return new Lockfence(new JedisDriver(client, poolSize(client), work -> work.apply(client)));
+        return on(client, Observer.NONE);
+    }
+
+    /**
+     * Creates a {@code Lockfence} like {@link #create(UnifiedJedis)}, which reports each wait and hold to an observer.
+     *
+     * @see LockEvent
+     */
+    public static Lockfence createObserved(UnifiedJedis client, Consumer<? super LockEvent> observer) {
+        return on(client, Observer.of(observer));
     }
 
     /**
@@ -27,11 +36,30 @@ public final class JedisLockfence {
      * close the pool.
      */
     public static Lockfence create(Pool<Jedis> pool) {
-        return new Lockfence(new JedisDriver(pool, pool.getMaxTotal(), work -> {
+        return on(pool, Observer.NONE);
+    }
+
+    /**
+     * Creates a {@code Lockfence} like {@link #create(Pool)}, which reports each wait and hold to an observer.
+     *
+     * @see LockEvent
+     */
+    public static Lockfence createObserved(Pool<Jedis> pool, Consumer<? super LockEvent> observer) {
+        return on(pool, Observer.of(observer));
+    }
+
+    private static Lockfence on(UnifiedJedis client, Observer observer) {
+        Objects.requireNonNull(client, "client");
+        return new Lockfence(new JedisDriver(client, poolSize(client), work -> work.apply(client)), observer);
+    }
+
+    private static Lockfence on(Pool<Jedis> pool, Observer observer) {
+        JedisDriver driver = new JedisDriver(pool, pool.getMaxTotal(), work -> {
             try (Jedis jedis = pool.getResource()) {
                 return work.apply(jedis);
             }
-        }));
+        });
+        return new Lockfence(driver, observer);
     }
 
     private static int poolSize(UnifiedJedis client) {

@@ -5,6 +5,7 @@ import static java.util.stream.Collectors.joining;
 import java.time.Duration;
 import java.util.Collection;
 import java.util.List;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.atomic.AtomicReference;
 
@@ -26,8 +27,8 @@ public class Lockfence implements AutoCloseable {
     private final DataServer dataServer;
     private final LocalLocks localLocks;
 
-    Lockfence(Driver driver) {
-        this(new Session(driver, Clock.SYSTEM));
+    Lockfence(Driver driver, Observer observer) {
+        this(new Session(driver, Clock.SYSTEM, observer));
     }
 
     Lockfence(Session session) {
@@ -103,20 +104,7 @@ public class Lockfence implements AutoCloseable {
      * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
      */
     public Optional<HeldLock> tryAcquire(String name, LockOptions options) {
-        boolean interrupted = Thread.interrupted();
-        try {
-            while (true) {
-                try {
-                    return await(name, options.maxWait(Duration.ZERO));
-                } catch (InterruptedException later) {
-                    interrupted = true; // it ended the wait for a connection, and left no lock behind
-                }
-            }
-        } finally {
-            if (interrupted) {
-                Thread.currentThread().interrupt();
-            }
-        }
+        return observeWait(List.of(Names.checked(name)), oneAttempt(name, options));
     }
 
     /**
@@ -132,9 +120,12 @@ public class Lockfence implements AutoCloseable {
      */
     public HeldLock resume(String detached) {
         Detached lock = Detached.parse(detached);
-        HeldLock held = new HeldLock(session, List.of(lock.resume(session)), lock.options());
-        held.ensureHeld();
-        return held;
+        Acquisition<RuntimeException> takeOver = refusal -> {
+            HeldLock held = new HeldLock(session, List.of(lock.resume(session)), lock.options());
+            held.ensureHeld();
+            return Optional.of(held);
+        };
+        return observeWait(List.of(lock.name()), takeOver).orElseThrow();
     }
 
     /** Returns a reentrant {@link java.util.concurrent.locks.Lock} with a TTL of 30 seconds, without acquiring it. */
@@ -187,17 +178,35 @@ public class Lockfence implements AutoCloseable {
         session.checkUsable();
     }
 
-    Optional<HeldLock> await(String name, LockOptions options) throws InterruptedException {
-        return Group.acquire(session, List.of(Names.checked(name)), options, refusal -> {});
+    /** A call on a closed {@code Lockfence} or on an event loop is a mistake, and not a wait. */
+    <E extends Exception> Optional<HeldLock> observeWait(List<String> names, Acquisition<E> acquisition) throws E {
+        return session.observer.isPresent() && session.isUsable()
+                ? session.observer.observeWait(names, acquisition)
+                : acquisition.run(new AtomicReference<>());
+    }
+
+    /** An interrupt can only end the wait for a connection. */
+    Acquisition<RuntimeException> oneAttempt(String name, LockOptions options) {
+        return Acquisition.uninterruptible(waitFor(name, options.maxWait(Duration.ZERO)));
+    }
+
+    Acquisition<InterruptedException> waitFor(String name, LockOptions options) {
+        return refusal -> Group.acquire(session, List.of(name), options, refusal::set);
     }
 
     private HeldLock acquireSorted(List<String> names, LockOptions options) throws InterruptedException {
-        if (Thread.interrupted()) {
-            throw new InterruptedException();
-        }
-        AtomicReference<String> refusal = new AtomicReference<>();
-        return Group.acquire(session, names, options, refusal::set)
-                .orElseThrow(() -> new LockHeldException(refusal.get() != null ? refusal.get() : heldByAnother(names)));
+        Objects.requireNonNull(options, "options");
+        Acquisition<InterruptedException> acquisition = refusal -> {
+            if (Thread.interrupted()) {
+                throw new InterruptedException();
+            }
+            Optional<HeldLock> held = Group.acquire(session, names, options, refusal::set);
+            if (held.isEmpty()) {
+                throw new LockHeldException(refusal.get() != null ? refusal.get() : heldByAnother(names));
+            }
+            return held;
+        };
+        return observeWait(names, acquisition).orElseThrow();
     }
 
     private static String heldByAnother(List<String> names) {

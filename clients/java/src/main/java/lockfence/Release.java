@@ -1,6 +1,7 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.regex.Matcher;
@@ -18,6 +19,7 @@ final class Release {
     private final Deadline keepUntil;
     private final AtomicBoolean isGivenUp = new AtomicBoolean();
     private volatile long minTtlMs;
+    private volatile LockfenceException unconfirmed;
 
     /** After {@code ttl} the server has forgotten the owner anyway, and failures are no longer retried. */
     Release(Session session, String name, String owner, Duration ttl, Deadline keepUntil) {
@@ -39,12 +41,18 @@ final class Release {
             }
             return true;
         } catch (LockfenceException failure) {
+            unconfirmed = failure;
             CompletableFuture<Void> retried = inBackground();
             if (!isRetried(failure)) {
                 session.after(Duration.ofSeconds(1)).awaitUninterruptibly(retried);
             }
             return true;
         }
+    }
+
+    /** Why {@link #now} has failed, unless a retry has succeeded since. */
+    Optional<LockfenceException> failure() {
+        return Optional.ofNullable(unconfirmed);
     }
 
     CompletableFuture<Void> inBackground() {
@@ -62,6 +70,7 @@ final class Release {
         var unused = session.send(request()).whenComplete((reply, wrapped) -> {
             Throwable failure = Background.unwrap(wrapped);
             if (failure == null) {
+                unconfirmed = null;
                 session.queues.wakeFirst(name);
                 done.complete(null);
             } else if (learnsMinTtl(failure)) {

@@ -42,6 +42,8 @@ final class Renewal {
     private CompletableFuture<?> pendingCheck = CompletableFuture.completedFuture(null);
     private String lastFailure = "";
     private boolean stopped;
+    /** Null until the lease is given back. */
+    private Release latestRelease;
 
     private Renewal(Session session, String name, String owner, long token, LockOptions options) {
         this.session = session;
@@ -161,6 +163,11 @@ final class Renewal {
         return Optional.of(Duration.ofMillis(keepUntil.millisLeft()));
     }
 
+    /** Why the server has not confirmed the release. */
+    synchronized Optional<LockfenceException> releaseFailure() {
+        return Optional.ofNullable(latestRelease).flatMap(Release::failure);
+    }
+
     /** Call this once. A lost lease is released too: the server may have accepted a renewal whose reply was lost. */
     void release() {
         boolean wasHeld;
@@ -214,7 +221,8 @@ final class Renewal {
     }
 
     private synchronized Release newRelease() {
-        return new Release(session, name, owner, ttl, keepUntil);
+        latestRelease = new Release(session, name, owner, ttl, keepUntil);
+        return latestRelease;
     }
 
     private synchronized CompletableFuture<?> replacePending(CompletableFuture<?> next) {

@@ -28,6 +28,7 @@ class Session {
     private static final Duration OLD_MODULE_MEMORY = Duration.ofMinutes(1);
 
     final Driver driver;
+    final Observer observer;
     final LocalQueues queues = new LocalQueues();
     /** The threads in line for each {@link FencedLock}. A thread stays first here for as long as it holds the lock. */
     final LocalQueues turns = new LocalQueues();
@@ -42,7 +43,12 @@ class Session {
     private volatile boolean closed;
 
     Session(Driver driver, Clock clock) {
+        this(driver, clock, Observer.NONE);
+    }
+
+    Session(Driver driver, Clock clock, Observer observer) {
         this.driver = driver;
+        this.observer = observer;
         this.clock = clock;
         this.probeFrom = now();
         Log.keepLogger();
@@ -148,6 +154,10 @@ class Session {
                 quietUntil.set(Deadline.after(WARNING_INTERVAL));
             }
         }
+    }
+
+    boolean isUsable() {
+        return !closed && !driver.isOnEventLoop();
     }
 
     void checkUsable() {

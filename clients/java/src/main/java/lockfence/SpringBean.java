@@ -20,8 +20,8 @@ final class SpringBean extends Lockfence implements BeanNameAware, BeanFactoryAw
     private final SmartLifecycle factory;
     private String name;
 
-    SpringBean(SpringDriver driver, SmartLifecycle factory) {
-        super(driver);
+    SpringBean(SpringDriver driver, SmartLifecycle factory, Observer observer) {
+        super(driver, observer);
         this.driver = driver;
         this.factory = factory;
     }

@@ -1,5 +1,6 @@
 package lockfence;
 
+import java.util.function.Consumer;
 import org.springframework.data.redis.connection.RedisConnection;
 import org.springframework.data.redis.connection.RedisConnectionFactory;
 import org.springframework.data.redis.connection.jedis.JedisConnectionFactory;
@@ -19,11 +20,24 @@ public final class SpringLockfence {
      *     {@code JedisConnectionFactory}
      */
     public static Lockfence create(RedisConnectionFactory factory) {
+        return on(factory, Observer.NONE);
+    }
+
+    /**
+     * Creates a {@code Lockfence} like {@link #create(RedisConnectionFactory)}, which reports each wait and hold to an observer.
+     *
+     * @see LockEvent
+     */
+    public static Lockfence createObserved(RedisConnectionFactory factory, Consumer<? super LockEvent> observer) {
+        return on(factory, Observer.of(observer));
+    }
+
+    private static Lockfence on(RedisConnectionFactory factory, Observer observer) {
         if (factory instanceof LettuceConnectionFactory lettuce) {
-            return OnLettuce.create(lettuce);
+            return OnLettuce.create(lettuce, observer);
         }
         if (factory instanceof JedisConnectionFactory jedis) {
-            return OnJedis.create(jedis);
+            return OnJedis.create(jedis, observer);
         }
         String found = factory == null ? "null" : factory.getClass().getName();
         throw new IllegalArgumentException(
@@ -32,18 +46,18 @@ public final class SpringLockfence {
 
     /** Each driver has a class of its own, which is loaded only if the application has that driver. */
     private static final class OnLettuce {
-        static Lockfence create(LettuceConnectionFactory factory) {
+        static Lockfence create(LettuceConnectionFactory factory, Observer observer) {
             SpringRestart restart = new SpringRestart(factory);
             LettuceDriver driver = new LettuceDriver(() -> {
                 restart.ensureRunning();
                 return factory.getRequiredNativeClient(); // a new one after each start
             });
-            return new SpringBean(new SpringDriver(driver, restart, driver::disconnect), factory);
+            return new SpringBean(new SpringDriver(driver, restart, driver::disconnect), factory, observer);
         }
     }
 
     private static final class OnJedis {
-        static Lockfence create(JedisConnectionFactory factory) {
+        static Lockfence create(JedisConnectionFactory factory, Observer observer) {
             var pool = factory.getPoolConfig();
             int poolSize = pool == null ? JedisDriver.DEFAULT_POOL_SIZE : pool.getMaxTotal();
             SpringRestart restart = new SpringRestart(factory);
@@ -53,7 +67,7 @@ public final class SpringLockfence {
                     return work.apply(connection.getNativeConnection());
                 }
             });
-            return new SpringBean(new SpringDriver(driver, restart, () -> {}), factory);
+            return new SpringBean(new SpringDriver(driver, restart, () -> {}), factory, observer);
         }
     }
 }

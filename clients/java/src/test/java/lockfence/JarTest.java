@@ -100,6 +100,33 @@ class JarTest extends Scenario {
         assertEquals(0L, locks.send("EXISTS", "{order:7}:state", "page"));
     }
 
+    @Test
+    void theReadmesObserverTracesAWaitBehindALocalWaiter() throws Exception {
+        Path observer = Files.writeString(folder.resolve("LockTelemetry.java"), exampleWith("record LockTelemetry"));
+        // These are not in pom.xml, because Lettuce starts to measure latency if it finds Micrometer's dependencies.
+        String sdks = classPathOf("""
+                <dependencies>
+                  <dependency>
+                    <groupId>io.micrometer</groupId><artifactId>micrometer-core</artifactId><version>1.18.0</version>
+                  </dependency>
+                  <dependency>
+                    <groupId>io.opentelemetry</groupId><artifactId>opentelemetry-sdk-testing</artifactId>
+                    <version>1.68.0</version>
+                  </dependency>
+                </dependencies>
+                """);
+        String path = String.join(File.pathSeparator, folder.toString(), sdks, System.getProperty("java.class.path"));
+        String[] compilation = {"-proc:none", "-cp", path, "-d", "" + folder, "" + observer, PROGRAMS + "/Traced.java"};
+        assertEquals(0, ToolProvider.getSystemJavaCompiler().run(null, null, null, compilation));
+        String output = Programs.run(folder, Programs.java(path, "Traced", "" + server().port()));
+        assertTrue(output.endsWith("""
+                under the request: lock wait, whole: true
+                error: lock wait
+                [tag(kind=acct), tag(outcome=granted), tag(phase=wait)] 3
+                [tag(kind=acct), tag(outcome=released), tag(phase=hold)] 3
+                [tag(kind=other), tag(outcome=failed), tag(phase=wait)] 1"""), output);
+    }
+
     /** Kotlin's compiler needs ten seconds of CPU, which takes minutes on a busy machine. */
     @Test
     @Timeout(value = 6, unit = TimeUnit.MINUTES)

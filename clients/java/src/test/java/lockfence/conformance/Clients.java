@@ -6,8 +6,10 @@ import io.lettuce.core.RedisURI;
 import java.time.Duration;
 import java.util.List;
 import java.util.Set;
+import java.util.function.Consumer;
 import lockfence.JedisLockfence;
 import lockfence.LettuceLockfence;
+import lockfence.LockEvent;
 import lockfence.Lockfence;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.UnifiedJedis;
@@ -18,8 +20,13 @@ public record Clients(Lockfence locks, Runnable closeClient) implements AutoClos
 
     /** A server is {@code port} or {@code host:port}. */
     public static Clients connect(String driver, String topology, List<String> servers) {
+        return connect(driver, topology, servers, null);
+    }
+
+    /** The observer may be null. */
+    public static Clients connect(String driver, String topology, List<String> servers, Consumer<LockEvent> observer) {
         List<HostAndPort> addresses = servers.stream().map(Clients::address).toList();
-        return driver.equals("lettuce") ? lettuce(topology, addresses) : jedis(topology, addresses);
+        return driver.equals("lettuce") ? lettuce(topology, addresses, observer) : jedis(topology, addresses, observer);
     }
 
     static UnifiedJedis singleJedis(String server, boolean hasCache) {
@@ -32,13 +39,16 @@ public record Clients(Lockfence locks, Runnable closeClient) implements AutoClos
         return HostAndPort.from(server.contains(":") ? server : "127.0.0.1:" + server);
     }
 
-    private static Clients lettuce(String topology, List<HostAndPort> addresses) {
+    private static Clients lettuce(String topology, List<HostAndPort> addresses, Consumer<LockEvent> observer) {
         if (topology.equals("cluster")) {
             // The one setting that the README asks for: Lettuce waits this long for a node that hangs.
             var client = io.lettuce.core.cluster.RedisClusterClient.create(addresses.stream()
                     .map(node -> uri(node).withTimeout(Duration.ofSeconds(3)).build())
                     .toList());
-            return new Clients(LettuceLockfence.create(client), client::shutdown);
+            Lockfence locks = observer == null
+                    ? LettuceLockfence.create(client)
+                    : LettuceLockfence.createObserved(client, observer);
+            return new Clients(locks, client::shutdown);
         }
         RedisURI.Builder uri = uri(addresses.get(0));
         if (topology.equals("sentinel")) {
@@ -48,16 +58,22 @@ public record Clients(Lockfence locks, Runnable closeClient) implements AutoClos
             }
         }
         var client = io.lettuce.core.RedisClient.create(uri.build());
-        return new Clients(LettuceLockfence.create(client), client::shutdown);
+        Lockfence locks =
+                observer == null ? LettuceLockfence.create(client) : LettuceLockfence.createObserved(client, observer);
+        return new Clients(locks, client::shutdown);
     }
 
     private static RedisURI.Builder uri(HostAndPort address) {
         return RedisURI.Builder.redis(address.getHost(), address.getPort());
     }
 
-    private static Clients jedis(String topology, List<HostAndPort> addresses) {
+    private static Clients jedis(String topology, List<HostAndPort> addresses, Consumer<LockEvent> observer) {
         UnifiedJedis client = JedisClients.create(topology, addresses.stream().collect(toSet()));
-        return new Clients(JedisLockfence.create(client), client::close);
+        return new Clients(locksOn(client, observer), client::close);
+    }
+
+    static Lockfence locksOn(UnifiedJedis client, Consumer<LockEvent> observer) {
+        return observer == null ? JedisLockfence.create(client) : JedisLockfence.createObserved(client, observer);
     }
 
     @Override

@@ -31,7 +31,7 @@ import java.util.function.BiFunction;
 import java.util.function.Consumer;
 import lockfence.Fence;
 import lockfence.HeldLock;
-import lockfence.JedisLockfence;
+import lockfence.LockEvent;
 import lockfence.LockHeldException;
 import lockfence.LockInfo;
 import lockfence.LockOptions;
@@ -47,6 +47,8 @@ public final class Worker {
 
     /** The client of the latest fence, by its topology and servers. */
     private static final Map<String, Clients> DATA = new HashMap<>();
+
+    private static final Events EVENTS = new Events();
 
     private final String driver;
     private final Lockfence locks;
@@ -75,9 +77,13 @@ public final class Worker {
         UnifiedJedis jedis = driver.equals("jedis") && arguments[1].equals("single")
                 ? Clients.singleJedis(servers.get(0), System.getenv("CLIENT_CACHE") != null)
                 : null;
+        Consumer<LockEvent> observer = System.getenv("OBSERVE") == null ? null : EVENTS;
         Worker worker = new Worker(
                 driver,
-                jedis == null ? Clients.connect(driver, arguments[1], servers).locks() : JedisLockfence.create(jedis),
+                jedis == null
+                        ? Clients.connect(driver, arguments[1], servers, observer)
+                                .locks()
+                        : Clients.locksOn(jedis, observer),
                 jedis,
                 System.getenv("DEFAULT_HOLDER") == null ? options.holder(driver) : options);
 
@@ -143,6 +149,9 @@ public final class Worker {
             case "cancel" -> operations.cancel(arguments.get("number").getAsInt());
             case "ended" -> {
                 return operations.takeEnded();
+            }
+            case "events" -> {
+                return EVENTS.take();
             }
             case "turn" -> {
                 try (HeldLock held = locks.acquire(text(arguments, "name"), optionsOf(arguments))) {
