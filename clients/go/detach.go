@@ -31,6 +31,13 @@ var (
 // Detach returns [ErrLost] if the lock has been lost. If it returns [ErrUnavailable], the lock was not detached, and
 // you must still release it.
 func (l *Lock) Detach(ctx context.Context) (string, error) {
+	asked := l.options.observer.now()
+	text, err := l.detach(ctx)
+	l.reportDetach(ctx, asked, err)
+	return text, err
+}
+
+func (l *Lock) detach(ctx context.Context) (string, error) {
 	if ctx.Err() != nil {
 		return "", ended(ctx)
 	}
@@ -74,7 +81,7 @@ func (l *Lock) renewLast(ctx context.Context) error {
 // Resume takes over a lock from the string that [Lock.Detach] returned, keeping its token and TTL. Give the string to
 // only one process, because every process that resumes it holds the lock.
 //
-// The only option that applies is [MaxHold], which counts from now. The other settings come from the string.
+// The only options that apply are [Observer] and [MaxHold], which counts from now. The other settings come from the string.
 //
 // Resume returns [ErrLost] if the lock has expired, or was released or broken. However, a released lock can still be
 // resumed until its [HoldAtLeast] time has passed. Resume also fails if the string is invalid, or the lock was acquired
@@ -91,22 +98,30 @@ func (l *Lockfence) Resume(ctx context.Context, text string, options ...Option) 
 	if d.servers != 1 {
 		return nil, fmt.Errorf("lockfence: lock %q was taken on a quorum of %d servers, and the Go library has no quorum", d.name, d.servers)
 	}
+	d.maxHold, d.observer = chosen.maxHold, chosen.observer
+	began := d.observer.now()
+	name, h, err := l.takeOver(ctx, d)
+	l.reportWait(ctx, d.observer, []string{name}, began, h, err)
+	return asLock(h, err)
+}
+
+// takeOver also returns the lock's name, which is without a hook's prefix once a request has shown that prefix.
+func (l *Lockfence) takeOver(ctx context.Context, d detached) (string, *hold, error) {
 	if ctx.Err() != nil {
-		return nil, ended(ctx)
+		return d.name, nil, ended(ctx)
 	}
 	granted := lease{server: l.server, name: d.name, key: d.name, owner: d.owner, ttl: d.ttl, token: d.token}
 	resuming := start(ctx, func() error { return granted.resume(ctx) })
 	if !resuming.await(ctx) {
-		return nil, unanswered(ctx)
+		return d.name, nil, unanswered(ctx)
 	}
 	if resuming.err != nil {
-		return nil, resuming.err
+		return granted.name, nil, resuming.err
 	}
-	d.maxHold = chosen.maxHold
 	h := newHold(ctx, l.server, d.options)
 	h.add(granted)
 	h.begin()
-	return &Lock{h}, nil
+	return granted.name, h, nil
 }
 
 // resume renews a lease that another process has had.

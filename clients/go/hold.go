@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -63,6 +64,10 @@ type hold struct {
 
 	releaseOnce sync.Once
 	releasing   *task
+
+	// These are set only if there is an observer.
+	granted    time.Time
+	isReported atomic.Bool
 }
 
 func newHold(ctx context.Context, server *server, chosen options) *hold {
@@ -139,6 +144,13 @@ func (h *hold) Renew(ctx context.Context) error { return renewAll(ctx, h.renewal
 // SQL transaction may have committed or rolled back. If it returns [ErrUnavailable], the release is retried in the
 // background.
 func (h *hold) Release(ctx context.Context) error {
+	asked := h.options.observer.now()
+	err := h.release(ctx)
+	h.reportRelease(ctx, asked, err)
+	return err
+}
+
+func (h *hold) release(ctx context.Context) error {
 	loss := h.Err()
 	h.end(ErrReleased)
 	if h.limit != nil {

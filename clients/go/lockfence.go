@@ -96,6 +96,13 @@ func (l *Lockfence) acquire(ctx context.Context, names []string, how patience, o
 	if len(names) > 1 {
 		names = slices.Compact(slices.Sorted(slices.Values(names)))
 	}
+	began := chosen.observer.now()
+	h, err := l.acquireSorted(ctx, names, chosen, how)
+	l.reportWait(ctx, chosen.observer, names, began, h, err)
+	return h, err
+}
+
+func (l *Lockfence) acquireSorted(ctx context.Context, names []string, chosen options, how patience) (*hold, error) {
 	if ctx.Err() != nil {
 		return nil, ended(ctx)
 	}

@@ -33,6 +33,7 @@ type options struct {
 	holdAtLeast time.Duration
 	maxHold     time.Duration // 0 for no limit
 	holder      string
+	observer    *observer
 }
 
 // TTL sets how long the lock stays held if this process crashes or freezes, from 1 ms to 365 days. The default is 30

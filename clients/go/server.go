@@ -32,6 +32,8 @@ type server struct {
 	reached   atomic.Bool  // whether a server with the module has ever answered
 	roundTrip atomic.Int64 // the shortest so far; 0 before the first answer
 
+	hasObserverPanicked atomic.Bool
+
 	// What fences have learned. Their script also works once the server has the module.
 	lacksModule   atomic.Bool
 	isBehindProxy atomic.Bool

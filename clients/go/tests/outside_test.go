@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -46,7 +47,8 @@ func buildOutside(t *testing.T, source string) string {
 
 func TestTheReadmeRunsOnOneServerAndOnACluster(t *testing.T) {
 	single, nodes := startServer(t), startCluster(t, 2)
-	blocks := codeInReadme(t, "go")
+	// TestTheReadmeTracesAndMeasures runs the block that needs OpenTelemetry.
+	blocks := slices.DeleteFunc(codeInReadme(t, "go"), func(block string) bool { return strings.Contains(block, "opentelemetry") })
 	// The later blocks are functions for the same file.
 	const callOthers = `
 func init() {
@@ -83,7 +85,7 @@ func init() {
 	modules, err := list.Output()
 	must(t, err)
 	equal(t, strings.Contains(string(modules), "go-redis/v9 v"+oldestDriver), true)
-	for _, ofTests := range []string{"pgx", "gocron", "goleak"} {
+	for _, ofTests := range []string{"pgx", "gocron", "goleak", "opentelemetry"} {
 		equal(t, strings.Contains(string(modules), ofTests), false)
 	}
 }

@@ -78,8 +78,14 @@ type worker struct {
 
 var errSessionEnded = errors.New("the SQL session has ended")
 
+// observer.go sets these. Builds with a released library leave that file out.
+var (
+	observerOptions []lockfence.Option
+	takeEvents      func() []map[string]any
+)
+
 func main() {
-	var options []lockfence.Option
+	options := observerOptions
 	if os.Getenv("DEFAULT_HOLDER") == "" {
 		options = append(options, lockfence.Holder("go"))
 	}
@@ -188,6 +194,11 @@ func (w *worker) serve(ctx context.Context, request string, given arguments) (an
 		return nil, nil
 	case "ended":
 		return w.operations.takeEnded(), nil
+	case "events":
+		if takeEvents == nil {
+			return nil, errors.New("this worker has no observer")
+		}
+		return takeEvents(), nil
 	case "pop":
 		return w.client.BLPop(ctx, 0, given.Key).Result()
 	case "get":
