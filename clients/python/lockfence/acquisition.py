@@ -39,6 +39,7 @@ class Acquisition:
     hold: Hold | None = None  # from the grant on
     is_held = False  # granted, and not given back. It may be lost
     is_resumed = False  # held, and free for a `with` block
+    came_in_batch = False  # its grant, with those of a group's other members
     _attempt: Attempt | None = None  # until it is won or given up
     _unanswered: Failures | None = None  # why the latest `refresh` has failed
     _keeping: Procedure[None] | None = None
@@ -100,6 +101,7 @@ class Acquisition:
             raise no_quorum(self.name, "acquired", self.terms, attempt.failures)
 
     async def accept(self, driver: Driver, grant: Grant) -> None:
+        self.came_in_batch = self._attempt is not None and self._attempt.is_in_batch
         await self._begin(driver, grant)
         if self.use and self.use.is_block:
             enclosing, key = _enclosing.of(self.use.caller), (self.terms.name, driver.servers.names)

@@ -64,8 +64,10 @@ async def _take_each(members: Sequence[Acquisition], deadline: Deadline, while_w
     driver = _common_driver(members)
     taken, size = 0, 1
     while taken < len(members):
-        may_wait = deadline.has_time(clock.now())
-        batch = _unawaited(driver, members[taken : taken + size]) if driver and may_wait else []
+        size = min(size, len(members) - taken)
+        batch: list[Acquisition] = []
+        if driver and size > 1 and deadline.has_time(clock.now()) and _has_room(driver, size):
+            batch = _unawaited(driver, members[taken : taken + size])
         if len(batch) > 1:
             granted, refused = await _take_batch(batch, deadline)
             if refused:
@@ -117,11 +119,15 @@ def _common_driver(members: Sequence[Acquisition]) -> Driver | None:
     return driver if is_common and not members[0].terms.is_quorum else None
 
 
+def _has_room(driver: Driver, size: int) -> bool:
+    return sum(driver.batches.values()) + size <= MOST_IN_BATCHES
+
+
 @contextmanager
 def _batching(members: Sequence[Acquisition]) -> Iterator[Driver | None]:
     """The driver through which these members may send together, or None if they must go one at a time."""
     driver, size = _common_driver(members), min(len(members), MOST_AT_ONCE)
-    if not driver or sum(driver.batches.values()) + size > MOST_IN_BATCHES:
+    if not driver or not _has_room(driver, size):
         yield None
         return
     batch = object()
@@ -135,7 +141,8 @@ def _batching(members: Sequence[Acquisition]) -> Iterator[Driver | None]:
 async def _complete(members: Sequence[Acquisition], use: Use) -> LockError | None:
     """The grant of the group: the earlier members get a whole lease, and the times of the options begin."""
     try:
-        await _refresh_all(members[:-1])
+        # In a batch, the last lock may have been granted long before a slow node has answered for another.
+        await _refresh_all(members if members[-1].came_in_batch else members[:-1])
     except (LockLost, NoQuorum) as error:
         return error
     use.is_gathering = False  # before the last look: a later loss is then reported

@@ -31,22 +31,22 @@ def test_a_hundred_locks_take_eight_round_trips_and_one_to_release(
 ) -> None:
     monkeypatch.setattr("lockfence.transport.locks.deferral.ASK_AGAIN_AFTER", 600)
     names = [f"{name}{number}" for number in range(100)]
-    complete = {0, *accumulate([1, 2, 4, 8, 16, 32, 37, 99, 100])}
+    complete = {0, *accumulate([1, 2, 4, 8, 16, 32, 37, 100, 100])}
 
     def sent() -> int:
         return sum(map(relay.count, [b"LOCK.ACQUIRE", b"LOCK.EXTEND", b"LOCK.RELEASE"]))
 
     async def main() -> None:
         async with connect(relay) as (_, locks), locks.lock_all(names, 600):
-            assert sent() == 199
+            assert sent() == 200
 
     relay.holds = lambda latest: sent() not in complete  # no reply until all requests of a round trip have arrived
     if kind == "asyncio":
         asyncio.run(main())
     else:
         with Lockfence(relay.client()).lock_all(names, 600):
-            assert sent() == 199
-    assert sent() == 299 and is_free(server, names[-1])
+            assert sent() == 200
+    assert sent() == 300 and is_free(server, names[-1])
 
 
 def test_it_holds_no_later_lock_while_it_waits(
@@ -62,6 +62,18 @@ def test_it_holds_no_later_lock_while_it_waits(
         assert waiting.result() and group.owned() and states == ["held"] * 5 + ["free"] * 2
     group.release()
     assert not any(is_free(server, each) for each in names)
+
+
+def test_the_last_lock_of_a_batch_is_confirmed_too(client: redis.Redis, relay: Relay, names: list[str]) -> None:
+    """In a cluster, its grant may be much older than that of a slow node."""
+    group = Lockfence(relay.client()).lock_all(names[:3], 600, renew=False)
+    relay.holds = is_ask
+    with ThreadPoolExecutor(1) as threads:
+        granted = threads.submit(group.acquire, blocking_timeout=60)
+        eventually(lambda: client.execute_command("LOCK.BREAK", names[2]))
+        relay.holds = lambda latest: False
+        assert granted.result() and group.owned()
+    group.release()
 
 
 def test_a_batch_does_not_pass_a_local_waiter(server: Server, relay: Relay, names: list[str]) -> None:
