@@ -19,6 +19,7 @@ class Relay(Proxy):
         self.requests: list[Request] = []
         self.holds: Callable[[Request], bool] = lambda latest: False  # given the connection's latest request
         self.cuts: Callable[[Request], bool] = lambda latest: False  # the connection breaks, and the reply is lost
+        self.before_passing: Callable[[Request], None] = lambda request: None  # it may delay the request
         super().__init__(server)
 
     def count(self, command: bytes) -> int:
@@ -40,6 +41,7 @@ class Relay(Proxy):
                         continue
                     for latest in parser.feed(data):
                         self.requests.append(latest)
+                        self.before_passing(latest)
                     server.sendall(data)
                 if replies and self.cuts(latest):
                     return

@@ -105,7 +105,7 @@ def test_readers_do_not_pass_a_remote_writer(server: Server, client: redis.Redis
     asyncio.run(main())
 
 
-def test_the_waiters_of_a_semaphore_never_ask_out_of_turn(server: Server, relay: Relay, name: str) -> None:
+def test_the_waiters_of_a_full_semaphore_never_ask_out_of_turn(server: Server, relay: Relay, name: str) -> None:
     async def main() -> None:
         async with connect(relay) as (client, locks):
             for other in range(19):

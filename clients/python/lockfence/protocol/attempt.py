@@ -9,7 +9,7 @@ from .messages import NO_ANSWER, Cause, Failure, Failures, Port, Steps, ask, fai
 from .place import WAIT_SLICE, Place
 from .release import release
 from .round import Round
-from .terms import OWNER_RANDOM_BYTES, SHORT_TIMEOUT, Grant, Terms, granted_token, owner_of
+from .terms import OWNER_RANDOM_BYTES, SHORT_TIMEOUT, Grant, Terms, free_slots, granted_token, owner_of
 
 SHORT_WAIT = 0.1
 """A lease counts from its request. If that has waited for more than this part of the TTL, the lease is renewed."""
@@ -29,6 +29,8 @@ class Attempt:
         self.failures: Failures = {}  # of the last run
         self.is_over = False
         self.is_invited = False  # to `ask_once` from its position in the local queue
+        self.has_early_slot = False  # it was invited and granted, but an earlier waiter may yet be refused
+        self.free_slots = 0  # of a semaphore, after the grant
         self.is_in_batch = False  # with those of a group's other members
         self.pause = 0.0
         self.may_have_lease: set[int] = set()  # or a place
@@ -76,12 +78,16 @@ class Attempt:
         grant, _ = yield from self._rounds(port, may_block=False)
         if grant and (not self.terms.min_replicas or (yield from self._is_replicated(port))):
             return grant
-        yield from self.give_up(port)
-        self._owner = b""  # so that a late release cannot free the next lease
+        yield from self.start_over(port)
         self.is_over = self.is_over or self.terms.is_hopeless(self.failures) or not self._has_time(port)
         if not self.is_over:
             self.failures, self._failing_since = {}, None  # the wait may go on for long, with a healthy server
         return None
+
+    def start_over(self, port: Port) -> Steps[None]:
+        """Releases whatever `ask_once` may have got."""
+        yield from self.give_up(port)
+        self._owner = b""  # so that a late release cannot free the next lease
 
     def give_up(self, port: Port) -> Steps[None]:
         """Releases the leases and the place that it may have, also if `run` was interrupted at any point."""
@@ -163,6 +169,8 @@ class Attempt:
             self._backoff, self._failing_since = FIRST_PAUSE, place.asked
         if (token := granted_token(last)) is not None:
             self.failures.pop(server, None)
+            if self.terms.mode.limit is not None:
+                self.free_slots = free_slots(last)
             return token
         if not place.may_exist:
             self.may_have_lease = earlier
@@ -210,6 +218,7 @@ class Attempt:
         yield from round.collect(self.deadline, doublings)
         round.may_have_lease |= earlier
         self.may_have_lease, self.failures = round.may_have_lease, round.failures
+        self.free_slots = round.free_slots
         return round
 
     def _is_replicated(self, port: Port) -> Steps[bool]:

@@ -8,7 +8,7 @@ from .deadline import Deadline
 from .memory import Memory
 from .messages import GRACE, NO_ANSWER, Cause, Failure, Failures, Port, Request, Steps, ask, fields, gather
 from .order import rank
-from .terms import MAX_TOKEN, Grant, Terms, granted_token
+from .terms import MAX_TOKEN, Grant, Terms, free_slots, granted_token
 
 LEAD_US = 200_000
 """Tokens follow the servers' clocks. If asked for one this far ahead, all servers issue the same."""
@@ -25,6 +25,7 @@ class Round:
         self.waiters: dict[int, int] = {}  # where another client has the lock
         self.failures: Failures = {}
         self.may_have_lease: set[int] = set()
+        self.free_slots = 0
         self._raised: set[int] = set()
         self._strays: set[int] = set()  # those in `waiters` whose lease has no holder
 
@@ -51,6 +52,8 @@ class Round:
             self.failures.pop(server, None)
             if token is not None:
                 self.tokens[server] = token
+                if self._terms.mode.limit is not None:
+                    self.free_slots = free_slots(request)
             elif request.cause:
                 self.failures[server] = request.reply
             else:

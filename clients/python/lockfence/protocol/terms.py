@@ -81,7 +81,8 @@ class Terms:
     def wait(self, owner: bytes, seconds: float, timeout: float, without_keep: float | None) -> Command:
         """Blocks for `seconds`, and keeps a place. A module that cannot keep it blocks for `without_keep`."""
         words = self._acquire(owner)
-        if self.is_quorum:  # the refusal names the holder, whose lease may be stray
+        # A quorum's refusal names the holder, whose lease may be stray. A semaphore's grant counts the free slots.
+        if self.is_quorum or self.mode.limit is not None:
             words += (b"WITHINFO",)
         if seconds:
             words += (b"WAIT", b"%d" % (WAIT_WITHOUT_LIMIT if seconds == inf else milliseconds(seconds)))
@@ -147,6 +148,11 @@ def owner_of(holder: bytes, random: bytes) -> bytes:
 def granted_token(request: Request) -> int | None:
     """The token in the reply to `acquire` or `wait`."""
     return request.reply if isinstance(request.reply, int) else fields(request.reply).get(b"token")
+
+
+def free_slots(request: Request) -> int:
+    """After a semaphore's grant. It is 0 while anybody is queued, and with a module that does not report it."""
+    return int(fields(request.reply).get(b"available", 0))
 
 
 def milliseconds(seconds: float) -> int:

@@ -26,7 +26,7 @@ class LocalQueues:
             inside = self._inside.setdefault(key, set())
             if len(inside) < self._capacity:
                 inside.add(waiter)
-            elif wake:
+            elif wake and waiter not in inside:
                 self._waiting.setdefault(key, OrderedDict())[waiter] = wake
             return waiter in inside
 

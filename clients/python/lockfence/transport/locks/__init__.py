@@ -4,7 +4,7 @@ Locks have connections of their own: a wait blocks its connection, and the timeo
 client were chosen for other commands.
 
     driver                     what the API calls
-    readers                    the local queue of a lock, in which readers ask together
+    readers                    the local queue of a lock, in which readers or a semaphore's waiters ask together
     blocking, loop             the driver for threads and greenlets
     aio                        the driver for asyncio
     router                     which connection a request takes

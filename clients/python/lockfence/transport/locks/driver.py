@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import TypeVar
 
 from ...protocol.attempt import Attempt
-from ...protocol.hold import Hold
+from ...protocol.hold import LATEST_RENEWAL, Hold
 from ...protocol.messages import Procedure
 from ...protocol.place import WAIT_SLICE
 from ...protocol.terms import Grant
@@ -91,15 +91,14 @@ class Driver(ABC):
         """Runs an attempt to its end. After an exception, call `leave`."""
         name, deadline, waits = attempt.terms.name, attempt.deadline, not attempt.deadline.is_try
         # At its deadline a waiter tries once, which tells a held lock from an outage.
-        while waits and not self._turns.enter(attempt, name) and deadline.has_time(now := clock.now()):
+        while waits and not self._turns.may_queue_at_server(attempt) and deadline.has_time(now := clock.now()):
             if deadline.is_called_off:
                 self.leave(attempt)
                 return None
             if attempt.is_invited:
-                grant = await self.run(attempt.ask_once)
+                grant = await self._ask_invited(attempt)
                 if grant or attempt.is_over:
                     return self._conclude(attempt, grant, AFTER_INVITED)
-                attempt.is_invited = False
                 continue
             until = now + deadline.within(now, WAIT_SLICE) if deadline.is_wanted else deadline.end
             await self.wait_at(self._turns, attempt, name, until)
@@ -111,6 +110,24 @@ class Driver(ABC):
             if clock.now() - turn < turn - deadline.started:
                 self._turns.leave(attempt, name, attrgetter("deadline.end", "deadline.started"))
             raise
+
+    async def _ask_invited(self, attempt: Attempt) -> Grant | None:
+        grant = await self.run(attempt.ask_once)
+        if grant and (attempt.terms.mode.limit is None or await self._may_keep_slot(attempt, grant)):
+            return grant
+        self._turns.withdraw(attempt)
+        if grant:
+            await self.run(attempt.start_over)
+        return None
+
+    async def _may_keep_slot(self, attempt: Attempt, grant: Grant) -> bool:
+        """Waits for the answers to the earlier waiters, but not for long, because nothing renews the lease yet."""
+        name, until = attempt.terms.name, min(attempt.deadline.end, grant.sent + attempt.terms.ttl * LATEST_RENEWAL)
+        attempt.has_early_slot = True
+        while not (is_head := self._turns.enter(attempt, name)) and attempt.is_invited and clock.now() < until:
+            await self.wait_at(self._turns, attempt, name, until)
+        attempt.has_early_slot = False
+        return is_head
 
     async def _ask(self, attempt: Attempt, on_retry: Callable[[Attempt], None]) -> Grant | None:
         deadline = attempt.deadline
@@ -129,9 +146,11 @@ class Driver(ABC):
                 await self.wait_at(self._waiting_connections, attempt, None, min(until, deadline.end))
 
     def _conclude(self, attempt: Attempt, grant: Grant | None, invitations: int) -> Grant | None:
+        if grant and attempt.free_slots:
+            self._turns.invite_to_slots(attempt)
         self.leave(attempt, has_timed_out=grant is None and not attempt.deadline.has_time(clock.now()))
-        if grant and self._turns.length(attempt.terms.name):
-            self._turns.invite(attempt.terms, invitations)
+        if grant and attempt.terms.mode.shared and self._turns.length(attempt.terms.name):
+            self._turns.invite_readers(attempt.terms, invitations)
         return grant
 
     def is_awaited(self, name: bytes) -> bool:

@@ -1,17 +1,25 @@
-"""The local queue of each lock, in which readers can ask together.
+"""The local queue of each lock, in which readers, or the waiters of a semaphore, can ask together.
 
 After a reader's grant, some more readers are invited to ask without waiting. The server refuses that if anybody is
 in its queue, so they pass no writer in another process. They keep their positions here until they are granted.
+
+A semaphore's grant invites as many waiters as it reports free slots. Each keeps its slot only once all before it have
+left the queue, and gives it back if one of them is refused. Otherwise later waiters could take every slot, and a
+program that uses their results in order would deadlock.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
-from itertools import islice
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from itertools import islice, takewhile
 from typing import Any
 
+from ...protocol.attempt import Attempt
 from ...protocol.terms import Terms
 from ..local_queue import LocalQueues
+
+Entry = tuple[Attempt, Callable[[], object]]
+"""A waiter in line, and the function that wakes it."""
 
 AFTER_HEAD = 1
 """A writer may be next after the head, so one reader finds out."""
@@ -29,29 +37,68 @@ class LockQueues(LocalQueues):
 
     def enter(self, waiter: Any, key: Hashable = None, wake: Callable[[], object] | None = None) -> bool:
         with self._mutex:
-            if wake and waiter.is_invited:  # just now, through its previous `wake`
+            has_news = not waiter.is_invited if waiter.has_early_slot else waiter.is_invited
+            if wake and has_news:  # just now, through its previous `wake`
                 wake()
             return super().enter(waiter, key, wake)
+
+    def leave(self, waiter: object, key: Hashable = None, rank: Callable[[Any], Any] | None = None) -> None:
+        """Nobody is moved ahead of a semaphore's invited waiters, who would then hold their slots in vain."""
+        with self._mutex:
+            if rank and any(_is_invited_to_slot(first) for first, _ in self._front(key, 1)):
+                rank = None
+            super().leave(waiter, key, rank)
+
+    def may_queue_at_server(self, waiter: Attempt) -> bool:
+        """If others wait for its answer, even the head asks without waiting first."""
+        return self.enter(waiter, waiter.terms.name) and not _is_invited_to_slot(waiter)
 
     def has_head(self, name: bytes) -> bool:
         return bool(self._inside.get(name))
 
-    def invite(self, granted: Terms, most: int) -> None:
-        """After a waiter with these terms has been granted and has left. Nobody passes a waiter of another mode."""
-        mode = granted.mode
-        if granted.is_quorum or mode.excludes(mode) or mode.limit is not None:
-            return
+    def invite_readers(self, granted: Terms, most: int) -> None:
+        """After a reader with these terms has been granted and has left."""
         with self._mutex:
-            # Copies, because a signal handler may use this lock too.
             heads: list[Any] = list(self._inside.get(granted.name, ()))
-            line: list[tuple[Any, Callable[[], object]]] = []
-            if waiting := self._waiting.get(granted.name):
-                line = list(islice(waiting.items(), WINDOW))
-            if any(head.terms.mode != mode for head in heads):
+            if not granted.is_quorum and all(head.terms.mode == granted.mode for head in heads):
+                _invite(self._alike(granted, WINDOW), most)
+
+    def invite_to_slots(self, granted: Attempt) -> None:
+        """Before the granted waiter leaves, so that the next head knows. Those invited are always the first in line."""
+        with self._mutex:
+            if granted in self._inside.get(granted.terms.name, ()):
+                line = list(self._alike(granted.terms, min(granted.free_slots, WINDOW)))
+                if len(line) > 1:
+                    _invite(line, AFTER_INVITED)
+
+    def withdraw(self, waiter: Attempt) -> None:
+        """Ends the invitation of a waiter that stays in the queue. For a semaphore, it ends all later ones too."""
+        with self._mutex:
+            waiter.is_invited = False
+            if waiter.terms.mode.limit is None:
                 return
-            for waiter, wake in line:
-                if most == 0 or waiter.terms.mode != mode:
-                    return
-                if not waiter.is_invited:
-                    waiter.is_invited, most = True, most - 1
+            is_behind = waiter in self._inside.get(waiter.terms.name, ())
+            for other, wake in self._alike(waiter.terms, WINDOW):
+                if is_behind and other.is_invited:
+                    other.is_invited = False
                     wake()
+                is_behind = is_behind or other is waiter
+
+    def _alike(self, terms: Terms, most: int) -> Iterator[Entry]:
+        """Those at the front with this mode. Nobody passes a waiter of another mode."""
+        return takewhile(lambda entry: entry[0].terms.mode == terms.mode, self._front(terms.name, most))
+
+    def _front(self, key: Hashable, most: int) -> list[Entry]:
+        """A copy, because a signal handler may use this lock too."""
+        waiting: Any = self._waiting.get(key, {})
+        return list(islice(waiting.items(), most))
+
+
+def _invite(line: Iterable[Entry], most: int) -> None:
+    for waiter, wake in islice((entry for entry in line if not entry[0].is_invited), most):
+        waiter.is_invited = True
+        wake()
+
+
+def _is_invited_to_slot(waiter: Attempt) -> bool:
+    return waiter.is_invited and waiter.terms.mode.limit is not None

@@ -1,0 +1,137 @@
+"""A semaphore's waiters ask together while it has room, but get their slots in order."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+import redis
+from relay import Relay, Request, is_ask
+from servers import Server, eventually
+from test_asyncio import connect
+from test_readers import line_up, release, until
+from test_threads import in_line, info, is_free
+
+from lockfence import Lock, LockEvent, Lockfence
+
+FIRST_TTL = 601
+"""Tells the requests of the first invited waiter from those of the others."""
+
+
+def test_they_ask_together_and_return_in_order(
+    server: Server, relay: Relay, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("lockfence.transport.locks.deferral.ASK_AGAIN_AFTER", 600)
+
+    async def main() -> None:
+        async with connect(relay) as (_, locks):
+            async with locks.lock(name, blocking=False):  # a new connection holds a burst back until its first reply
+                pass
+            relay.requests.clear()
+            # No reply until all requests of a round trip have arrived.
+            relay.holds = lambda latest: relay.count(b"LOCK.ACQUIRE") not in (0, 1, 17, 200)
+            tasks, granted = await line_up(locks, name, [{"limit": 200}] * 200), []
+            for task in tasks:
+                task.add_done_callback(granted.append)
+            await asyncio.gather(*tasks)
+            assert granted == tasks and info(server, name)["holders"] == 200
+            await release(tasks)
+
+    asyncio.run(main())
+    assert len(relay.asks()) == 199 and is_free(server, name)
+
+
+@pytest.mark.parametrize("next_mode", [{"limit": 5}, {"limit": 6}, {}])
+def test_only_those_ask_who_have_room(server: Server, relay: Relay, name: str, next_mode: dict[str, Any]) -> None:
+    async def main() -> None:
+        async with connect(relay) as (_, locks):
+            tasks = await line_up(locks, name, [{"limit": 5}] * 3 + [next_mode] + [{"limit": 5}] * 10)
+            holders = 5 if next_mode == {"limit": 5} else 3
+            await asyncio.gather(*tasks[:holders])
+            await until(lambda: any(b"KEEP" in request for request in relay.requests[-1:]))
+            assert len(relay.asks()) == holders - 1
+            for task in tasks:
+                await release([task])
+
+    asyncio.run(main())
+
+
+def test_a_cancelled_waiter_leaves_no_lease_and_holds_nobody_up(server: Server, relay: Relay, name: str) -> None:
+    async def main() -> None:
+        async with connect(relay) as (_, locks):
+            relay.holds = lambda latest: bool(relay.asks()) and not relay.count(b"LOCK.RELEASE")
+            tasks = await line_up(locks, name, [{"limit": 4}] * 4)
+            await until(lambda: info(server, name).get("holders") == 4)
+            cancelled = tasks.pop(1)
+            cancelled.cancel()
+            await asyncio.wait([cancelled, *tasks])
+            assert cancelled.cancelled() and relay.count(b"LOCK.ACQUIRE") == 4
+            await release(tasks)
+            assert is_free(server, name)
+
+    asyncio.run(main())
+
+
+class Line:
+    """Four threads behind a writer. Each has a connection of its own, so one's request can be slower than the next."""
+
+    def __init__(self, server: Server, relay: Relay, name: str, **last_options: Any) -> None:
+        self.events: list[LockEvent] = []
+        self._locks = Lockfence(relay.client(), observer=self.events.append)
+        self._server, self._name = server, name
+        options = [{}, {"timeout": FIRST_TTL}, {}, last_options]
+        self.locks: list[Lock] = [self._locks.lock(name, **{"timeout": 600, "limit": 4, **each}) for each in options]
+
+    def start(self, threads: ThreadPoolExecutor) -> list[Callable[[], bool]]:
+        writer, results = self._server.client(), []
+        writer.execute_command("LOCK.ACQUIRE", self._name, "writer", 600_000)
+        for position, lock in enumerate(self.locks):
+            results.append(threads.submit(lock.acquire, blocking_timeout=20).result)
+            eventually(lambda position=position: self._length() == position + 1)
+        writer.execute_command("LOCK.RELEASE", self._name, "writer")
+        return results
+
+    def _length(self) -> int:
+        return in_line(self._locks, self._name) + info(self._server, self._name)["waiters"]
+
+
+def is_first_ask(request: Request) -> bool:
+    return is_ask(request) and request[3] == b"%d" % (1000 * FIRST_TTL)
+
+
+def test_slots_go_back_if_a_rival_takes_that_of_an_earlier_waiter(
+    server: Server, client: redis.Redis, relay: Relay, name: str
+) -> None:
+    def let_rival_in(request: Request) -> None:
+        if is_first_ask(request):
+            eventually(lambda: info(server, name)["holders"] == 3)
+            client.execute_command("LOCK.ACQUIRE", name, "rival", 600_000, "LIMIT", 4)
+
+    relay.before_passing = let_rival_in
+    line = Line(server, relay, name, hold_at_least=600)
+    with ThreadPoolExecutor(4) as threads:
+        results = line.start(threads)
+        assert all(result() for result in results[:3])
+        eventually(lambda: info(server, name)["waiters"])
+        assert [event.outcome for event in line.events] == ["granted"] * 3 and not line.locks[3].token
+        line.locks[0].release()
+        assert results[3]()
+    given_back = [request[2] for request in relay.requests if request[0] == b"LOCK.RELEASE"][:2]
+    assert len(given_back) == 2 and all(
+        sum(owner in request for request in relay.requests) == 2 for owner in given_back
+    )
+    for lock in line.locks[1:]:
+        lock.release()
+
+
+def test_a_slot_that_nothing_renews_is_not_kept_for_a_slow_waiter(server: Server, relay: Relay, name: str) -> None:
+    relay.holds = lambda latest: is_first_ask(latest) and not relay.count(b"LOCK.RELEASE")
+    line = Line(server, relay, name, timeout=1.5)
+    with ThreadPoolExecutor(4) as threads:
+        assert all(result() for result in line.start(threads))
+    assert relay.count(b"LOCK.RELEASE") == 1 and sum(map(is_first_ask, relay.requests)) == 1
+    for lock in line.locks:
+        lock.release()
