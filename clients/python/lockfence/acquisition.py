@@ -10,6 +10,7 @@ from math import inf
 from redis.exceptions import LockError
 
 from .errors import LockLost, no_quorum
+from .failures import warn_of_acquire, warn_of_wait
 from .names import about
 from .options import Duration, Options, lease_ms
 from .protocol.attempt import Attempt
@@ -22,7 +23,6 @@ from .protocol.terms import Grant, Terms
 from .transport import clock, log
 from .transport.coroutines import resolved
 from .transport.locks.driver import Driver, Drivers
-from .transport.locks.outages import warn_of_acquire, warn_of_wait
 from .use import Caller, Enclosing, Use
 
 Notify = Callable[[Callable[[], object]], object]

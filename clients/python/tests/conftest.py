@@ -68,7 +68,7 @@ def locks(client: redis.Redis) -> Lockfence:
 def mistakes(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> pytest.LogCaptureFixture:
     """The log, complete even on a busy machine. It leaves out the outages of earlier tests' quorums."""
     monkeypatch.setattr("lockfence.transport.log.PATIENCE", 60)
-    monkeypatch.setattr(caplog.handler, "filters", [lambda record: record.module != "outages"])
+    monkeypatch.setattr(caplog.handler, "filters", [lambda record: record.module not in ("outages", "failures")])
     return caplog
 
 

@@ -18,10 +18,9 @@ from servers import Server, eventually
 from test_threads import in_line, info
 
 import lockfence.asyncio
-from lockfence import Lockfence, NoQuorum
+from lockfence import Lockfence, NoQuorum, failures
 from lockfence.protocol.messages import NO_ANSWER, Failure
 from lockfence.transport import log
-from lockfence.transport.locks import outages
 
 PHRASE = "could not be acquired"
 Lines = Callable[[], list[str]]
@@ -31,7 +30,7 @@ Kinds = pytest.mark.parametrize("kind", ["threads", "asyncio"])
 @pytest.fixture
 def lines(name: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> Lines:
     monkeypatch.setattr(log, "PATIENCE", 60)
-    monkeypatch.setattr(outages, "_reminders", {})
+    monkeypatch.setattr(failures, "_reminders", {})
     return lambda: [line for line in caplog.messages if PHRASE in line and name in line]
 
 
@@ -93,7 +92,7 @@ def test_a_group(start: Callable[..., Server], name: str, kind: str, lines: Line
 def test_a_wait_that_keeps_failing(
     start: Callable[..., Server], name: str, kind: str, lines: Lines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outages, "WARNS_AFTER", 0.2)
+    monkeypatch.setattr(failures, "WARNS_AFTER", 0.2)
     server = start("maxmemory 1")
 
     async def main() -> None:
@@ -115,7 +114,7 @@ def refusals(server: Server) -> int:
 def test_a_cancellation_is_logged_only_while_the_server_fails(
     start: Callable[..., Server], name: str, lines: Lines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outages, "WARNS_AFTER", 600)
+    monkeypatch.setattr(failures, "WARNS_AFTER", 600)
     server = start()
     admin = server.client()
     admin.execute_command("LOCK.ACQUIRE", name, "rival", 600_000)
@@ -169,16 +168,16 @@ def test_a_timeout_behind_a_local_waiter_tells_the_failure(
 
 def test_reminders_are_rare_and_take_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     logged: list[str] = []
-    monkeypatch.setattr(outages, "_reminders", {})
+    monkeypatch.setattr(failures, "_reminders", {})
     monkeypatch.setattr(log, "warn_soon", lambda text, *words: logged.append(text % words))
     broken = Failure.from_reply("ERR two\nlines")
     for now, failure in [(0, NO_ANSWER), (1, broken), (599, NO_ANSWER), (600, NO_ANSWER), (600, broken)]:
-        outages.warn_of_acquire(f"at {now}", ["HOST"], {0: failure}, now)
+        failures.warn_of_acquire(f"at {now}", ["HOST"], {0: failure}, now)
     assert [line.split()[2] for line in logged] == ["0", "1", "600"]
     assert all(line.isprintable() for line in logged)
-    for number in range(2 * outages.MOST_CAUSES):
-        outages.warn_of_acquire("lock", [f"HOST{number}"], {0: NO_ANSWER}, 600)
-    assert len(outages._reminders) <= outages.MOST_CAUSES
+    for number in range(2 * failures.MOST_CAUSES):
+        failures.warn_of_acquire("lock", [f"HOST{number}"], {0: NO_ANSWER}, 600)
+    assert len(failures._reminders) <= failures.MOST_CAUSES
 
 
 def test_the_line_survives_an_immediate_exit(start: Callable[..., Server]) -> None:

@@ -1,16 +1,13 @@
-"""Warns of failing servers. This sends no request, and has no timer. Time is an argument.
+"""Warns of a quorum's server that keeps failing. This sends no request, and has no timer. Time is an argument.
 
-An acquire that fails gets a warning, because programs take any `LockError` for a held lock. So does a quorum's server
-that keeps failing: locks survive one such server, so nothing else tells that the next failure would end them.
+Locks survive one such server, so nothing else tells that the next failure would end them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Sequence
 from math import inf
 
-from ...protocol.attempt import Attempt
-from ...protocol.messages import Cause, Failure, Failures, fields
+from ...protocol.messages import Cause, Failure, fields
 from ...protocol.terms import reason
 from .. import log
 
@@ -26,48 +23,8 @@ ABOUT_ONE_LOCK = ("WRONGTYPE", "QUEUEFULL", "LOCKLOST", "ERR ttl-ms", "ERR MINTO
 ECHO = ", with args beginning with"
 """A server repeats the arguments of a command that it does not know, and a password may be among them."""
 
-REMINDS_AFTER = 600.0
-"""Seconds between two warnings of failed acquires with the same cause."""
-MOST_CAUSES = 1000
-"""Beyond this number, the causes are forgotten."""
 
-_reminders: dict[Hashable, tuple[float, Iterator[bool]]] = {}
-"""By cause, for the whole process: a program may make a `Lockfence` for each job. Only one thread gets the item."""
-
-
-def warn_of_acquire(lock: str, servers: Sequence[str], failures: Failures, now: float, goes_on: bool = False) -> None:
-    """At the first failure, because a job may try only once."""
-    are_due = [_is_due((servers[server], _kind(failure)), now) for server, failure in failures.items()]
-    if any(are_due):
-        causes = "; ".join(f"{servers[server]}: {_for_log(failure)}" for server, failure in failures.items())
-        so_far = " so far, and the library keeps trying" if goes_on else ""
-        log.warn_soon("lockfence: %s could not be acquired%s: %s", lock, so_far, causes)
-
-
-def warn_of_wait(lock: str, attempt: Attempt, now: float) -> None:
-    if attempt.failing_for(now) >= WARNS_AFTER:
-        warn_of_acquire(lock, attempt.terms.server_names, attempt.failures, now, goes_on=True)
-
-
-def _is_due(cause: Hashable, now: float) -> bool:
-    """It has no mutex, because a signal handler may acquire a lock too."""
-    if len(_reminders) >= MOST_CAUSES and cause not in _reminders:
-        _reminders.clear()
-    due, turn = _reminders.setdefault(cause, (now, iter([True])))
-    if now < due or not next(turn, False):
-        return False
-    _reminders[cause] = (now + REMINDS_AFTER, iter([True]))
-    return True
-
-
-def _kind(failure: Failure) -> object:
-    """ERR has many meanings, which its next word tells apart. The rest of a reply may name the lock."""
-    if failure.code == "ERR":
-        return tuple(failure.text.split()[:2])
-    return failure.code or (failure.cause, type(failure.error))
-
-
-def _for_log(failure: Failure) -> str:
+def for_log(failure: Failure) -> str:
     text = reason(failure).partition(ECHO)[0]
     return text if text.isprintable() else repr(text)[1:-1]
 
@@ -125,7 +82,7 @@ class Outages:
         outage.is_refusal = failure.code is not None
         if outage.has_lasted and next(outage.warnings, False):
             outage.is_reported = True
-            cause = _for_log(failure)
+            cause = for_log(failure)
             log.warn_soon("lockfence: the quorum's server %s keeps failing: %s", self._names[server], cause)
 
 
