@@ -125,10 +125,10 @@ final class Deferral {
 
     private CompletableFuture<Object> confirm(Request request, Object reply, long sentOn) {
         Object usual = Form.DEFERRED.usualReply(reply);
-        if (!(reply instanceof List<?> pair)) {
+        if (!Form.isPair(reply)) {
             return CompletableFuture.completedFuture(usual);
         }
-        Object receipt = pair.get(0);
+        Object receipt = ((List<?>) reply).get(0);
         if (receipt == null) {
             learn(false, sentOn); // the setting is off by now, so the reply is final
             return CompletableFuture.completedFuture(usual);
@@ -147,7 +147,7 @@ final class Deferral {
         if (defers && isAmongMany && request.isDeferrable() && !request.isAtFence() && !receipts.isForbidden()) {
             return new Decision(Form.DEFERRED, connection, null);
         }
-        return request.isAcquire() && needsAnswer()
+        return request.isAcquire() && !request.asksForInfo() && needsAnswer()
                 ? new Decision(Form.WITH_INFO, connection, newQuestion())
                 : new Decision(Form.PLAIN, connection, null);
     }

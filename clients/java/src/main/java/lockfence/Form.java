@@ -21,7 +21,11 @@ enum Form {
         };
     }
 
-    /** A refusal of a deferred request is null or 0, and no pair. */
+    /** A refusal of a deferred request is no pair: it is null, 0, or the longer map of {@code WITHINFO}. */
+    static boolean isPair(Object reply) {
+        return reply instanceof List<?> items && items.size() == 2;
+    }
+
     Object usualReply(Object reply) {
         return switch (this) {
             case PLAIN -> reply;
@@ -29,7 +33,7 @@ enum Form {
                 var fields = Replies.toMap(reply);
                 yield Long.valueOf(1).equals(fields.get("granted")) ? fields.get("token") : null;
             }
-            case DEFERRED -> reply instanceof List<?> pair ? pair.get(1) : reply;
+            case DEFERRED -> isPair(reply) ? ((List<?>) reply).get(1) : reply;
         };
     }
 

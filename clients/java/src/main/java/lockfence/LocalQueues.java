@@ -11,11 +11,12 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentMap;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.BooleanSupplier;
+import java.util.stream.Stream;
 
 /**
  * This process's waiters for each lock. Only the first of them is in the server's queue, so they need one connection,
- * and processes take turns however many waiters each has. After a grant to a reader, the next readers
- * are invited to try once, without leaving their positions.
+ * and processes take turns however many waiters each has. After a grant to a reader, or in a semaphore with free slots,
+ * the next waiters of that mode are invited to try once, without leaving their positions.
  */
 final class LocalQueues {
     private static final long MIN_POLL_MS = 10;
@@ -44,9 +45,7 @@ final class LocalQueues {
     /** Invites up to {@code count} more waiters of this mode, and none behind a waiter of another mode. */
     void invite(String name, List<Object> mode, int count) {
         queues.computeIfPresent(name, (key, queue) -> {
-            queue.stream()
-                    .limit(MAX_INVITED)
-                    .takeWhile(ticket -> ticket.mode.equals(mode))
+            frontOf(queue, mode)
                     .filter(ticket -> !ticket.first && !ticket.isInvited)
                     .limit(count)
                     .forEach(Ticket::invite);
@@ -112,6 +111,40 @@ final class LocalQueues {
         /** A later grant can invite this ticket again. */
         void endInvitation() {
             isInvited = false;
+        }
+
+        boolean hasFollowers() {
+            AtomicBoolean found = new AtomicBoolean();
+            queues.computeIfPresent(name, (key, queue) -> {
+                found.set(queue.size() > 1);
+                return queue;
+            });
+            return found.get();
+        }
+
+        /**
+         * Invites a waiter to each free slot of a semaphore. Call this before {@link #leave}, so that the next first
+         * waiter is invited before it asks: the invited waiters must form the front of the queue, without a gap.
+         */
+        void offerSlots(long slots) {
+            queues.computeIfPresent(name, (key, queue) -> {
+                frontOf(queue, mode).skip(1).limit(slots).forEach(Ticket::invite);
+                return queue;
+            });
+        }
+
+        /** Ends the invitations of this waiter and of all behind it, which must not keep a slot while this one waits. */
+        void withdrawSlots() {
+            queues.computeIfPresent(name, (key, queue) -> {
+                frontOf(queue, mode)
+                        .dropWhile(ticket -> !ticket.equals(this))
+                        .filter(Ticket::isInvited)
+                        .forEach(ticket -> {
+                            ticket.endInvitation();
+                            ticket.wake();
+                        });
+                return queue;
+            });
         }
 
         /** For a thread that keeps its ticket while it holds the lock. */
@@ -180,7 +213,8 @@ final class LocalQueues {
         void leave(boolean wasGranted) {
             queues.computeIfPresent(name, (key, queue) -> {
                 if (queue.remove(this) && first && !queue.isEmpty()) {
-                    Ticket next = wasGranted ? queue.getFirst() : successorIn(queue);
+                    // An invited waiter may have a slot already, which it must not keep behind a waiter without one.
+                    Ticket next = wasGranted || queue.getFirst().isInvited ? queue.getFirst() : successorIn(queue);
                     queue.remove(next);
                     queue.addFirst(next);
                     next.followsMissedTurn = !wasGranted;
@@ -212,13 +246,20 @@ final class LocalQueues {
         }
 
         private void invite() {
-            isInvited = true;
-            wake();
+            if (!isInvited) {
+                isInvited = true;
+                wake();
+            }
         }
 
         private void wake() {
             wakeup.complete(null);
         }
+    }
+
+    /** The waiters that can be invited. */
+    private static Stream<Ticket> frontOf(Deque<Ticket> queue, List<Object> mode) {
+        return queue.stream().limit(MAX_INVITED).takeWhile(ticket -> ticket.mode.equals(mode));
     }
 
     /** Of waiters with the same limit, or with none, this is the newest. */

@@ -137,6 +137,10 @@ public final class LockOptions {
         return mode.contains("SHARED");
     }
 
+    boolean isSemaphore() {
+        return mode.contains("LIMIT");
+    }
+
     boolean isExclusive() {
         return mode.isEmpty();
     }

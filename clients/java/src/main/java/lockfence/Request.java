@@ -68,6 +68,11 @@ record Request(String command, List<byte[]> arguments, int keyIndex, boolean isA
         return command.equals("LOCK.ACQUIRE");
     }
 
+    /** Of an acquire without {@code WAIT}: whether its caller wants the map, and not only the token. */
+    boolean asksForInfo() {
+        return wordIs(arguments.size() - 1, "WITHINFO");
+    }
+
     /** Whether a server that waits for replicas holds the reply, unless the request has {@code DEFER}. */
     boolean isDeferrable() {
         return switch (command) {

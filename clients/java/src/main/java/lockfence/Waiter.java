@@ -1,6 +1,7 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
@@ -16,7 +17,7 @@ final class Waiter {
     private static final Duration RETRY_PAUSE = Duration.ofMillis(200);
     private static final Duration LOG_PATIENCE = Duration.ofMillis(500);
     private static final Duration WITHDRAW_PATIENCE = Duration.ofMillis(500);
-    /** The most waiters that one grant invites, and so the most refusals that it can cause. */
+    /** The most readers that one grant invites, and so the most refusals that it can cause. */
     private static final int INVITATIONS = 16;
 
     private final Session session;
@@ -30,6 +31,9 @@ final class Waiter {
 
     /** Whether the server may have a place or a lease for this owner. */
     private boolean mayBeKnown;
+
+    /** How many more holders the semaphore would admit, if the latest reply has said so. */
+    private long freeSlots;
 
     private boolean hasQueuedAtServer;
     private boolean isUnavailable;
@@ -117,11 +121,16 @@ final class Waiter {
                         return granted;
                     }
                 } catch (UnavailableException outage) {
+                    decline(ticket);
                     pauseAfter(outage, ticket);
                 }
             } while (isWanted.getAsBoolean());
             return Optional.empty();
         } finally {
+            // A single slot needs no invitation, because the next waiter asks anyway.
+            if (granted.isPresent() && freeSlots > 1) {
+                ticket.offerSlots(freeSlots);
+            }
             ticket.leave(granted.isPresent());
             if (granted.isPresent() && options.isShared()) {
                 // A lock that was contended probably still is, so one request finds out first.
@@ -139,9 +148,39 @@ final class Waiter {
         // A separate owner, so that the release after a lost reply cannot end this waiter's later grant.
         Optional<Renewal> granted = new Waiter(session, name, options, deadline, onRefusal, log).askByInvitation();
         if (granted.isEmpty()) {
+            decline(ticket);
+            return granted;
+        }
+        return options.isSemaphore() ? keepInOrder(granted.get(), ticket) : granted;
+    }
+
+    /**
+     * Keeps a slot only once all earlier waiters have left. If later waiters could take all slots, an application that uses
+     * their results in order would deadlock. This waits only for requests that are already under way.
+     */
+    private Optional<Renewal> keepInOrder(Renewal slot, LocalQueues.Ticket ticket) throws InterruptedException {
+        boolean isKept = false;
+        try {
+            while (ticket.isInvited() && !ticket.isFirst() && !deadline.hasPassed()) {
+                ticket.sleep(deadline);
+            }
+            // At its deadline, any waiter may ask out of turn.
+            isKept = (ticket.isFirst() || deadline.hasPassed()) && slot.isHeld();
+            return isKept ? Optional.of(slot) : Optional.empty();
+        } finally {
+            if (!isKept) {
+                slot.release();
+            }
+        }
+    }
+
+    /** For a waiter whose request has brought no grant, and that stays in line. */
+    private void decline(LocalQueues.Ticket ticket) {
+        if (options.isSemaphore()) {
+            ticket.withdrawSlots();
+        } else {
             ticket.endInvitation();
         }
-        return granted;
     }
 
     /** The server refuses this request if anybody is in its queue, so it overtakes no other process. */
@@ -164,10 +203,11 @@ final class Waiter {
     /** The first request makes or renews the place in the queue, and shows that the server answers. */
     private Optional<Renewal> waitOneSlice(LocalQueues.Ticket ticket) throws InterruptedException {
         Request keeping = request.with("KEEP", KEEP_MS);
-        Optional<Renewal> granted = ask(keeping);
+        Optional<Renewal> granted = ask(withInfoIfUseful(keeping, ticket));
         if (granted.isPresent()) {
             return granted;
         }
+        decline(ticket);
         mayBeKnown = true;
         hasQueuedAtServer = true;
         Deadline sent = session.now();
@@ -175,14 +215,29 @@ final class Waiter {
         if (waitMs == 0) {
             return Optional.empty(); // WAIT 0 would wait without limit
         }
-        Optional<CompletableFuture<Object>> reply = session.driver.block(keeping, waitMs);
+        Optional<CompletableFuture<Object>> reply = session.driver.block(withInfoIfUseful(keeping, ticket), waitMs);
         if (reply.isEmpty()) {
             ticket.sleep(deadline.orEarlier(session.after(session.queues.pollInterval())));
             return deadline.hasPassed() ? ask(keeping) : Optional.empty();
         }
         blocked = reply.get();
         session.after(Deadline.FOREVER).await(blocked);
-        return accept(Background.join(blocked), sent, keeping);
+        return accept(tokenIn(Background.join(blocked)), sent, withInfoIfUseful(keeping, ticket));
+    }
+
+    /** With {@code WITHINFO}, a semaphore's grant says how many of the next waiters it has room for. */
+    private Request withInfoIfUseful(Request question, LocalQueues.Ticket ticket) {
+        return options.isSemaphore() && ticket.hasFollowers() ? question.with("WITHINFO") : question;
+    }
+
+    /** Null for a refusal. Also notes the free slots, which older modules do not report. */
+    private Object tokenIn(Object reply) {
+        if (!(reply instanceof List<?>)) {
+            freeSlots = 0;
+            return reply;
+        }
+        freeSlots = Replies.toMap(reply).get("available") instanceof Long available ? available : 0;
+        return Form.WITH_INFO.usualReply(reply);
     }
 
     /** A server that misses a replica lets waiters queue, as if the lock were held. Only a try gets the reason. */
@@ -255,8 +310,8 @@ final class Waiter {
 
     private Object send(Request question) throws InterruptedException {
         try {
-            Object reply =
-                    session.driver.ask(question, options.maxWait.isZero() ? Optional.empty() : Optional.of(deadline));
+            Optional<Deadline> waitEnds = options.maxWait.isZero() ? Optional.empty() : Optional.of(deadline);
+            Object reply = tokenIn(session.driver.ask(question, waitEnds));
             mayBeKnown |= reply != null;
             isUnavailable = false;
             return reply;

@@ -29,6 +29,7 @@ import net.javacrumbs.shedlock.core.SimpleLock;
 import org.junit.jupiter.api.Test;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 
+@SuppressWarnings("LockNotBeforeTry") // a test that fails closes its client
 class ObserverTest extends Scenario {
     private static final Duration MOMENT = Duration.ofMillis(50);
 

@@ -2,6 +2,7 @@ package lockfence;
 
 import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.ArrayList;
@@ -12,6 +13,7 @@ import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
+import lockfence.kit.Tuned;
 import org.junit.jupiter.api.Test;
 
 /** Readers and a semaphore's waiters that are in line in one process. */
@@ -90,6 +92,93 @@ class ReadersTest extends Scenario {
         server.vacate("a");
         closeOnceAllHold(readers);
         eventually(() -> server.count("a", "holders") == 0);
+    }
+
+    @EachDriver
+    void aSemaphoresWaitersAskTogetherAndReturnInOrder(String driver) throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = connect(driver, "single", proxy.port());
+        server.occupy("a");
+        List<Task<HeldLock>> waiters = lineUp(locks, LONG.limit(50), "permit", 20);
+        Task<HeldLock> otherLimit = lineUp(locks, LONG.limit(51), "other", 1).get(0);
+        Task<HeldLock> late = lineUp(locks, LONG.limit(50), "late", 1).get(0);
+
+        CountDownLatch replies = proxy.holdRepliesFrom("permit10");
+        server.vacate("a");
+        eventually(() -> server.count("a", "grants") > waiters.size());
+        assertFalse(waiters.get(11).future().isDone());
+        replies.countDown();
+        closeOnceAllHold(waiters);
+        otherLimit.result().close();
+        assertTrue(otherLimit.result().token() < late.result().token());
+    }
+
+    @Test
+    void laterWaitersGiveTheirSlotsBackIfARivalTakesThatOfAnEarlierOne() throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        List<Task<HeldLock>> waiters = inviteFiveAndDelayTheThird(server, proxy, LONG.holdAtLeast(HOUR));
+        assertTrue(server.send("LOCK.ACQUIRE", "a", "rival", HOUR.toMillis(), "LIMIT", 5) instanceof Long);
+        proxy.endDelay();
+
+        assertTrue(waiters.get(2).result().token() < waiters.get(3).result().token());
+        eventually(() -> server.count("a", "waiters") == 1);
+        assertFalse(waiters.get(4).future().isDone());
+        server.vacate("a");
+        closeOnceAllHold(waiters);
+    }
+
+    @Test
+    void anInterruptedWaiterGivesBackTheSlotThatItWasInvitedTo() throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        List<Task<HeldLock>> waiters = inviteFiveAndDelayTheThird(server, proxy, LONG);
+        Task<HeldLock> interrupted = waiters.remove(3);
+        interrupted.thread().interrupt();
+        assertTrue(interrupted.failure() instanceof InterruptedException);
+        assertEquals(3, server.count("a", "holders"));
+        proxy.endDelay();
+        closeOnceAllHold(waiters);
+        assertEquals(0, server.count("a", "holders"));
+    }
+
+    @EachDriver
+    void onlyTheFirstWaiterAsksForAFullSemaphore(String driver) throws Exception {
+        Server server = server("--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000");
+        Lockfence locks = connect(driver, server);
+        List<Task<HeldLock>> waiters = lineUp(locks, LONG.limit(2), "permit", 8);
+        for (Task<HeldLock> waiter : waiters) {
+            int next = Math.min(waiters.indexOf(waiter) + 1, waiters.size() - 1);
+            waiters.get(next).result();
+            waiter.result().close();
+        }
+        List<String> requests = ((List<?>) server.send("SLOWLOG", "GET", -1))
+                .stream()
+                        .map(String::valueOf)
+                        .filter(line -> line.contains("LIMIT"))
+                        .toList();
+        assertTrue(requests.size() >= waiters.size());
+        assertTrue(requests.stream().allMatch(request -> request.contains("KEEP")), requests.toString());
+    }
+
+    @Test
+    void aDeferredRefusalWithInfoIsNotTakenForAReceipt() {
+        List<Object> refusal = List.of("granted", 0L, "ttl-ms", 1L, "owner", "rival", "waiters", 0L);
+        assertEquals(refusal, Form.DEFERRED.usualReply(refusal));
+    }
+
+    /** The semaphore has five slots. When this returns, the server has granted one to each of the other four. */
+    private List<Task<HeldLock>> inviteFiveAndDelayTheThird(Server server, Proxy proxy, LockOptions options)
+            throws Exception {
+        Lockfence locks = own(new Tuned("jedis", "single", Tuned.Option.NO_TIMEOUT).connect(proxy.port()))
+                .locks();
+        server.occupy("a");
+        List<Task<HeldLock>> waiters = lineUp(locks, options.limit(5), "permit", 5);
+        proxy.delay("permit2");
+        server.vacate("a");
+        eventually(() -> server.count("a", "holders") == 4);
+        return waiters;
     }
 
     private static List<Task<HeldLock>> lineUp(Lockfence locks, LockOptions options, String holder, int count)
