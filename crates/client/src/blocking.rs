@@ -30,6 +30,7 @@ use crate::builder::Builder;
 use crate::error::{Error, Lost};
 use crate::info::LockInfo;
 use crate::lock::data::DataServer;
+use crate::lock::observer::reporting_after;
 use crate::lock::release::own_runtime;
 use crate::options::Options;
 use crate::quorum::Released;
@@ -102,7 +103,7 @@ pub struct Transaction {
 
 impl Inner {
     fn run<T>(&self, future: impl Future<Output = T>) -> T {
-        self.handle.block_on(future)
+        reporting_after(&self.client.0, || self.handle.block_on(future))
     }
 }
 

@@ -2,11 +2,13 @@
 
 #[cfg(feature = "tls-no-provider")]
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::Lockfence;
 use crate::error::{ConfigError, NAME_BYTES_MAX};
 use crate::lock::client_state::{ClientState, Config};
+use crate::lock::observer::{LockEvent, Observer};
 #[cfg(doc)]
 use crate::options::Options;
 use crate::options::{MAX_TIME, MIN_TIME, check_time, check_ttl};
@@ -198,6 +200,20 @@ impl Builder {
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.config.name = name.into();
+        self
+    }
+
+    /// Sets a function that is called when an acquire ends, and when you release, drop or detach a guard. Use it for traces and
+    /// metrics.
+    ///
+    /// The observer runs in the caller's task or thread, and so under the caller's `tracing` span. It may itself use locks. If it
+    /// panics, the client logs one warning and the call's result is unchanged. Keep it quick, because it blocks its thread: on a
+    /// current-thread runtime, that also delays renewals.
+    ///
+    /// A lost lock is reported only when you give it up. To hear of a loss promptly, use [`Held::lost`](crate::Held::lost).
+    #[must_use]
+    pub fn observer(mut self, observer: impl Fn(&LockEvent) + Send + Sync + 'static) -> Self {
+        self.config.observer = Some(Observer::new(Arc::new(observer)));
         self
     }
 

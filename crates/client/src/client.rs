@@ -15,6 +15,7 @@ use crate::lock::data::DataServer;
 use crate::lock::detached::Detached;
 use crate::lock::group::Group;
 use crate::lock::held::Held;
+use crate::lock::observer::Observation;
 use crate::logging;
 use crate::options::Options;
 use crate::stats::Stats;
@@ -71,7 +72,10 @@ impl Lockfence {
     /// # Ok(()) }
     /// ```
     pub async fn acquire(&self, name: impl AsRef<[u8]>, options: Options) -> Result<Held, Error> {
-        acquire::one(&self.0, name.as_ref(), options, options.wait.limit()).await.map(Held::hand_over)
+        let name = name.as_ref();
+        let wait = Observation::of_wait(&self.0, [name]);
+        let held = acquire::one(&self.0, name, options, options.wait.limit()).await;
+        wait.end_wait(held.map(Held::hand_over), |held| &mut held.observation)
     }
 
     /// Acquires all of the named locks, or none of them. The timeout in `options` covers the whole call.
@@ -93,7 +97,9 @@ impl Lockfence {
         if names.is_empty() {
             return Err(ConfigError::NoLockName.into());
         }
-        acquire::all(&self.0, &names, options).await
+        let wait = Observation::of_wait(&self.0, &names);
+        let group = acquire::all(&self.0, &names, options).await;
+        wait.end_wait(group, |group| &mut group.observation)
     }
 
     /// Takes over a lock from the string that [`Held::detach`] returned. The lock keeps its token, and renewal starts again.
@@ -114,7 +120,9 @@ impl Lockfence {
         }
         let options = Options { mode, hold_at_least, ..Options::try_once().ttl(ttl) };
         let acquisition = Acquisition::new(&self.0, &name, Owners::Resumed(owner), options)?;
-        acquire::start(acquisition, Start::Resume { token }).await.map(Held::hand_over)
+        let wait = Observation::of_wait(&self.0, [name]);
+        let held = acquire::start(acquisition, Start::Resume { token }).await;
+        wait.end_wait(held.map(Held::hand_over), |held| &mut held.observation)
     }
 
     /// Acquires the lock `name` if it is free, without waiting.

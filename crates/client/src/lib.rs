@@ -30,6 +30,7 @@
 //! | get a lock, or several | [`Lockfence::acquire`], [`Lockfence::acquire_all`], [`Options`] |
 //! | stop the work when the lock is lost | [`Lockfence::with_lock`], [`Held::lost`] |
 //! | have the server reject a stale write | [`Held::fence`], [`Held::transaction`] |
+//! | trace and measure waits and holds | [`Builder::observer`] |
 //! | work without async | [`blocking`] |
 //! | list and break locks | [`admin`] |
 //!
@@ -81,6 +82,7 @@ pub use lock::data::DataServer;
 pub use lock::fenced::Fenced;
 pub use lock::group::Group;
 pub use lock::held::Held;
+pub use lock::observer::{LockEvent, LockOutcome, LockPhase};
 pub use lock::transaction::Transaction;
 pub use options::{Options, Wait};
 pub use owner::Owner;

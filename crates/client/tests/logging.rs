@@ -14,7 +14,7 @@ use std::{env, thread};
 use futures_util::future::join_all;
 use lockfence_client::{Error, Lockfence, Options, Released};
 use lockfence_testkit::{Proxy, Server, ServerKind, cmd, wait_until};
-use tracing::Level;
+use tracing::{Instrument as _, Level};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
@@ -360,4 +360,57 @@ fn a_busy_lock_a_short_outage_and_a_bad_argument_are_not_logged() {
         log.flushed(&locks).await;
     });
     assert_eq!(log.text().lines().count(), 1, "{}", log.text());
+}
+
+mod readme {
+    include!("common/traces.rs");
+
+    pub(super) fn client(url: &str) -> Lockfence {
+        assert!(include_str!("../README.md").contains(include_str!("common/traces.rs")));
+        traced_client(url).unwrap()
+    }
+}
+
+#[test]
+fn the_readme_traces_a_wait_behind_a_local_waiter_under_its_request() {
+    let (server, log) = (Server::start(ServerKind::System), Log::default());
+    log.of(Level::INFO, async {
+        let locks = readme::client(&server.url());
+        let request = async || drop(locks.acquire("lock:{acct:42}", Options::wait_forever()).await.unwrap());
+        let held = locks.try_acquire("lock:{acct:42}").await.unwrap();
+        let release = async {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            held.release().instrument(tracing::info_span!("holder")).await;
+        };
+        tokio::join!(biased; request(), request().instrument(tracing::info_span!("second")), release);
+        drop(locks.try_acquire(b"\xff").await.unwrap());
+    });
+    let text = log.text();
+    let seconds = |start: &str| {
+        let (_, rest) = text.split_once(&format!("{start} seconds=")).expect(&text);
+        rest.lines().next().unwrap().parse::<f64>().unwrap()
+    };
+    assert!(seconds("second: logging::readme: lock wait outcome=granted kind=\"acct\"") >= 0.05);
+    assert!(seconds("holder: logging::readme: lock hold outcome=released kind=\"acct\"") >= 0.05);
+    assert!(text.contains("lock wait outcome=granted kind=\"other\""), "{text}");
+}
+
+#[test]
+fn an_observer_that_panics_changes_nothing_and_is_logged_once() {
+    let (server, log) = (Server::start(ServerKind::System), Log::default());
+    log.of(Level::WARN, async {
+        let builder = Lockfence::builder().node(server.url());
+        let locks = builder.observer(|_| std::panic::resume_unwind(Box::new(()))).build().unwrap();
+        assert_eq!(locks.try_acquire("job").await.unwrap().release().await, Released::Ended);
+        let held = locks.try_acquire("job").await.unwrap();
+        // The guard is dropped while its task unwinds from another panic.
+        let job = async move {
+            let _held = held;
+            std::panic::resume_unwind(Box::new(()))
+        };
+        assert!(tokio::spawn(job).await.is_err());
+        assert_eq!(locks.try_acquire("job").await.unwrap().release().await, Released::Ended);
+        log.flushed(&locks).await;
+        assert_eq!(log.text().matches("the observer panicked").count(), 1);
+    });
 }

@@ -1,5 +1,7 @@
 //! Uses the Rust library as a test tells it. `clients/conformance/README.md` describes the requests.
 
+#[cfg(feature = "observer")]
+mod observer;
 mod operations;
 
 use std::collections::HashMap;
@@ -110,6 +112,8 @@ impl Worker {
             "start" => Ok(json!(self.start(with.operations))),
             "cancel" => Ok(json!(self.operations.cancel(with.number))),
             "ended" => Ok(self.operations.take_ended()),
+            #[cfg(feature = "observer")]
+            "events" => Ok(observer::take_events()),
             "break_in_block" => {
                 let body = async |_: &Held| self.break_lock(&with.name);
                 self.locks.with_lock(&with.name, with.options(), body).await??;
@@ -337,6 +341,8 @@ fn connect(topology: &str, servers: &[String], min_replicas: u32) -> Result<Lock
     let hosts: Vec<_> = servers.iter().map(|server| with_host(server)).collect();
     let builder = Lockfence::builder().min_replicas(min_replicas);
     let builder = if env::var_os("DEFAULT_HOLDER").is_some() { builder } else { builder.name("rust") };
+    #[cfg(feature = "observer")]
+    let builder = observer::set_if_asked(builder);
     let builder = match topology {
         "sentinel" => builder.node(format!("redis+sentinel://{}/main", hosts.join(","))),
         "cluster" => builder.node(format!("redis+cluster://{}", hosts.join(","))),

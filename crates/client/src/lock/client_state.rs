@@ -11,6 +11,7 @@ use super::durable::Durability;
 use super::ending::Endings;
 use super::learned::Learned;
 use super::local_queue::LocalQueues;
+use super::observer::Observer;
 use crate::error::ConfigError;
 use crate::mutex::Mutex;
 use crate::outages::Outages;
@@ -36,6 +37,7 @@ pub(crate) struct Config {
     pub(crate) fence_timeout: Option<Duration>,
     pub(crate) durability: Durability,
     pub(crate) name: String,
+    pub(crate) observer: Option<Observer>,
 }
 
 impl Default for Config {
@@ -47,6 +49,7 @@ impl Default for Config {
             fence_timeout: None,
             durability: Durability::default(),
             name: host_and_process(),
+            observer: None,
         }
     }
 }
@@ -83,6 +86,7 @@ pub(crate) struct ClientState {
     pub(crate) endings: Endings,
     /// Whether the last release outside its lock's runtime got no answer. The next one then does not delay the program's end.
     pub(super) late_release_has_failed: AtomicBool,
+    pub(super) observer_has_panicked: AtomicBool,
     pub(crate) odd_names: OddNames,
     pub(super) learned: Learned,
     retries: Semaphore,
@@ -111,6 +115,7 @@ impl ClientState {
             queues: LocalQueues::default(),
             endings: Endings::default(),
             late_release_has_failed: AtomicBool::new(false),
+            observer_has_panicked: AtomicBool::new(false),
             odd_names: OddNames::default(),
             learned: Learned::default(),
             retries: Semaphore::new(RETRIES_MAX),

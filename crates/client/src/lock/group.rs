@@ -1,6 +1,7 @@
 //! The handle of several locks that are held together.
 
 use std::time::Duration;
+use std::{fmt, mem};
 
 use futures_util::StreamExt as _;
 use futures_util::future::{join_all, try_join_all};
@@ -10,6 +11,7 @@ use super::data::DataServer;
 use super::fenced::Fenced;
 use super::guard::Guard;
 use super::held::Held;
+use super::observer::Observation;
 use super::transaction::Transaction;
 use crate::error::{ConfigError, Error, Lost};
 use crate::quorum::Released;
@@ -17,31 +19,50 @@ use crate::quorum::Released;
 /// A guard for several locks, returned by [`acquire_all`](crate::Lockfence::acquire_all). Dropping it releases them all.
 ///
 /// The group counts as lost as soon as any of its locks is lost.
-#[derive(Debug)]
 #[must_use = "the locks are released as soon as this is dropped"]
-pub struct Group(pub(crate) Vec<Held>);
+pub struct Group {
+    pub(super) locks: Vec<Held>,
+    /// Declared after `locks`, so that the releases start before the observer runs.
+    pub(crate) observation: Observation,
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        self.end_hold();
+    }
+}
+
+impl fmt::Debug for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Group").field(&self.locks).finish()
+    }
+}
 
 impl Group {
+    pub(super) fn new(locks: Vec<Held>) -> Self {
+        Self { locks, observation: Observation::default() }
+    }
+
     /// Returns the locks, sorted by name.
     pub fn locks(&self) -> &[Held] {
-        &self.0
+        &self.locks
     }
 
     /// Returns the time until the first lease expires if no further renewal succeeds, or zero if a lock is lost.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.0.iter().map(Held::remaining).min().unwrap_or_default()
+        self.locks.iter().map(Held::remaining).min().unwrap_or_default()
     }
 
     /// Returns `true` if no lease has expired and no loss has been detected. This sends no request.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.0.iter().all(Held::is_held)
+        self.locks.iter().all(Held::is_held)
     }
 
     /// Waits until any of the locks is lost, and returns the reason. See [`Held::lost`] for the timing.
     pub async fn lost(&self) -> Lost {
-        let mut losses: FuturesUnordered<_> = self.0.iter().map(Held::lost).collect();
+        let mut losses: FuturesUnordered<_> = self.locks.iter().map(Held::lost).collect();
         losses.next().await.unwrap_or(Lost::Released)
     }
 
@@ -50,21 +71,28 @@ impl Group {
     /// # Errors
     /// [`Error::Lost`] if a lock is no longer held, or [`Error::NoQuorum`] if too few nodes renewed a lease.
     pub async fn extend(&self) -> Result<(), Error> {
-        try_join_all(self.0.iter().map(Held::extend)).await.map(drop)
+        try_join_all(self.locks.iter().map(Held::extend)).await.map(drop)
     }
 
     /// Releases all locks. Returns [`Released::Ended`] only if all of them were still held.
-    pub async fn release(self) -> Released {
-        let all = join_all(self.0.into_iter().map(Held::release)).await;
-        [Released::NotHeld, Released::Unconfirmed]
+    pub async fn release(mut self) -> Released {
+        self.end_hold();
+        let all = join_all(mem::take(&mut self.locks).into_iter().map(Held::release)).await;
+        let released = [Released::NotHeld, Released::Unconfirmed]
             .into_iter()
             .find(|worst| all.contains(worst))
-            .unwrap_or(Released::Ended)
+            .unwrap_or(Released::Ended);
+        self.observation.note_release(released);
+        released
+    }
+
+    fn end_hold(&mut self) {
+        self.observation.end_hold(|| self.locks.iter().find_map(|held| held.lease.why_not_held()));
     }
 
     /// Starts a transaction on the lock server. Its commands run only if every lock's token is still valid when you commit.
     pub fn transaction(&self) -> Transaction {
-        let guards: Result<Vec<Guard>, Error> = self.0.iter().map(Held::guard_here).collect();
+        let guards: Result<Vec<Guard>, Error> = self.locks.iter().map(Held::guard_here).collect();
         Transaction::new(guards.and_then(|guards| self.joined(guards)))
     }
 
@@ -76,8 +104,8 @@ impl Group {
     /// See [`Held::fence`].
     pub async fn fence(&self, data: impl Into<DataServer>) -> Result<Fenced, Error> {
         let data = data.into();
-        self.0.iter().try_for_each(|held| held.lease.ensure_held())?;
-        let fences = try_join_all(self.0.iter().map(|held| held.fence(&data))).await?;
+        self.locks.iter().try_for_each(|held| held.lease.ensure_held())?;
+        let fences = try_join_all(self.locks.iter().map(|held| held.fence(&data))).await?;
         self.joined(fences.into_iter().map(|fenced| fenced.guard)).map(Fenced::by_script)
     }
 
@@ -85,7 +113,7 @@ impl Group {
         let mut guards = guards.into_iter();
         let mut joined = guards.next().ok_or(ConfigError::NoLockName)?;
         joined.tokens.extend(guards.flat_map(|guard| guard.tokens));
-        joined.leases = self.0.iter().map(|held| held.lease.clone()).collect();
+        joined.leases = self.locks.iter().map(|held| held.lease.clone()).collect();
         Ok(joined)
     }
 }

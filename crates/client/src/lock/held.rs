@@ -15,6 +15,7 @@ use super::fenced::Fenced;
 use super::guard::{Check, Guard};
 use super::lease::{Lease, Order};
 use super::nudge::sharing_woken_tasks;
+use super::observer::Observation;
 use super::release;
 use super::transaction::Transaction;
 use crate::clock;
@@ -34,10 +35,13 @@ pub struct Held {
     pub(super) lease: Arc<Lease>,
     /// Dropping this releases the lock.
     pub(super) orders: mpsc::UnboundedSender<Order>,
+    /// Declared after `orders`, so that the release starts before the observer runs.
+    pub(crate) observation: Observation,
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
+        self.end_hold();
         // While this borrow is held, the renewal task cannot mark the lease as ended and start its own release.
         let lost = self.lease.lost.borrow();
         match (&*lost, self.lease.releases_on.get()) {
@@ -169,7 +173,14 @@ impl Held {
     ///
     /// # Errors
     /// [`Error::Lost`] or [`Error::NoQuorum`] if the renewal fails. The lock is then released.
-    pub async fn detach(self) -> Result<String, Error> {
+    pub async fn detach(mut self) -> Result<String, Error> {
+        self.end_hold();
+        let detached = self.renew_and_detach().await;
+        self.observation.note_detach(detached.as_ref().err());
+        detached
+    }
+
+    async fn renew_and_detach(&self) -> Result<String, Error> {
         self.extend().await?;
         self.orders.send(Order::Detach).map_err(|_| self.ended())?;
         self.lease.end(Lost::Released);
@@ -186,6 +197,10 @@ impl Held {
         Ok(detached.encode())
     }
 
+    fn end_hold(&mut self) {
+        self.observation.end_hold(|| self.lease.why_not_held());
+    }
+
     /// Why the task that renewed the lock has ended.
     fn ended(&self) -> Error {
         Error::Lost(self.loss().unwrap_or(Lost::Released))
@@ -195,7 +210,7 @@ impl Held {
     ///
     /// Returns `Released::NotHeld` if the lock was already lost or its lease has expired. Otherwise, returns
     /// [`Released::Unconfirmed`] if too few nodes confirm the release, or if the runtime that acquired the lock has shut down.
-    pub async fn release(self) -> Released {
+    pub async fn release(mut self) -> Released {
         let released = self.release_at(self.lease.stays_until()).await;
         // Flush the log, because the application may shut down its logging next.
         crate::logging::written().await;
@@ -203,8 +218,9 @@ impl Held {
     }
 
     /// Releases the lock, and returns an error if it was lost during the work.
-    pub(crate) async fn release_after_work(self) -> Result<(), Error> {
+    pub(crate) async fn release_after_work(mut self) -> Result<(), Error> {
         let loss = self.lease.why_not_held();
+        self.observation.end_hold(|| loss.clone());
         match (loss, self.release().await) {
             (Some(loss), _) => Err(Error::Lost(loss)),
             // It was broken since the last check.
@@ -215,11 +231,18 @@ impl Held {
 
     /// Releases the lock, ignoring [`hold_at_least`](crate::Options::hold_at_least). Use this if the job could not start, so that
     /// another host can run it.
-    pub async fn release_now(self) -> Released {
+    pub async fn release_now(mut self) -> Released {
         self.release_at(None).await
     }
 
-    async fn release_at(&self, stays_until: Option<Instant>) -> Released {
+    async fn release_at(&mut self, stays_until: Option<Instant>) -> Released {
+        self.end_hold();
+        let released = self.order_release(stays_until).await;
+        self.observation.note_release(released);
+        released
+    }
+
+    async fn order_release(&self, stays_until: Option<Instant>) -> Released {
         let (tell, result) = oneshot::channel();
         if self.orders.send(Order::Release(stays_until, tell)).is_ok()
             && let Ok(released) = self.acquisition.ending_if_dropped(result).await

@@ -11,6 +11,7 @@ pub(crate) mod detached;
 pub(crate) mod fenced;
 pub(crate) mod group;
 pub(crate) mod held;
+pub(crate) mod observer;
 pub(crate) mod release;
 pub(crate) mod transaction;
 

@@ -82,21 +82,25 @@ impl Drop for Nudges {
 }
 
 /// Awaits an application request that may wake a task on which renewals depend.
-///
-/// tokio puts the last woken task in its worker's LIFO slot, where it is stuck if that worker blocks. Spawning an empty task
-/// moves it out of the slot, so that another worker can steal it.
 pub(crate) async fn sharing_woken_tasks<T>(request: impl Future<Output = T>) -> T {
     let mut request = pin!(request);
     poll_fn(|cx| {
         let polled = request.as_mut().poll(cx);
-        if polled.is_pending()
-            && let Ok(handle) = Handle::try_current()
-        {
-            handle.spawn(async {});
+        if polled.is_pending() {
+            share_woken_task();
         }
         polled
     })
     .await
+}
+
+/// Lets another worker steal the task that this thread woke last.
+///
+/// tokio puts that task in its worker's LIFO slot, where it is stuck if the worker blocks. Spawning an empty task moves it out.
+pub(super) fn share_woken_task() {
+    if let Ok(handle) = Handle::try_current() {
+        handle.spawn(async {});
+    }
 }
 
 fn run() {

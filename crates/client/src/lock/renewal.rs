@@ -13,6 +13,7 @@ use super::held::Held;
 use super::in_flight::{InFlight, step};
 use super::lease::{Lease, Order};
 use super::nudge::Nudges;
+use super::observer::Observation;
 use super::release;
 use crate::clock;
 use crate::error::{Error, Lost};
@@ -43,6 +44,7 @@ impl Renewal {
             token: grant.token,
             lease: lease.clone(),
             orders: sender,
+            observation: Observation::default(),
         };
         acquisition.client.held.fetch_add(1, Ordering::Relaxed);
         let gives_up_at = acquisition.options.max_hold.map(clock::after);

@@ -29,6 +29,7 @@ mod large_groups;
 mod leases;
 mod losses;
 mod modes;
+mod observer;
 mod outages;
 mod permissions;
 mod places;
