@@ -42,7 +42,10 @@ async def release(tasks: list[asyncio.Task[Lock]]) -> None:
         await lock.release()
 
 
-def test_threads_ask_together(server: Server, client: redis.Redis, relay: Relay, name: str) -> None:
+def test_threads_ask_together(
+    server: Server, client: redis.Redis, relay: Relay, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("lockfence.transport.locks.driver.MOST_SHARED_ASKS", 0)  # `holds` goes by connection
     client.execute_command("LOCK.ACQUIRE", name, "writer", 600_000)
     locks = Lockfence(relay.client())
     readers = [locks.lock(name, 600, **READER) for _ in range(40)]

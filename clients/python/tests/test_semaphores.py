@@ -16,6 +16,7 @@ from test_readers import line_up, release, until
 from test_threads import in_line, info, is_free
 
 from lockfence import Lock, LockEvent, Lockfence
+from lockfence.transport.locks.readers import AFTER_INVITED
 
 FIRST_TTL = 601
 """Tells the requests of the first invited waiter from those of the others."""
@@ -31,8 +32,7 @@ def test_they_ask_together_and_return_in_order(
             async with locks.lock(name, blocking=False):  # a new connection holds a burst back until its first reply
                 pass
             relay.requests.clear()
-            # No reply until all requests of a round trip have arrived.
-            relay.holds = lambda latest: relay.count(b"LOCK.ACQUIRE") not in (0, 1, 17, 200)
+            relay.holds = lambda latest: 0 < len(relay.asks()) < AFTER_INVITED  # until so many are in flight
             tasks, granted = await line_up(locks, name, [{"limit": 200}] * 200), []
             for task in tasks:
                 task.add_done_callback(granted.append)
@@ -44,6 +44,27 @@ def test_they_ask_together_and_return_in_order(
     assert len(relay.asks()) == 199 and is_free(server, name)
 
 
+def test_more_threads_ask_at_once_than_have_connections(
+    server: Server, client: redis.Redis, relay: Relay, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("lockfence.transport.locks.deferral.ASK_AGAIN_AFTER", 600)
+    monkeypatch.setattr("lockfence.transport.locks.readers.AFTER_INVITED", 40)
+    locks = Lockfence(relay.client())
+    with locks.lock_all([name + letter for letter in "abc"]):  # its batch gets the shared connection's first reply
+        client.execute_command("LOCK.ACQUIRE", name, "writer", 600_000)
+    relay.requests.clear()
+    relay.holds = lambda latest: 0 < len(relay.asks()) < 40
+    holders = [locks.lock(name, 600, limit=100) for _ in range(41)]
+    with ThreadPoolExecutor(41) as threads:
+        granted = threads.map(lambda lock: lock.acquire(blocking_timeout=20), holders)
+        eventually(lambda: in_line(locks, name) == 40 and info(server, name)["waiters"])
+        client.execute_command("LOCK.RELEASE", name, "writer")
+        assert all(granted)
+    assert len(relay.asks()) == 40 and not relay.count(b"LOCK.RELEASE")
+    for lock in holders:
+        lock.release()
+
+
 @pytest.mark.parametrize("next_mode", [{"limit": 5}, {"limit": 6}, {}])
 def test_only_those_ask_who_have_room(server: Server, relay: Relay, name: str, next_mode: dict[str, Any]) -> None:
     async def main() -> None:
@@ -51,7 +72,7 @@ def test_only_those_ask_who_have_room(server: Server, relay: Relay, name: str, n
             tasks = await line_up(locks, name, [{"limit": 5}] * 3 + [next_mode] + [{"limit": 5}] * 10)
             holders = 5 if next_mode == {"limit": 5} else 3
             await asyncio.gather(*tasks[:holders])
-            await until(lambda: any(b"KEEP" in request for request in relay.requests[-1:]))
+            await until(lambda: info(server, name)["waiters"])
             assert len(relay.asks()) == holders - 1
             for task in tasks:
                 await release([task])
@@ -75,8 +96,14 @@ def test_a_cancelled_waiter_leaves_no_lease_and_holds_nobody_up(server: Server, 
     asyncio.run(main())
 
 
+@pytest.fixture
+def apart(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each thread asks on a connection of its own, as in a large burst, so a request can be slower than the next."""
+    monkeypatch.setattr("lockfence.transport.locks.driver.MOST_SHARED_ASKS", 0)
+
+
 class Line:
-    """Four threads behind a writer. Each has a connection of its own, so one's request can be slower than the next."""
+    """Four threads behind a writer."""
 
     def __init__(self, server: Server, relay: Relay, name: str, **last_options: Any) -> None:
         self.events: list[LockEvent] = []
@@ -102,6 +129,7 @@ def is_first_ask(request: Request) -> bool:
     return is_ask(request) and request[3] == b"%d" % (1000 * FIRST_TTL)
 
 
+@pytest.mark.usefixtures("apart")
 def test_slots_go_back_if_a_rival_takes_that_of_an_earlier_waiter(
     server: Server, client: redis.Redis, relay: Relay, name: str
 ) -> None:
@@ -127,6 +155,7 @@ def test_slots_go_back_if_a_rival_takes_that_of_an_earlier_waiter(
         lock.release()
 
 
+@pytest.mark.usefixtures("apart")
 def test_a_slot_that_nothing_renews_is_not_kept_for_a_slow_waiter(server: Server, relay: Relay, name: str) -> None:
     relay.holds = lambda latest: is_first_ask(latest) and not relay.count(b"LOCK.RELEASE")
     line = Line(server, relay, name, timeout=1.5)

@@ -31,7 +31,7 @@ class Attempt:
         self.is_invited = False  # to `ask_once` from its position in the local queue
         self.has_early_slot = False  # it was invited and granted, but an earlier waiter may yet be refused
         self.free_slots = 0  # of a semaphore, after the grant
-        self.is_in_batch = False  # with those of a group's other members
+        self.is_in_batch = False  # with other members of a group or invited waiters, on the renewals' connection
         self.pause = 0.0
         self.may_have_lease: set[int] = set()  # or a place
         self._holder, self._memory = holder, memory

@@ -28,6 +28,8 @@ NewRouter = Callable[[Servers, Reactor, Router | None], Router]
 LEAST_POLL_PAUSE = 0.2
 SPARE_CONNECTIONS = 12
 """For transactions that the user's client cannot send."""
+MOST_SHARED_ASKS = 200
+"""Of invited waiters, for all locks together. More at once could keep the renewal thread from its renewals."""
 
 
 class Driver(ABC):
@@ -41,6 +43,7 @@ class Driver(ABC):
         self._turns = LockQueues()
         self._waiting_connections = LocalQueues(waiting_connections)
         self._spare_connections = LocalQueues(SPARE_CONNECTIONS)
+        self._shared_asks = LocalQueues(MOST_SHARED_ASKS)
         self._scheduled: dict[Procedure[None], None] = {}
         self._starts_at = clock.now()
 
@@ -112,7 +115,13 @@ class Driver(ABC):
             raise
 
     async def _ask_invited(self, attempt: Attempt) -> Grant | None:
-        grant = await self.run(attempt.ask_once)
+        # Threads have few connections, and would need a round trip for every 30 requests.
+        try:
+            attempt.is_in_batch = self._shared_asks.enter(attempt)
+            grant = await (self.run_shared if attempt.is_in_batch else self.run)(attempt.ask_once)
+        finally:
+            self._shared_asks.leave(attempt)
+        attempt.is_in_batch = False
         if grant and (attempt.terms.mode.limit is None or await self._may_keep_slot(attempt, grant)):
             return grant
         self._turns.withdraw(attempt)

@@ -45,13 +45,13 @@ class LockQueues(LocalQueues):
     def leave(self, waiter: object, key: Hashable = None, rank: Callable[[Any], Any] | None = None) -> None:
         """Nobody is moved ahead of a semaphore's invited waiters, who would then hold their slots in vain."""
         with self._mutex:
-            if rank and any(_is_invited_to_slot(first) for first, _ in self._front(key, 1)):
+            if rank and any(first.is_invited and first.terms.mode.limit for first, _ in self._front(key, 1)):
                 rank = None
             super().leave(waiter, key, rank)
 
     def may_queue_at_server(self, waiter: Attempt) -> bool:
-        """If others wait for its answer, even the head asks without waiting first."""
-        return self.enter(waiter, waiter.terms.name) and not _is_invited_to_slot(waiter)
+        """Even the head follows its invitation first: that needs no connection of its own, and ends soon."""
+        return self.enter(waiter, waiter.terms.name) and not waiter.is_invited
 
     def has_head(self, name: bytes) -> bool:
         return bool(self._inside.get(name))
@@ -98,7 +98,3 @@ def _invite(line: Iterable[Entry], most: int) -> None:
     for waiter, wake in islice((entry for entry in line if not entry[0].is_invited), most):
         waiter.is_invited = True
         wake()
-
-
-def _is_invited_to_slot(waiter: Attempt) -> bool:
-    return waiter.is_invited and waiter.terms.mode.limit is not None
