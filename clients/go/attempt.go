@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -31,9 +32,10 @@ type attempt struct {
 	// leftTrace says that the server may have a place or a lease for this owner.
 	leftTrace bool
 
-	// looksForRoom keeps a wait's first request from blocking. A grant then shows that others may be granted too.
+	// looksForRoom makes a wait find out how many others could be granted too. A semaphore's grant has that number. A reader
+	// keeps its first request from blocking, so that a grant shows room for all.
 	looksForRoom bool
-	foundRoom    bool
+	room         int
 }
 
 func newAttempt(server *server, name string, chosen options, answer *lastAnswer) *attempt {
@@ -133,7 +135,10 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 		return err
 	}
 	words := []any{"KEEP", keep.Milliseconds()}
-	isLooking := isFirst && a.looksForRoom
+	if a.looksForRoom && a.options.limit > 0 {
+		words = append(words, "WITHINFO")
+	}
+	isLooking := isFirst && a.looksForRoom && a.options.shared
 	if reserved := pool.reserve(ctx, isFirst); reserved != nil {
 		defer reserved.release()
 		// After a failure, an immediate reply tells the other waiters that the server is back.
@@ -145,7 +150,9 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 	a.answer.setOpen(time.Now())
 	err = a.request(lenient{ctx}, words...)
 	a.answer.setOpen(time.Time{})
-	a.foundRoom = isLooking && err == nil
+	if isLooking && err == nil {
+		a.room = math.MaxInt
+	}
 	if code, _ := errorReply(err); code == "QUEUEFULL" {
 		sleep(ctx, maxBackoff)
 		return held(a.name)
@@ -175,7 +182,7 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 	}
 	sent := time.Now()
 	reply := a.server.ask(ctx, "LOCK.ACQUIRE", a.name, words...)
-	token, err := reply.Int64()
+	token, room, err := readGrant(reply)
 	if errors.Is(err, redis.Nil) {
 		a.leftTrace = a.leftTrace || len(queueing) > 0
 		return held(a.name)
@@ -188,7 +195,7 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 		return err
 	}
 	a.key = keyAsSent(reply, a.name)
-	a.token, a.renewed, a.leftTrace = token, sent, true
+	a.token, a.room, a.renewed, a.leftTrace = token, room, sent, true
 	if time.Now().Before(a.renewalDue()) {
 		return nil
 	}
@@ -199,6 +206,23 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 		return held(a.name)
 	}
 	return err
+}
+
+// readGrant reads a reply of LOCK.ACQUIRE, and returns redis.Nil for a refusal. The room is 0 unless the module reports it.
+func readGrant(reply *redis.Cmd) (token int64, room int, err error) {
+	if token, err = reply.Int64(); err == nil || reply.Err() != nil {
+		return token, 0, err
+	}
+	fields := asMap(reply.Val())
+	if fields["granted"] == int64(0) {
+		return 0, 0, redis.Nil
+	}
+	token, isGranted := fields["token"].(int64)
+	if !isGranted {
+		return 0, 0, err
+	}
+	available, _ := fields["available"].(int64)
+	return token, int(available), nil
 }
 
 // withdraw ends the attempt on the server.

@@ -89,17 +89,13 @@ func (l *Lockfence) takeBatch(ctx context.Context, h *hold, b batch, names []str
 
 // giveBack releases what these requests are granted. If ctx ends first, it goes on in the background.
 func (l *Lockfence) giveBack(ctx context.Context, asks []*task, grants []lease) {
-	releasing := spawn(func() error {
+	l.server.cleanUp(ctx, func(values context.Context) {
 		concurrently(len(asks), func(i int) {
 			if <-asks[i].done; asks[i].err == nil {
-				grants[i].release(context.WithoutCancel(ctx), time.Time{})
+				grants[i].release(values, time.Time{})
 			}
 		})
-		return nil
 	})
-	if !releasing.await(ctx) {
-		releasing.awaitFor(l.server.grace())
-	}
 }
 
 // inBatches calls work for the members of each batch at once, and yields their results in the members' order. A batch begins

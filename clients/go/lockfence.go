@@ -184,14 +184,9 @@ func (l *Lockfence) waitInLine(ctx context.Context, name string, chosen options)
 	attempt := newAttempt(l.server, name, chosen, &queue.lastAnswer)
 	isHead, invited := waiter.await()
 	for ; invited != nil; isHead, invited = waiter.await() {
-		// This request has an owner of its own, so its late release cannot end a later grant.
-		granted, err := newAttempt(l.server, name, chosen, &queue.lastAnswer).run(ctx, tryingFirst)
-		if err == nil {
-			l.queues.leave(name, queue, waiter)
-			invited <- true
+		if granted, ok := l.askOutOfTurn(name, chosen, queue, invited); ok {
 			return granted, nil
 		}
-		invited <- false // even after a permanent error, which may be that of a new connection
 	}
 	if isHead {
 		return l.waitAsHead(queue, waiter, attempt)
@@ -209,10 +204,10 @@ func (l *Lockfence) waitInLine(ctx context.Context, name string, chosen options)
 
 // waitAsHead waits in the server's queue, and then passes the turn on.
 func (l *Lockfence) waitAsHead(queue *localQueue, head *waiter, a *attempt) (granted lease, err error) {
-	a.looksForRoom = head.mode.shared && len(l.queues.followers(queue, 1)) > 0
+	a.looksForRoom = head.mode.asksTogether() && len(l.queues.followers(queue, 1)) > 0
 	defer func() {
-		if err == nil && a.foundRoom {
-			go l.admitFollowers(a.name, queue, l.queues.replaceHead(queue))
+		if err == nil && a.room >= leastRoom {
+			go l.admitFollowers(a.name, queue, l.queues.replaceHead(queue), a.room)
 		} else {
 			l.queues.leave(a.name, queue, head)
 		}

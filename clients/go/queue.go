@@ -31,8 +31,8 @@ type waiter struct {
 	ctx         context.Context
 	mode        mode
 	joined      time.Time
-	turn        chan struct{}   // closed when the waiter becomes the head; nil if it joined as the head
-	invitations chan invitation // nil unless it may ask out of turn
+	turn        chan struct{}    // closed when the waiter becomes the head; nil if it joined as the head
+	invitations chan *invitation // nil unless it may ask out of turn
 }
 
 func (q *localQueues) join(ctx context.Context, name string, wanted mode) (*localQueue, *waiter) {
@@ -45,8 +45,8 @@ func (q *localQueues) join(ctx context.Context, name string, wanted mode) (*loca
 		q.byName[name] = queue
 	} else {
 		w.turn = make(chan struct{})
-		if wanted.shared {
-			w.invitations = make(chan invitation)
+		if wanted.asksTogether() {
+			w.invitations = make(chan *invitation)
 		}
 	}
 	queue.waiters = append(queue.waiters, w)
@@ -122,7 +122,7 @@ func (q *localQueue) mostPatient() int {
 }
 
 // await waits until the waiter is the head or is invited. It returns neither if the waiter's context ends first.
-func (w *waiter) await() (isHead bool, invited invitation) {
+func (w *waiter) await() (isHead bool, invited *invitation) {
 	if w.turn == nil {
 		return true, nil
 	}

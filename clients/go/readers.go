@@ -3,15 +3,21 @@ package lockfence
 import (
 	"context"
 	"slices"
-	"sync/atomic"
 	"time"
 )
 
-// Readers ask in batches once a head has found room. Their requests are non-blocking, which
+// Readers, and a semaphore's waiters, ask in batches once a head has found room. Their requests are non-blocking, which
 // the server refuses if anybody is queued there. They keep their local positions until they are granted.
+//
+// Another process can take a semaphore's last slots during a batch. A waiter then gives its slot back if an earlier one got
+// none, because an application that uses its results in order would otherwise deadlock.
 
-// readerGrowth is the factor from one batch to the next, and so bounds the refused requests for each grant.
-const readerGrowth = 4
+const (
+	// readerGrowth is the factor from one batch of readers to the next, and so bounds the refused requests for each grant.
+	readerGrowth = 4
+	// leastRoom is the smallest batch of a semaphore. A single waiter does better as the head, whose request can queue.
+	leastRoom = 2
+)
 
 // mode tells which waiters can hold a lock together. Its zero value is exclusive.
 type mode struct {
@@ -21,8 +27,16 @@ type mode struct {
 
 func (o options) mode() mode { return mode{shared: o.shared, limit: o.limit} }
 
-// invitation lets a waiter ask out of turn. The waiter answers whether it was granted.
-type invitation chan<- bool
+func (m mode) asksTogether() bool { return m.shared || m.limit > leastRoom }
+
+// invitation lets a waiter ask out of turn.
+type invitation struct {
+	waiter   *waiter
+	previous *invitation   // in a semaphore's batch; nil for its first waiter, and for readers
+	decided  chan struct{} // closed once isKept is valid
+	isKept   bool          // whether the waiter was granted, and keeps the grant
+	finished chan struct{} // closed once the waiter has left the queue with its grant, or has given the grant back
+}
 
 // hasOtherMode reports whether a new request would pass a local waiter of another mode.
 func (q *localQueues) hasOtherMode(name string, own mode) bool {
@@ -52,35 +66,93 @@ func (q *localQueues) replaceHead(queue *localQueue) *waiter {
 	return queue.waiters[0]
 }
 
-// admitFollowers invites batches until a request fails. Meanwhile the placeholder keeps the next head from queueing on the
-// server, which would make it refuse them.
-func (l *Lockfence) admitFollowers(name string, queue *localQueue, placeholder *waiter) {
+// admitFollowers invites batches until a request fails or the room is used up. Meanwhile the placeholder keeps the next head
+// from queueing on the server, which would make it refuse them.
+func (l *Lockfence) admitFollowers(name string, queue *localQueue, placeholder *waiter, room int) {
 	defer l.queues.leave(name, queue, placeholder)
 	defer queue.setOpen(time.Time{})
-	var hasFailed atomic.Bool
-	for granted := 1; !hasFailed.Load(); {
-		followers := l.queues.followers(queue, readerGrowth*granted)
+	isShared := placeholder.mode.shared
+	for granted := 1; ; room -= granted {
+		most := room
+		if isShared {
+			most = readerGrowth * granted
+		}
+		followers := l.queues.followers(queue, most)
 		if len(followers) == 0 {
 			return
 		}
 		queue.setOpen(time.Now())
 		b := l.server.reserveBatch(placeholder.ctx, len(followers), func(int) string { return name }, (*pool).shareOfReaders)
-		b.run(func(i int) {
-			if !followers[i].invite() {
-				hasFailed.Store(true)
-			}
-		})
+		if !isShared && b.size < leastRoom {
+			b.end()
+			return
+		}
+		invitations := newInvitations(followers[:b.size])
+		b.run(func(i int) { invitations[i].deliver() })
+		if slices.ContainsFunc(invitations, func(v *invitation) bool { return !v.isKept }) {
+			return
+		}
 		granted = b.size
 	}
 }
 
-// invite reports whether the waiter was granted. It has then left the queue.
-func (w *waiter) invite() bool {
-	isGranted := make(chan bool, 1)
-	select {
-	case w.invitations <- isGranted:
-		return <-isGranted
-	case <-w.ctx.Done():
-		return false
+func newInvitations(waiters []*waiter) []*invitation {
+	invitations := make([]*invitation, len(waiters))
+	for i, w := range waiters {
+		invitations[i] = &invitation{waiter: w, decided: make(chan struct{}), finished: make(chan struct{})}
+		if i > 0 && !w.mode.shared {
+			invitations[i].previous = invitations[i-1]
+		}
 	}
+	return invitations
+}
+
+// deliver returns when the waiter no longer needs its connection.
+func (v *invitation) deliver() {
+	select {
+	case v.waiter.invitations <- v:
+		<-v.finished
+	case <-v.waiter.ctx.Done():
+		close(v.decided)
+	}
+}
+
+// askOutOfTurn reports whether the invited waiter has the lock, and has left the queue. Otherwise it keeps its position, even
+// after a permanent error, which may be that of a new connection.
+func (l *Lockfence) askOutOfTurn(name string, chosen options, queue *localQueue, v *invitation) (lease, bool) {
+	defer close(v.finished)
+	ctx := v.waiter.ctx
+	// This request has an owner of its own, so its late release cannot end a later grant.
+	granted, err := newAttempt(l.server, name, chosen, &queue.lastAnswer).run(ctx, tryingFirst)
+	v.isKept = err == nil && v.mayKeep(granted)
+	close(v.decided)
+	if v.isKept {
+		l.queues.leave(name, queue, v.waiter)
+	} else if err == nil {
+		l.server.cleanUp(ctx, func(values context.Context) { granted.release(values, time.Time{}) })
+	}
+	return granted, v.isKept
+}
+
+// mayKeep waits for the earlier requests of the batch. It reports whether each of their waiters has a slot or has given up.
+func (v *invitation) mayKeep(granted lease) bool {
+	if v.previous == nil {
+		return true
+	}
+	// A waiter that keeps its slot has already checked those before it.
+	for earlier := v.previous; earlier != nil; earlier = earlier.previous {
+		select {
+		case <-earlier.decided:
+		case <-v.waiter.ctx.Done():
+			return false
+		}
+		if earlier.isKept {
+			break
+		}
+		if earlier.waiter.ctx.Err() == nil {
+			return false
+		}
+	}
+	// Nothing has renewed the lease during this wait.
+	return time.Since(granted.renewed) < granted.ttl/2
 }

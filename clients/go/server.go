@@ -57,6 +57,18 @@ func (s *server) grace() time.Duration {
 	return baseGrace + 2*min(time.Duration(s.roundTrip.Load()), maxRoundTrip)
 }
 
+// cleanUp runs work with a context that never ends. Once ctx has ended, it waits only for the grace period, and work goes on
+// in the background.
+func (s *server) cleanUp(ctx context.Context, work func(context.Context)) {
+	cleaning := spawn(func() error {
+		work(context.WithoutCancel(ctx))
+		return nil
+	})
+	if !cleaning.await(ctx) {
+		cleaning.awaitFor(s.grace())
+	}
+}
+
 // ask sends a command of the module that is safe to repeat.
 func (s *server) ask(ctx context.Context, command, name string, arguments ...any) *redis.Cmd {
 	words := slices.Concat([]any{command, name}, arguments)

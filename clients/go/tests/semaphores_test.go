@@ -1,0 +1,190 @@
+package lockfence_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"lockfence.invalid/lockfence"
+)
+
+// behindWriter returns an exclusive holder, and a local head that waits for it on the server.
+func behindWriter(t *testing.T, s *server, locks *lockfence.Lockfence, limit lockfence.Option) (writer *lockfence.Lock, head []pending) {
+	writer = take(t, s.locks(t), "a")
+	head, _ = lineUp(t, locks, 1, limit)
+	s.await(t, "a", "waiters", 1)
+	return writer, head
+}
+
+func TestASemaphoresWaitersAskTogether(t *testing.T) {
+	s := startServer(t)
+	for _, protocol := range []int{2, 3} {
+		locks, r := relayedWith(t, &redis.Options{Addr: s.address, PoolSize: 64, Protocol: protocol}, 32)
+		writer, head := behindWriter(t, s, locks, lockfence.Limit(50))
+		waiters, _ := lineUp(t, locks, 59, lockfence.Limit(50))
+		r.hold("lock.acquire")
+		must(t, writer.Release(background))
+		r.pass(t, 32, 16) // after two heads, at most half of the pool, and no more than there is room for
+		s.await(t, "a", "waiters", 1)
+		equal(t, s.count("a", "holders"), 50)
+		r.hold()
+		releaseEach(t, append(head, waiters...))
+	}
+}
+
+func TestASemaphoresWaitersPassNoOtherLimit(t *testing.T) {
+	s := startServer(t)
+	locks, r := relayed(t, s, 64)
+	writer, head := behindWriter(t, s, locks, lockfence.Limit(50))
+	early, _ := lineUp(t, locks, 4, lockfence.Limit(50))
+	other, _ := lineUp(t, locks, 1, lockfence.Limit(2))
+	late, _ := lineUp(t, locks, 4, lockfence.Limit(50))
+	r.hold("lock.acquire")
+	must(t, writer.Release(background))
+	r.pass(t, 3)
+	s.await(t, "a", "waiters", 1)
+	equal(t, s.count("a", "holders"), 5)
+	r.hold()
+	releaseEach(t, slices.Concat(head, early, other, late))
+}
+
+func TestAFullSemaphoreSendsOnlyWaitsAndReleases(t *testing.T) {
+	const limit, count = 4, 20
+	s := startServer(t)
+	var others atomic.Int64
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		name := command.Name()
+		if strings.HasPrefix(name, "lock.") && name != "lock.release" && !slices.Contains(command.Args(), any("WAIT")) {
+			others.Add(1)
+		}
+		return next(ctx, command)
+	})
+	var holders []*lockfence.Lock
+	for range limit {
+		holders = append(holders, take(t, locks, "a", lockfence.Limit(limit)))
+	}
+	others.Store(0)
+	waiters, _ := lineUp(t, locks, count, lockfence.Limit(limit))
+	for i, waiter := range waiters {
+		s.await(t, "a", "waiters", 1)
+		must(t, holders[i].Release(background))
+		lock, err := waiter()
+		must(t, err)
+		t.Cleanup(func() { lock.Release(background) })
+		holders = append(holders, lock)
+	}
+	equal(t, others.Load(), 0)
+	equal(t, s.calls("lock.release"), count)
+}
+
+// overtaken is a batch of three. Its first request has not been sent, and the other two have been granted.
+type overtaken struct {
+	waiters []pending // two heads, and then the batch
+	cancels []func()  // of the batch
+	send    func(failure error)
+	seen    *recorder
+}
+
+// overtake leaves one free slot of five.
+func overtake(t *testing.T, s *server, options ...lockfence.Option) overtaken {
+	verdict := make(chan error, 1)
+	delay := sync.OnceValue(func() error { return <-verdict })
+	locks := hookedLocks(t, redis.Options{Addr: s.address, PoolSize: 20}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		words := command.Args()
+		if command.Name() == "lock.acquire" && strings.HasPrefix(words[2].(string), "slow/") && !slices.Contains(words, any("KEEP")) {
+			if failure := delay(); failure != nil {
+				return failure
+			}
+		}
+		return next(ctx, command)
+	})
+	limit, seen := lockfence.Limit(5), new(recorder)
+	writer, head := behindWriter(t, s, locks, limit)
+	second, _ := lineUp(t, locks, 1, limit)
+	slow, cancelSlow := lineUp(t, locks, 1, limit, lockfence.Holder("slow"))
+	fast, cancelFast := lineUp(t, locks, 2, append(options, limit, seen.option())...)
+	granted := s.count("a", "grants")
+	must(t, writer.Release(background))
+	s.await(t, "a", "grants", granted+4)
+	return overtaken{
+		waiters: slices.Concat(head, second, slow, fast),
+		cancels: slices.Concat(cancelSlow, cancelFast),
+		send:    func(failure error) { verdict <- failure },
+		seen:    seen,
+	}
+}
+
+func TestALaterWaiterGivesItsSlotToAnEarlierOne(t *testing.T) {
+	s := startServer(t)
+	batch := overtake(t, s, lockfence.HoldAtLeast(time.Hour))
+	rival := s.locks(t, lockfence.Limit(5))
+	take(t, rival, "a")
+	batch.seen.expect(t)
+	batch.send(nil)
+
+	// Nothing is released until the earlier waiter has its slot, as in a program that uses its results in order.
+	_, err := batch.waiters[2]()
+	must(t, err)
+	_, err = batch.waiters[3]()
+	must(t, err)
+	s.await(t, "a", "waiters", 1)
+	batch.seen.expect(t, "wait [a] granted")
+	releaseEach(t, batch.waiters)
+}
+
+func TestALaterWaiterGivesItsSlotBackIfAnEarlierRequestFails(t *testing.T) {
+	s := startServer(t)
+	batch := overtake(t, s)
+	batch.send(errors.New("the network is down"))
+	releaseEach(t, batch.waiters)
+	s.await(t, "a", "holders", 0)
+	equal(t, s.count("a", "grants"), 1+5+2) // the writer, the waiters, and two that were given back
+}
+
+func TestALaterWaiterKeepsItsSlotIfAnEarlierOneLeaves(t *testing.T) {
+	s := startServer(t)
+	batch := overtake(t, s)
+	batch.cancels[0]()
+	batch.send(nil)
+	_, err := batch.waiters[2]()
+	failsWith(t, err, lockfence.ErrHeld, context.Canceled)
+	releaseEach(t, slices.Delete(batch.waiters, 2, 3))
+	s.await(t, "a", "holders", 0)
+	equal(t, s.count("a", "grants"), 1+4)
+}
+
+func TestAWaiterThatIsCancelledBehindAnEarlierOneLeavesNoLease(t *testing.T) {
+	s := startServer(t)
+	batch := overtake(t, s)
+	batch.cancels[1]()
+	_, err := batch.waiters[3]()
+	failsWith(t, err, lockfence.ErrHeld, context.Canceled)
+	s.await(t, "a", "holders", 3)
+	batch.seen.expect(t, "wait [a] cancelled") // the last waiter is still behind the first
+	batch.send(nil)
+	releaseEach(t, slices.Delete(batch.waiters, 3, 4))
+	s.await(t, "a", "holders", 0)
+}
+
+func TestALeaseThatExpiredBehindAnEarlierWaiterIsNotReturned(t *testing.T) {
+	s := startServer(t)
+	batch := overtake(t, s, lockfence.TTL(200*time.Millisecond))
+	s.await(t, "a", "holders", 2)
+	batch.send(nil)
+	earlier, err := batch.waiters[2]()
+	must(t, err)
+	for _, waiter := range batch.waiters[3:] {
+		lock, err := waiter()
+		must(t, err)
+		equal(t, lock.Token() > earlier.Token(), true)
+		lock.Release(background) // a busy machine can lose so short a lease
+	}
+	releaseEach(t, batch.waiters[:3])
+}
