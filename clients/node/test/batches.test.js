@@ -94,7 +94,9 @@ describe('batches', () => {
         sent = relay.count('LOCK.ACQUIRE');
       },
     );
-    await all;
+    relay.open();
+    // Their background checks would slow the later tests down.
+    await Promise.all((await all).map((group) => group.release()));
     assert(mostOpen > 100 && mostOpen <= 256 + groups, `${mostOpen} requests at once`);
   });
 
@@ -107,6 +109,18 @@ describe('batches', () => {
     ]);
     assert.equal(trips, 3);
   });
+
+  for (const renew of [true, false]) {
+    test(`renew ${renew}: a group starts again if its last lock is broken before its batch is answered`, async (t) => {
+      const { server, relay, locks } = await relayed(t);
+      relay.hold();
+      const group = locks.acquireAll(namesOf(3), { renew, ttl: 600_000 });
+      await relay.tripsUntil(() => relay.count('LOCK.ACQUIRE') === 3);
+      assert.equal(await server.run('LOCK.BREAK n002'), 1);
+      relay.open();
+      await (await group).check();
+    });
+  }
 
   test('a batch does not pass the waiters of its own process', async (t) => {
     const { locks } = await relayed(t);

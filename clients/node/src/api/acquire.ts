@@ -64,16 +64,17 @@ async function tryAll(quorum: Quorum, names: readonly string[], terms: Terms): P
   if (terms.signal) onAbort(terms.signal, cancel);
   try {
     const whileWaiting = { ...terms, renew: true, maxHold: Number.POSITIVE_INFINITY, signal: waiting.signal };
+    let isLastAlone = true;
     for (let size = 1; renewals.length < names.length; ) {
       // Two groups that cannot wait could refuse each other's batches, and both fail.
       if (isTimeUp(terms.limit, now())) size = 1;
       const batch = batchOf(quorum, names, renewals.length, size);
       const isRefused = batch.length > 1 && !(await tryBatch(quorum, batch, whileWaiting, keep));
-      if (batch.length <= 1 || isRefused)
-        keep(await acquire(quorum, { ...whileWaiting, name: names[renewals.length] as string }));
+      isLastAlone = batch.length <= 1 || isRefused;
+      if (isLastAlone) keep(await acquire(quorum, { ...whileWaiting, name: names[renewals.length] as string }));
       size = isRefused ? 1 : doubled(Math.max(batch.length, 1));
     }
-    await confirmAll(renewals, terms);
+    await confirmAll(renewals, isLastAlone, terms);
     for (const renewal of renewals) {
       renewal.checkHeld();
       renewal.beginNow(terms);
@@ -115,11 +116,17 @@ async function tryBatch(
   return !refusal;
 }
 
-/** An earlier lock may have been broken since its last check. While there is time, an outage counts as such a loss. */
-async function confirmAll(renewals: readonly Renewal[], terms: Terms): Promise<void> {
-  const earlier = renewals.slice(0, -1).map((renewal) => renewal.confirm('acquired'));
+/**
+ * An earlier lock may have been broken since its last check. So may the last one, unless it was acquired alone: another
+ * node of a cluster may have delayed its batch. While there is time, an outage counts as such a loss.
+ */
+async function confirmAll(renewals: readonly Renewal[], isLastAlone: boolean, terms: Terms): Promise<void> {
+  const confirm = (renewal: Renewal) => {
+    if (!isLastAlone || renewal !== renewals.at(-1)) return renewal.confirm('acquired');
+    return terms.renew ? undefined : makeWhole(renewal);
+  };
   try {
-    await Promise.all([...earlier, ...(terms.renew ? [] : renewals.slice(-1).map(makeWhole))]);
+    await Promise.all(renewals.map(confirm));
   } catch (error) {
     const isFinal = isTimeUp(terms.limit, now()) || renewals.some((renewal) => renewal.isRefused);
     if (!isFinal) throw new LockLost('the group was not confirmed');
