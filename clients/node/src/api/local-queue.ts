@@ -2,7 +2,7 @@
 import { setMaxListeners } from '../builtins.js';
 import { Attempt, type Outcome } from '../protocol/attempt.js';
 import { isTimeUp, type WaitLimit } from '../protocol/limit.js';
-import type { Mode } from '../protocol/settings.js';
+import { leaseEnd, type Mode } from '../protocol/settings.js';
 import type { Quorum } from '../transport/quorum.js';
 import { Alarm, now } from './clock.js';
 import { type Failures, LockHeld, noQuorum, notGrantedInPause, quoted } from './errors.js';
@@ -13,6 +13,7 @@ import { askForPause } from './pause.js';
 import { AFTER_FIRST, AFTER_INVITED, invited } from './readers.js';
 import { Renewal } from './renewal.js';
 import { Runner } from './runner.js';
+import { admitInOrder, withRoom } from './semaphores.js';
 
 /** How long a failed attempt waits for its release: the program may exit next. */
 const RELEASE_MS = 100;
@@ -20,7 +21,7 @@ const RELEASE_MS = 100;
 const SILENCE_MS = 250;
 
 interface LocalQueue {
-  /** The one that waits at the servers; undefined for a moment after it has left. */
+  /** The one that waits at the servers; undefined just after it has left, and while `admitInOrder` runs. */
   first: Waiter | undefined;
   /** The others, in order. */
   behind: Set<Waiter> | undefined;
@@ -67,6 +68,8 @@ class Waiter {
   readonly #queues: Map<string, LocalQueue>;
   #queue?: LocalQueue;
   #attempt?: Attempt;
+  /** Set from `tryForSlot` until `settle`. */
+  #slotTry: { outcome?: Outcome } | undefined;
   /** Rings if its time runs out behind others. */
   #alarm?: Alarm;
   /** If it has stood behind others: since when, and when its turn came. */
@@ -103,7 +106,7 @@ class Waiter {
       this.#ask('none');
     } else if (mode !== 'exclusive' && !this.#queues.get(name)?.writers) {
       // Several can hold this lock, so they try side by side and queue only if that fails.
-      this.#ask('none', false, () => this.#join());
+      this.#try(() => this.#join());
     } else {
       this.#join();
     }
@@ -125,6 +128,7 @@ class Waiter {
     if (typeof limit !== 'object') return;
     // One try tells whether the lock is held or the servers fail.
     this.#alarm = new Alarm(() => {
+      if (this.#slotTry) return;
       this.#leave();
       if (!this.isAsking) this.#ask('none');
     }, this.#runner.context);
@@ -144,8 +148,14 @@ class Waiter {
     }
     queue.first = undefined;
     // Not at once: the signal that has cancelled this waiter may cancel the next ones, too.
-    if (queue.behind?.size) void Promise.resolve().then(() => this.#advance(queue, outcome));
+    if (queue.behind?.size) void Promise.resolve().then(() => this.#passOn(queue, outcome));
     else this.#queues.delete(this.#terms.name);
+  }
+
+  #passOn(queue: LocalQueue, outcome: Outcome | undefined): void {
+    const together = outcome?.kind === 'won' ? withRoom(this.mode, outcome.grant, queue.behind ?? []) : [];
+    if (together.length > 1) void admitInOrder(together).then(() => this.#advance(queue, outcome));
+    else this.#advance(queue, outcome);
   }
 
   #advance(queue: LocalQueue, outcome: Outcome | undefined): void {
@@ -169,7 +179,7 @@ class Waiter {
     // On a quorum, a refused try can take a minority of the servers from a writer.
     if (!this.#runner.quorum.only) return;
     for (const waiter of invited(this.mode, first, behind, most)) {
-      waiter.#runner.context.run(() => waiter.#ask('none', false, (refusal) => waiter.#stay(refusal)));
+      waiter.#runner.context.run(() => waiter.#try((refusal) => waiter.#stay(refusal)));
     }
   }
 
@@ -179,8 +189,43 @@ class Waiter {
     else if (this.#queue.first === this) this.#takeTurn(true);
   }
 
+  tryForSlot(): Promise<void> {
+    return new Promise((resolve) => {
+      const onOutcome = (outcome: Outcome) => {
+        this.#runner.stop();
+        if (outcome.kind === 'cancelled') this.#end(outcome);
+        else this.#slotTry = { outcome };
+        resolve();
+      };
+      this.#slotTry = {};
+      this.#runner.context.run(() => this.#ask('none', false, onOutcome));
+    });
+  }
+
+  settle(mayKeep: boolean): boolean {
+    const outcome = this.#slotTry?.outcome;
+    if (!outcome || !this.#queue) return true;
+    const { ttl, limit } = this.#terms;
+    this.#runner.context.run(() => {
+      // The lease was not renewed while an earlier waiter's request was open.
+      const keeps = mayKeep && outcome.kind === 'won' && now() < leaseEnd(outcome.grant.startedAt, ttl);
+      if (!keeps) this.#giveBack();
+      if (keeps) this.#end(outcome);
+      else if (isTimeUp(limit, now())) this.#end(outcome.kind === 'won' ? { kind: 'held' } : outcome);
+    });
+    this.#slotTry = undefined;
+    return !this.#queue;
+  }
+
+  /** Releases a slot that the application has not got. */
+  #giveBack(): void {
+    const outcome = this.#slotTry?.outcome;
+    if (outcome?.kind === 'won') this.#runner.release(outcome.grant.owner);
+  }
+
   /** A signal hides why it was aborted. A second missed turn, after a wait mostly behind others, shows a backlog too. */
   #showsBacklog(outcome: Outcome | undefined, { missedTurns }: LocalQueue): boolean {
+    if (outcome?.kind === 'won') return false;
     if (outcome?.kind === 'held' || this.#hasTimedOut) return true;
     return outcome?.kind === 'cancelled' && missedTurns > 1 && now() - this.#turnAt < this.#turnAt - this.#joinedAt;
   }
@@ -202,7 +247,15 @@ class Waiter {
     return waiters.reduce((best, waiter) => (outlasts(waiter.#terms, best.#terms) ? waiter : best));
   }
 
-  #ask(limit: WaitLimit, isContended = false, onRefusal?: (refusal: Outcome) => void): void {
+  /** Makes one non-blocking acquire, whose refusal or failure does not end the wait. */
+  #try(onRefusal: (refusal: Outcome) => void): void {
+    this.#ask('none', false, (outcome) => {
+      if (outcome.kind === 'held' || outcome.kind === 'noQuorum') onRefusal(outcome);
+      else this.#end(outcome);
+    });
+  }
+
+  #ask(limit: WaitLimit, isContended = false, onOutcome?: (outcome: Outcome) => void): void {
     const runner = this.#runner;
     const { name, ttl } = this.#terms;
     const { order, hints } = runner.quorum.memoryOf(name);
@@ -216,7 +269,7 @@ class Waiter {
       if (!outcome) return;
       this.#attempt = undefined;
       if (outcome.kind !== 'won') runner.stop();
-      if (onRefusal && (outcome.kind === 'held' || outcome.kind === 'noQuorum')) onRefusal(outcome);
+      if (onOutcome) onOutcome(outcome);
       else this.#end(outcome);
     });
   }
@@ -225,6 +278,7 @@ class Waiter {
     this.#runner.context.run(() => {
       this.#outage = (this.#queue?.first ?? this).#attempt?.outage;
       if (this.#hasTimedOut) this.#silence = this.#attempt?.silenceOf(SILENCE_MS, now());
+      this.#giveBack();
       if (!this.#attempt) this.#end({ kind: 'cancelled' });
       this.#attempt?.cancel();
       this.#runner.step();

@@ -8,7 +8,7 @@ export const AFTER_FIRST = 1;
 /** A grant without waiting shows that nobody is queued. This also bounds the refusals that one grant can cause. */
 export const AFTER_INVITED = 8;
 /** Only this many positions are looked at, so that a grant costs the same in a queue of any length. */
-const WINDOW = 256;
+export const WINDOW = 256;
 
 interface Queued {
   readonly mode: Mode;

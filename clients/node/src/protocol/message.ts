@@ -29,7 +29,7 @@ export interface Request {
 }
 
 export type Reply =
-  | { readonly kind: 'granted'; readonly token: number }
+  | Granted
   | Taken
   /** `owner` is that of the first one. */
   | { readonly kind: 'holders'; readonly count: number; readonly owner?: string }
@@ -37,6 +37,13 @@ export type Reply =
   | { readonly kind: 'confirmed' }
   | { readonly kind: 'denied' }
   | Failure;
+
+export interface Granted {
+  readonly kind: 'granted';
+  readonly token: number;
+  /** How many slots of a semaphore non-blocking acquires could still take. Modules up to 1.8.0 do not say. */
+  readonly available?: number;
+}
 
 /** Another client has the lock, or it is reserved for one. */
 export interface Taken {

@@ -3,7 +3,7 @@
 // If a WAIT fails or finds no connection, a poll follows: the same request without WAIT, through the user's client.
 // A module without KEEP gets one long WAIT.
 import { isTimeUp, timeoutOf, within } from './limit.js';
-import { type Command, type Failure, NO_ANSWER, type Reply } from './message.js';
+import { type Command, type Failure, type Granted, NO_ANSWER, type Reply } from './message.js';
 import type { Steps, Waiter } from './procedure.js';
 import { FIRST_PAUSE_MS, longestPause } from './settings.js';
 import { ANSWER_MS, Timeout } from './timeout.js';
@@ -11,7 +11,7 @@ import { ANSWER_MS, Timeout } from './timeout.js';
 /** The longest WAIT. Only its end shows that the server still answers. */
 export const WAIT_MS = 1000;
 
-type PlaceEnd = { readonly kind: 'granted'; readonly token: number; readonly sentAt: number } | Failure | 'timeUp';
+type PlaceEnd = (Granted & { readonly sentAt: number }) | Failure | 'timeUp';
 
 /** `onRefusal` gets each reply that shows a held lock or a failing server. */
 export function* waitInQueue(waiter: Waiter, server: number, onRefusal: (reply: Reply) => void): Steps<PlaceEnd> {
@@ -33,7 +33,7 @@ export function* waitInQueue(waiter: Waiter, server: number, onRefusal: (reply: 
       sentAt = waiter.now;
       reply = yield* ask(waiter, server, { kind: 'poll', ttl, keeps });
     }
-    if (reply.kind === 'granted') return { kind: 'granted', token: reply.token, sentAt };
+    if (reply.kind === 'granted') return { sentAt, ...reply };
     if (reply.kind === 'failed' && reply.cause === 'noKeep') {
       keeps = false;
       continue;

@@ -5,6 +5,7 @@ import {
   type Command,
   type Failure,
   failure,
+  type Granted,
   NO_ANSWER,
   type Owner,
   type Reply,
@@ -25,7 +26,7 @@ export type Ballot =
   | Asked
   /** Granted to the process that handed the lock over. The server's own token is not known. */
   | { readonly kind: 'resumed' }
-  | { readonly kind: 'granted'; readonly token: number }
+  | Granted
   /** Granted, but `refused` is too far ahead of this server's clock. The lease still keeps others out. */
   | { readonly kind: 'below'; readonly token: number; readonly refused: number; readonly refusal: Failure }
   | Taken

@@ -38,8 +38,8 @@ export function encode(command: Command, key: string, owner: string, settings: S
   else if (mode !== 'exclusive') words.push('LIMIT', mode.limit);
   if (command.kind === 'wait') words.push('WAIT', command.timeout ?? WAIT_FOREVER);
   if (keepsPlace(command)) words.push('KEEP', KEEP_MS);
-  // A map takes longer to read than a number, and one server needs no choice of queue.
-  if (servers > 1) words.push('WITHINFO');
+  // A map takes longer to read than a number. A quorum chooses its queue by it, and a semaphore's waiter learns the room.
+  if (servers > 1 || (typeof mode === 'object' && command.kind !== 'acquire')) words.push('WITHINFO');
   return words;
 }
 
@@ -53,7 +53,7 @@ export function decode(command: Command, answer: unknown): Reply {
   if (answer === null) return { kind: 'taken', waiters: 0 };
   if (typeof answer !== 'object') return granted(answer);
   const fields = fieldsOf(answer);
-  if (Number(fields.granted) !== 0) return granted(fields.token);
+  if (Number(fields.granted) !== 0) return granted(fields.token, fields.available);
   return { kind: 'taken', waiters: Number(fields.waiters), ttl: Number(fields['ttl-ms']), owner: ownerOf(fields) };
 }
 
@@ -189,9 +189,10 @@ function ownerOf({ owner }: Readonly<Record<string, unknown>>): string | undefin
   return owner === null || owner === undefined ? undefined : String(owner);
 }
 
-function granted(answer: unknown): Reply {
+function granted(answer: unknown, available?: unknown): Reply {
   const token = Number(answer);
-  return Number.isSafeInteger(token) && token > 0 ? { kind: 'granted', token } : notUnderstood();
+  if (!Number.isSafeInteger(token) || token <= 0) return notUnderstood();
+  return Number(available) > 0 ? { kind: 'granted', token, available: Number(available) } : { kind: 'granted', token };
 }
 
 /** The answer itself is not shown: it may contain an owner, with which anyone can release the lock. */

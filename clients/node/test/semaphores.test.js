@@ -1,0 +1,183 @@
+// A semaphore's waiters ask together if there is room, and keep their slots only in order.
+import assert from 'node:assert/strict';
+import { after, before, test } from 'node:test';
+import { Lockfence } from 'lockfence';
+import { DRIVERS, defer, ioredis, until, waitersAt } from './helpers.js';
+import { startRelay } from './relay.js';
+import { startServer } from './servers.js';
+
+let server;
+before(async () => (server = await startServer()));
+after(() => server.stop());
+
+const holders = async () => (await server.run('LOCK.INFO a'))?.holders ?? 0;
+const writerLeaves = () => server.run('LOCK.RELEASE a writer');
+
+/** Queues a waiter for each of the options behind a writer in another process. Its holder name is its position. */
+async function behindWriter(t, options, single = ioredis.single) {
+  await server.run('FLUSHALL');
+  await server.run('LOCK.ACQUIRE a writer 600000');
+  const relay = await startRelay(t, server);
+  const redis = await single(t, relay);
+  const events = [];
+  const locks = new Lockfence(redis, { ttl: 600_000, observer: (event) => events.push(event) });
+  const granted = new Map();
+  defer(t, () => Promise.allSettled([...granted.values()].map((lock) => lock.release())));
+  const acquire = async (position) => {
+    const lock = await locks.acquire('a', { ...options[position], holder: String(position) });
+    granted.set(position, lock);
+    return lock;
+  };
+  const waits = [acquire(0)];
+  // Until the process has a queue, its waiters try side by side.
+  await until(() => waitersAt(server, 'a'));
+  while (waits.length < options.length) waits.push(acquire(waits.length));
+  return { relay, redis, events, waits, order: () => [...granted.keys()] };
+}
+
+/** Passes the next acquire of the waiter at `position` to `intercept`, as a function that sends it. */
+function interceptAcquire(t, redis, position, intercept) {
+  const { sendCommand } = redis;
+  let isDone = false;
+  t.mock.method(redis, 'sendCommand', (command, ...rest) => {
+    const send = () => sendCommand.call(redis, command, ...rest);
+    if (isDone || command.name !== 'LOCK.ACQUIRE' || !command.args[1].startsWith(`${position}/`)) return send();
+    isDone = true;
+    intercept(send);
+    return command.promise;
+  });
+}
+
+for (const { name, single } of DRIVERS) {
+  test(`${name}: 200 waiters follow a writer in order, and in a few round trips`, async (t) => {
+    const { relay, waits, order } = await behindWriter(t, Array(200).fill({ limit: 1000 }), single);
+    const { trips } = await relay.measure(() => Promise.all([writerLeaves(), ...waits]));
+    assert(trips <= 10, `${trips} round trips`);
+    assert.deepEqual(order(), [...waits.keys()]);
+    assert.equal(await holders(), 200);
+  });
+
+  for (const fault of ['cancelled', 'cut off']) {
+    test(`${name}: waiters that are ${fault} while they ask together leave no lease`, async (t) => {
+      const controller = new AbortController();
+      const options = Array(20).fill({ limit: 100, signal: controller.signal });
+      const { relay, waits, order } = await behindWriter(t, options, single);
+      relay.hold();
+      await writerLeaves();
+      await relay.tripsUntil(() => order().length > 0);
+      await until(async () => (await holders()) === 20);
+      if (fault === 'cancelled') {
+        controller.abort();
+        relay.open();
+      } else {
+        relay.cut();
+      }
+      await Promise.allSettled(waits.map(async (wait) => (await wait).release()));
+      assert.deepEqual(order(), fault === 'cancelled' ? [0] : [...waits.keys()]);
+      await until(async () => (await holders()) === 0);
+    });
+  }
+}
+
+test('later waiters give their slots back if a rival has made an earlier one wait', async (t) => {
+  const options = Array(8).fill({ limit: 4 }).with(2, { limit: 4, holdAtLeast: 600_000 });
+  const { relay, redis, events, waits, order } = await behindWriter(t, options);
+  // The rival's commands use the same connection, so that they run just before and after this waiter's.
+  interceptAcquire(t, redis, 1, (send) => {
+    for (const rival of ['x', 'y', 'z']) redis.call('LOCK.ACQUIRE', 'a', rival, 600_000, 'LIMIT', 4);
+    send();
+    for (const rival of ['y', 'z']) redis.call('LOCK.RELEASE', 'a', rival);
+  });
+  await writerLeaves();
+  await waits[2];
+  assert.deepEqual(order(), [0, 1, 2]);
+  assert.deepEqual(relay.sent.match(/(?<=LOCK.RELEASE\s+\$1\s+a\s+\S+\s+)\d(?=\/)/g), ['2', '3']);
+  assert.deepEqual(
+    events.map(({ outcome }) => outcome),
+    Array(3).fill('granted'),
+  );
+  for (const wait of waits) await (await wait).release();
+  assert.deepEqual(order(), [...waits.keys()]);
+});
+
+test('a holder whose signal times out after its grant does not reorder those that ask together', async (t) => {
+  const controller = new AbortController();
+  const options = [controller, new AbortController(), {}].map(({ signal }) => ({ limit: 3, signal }));
+  const { redis, waits, order } = await behindWriter(t, options);
+  interceptAcquire(t, redis, 1, (send) => {
+    controller.abort(new DOMException('too late', 'TimeoutError'));
+    for (const rival of ['x', 'y']) redis.call('LOCK.ACQUIRE', 'a', rival, 600_000, 'LIMIT', 3);
+    send();
+  });
+  await writerLeaves();
+  await waits[0];
+  await until(() => waitersAt(server, 'a'));
+  await Promise.all([server.run('LOCK.RELEASE a x'), server.run('LOCK.RELEASE a y'), ...waits]);
+  assert.deepEqual(order(), [0, 1, 2]);
+});
+
+test('a grant waits for the request of an earlier waiter, and either can be cancelled', async (t) => {
+  const controllers = Array.from({ length: 4 }, () => new AbortController());
+  const options = controllers.map(({ signal }) => ({ limit: 4, signal }));
+  const { redis, waits, order } = await behindWriter(t, options);
+  let sendLate;
+  interceptAcquire(t, redis, 1, (send) => (sendLate = send));
+  await writerLeaves();
+  await until(async () => (await holders()) === 3);
+  await redis.ping();
+
+  controllers[2].abort();
+  await assert.rejects(waits[2], { name: 'AbortError' });
+  await until(async () => (await holders()) === 2);
+  assert.deepEqual(order(), [0]);
+
+  sendLate();
+  controllers[1].abort();
+  await assert.rejects(waits[1], { name: 'AbortError' });
+  await (await waits[3]).check();
+  await until(async () => (await holders()) === 2);
+});
+
+test('behind a slow request, a waiter whose time ends keeps its grant, but not one that has expired', async (t) => {
+  const options = [{}, {}, { wait: 700 }, { ttl: 700 }].map((each) => ({ limit: 4, ...each }));
+  const { redis, waits, order } = await behindWriter(t, options);
+  let sendLate;
+  interceptAcquire(t, redis, 1, (send) => (sendLate = send));
+  await writerLeaves();
+  await until(async () => (await holders()) === 3);
+  await until(async () => (await holders()) === 2);
+  sendLate();
+  for (const wait of waits) await (await wait).check();
+  assert.deepEqual(order(), [0, 1, 2, 3]);
+  assert.equal(await holders(), 4);
+});
+
+test('waiters pass nobody with another limit or mode', async (t) => {
+  const options = [{ limit: 9 }, { limit: 9 }, { limit: 9 }, { limit: 3 }, { limit: 9 }, {}, { limit: 9 }];
+  const { waits, order } = await behindWriter(t, options);
+  await writerLeaves();
+  await waits[2];
+  await until(() => waitersAt(server, 'a'));
+  assert.equal(await holders(), 3);
+  for (const wait of waits) await (await wait).release();
+  assert.deepEqual(order(), [...waits.keys()]);
+});
+
+test('nobody asks without waiting while the semaphore is full, or another process waits', async (t) => {
+  const { relay, waits } = await behindWriter(t, Array(20).fill({ limit: 3 }));
+  await server.run('LOCK.ACQUIRE a other 600000 KEEP 60000');
+  relay.sent = '';
+  await writerLeaves();
+  await waits[0];
+  await until(async () => (await waitersAt(server, 'a')) === 2);
+  assert.equal(relay.count('LOCK.ACQUIRE'), relay.count('KEEP'));
+
+  await server.run('LOCK.RELEASE a other');
+  await waits[2];
+  relay.sent = '';
+  for (let turn = 0; turn < 17; turn++) {
+    await (await waits[turn]).release();
+    await waits[turn + 3];
+  }
+  assert.deepEqual([relay.count('LOCK.ACQUIRE') - relay.count('KEEP'), relay.count('LOCK.RELEASE')], [0, 17]);
+});
