@@ -1,5 +1,6 @@
 //! A group asks for its free locks in batches.
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use lockfence_client::{Error, Options, Released, Stats};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
@@ -128,4 +129,44 @@ fn a_batch_whose_replies_are_lost_leaves_no_lease() {
             until(|| held(&server).is_empty()).await;
         });
     }
+}
+
+#[test]
+fn the_last_lock_of_a_batch_is_confirmed_too() {
+    let server = Server::start(ServerKind::System);
+    let proxy = Proxy::to(&server);
+    let locks = patient_client(&proxy.url());
+    run_in_order(async {
+        locks.acquire("connect", WAIT).await.unwrap().release().await;
+        // Only the first two locks get their replies.
+        proxy.hold_after(Direction::ToClient, 2);
+        let break_last = async {
+            until(|| held(&server) == [0, 1, 2, 3]).await;
+            cmd!(server.connect(), "LOCK.BREAK", "03").int();
+            proxy.pass();
+        };
+        let (group, ()) = tokio::join!(locks.acquire_all(names(4), WAIT), break_last);
+        assert_eq!(held(&server), [0, 1, 2, 3]);
+        assert_eq!(group.unwrap().release().await, Released::Ended);
+    });
+}
+
+#[test]
+fn groups_share_one_limit_on_their_batches() {
+    let server = Server::start(ServerKind::System);
+    let locks = patient_client(&server.url());
+    cmd!(server.connect(), "LOCK.ACQUIRE", "02", "two/1", 600_000).token();
+    run_in_order(async {
+        // This group is no longer polled once it has begun a batch of 64 locks, which is the limit.
+        let mut large = Box::pin(locks.acquire_all((0..128).map(|number| format!("large:{number}")), WAIT));
+        while locks.stats().granted < 64 {
+            assert!((&mut large).now_or_never().is_none());
+            tokio::time::sleep(ms(1)).await;
+        }
+        tokio::select! {
+            _ = locks.acquire_all(names(4), WAIT) => panic!("granted a held lock"),
+            () = until(|| has_waiter(&server, "02")) => {}
+        }
+        assert!(cmd!(server.connect(), "LOCK.INFO", "03").is_nil(), "it was asked for in a batch");
+    });
 }
