@@ -1,6 +1,7 @@
 //! One acquisition of a lock, from the call to the release: its settings, and its outcomes as errors.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use super::client_state::ClientState;
@@ -32,6 +33,8 @@ pub(crate) struct Acquisition {
     /// Set from when the program drops the lock, or its future, until the release has an outcome.
     pub(super) ending: Mutex<Option<Ending>>,
     pub(super) failures: Failures,
+    /// A semaphore's free slots after the latest grant. It stays 0 with a module that does not report them.
+    pub(super) room: AtomicUsize,
 }
 
 impl Acquisition {
@@ -62,6 +65,7 @@ impl Acquisition {
             held_for: if awaits_replicas { HELD_FOR.min(ttl / 4) } else { Duration::ZERO },
             ending: Mutex::default(),
             failures: Failures::default(),
+            room: AtomicUsize::new(0),
         }))
     }
 

@@ -2,6 +2,10 @@
 //!
 //! After a reader's grant, the next readers are invited to ask without waiting, and keep their positions meanwhile. The server
 //! refuses such a request if anybody is in its queue, so they pass no writer of another client.
+//!
+//! A semaphore's grant invites as many waiters as it reports free slots. Another client may take those slots first, so an invited
+//! waiter keeps its grant only once it is the first. Otherwise later waiters could take every slot from an earlier one, and an
+//! application that uses their results in order would deadlock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -20,7 +24,7 @@ const INVITED_MAX: usize = 256;
 /// How many refused waiters a grant invites again. This bounds the refusals, and still doubles the grants in each round trip.
 const INVITED_AGAIN_MAX: usize = 2;
 
-/// Receives a message when the waiter is invited, and closes when it is the first.
+/// Closes when the waiter is the first. Before that, a message invites it, or tells it to give back the slot that it has.
 type Turn = oneshot::Receiver<()>;
 
 /// A waiter behind the first.
@@ -28,9 +32,20 @@ type Turn = oneshot::Receiver<()>;
 struct Position {
     limit: WaitLimit,
     mode: Mode,
-    /// `None` while the waiter is invited.
+    /// `None` while the waiter acts on a message.
     tell: Option<oneshot::Sender<()>>,
     was_refused: bool,
+    /// Whether it was invited to a semaphore's slot, and neither it nor an earlier waiter has been refused since.
+    has_offer: bool,
+}
+
+impl Position {
+    fn notify(&mut self) {
+        if let Some(tell) = self.tell.take() {
+            // A waiter that is about to leave no longer listens.
+            let _ = tell.send(());
+        }
+    }
 }
 
 /// The waiters behind the first, by the number of their arrival.
@@ -58,10 +73,31 @@ impl Queue {
             if invited_again > INVITED_AGAIN_MAX {
                 break;
             }
-            if let Some(tell) = position.tell.take() {
-                // A waiter that is about to leave no longer listens.
-                let _ = tell.send(());
-            }
+            position.notify();
+        }
+    }
+
+    /// Invites up to `room` of a semaphore's waiters, starting with the one whose turn is next.
+    fn offer_slots(&mut self, mode: Mode, room: usize) {
+        let is_idle =
+            |position: &&Position| position.mode == mode && position.tell.is_some() && !position.has_offer;
+        let count = self.behind.values().take(room).take_while(is_idle).count();
+        // A single waiter gains nothing, and would need a second request if it were refused.
+        if count < 2 {
+            return;
+        }
+        for position in self.behind.values_mut().take(count) {
+            position.has_offer = true;
+            position.notify();
+        }
+    }
+
+    /// Withdraws the offers of a refused waiter and of all later ones.
+    fn withdraw_offers(&mut self, refused: u64) {
+        let offered = self.behind.range_mut(refused..).map(|(_, position)| position);
+        for position in offered.take_while(|position| position.has_offer) {
+            position.has_offer = false;
+            position.notify();
         }
     }
 }
@@ -78,8 +114,9 @@ pub(super) struct Waiter<'q> {
     mode: Mode,
     arrival: u64,
     joined_at: Instant,
-    /// Set this when it has got the lock.
-    pub(super) is_served: bool,
+    is_served: bool,
+    /// The semaphore's free slots after its grant.
+    room: usize,
 }
 
 impl LocalQueues {
@@ -87,9 +124,8 @@ impl LocalQueues {
         let (mut queues, (tell, turn)) = (self.0.lock(), oneshot::channel());
         let queue = queues.entry(lock.to_vec()).or_default();
         if queue.arrivals > 0 {
-            queue
-                .behind
-                .insert(queue.arrivals, Position { limit, mode, tell: Some(tell), was_refused: false });
+            let position = Position { limit, mode, tell: Some(tell), was_refused: false, has_offer: false };
+            queue.behind.insert(queue.arrivals, position);
         } else {
             queue.first_mode = mode;
         }
@@ -101,6 +137,7 @@ impl LocalQueues {
             arrival: queue.arrivals,
             joined_at: clock::mono(),
             is_served: false,
+            room: 0,
         };
         queue.arrivals += 1;
         (waiter, turn)
@@ -117,12 +154,31 @@ impl LocalQueues {
 }
 
 impl Waiter<'_> {
-    /// Resumes the wait after an invitation that brought no grant.
-    pub(super) fn refused(&self) -> Turn {
+    /// Notes that the waiter leaves with the lock, and how many of a semaphore's slots are still free.
+    pub(super) const fn serve(&mut self, room: usize) {
+        (self.is_served, self.room) = (true, room);
+    }
+
+    /// Follows an invitation that brought a semaphore's slot. The waiter may keep the slot if the turn closes without a message.
+    pub(super) fn granted(&self) -> Turn {
         let (mut queues, (tell, turn)) = (self.queues.0.lock(), oneshot::channel());
         if let Some(position) =
             queues.get_mut(self.lock).and_then(|queue| queue.behind.get_mut(&self.arrival))
         {
+            position.tell = Some(tell);
+            if !position.has_offer {
+                position.notify();
+            }
+        }
+        turn
+    }
+
+    /// Resumes the wait after an invitation that brought no grant, or one that was given back.
+    pub(super) fn refused(&self) -> Turn {
+        let (mut queues, (tell, turn)) = (self.queues.0.lock(), oneshot::channel());
+        let Some(queue) = queues.get_mut(self.lock) else { return turn };
+        queue.withdraw_offers(self.arrival);
+        if let Some(position) = queue.behind.get_mut(&self.arrival) {
             (position.tell, position.was_refused) = (Some(tell), true);
         }
         turn
@@ -140,6 +196,10 @@ impl Waiter<'_> {
         // The next waiter starts at the back of the server's queue. In a backlog the oldest would time out there too, so choose
         // the one with the most time left.
         let next = match self.limit.left_us(now) {
+            // A waiter with an offer may already have a slot, and only waits for this turn.
+            _ if behind.values().next().is_some_and(|position| position.has_offer) => {
+                behind.first_key_value()
+            }
             0 => behind.iter().min_by_key(|(_, position)| Reverse(position.limit.left_us(now))),
             // Of several with the same time left, this is the newest.
             _ if gave_up_in_backlog => behind.iter().max_by_key(|(_, position)| position.limit.left_us(now)),
@@ -158,10 +218,30 @@ impl Drop for Waiter<'_> {
         let most_invited = INVITED_MAX / queues.len().max(1);
         let Some(queue) = queues.get_mut(self.lock) else { return };
         let was_first = queue.behind.remove(&self.arrival).is_none();
+        queue.offer_slots(self.mode, self.room.min(most_invited));
         if was_first && !self.pass_turn(queue) {
             queues.remove(self.lock);
         } else if self.is_served && self.mode == Mode::Shared {
             queue.invite(most_invited);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_queues_share_one_limit_on_invitations() {
+        for mode in [Mode::Shared, Mode::Limit(1_000)] {
+            let queues = LocalQueues::default();
+            let join = |lock| queues.join(lock, WaitLimit::Forever, mode);
+            let (_other, (mut first, _)) = (join(b"other"), join(b"lock"));
+            let mut behind: Vec<_> = (0..2 * INVITED_MAX).map(|_| join(b"lock")).collect();
+            first.serve(999);
+            drop(first);
+            let invited = behind.iter_mut().filter_map(|(_, turn)| turn.try_recv().ok()).count();
+            assert_eq!(invited, INVITED_MAX / 2, "{mode:?}");
         }
     }
 }

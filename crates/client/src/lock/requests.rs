@@ -1,8 +1,10 @@
 //! The protocol's commands, as requests to a node.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use lockfence_core::clock::Instant;
+use lockfence_core::ids::Mode;
 use redis::Cmd;
 
 use super::acquisition::Acquisition;
@@ -45,6 +47,7 @@ impl Acquisition {
             }
             _ => self.send(node, Role::of(command), cmd).await,
         };
+        self.note_room(&answer);
         wire::reply(command, answer)
     }
 
@@ -69,6 +72,7 @@ impl Acquisition {
             }
             (answer, _) => answer,
         };
+        self.note_room(&answer);
         let reply = wire::reply(command, answer);
         if let Reply::Failed(failure) = &reply
             && failure.lacks_keep()
@@ -117,6 +121,15 @@ impl Acquisition {
             outages.note(self.server(node).name(), command, &reply);
         }
         reply
+    }
+
+    /// Records the free slots in a semaphore's grant. A new field in [`Reply`] would break applications that match it.
+    fn note_room(&self, answer: &Answer) {
+        if let (Mode::Limit(_), Ok(value)) = (self.request.mode, answer)
+            && let Some(room) = wire::free_slots(value)
+        {
+            self.room.store(room, Ordering::Relaxed);
+        }
     }
 
     /// Sends a renewal. With `min_replicas` or `fsync`, it succeeds only once it is acknowledged.

@@ -1,9 +1,11 @@
 //! When a lock's task makes an attempt, and when it makes another.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use lockfence_core::ids::Mode;
 
+use super::local_queue::Waiter;
 use super::task::{Task, abandoned};
 use crate::clock;
 use crate::error::{Error, NodeError};
@@ -50,7 +52,7 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
     let acquisition = task.acquisition.clone();
     // On a quorum, only one node has the queue that protects a writer, so readers take turns as exclusive waiters do.
     let mode = if acquisition.settings.nodes == 1 { acquisition.request.mode } else { Mode::Exclusive };
-    let (mut waiter, mut turn) = acquisition.client.queues.join(&acquisition.request.lock, limit, mode);
+    let (waiter, mut turn) = acquisition.client.queues.join(&acquisition.request.lock, limit, mode);
     let is_first = loop {
         let is_invited = tokio::select! {
             biased;
@@ -61,10 +63,9 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
         if !is_invited {
             break true;
         }
-        let result = task.attempt(WaitLimit::None).await;
-        if result.is_ok() || limit.left_us(clock::mono()) == 0 {
-            waiter.is_served = result.is_ok();
-            return result.map_err(timed_out);
+        let result = attempt_invited(task, &waiter).await;
+        if result.is_ok() || limit.left_us(clock::mono()) == 0 || task.tell.is_closed() {
+            return leave(waiter, task, result.map_err(timed_out));
         }
         turn = waiter.refused();
     };
@@ -75,15 +76,40 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
             Err(Error::Indeterminate(_) | Error::NoQuorum(_)) if is_too_short_to_blame_nodes => {}
             // A queued request is not told why a free lock is withheld, as in a quarantine. The attempt below finds out.
             Err(Error::TimedOut { by: None }) if !task.tell.is_closed() => {}
-            result => {
-                waiter.is_served = result.is_ok();
-                return result;
-            }
+            result => return leave(waiter, task, result),
         }
     }
     drop(waiter);
     // The wait has timed out. One try tells who has the lock, or that the nodes are down.
     task.attempt(WaitLimit::None).await.map_err(timed_out)
+}
+
+/// Makes an invited waiter's non-blocking attempt. It keeps a semaphore's slot only once all earlier waiters have left the queue.
+async fn attempt_invited(task: &mut Task, waiter: &Waiter<'_>) -> Result<Grant, Error> {
+    let grant = task.attempt(WaitLimit::None).await?;
+    if task.acquisition.request.mode == Mode::Shared {
+        return Ok(grant);
+    }
+    let is_first = tokio::select! {
+        biased;
+        () = task.tell.closed() => false,
+        // Nothing renews this lease yet, and an earlier waiter's request may have a much longer timeout.
+        () = tokio::time::sleep(task.acquisition.node_timeout()) => false,
+        give_back = waiter.granted() => give_back.is_err(),
+    };
+    if is_first {
+        return Ok(grant);
+    }
+    task.release(grant.owner);
+    Err(Error::TimedOut { by: None })
+}
+
+/// Leaves the local queue with the result of the last attempt.
+fn leave(mut waiter: Waiter<'_>, task: &Task, result: Result<Grant, Error>) -> Result<Grant, Error> {
+    if result.is_ok() {
+        waiter.serve(task.acquisition.room.load(Ordering::Relaxed));
+    }
+    result
 }
 
 /// Converts the error of a wait's last, non-blocking attempt.

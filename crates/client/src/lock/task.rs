@@ -137,7 +137,7 @@ impl Task {
         }
     }
 
-    fn release(&self, owner: OwnerId) {
+    pub(super) fn release(&self, owner: OwnerId) {
         release::start(&self.acquisition, owner, &self.acquisition.order, None, None);
     }
 }

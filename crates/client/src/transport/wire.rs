@@ -168,6 +168,11 @@ fn contention(value: &Value) -> Contention {
     Contention { owner, ttl_ms: number("ttl-ms"), waiters: number("waiters") }
 }
 
+/// The free slots in a semaphore's grant. Older modules do not report them.
+pub(crate) fn free_slots(value: &Value) -> Option<usize> {
+    usize::try_from(number(field(value, "available")?)?).ok()
+}
+
 /// The mode in a `LOCK.INFO` reply, or `None` if the lock is free or the reply has no mode.
 pub(crate) fn mode(value: &Value) -> Option<Mode> {
     match bytes(field(value, "mode")?)? {

@@ -42,6 +42,7 @@ mod replica_wait;
 mod round_trips;
 mod runtimes;
 mod seeds;
+mod semaphores;
 mod sentinel;
 mod slow_dns;
 mod soak;

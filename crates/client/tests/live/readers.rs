@@ -11,12 +11,12 @@ use crate::{LONG, get, is_free, ms, patient_client, run_in_order, until};
 const WAIT: Options = Options::wait_up_to(LONG);
 const MANY: usize = 200;
 
-fn count(server: &Server, field: &str) -> i64 {
+pub(crate) fn count(server: &Server, field: &str) -> i64 {
     let info = cmd!(server.connect(), "LOCK.INFO", "lock");
     if info.is_nil() { 0 } else { info.field(field).int() }
 }
 
-fn acquire_requests(server: &Server) -> usize {
+pub(crate) fn acquire_requests(server: &Server) -> usize {
     let stats = cmd!(server.connect(), "INFO", "commandstats").text().to_lowercase();
     let (_, calls) = stats.split_once("cmdstat_lock.acquire:calls=").unwrap();
     calls.split(',').next().unwrap().parse().unwrap()

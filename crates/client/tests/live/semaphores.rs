@@ -1,0 +1,148 @@
+//! A semaphore's waiters ask together while it has room, and keep their order.
+
+use std::time::Instant;
+
+use futures_util::future::join_all;
+use lockfence_client::{Held, Lockfence, Options, Stats};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
+use tokio::runtime::{self, Runtime};
+use tokio::task::JoinHandle;
+
+use crate::readers::{acquire_requests, count};
+use crate::{LONG, get, is_free, ms, patient_client, run_in_order, until};
+
+const WAIT: Options = Options::wait_up_to(LONG);
+
+#[test]
+fn waiters_share_their_round_trips_after_a_writer() {
+    let server = Server::start(ServerKind::System);
+    let proxy = Proxy::to(&server);
+    let locks = patient_client(&proxy.url());
+    cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "writer/1", 600_000).token();
+    run_in_order(async {
+        let release = async {
+            until(|| count(&server, "waiters") == 1).await;
+            proxy.delay(Direction::ToClient, ms(50));
+            cmd!(server.connect(), "LOCK.RELEASE", "lock", "writer/1").int();
+            proxy.stats().round_trips
+        };
+        let (holders, before) =
+            tokio::join!(join_all((0..200).map(|_| get(&locks, WAIT.limit(200)))), release);
+        let round_trips = proxy.stats().round_trips - before;
+        assert!(round_trips <= 10, "{round_trips}");
+        drop(holders);
+        assert!(locks.settled(LONG).await);
+    });
+}
+
+#[test]
+fn a_full_semaphore_takes_one_request_for_each_grant() {
+    let server = Server::start(ServerKind::System);
+    let locks = patient_client(&server.url());
+    let rivals: Vec<String> = (0..20).map(|number| format!("rival/{number}")).collect();
+    for rival in &rivals {
+        cmd!(server.connect(), "LOCK.ACQUIRE", "lock", rival, 600_000, "LIMIT", 20).token();
+    }
+    let began = Instant::now();
+    run_in_order(async {
+        let release = async {
+            for rival in &rivals {
+                until(|| count(&server, "waiters") == 1).await;
+                cmd!(server.connect(), "LOCK.RELEASE", "lock", rival).int();
+            }
+        };
+        tokio::join!(join_all(rivals.iter().map(|_| get(&locks, WAIT.limit(20)))), release)
+    });
+    // A waiter repeats its request once a second, to keep its position.
+    let repeats = usize::try_from(began.elapsed().as_secs()).unwrap();
+    let ours = acquire_requests(&server) - rivals.len();
+    assert!(ours <= rivals.len() + repeats, "{ours}");
+}
+
+/// Four waiters for four slots. The first has the lock, and has invited the others. The third and fourth have their grants, but
+/// the second has not asked yet, because it is on a runtime that is not running.
+struct Overtaken {
+    waiters: Vec<JoinHandle<Held>>,
+    running: Runtime,
+    stalled: Runtime,
+    locks: Lockfence,
+    server: Server,
+}
+
+impl Overtaken {
+    fn new(last: Options) -> Self {
+        let server = Server::start(ServerKind::System);
+        let locks = patient_client(&server.url());
+        let [running, stalled] =
+            [(); 2].map(|()| runtime::Builder::new_current_thread().enable_all().build().unwrap());
+        cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "writer/1", 600_000).token();
+        let start = |(runtime, options): (&Runtime, Options)| {
+            let locks = locks.clone();
+            let waiter = runtime.spawn(async move { get(&locks, options.limit(4)).await });
+            // The runtime looks at its timers only after the waiter has joined the client's queue.
+            runtime.block_on(async { tokio::time::sleep(ms(5)).await });
+            waiter
+        };
+        let waiters =
+            [(&running, WAIT), (&stalled, WAIT), (&running, WAIT), (&running, last)].map(start).into();
+        running.block_on(async {
+            until(|| count(&server, "waiters") == 1).await;
+            cmd!(server.connect(), "LOCK.RELEASE", "lock", "writer/1").int();
+            until(|| count(&server, "holders") == 3).await;
+        });
+        Self { waiters, running, stalled, locks, server }
+    }
+
+    /// Runs both runtimes until `work` ends.
+    fn run_both(running: &Runtime, stalled: &Runtime, work: impl Future<Output = ()>) {
+        std::thread::scope(|scope| {
+            let (_until_done, done) = tokio::sync::oneshot::channel::<()>();
+            scope.spawn(|| stalled.block_on(done));
+            running.block_on(async { tokio::time::timeout(LONG / 4, work).await.expect("no deadlock") });
+        });
+    }
+}
+
+#[test]
+fn later_waiters_give_their_slots_back_if_an_earlier_one_is_refused() {
+    let Overtaken { waiters, running, stalled, locks, server } = Overtaken::new(WAIT.hold_at_least(LONG));
+    cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "rival/1", 600_000, "LIMIT", 4).token();
+    Overtaken::run_both(&running, &stalled, async {
+        // The application needs the first three together, and the rival never leaves.
+        let mut waiters = waiters.into_iter();
+        let first_three = join_all(waiters.by_ref().take(3)).await;
+        let last = waiters.next().unwrap();
+        assert!(!last.is_finished());
+        drop(first_three);
+        last.await.unwrap().release_now().await;
+        until(|| count(&server, "holders") == 1).await;
+    });
+    assert_eq!(locks.stats(), Stats { asked: 4, granted: 4, refused: 0, lost: 0 });
+}
+
+#[test]
+fn invited_waiters_can_be_cancelled() {
+    let Overtaken { mut waiters, running, stalled, server, .. } = Overtaken::new(WAIT);
+    waiters.remove(2).abort();
+    running.block_on(until(|| count(&server, "holders") == 2));
+    assert!(!waiters[2].is_finished());
+    waiters.remove(1).abort();
+    Overtaken::run_both(&running, &stalled, async {
+        for waiter in waiters {
+            waiter.await.unwrap().extend().await.unwrap();
+        }
+        until(|| is_free(&server)).await;
+    });
+}
+
+/// Nothing renews the lease while its waiter waits for an earlier one.
+#[test]
+fn a_waiter_gives_its_slot_back_before_the_lease_runs_out() {
+    let Overtaken { waiters, running, stalled, server, .. } = Overtaken::new(WAIT.ttl(ms(4_000)));
+    let releases = || cmd!(server.connect(), "INFO", "commandstats").text().to_lowercase();
+    // The other release is the writer's.
+    running.block_on(until(|| releases().contains("cmdstat_lock.release:calls=2,")));
+    Overtaken::run_both(&running, &stalled, async {
+        assert!(join_all(waiters).await.into_iter().all(|held| held.unwrap().is_held()));
+    });
+}
