@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use lockfence_core::ids::Mode;
+
 use super::client_state::ClientState;
 use super::ending::Ending;
+use super::local_queue::{Turn, Waiter};
 use crate::clock::micros;
 use crate::error::{ConfigError, Error, Lost, NodeError};
 use crate::failures::{self, Failures};
@@ -76,6 +79,13 @@ impl Acquisition {
         let result = result.await;
         abandoned.0 = None;
         result
+    }
+
+    /// Queues behind the client's other waiters for this lock.
+    pub(super) fn join_queue(&self, limit: WaitLimit) -> (Waiter, Turn) {
+        // On a quorum, only one node has the queue that protects a writer, so readers take turns as exclusive waiters do.
+        let mode = if self.settings.nodes == 1 { self.request.mode } else { Mode::Exclusive };
+        self.client.queues.join(&self.request.lock, limit, mode)
     }
 
     /// Records the error with which a wait would end now, or `None` if the servers work.

@@ -9,6 +9,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use lockfence_core::clock::Instant;
 use lockfence_core::ids::Mode;
@@ -25,7 +26,7 @@ const INVITED_MAX: usize = 256;
 const INVITED_AGAIN_MAX: usize = 2;
 
 /// Closes when the waiter is the first. Before that, a message invites it, or tells it to give back the slot that it has.
-type Turn = oneshot::Receiver<()>;
+pub(super) type Turn = oneshot::Receiver<()>;
 
 /// A waiter behind the first.
 #[derive(Debug)]
@@ -103,13 +104,13 @@ impl Queue {
 }
 
 /// The queues of the locks that have waiters.
-#[derive(Debug, Default)]
-pub(super) struct LocalQueues(Mutex<HashMap<Vec<u8>, Queue>>);
+#[derive(Clone, Debug, Default)]
+pub(super) struct LocalQueues(Arc<Mutex<HashMap<Vec<u8>, Queue>>>);
 
 /// A waiter, until it is dropped.
-pub(super) struct Waiter<'q> {
-    queues: &'q LocalQueues,
-    lock: &'q [u8],
+pub(super) struct Waiter {
+    queues: LocalQueues,
+    lock: Vec<u8>,
     limit: WaitLimit,
     mode: Mode,
     arrival: u64,
@@ -120,7 +121,7 @@ pub(super) struct Waiter<'q> {
 }
 
 impl LocalQueues {
-    pub(super) fn join<'q>(&'q self, lock: &'q [u8], limit: WaitLimit, mode: Mode) -> (Waiter<'q>, Turn) {
+    pub(super) fn join(&self, lock: &[u8], limit: WaitLimit, mode: Mode) -> (Waiter, Turn) {
         let (mut queues, (tell, turn)) = (self.0.lock(), oneshot::channel());
         let queue = queues.entry(lock.to_vec()).or_default();
         if queue.arrivals > 0 {
@@ -130,8 +131,8 @@ impl LocalQueues {
             queue.first_mode = mode;
         }
         let waiter = Waiter {
-            queues: self,
-            lock,
+            queues: self.clone(),
+            lock: lock.to_vec(),
             limit,
             mode,
             arrival: queue.arrivals,
@@ -153,7 +154,7 @@ impl LocalQueues {
     }
 }
 
-impl Waiter<'_> {
+impl Waiter {
     /// Notes that the waiter leaves with the lock, and how many of a semaphore's slots are still free.
     pub(super) const fn serve(&mut self, room: usize) {
         (self.is_served, self.room) = (true, room);
@@ -163,7 +164,7 @@ impl Waiter<'_> {
     pub(super) fn granted(&self) -> Turn {
         let (mut queues, (tell, turn)) = (self.queues.0.lock(), oneshot::channel());
         if let Some(position) =
-            queues.get_mut(self.lock).and_then(|queue| queue.behind.get_mut(&self.arrival))
+            queues.get_mut(&self.lock).and_then(|queue| queue.behind.get_mut(&self.arrival))
         {
             position.tell = Some(tell);
             if !position.has_offer {
@@ -176,7 +177,7 @@ impl Waiter<'_> {
     /// Resumes the wait after an invitation that brought no grant, or one that was given back.
     pub(super) fn refused(&self) -> Turn {
         let (mut queues, (tell, turn)) = (self.queues.0.lock(), oneshot::channel());
-        let Some(queue) = queues.get_mut(self.lock) else { return turn };
+        let Some(queue) = queues.get_mut(&self.lock) else { return turn };
         queue.withdraw_offers(self.arrival);
         if let Some(position) = queue.behind.get_mut(&self.arrival) {
             (position.tell, position.was_refused) = (Some(tell), true);
@@ -212,15 +213,15 @@ impl Waiter<'_> {
     }
 }
 
-impl Drop for Waiter<'_> {
+impl Drop for Waiter {
     fn drop(&mut self) {
         let mut queues = self.queues.0.lock();
         let most_invited = INVITED_MAX / queues.len().max(1);
-        let Some(queue) = queues.get_mut(self.lock) else { return };
+        let Some(queue) = queues.get_mut(&self.lock) else { return };
         let was_first = queue.behind.remove(&self.arrival).is_none();
         queue.offer_slots(self.mode, self.room.min(most_invited));
         if was_first && !self.pass_turn(queue) {
-            queues.remove(self.lock);
+            queues.remove(&self.lock);
         } else if self.is_served && self.mode == Mode::Shared {
             queue.invite(most_invited);
         }
@@ -233,12 +234,12 @@ mod tests {
 
     #[test]
     fn the_queues_share_one_limit_on_invitations() {
-        for mode in [Mode::Shared, Mode::Limit(1_000)] {
+        for (mode, room) in [(Mode::Shared, 0), (Mode::Limit(1_000), 999)] {
             let queues = LocalQueues::default();
-            let join = |lock| queues.join(lock, WaitLimit::Forever, mode);
+            let join = |lock: &[u8]| queues.join(lock, WaitLimit::Forever, mode);
             let (_other, (mut first, _)) = (join(b"other"), join(b"lock"));
             let mut behind: Vec<_> = (0..2 * INVITED_MAX).map(|_| join(b"lock")).collect();
-            first.serve(999);
+            first.serve(room);
             drop(first);
             let invited = behind.iter_mut().filter_map(|(_, turn)| turn.try_recv().ok()).count();
             assert_eq!(invited, INVITED_MAX / 2, "{mode:?}");

@@ -50,9 +50,7 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
         return try_once(task).await;
     }
     let acquisition = task.acquisition.clone();
-    // On a quorum, only one node has the queue that protects a writer, so readers take turns as exclusive waiters do.
-    let mode = if acquisition.settings.nodes == 1 { acquisition.request.mode } else { Mode::Exclusive };
-    let (waiter, mut turn) = acquisition.client.queues.join(&acquisition.request.lock, limit, mode);
+    let (waiter, mut turn) = task.position.take().unwrap_or_else(|| acquisition.join_queue(limit));
     let is_first = loop {
         let is_invited = tokio::select! {
             biased;
@@ -85,7 +83,7 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
 }
 
 /// Makes an invited waiter's non-blocking attempt. It keeps a semaphore's slot only once all earlier waiters have left the queue.
-async fn attempt_invited(task: &mut Task, waiter: &Waiter<'_>) -> Result<Grant, Error> {
+async fn attempt_invited(task: &mut Task, waiter: &Waiter) -> Result<Grant, Error> {
     let grant = task.attempt(WaitLimit::None).await?;
     if task.acquisition.request.mode == Mode::Shared {
         return Ok(grant);
@@ -105,7 +103,7 @@ async fn attempt_invited(task: &mut Task, waiter: &Waiter<'_>) -> Result<Grant, 
 }
 
 /// Leaves the local queue with the result of the last attempt.
-fn leave(mut waiter: Waiter<'_>, task: &Task, result: Result<Grant, Error>) -> Result<Grant, Error> {
+fn leave(mut waiter: Waiter, task: &Task, result: Result<Grant, Error>) -> Result<Grant, Error> {
     if result.is_ok() {
         waiter.serve(task.acquisition.room.load(Ordering::Relaxed));
     }

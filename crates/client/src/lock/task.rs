@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use super::acquisition::Acquisition;
 use super::held::Held;
 use super::in_flight::{InFlight, step};
+use super::local_queue::{Turn, Waiter};
 use super::release;
 use super::renewal::Renewal;
 use crate::clock;
@@ -21,14 +22,19 @@ const QUEUED_AT_ONCE_MAX: usize = 16;
 pub(super) struct Task {
     pub(super) acquisition: Arc<Acquisition>,
     in_flight: InFlight,
+    /// The position that the call took in the client's queue, until the first attempt uses it.
+    pub(super) position: Option<(Waiter, Turn)>,
     pub(super) tell: oneshot::Sender<Result<Held, Error>>,
 }
 
 impl Task {
     /// A task, and the channel on which it tells the program its result.
-    pub(super) fn new(acquisition: Arc<Acquisition>) -> (Self, oneshot::Receiver<Result<Held, Error>>) {
+    pub(super) fn new(
+        acquisition: Arc<Acquisition>,
+        position: Option<(Waiter, Turn)>,
+    ) -> (Self, oneshot::Receiver<Result<Held, Error>>) {
         let (tell, result) = oneshot::channel();
-        (Self { in_flight: InFlight::new(acquisition.clone()), acquisition, tell }, result)
+        (Self { in_flight: InFlight::new(acquisition.clone()), position, acquisition, tell }, result)
     }
 
     /// Tells the program the result, and renews a lock that was granted until it ends.

@@ -146,3 +146,19 @@ fn a_waiter_gives_its_slot_back_before_the_lease_runs_out() {
         assert!(join_all(waiters).await.into_iter().all(|held| held.unwrap().is_held()));
     });
 }
+
+/// A worker thread runs the task that it spawned last before the others.
+#[test]
+fn waiters_queue_in_the_order_of_their_calls() {
+    let server = Server::start(ServerKind::System);
+    let locks = patient_client(&server.url());
+    let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let first_wins = runtime.spawn(async move {
+        tokio::select! {
+            biased;
+            _ = get(&locks, WAIT.limit(1)) => true,
+            _ = get(&locks, WAIT.limit(1)) => false,
+        }
+    });
+    assert!(runtime.block_on(first_wins).unwrap());
+}
