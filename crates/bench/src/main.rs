@@ -3,6 +3,7 @@
 //! * `server`: what the module's commands cost.
 //! * `libraries`: processes that contend for a lock, with our libraries and their peers. Their programs are in `workers/`.
 //! * `results`: the figures, as they are stored in JSON.
+//! * `limits`: which figures make `--check` fail.
 //! * `report`: tables and a chart of those figures.
 //!
 //! All sides of a comparison take turns in short rounds, so that other load on the machine affects them equally.
@@ -17,6 +18,7 @@
 
 mod cpu;
 mod libraries;
+mod limits;
 mod report;
 mod results;
 mod rounds;
@@ -32,6 +34,7 @@ use clap::builder::PossibleValuesParser;
 use clap::{Parser, ValueEnum as _};
 use lockfence_testkit::{ServerKind, previous_release, raise_open_files};
 
+use crate::libraries::lineup::Language;
 use crate::libraries::{Arena, lineup};
 use crate::results::{Figures, Machine, Measured, Part, Results};
 use crate::rounds::{DEFAULT_ROUNDS, Effort};
@@ -49,15 +52,19 @@ struct Options {
     #[arg(long, value_parser = PossibleValuesParser::new(ServerKind::ALL.map(ServerKind::name)))]
     server: Option<String>,
 
+    /// Leave out the libraries of the other languages
+    #[arg(long, conflicts_with = "update_docs")]
+    language: Option<Language>,
+
     /// Rounds of a short measurement; longer ones scale with it. 1 only shows that everything runs
     #[arg(long, default_value_t = DEFAULT_ROUNDS, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
-    /// The commit whose libraries the part "released" compares with
+    /// The commit that the parts "released", "fairness" and "module" compare with
     #[arg(long, default_value = previous_release(), value_name = "COMMIT")]
     against: String,
 
-    /// Show the project's goals, and fail if one is missed
+    /// Show the project's goals, compare with the previous release, and fail on a slowdown
     #[arg(long)]
     check: bool,
 
@@ -100,19 +107,22 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let servers = options.servers();
     let first = *servers.first().ok_or("the server is not installed: see `make servers`")?;
     let effort = Effort(options.rounds);
-    let mut arena = Arena::new(first, effort, &folder);
+    let mut arena = Arena::new(first, effort, &folder, options.language);
 
     let parts = if options.only.is_empty() { Part::value_variants() } else { &options.only };
+    let parts = if options.check { limits::with_guards(parts) } else { parts.to_vec() };
     let json = folder.join(report::JSON);
     let earlier = if options.update_docs { Path::new(DOCS).join(report::JSON) } else { json.clone() };
     let keep_earlier = !options.only.is_empty() && earlier.exists();
     let mut results = if keep_earlier { Results::read(&earlier)? } else { Results::default() };
-    for &part in parts {
+    for &part in &parts {
         let (began, machine) = (Instant::now(), Machine::this());
         let figures = match part {
             Part::Acquire => server::on_each(&servers, |kind| server::acquire::measure(kind, effort)),
             Part::Fenced => server::on_each(&servers, |kind| server::fenced::measure(kind, effort)),
             Part::Confirmed => Figures::Columns(arena.confirmed(&servers)?),
+            Part::Lock => Figures::Columns(arena.lock()?),
+            Part::Batch => Figures::Columns(arena.batch()?),
             Part::Cycle => Figures::Columns(arena.cycle()?),
             Part::Load => Figures::Columns(arena.load()?),
             Part::Handover => server::on_each(&servers, |kind| server::handover::measure(kind, effort)),
@@ -124,6 +134,12 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
             Part::Durable => Figures::Race(arena.race(&lineup::DURABLE)?),
             Part::Contention => Figures::Columns(arena.contention()?),
             Part::Released => Figures::Columns(arena.released(&options.against)?),
+            Part::Fairness => Figures::Columns(arena.fairness(&options.against)?),
+            Part::Module => {
+                let module = arena.module_at(&options.against)?;
+                let measure = |&kind| server::released::measure(kind, effort, &options.against, &module);
+                Figures::Columns(servers.iter().map(measure).collect::<Result<_, _>>()?)
+            }
         };
         eprintln!("{part:?} took {:.0?}", began.elapsed());
         results.0.insert(part, Measured { machine, rounds: options.rounds, figures });

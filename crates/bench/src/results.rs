@@ -18,6 +18,8 @@ pub(crate) const ETCD: &str = "etcd";
 /// How many workers contend in a race, and for how long each holds the lock in [`Entry::holding`].
 pub(crate) const WORKERS: usize = 8;
 pub(crate) const HOLD_MS: u32 = 2;
+/// The unit of a row that counts round trips.
+pub(crate) const ROUND_TRIPS: &str = "round trips";
 
 /// A measurement that can run alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -29,6 +31,10 @@ pub(crate) enum Part {
     Fenced,
     /// A write with lockfence.replica-wait-ms, beside WAIT and etcd
     Confirmed,
+    /// Acquire and release with each library, compared with a peer
+    Lock,
+    /// Many readers, semaphore holders or locks of a group at once, with a network delay
+    Batch,
     /// Lock, read, write and release with each library, compared with a peer
     Cycle,
     /// Each library with 200 concurrent requests, with lockfence.replica-wait-ms and without
@@ -49,16 +55,24 @@ pub(crate) enum Part {
     Durable,
     /// The Rust library on three servers and on one, with 1 to 32 workers. Only --check shows it
     Contention,
-    /// The libraries beside those of a release. Only --check shows it
+    /// The libraries beside those of a release, without contention. Only --check shows it
     Released,
+    /// The same under contention, with the longest wait and the least share. Only --check shows it
+    Fairness,
+    /// The module beside that of a release. Only --check shows it
+    Module,
 }
 
 impl Part {
     /// The races that the chart, the ratio table and the goals combine.
     pub(crate) const ONE_SERVER: [Self; 2] = [Self::Single, Self::Java];
 
+    pub(crate) fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
     pub(crate) fn has_table(self) -> bool {
-        !matches!(self, Self::Contention | Self::Released)
+        !matches!(self, Self::Contention | Self::Released | Self::Fairness | Self::Module)
     }
 }
 
@@ -136,6 +150,12 @@ pub(crate) struct Column {
     pub(crate) rows: Vec<Row>,
 }
 
+impl Column {
+    pub(crate) fn new(title: impl Into<String>) -> Self {
+        Self { title: title.into(), rows: Vec::new() }
+    }
+}
+
 /// One of our figures beside the figure that it is compared with.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Row {
@@ -158,6 +178,15 @@ pub(crate) enum Goal {
     AtMost(f64),
 }
 
+impl Goal {
+    pub(crate) fn relaxed(self, factor: f64) -> Self {
+        match self {
+            Self::AtLeast(least) => Self::AtLeast(least / factor),
+            Self::AtMost(most) => Self::AtMost(most * factor),
+        }
+    }
+}
+
 impl Row {
     pub(crate) fn new(what: impl Into<String>, unit: &str, ours: f64, theirs: f64) -> Self {
         Self { what: what.into(), unit: unit.to_owned(), ours, theirs, spread: None, goal: None }
@@ -170,6 +199,12 @@ impl Row {
         Self { spread: (pairs.len() > 1).then(|| quartiles(pairs)), ..Self::new(what, unit, ours, theirs) }
     }
 
+    /// The same for one figure of the rounds of two sides, of which ours is the first.
+    pub(crate) fn of_sides<T>(what: &str, unit: &str, sides: &[Vec<T>], figure: fn(&T) -> f64) -> Self {
+        let [ours, theirs] = [0, 1].map(|side| sides[side].iter().map(figure).collect::<Vec<_>>());
+        Self::of_rounds(what, unit, &ours, &theirs)
+    }
+
     pub(crate) fn goal(self, goal: Goal) -> Self {
         Self { goal: Some(goal), ..self }
     }
@@ -179,12 +214,12 @@ impl Row {
     }
 
     /// Judges the ratio as the tables show it, with two decimals.
-    pub(crate) fn meets_goal(&self) -> bool {
+    pub(crate) fn meets(&self, goal: Goal) -> bool {
         let ratio = (self.ratio() * 100.0).round() / 100.0;
-        self.goal.is_none_or(|goal| match goal {
+        match goal {
             Goal::AtLeast(least) => ratio >= least,
             Goal::AtMost(most) => ratio <= most,
-        })
+        }
     }
 }
 

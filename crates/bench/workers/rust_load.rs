@@ -1,6 +1,9 @@
 //! Many concurrent requests with lockfence or rslock; `src/libraries/load.rs` describes the input and output.
 //!
 //! If there are several ports, the last is the data server and the others form a quorum.
+//!
+//! It is also built with the library of a release, so it uses only the released API.
+#![allow(unexpected_cfgs, reason = "the manifest of a release may not have the rslock feature")]
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -113,23 +116,24 @@ fn serve(runtime: &Runtime, library: &impl Library) -> Result<()> {
         };
         let length = Duration::from_millis(round_ms.parse()?);
         let work = Work { reads: reads.parse()?, writes: writes.parse()? };
-        println!("{}", runtime.block_on(rate(library, name, requests.parse()?, work, length))?);
+        runtime.block_on(round(library, name, requests.parse()?, work, length))?;
     }
     Ok(())
 }
 
-async fn rate(
+async fn round(
     library: &impl Library,
     name: &str,
     requests: u32,
     work: Work,
     length: Duration,
-) -> Result<f64> {
+) -> Result<()> {
     let began = Instant::now();
     let start = |number| repeat(library.clone(), format!("{name}:{number}"), work, began + length);
     let tasks: JoinSet<_> = (0..requests).map(start).collect();
     let turns: u32 = tasks.join_all().await.into_iter().sum::<Result<_>>()?;
-    Ok(f64::from(turns) / began.elapsed().as_secs_f64())
+    println!("{turns} {}", began.elapsed().as_secs_f64());
+    Ok(())
 }
 
 async fn repeat(mut library: impl Library, name: String, work: Work, end: Instant) -> Result<u32> {

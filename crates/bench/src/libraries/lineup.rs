@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use Language::{Go, Java, Node, Python, Rust};
+use clap::ValueEnum;
 
 use crate::results::{self, OURS};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Language {
     Python,
     Node,
@@ -76,8 +77,8 @@ const REDIS_SEMAPHORE: Library = Library { language: Node, name: "redis-semaphor
 const RSLOCK: Library = Library { language: Rust, name: "rslock", tunings: RETRIES };
 const REDSYNC: Library = Library { language: Go, name: "redsync", tunings: RETRIES };
 const REDISLOCK: Library = Library { language: Go, name: "redislock", tunings: RETRIES };
-const ON_LETTUCE: Library = Library { language: Java, name: "lockfence-lettuce", tunings: &[] };
-const ON_JEDIS: Library = Library { language: Java, name: "lockfence-jedis", tunings: &[] };
+pub(crate) const ON_LETTUCE: Library = Library { language: Java, name: "lockfence-lettuce", tunings: &[] };
+pub(crate) const ON_JEDIS: Library = Library { language: Java, name: "lockfence-jedis", tunings: &[] };
 const REDISSON: Library = Library { language: Java, name: "redisson", tunings: &[Setting::FixedLease] };
 const REDISSON_FAIR: Library = Library { name: "redisson-fair", ..REDISSON };
 pub(crate) const ETCD: Library =

@@ -4,9 +4,10 @@
 //! A worker's arguments are the name of a driver or a peer, and the server's port. It reads a line for each round:
 //! `<lock> <requests> <round ms> <reads> <writes>`. That many requests run concurrently. Each repeats one cycle until the
 //! round ends: it acquires its own lock, reads and writes one key, and releases the lock. The worker then prints the
-//! number of cycles per second. `cycle.rs` uses the same workers.
+//! number of cycles, and the seconds that they took. The parts without contention use the same workers.
 
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
@@ -19,6 +20,8 @@ use crate::rounds::in_turns;
 use crate::server::replicated::{REPLICAS, hold_replies};
 use crate::server::title;
 
+pub(super) const LOCK_ONLY: Load = Load { requests: 1, reads: 0, writes: 0 };
+pub(super) const REQUEST: Load = Load { requests: 1, reads: 1, writes: 1 };
 const BUSY: Load = Load { requests: 200, reads: 0, writes: 1 };
 const ROUND: Duration = Duration::from_millis(800);
 /// In each direction. With the proxy's own time, a round trip takes 1.5 to 2 ms.
@@ -40,9 +43,33 @@ const DRIVERS: [(Language, &str); 11] = [
 
 #[derive(Clone, Copy)]
 pub(super) struct Load {
-    pub(super) requests: usize,
-    pub(super) reads: usize,
-    pub(super) writes: usize,
+    requests: usize,
+    reads: usize,
+    writes: usize,
+}
+
+impl Load {
+    /// The same work in that many concurrent requests.
+    pub(super) fn times(self, requests: usize) -> Self {
+        Self { requests, ..self }
+    }
+}
+
+/// What a worker did in one round.
+pub(super) struct Tally {
+    pub(super) cycles: f64,
+    seconds: f64,
+    cpu_ns: u64,
+}
+
+impl Tally {
+    pub(super) fn per_second(&self) -> f64 {
+        self.cycles / self.seconds
+    }
+
+    pub(super) fn cpu_us_per_cycle(&self) -> f64 {
+        self.cpu_ns as f64 / 1e3 / self.cycles
+    }
 }
 
 impl Arena {
@@ -51,9 +78,12 @@ impl Arena {
             [false, true, false].map(|fsync| FarReplicas::start(self.kind, fsync));
         hold_replies(&confirmed.primary);
         hold_replies(&durable.primary);
-        let column = |setup| Column { title: format!("{}, {setup}", title(self.kind)), rows: Vec::new() };
+        let column = |setup| Column::new(format!("{}, {setup}", title(self.kind)));
         let (mut alone, mut with_fsync) = (column("the setting"), column("the setting and fsync"));
         for (language, driver) in DRIVERS {
+            if !self.includes(language) {
+                continue;
+            }
             let rates = self.rates(language, driver, &[&confirmed, &durable, &plain])?;
             let row = |side: usize| {
                 Row::of_rounds(&format!("{language:?}, {driver}"), "/s", &rates[side], &rates[2])
@@ -71,24 +101,27 @@ impl Arena {
         driver: &str,
         sides: &[&FarReplicas],
     ) -> io::Result<Vec<Vec<f64>>> {
-        let workers =
-            sides.iter().map(|side| self.warm_worker(language, driver, &[side.primary.port()], BUSY));
+        let program = self.programs.load_worker(language, None)?;
+        let workers = sides
+            .iter()
+            .map(|side| self.warm_worker(&program, language, driver, &[side.primary.port()], BUSY));
         let mut workers = workers.collect::<io::Result<Vec<_>>>()?;
         Ok(in_turns(workers.len(), self.effort.times(FEW_ROUNDS), |side| {
-            rate(&mut workers[side], BUSY, self.effort.length(ROUND))
+            run(&mut workers[side], BUSY, self.effort.length(ROUND)).per_second()
         }))
     }
 
     pub(super) fn warm_worker(
-        &mut self,
+        &self,
+        program: &[PathBuf],
         language: Language,
         driver: &str,
         ports: &[u16],
         load: Load,
     ) -> io::Result<Worker> {
-        let mut worker = Worker::start(&self.programs.load_worker(language)?, driver, ports)?;
-        rate(&mut worker, Load { requests: 1, ..load }, Duration::from_millis(10)); // connects
-        rate(&mut worker, load, self.effort.length(warm_up(language)));
+        let mut worker = Worker::start(program, driver, ports)?;
+        run(&mut worker, load.times(1), Duration::from_millis(10)); // connects
+        run(&mut worker, load, self.effort.length(warm_up(language)));
         Ok(worker)
     }
 }
@@ -102,19 +135,25 @@ pub(super) fn warm_up(language: Language) -> Duration {
     }
 }
 
-pub(super) fn rate(worker: &mut Worker, load: Load, length: Duration) -> f64 {
+pub(super) fn run(worker: &mut Worker, load: Load, length: Duration) -> Tally {
     let Load { requests, reads, writes } = load;
+    let meter = worker.meter();
     worker.write(&format!("{} {requests} {} {reads} {writes}", worker.name(), length.as_millis()));
-    let rate = worker.read().parse().expect("a rate");
+    let (cycles, seconds) = worker.read_pair();
+    // Work that a library leaves to the background counts, too.
     await_rest(std::slice::from_ref(worker));
-    rate
+    Tally { cycles, seconds, cpu_ns: meter.ns() }
 }
 
 pub(super) fn delaying_proxy(server: &Server, each_way: Duration) -> Proxy {
     let proxy = Proxy::to(server);
+    set_delay(&proxy, each_way);
+    proxy
+}
+
+pub(super) fn set_delay(proxy: &Proxy, each_way: Duration) {
     proxy.delay(Direction::ToServer, each_way);
     proxy.delay(Direction::ToClient, each_way);
-    proxy
 }
 
 struct FarReplicas {

@@ -1,11 +1,15 @@
 //! Processes that contend for one lock. Every library gets the same warm-up, work and number of rounds.
 
+mod batch;
 mod confirmed;
 mod cycle;
 mod etcd;
 pub(crate) mod lineup;
 mod load;
+mod lock;
+mod pairing;
 mod programs;
+mod released;
 mod team;
 
 use std::io;
@@ -15,7 +19,7 @@ use std::time::Duration;
 use lockfence_testkit::{Server, ServerKind};
 
 use self::etcd::Etcd;
-use self::lineup::{ETCD, Language, Library, Lineup, QUORUM, SINGLE, Setting, ours};
+use self::lineup::{ETCD, Language, Library, Lineup, QUORUM, Setting, ours};
 use self::programs::Programs;
 use self::team::{Team, Workload};
 use crate::results::{Column, Entry, Goal, HOLD_MS, OURS, Race, Row, Series, WORKERS};
@@ -34,17 +38,29 @@ pub(crate) struct Arena {
     kind: ServerKind,
     effort: Effort,
     programs: Programs,
+    /// If set, the other languages are left out.
+    language: Option<Language>,
 }
 
 impl Arena {
-    pub(crate) fn new(kind: ServerKind, effort: Effort, folder: &Path) -> Self {
-        Self { kind, effort, programs: Programs::new(folder) }
+    pub(crate) fn new(kind: ServerKind, effort: Effort, folder: &Path, language: Option<Language>) -> Self {
+        Self { kind, effort, programs: Programs::new(folder), language }
+    }
+
+    pub(crate) fn module_at(&mut self, commit: &str) -> io::Result<PathBuf> {
+        self.programs.module_at(commit)
+    }
+
+    fn includes(&self, language: Language) -> bool {
+        self.language.is_none_or(|only| only == language)
     }
 
     pub(crate) fn race(&mut self, lineup: &Lineup) -> io::Result<Race> {
         let mut entries = Vec::new();
         for libraries in lineup.heats {
-            entries.extend(self.heat(lineup, libraries)?);
+            if self.includes(libraries[0].language) {
+                entries.extend(self.heat(lineup, libraries)?);
+            }
         }
         Ok(Race { title: lineup.title.to_owned(), server: server::title(self.kind), entries })
     }
@@ -106,31 +122,6 @@ impl Arena {
             Column { title: format!("{workers} contending"), rows: vec![row] }
         };
         Ok([1, 2, WORKERS, MOST_WORKERS].map(column).into())
-    }
-
-    /// Our libraries beside those of `commit`, with today's module.
-    pub(crate) fn released(&mut self, commit: &str) -> io::Result<Vec<Column>> {
-        /// As fast, within the noise.
-        const GOAL: Goal = Goal::AtLeast(0.95);
-        let servers = self.servers(&QUORUM);
-        let ports: Vec<u16> = servers.iter().map(Server::port).collect();
-        let mut columns = Vec::new();
-        for language in [Language::Python, Language::Node, Language::Rust] {
-            let library = ours(language);
-            let (today, earlier) =
-                (self.programs.worker(&library)?, self.programs.worker_at(language, commit)?);
-            let mut rows = Vec::new();
-            for (place, count) in [("one server", SINGLE.servers), ("three servers", QUORUM.servers)] {
-                let team = |program| self.team(program, &library, &ports[..count], WORKERS);
-                let mut teams = [team(&today)?, team(&earlier)?];
-                for workers in [1, WORKERS] {
-                    let what = format!("{workers} on {place}, to {commit}");
-                    rows.push(self.duel(&what, &mut teams, workers, self.effort.rounds()).goal(GOAL));
-                }
-            }
-            columns.push(Column { title: format!("{language:?}"), rows });
-        }
-        Ok(columns)
     }
 
     /// The rate of the first team beside that of the second, with workers that release at once.

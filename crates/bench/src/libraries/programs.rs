@@ -20,43 +20,51 @@ impl Programs {
     }
 
     pub(super) fn worker(&mut self, library: &Library) -> io::Result<Vec<PathBuf>> {
-        match library.language {
-            Language::Go if *library == ETCD => Ok(vec![self.file("etcd", "worker")?]),
-            Language::Rust => Ok(vec![env::current_exe()?.with_file_name("lockfence-bench-worker")]),
-            language => self.prepared_worker(language, ""),
+        if *library == ETCD {
+            return Ok(vec![self.file("etcd", "worker")?]);
         }
+        self.worker_at(library.language, None)
     }
 
-    /// Today's worker with our library of another commit.
-    pub(super) fn worker_at(&mut self, language: Language, commit: &str) -> io::Result<Vec<PathBuf>> {
-        self.prepared_worker(language, &format!("@{commit}"))
+    /// The worker that `team.rs` describes, with our library of this checkout or of another commit.
+    pub(super) fn worker_at(&mut self, language: Language, commit: Option<&str>) -> io::Result<Vec<PathBuf>> {
+        self.program("worker", language, commit)
     }
 
-    fn prepared_worker(&mut self, language: Language, suffix: &str) -> io::Result<Vec<PathBuf>> {
-        let name = format!("{language:?}").to_lowercase() + suffix;
+    /// The same for the worker that `load.rs` describes.
+    pub(super) fn load_worker(
+        &mut self,
+        language: Language,
+        commit: Option<&str>,
+    ) -> io::Result<Vec<PathBuf>> {
+        self.program("load", language, commit)
+    }
+
+    /// The worker that `batch.rs` describes.
+    pub(super) fn batch_worker(&mut self, language: Language) -> io::Result<Vec<PathBuf>> {
+        self.program("batch", language, None)
+    }
+
+    fn program(&mut self, name: &str, language: Language, commit: Option<&str>) -> io::Result<Vec<PathBuf>> {
+        let suffix = commit.map(|commit| format!("@{commit}")).unwrap_or_default();
+        let folder = format!("{language:?}").to_lowercase() + &suffix;
+        let mut file = |file: &str| self.file(&folder, file);
         Ok(match language {
-            Language::Python => vec![self.file(&name, "bin/python")?, self.file(&name, "worker.py")?],
-            Language::Node => vec!["node".into(), self.file(&name, "worker.js")?],
-            Language::Rust => vec![self.file(&name, "release/worker")?],
-            Language::Go => vec![self.file(&name, "worker")?],
-            Language::Java => self.java("Worker")?,
+            Language::Python => vec![file("bin/python")?, file(&format!("{name}.py"))?],
+            Language::Node => vec!["node".into(), file(&format!("{name}.js"))?],
+            Language::Rust if commit.is_some() => vec![file(&format!("release/{name}"))?],
+            Language::Rust => vec![env::current_exe()?.with_file_name(format!("lockfence-bench-{name}"))],
+            Language::Go => vec![file(name)?],
+            Language::Java => {
+                let arguments = format!("@{}", file("java.args")?.display());
+                let class = name[..1].to_uppercase() + &name[1..];
+                vec!["java".into(), arguments.into(), class.into()]
+            }
         })
     }
 
-    /// The worker that `load.rs` describes.
-    pub(super) fn load_worker(&mut self, language: Language) -> io::Result<Vec<PathBuf>> {
-        Ok(match language {
-            Language::Python => vec![self.file("python", "bin/python")?, self.file("python", "load.py")?],
-            Language::Node => vec!["node".into(), self.file("node", "load.js")?],
-            Language::Rust => vec![env::current_exe()?.with_file_name("lockfence-bench-load")],
-            Language::Go => vec![self.file("go", "load")?],
-            Language::Java => self.java("Load")?,
-        })
-    }
-
-    fn java(&mut self, class: &str) -> io::Result<Vec<PathBuf>> {
-        let arguments = format!("@{}", self.file("java", "java.args")?.display());
-        Ok(vec!["java".into(), arguments.into(), class.into()])
+    pub(super) fn module_at(&mut self, commit: &str) -> io::Result<PathBuf> {
+        self.file(&format!("module@{commit}"), "release/liblockfence.so")
     }
 
     pub(super) fn etcd(&mut self) -> io::Result<PathBuf> {

@@ -16,7 +16,7 @@ use lockfence_testkit::Server;
 
 use super::lineup::Setting;
 use super::programs::Running;
-use crate::cpu;
+use crate::cpu::Meter;
 use crate::results::Score;
 
 /// A worker that is silent for this long has hung.
@@ -45,7 +45,7 @@ impl Team {
             version = worker.read();
             // One at a time: JVMs that all load their classes at once miss their timeouts for connecting.
             worker.begin(&worker.name(), CONNECT, Setting::Default);
-            worker.finish();
+            worker.read_pair();
         }
         Ok(Self { workers, version, rounds: 0 })
     }
@@ -58,7 +58,7 @@ impl Team {
             worker.begin(&worker.name(), alone, setting);
         }
         for worker in &mut self.workers {
-            worker.finish();
+            worker.read_pair();
         }
         self.round(Workload { workers: self.workers.len(), hold_ms: 0, length }, setting, None);
         self.round(alone, setting, None);
@@ -76,7 +76,7 @@ impl Team {
 
         let workers = &mut self.workers[..workload.workers];
         workers.iter_mut().for_each(|worker| worker.begin(&lock, workload, setting));
-        let (grants, waits): (Vec<f64>, Vec<f64>) = workers.iter_mut().map(Worker::finish).unzip();
+        let (grants, waits): (Vec<f64>, Vec<f64>) = workers.iter_mut().map(Worker::read_pair).unzip();
         await_rest(&self.workers);
 
         let all: f64 = grants.iter().sum();
@@ -96,12 +96,11 @@ impl Team {
 /// A JIT compiler goes on after a round, and would slow the next team.
 pub(super) fn await_rest(workers: &[Worker]) {
     const WINDOW: Duration = Duration::from_millis(20);
-    let used = || workers.iter().map(|worker| cpu::all_threads_ns(worker.process.0.id())).sum::<u64>();
     let began = Instant::now();
     while began.elapsed() < PATIENCE {
-        let before = used();
+        let meters: Vec<Meter> = workers.iter().map(Worker::meter).collect();
         thread::sleep(WINDOW);
-        if Duration::from_nanos(used().saturating_sub(before)) < WINDOW / 4 {
+        if Duration::from_nanos(meters.iter().map(Meter::ns).sum()) < WINDOW / 4 {
             return;
         }
     }
@@ -146,6 +145,10 @@ impl Worker {
         format!("worker:{}", self.process.0.id())
     }
 
+    pub(super) fn meter(&self) -> Meter {
+        Meter::start(self.process.0.id())
+    }
+
     fn begin(&mut self, lock: &str, workload: Workload, setting: Setting) {
         self.write(&format!(
             "{lock} {} {} {}",
@@ -159,13 +162,13 @@ impl Worker {
         self.socket.get_mut().write_all(format!("{line}\n").as_bytes()).expect("the worker reads");
     }
 
-    fn finish(&mut self) -> (f64, f64) {
+    pub(super) fn read_pair(&mut self) -> (f64, f64) {
         let line = self.read();
-        let (grants, longest) = line.split_once(' ').expect("two numbers");
-        (grants.parse().expect("a count"), longest.parse().expect("a time"))
+        let (first, second) = line.split_once(' ').expect("two numbers");
+        (first.parse().expect("a number"), second.parse().expect("a number"))
     }
 
-    pub(super) fn read(&mut self) -> String {
+    fn read(&mut self) -> String {
         let mut line = String::new();
         let read = self.socket.read_line(&mut line);
         assert!(read.is_ok(), "a worker of {} does not answer: {read:?}", self.library);

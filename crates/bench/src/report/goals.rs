@@ -1,15 +1,44 @@
 //! The project's own goals, for `--check`. Those of the libraries are computed from the races.
 
+use crate::limits;
 use crate::results::{Column, Entry, Goal, Part, Race, Results, Rivalry, Row};
 
 /// One to acquire, one to release.
 const FEWEST_REQUESTS: f64 = 2.0;
 
-/// Each row that has a goal, with the title of its column.
-pub(super) fn all(results: &Results) -> Vec<(String, Row)> {
-    let measured = results.0.keys().flat_map(|part| results.columns(*part)).cloned();
-    let rows = |Column { title, rows }| rows.into_iter().map(move |row| (title.clone(), row));
-    measured.chain(of_libraries(results)).flat_map(rows).filter(|(_, row)| row.goal.is_some()).collect()
+/// A row that has a goal, a limit or both.
+pub(super) struct Judged {
+    /// The row's part and column.
+    pub(super) place: String,
+    pub(super) row: Row,
+    pub(super) limit: Option<Goal>,
+}
+
+impl Judged {
+    pub(super) fn misses_goal(&self) -> bool {
+        self.row.goal.is_some_and(|goal| !self.row.meets(goal))
+    }
+
+    pub(super) fn fails(&self) -> bool {
+        self.limit.is_some_and(|limit| !self.row.meets(limit))
+    }
+}
+
+pub(super) fn all(results: &Results) -> Vec<Judged> {
+    let mut all = Vec::new();
+    for &part in results.0.keys() {
+        for Column { title, rows } in results.columns(part) {
+            let place = format!("{}: {title}", part.name());
+            let judge =
+                |row: &Row| Judged { place: place.clone(), row: row.clone(), limit: limits::of(part, row) };
+            all.extend(rows.iter().map(judge));
+        }
+    }
+    for Column { title, rows } in of_libraries(results) {
+        all.extend(rows.into_iter().map(|row| Judged { place: title.clone(), row, limit: None }));
+    }
+    all.retain(|judged| judged.row.goal.is_some() || judged.limit.is_some());
+    all
 }
 
 /// A column for each language.

@@ -20,7 +20,8 @@ pub(crate) const JSON: &str = "performance.json";
 const CHART: &str = "performance.svg";
 const SUMMARY_PAGE: &str = "performance.md";
 const TABLES_PAGE: &str = "internals/benchmark.md";
-const OVERVIEW: &str = "overview";
+/// The sections of the summary page.
+const SUMMARY: [&str; 3] = ["lock", "overview", "batch"];
 
 /// A page has each of its sections between `<!-- its name -->` and this line.
 const END: &str = "<!-- end -->";
@@ -33,14 +34,14 @@ pub(crate) fn print(results: &Results) {
     }
 }
 
-/// Prints the goals, and fails if one is missed.
+/// Prints the goals, and fails if a limit is crossed.
 pub(crate) fn check(results: &Results) -> Result<(), String> {
     let goals = goals::all(results);
     println!("## goals\n\n{}", tables::goals(&goals));
-    match goals.iter().filter(|(_, row)| !row.meets_goal()).count() {
-        0 => Ok(()),
-        missed => Err(format!("goals missed: {missed}")),
-    }
+    println!("Goals missed: {}", goals.iter().filter(|judged| judged.misses_goal()).count());
+    let failed = goals.iter().filter(|judged| judged.fails());
+    let failed: Vec<_> = failed.map(|judged| format!("{}, {}", judged.place, judged.row.what)).collect();
+    if failed.is_empty() { Ok(()) } else { Err(format!("beyond the limit: {}", failed.join("; "))) }
 }
 
 pub(crate) fn save(results: &Results, folder: &Path) -> Result<(), Box<dyn Error>> {
@@ -57,7 +58,7 @@ pub(crate) fn publish(results: &Results, docs: &Path) -> Result<(), Box<dyn Erro
 }
 
 fn page_of(section: &str) -> &'static str {
-    if section == OVERVIEW { SUMMARY_PAGE } else { TABLES_PAGE }
+    if SUMMARY.contains(&section) { SUMMARY_PAGE } else { TABLES_PAGE }
 }
 
 fn fill(file: &str, mut page: String, results: &Results) -> Result<String, String> {
@@ -77,12 +78,17 @@ fn fill(file: &str, mut page: String, results: &Results) -> Result<String, Strin
 /// The name of each section, and its text if it was measured.
 fn sections(results: &Results) -> Vec<(String, Option<String>)> {
     let mut sections = vec![
-        (OVERVIEW.to_owned(), tables::overview(results.columns(Part::Cycle))),
+        ("overview".to_owned(), tables::overview(results.columns(Part::Cycle))),
         ("summary".to_owned(), tables::summary(results)),
     ];
     for &part in Part::value_variants().iter().filter(|part| part.has_table()) {
-        let table = results.race(part).map(tables::race).or_else(|| tables::columns(results.columns(part)));
-        sections.push((format!("{part:?}").to_lowercase(), table));
+        let columns = results.columns(part);
+        let table = match part {
+            Part::Lock => tables::lock(columns),
+            Part::Batch => tables::round_trips(columns),
+            _ => results.race(part).map(tables::race).or_else(|| tables::columns(columns)),
+        };
+        sections.push((part.name(), table));
     }
     sections.push(("machine".to_owned(), Some(machines(results))));
     sections
@@ -91,7 +97,7 @@ fn sections(results: &Results) -> Vec<(String, Option<String>)> {
 fn machines(results: &Results) -> String {
     let mut machines = BTreeMap::<_, Vec<_>>::new();
     for (part, measured) in results.0.iter().filter(|(part, _)| part.has_table()) {
-        machines.entry(measured.machine.title()).or_default().push(format!("`{part:?}`").to_lowercase());
+        machines.entry(measured.machine.title()).or_default().push(format!("`{}`", part.name()));
     }
     let rows: Vec<_> =
         machines.iter().map(|(machine, parts)| format!("| {machine} | {} |\n", parts.join(", "))).collect();

@@ -1,7 +1,8 @@
 //! Tables in Markdown.
 
-use super::text::{label, quantity};
-use crate::results::{Column, Goal, Race, Results, Rivalry, Row};
+use super::goals::Judged;
+use super::text::{label, number, quantity};
+use crate::results::{Column, Goal, ROUND_TRIPS, Race, Results, Rivalry, Row};
 
 pub(super) fn race(race: &Race) -> String {
     let mut table = format!(
@@ -47,26 +48,61 @@ pub(super) fn columns(columns: &[Column]) -> Option<String> {
     grid(columns, figure)
 }
 
-pub(super) fn goals(goals: &[(String, Row)]) -> String {
-    let mut table = "| | | measured | goal | |\n|---|---|---:|---|---|\n".to_owned();
-    for (title, row) in goals {
-        let goal = match row.goal {
-            Some(Goal::AtLeast(ratio)) => format!("≥ {ratio}×"),
-            Some(Goal::AtMost(ratio)) => format!("≤ {ratio}×"),
-            None => continue,
+/// Round trips and processor time beside those of the peer, and throughput as a ratio.
+pub(super) fn lock(columns: &[Column]) -> Option<String> {
+    grid(columns, |row| {
+        let (ours, ratio) = (number(row.ours), row.ratio());
+        match row.unit.as_str() {
+            ROUND_TRIPS => format!("{ours} vs. {}", number(row.theirs)),
+            "/s" => format!("{ratio:.2}×"),
+            unit => format!("{ours} vs. {}, {ratio:.2}×", quantity(row.theirs, unit)),
+        }
+    })
+}
+
+/// The baseline of each row is one round trip.
+pub(super) fn round_trips(columns: &[Column]) -> Option<String> {
+    grid(columns, |row| number(row.ratio()))
+}
+
+pub(super) fn goals(goals: &[Judged]) -> String {
+    let mut table = "| | | measured | goal | limit | |\n|---|---|---:|---|---|---|\n".to_owned();
+    for judged in goals {
+        let Judged { place, row, limit } = judged;
+        let verdict = match (judged.fails(), judged.misses_goal()) {
+            (true, _) => "**failed**",
+            (false, true) => "missed",
+            (false, false) => "ok",
         };
-        let verdict = if row.meets_goal() { "met" } else { "**missed**" };
-        table += &line(&[title.clone(), row.what.clone(), figure(row), goal, verdict.to_owned()]);
+        let cells = [
+            place.clone(),
+            row.what.clone(),
+            figure(row),
+            bound(row.goal),
+            bound(*limit),
+            verdict.to_owned(),
+        ];
+        table += &line(&cells);
     }
     table
 }
 
-/// The first column decides which rows there are.
+fn bound(bound: Option<Goal>) -> String {
+    let rounded = |ratio: f64| (ratio * 100.0).round() / 100.0;
+    match bound {
+        Some(Goal::AtLeast(ratio)) => format!("≥ {}×", rounded(ratio)),
+        Some(Goal::AtMost(ratio)) => format!("≤ {}×", rounded(ratio)),
+        None => "–".to_owned(),
+    }
+}
+
 fn grid(columns: &[Column], cell: fn(&Row) -> String) -> Option<String> {
-    let rows = &columns.first()?.rows;
+    if columns.is_empty() {
+        return None;
+    }
     let titles: Vec<&str> = columns.iter().map(|column| column.title.as_str()).collect();
     let mut table = format!("| | {} |\n|---|{}\n", titles.join(" | "), "---:|".repeat(columns.len()));
-    for Row { what, .. } in rows {
+    for what in row_titles(columns) {
         let mut cells = vec![what.clone()];
         for column in columns {
             cells.push(column.rows.iter().find(|row| row.what == *what).map_or("–".to_owned(), cell));
@@ -74,6 +110,22 @@ fn grid(columns: &[Column], cell: fn(&Row) -> String) -> Option<String> {
         table += &line(&cells);
     }
     Some(table)
+}
+
+/// Merges the rows of all columns. A row that earlier columns lack follows its predecessor in its own column.
+fn row_titles(columns: &[Column]) -> Vec<&String> {
+    let mut titles = Vec::new();
+    for column in columns {
+        let mut next = 0;
+        for Row { what, .. } in &column.rows {
+            let known = titles.iter().position(|&title| title == what);
+            if known.is_none() {
+                titles.insert(next, what);
+            }
+            next = known.unwrap_or(next) + 1;
+        }
+    }
+    titles
 }
 
 fn figure(row: &Row) -> String {

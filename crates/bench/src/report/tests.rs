@@ -2,7 +2,9 @@ use std::fs;
 use std::path::Path;
 
 use super::{CHART, END, JSON, SUMMARY_PAGE, TABLES_PAGE, chart, check, fill, goals, tables, text};
-use crate::results::{Entry, Figures, Machine, Measured, OURS, Part, Race, Results, Score, Series};
+use crate::results::{
+    Column, Entry, Figures, Machine, Measured, OURS, Part, ROUND_TRIPS, Race, Results, Row, Score, Series,
+};
 
 fn published(file: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(file)).unwrap()
@@ -44,17 +46,57 @@ fn the_page_and_the_chart_show_the_published_figures() {
 }
 
 #[test]
+fn the_published_figures_pass_the_check_and_their_missed_goals_are_shown() {
+    let results = serde_json::from_str(&published(JSON)).unwrap();
+    assert_eq!(check(&results), Ok(()));
+    assert!(tables::goals(&goals::all(&results)).contains("| missed |"));
+}
+
+#[test]
+fn the_check_names_what_is_slower_than_the_release() {
+    let rows = vec![Row::new("fast", "/s", 92.0, 100.0), Row::new("slow", "/s", 70.0, 100.0)];
+    let figures = Figures::Columns(vec![Column { title: "Go".to_owned(), rows }]);
+    let results =
+        Results([(Part::Released, Measured { machine: Machine::this(), rounds: 1, figures })].into());
+    assert_eq!(check(&results).unwrap_err(), "beyond the limit: released: Go, slow");
+    assert!(
+        tables::goals(&goals::all(&results)).contains("| slow | 70/s, 0.70× | – | ≥ 0.8× | **failed** |")
+    );
+}
+
+#[test]
+fn the_cost_of_a_lock_is_shown_beside_that_of_the_peer() {
+    let column = |unit: &str, ours, theirs| Column {
+        title: unit.to_owned(),
+        rows: vec![Row::new("Go", unit, ours, theirs)],
+    };
+    let table =
+        tables::lock(&[column(ROUND_TRIPS, 2.0, 3.0), column("µs", 90.0, 60.0), column("/s", 7.0, 10.0)])
+            .unwrap();
+    assert!(table.ends_with("| Go | 2.0 vs. 3.0 | 90 vs. 60 µs, 1.50× | 0.70× |\n"), "{table}");
+}
+
+#[test]
+fn a_peer_with_only_one_feature_keeps_its_place_in_the_table() {
+    let column = |libraries: &[&str]| {
+        let rows = libraries.iter().map(|&library| Row::new(library, "ms", 40.0, 20.0)).collect();
+        Column { title: String::new(), rows }
+    };
+    let table = tables::round_trips(&[column(&["a", "c"]), column(&["a", "b"])]).unwrap();
+    assert!(table.ends_with("| a | 2.0 | 2.0 |\n| b | – | 2.0 |\n| c | 2.0 | – |\n"), "{table}");
+}
+
+#[test]
 fn a_goal_is_judged_by_the_fastest_peer_in_the_same_language() {
     let results =
         race(&[("Python", OURS, 96.0), ("Python", "a", 50.0), ("Python", "b", 100.0), ("Go", "c", 900.0)]);
     let table = tables::goals(&goals::all(&results));
-    assert!(table.contains("| alone, to the fastest peer | 96/s, 0.96× | ≥ 1× | **missed** |"), "{table}");
-    assert!(table.contains("| holding, to the fastest peer | 96/s, 0.96× | ≥ 0.95× | met |"), "{table}");
+    assert!(table.contains("| alone, to the fastest peer | 96/s, 0.96× | ≥ 1× | – | missed |"), "{table}");
+    assert!(table.contains("| holding, to the fastest peer | 96/s, 0.96× | ≥ 0.95× | – | ok |"), "{table}");
     assert!(
-        table.contains("| longest wait, to the fairest peer | 96 ms, 1.92× | ≤ 1× | **missed** |"),
+        table.contains("| longest wait, to the fairest peer | 96 ms, 1.92× | ≤ 1× | – | missed |"),
         "{table}"
     );
-    assert_eq!(check(&results).unwrap_err(), "goals missed: 2");
 }
 
 #[test]
@@ -65,7 +107,7 @@ fn go_has_its_goal_beside_redsync_but_the_page_shows_the_fastest_peer() {
         ("Go", "redislock", 200.0),
         ("Go", "etcd", 10.0),
     ]);
-    assert_eq!(check(&results), Ok(()));
+    assert!(!goals::all(&results).iter().any(goals::Judged::misses_goal));
     let page = fill(TABLES_PAGE, published(TABLES_PAGE), &results).unwrap();
     assert!(page.contains("| longest wait | 1.00× |\n| rate alone | 0.50× |"), "{page}");
 }
@@ -78,9 +120,12 @@ fn each_java_driver_has_its_goals_and_the_chart_shows_the_first() {
         ("Java", "redisson", 100.0),
     ]);
     let table = tables::goals(&goals::all(&results));
-    assert!(table.contains("| Java, lettuce | alone, to redisson | 200/s, 2.00× | ≥ 2× | met |"), "{table}");
     assert!(
-        table.contains("| Java, jedis | no hold, to redisson | 150/s, 1.50× | ≥ 2× | **missed** |"),
+        table.contains("| Java, lettuce | alone, to redisson | 200/s, 2.00× | ≥ 2× | – | ok |"),
+        "{table}"
+    );
+    assert!(
+        table.contains("| Java, jedis | no hold, to redisson | 150/s, 1.50× | ≥ 2× | – | missed |"),
         "{table}"
     );
     let chart = chart::draw(&results);

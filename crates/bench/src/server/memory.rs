@@ -13,26 +13,29 @@ const PIPELINE: usize = 1_000;
 const WAITERS: usize = 1_000;
 
 /// Bytes a key: by MEMORY USAGE, and by the growth of used_memory.
-struct Bytes {
+pub(super) struct Bytes {
     one: f64,
-    grown: f64,
+    pub(super) grown: f64,
 }
 
 fn key(number: usize) -> String {
     format!("lock:{{{number:010}}}")
 }
 
-fn fill(kind: ServerKind, words: impl Fn(&mut Vec<u8>, &str)) -> Bytes {
-    let server = Server::start(kind);
-    let mut wire = Wire::to(&server);
-    let before = settled(&server);
+pub(super) fn of_locks(server: &Server) -> Bytes {
+    fill(server, |out, key| encode(out, &["LOCK.ACQUIRE", key, OWNER, TTL_MS]))
+}
+
+fn fill(server: &Server, words: impl Fn(&mut Vec<u8>, &str)) -> Bytes {
+    let mut wire = Wire::to(server);
+    let before = settled(server);
     for first in (0..KEYS).step_by(PIPELINE) {
         let mut bytes = Vec::new();
         (first..first + PIPELINE).for_each(|number| words(&mut bytes, &key(number)));
         wire.send(&bytes);
         wire.lines(PIPELINE);
     }
-    let grown = (settled(&server) - before) as f64 / KEYS as f64;
+    let grown = (settled(server) - before) as f64 / KEYS as f64;
     let one = cmd!(server.connect(), "MEMORY", "USAGE", key(KEYS / 2)).int() as f64;
     Bytes { one, grown }
 }
@@ -66,8 +69,9 @@ fn block(kind: ServerKind, words: impl Fn(&mut Vec<u8>, &str)) -> f64 {
 }
 
 pub(crate) fn measure(kind: ServerKind) -> Vec<Row> {
-    let lock = fill(kind, |out, key| encode(out, &["LOCK.ACQUIRE", key, OWNER, TTL_MS]));
-    let plain = fill(kind, |out, key| encode(out, &["SET", key, PLAIN_OWNER, "NX", "PX", TTL_MS]));
+    let lock = of_locks(&Server::start(kind));
+    let plain =
+        fill(&Server::start(kind), |out, key| encode(out, &["SET", key, PLAIN_OWNER, "NX", "PX", TTL_MS]));
     let waiter = block(kind, |out, owner| encode(out, &["LOCK.ACQUIRE", "lock", owner, TTL_MS, "WAIT", "0"]));
     let popper = block(kind, |out, _| encode(out, &["BLPOP", "list", "0"]));
     vec![

@@ -5,6 +5,7 @@ pub(crate) mod fenced;
 pub(crate) mod handover;
 pub(crate) mod memory;
 pub(crate) mod others;
+pub(crate) mod released;
 pub(crate) mod replicated;
 mod wire;
 

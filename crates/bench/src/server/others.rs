@@ -26,11 +26,10 @@ struct Side {
 }
 
 impl Side {
-    fn start(kind: ServerKind, with_module: bool) -> Self {
-        let builder = Server::builder(kind);
-        let server = if with_module { builder.start() } else { builder.without_module().start() };
-        let batches = COMMANDS.map(|command| (0..BATCHES).map(|batch| encoded(command, batch)).collect());
-        Self { wire: Wire::to(&server), server, batches: batches.into() }
+    fn new(server: Server, commands: &[&str]) -> Self {
+        let batches =
+            commands.iter().map(|command| (0..BATCHES).map(|batch| encoded(command, batch)).collect());
+        Self { wire: Wire::to(&server), server, batches: batches.collect() }
     }
 
     fn run(&mut self, command: usize) -> f64 {
@@ -52,12 +51,25 @@ fn encoded(command: &str, batch: usize) -> Vec<u8> {
     bytes
 }
 
-/// The fastest round of each server counts, and of all pairs the one in the middle.
 pub(crate) fn measure(kind: ServerKind, effort: Effort) -> Vec<Row> {
-    let mut pairs = [const { Vec::new() }; COMMANDS.len()];
+    let start = |side| {
+        let builder = Server::builder(kind);
+        if side == 0 { builder.start() } else { builder.without_module().start() }
+    };
+    let row = |(command, (with, without)): (&&str, _)| {
+        let command = command.replace("k:#", "key").replace("n:#", "key");
+        Row::new(format!("`{command}`"), "ns", with, without).goal(Goal::AtMost(1.03))
+    };
+    COMMANDS.iter().zip(compare(start, &COMMANDS, effort)).map(row).collect()
+}
+
+/// The time of each command on the servers of side 0 and side 1. The fastest round of each server counts, and of all pairs
+/// the one in the middle.
+pub(super) fn compare(start: impl Fn(usize) -> Server, commands: &[&str], effort: Effort) -> Vec<(f64, f64)> {
+    let mut pairs = vec![Vec::new(); commands.len()];
     for pair in 0..effort.times(PAIRS) {
-        let mut sides = [Side::start(kind, true), Side::start(kind, false)];
-        let mut fastest = [[f64::INFINITY; 2]; COMMANDS.len()];
+        let mut sides = [0, 1].map(|side| Side::new(start(side), commands));
+        let mut fastest = vec![[f64::INFINITY; 2]; commands.len()];
         for round in 0..ROUNDS {
             for (command, fastest) in fastest.iter_mut().enumerate() {
                 // Each side is first in turn.
@@ -69,11 +81,5 @@ pub(crate) fn measure(kind: ServerKind, effort: Effort) -> Vec<Row> {
         }
         pairs.iter_mut().zip(fastest).for_each(|(pairs, fastest)| pairs.push(fastest));
     }
-    pairs.into_iter().zip(COMMANDS).map(|(pairs, command)| row(pairs, command)).collect()
-}
-
-fn row(pairs: Vec<[f64; 2]>, command: &str) -> Row {
-    let (with, without) = median_pair(pairs.into_iter().map(Into::into));
-    let command = command.replace("k:#", "key").replace("n:#", "key");
-    Row::new(format!("`{command}`"), "ns", with, without).goal(Goal::AtMost(1.03))
+    pairs.into_iter().map(|pairs| median_pair(pairs.into_iter().map(Into::into))).collect()
 }

@@ -44,18 +44,21 @@ public final class Load {
         for (String line = rounds.readLine(); line != null; line = rounds.readLine()) {
             String[] words = line.split(" ", -1);
             Work work = new Work(Integer.parseInt(words[3]), Integer.parseInt(words[4]));
-            System.out.println(rate(cycle, work, words[0], Integer.parseInt(words[1]), Long.parseLong(words[2])));
+            System.out.println(round(cycle, work, words[0], Integer.parseInt(words[1]), Long.parseLong(words[2])));
         }
         System.exit(0);
     }
 
     private static Cycle connect(String driver, int port) {
+        return driver.equals("redisson") ? redisson(redissonClient(port)) : ours(lockfence(driver, port));
+    }
+
+    static Lockfence lockfence(String driver, int port) {
         String url = "redis://127.0.0.1:" + port;
         return switch (driver) {
-            case "lettuce" -> ours(LettuceLockfence.create(io.lettuce.core.RedisClient.create(url)));
-            case "jedis" -> ours(JedisLockfence.create(RedisClient.create(url)));
-            case "jedis with a pool of 64" -> ours(JedisLockfence.create(jedisWithPoolOf(64, port)));
-            case "redisson" -> redisson(url);
+            case "lettuce" -> LettuceLockfence.create(io.lettuce.core.RedisClient.create(url));
+            case "jedis" -> JedisLockfence.create(RedisClient.create(url));
+            case "jedis with a pool of 64" -> JedisLockfence.create(jedisWithPoolOf(64, port));
             default -> throw new IllegalArgumentException("no such driver: " + driver);
         };
     }
@@ -73,11 +76,15 @@ public final class Load {
         };
     }
 
-    /** Saves Redisson the work of its watchdog, its replica check and its default serialization. */
-    private static Cycle redisson(String url) {
+    /** Saves Redisson the work of its replica check and its default serialization. */
+    static RedissonClient redissonClient(int port) {
         Config config = new Config().setCheckLockSyncedSlaves(false).setCodec(StringCodec.INSTANCE);
-        config.useSingleServer().setAddress(url);
-        RedissonClient client = Redisson.create(config);
+        config.useSingleServer().setAddress("redis://127.0.0.1:" + port);
+        return Redisson.create(config);
+    }
+
+    /** The fixed lease saves Redisson the work of its watchdog. */
+    private static Cycle redisson(RedissonClient client) {
         return (name, work) -> {
             RLock lock = client.getLock(name);
             RBucket<String> data = client.getBucket(name + ":data");
@@ -105,7 +112,7 @@ public final class Load {
                 .build();
     }
 
-    private static double rate(Cycle cycle, Work work, String name, int requests, long roundMs)
+    private static String round(Cycle cycle, Work work, String name, int requests, long roundMs)
             throws InterruptedException, ExecutionException {
         long began = System.nanoTime();
         long end = began + TimeUnit.MILLISECONDS.toNanos(roundMs);
@@ -118,7 +125,7 @@ public final class Load {
         for (Future<Long> request : all) {
             turns += request.get();
         }
-        return turns * NANOS_PER_SECOND / (System.nanoTime() - began);
+        return turns + " " + (System.nanoTime() - began) / NANOS_PER_SECOND;
     }
 
     private static long repeat(Cycle cycle, Work work, String name, long end) throws InterruptedException {

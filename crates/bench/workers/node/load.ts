@@ -47,6 +47,6 @@ for await (const line of createInterface(process.stdin)) {
     }
   };
   await Promise.all(Array.from({ length: requests }, (_, number) => repeat(`${name}:${number}`)));
-  console.log(String((1000 * turns) / (performance.now() - began)));
+  console.log(`${turns} ${(performance.now() - began) / 1000}`);
 }
 process.exit();

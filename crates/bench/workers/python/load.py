@@ -64,7 +64,7 @@ def with_threads(port: int, is_peer: bool) -> None:
     with ThreadPoolExecutor(max_workers=sys.maxsize) as threads:  # later rounds reuse the threads
         for work in rounds():
             turns = sum(threads.map(partial(repeat, work), work.names))
-            print(turns / (perf_counter() - work.began), flush=True)
+            print(turns, perf_counter() - work.began, flush=True)
 
 
 async def with_tasks(port: int, is_peer: bool) -> None:
@@ -96,7 +96,7 @@ async def with_tasks(port: int, is_peer: bool) -> None:
 
     for work in rounds():
         turns = sum(await asyncio.gather(*(repeat(work, name) for name in work.names)))
-        print(turns / (perf_counter() - work.began), flush=True)
+        print(turns, perf_counter() - work.began, flush=True)
 
 
 if __name__ == "__main__":

@@ -79,7 +79,7 @@ func check(err error) {
 	}
 }
 
-func rate(run cycle, name string, requests, reads, writes int, length time.Duration) float64 {
+func round(run cycle, name string, requests, reads, writes int, length time.Duration) {
 	// As in a service, the context can end.
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -96,7 +96,7 @@ func rate(run cycle, name string, requests, reads, writes int, length time.Durat
 		})
 	}
 	all.Wait()
-	return float64(turns.Load()) / time.Since(began).Seconds()
+	fmt.Println(turns.Load(), time.Since(began).Seconds())
 }
 
 func main() {
@@ -106,6 +106,6 @@ func main() {
 		var requests, roundMs, reads, writes int
 		_, err := fmt.Sscan(lines.Text(), &name, &requests, &roundMs, &reads, &writes)
 		check(err)
-		fmt.Println(rate(run, name, requests, reads, writes, time.Duration(roundMs)*time.Millisecond))
+		round(run, name, requests, reads, writes, time.Duration(roundMs)*time.Millisecond)
 	}
 }

@@ -1,0 +1,188 @@
+//! Many free locks at once in one process, over a slow network: separate locks, readers, semaphore holders and a group.
+//!
+//! A worker's arguments are the name of a driver or a peer, and the server's port. It reads a line for each round:
+//! `<lock> <kind> <count>`. It acquires that many locks concurrently, or as one group, and releases them once it has them
+//! all. The worker then prints the seconds that it took to acquire and to release.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use lockfence_testkit::{Proxy, Server, cmd};
+
+use self::Kind::{Group, Locks, Readers, Semaphore};
+use super::lineup::Language::{self, Go, Java, Node, Python, Rust};
+use super::load::{set_delay, warm_up};
+use super::team::{Worker, await_rest};
+use super::{Arena, FEW_ROUNDS};
+use crate::results::{Column, Goal, Row};
+use crate::rounds::{in_turns, median};
+
+const HOLDERS: usize = 200;
+const GROUP_SIZE: usize = 100;
+/// In each direction.
+const DELAY: Duration = Duration::from_millis(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Locks,
+    Readers,
+    Semaphore,
+    Group,
+}
+
+const KINDS: &[Kind] = &[Locks, Readers, Semaphore, Group];
+
+struct Entrant {
+    title: &'static str,
+    name: &'static str,
+    kinds: &'static [Kind],
+    is_ours: bool,
+}
+
+const fn ours(title: &'static str, name: &'static str) -> Entrant {
+    Entrant { title, name, kinds: KINDS, is_ours: true }
+}
+
+const fn peer(title: &'static str, name: &'static str, kinds: &'static [Kind]) -> Entrant {
+    Entrant { title, name, kinds, is_ours: false }
+}
+
+/// The other peers have no readers, semaphores or groups.
+const HEATS: [(Language, &[Entrant]); 5] = [
+    (Python, &[ours("Python threads", "threads"), ours("Python asyncio", "asyncio")]),
+    (
+        Node,
+        &[
+            ours("Node.js", "ioredis"),
+            peer("redis-semaphore", "redis-semaphore", &[Locks, Semaphore]),
+            peer("redlock", "redlock", &[Locks, Group]),
+        ],
+    ),
+    (Go, &[ours("Go", "go-redis"), peer("redislock", "redislock", &[Locks, Group])]),
+    (
+        Java,
+        &[
+            ours("Java (Lettuce)", "lettuce"),
+            ours("Java (Jedis)", "jedis with a pool of 64"),
+            peer("Redisson", "redisson", KINDS),
+            peer("Redisson, group in one hash", "redisson with one hash", &[Group]),
+        ],
+    ),
+    (Rust, &[ours("Rust", "tokio")]),
+];
+
+/// The seconds that one round took.
+struct Times {
+    acquire: f64,
+    release: f64,
+}
+
+impl Arena {
+    pub(crate) fn batch(&mut self) -> io::Result<Vec<Column>> {
+        let mut columns = [
+            Column::new(format!("{HOLDERS} separate locks")),
+            Column::new(format!("{HOLDERS} readers")),
+            Column::new(format!("{HOLDERS} semaphore holders")),
+            Column::new(format!("acquire a group of {GROUP_SIZE}")),
+            Column::new("release the group"),
+        ];
+        for (language, entrants) in HEATS {
+            if self.includes(language) {
+                self.batch_heat(language, entrants, &mut columns)?;
+            }
+        }
+        Ok(columns.into())
+    }
+
+    fn batch_heat(
+        &mut self,
+        language: Language,
+        entrants: &[Entrant],
+        columns: &mut [Column; 5],
+    ) -> io::Result<()> {
+        let server = Server::start(self.kind);
+        let proxy = Proxy::to(&server);
+        let program = self.programs.batch_worker(language)?;
+        let mut runners = Vec::new();
+        for entrant in entrants {
+            let mut runner =
+                Runner { worker: Worker::start(&program, entrant.name, &[proxy.port()])?, rounds: 0 };
+            runner.warm_up(entrant.kinds, self.effort.length(warm_up(language) / 2));
+            runners.push(runner);
+        }
+
+        set_delay(&proxy, DELAY);
+        let round_trip = round_trip(&proxy);
+        // The first round opens the connections that only a slow network needs.
+        let rounds = in_turns(runners.len(), 1 + self.effort.times(FEW_ROUNDS), |side| {
+            KINDS
+                .iter()
+                .map(|&kind| entrants[side].kinds.contains(&kind).then(|| runners[side].round(kind)))
+                .collect()
+        });
+        for (entrant, rounds) in entrants.iter().zip(rounds) {
+            for (column, row) in columns.iter_mut().zip(rows(entrant, &rounds[1..], round_trip)) {
+                column.rows.extend(row);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The entrant's row in each column. It compares a time with that of one round trip, so its ratio is in round trips.
+fn rows(entrant: &Entrant, rounds: &[Vec<Option<Times>>], round_trip: f64) -> [Option<Row>; 5] {
+    let title = if entrant.is_ours { format!("**{}**", entrant.title) } else { entrant.title.to_owned() };
+    let row = |kind: Kind, time: fn(&Times) -> f64, most: Option<f64>| {
+        let times: Option<Vec<f64>> =
+            rounds.iter().map(|round| round[kind as usize].as_ref().map(time)).collect();
+        let row = Row::new(&title, "ms", median(times?) * 1e3, round_trip * 1e3);
+        Some(Row { goal: most.filter(|_| entrant.is_ours).map(Goal::AtMost), ..row })
+    };
+    let separate = row(Locks, |times| times.acquire, None);
+    let twice_that = separate.as_ref().map(|row| 2.0 * row.ratio());
+    [
+        separate,
+        row(Readers, |times| times.acquire, twice_that),
+        row(Semaphore, |times| times.acquire, twice_that),
+        row(Group, |times| times.acquire, Some(12.0)),
+        row(Group, |times| times.release, Some(3.0)),
+    ]
+}
+
+/// In seconds, with the proxy's own overhead.
+fn round_trip(proxy: &Proxy) -> f64 {
+    const PINGS: usize = 15;
+    let mut conn = proxy.connect();
+    median((0..PINGS).map(|_| {
+        let began = Instant::now();
+        cmd!(conn, "PING");
+        began.elapsed().as_secs_f64()
+    }))
+}
+
+struct Runner {
+    worker: Worker,
+    rounds: usize,
+}
+
+impl Runner {
+    fn warm_up(&mut self, kinds: &[Kind], length: Duration) {
+        let began = Instant::now();
+        while began.elapsed() < length {
+            for &kind in kinds {
+                self.round(kind);
+            }
+        }
+    }
+
+    fn round(&mut self, kind: Kind) -> Times {
+        // A new name, because a library may remember something about a lock that it has used.
+        self.rounds += 1;
+        let lock = format!("{}:{}", self.worker.name(), self.rounds);
+        let count = if kind == Group { GROUP_SIZE } else { HOLDERS };
+        self.worker.write(&format!("{lock} {kind:?} {count}").to_lowercase());
+        let (acquire, release) = self.worker.read_pair();
+        await_rest(std::slice::from_ref(&self.worker));
+        Times { acquire, release }
+    }
+}
