@@ -69,6 +69,11 @@ final class Background {
         return error instanceof CompletionException ? error.getCause() : error;
     }
 
+    /** The error of a future that is done, or null. */
+    static Throwable failureOf(CompletableFuture<?> done) {
+        return done.handle((result, error) -> unwrap(error)).join();
+    }
+
     /** Waits without regard to interrupts, and throws the future's own error. */
     static <T> T join(CompletableFuture<T> future) {
         try {

@@ -1,6 +1,7 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.BooleanSupplier;
@@ -32,6 +33,19 @@ interface Driver {
      */
     default void dispatch(Runnable task) {
         task.run();
+    }
+
+    /** Whether {@link #pipeline} may be used now, without harm to the requests of other locks. */
+    default boolean canPipeline() {
+        return false;
+    }
+
+    /**
+     * Sends requests for different locks without waiting for each reply, and returns their outcomes once all have ended,
+     * even if the thread is interrupted. The driver need not repeat a request that fails.
+     */
+    default List<CompletableFuture<Object>> pipeline(List<Request> requests) {
+        throw new UnsupportedOperationException("this driver sends one request at a time");
     }
 
     /** A renewal on its way. {@code hangs} says whether a new renewal could get past this one. */

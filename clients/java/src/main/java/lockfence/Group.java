@@ -4,11 +4,24 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.function.Consumer;
-import java.util.function.Function;
 
 /** Takes one or more locks, in order and under one deadline: all or none. */
 final class Group {
-    private Group() {}
+    private final Session session;
+    private final List<String> names;
+    private final LockOptions options;
+    private final Consumer<String> onRefusal;
+    private final Deadline deadline;
+
+    private boolean hasSentBatch;
+
+    private Group(Session session, List<String> names, LockOptions options, Consumer<String> onRefusal) {
+        this.session = session;
+        this.names = names;
+        this.options = options;
+        this.onRefusal = onRefusal;
+        this.deadline = session.after(options.maxWait);
+    }
 
     /** Empty if one of the locks is still held at the deadline. {@code onRefusal} is that of a {@link Waiter}. */
     static Optional<HeldLock> acquire(
@@ -16,7 +29,7 @@ final class Group {
             throws InterruptedException {
         Optional<HeldLock> held = Optional.empty();
         try {
-            held = repeatUntilWhole(session, names, options, onRefusal);
+            held = new Group(session, names, options, onRefusal).repeatUntilWhole();
             return held;
         } finally {
             if (held.isEmpty()) {
@@ -25,57 +38,103 @@ final class Group {
         }
     }
 
-    private static Optional<HeldLock> repeatUntilWhole(
-            Session session, List<String> names, LockOptions options, Consumer<String> onRefusal)
-            throws InterruptedException {
-        Deadline deadline = session.after(options.maxWait);
-        Function<String, Waiter> waiterFor = name -> {
-            // A thread that is stuck in the log could not give back the group's earlier locks.
-            Consumer<String> log = name.equals(names.get(0)) ? Log::warnOnThisThread : Log::warn;
-            return new Waiter(session, name, options, deadline, onRefusal, log);
-        };
+    private Optional<HeldLock> repeatUntilWhole() throws InterruptedException {
         while (true) {
             List<Renewal> leases = new ArrayList<>(names.size());
             boolean isWhole = false;
+            UnavailableException outage = null;
             try {
-                isWhole = takeAll(names, waiterFor, leases) && confirmEarlier(leases, options);
+                isWhole = takeAll(leases) && confirmEarlier(leases);
                 if (isWhole) {
                     return Optional.of(new HeldLock(session, leases, options));
                 }
             } catch (LockfenceException failure) {
-                if (!(failure instanceof UnavailableException) || deadline.hasPassed()) {
-                    if (leases.size() == names.size()) { // otherwise, a waiter has warned with its own lock's name
+                if (isFinal(failure)) {
+                    if (leases.size() == names.size()) { // otherwise, the warning has named the lock that failed
                         Outages.acquireFailed(names.get(0), failure);
                     }
                     throw failure;
                 }
+                outage = (UnavailableException) failure;
             } finally {
                 if (!isWhole) {
-                    leases.forEach(Renewal::release);
+                    Renewal.releaseAll(session, leases);
                 }
             }
             if (deadline.hasPassed()) {
+                // The releases after a failed batch can use up the wait, and that must not look like a busy lock.
+                if (outage != null && leases.size() < names.size()) {
+                    Outages.acquireFailed(names.get(leases.size()), outage);
+                    throw outage;
+                }
                 return Optional.empty();
             }
         }
     }
 
-    /** Stops early if one of the locks that it has taken is lost. */
-    private static boolean takeAll(List<String> names, Function<String, Waiter> waiterFor, List<Renewal> leases)
-            throws InterruptedException {
-        for (String name : names) {
-            Optional<Renewal> lease =
-                    waiterFor.apply(name).acquire(() -> leases.stream().allMatch(Renewal::isHeld));
+    /** Batches grow while all their locks are free. Stops early if one of the locks that it has taken is lost. */
+    private boolean takeAll(List<Renewal> leases) throws InterruptedException {
+        int batchSize = 1;
+        while (leases.size() < names.size()) {
+            List<String> batch = nextBatch(leases.size(), batchSize);
+            if (batch.size() > 1 && mayAskInBatches() && takeBatch(batch, leases)) {
+                batchSize = Math.min(Batch.GROWTH * batchSize, Batch.MAX_SIZE);
+                continue;
+            }
+            Optional<Renewal> lease = waiterFor(names.get(leases.size()))
+                    .acquire(() -> leases.stream().allMatch(Renewal::isHeld));
             if (lease.isEmpty()) {
                 return false;
             }
             leases.add(lease.get());
+            batchSize = 2;
         }
         return true;
     }
 
-    /** The earlier locks may have been broken since their last check. */
-    private static boolean confirmEarlier(List<Renewal> leases, LockOptions options) {
-        return leases.subList(0, leases.size() - 1).stream().allMatch(lease -> lease.extend(options.ttl));
+    /** Two overlapping batches can refuse each other. Without time to wait, both groups would then fail. */
+    private boolean mayAskInBatches() {
+        return !deadline.hasPassed() && session.usesBatches(names.size());
+    }
+
+    /** Ends before a lock that has waiters in this process, which a batch would overtake. */
+    private List<String> nextBatch(int from, int size) {
+        return names.subList(from, Math.min(from + size, names.size())).stream()
+                .takeWhile(name -> !session.queues.hasWaiters(name))
+                .toList();
+    }
+
+    private boolean takeBatch(List<String> batch, List<Renewal> leases) throws InterruptedException {
+        hasSentBatch = true;
+        try {
+            boolean tookAll = new Batch(session, batch, options).takeInto(leases);
+            if (Thread.interrupted()) {
+                throw new InterruptedException();
+            }
+            return tookAll;
+        } catch (LockfenceException failure) {
+            if (isFinal(failure)) {
+                Outages.acquireFailed(names.get(leases.size()), failure);
+            }
+            throw failure;
+        }
+    }
+
+    private Waiter waiterFor(String name) {
+        // A thread that is stuck in the log could not give back the group's earlier locks.
+        Consumer<String> log = name.equals(names.get(0)) ? Log::warnOnThisThread : Log::warn;
+        return new Waiter(session, name, options, deadline, onRefusal, log);
+    }
+
+    /** The earlier locks may have been broken since their last check. In a batch, the last lock can be granted first. */
+    private boolean confirmEarlier(List<Renewal> leases) {
+        List<Renewal> earlier = hasSentBatch ? leases : leases.subList(0, leases.size() - 1);
+        return session.usesBatches(leases.size())
+                ? Batch.split(earlier).stream().allMatch(batch -> Renewal.confirmTogether(session, batch, options.ttl))
+                : earlier.stream().allMatch(lease -> lease.extend(options.ttl));
+    }
+
+    private boolean isFinal(LockfenceException failure) {
+        return !(failure instanceof UnavailableException) || deadline.hasPassed();
     }
 }

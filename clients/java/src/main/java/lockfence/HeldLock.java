@@ -4,6 +4,8 @@ import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collections;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Objects;
@@ -298,9 +300,9 @@ public final class HeldLock implements AutoCloseable {
             session.finishBeforeClose(finished);
             try {
                 // In reverse, so that a rival that gets the first lock finds the others free.
-                for (int index = leases.size() - 1; index >= 0; index--) {
-                    leases.get(index).release();
-                }
+                List<Renewal> reversed = new ArrayList<>(leases);
+                Collections.reverse(reversed);
+                Renewal.releaseAll(session, reversed);
             } finally {
                 finished.complete(null);
             }

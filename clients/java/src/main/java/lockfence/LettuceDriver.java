@@ -6,6 +6,7 @@ import io.lettuce.core.api.StatefulConnection;
 import io.lettuce.core.cluster.RedisClusterClient;
 import io.lettuce.core.cluster.SlotHash;
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -30,12 +31,16 @@ final class LettuceDriver implements Driver {
     private static final int MAX_ASKING = 128;
     private static final int MAX_WRITING = 256;
     private static final int MAX_RENEWING = 128;
+    /** A shorter {@code requestQueueSize} may not have room for batches beside all other requests. */
+    private static final int MIN_QUEUE_FOR_BATCHES = 1000;
 
     private final LettuceSlots slots = new LettuceSlots();
     private final LettucePool pool;
     private final Turnstile asking = new Turnstile(MAX_ASKING);
     private final Turnstile writing = new Turnstile(MAX_WRITING);
     private final Turnstile renewing = new Turnstile(MAX_RENEWING);
+    private final Turnstile takingBatches = new Turnstile(Batch.MAX_SIZE);
+    private final Turnstile releasingBatches = new Turnstile(Batch.MAX_SIZE);
     private final SpareKeys spareKeys = new SpareKeys(this::routeAndDeliver, SlotHash::getSlot);
     private final Receipts receipts = new Receipts(this::confirm, SlotHash::getSlot);
     private final AtomicBoolean mayAskForInfo = new AtomicBoolean(true);
@@ -82,6 +87,26 @@ final class LettuceDriver implements Driver {
     @Override
     public CompletableFuture<Object> send(Request request) {
         return request.isCheck() ? start(request) : renewing.passLater(nodeOf(request), () -> start(request));
+    }
+
+    /** If requests cannot be deferred, a renewal behind a batch waits for the replicas once for each lock of that batch. */
+    @Override
+    public boolean canPipeline() {
+        Link shared = pool.sharedLink();
+        return shared != null
+                && shared.connection().getOptions().getRequestQueueSize() >= MIN_QUEUE_FOR_BATCHES
+                && !receipts.isForbidden()
+                && primaries.values().stream().noneMatch(LettucePrimary::hasListener);
+    }
+
+    @Override
+    public List<CompletableFuture<Object>> pipeline(List<Request> requests) {
+        List<CompletableFuture<Object>> replies = requests.stream()
+                .map(request -> (request.isRelease() ? releasingBatches : takingBatches)
+                        .passLater(nodeOf(request), () -> start(request)))
+                .toList();
+        replies.forEach(Deadline.after(Deadline.FOREVER)::awaitUninterruptibly);
+        return replies;
     }
 
     @Override

@@ -12,6 +12,7 @@ final class LettucePrimary {
     final Deferral deferral;
 
     private volatile StatefulConnection<?, ?> connection;
+    private volatile boolean hasListener;
     /** Null before the first reply. */
     private volatile Reply latest;
 
@@ -27,8 +28,9 @@ final class LettucePrimary {
             return;
         }
         // A CommandListener would take a deferred reply for a success, before the replicas have the change.
-        boolean allowsDeferring = current instanceof StatefulRedisConnectionImpl<?, ?> toOneServer
-                && !(toOneServer.getChannelWriter() instanceof CommandListenerWriter);
+        hasListener = current instanceof StatefulRedisConnectionImpl<?, ?> toOneServer
+                && toOneServer.getChannelWriter() instanceof CommandListenerWriter;
+        boolean allowsDeferring = current instanceof StatefulRedisConnectionImpl && !hasListener;
         current.addListener(new RedisConnectionStateListener() {
             @Override
             public void onRedisDisconnected(RedisChannelHandler<?, ?> broken) {
@@ -39,6 +41,10 @@ final class LettucePrimary {
         });
         deferral.reconnected(allowsDeferring);
         connection = current;
+    }
+
+    boolean hasListener() {
+        return hasListener;
     }
 
     /** Notes the command's reply, which gives the commands behind it more time. */

@@ -53,6 +53,10 @@ final class LocalQueues {
         });
     }
 
+    boolean hasWaiters(String name) {
+        return queues.containsKey(name);
+    }
+
     /** Lets the lock's first waiter ask at once, if it polls. */
     void wakeFirst(String name) {
         queues.computeIfPresent(name, (key, queue) -> {

@@ -75,7 +75,8 @@ public class Lockfence implements AutoCloseable {
 
     /**
      * Acquires either all of the named locks or none. They are acquired in sorted order, so that groups cannot deadlock
-     * with each other.
+     * with each other. Free locks may be requested in batches, so a group that has to wait for one lock may briefly take
+     * and release later ones.
      *
      * @return the group of locks, which is renewed until you close it
      * @throws LockHeldException if the locks are not all granted within {@code maxWait}, which limits the total wait

@@ -1,9 +1,12 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Supplier;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -32,8 +35,36 @@ final class Release {
 
     /** False if the server says that the owner was not the holder. After a failure, this goes on in the background. */
     boolean now() {
+        return settle(() -> session.driver.call(request()));
+    }
+
+    /**
+     * Sends releases in one pipeline. Each outcome must be passed to {@link #settle}. A release that fails is repeated
+     * alone, which gets past a closed connection or a moved slot, until one of these finds no server either.
+     */
+    static List<CompletableFuture<Object>> sendTogether(Session session, List<Release> releases) {
+        List<Request> requests = releases.stream().map(Release::request).toList();
+        List<CompletableFuture<Object>> outcomes = new ArrayList<>(session.driver.pipeline(requests));
+        for (int index = 0; index < outcomes.size(); index++) {
+            if (Background.failureOf(outcomes.get(index)) instanceof UnavailableException first) {
+                try {
+                    Object reply = session.driver.call(requests.get(index));
+                    // A 0 shows no loss if the first attempt may have released the lock.
+                    outcomes.set(index, CompletableFuture.completedFuture(first.mayHaveRun() ? 1L : reply));
+                } catch (LockfenceException second) {
+                    if (UnavailableException.isOfConnection(second)) {
+                        break;
+                    }
+                }
+            }
+        }
+        return outcomes;
+    }
+
+    /** As {@link #now}, with an outcome that returns the reply or throws the failure. */
+    boolean settle(Supplier<Object> outcome) {
         try {
-            Object reply = session.driver.call(request());
+            Object reply = outcome.get();
             session.queues.wakeFirst(name);
             if (reply.equals(0L)) {
                 var unused = inBackground(); // this release may have overtaken a request of its owner

@@ -1,6 +1,7 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
@@ -143,6 +144,25 @@ final class Renewal {
         }
     }
 
+    /**
+     * Renews leases in one pipeline, and says whether all are still held. They must have had this TTL from the start, so
+     * that the order among their renewals does not matter.
+     */
+    static boolean confirmTogether(Session session, List<Renewal> leases, Duration ttl) {
+        Deadline sent = session.now();
+        List<CompletableFuture<Object>> outcomes = session.driver.pipeline(leases.stream()
+                .map(lease -> Request.of("LOCK.EXTEND", lease.name, lease.owner, ttl.toMillis()))
+                .toList());
+        for (int index = 0; index < leases.size(); index++) {
+            if (!outcomes.get(index).isCompletedExceptionally()) {
+                leases.get(index).renewed(outcomes.get(index).join(), sent, ttl);
+            } else if (!leases.get(index).extend(ttl)) {
+                return false;
+            }
+        }
+        return leases.stream().allMatch(Renewal::isHeld);
+    }
+
     /** Renews the lease, and leaves no renewal on its way that could cut the minimum time after another process's release. */
     void extendForHandover() {
         while (extend(ttl()) && isMinimumTimeAtRisk()) {
@@ -174,8 +194,7 @@ final class Renewal {
         CompletableFuture<?> last;
         Release release;
         synchronized (this) {
-            wasHeld = isHeld();
-            stop();
+            wasHeld = stopForRelease();
             last = keepUntil.hasPassed() ? CompletableFuture.completedFuture(null) : pending;
             release = newRelease();
         }
@@ -192,6 +211,40 @@ final class Renewal {
             awaitHangingRenewals();
             newRelease().now();
         }
+    }
+
+    /** As {@link #release} for each lease. One with a minimum time must be renewed until its turn, so it goes alone. */
+    static void releaseAll(Session session, List<Renewal> leases) {
+        if (!session.usesBatches(leases.size())
+                || session.driver.isOnEventLoop()
+                || leases.stream().anyMatch(Renewal::hasMinimumTime)) {
+            leases.forEach(Renewal::release);
+        } else {
+            Batch.split(leases).forEach(batch -> releaseTogether(session, batch));
+        }
+    }
+
+    private static void releaseTogether(Session session, List<Renewal> leases) {
+        List<Boolean> wereHeld = leases.stream().map(Renewal::stopForRelease).toList();
+        List<Release> releases = leases.stream().map(Renewal::newRelease).toList();
+        List<CompletableFuture<Object>> outcomes = Release.sendTogether(session, releases);
+        for (int index = 0; index < leases.size(); index++) {
+            CompletableFuture<Object> outcome = outcomes.get(index);
+            if (!releases.get(index).settle(() -> Background.join(outcome)) && wereHeld.get(index)) {
+                leases.get(index).report(NOT_THE_HOLDER);
+            }
+        }
+    }
+
+    private synchronized boolean hasMinimumTime() {
+        return !keepUntil.hasPassed();
+    }
+
+    /** Says whether the lease was still held. */
+    private synchronized boolean stopForRelease() {
+        boolean wasHeld = isHeld();
+        stop();
+        return wasHeld;
     }
 
     private synchronized void releaseInBackground() {

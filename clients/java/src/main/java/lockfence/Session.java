@@ -86,6 +86,11 @@ class Session {
         return CompletableFuture.completedFuture(request).thenComposeAsync(driver::send, driver::dispatch);
     }
 
+    /** Whether the requests of a group with this many locks go in batches. Those of a pair go one by one. */
+    boolean usesBatches(int groupSize) {
+        return groupSize > 2 && driver.canPipeline();
+    }
+
     boolean canSchedule() {
         return !timer.isShutdown();
     }

@@ -1,6 +1,7 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
@@ -18,8 +19,8 @@ final class SpringDriver implements Driver {
     /** Each open request has the read lock. */
     private final ReadWriteLock requests = new ReentrantReadWriteLock();
 
-    private interface Exchange<E extends Exception> {
-        Object run() throws E;
+    private interface Exchange<T, E extends Exception> {
+        T run() throws E;
     }
 
     /** {@code disconnect} closes the driver's own connections, on which the shutdown of its client could hang. */
@@ -67,6 +68,16 @@ final class SpringDriver implements Driver {
     }
 
     @Override
+    public boolean canPipeline() {
+        return driver.canPipeline();
+    }
+
+    @Override
+    public List<CompletableFuture<Object>> pipeline(List<Request> batch) {
+        return betweenStops(() -> driver.pipeline(batch));
+    }
+
+    @Override
     public OpenRenewal renew(Request request, Duration patience) {
         return driver.renew(request, patience);
     }
@@ -107,7 +118,7 @@ final class SpringDriver implements Driver {
         driver.close();
     }
 
-    private <E extends Exception> Object betweenStops(Exchange<E> exchange) throws E {
+    private <T, E extends Exception> T betweenStops(Exchange<T, E> exchange) throws E {
         requests.readLock().lock();
         try {
             restart.await();

@@ -1,0 +1,211 @@
+package lockfence;
+
+import static lockfence.kit.Checks.assertContains;
+import static lockfence.kit.Checks.eventually;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.lettuce.core.ClientOptions;
+import io.lettuce.core.RedisClient;
+import io.lettuce.core.RedisURI;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.CountDownLatch;
+import java.util.stream.IntStream;
+import lockfence.kit.EachDriver;
+import lockfence.kit.Proxy;
+import lockfence.kit.Scenario;
+import lockfence.kit.Server;
+import lockfence.kit.Task;
+import lockfence.kit.Tuned;
+import lockfence.kit.Tuned.Option;
+import org.junit.jupiter.api.Test;
+
+/** While all locks are free, the batches begin at the locks 1, 3, 11, 43 and 171. */
+class BatchesTest extends Scenario {
+    @Test
+    void aGroupSendsABatchWithoutWaitingForItsReplies() throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = connect("lettuce", "single", proxy.port());
+        CountDownLatch grants = proxy.holdRepliesFrom("item043");
+        Task<HeldLock> group = Task.start(() -> locks.acquireAll(items(0, 100), LONG));
+        eventually(() -> server.count("item099", "holders") == 1);
+        CountDownLatch renewals = proxy.holdRepliesFrom("LOCK.EXTEND");
+        grants.countDown();
+        eventually(() -> server.statistic("cmdstat_lock.extend:calls=") >= 99);
+        renewals.countDown();
+
+        HeldLock held = group.result();
+        CountDownLatch releases = proxy.holdRepliesFrom("LOCK.RELEASE");
+        Task<?> closing = Task.run(held::close);
+        eventually(() -> server.count("item000", "holders") == 0);
+        releases.countDown();
+        closing.result();
+        assertEquals(List.of(), heldOf(server, items(0, 100)));
+        assertEquals(1, server.count("item099", "grants"));
+    }
+
+    @EachDriver
+    void aBurstOfGroupsDoesNotDelayTheRenewalOfAnotherLock(String driver) throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = connect(driver, "single", proxy.port());
+        HeldLock first = locks.acquireAll(items(0, 100), LONG);
+        HeldLock second = locks.acquireAll(items(100, 200), LONG);
+        HeldLock bystander = locks.acquire("bystander", LONG.ttl(Duration.ofSeconds(2)));
+        long renewals = server.statistic("cmdstat_lock.extend:calls=");
+
+        CountDownLatch replies = proxy.holdRepliesFrom("LOCK.RELEASE");
+        List<Task<?>> burst = List.of(Task.run(first::close), Task.run(second::close));
+        eventually(() -> server.statistic("cmdstat_lock.extend:calls=") > renewals || !bystander.isHeld());
+        replies.countDown();
+        for (Task<?> closing : burst) {
+            closing.result();
+        }
+        assertTrue(bystander.isHeld());
+    }
+
+    @EachDriver
+    void aReleaseDoesNotWaitBehindPendingAcquires(String driver) throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = connect(driver, "single", proxy.port());
+        HeldLock held = locks.acquireAll(List.of("a", "b", "c"), LONG);
+
+        // These requests use up Lettuce's turns for batches, and the half of a Jedis pool that acquires may use.
+        CountDownLatch replies = proxy.holdRepliesFrom("item043");
+        List<Task<HeldLock>> pending = new ArrayList<>();
+        pending.add(Task.start(() -> locks.acquireAll(items(0, 171), LONG)));
+        eventually(() -> server.count(driver.equals("lettuce") ? "item170" : "item043", "holders") == 1);
+        List<String> singles = List.of("item043a", "item043b", "item043c");
+        singles.forEach(name -> pending.add(Task.start(() -> locks.acquire(name, LONG))));
+        eventually(() -> heldOf(server, singles).equals(singles));
+        long token = server.count("item043", "token");
+
+        Task<?> closing = Task.run(held::close);
+        eventually(() -> server.count("a", "holders") == 0);
+        long acquires = server.statistic("cmdstat_lock.acquire:calls=");
+        replies.countDown();
+        closing.result();
+        assertEquals(1 + 3 + (driver.equals("lettuce") ? 171 : 44) + 3, acquires, "an acquire has timed out");
+        assertEquals(token, pending.get(0).result().token("item043"));
+    }
+
+    @Test
+    void aGroupAsksForOneLockAtATimeIfABatchCouldDoHarm() throws Exception {
+        Server server = server();
+        server.occupy("item001");
+        RedisClient withShortQueue = own(RedisClient.create(RedisURI.create(Server.HOST, server.port())));
+        withShortQueue.setOptions(ClientOptions.builder().requestQueueSize(100).build());
+        Tuned withListener = new Tuned("lettuce", "single", Option.DELAYING_HOOK);
+        for (Lockfence locks : List.of(
+                connect("jedis", server),
+                own(LettuceLockfence.create(withShortQueue)),
+                own(withListener.connect(server.port())).locks())) {
+            Task<HeldLock> group = Task.start(() -> locks.acquireAll(items(0, 3), LONG));
+            eventually(() -> server.count("item001", "waiters") == 1);
+            group.thread().interrupt();
+            assertInstanceOf(InterruptedException.class, group.failure());
+            eventually(() -> server.count("item001", "waiters") == 0);
+        }
+        Lockfence impatient = connect("lettuce", server);
+        assertThrows(LockHeldException.class, () -> impatient.acquireAll(items(0, 3), LONG.maxWait(Duration.ZERO)));
+        assertEquals(0L, server.send("EXISTS", "item002"));
+    }
+
+    @Test
+    void aGroupWaitsWithoutItsLaterLocks() throws Exception {
+        Server server = server();
+        Lockfence locks = connect("lettuce", server);
+        server.occupy("item004");
+        Task<HeldLock> group = Task.start(() -> locks.acquireAll(items(0, 10), LONG.holdAtLeast(HOUR)));
+        eventually(() -> server.count("item004", "waiters") == 1);
+        assertEquals(items(0, 5), heldOf(server, items(0, 10)));
+        server.send("LOCK.BREAK", "item002");
+        server.vacate("item004");
+        assertEquals(group.result().token("item002"), server.count("item002", "token"));
+        assertEquals(items(0, 10), heldOf(server, items(0, 10)));
+    }
+
+    @Test
+    void aBatchThatGoesWrongLeavesNoLease() throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = connect("lettuce", "single", proxy.port());
+        List<String> names = items(0, 7);
+
+        server.send("SET", "item004", "data");
+        assertContains("item004", assertThrows(LockfenceException.class, () -> locks.acquireAll(names, LONG)));
+        server.send("DEL", "item004");
+        assertEquals(List.of(), heldOf(server, names));
+
+        proxy.loseReplyOf("item005");
+        locks.acquireAll(names, LONG).close();
+        eventually(() -> heldOf(server, names).isEmpty());
+
+        CountDownLatch replies = proxy.holdRepliesFrom("item003");
+        Task<HeldLock> group = Task.start(() -> locks.acquireAll(names, LONG));
+        eventually(() -> server.count("item006", "holders") == 1);
+        group.thread().interrupt();
+        replies.countDown();
+        assertInstanceOf(InterruptedException.class, group.failure());
+        eventually(() -> heldOf(server, names).isEmpty());
+    }
+
+    @Test
+    void aGroupInAClusterConfirmsItsLastLockAndReportsALossAtItsRelease() throws Exception {
+        List<Server> nodes = cluster();
+        Server slow = nodes.get(0);
+        Server fast = nodes.get(1);
+        Proxy proxy = own(new Proxy(slow));
+        slow.send("CONFIG", "SET", "cluster-announce-port", proxy.port());
+        eventually(() -> fast.send("CLUSTER", "NODES").toString().contains(":" + proxy.port() + "@"));
+        Lockfence locks = connect("lettuce", "cluster", proxy.port());
+
+        CountDownLatch replies = proxy.holdRepliesFrom("2{a}");
+        Task<HeldLock> group = Task.start(() -> locks.acquireAll(List.of("1{a}", "2{a}", "3{b}"), LONG));
+        eventually(() -> fast.count("3{b}", "holders") == 1);
+        fast.send("LOCK.BREAK", "3{b}");
+        replies.countDown();
+        HeldLock held = group.result();
+        assertEquals(1, fast.count("3{b}", "holders"));
+
+        fast.send("LOCK.BREAK", "3{b}");
+        assertContains("3{b}", assertThrows(LockLostException.class, held::close));
+        assertEquals(List.of(), heldOf(slow, List.of("1{a}", "2{a}")));
+    }
+
+    @Test
+    void overlappingGroupsAllFinish() throws Exception {
+        Server server = server();
+        List<Lockfence> clients =
+                List.of(connect("lettuce", server), connect("lettuce", server), connect("jedis", server));
+        List<Task<?>> workers = new ArrayList<>();
+        for (int number = 0; number < 6; number++) {
+            Lockfence locks = clients.get(number % 3);
+            List<String> names = items(2 * number, 2 * number + 10);
+            workers.add(Task.start(() -> {
+                for (int round = 0; round < 5; round++) {
+                    locks.acquireAll(names, LONG).close();
+                }
+                return null;
+            }));
+        }
+        for (Task<?> worker : workers) {
+            worker.result();
+        }
+        assertEquals(List.of(), heldOf(server, items(0, 20)));
+    }
+
+    private static List<String> items(int from, int to) {
+        return IntStream.range(from, to).mapToObj("item%03d"::formatted).toList();
+    }
+
+    private static List<String> heldOf(Server server, List<String> names) {
+        return names.stream().filter(name -> server.count(name, "holders") > 0).toList();
+    }
+}
