@@ -79,6 +79,36 @@ for (const { name, single } of DRIVERS) {
   }
 }
 
+for (const options of [{ limit: 1000 }, { shared: true }]) {
+  test(`the waiters for many locks share a limit on their requests, with ${Object.keys(options)}`, async (t) => {
+    const names = Array.from({ length: 10 }, (_, index) => `lock${index}`);
+    await server.run('FLUSHALL');
+    for (const name of names) await server.run(`LOCK.ACQUIRE ${name} writer 600000`);
+    const relay = await startRelay(t, server);
+    const locks = new Lockfence(await ioredis.single(t, relay), { ttl: 600_000 });
+    // Behind an exclusive waiter, the others queue without a request.
+    const waits = names.flatMap((name) => [
+      locks.using(name, () => {}),
+      ...Array.from({ length: 80 }, () => locks.using(name, options, () => {})),
+    ]);
+    let [sent, mostOpen, isDone] = [0, 0, false];
+    const all = Promise.all(waits).finally(() => (isDone = true));
+    for (const name of names) await until(() => waitersAt(server, name));
+
+    relay.hold();
+    for (const name of names) await server.run(`LOCK.RELEASE ${name} writer`);
+    await relay.tripsUntil(
+      () => isDone,
+      () => {
+        mostOpen = Math.max(mostOpen, relay.count('LOCK.ACQUIRE') - sent);
+        sent = relay.count('LOCK.ACQUIRE');
+      },
+    );
+    await all;
+    assert(mostOpen > 50 && mostOpen <= 256 + 4 * names.length, `${mostOpen} requests at once`);
+  });
+}
+
 test('later waiters give their slots back if a rival has made an earlier one wait', async (t) => {
   const options = Array(8).fill({ limit: 4 }).with(2, { limit: 4, holdAtLeast: 600_000 });
   const { relay, redis, events, waits, order } = await behindWriter(t, options);

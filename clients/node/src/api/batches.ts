@@ -3,20 +3,17 @@
 // A batch never waits, and keeps only the grants before its first refusal. So a group still waits for a lock with only
 // the earlier ones, and groups cannot deadlock.
 import type { Quorum } from '../transport/quorum.js';
+import { countAsOpen, spareRequests } from './bursts.js';
 import { hasWaiters } from './local-queue.js';
 
 /** Bounds the grants that one refusal can waste, and the requests that renewals can be stuck behind. */
 const BATCH_MAX = 64;
-/** For all groups together. More replies at once could keep the event loop from renewing other locks. */
-const OPEN_MAX = 4 * BATCH_MAX;
 
-let open = 0;
-
-/** Awaits the tries of a batch, which count towards the limit for all groups meanwhile. */
+/** Awaits the tries of a batch, which count towards the process's limit meanwhile. */
 export async function settled<T>(tries: readonly Promise<T>[]): Promise<PromiseSettledResult<T>[]> {
-  open += tries.length;
+  const close = countAsOpen(tries.length);
   const results = await Promise.allSettled(tries);
-  open -= tries.length;
+  close();
   return results;
 }
 
@@ -29,7 +26,7 @@ export function doubled(size: number): number {
 export function batchOf(quorum: Quorum, names: readonly string[], start: number, size: number): string[] {
   // On a quorum, the tries of two groups could each take a minority of the servers for many locks.
   if (!quorum.only) return [];
-  const batch = names.slice(start, start + Math.min(size, OPEN_MAX - open));
+  const batch = names.slice(start, start + Math.min(size, spareRequests()));
   // A try would pass the waiters of this process. For a lock that is probably held, it would only delay the wait.
   const queued = batch.findIndex((name) => hasWaiters(quorum, name) || quorum.first.hasWaitedFor(name));
   return queued < 0 ? batch : batch.slice(0, queued);

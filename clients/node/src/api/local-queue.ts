@@ -4,6 +4,7 @@ import { Attempt, type Outcome } from '../protocol/attempt.js';
 import { isTimeUp, type WaitLimit } from '../protocol/limit.js';
 import { leaseEnd, type Mode } from '../protocol/settings.js';
 import type { Quorum } from '../transport/quorum.js';
+import { countAsOpen } from './bursts.js';
 import { Alarm, now } from './clock.js';
 import { type Failures, LockHeld, noQuorum, notGrantedInPause, quoted } from './errors.js';
 import { FailingWait, warnOfFailures } from './failures.js';
@@ -262,11 +263,14 @@ class Waiter {
     const attempt = new Attempt(this.#terms, runner, { limit, isContended, order, hints }, now());
     // A wrong address must show within one ttl.
     const failing = new FailingWait(runner.quorum, name, limit === 'forever' ? ttl : undefined);
+    // A try from a position in the queue is one of several that are sent together.
+    const close = this.#queue && limit === 'none' ? countAsOpen(1) : undefined;
     this.#attempt = attempt;
     runner.run(attempt, true, () => {
       const { outcome, outage } = attempt;
       failing.note(outage);
       if (!outcome) return;
+      close?.();
       this.#attempt = undefined;
       if (outcome.kind !== 'won') runner.stop();
       if (onOutcome) onOutcome(outcome);

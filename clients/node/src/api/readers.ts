@@ -2,13 +2,14 @@
 //
 // They ask without waiting. The server refuses that if anybody is in its queue, so they pass no writer elsewhere.
 import type { Mode } from '../protocol/settings.js';
+import { spareRequests } from './bursts.js';
 
 /** A writer may be next after the first waiter. One request finds that out. */
 export const AFTER_FIRST = 1;
 /** A grant without waiting shows that nobody is queued. This also bounds the refusals that one grant can cause. */
 export const AFTER_INVITED = 8;
 /** Only this many positions are looked at, so that a grant costs the same in a queue of any length. */
-export const WINDOW = 256;
+const WINDOW = 256;
 
 interface Queued {
   readonly mode: Mode;
@@ -18,10 +19,11 @@ interface Queued {
 /** Up to `most` of the waiters `behind` the `first` one, after a grant in `mode`. None passes another mode. */
 export function invited<T extends Queued>(mode: Mode, first: T | undefined, behind: Iterable<T>, most: number): T[] {
   if (mode !== 'shared' || (first && first.mode !== mode)) return [];
+  const room = Math.min(most, spareRequests());
   let positions = WINDOW;
   const waiters: T[] = [];
   for (const waiter of behind) {
-    if (positions-- <= 0 || waiters.length === most || waiter.mode !== mode) break;
+    if (positions-- <= 0 || waiters.length === room || waiter.mode !== mode) break;
     if (!waiter.isAsking) waiters.push(waiter);
   }
   return waiters;

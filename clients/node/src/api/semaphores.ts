@@ -4,7 +4,7 @@
 // order. If later waiters could take all slots, an application that uses their results in order would deadlock.
 import type { Grant } from '../protocol/round.js';
 import type { Mode } from '../protocol/settings.js';
-import { WINDOW } from './readers.js';
+import { spareRequests } from './bursts.js';
 
 interface Queued {
   readonly mode: Mode;
@@ -18,7 +18,7 @@ interface Queued {
 export function withRoom<T extends Queued>(mode: Mode, grant: Grant, queue: Iterable<T>): T[] {
   const [ballot] = grant.ballots;
   if (typeof mode !== 'object' || ballot?.kind !== 'granted') return [];
-  const room = Math.min(ballot.available ?? 0, WINDOW);
+  const room = Math.min(ballot.available ?? 0, spareRequests());
   const waiters: T[] = [];
   for (const waiter of queue) {
     if (waiters.length === room || typeof waiter.mode !== 'object' || waiter.mode.limit !== mode.limit) break;
