@@ -113,10 +113,9 @@ async def _take_batch(batch: Sequence[Acquisition], deadline: Deadline) -> tuple
 
 
 def _common_driver(members: Sequence[Acquisition]) -> Driver | None:
-    """None if the members must go one at a time, as on a quorum, whose rounds are timed by the servers' answers."""
+    """None if the members must go one at a time."""
     driver = members[0].driver
-    is_common = all(member.driver is driver for member in members)
-    return driver if is_common and not members[0].terms.is_quorum else None
+    return driver if all(member.driver is driver and not member.terms.asks_alone for member in members) else None
 
 
 def _has_room(driver: Driver, size: int) -> bool:

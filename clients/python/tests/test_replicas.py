@@ -1,15 +1,20 @@
 """A primary that holds its replies until its replicas have the change: lockfence.replica-wait-ms."""
 
+import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from typing import Any
 
 import pytest
 import redis
 import redis.asyncio
-from servers import Proxy, eventually
+from relay import Relay
+from servers import Proxy, Server, eventually
 from test_custom_clients import add, run
+from test_readers import line_up, release
 from test_threads import info
 
+import lockfence.asyncio
 from lockfence import Fence, Lockfence, NoQuorum
 from lockfence.transport.coroutines import resolved
 
@@ -126,3 +131,22 @@ def test_many_locks_stay_renewed(primary, monkeypatch):
         assert admin.info("lockfence")["lockfence_replies_held_total"] > 0 and not any(lock.lost for lock in held)
         monkeypatch.undo()
         admin.config_set("lockfence.replica-wait-ms", 0)
+
+
+@pytest.mark.parametrize("mode", [{"shared": True}, {"limit": 5}, None], ids=["readers", "semaphore", "group"])
+def test_with_min_replicas_nobody_asks_together(primary: Server, mode: dict[str, Any] | None) -> None:
+    """Each WAIT blocks the renewals' connection for a round trip to the replicas, so a burst would cost other locks."""
+
+    async def main() -> None:
+        async with redis.asyncio.Redis(port=relay.port) as client:
+            locks = lockfence.asyncio.Lockfence(client, min_replicas=1)
+            if mode is None:
+                async with locks.lock_all(list("abcde"), 600):
+                    pass
+            else:
+                await release(await line_up(locks, "a", [mode] * 5))
+
+    primary.client().config_set("lockfence.replica-wait-ms", 0)
+    with closing(Relay(primary)) as relay:
+        asyncio.run(main())
+    assert relay.count(b"WAIT") >= 5 and not relay.asks()

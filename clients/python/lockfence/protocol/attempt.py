@@ -74,12 +74,13 @@ class Attempt:
 
     def ask_once(self, port: Port) -> Steps[Grant | None]:
         """Asks a single server without joining its queue, before any `run`. Without a grant, it leaves no lease."""
+        assert not self.terms.asks_alone
         self._owner = self._new_owner(port)
         grant, _ = yield from self._rounds(port, may_block=False)
-        if grant and (not self.terms.min_replicas or (yield from self._is_replicated(port))):
+        if grant:
             return grant
         yield from self.start_over(port)
-        self.is_over = self.is_over or self.terms.is_hopeless(self.failures) or not self._has_time(port)
+        self.is_over = self.terms.is_hopeless(self.failures) or not self._has_time(port)
         if not self.is_over:
             self.failures, self._failing_since = {}, None  # the wait may go on for long, with a healthy server
         return None

@@ -61,6 +61,15 @@ class Terms:
         self.ttl = ttl_ms / 1000
         self.timeout = SHORT_TIMEOUT if self.is_quorum else min(max(self.ttl / 3, SHORT_TIMEOUT), LONG_TIMEOUT)
 
+    @property
+    def asks_alone(self) -> bool:
+        """Never in a group's batch, nor together with other waiters.
+
+        A quorum's rounds are timed by the servers' answers. With `min_replicas`, each WAIT blocks the renewals'
+        connection for a round trip to the replicas.
+        """
+        return self.is_quorum or self.min_replicas > 0
+
     def lease_end(self, sent: float, ttl_ms: int | None = None) -> float:
         """When a lease that was requested at `sent` may have ended."""
         return sent + (ttl_ms or self.ttl_ms) / 1000 * (1 - DRIFT_FACTOR) - DRIFT_SECONDS

@@ -60,7 +60,7 @@ class LockQueues(LocalQueues):
         """After a reader with these terms has been granted and has left."""
         with self._mutex:
             heads: list[Any] = list(self._inside.get(granted.name, ()))
-            if not granted.is_quorum and all(head.terms.mode == granted.mode for head in heads):
+            if all(head.terms.mode == granted.mode for head in heads):
                 _invite(self._alike(granted, WINDOW), most)
 
     def invite_to_slots(self, granted: Attempt) -> None:
@@ -85,8 +85,9 @@ class LockQueues(LocalQueues):
                 is_behind = is_behind or other is waiter
 
     def _alike(self, terms: Terms, most: int) -> Iterator[Entry]:
-        """Those at the front with this mode. Nobody passes a waiter of another mode."""
-        return takewhile(lambda entry: entry[0].terms.mode == terms.mode, self._front(terms.name, most))
+        """Those at the front with this mode. Nobody passes a waiter that has another mode or must ask alone."""
+        front = self._front(terms.name, most)
+        return takewhile(lambda entry: entry[0].terms.mode == terms.mode and not entry[0].terms.asks_alone, front)
 
     def _front(self, key: Hashable, most: int) -> list[Entry]:
         """A copy, because a signal handler may use this lock too."""
