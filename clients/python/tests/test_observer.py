@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
+from types import FrameType
 from typing import Any
 
 import pytest
@@ -22,6 +24,7 @@ from lockfence import LockEvent, Lockfence, LockHeld, LockLost, NoQuorum
 from lockfence.asyncio import Lockfence as AsyncLockfence
 from lockfence.testing import AsyncFakeLockfence, FakeLockfence
 from lockfence.transport import clock, log
+from lockfence.transport.locks.link import Link
 
 
 class Events(list[LockEvent]):
@@ -177,6 +180,21 @@ def test_a_cancelled_release(relay: Relay, events: Events, name: str, is_repeate
 
     asyncio.run(main())
     assert events.outcomes() == ["wait granted", outcome]
+
+
+def test_ctrl_c_during_a_release_is_no_loss(locks: Lockfence, relay: Relay, events: Events, name: str) -> None:
+    """The release is repeated, and finds the lease gone."""
+
+    def interrupt(frame: FrameType, event: str, argument: object) -> None:
+        if event == "call" and frame.f_code is Link.data_received.__code__:
+            raise KeyboardInterrupt
+
+    lock = locks.lock(name, 600)
+    lock.acquire()
+    with pytest.raises(KeyboardInterrupt):
+        sys.setprofile(interrupt)  # the exception removes it
+        lock.release()
+    assert relay.count(b"LOCK.RELEASE") > 1 and events.outcomes() == ["wait granted", "hold released"]
 
 
 def test_a_slow_observer_delays_only_its_caller(server: Server, name: str) -> None:

@@ -73,6 +73,7 @@ class Hold:
         self.is_kept = True
         self.unreleased: Failures = {}  # why too few servers have confirmed `release` or `linger`
         self._loss: str | None = None
+        self._has_begun_release = False
         self._leases = {server: Lease(token, grant.sent, end) for server, token in grant.tokens.items()}
         self._open: list[Asked] = []
         self._early_retakes = EARLY_RETAKES
@@ -149,8 +150,10 @@ class Hold:
         return failed
 
     def release(self, port: Port) -> Steps[None]:
+        """If it is repeated after an interruption, a lease that is gone proves no loss."""
+        is_repeat, self._has_begun_release = self._has_begun_release, True
         gone, failed = yield from release(port, self.terms, self.owner, self.may_have_lease, self.terms.timeout)
-        self._note_end(gone, failed)
+        self._note_end(set() if is_repeat else gone, failed)
 
     def linger(self, port: Port, until: float) -> Steps[Failures]:
         """In place of a release, lets the lease end at `until`. Returns why no majority did that."""
