@@ -40,11 +40,12 @@ type Outcome string
 const (
 	// OutcomeGranted means that a wait got the lock.
 	OutcomeGranted Outcome = "granted"
-	// OutcomeHeld means that a non-blocking acquire, or a wait that reached its deadline, ended with [ErrHeld].
+	// OutcomeHeld means that a non-blocking acquire, or a wait that reached its deadline, found the lock held.
 	OutcomeHeld Outcome = "held"
 	// OutcomeCancelled means that the context of a wait was cancelled.
 	OutcomeCancelled Outcome = "cancelled"
-	// OutcomeFailed means that a wait ended with any other error, or that the server did not confirm a release.
+	// OutcomeFailed means that a wait ended with any other error, or that the server did not confirm a release. That
+	// includes a wait that reached its deadline while locking was paused, although its error matches [ErrHeld].
 	OutcomeFailed Outcome = "failed"
 	// OutcomeReleased means that the server confirmed the release.
 	OutcomeReleased Outcome = "released"
@@ -105,12 +106,13 @@ func (l *Lockfence) reportWait(ctx context.Context, o *observer, names []string,
 }
 
 func outcomeOfWait(ctx context.Context, err error) Outcome {
+	_, isPaused := as[*pausedError](err)
 	switch {
 	case err == nil:
 		return OutcomeGranted
 	case errors.Is(ctx.Err(), context.Canceled) && errors.Is(err, context.Canceled):
 		return OutcomeCancelled
-	case errors.Is(err, ErrHeld):
+	case errors.Is(err, ErrHeld) && !isPaused:
 		return OutcomeHeld
 	}
 	return OutcomeFailed

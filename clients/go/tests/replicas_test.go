@@ -183,9 +183,13 @@ func TestAWaitThatEndsInAPauseNamesTheReplica(t *testing.T) {
 		shard.replica.kill()
 		awaitState(t, primary, "paused")
 		head := giveUp("{a}free")
-		_, behindHead := locks.Acquire(within(t, 100*time.Millisecond), "{a}free")
+		seen := new(recorder)
+		_, behindHead := locks.Acquire(within(t, 100*time.Millisecond), "{a}free", seen.option())
 		failsWith(t, behindHead, lockfence.ErrHeld, context.DeadlineExceeded)
-		for _, err := range []error{behindHead, head(), giveUp("{a}read", lockfence.Shared())()} {
+		equal(t, seen.expect(t, "wait [{a}free] failed")[0].Err, behindHead)
+		cancelled := giveUp("{a}read", lockfence.Shared(), seen.option())()
+		seen.expect(t, "wait [{a}read] cancelled")
+		for _, err := range []error{behindHead, head(), cancelled} {
 			failsWith(t, err, lockfence.ErrHeld)
 			mentions(t, err, "replica "+shard.replica.address)
 			equal(t, strings.Contains(err.Error(), "another client"), false)
