@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"sync/atomic"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -35,7 +36,7 @@ type attempt struct {
 	// looksForRoom makes a wait find out how many others could be granted too. A semaphore's grant has that number. A reader
 	// keeps its first request from blocking, so that a grant shows room for all.
 	looksForRoom bool
-	room         int
+	room         atomic.Int32
 }
 
 func newAttempt(server *server, name string, chosen options, answer *lastAnswer) *attempt {
@@ -135,9 +136,6 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 		return err
 	}
 	words := []any{"KEEP", keep.Milliseconds()}
-	if a.looksForRoom && a.options.limit > 0 {
-		words = append(words, "WITHINFO")
-	}
 	isLooking := isFirst && a.looksForRoom && a.options.shared
 	if reserved := pool.reserve(ctx, isFirst); reserved != nil {
 		defer reserved.release()
@@ -151,7 +149,7 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 	err = a.request(lenient{ctx}, words...)
 	a.answer.setOpen(time.Time{})
 	if isLooking && err == nil {
-		a.room = math.MaxInt
+		a.room.Store(math.MaxInt32)
 	}
 	if code, _ := errorReply(err); code == "QUEUEFULL" {
 		sleep(ctx, maxBackoff)
@@ -180,9 +178,13 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 	} else if a.options.limit > 0 {
 		words = append(words, "LIMIT", a.options.limit)
 	}
+	acquire := repeatable("LOCK.ACQUIRE", a.name, words...)
+	if a.looksForRoom && a.options.limit > 0 {
+		acquire.words, acquire.room = append(acquire.words, "WITHINFO"), &a.room
+	}
 	sent := time.Now()
-	reply := a.server.ask(ctx, "LOCK.ACQUIRE", a.name, words...)
-	token, room, err := readGrant(reply)
+	reply := a.server.submit(ctx, acquire)
+	token, err := reply.Int64()
 	if errors.Is(err, redis.Nil) {
 		a.leftTrace = a.leftTrace || len(queueing) > 0
 		return held(a.name)
@@ -195,7 +197,7 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 		return err
 	}
 	a.key = keyAsSent(reply, a.name)
-	a.token, a.room, a.renewed, a.leftTrace = token, room, sent, true
+	a.token, a.renewed, a.leftTrace = token, sent, true
 	if time.Now().Before(a.renewalDue()) {
 		return nil
 	}
@@ -206,23 +208,6 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 		return held(a.name)
 	}
 	return err
-}
-
-// readGrant reads a reply of LOCK.ACQUIRE, and returns redis.Nil for a refusal. The room is 0 unless the module reports it.
-func readGrant(reply *redis.Cmd) (token int64, room int, err error) {
-	if token, err = reply.Int64(); err == nil || reply.Err() != nil {
-		return token, 0, err
-	}
-	fields := asMap(reply.Val())
-	if fields["granted"] == int64(0) {
-		return 0, 0, redis.Nil
-	}
-	token, isGranted := fields["token"].(int64)
-	if !isGranted {
-		return 0, 0, err
-	}
-	available, _ := fields["available"].(int64)
-	return token, int(available), nil
 }
 
 // withdraw ends the attempt on the server.

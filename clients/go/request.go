@@ -19,12 +19,18 @@ type request struct {
 	isScript      bool
 	isRepeatable  bool  // whether it may run twice
 	writesThrough *pool // nil unless it is a write
+
+	room *atomic.Int32 // gets a semaphore's number of free slots; nil unless it is an acquire with WITHINFO
+}
+
+func repeatable(command, name string, arguments ...any) request {
+	return request{lock: name, words: slices.Concat([]any{command, name}, arguments), isRepeatable: true}
 }
 
 // command returns a command with words of its own: a user's hook may change them, as with a key prefix.
 // The context names the command, in case a hook passes on a copy.
 func (r request) command(ctx context.Context) (context.Context, *unrepeated) {
-	command := &unrepeated{Cmd: redis.NewCmd(ctx, slices.Clone(r.words)...)}
+	command := &unrepeated{Cmd: redis.NewCmd(ctx, slices.Clone(r.words)...), room: r.room}
 	command.writesThrough.Store(r.writesThrough)
 	command.SetFirstKeyPos(1)
 	if r.isScript {
@@ -72,6 +78,7 @@ type unrepeated struct {
 	sends atomic.Int32 // counts the sends that are under way or may have happened; negative once it is abandoned
 
 	writesThrough atomic.Pointer[pool] // nil unless it is a write
+	room          *atomic.Int32        // the request's
 }
 
 func (*unrepeated) NoRetry() bool { return true }
@@ -101,6 +108,25 @@ func (c *unrepeated) beforeRead() {
 // abandon reports whether the command was never sent, and then keeps it from being sent later.
 func (c *unrepeated) abandon() bool { return c.sends.CompareAndSwap(0, math.MinInt32) }
 
+// unwrapGrant replaces the map that WITHINFO returns with the reply of any other acquire, a token or redis.Nil. A user's hook
+// would otherwise take a refusal for a grant, and log the holder's owner.
+func (c *unrepeated) unwrapGrant(err error) error {
+	if c.room == nil || err != nil {
+		return err
+	}
+	fields := asMap(c.Val())
+	if fields["granted"] == int64(0) {
+		c.SetVal(nil)
+		return redis.Nil
+	}
+	if token, isGranted := fields["token"]; isGranted {
+		available, _ := fields["available"].(int64) // older modules do not report it
+		c.room.Store(int32(min(available, math.MaxInt32)))
+		c.SetVal(token)
+	}
+	return nil
+}
+
 // followSends is a hook. It runs inside the hooks from before New, so it does not take a tracer's read for a send.
 func followSends(p *pool, next redis.ProcessHook) redis.ProcessHook {
 	return func(ctx context.Context, command redis.Cmder) error {
@@ -125,6 +151,6 @@ func followSends(p *pool, next redis.ProcessHook) redis.ProcessHook {
 		if own.reads.Load() == reads {
 			own.sends.Add(-1)
 		}
-		return err
+		return own.unwrapGrant(err)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -71,8 +70,11 @@ func (s *server) cleanUp(ctx context.Context, work func(context.Context)) {
 
 // ask sends a command of the module that is safe to repeat.
 func (s *server) ask(ctx context.Context, command, name string, arguments ...any) *redis.Cmd {
-	words := slices.Concat([]any{command, name}, arguments)
-	r := request{lock: name, words: words, isRepeatable: true}
+	return s.submit(ctx, repeatable(command, name, arguments...))
+}
+
+// submit sends a repeatable request, as part of the context's batch if it has one.
+func (s *server) submit(ctx context.Context, r request) *redis.Cmd {
 	if others, isInBatch := ctx.Value(siblingsKey{}).(*siblings); isInBatch {
 		return others.send(ctx, s, r)
 	}
@@ -107,6 +109,7 @@ func (s *server) sendOnce(ctx context.Context, r request) *redis.Cmd {
 	marked, command := r.command(ctx)
 	sent := time.Now()
 	err := s.process(marked, r.lock, command)
+	err = command.unwrapGrant(err) // followSends misses the reply if a hook has passed on a copy
 	if err == nil || errors.Is(err, redis.Nil) {
 		if took, shortest := int64(time.Since(sent)), s.roundTrip.Load(); shortest == 0 || took < shortest {
 			s.roundTrip.Store(took)

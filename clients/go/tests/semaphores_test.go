@@ -84,6 +84,55 @@ func TestAFullSemaphoreSendsOnlyWaitsAndReleases(t *testing.T) {
 	equal(t, s.calls("lock.release"), count)
 }
 
+// A hook that counts grants and refusals, or logs tokens, knows only a number and redis.Nil.
+func TestAHookSeesASemaphoresPlainReplies(t *testing.T) {
+	s := startServer(t)
+	var grants, refusals, others atomic.Int64
+	settings := redis.Options{Addr: s.address, PoolSize: 3} // too small to block, so refusals come at once
+	locks := hookedLocks(t, settings, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		err := next(ctx, command)
+		if slices.Contains(command.Args(), any("WITHINFO")) {
+			reply := command.(interface{ Val() any }).Val()
+			if _, isToken := reply.(int64); isToken {
+				grants.Add(1)
+			} else if reply != nil {
+				others.Add(1)
+			} else if err == redis.Nil {
+				refusals.Add(1)
+			}
+		}
+		return err
+	})
+	limit := lockfence.Limit(5)
+	writer := take(t, s.locks(t), "a")
+	waiters, cancels := lineUp(t, locks, 4, limit)
+	cancels[0]() // the next head has followers from the start
+	eventually(t, "the head is refused", func() bool { return refusals.Load()+others.Load() > 0 })
+	must(t, writer.Release(background))
+	releaseEach(t, waiters[1:])
+	equal(t, others.Load(), 0)
+	equal(t, grants.Load() > 0, true)
+}
+
+// A hook may pass on a copy of the command, which the library's own hook does not recognise.
+func TestASemaphoreWorksIfAHookCopiesItsCommands(t *testing.T) {
+	s := startServer(t)
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		original, isOwn := command.(interface{ SetVal(any) })
+		if !isOwn {
+			return next(ctx, command)
+		}
+		copied := redis.NewCmd(ctx, command.Args()...)
+		err := next(ctx, copied)
+		original.SetVal(copied.Val())
+		return err
+	})
+	writer, head := behindWriter(t, s, locks, lockfence.Limit(5))
+	waiters, _ := lineUp(t, locks, 4, lockfence.Limit(5))
+	must(t, writer.Release(background))
+	releaseEach(t, append(head, waiters...))
+}
+
 // overtaken is a batch of three. Its first request has not been sent, and the other two have been granted.
 type overtaken struct {
 	waiters []pending // two heads, and then the batch
