@@ -39,8 +39,7 @@ pub(crate) fn of(part: Part, row: &Row) -> Option<Goal> {
         // These goals are met or nearly met, so each only needs a margin.
         (Part::Lock, ROUND_TRIPS) | (Part::Others, _) => row.goal.map(|goal| goal.relaxed(1.15)),
         (Part::Confirmed | Part::Handover | Part::Load, _) => row.goal.map(|goal| goal.relaxed(1.5)),
-        (Part::Batch, _) => row.goal.map(|goal| goal.relaxed(2.0)),
-        _ => None,
+        _ => row.limit,
     }
 }
 
@@ -64,7 +63,7 @@ pub(crate) fn confirmed(
 #[cfg(test)]
 mod tests {
     use super::{confirmed, is_crossed, with_guards};
-    use crate::results::{Goal, Part, Row};
+    use crate::results::{Part, Row};
 
     /// The longest waits of unchanged libraries in five rounds, in ms. These are the noisiest that were recorded.
     const NODE_WAITS: [f64; 5] = [25.2, 31.7, 24.9, 42.6, 42.6];
@@ -105,12 +104,6 @@ mod tests {
         let fails = |unit, ours, theirs| is_crossed(Part::Fairness, &Row::new("", unit, ours, theirs));
         assert_eq!([fails("%", 98.3, 99.7), fails("%", 77.0, 98.3)], [false, true]);
         assert_eq!([fails("", 2.03, 2.0), fails("", 4.0, 3.05)], [false, true]);
-    }
-
-    #[test]
-    fn a_round_trip_for_each_lock_of_a_group_fails() {
-        let group = |trips: f64| Row::new("", "ms", trips * 20.0, 20.0).goal(Goal::AtMost(12.0));
-        assert_eq!([13.0, 103.0].map(|trips| is_crossed(Part::Batch, &group(trips))), [false, true]);
     }
 
     #[test]

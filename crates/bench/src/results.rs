@@ -168,6 +168,9 @@ pub(crate) struct Row {
     pub(crate) spread: Option<(f64, f64)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) goal: Option<Goal>,
+    /// For a row whose limit does not follow from its part; see `limits.rs`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) limit: Option<Goal>,
 }
 
 /// A bound for the ratio of a row.
@@ -189,7 +192,7 @@ impl Goal {
 
 impl Row {
     pub(crate) fn new(what: impl Into<String>, unit: &str, ours: f64, theirs: f64) -> Self {
-        Self { what: what.into(), unit: unit.to_owned(), ours, theirs, spread: None, goal: None }
+        Self { what: what.into(), unit: unit.to_owned(), ours, theirs, spread: None, goal: None, limit: None }
     }
 
     /// Of the figures of rounds that were run in turns, the pair with the median ratio.

@@ -21,6 +21,10 @@ const HOLDERS: usize = 200;
 const GROUP_SIZE: usize = 100;
 /// In each direction.
 const DELAY: Duration = Duration::from_millis(10);
+/// In round trips, to acquire and to release.
+const GROUP_GOALS: (f64, f64) = (12.0, 3.0);
+/// A pool of 20 connections needs about half as many round trips for a semaphore's holders.
+const HOLDERS_LIMIT: f64 = 50.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -36,16 +40,23 @@ struct Entrant {
     title: &'static str,
     name: &'static str,
     kinds: &'static [Kind],
-    is_ours: bool,
+    /// The round trips that one of our libraries needs to acquire and to release a group. Twice as many fail the check.
+    group: Option<(f64, f64)>,
 }
 
 const fn ours(title: &'static str, name: &'static str) -> Entrant {
-    Entrant { title, name, kinds: KINDS, is_ours: true }
+    Entrant { title, name, kinds: KINDS, group: Some(GROUP_GOALS) }
 }
 
 const fn peer(title: &'static str, name: &'static str, kinds: &'static [Kind]) -> Entrant {
-    Entrant { title, name, kinds, is_ours: false }
+    Entrant { title, name, kinds, group: None }
 }
+
+/// The default pool limits its batches.
+const GO: Entrant = Entrant { group: Some((23.0, 10.0)), ..ours("Go", "go-redis") };
+/// It sends no batches.
+const JEDIS: Entrant =
+    Entrant { group: Some((200.0, 100.0)), ..ours("Java (Jedis)", "jedis with a pool of 64") };
 
 /// The other peers have no readers, semaphores or groups.
 const HEATS: [(Language, &[Entrant]); 5] = [
@@ -58,12 +69,12 @@ const HEATS: [(Language, &[Entrant]); 5] = [
             peer("redlock", "redlock", &[Locks, Group]),
         ],
     ),
-    (Go, &[ours("Go", "go-redis"), peer("redislock", "redislock", &[Locks, Group])]),
+    (Go, &[GO, peer("redislock", "redislock", &[Locks, Group])]),
     (
         Java,
         &[
             ours("Java (Lettuce)", "lettuce"),
-            ours("Java (Jedis)", "jedis with a pool of 64"),
+            JEDIS,
             peer("Redisson", "redisson", KINDS),
             peer("Redisson, group in one hash", "redisson with one hash", &[Group]),
         ],
@@ -131,21 +142,29 @@ impl Arena {
 
 /// The entrant's row in each column. It compares a time with that of one round trip, so its ratio is in round trips.
 fn rows(entrant: &Entrant, rounds: &[Vec<Option<Times>>], round_trip: f64) -> [Option<Row>; 5] {
-    let title = if entrant.is_ours { format!("**{}**", entrant.title) } else { entrant.title.to_owned() };
-    let row = |kind: Kind, time: fn(&Times) -> f64, most: Option<f64>| {
+    let title =
+        if entrant.group.is_some() { format!("**{}**", entrant.title) } else { entrant.title.to_owned() };
+    let row = |kind: Kind, time: fn(&Times) -> f64| {
         let times: Option<Vec<f64>> =
             rounds.iter().map(|round| round[kind as usize].as_ref().map(time)).collect();
-        let row = Row::new(&title, "ms", median(times?) * 1e3, round_trip * 1e3);
-        Some(Row { goal: most.filter(|_| entrant.is_ours).map(Goal::AtMost), ..row })
+        Some(Row::new(&title, "ms", median(times?) * 1e3, round_trip * 1e3))
     };
-    let separate = row(Locks, |times| times.acquire, None);
-    let twice_that = separate.as_ref().map(|row| 2.0 * row.ratio());
+    let [separate, readers, semaphore, group] =
+        [Locks, Readers, Semaphore, Group].map(|kind| row(kind, |times| times.acquire));
+    let release = row(Group, |times| times.release);
+    let (Some(baseline), Some((acquiring, releasing))) = (separate.as_ref().map(Row::ratio), entrant.group)
+    else {
+        return [separate, readers, semaphore, group, release];
+    };
+    let bounded = |row: Option<Row>, goal, limit| {
+        Some(Row { goal: Some(Goal::AtMost(goal)), limit: Some(Goal::AtMost(limit)), ..row? })
+    };
     [
         separate,
-        row(Readers, |times| times.acquire, twice_that),
-        row(Semaphore, |times| times.acquire, twice_that),
-        row(Group, |times| times.acquire, Some(12.0)),
-        row(Group, |times| times.release, Some(3.0)),
+        bounded(readers, 2.0 * baseline, HOLDERS_LIMIT),
+        bounded(semaphore, 2.0 * baseline, HOLDERS_LIMIT),
+        bounded(group, GROUP_GOALS.0, 2.0 * acquiring),
+        bounded(release, GROUP_GOALS.1, 2.0 * releasing),
     ]
 }
 
@@ -184,5 +203,26 @@ impl Runner {
         let (acquire, release) = self.worker.read_pair();
         await_rest(std::slice::from_ref(&self.worker));
         Times { acquire, release }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Entrant, JEDIS, Times, ours, peer, rows};
+    use crate::limits::is_crossed;
+    use crate::results::Part;
+
+    /// Which columns fail if every acquire and release takes that many round trips.
+    fn failures(entrant: &Entrant, acquire: f64, release: f64) -> [bool; 5] {
+        let round = (0..4).map(|_| Some(Times { acquire, release })).collect();
+        rows(entrant, &[round], 1.0).map(|row| is_crossed(Part::Batch, &row.unwrap()))
+    }
+
+    #[test]
+    fn a_round_trip_for_each_lock_fails_unless_the_library_sends_no_batches() {
+        assert_eq!(failures(&ours("", ""), 13.0, 2.0), [false; 5]);
+        assert_eq!(failures(&ours("", ""), 103.0, 100.0), [false, true, true, true, true]);
+        assert_eq!(failures(&JEDIS, 205.0, 103.0), [false, true, true, false, false]);
+        assert_eq!(failures(&peer("", "", &[]), 205.0, 103.0), [false; 5]);
     }
 }
