@@ -38,6 +38,8 @@ struct Position {
     was_refused: bool,
     /// Whether it was invited to a semaphore's slot, and neither it nor an earlier waiter has been refused since.
     has_offer: bool,
+    /// Whether its task has begun to run.
+    has_started: bool,
 }
 
 impl Position {
@@ -125,7 +127,14 @@ impl LocalQueues {
         let (mut queues, (tell, turn)) = (self.0.lock(), oneshot::channel());
         let queue = queues.entry(lock.to_vec()).or_default();
         if queue.arrivals > 0 {
-            let position = Position { limit, mode, tell: Some(tell), was_refused: false, has_offer: false };
+            let position = Position {
+                limit,
+                mode,
+                tell: Some(tell),
+                was_refused: false,
+                has_offer: false,
+                has_started: false,
+            };
             queue.behind.insert(queue.arrivals, position);
         } else {
             queue.first_mode = mode;
@@ -155,6 +164,16 @@ impl LocalQueues {
 }
 
 impl Waiter {
+    /// Notes that the waiter's task has begun to run.
+    pub(super) fn start(&self) {
+        let mut queues = self.queues.0.lock();
+        if let Some(position) =
+            queues.get_mut(&self.lock).and_then(|queue| queue.behind.get_mut(&self.arrival))
+        {
+            position.has_started = true;
+        }
+    }
+
     /// Notes that the waiter leaves with the lock, and how many of a semaphore's slots are still free.
     pub(super) const fn serve(&mut self, room: usize) {
         (self.is_served, self.room) = (true, room);
@@ -194,18 +213,19 @@ impl Waiter {
         let was_mostly_in_line = now.since_us(began) < began.since_us(self.joined_at);
         let gave_up_in_backlog = !self.is_served && *missed_last_turn && was_mostly_in_line;
         *missed_last_turn = !self.is_served;
+        // A call that follows a cancellation joins before the cancelled waiters' tasks have left. It is no part of their backlog.
+        let backlog = behind.iter().filter(|(_, position)| position.has_started);
         // The next waiter starts at the back of the server's queue. In a backlog the oldest would time out there too, so choose
         // the one with the most time left.
-        let next = match self.limit.left_us(now) {
+        let preferred = match self.limit.left_us(now) {
             // A waiter with an offer may already have a slot, and only waits for this turn.
-            _ if behind.values().next().is_some_and(|position| position.has_offer) => {
-                behind.first_key_value()
-            }
-            0 => behind.iter().min_by_key(|(_, position)| Reverse(position.limit.left_us(now))),
+            _ if behind.values().next().is_some_and(|position| position.has_offer) => None,
+            0 => backlog.min_by_key(|(_, position)| Reverse(position.limit.left_us(now))),
             // Of several with the same time left, this is the newest.
-            _ if gave_up_in_backlog => behind.iter().max_by_key(|(_, position)| position.limit.left_us(now)),
-            _ => behind.first_key_value(),
+            _ if gave_up_in_backlog => backlog.max_by_key(|(_, position)| position.limit.left_us(now)),
+            _ => None,
         };
+        let next = preferred.or_else(|| behind.first_key_value());
         let next = next.map(|(arrival, _)| *arrival).and_then(|arrival| behind.remove(&arrival));
         let Some(next) = next else { return false };
         *first_mode = next.mode;

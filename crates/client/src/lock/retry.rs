@@ -51,6 +51,7 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
     }
     let acquisition = task.acquisition.clone();
     let (waiter, mut turn) = task.position.take().unwrap_or_else(|| acquisition.join_queue(limit));
+    waiter.start();
     let is_first = loop {
         let is_invited = tokio::select! {
             biased;

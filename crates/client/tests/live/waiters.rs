@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use lockfence_client::{Builder, Error, Options, Released};
 use lockfence_testkit::{Server, ServerKind, cmd, server_tests, wait_until};
 
-use crate::{LONG, client_of, get, info, ms, renewed, run, three, wait_released};
+use crate::{LONG, client_of, get, info, ms, renewed, run, run_in_order, three, wait_released};
 
 const CONNECTIONS_MAX: u64 = 64;
 
@@ -124,6 +124,25 @@ fn after_a_waiter_cancels_in_a_backlog_the_newest_goes_next() {
         };
         let ((), turns) = tokio::join!(biased; cancelled, join_all([(); 3].map(turn)));
         assert_eq!(turns, [1, 2, 0]);
+    });
+}
+
+/// The new calls join the client's queue before the tasks of the cancelled ones have left it.
+#[test]
+fn calls_that_follow_a_cancelled_backlog_keep_their_order() {
+    let servers = [Server::start(ServerKind::System)];
+    let (locks, other) = (crate::client(&servers), crate::client(&servers));
+    let served = AtomicU64::new(0);
+    run_in_order(async {
+        let held = get(&other, Options::try_once()).await;
+        let both = join_all([(); 2].map(|()| locks.acquire("lock", Options::wait_forever())));
+        tokio::time::timeout(ms(200), both).await.unwrap_err();
+        let turn = async |()| {
+            let _held = get(&locks, Options::wait_forever()).await;
+            served.fetch_add(1, Ordering::Relaxed)
+        };
+        let (turns, _) = tokio::join!(biased; join_all([(); 3].map(turn)), held.release());
+        assert_eq!(turns, [0, 1, 2]);
     });
 }
 
