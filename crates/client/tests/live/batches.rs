@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use lockfence_client::{Error, Options, Released, Stats};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
 
-use crate::{LONG, ms, patient_client, run, run_in_order, until};
+use crate::{LONG, answer_once, calls, ms, patient_client, run, run_in_order, until};
 
 const WAIT: Options = Options::wait_up_to(LONG);
 
@@ -35,13 +35,18 @@ fn a_hundred_free_locks_take_few_round_trips() {
     let locks = patient_client(&proxy.url());
     run_in_order(async {
         locks.acquire("connect", WAIT).await.unwrap().release().await;
-        proxy.delay(Direction::ToClient, ms(50));
-        let before = proxy.stats().round_trips;
-        let group = locks.acquire_all(names(100), WAIT).await.unwrap();
-        let granted = proxy.stats().round_trips;
-        assert_eq!(group.release().await, Released::Ended);
-        let (acquire, release) = (granted - before, proxy.stats().round_trips - granted);
-        assert!(acquire <= 12 && release <= 3, "{acquire} to acquire, {release} to release");
+        cmd!(server.connect(), "CONFIG", "RESETSTAT").ok();
+        proxy.hold(Direction::ToClient);
+        let acquires = [1, 2, 4, 8, 16, 32, 64, 100].map(|total| ("lock.acquire", total));
+        let round_trips = async {
+            for (command, total) in acquires.into_iter().chain([("lock.extend", 100), ("lock.release", 100)])
+            {
+                until(|| calls(&server, command) == total).await;
+                answer_once(&proxy);
+            }
+        };
+        let cycle = async { locks.acquire_all(names(100), WAIT).await.unwrap().release().await };
+        assert_eq!(tokio::join!(cycle, round_trips).0, Released::Ended);
     });
 }
 

@@ -53,7 +53,7 @@ mod without_runtime;
 use std::time::{Duration, Instant};
 
 use lockfence_client::{Builder, Held, Lockfence, Options};
-use lockfence_testkit::{Server, ServerKind, cmd, wait_until};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, wait_until};
 
 pub(crate) use common::{LONG, run};
 
@@ -96,6 +96,31 @@ pub(crate) async fn until(condition: impl Fn() -> bool) {
         assert!(began.elapsed() < LONG, "the condition was never met");
         tokio::time::sleep(ms(5)).await;
     }
+}
+
+/// Opens the shared connection and one for waiting. The first reply also tells the client whether the server can defer, which
+/// a burst would otherwise have to wait for.
+pub(crate) async fn warm_up(locks: &Lockfence) {
+    for options in [Options::try_once(), Options::wait_up_to(LONG)] {
+        get(locks, options).await.release().await;
+    }
+}
+
+/// Forwards the replies to all requests so far, and holds later ones.
+///
+/// Under [`run_in_order`] the client cannot send meanwhile, so each call is one round trip, however slow the machine is. The
+/// proxy's own count also includes the periodic checks of held locks, and each part of a burst that the client sends slowly.
+pub(crate) fn answer_once(proxy: &Proxy) {
+    proxy.pass();
+    wait_until("all replies", LONG, || proxy.stats(), |stats| stats.replies == stats.requests);
+    proxy.hold(Direction::ToClient);
+}
+
+/// How often the server has run `command`, which is in lower case.
+pub(crate) fn calls(server: &Server, command: &str) -> usize {
+    let stats = cmd!(server.connect(), "INFO", "commandstats").text().to_lowercase();
+    let Some((_, calls)) = stats.split_once(&format!("cmdstat_{command}:calls=")) else { return 0 };
+    calls.split(',').next().unwrap().parse().unwrap()
 }
 
 pub(crate) fn info(server: &Server, field: &str) -> String {

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use lockfence_client::{Lockfence, Options};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
 
-use crate::{LONG, get, is_free, ms, patient_client, run_in_order, until};
+use crate::{LONG, answer_once, calls, get, is_free, patient_client, run_in_order, until, warm_up};
 
 const WAIT: Options = Options::wait_up_to(LONG);
 const MANY: usize = 200;
@@ -14,12 +14,6 @@ const MANY: usize = 200;
 pub(crate) fn count(server: &Server, field: &str) -> i64 {
     let info = cmd!(server.connect(), "LOCK.INFO", "lock");
     if info.is_nil() { 0 } else { info.field(field).int() }
-}
-
-pub(crate) fn acquire_requests(server: &Server) -> usize {
-    let stats = cmd!(server.connect(), "INFO", "commandstats").text().to_lowercase();
-    let (_, calls) = stats.split_once("cmdstat_lock.acquire:calls=").unwrap();
-    calls.split(',').next().unwrap().parse().unwrap()
 }
 
 /// Acquires and releases the lock, and records `name` while it is held.
@@ -35,12 +29,16 @@ fn the_readers_of_a_free_lock_share_their_round_trips() {
     let proxy = Proxy::to(&server);
     let locks = patient_client(&proxy.url());
     run_in_order(async {
-        get(&locks, WAIT).await.release().await;
-        proxy.delay(Direction::ToClient, ms(50));
-        let before = proxy.stats().round_trips;
-        let holders = join_all((0..MANY).map(|_| get(&locks, WAIT.shared()))).await;
-        let round_trips = proxy.stats().round_trips - before;
-        assert!(round_trips <= 10, "{round_trips}");
+        warm_up(&locks).await;
+        proxy.hold(Direction::ToClient);
+        let round_trips = async {
+            for holders in [1, 200] {
+                until(|| count(&server, "holders") == holders).await;
+                answer_once(&proxy);
+            }
+            proxy.pass();
+        };
+        let (holders, ()) = tokio::join!(join_all((0..200).map(|_| get(&locks, WAIT.shared()))), round_trips);
         drop(holders);
         assert!(locks.settled(LONG).await);
     });
@@ -100,7 +98,7 @@ fn a_grant_causes_few_refusals() {
             tokio::join!(ours, writers);
         });
         // Each waiter has a granted request and a first refusal, and each grant causes at most two more refusals.
-        let ours = acquire_requests(&server) - MANY;
+        let ours = calls(&server, "lock.acquire") - MANY;
         assert!(ours <= 5 * MANY, "{ours}");
     }
 }

@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use lockfence_client::{Held, Lockfence, Options, Stats};
-use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
+use lockfence_testkit::{Proxy, Server, ServerKind, cmd};
 use tokio::runtime::{self, Runtime};
 use tokio::task::JoinHandle;
 
-use crate::readers::{acquire_requests, count};
-use crate::{LONG, get, is_free, ms, patient_client, run_in_order, until};
+use crate::readers::count;
+use crate::{LONG, answer_once, calls, get, is_free, ms, patient_client, run_in_order, until, warm_up};
 
 const WAIT: Options = Options::wait_up_to(LONG);
 
@@ -18,18 +18,23 @@ fn waiters_share_their_round_trips_after_a_writer() {
     let server = Server::start(ServerKind::System);
     let proxy = Proxy::to(&server);
     let locks = patient_client(&proxy.url());
-    cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "writer/1", 600_000).token();
     run_in_order(async {
-        let release = async {
+        warm_up(&locks).await;
+        cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "writer/1", 600_000).token();
+        let round_trips = async {
             until(|| count(&server, "waiters") == 1).await;
-            proxy.delay(Direction::ToClient, ms(50));
             cmd!(server.connect(), "LOCK.RELEASE", "lock", "writer/1").int();
-            proxy.stats().round_trips
+            // The first waiter may be between two requests, so let it ask again.
+            while count(&server, "holders") == 0 {
+                answer_once(&proxy);
+                tokio::task::yield_now().await;
+            }
+            answer_once(&proxy);
+            until(|| count(&server, "holders") == 200).await;
+            proxy.pass();
         };
-        let (holders, before) =
-            tokio::join!(join_all((0..200).map(|_| get(&locks, WAIT.limit(200)))), release);
-        let round_trips = proxy.stats().round_trips - before;
-        assert!(round_trips <= 10, "{round_trips}");
+        let (holders, ()) =
+            tokio::join!(join_all((0..200).map(|_| get(&locks, WAIT.limit(200)))), round_trips);
         drop(holders);
         assert!(locks.settled(LONG).await);
     });
@@ -55,7 +60,7 @@ fn a_full_semaphore_takes_one_request_for_each_grant() {
     });
     // A waiter repeats its request once a second, to keep its position.
     let repeats = usize::try_from(began.elapsed().as_secs()).unwrap();
-    let ours = acquire_requests(&server) - rivals.len();
+    let ours = calls(&server, "lock.acquire") - rivals.len();
     assert!(ours <= rivals.len() + repeats, "{ours}");
 }
 
@@ -139,9 +144,8 @@ fn invited_waiters_can_be_cancelled() {
 #[test]
 fn a_waiter_gives_its_slot_back_before_the_lease_runs_out() {
     let Overtaken { waiters, running, stalled, server, .. } = Overtaken::new(WAIT.ttl(ms(4_000)));
-    let releases = || cmd!(server.connect(), "INFO", "commandstats").text().to_lowercase();
     // The other release is the writer's.
-    running.block_on(until(|| releases().contains("cmdstat_lock.release:calls=2,")));
+    running.block_on(until(|| calls(&server, "lock.release") == 2));
     Overtaken::run_both(&running, &stalled, async {
         assert!(join_all(waiters).await.into_iter().all(|held| held.unwrap().is_held()));
     });
