@@ -26,7 +26,7 @@ final class LocalQueues {
     /** How long a waiter that gives up waits for the answer to another waiter's request. */
     private static final Duration ANSWER_PATIENCE = Duration.ofMillis(500);
     /** Only this many waiters at the front can be invited, so a grant takes little time however long the queue is. */
-    private static final int MAX_INVITED = 256;
+    static final int MAX_INVITED = 256;
 
     /** A queue is used only inside the map's atomic operations. */
     private final ConcurrentMap<String, Deque<Ticket>> queues = new ConcurrentHashMap<>();
@@ -42,10 +42,11 @@ final class LocalQueues {
         return ticket;
     }
 
-    /** Invites up to {@code count} more waiters of this mode, and none behind a waiter of another mode. */
-    void invite(String name, List<Object> mode, int count) {
+    /** Invites up to {@code count} more of the first {@code among} waiters, and none behind a waiter of another mode. */
+    void invite(String name, List<Object> mode, int count, int among) {
         queues.computeIfPresent(name, (key, queue) -> {
             frontOf(queue, mode)
+                    .limit(among)
                     .filter(ticket -> !ticket.first && !ticket.isInvited)
                     .limit(count)
                     .forEach(Ticket::invite);

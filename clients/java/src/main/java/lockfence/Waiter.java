@@ -129,14 +129,19 @@ final class Waiter {
         } finally {
             // A single slot needs no invitation, because the next waiter asks anyway.
             if (granted.isPresent() && freeSlots > 1) {
-                ticket.offerSlots(freeSlots);
+                ticket.offerSlots(Math.min(freeSlots, maxInvited()));
             }
             ticket.leave(granted.isPresent());
             if (granted.isPresent() && options.isShared()) {
                 // A lock that was contended probably still is, so one request finds out first.
-                session.queues.invite(name, options.mode, hasQueuedAtServer ? 1 : INVITATIONS);
+                session.queues.invite(name, options.mode, hasQueuedAtServer ? 1 : INVITATIONS, maxInvited());
             }
         }
+    }
+
+    /** Without pipelining, the requests of other locks can wait a round trip for each invited waiter. */
+    private int maxInvited() {
+        return session.driver.canPipeline() ? LocalQueues.MAX_INVITED : INVITATIONS;
     }
 
     private Optional<Renewal> waitInLine(LocalQueues.Ticket ticket) throws InterruptedException {

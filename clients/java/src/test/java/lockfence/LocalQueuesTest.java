@@ -7,6 +7,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
+import java.util.stream.Stream;
 import lockfence.LocalQueues.Ticket;
 import org.junit.jupiter.api.Test;
 
@@ -27,6 +28,18 @@ class LocalQueuesTest {
         interruptFirstAfter(0);
         interruptFirstAfter(1);
         assertEquals(List.of(4, 2, 3), serveAll());
+    }
+
+    @Test
+    void repeatedInvitationsStayAtTheFrontOfTheQueue() {
+        List<Ticket> readers = Stream.generate(() -> queues.join("a", Deadline.after(DAY), List.of("SHARED")))
+                .limit(5)
+                .toList();
+        queues.invite("a", List.of("SHARED"), 2, 3);
+        queues.invite("a", List.of("SHARED"), 2, 3);
+        assertEquals(
+                readers.subList(1, 3),
+                readers.stream().filter(Ticket::isInvited).toList());
     }
 
     @Test

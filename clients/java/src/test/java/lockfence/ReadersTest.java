@@ -115,6 +115,24 @@ class ReadersTest extends Scenario {
     }
 
     @Test
+    void aClientThatCannotPipelineHasFewRequestsAheadOfAnotherLock() throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = own(new Tuned("jedis", "single", Tuned.Option.NO_TIMEOUT).connect(proxy.port()))
+                .locks();
+        server.occupy("a");
+        List<Task<HeldLock>> waiters = lineUp(locks, LONG.limit(50), "permit", 30);
+        proxy.delay("permit2/");
+        server.vacate("a");
+        eventually(() -> server.count("a", "holders") >= 16);
+        takeAndRelease(locks, "b");
+        long holders = server.count("a", "holders");
+        assertTrue(holders <= 17, holders + " holders"); // the two ahead of the delayed waiter, and 15 behind it
+        proxy.endDelay();
+        closeOnceAllHold(waiters);
+    }
+
+    @Test
     void laterWaitersGiveTheirSlotsBackIfARivalTakesThatOfAnEarlierOne() throws Exception {
         Server server = server();
         Proxy proxy = own(new Proxy(server));
