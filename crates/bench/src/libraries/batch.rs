@@ -20,7 +20,7 @@ use crate::rounds::{in_turns, median};
 const HOLDERS: usize = 200;
 const GROUP_SIZE: usize = 100;
 /// In each direction.
-const DELAY: Duration = Duration::from_millis(10);
+pub(super) const DELAY: Duration = Duration::from_millis(10);
 /// In round trips, to acquire and to release.
 const GROUP_GOALS: (f64, f64) = (12.0, 3.0);
 /// A pool of 20 connections needs about half as many round trips for a semaphore's holders.
@@ -169,7 +169,7 @@ fn rows(entrant: &Entrant, rounds: &[Vec<Option<Times>>], round_trip: f64) -> [O
 }
 
 /// In seconds, with the proxy's own overhead.
-fn round_trip(proxy: &Proxy) -> f64 {
+pub(super) fn round_trip(proxy: &Proxy) -> f64 {
     const PINGS: usize = 15;
     let mut conn = proxy.connect();
     median((0..PINGS).map(|_| {

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use lockfence_testkit::{Proxy, Server};
 
-use super::Arena;
-use super::load::{LOCK_ONLY, Tally, run};
+use super::batch::{DELAY, round_trip};
+use super::load::{LOCK_ONLY, Tally, run, set_delay, warm_up};
 use super::pairing::{CONCURRENT, Pairing};
 use super::team::Worker;
+use super::{Arena, FEW_ROUNDS};
 use crate::results::{Column, Goal, ROUND_TRIPS, Row};
+use crate::rounds::median;
 
-const COUNTING: Duration = Duration::from_millis(300);
+const TIMED: Duration = Duration::from_millis(150);
 
 impl Arena {
     pub(crate) fn lock(&mut self) -> io::Result<Vec<Column>> {
@@ -23,7 +25,7 @@ impl Arena {
             let servers = self.servers_of(pairing);
             let ours = self.round_trips(pairing, pairing.driver, &servers)?;
             let theirs = self.round_trips(pairing, pairing.peer, &servers)?;
-            trips.rows.push(Row::new(pairing.title, ROUND_TRIPS, ours, theirs).goal(Goal::AtMost(1.0)));
+            trips.rows.push(Row::new(pairing.title, ROUND_TRIPS, ours, theirs).goal(Goal::AtMost(1.05)));
 
             let ports: Vec<u16> = servers.iter().map(Server::port).collect();
             let mut workers = self.pair(pairing, &ports, LOCK_ONLY)?;
@@ -38,16 +40,20 @@ impl Arena {
         Ok(vec![trips, cpu, serial, concurrent])
     }
 
-    /// How often one acquire and release waits for a server, as a proxy counts it. On a quorum, the busiest server counts.
+    /// The time of one acquire and release over a slow network, in round trips. A count of requests would include those that
+    /// the caller does not wait for.
     fn round_trips(&mut self, pairing: &Pairing, name: &str, servers: &[Server]) -> io::Result<f64> {
         let proxies: Vec<Proxy> = servers.iter().map(Proxy::to).collect();
         let ports: Vec<u16> = proxies.iter().map(Proxy::port).collect();
         let mut worker = Worker::start(&self.programs.load_worker(pairing.language, None)?, name, &ports)?;
-        run(&mut worker, LOCK_ONLY, COUNTING); // connects, and loads scripts
-
-        let before: Vec<u64> = proxies.iter().map(|proxy| proxy.stats().round_trips).collect();
-        let tally = run(&mut worker, LOCK_ONLY, COUNTING);
-        let counts = proxies.iter().zip(before).map(|(proxy, before)| proxy.stats().round_trips - before);
-        Ok(counts.max().expect("a server") as f64 / tally.cycles)
+        // The first round connects, which can take all of its time.
+        for _ in 0..2 {
+            run(&mut worker, LOCK_ONLY, self.effort.length(warm_up(pairing.language) / 4));
+        }
+        for proxy in &proxies {
+            set_delay(proxy, DELAY);
+        }
+        let rate = median((0..FEW_ROUNDS).map(|_| run(&mut worker, LOCK_ONLY, TIMED).per_second()));
+        Ok(1.0 / rate / round_trip(&proxies[0]))
     }
 }
