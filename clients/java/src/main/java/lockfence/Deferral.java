@@ -30,6 +30,7 @@ final class Deferral {
     private boolean isAllowed;
     private boolean defers;
     private boolean deferredBeforeReconnect;
+    private boolean hasRefusedBatch;
     /** Null unless one is under way. */
     private Question question;
 
@@ -61,6 +62,7 @@ final class Deferral {
         isAllowed = allowsDeferring;
         deferredBeforeReconnect |= defers;
         defers = false;
+        hasRefusedBatch = false;
         question = null;
         askAt = Deadline.now();
     }
@@ -111,6 +113,37 @@ final class Deferral {
                         });
         };
         return result.whenComplete((usual, failure) -> leave());
+    }
+
+    /**
+     * As {@link #send}, for a request of a group's batch. Module 1.1.0 may hold each reply, and the renewals behind it,
+     * without saying so. So the request has {@code DEFER} even if that seems needless: such a module then refuses it.
+     */
+    CompletableFuture<Object> sendInBatch(Request request, Function<Form, CompletableFuture<Object>> transmit) {
+        long sentOn;
+        boolean mustDefer;
+        synchronized (this) {
+            sentOn = connection;
+            mustDefer = isAllowed && !defers && request.isDeferrable();
+        }
+        if (!mustDefer) {
+            return send(request, transmit);
+        }
+        return transmit.apply(Form.DEFERRED)
+                .thenCompose(pair -> confirm(request, pair, sentOn))
+                .whenComplete((usual, failure) -> {
+                    if (ServerErrors.isRefusalOfDefer(Background.unwrap(failure))) {
+                        noteRefusedBatch(sentOn);
+                    }
+                });
+    }
+
+    synchronized boolean hasRefusedBatch() {
+        return hasRefusedBatch;
+    }
+
+    private synchronized void noteRefusedBatch(long sentOn) {
+        hasRefusedBatch |= sentOn == connection;
     }
 
     /** Waits for the confirmation of a transaction, which shares its {@code CONFIRM} with deferred replies. */

@@ -86,7 +86,8 @@ final class LettuceDriver implements Driver {
 
     @Override
     public CompletableFuture<Object> send(Request request) {
-        return request.isCheck() ? start(request) : renewing.passLater(nodeOf(request), () -> start(request));
+        Supplier<CompletableFuture<Object>> start = () -> start(request, /* isInBatch= */ false);
+        return request.isCheck() ? start.get() : renewing.passLater(nodeOf(request), start);
     }
 
     /** If requests cannot be deferred, a renewal behind a batch waits for the replicas once for each lock of that batch. */
@@ -96,14 +97,14 @@ final class LettuceDriver implements Driver {
         return shared != null
                 && shared.connection().getOptions().getRequestQueueSize() >= MIN_QUEUE_FOR_BATCHES
                 && !receipts.isForbidden()
-                && primaries.values().stream().noneMatch(LettucePrimary::hasListener);
+                && primaries.values().stream().allMatch(LettucePrimary::acceptsBatches);
     }
 
     @Override
     public List<CompletableFuture<Object>> pipeline(List<Request> requests) {
         List<CompletableFuture<Object>> replies = requests.stream()
                 .map(request -> (request.isRelease() ? releasingBatches : takingBatches)
-                        .passLater(nodeOf(request), () -> start(request)))
+                        .passLater(nodeOf(request), () -> start(request, /* isInBatch= */ true)))
                 .toList();
         replies.forEach(Deadline.after(Deadline.FOREVER)::awaitUninterruptibly);
         return replies;
@@ -263,19 +264,22 @@ final class LettuceDriver implements Driver {
         return Background.join(primaryOf(route).deferral.send(request, transmit));
     }
 
-    private CompletableFuture<Object> start(Request request) {
+    private CompletableFuture<Object> start(Request request, boolean isInBatch) {
         return CompletableFuture.supplyAsync(() -> route(request), courier)
                 .thenCompose(route -> Background.orTimeout(route.link, TIMEOUT).handle((link, failure) -> route))
-                .thenComposeAsync(route -> start(request, route), courier);
+                .thenComposeAsync(route -> start(request, route, isInBatch), courier);
     }
 
     /** The route is done. */
-    private CompletableFuture<Object> start(Request request, Route route) {
+    private CompletableFuture<Object> start(Request request, Route route, boolean isInBatch) {
         Function<Form, CompletableFuture<Object>> transmit = form -> transmit(request, form, route);
         if (route.link.isCompletedExceptionally()) {
             return transmit.apply(Form.PLAIN);
         }
-        return then(prepare(request, route), ready -> primaryOf(route).deferral.send(request, transmit));
+        Deferral deferral = primaryOf(route).deferral;
+        return then(
+                prepare(request, route),
+                ready -> isInBatch ? deferral.sendInBatch(request, transmit) : deferral.send(request, transmit));
     }
 
     private CompletableFuture<Void> prepare(Request request, Route route) {

@@ -43,8 +43,8 @@ final class LettucePrimary {
         connection = current;
     }
 
-    boolean hasListener() {
-        return hasListener;
+    boolean acceptsBatches() {
+        return !hasListener && !deferral.hasRefusedBatch();
     }
 
     /** Notes the command's reply, which gives the commands behind it more time. */
