@@ -33,6 +33,8 @@ final class LettuceDriver implements Driver {
     private static final int MAX_RENEWING = 128;
     /** A shorter {@code requestQueueSize} may not have room for batches beside all other requests. */
     private static final int MIN_QUEUE_FOR_BATCHES = 1000;
+    /** Behind a longer line, a group could miss its deadline, or its leases could end before their release. */
+    private static final int MAX_LINE_OF_BATCHES = 4 * Batch.MAX_SIZE;
 
     private final LettuceSlots slots = new LettuceSlots();
     private final LettucePool pool;
@@ -97,6 +99,8 @@ final class LettuceDriver implements Driver {
         return shared != null
                 && shared.connection().getOptions().getRequestQueueSize() >= MIN_QUEUE_FOR_BATCHES
                 && !receipts.isForbidden()
+                && !takingBatches.hasLineLongerThan(MAX_LINE_OF_BATCHES)
+                && !releasingBatches.hasLineLongerThan(MAX_LINE_OF_BATCHES)
                 && primaries.values().stream().allMatch(LettucePrimary::acceptsBatches);
     }
 

@@ -65,6 +65,11 @@ final class Turnstile {
                         .whenComplete((reply, failure) -> line.leave(answersBefore, Background.unwrap(failure))));
     }
 
+    /** Whether more than this many requests wait for their turns at any node. */
+    boolean hasLineLongerThan(int length) {
+        return lines.values().stream().anyMatch(line -> line.length() > length);
+    }
+
     private Line lineOf(Object node) {
         return lines.computeIfAbsent(node, key -> new Line());
     }
@@ -75,6 +80,10 @@ final class Turnstile {
         private int running;
         private long answers;
         private volatile Deadline answeredAt = Deadline.now();
+
+        synchronized int length() {
+            return turns.size();
+        }
 
         synchronized CompletableFuture<Long> enter() {
             if (running < width) {

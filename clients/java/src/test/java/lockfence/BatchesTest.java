@@ -96,6 +96,31 @@ class BatchesTest extends Scenario {
     }
 
     @Test
+    void aSmallGroupDoesNotWaitBehindManyBatches() throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = connect("lettuce", "single", proxy.port());
+        List<HeldLock> large = new ArrayList<>();
+        for (int number = 0; number < 6; number++) {
+            large.add(locks.acquireAll(items(128 * number, 128 * (number + 1)), LONG));
+        }
+        HeldLock small = locks.acquireAll(List.of("a", "b", "c"), LONG);
+
+        CountDownLatch replies = proxy.holdRepliesFrom("LOCK.RELEASE");
+        List<Task<?>> closing = new ArrayList<>();
+        large.forEach(group -> closing.add(Task.run(group::close)));
+        eventually(() -> closing.stream().allMatch(task -> task.thread().getState() == Thread.State.TIMED_WAITING));
+        closing.add(Task.run(small::close));
+        eventually(() -> server.count("c", "holders") == 0);
+        long releases = server.statistic("cmdstat_lock.release:calls=");
+        replies.countDown();
+        for (Task<?> task : closing) {
+            task.result();
+        }
+        assertTrue(releases <= 1 + 128 + 1, "a release has timed out");
+    }
+
+    @Test
     void aGroupAsksForOneLockAtATimeIfABatchCouldDoHarm() throws Exception {
         Server server = server();
         server.occupy("item001");
