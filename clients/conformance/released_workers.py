@@ -91,6 +91,7 @@ def _build_scripts(release: str, tree: Path) -> None:
 def _build_go(release: str, tree: Path) -> None:
     _extract(release, tree, GO_WORKER, "clients/go")
     package = tree / ("clients/go/internal/worker" if release == V1_0 else GO_WORKER)
+    (package / "observer.go").unlink(missing_ok=True)  # most releases have no observer
     subprocess.run(["go", "build", "-o", tree / "go-worker"], cwd=package, check=True)
 
 
