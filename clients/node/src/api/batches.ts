@@ -3,7 +3,7 @@
 // A batch never waits, and keeps only the grants before its first refusal. So a group still waits for a lock with only
 // the earlier ones, and groups cannot deadlock.
 import type { Quorum } from '../transport/quorum.js';
-import { countAsOpen, spareRequests } from './bursts.js';
+import { allowsBursts, countAsOpen, spareRequests } from './bursts.js';
 import { hasWaiters } from './local-queue.js';
 
 /** Bounds the grants that one refusal can waste, and the requests that renewals can be stuck behind. */
@@ -24,8 +24,7 @@ export function doubled(size: number): number {
 
 /** Up to `size` names from `start` on. If there are fewer than two, the next lock is acquired alone. */
 export function batchOf(quorum: Quorum, names: readonly string[], start: number, size: number): string[] {
-  // On a quorum, the tries of two groups could each take a minority of the servers for many locks.
-  if (!quorum.only) return [];
+  if (!allowsBursts(quorum)) return [];
   const batch = names.slice(start, start + Math.min(size, spareRequests()));
   // A try would pass the waiters of this process. For a lock that is probably held, it would only delay the wait.
   const queued = batch.findIndex((name) => hasWaiters(quorum, name) || quorum.first.hasWaitedFor(name));

@@ -4,7 +4,7 @@ import { Attempt, type Outcome } from '../protocol/attempt.js';
 import { isTimeUp, type WaitLimit } from '../protocol/limit.js';
 import { leaseEnd, type Mode } from '../protocol/settings.js';
 import type { Quorum } from '../transport/quorum.js';
-import { countAsOpen } from './bursts.js';
+import { allowsBursts, countAsOpen } from './bursts.js';
 import { Alarm, now } from './clock.js';
 import { type Failures, LockHeld, noQuorum, notGrantedInPause, quoted } from './errors.js';
 import { FailingWait, warnOfFailures } from './failures.js';
@@ -155,7 +155,8 @@ class Waiter {
 
   #passOn(queue: LocalQueue, outcome: Outcome | undefined): void {
     const together = outcome?.kind === 'won' ? withRoom(this.mode, outcome.grant, queue.behind ?? []) : [];
-    if (together.length > 1) void admitInOrder(together).then(() => this.#advance(queue, outcome));
+    if (together.length > 1 && allowsBursts(this.#runner.quorum))
+      void admitInOrder(together).then(() => this.#advance(queue, outcome));
     else this.#advance(queue, outcome);
   }
 
@@ -177,8 +178,7 @@ class Waiter {
 
   /** After its own grant, lets others of its mode try. They keep their positions meanwhile. */
   #invite({ first, behind = new Set() }: LocalQueue, most: number): void {
-    // On a quorum, a refused try can take a minority of the servers from a writer.
-    if (!this.#runner.quorum.only) return;
+    if (!allowsBursts(this.#runner.quorum)) return;
     for (const waiter of invited(this.mode, first, behind, most)) {
       waiter.#runner.context.run(() => waiter.#try((refusal) => waiter.#stay(refusal)));
     }

@@ -5,6 +5,7 @@ import { codeOf, outcomeUnknown } from '../wire.js';
 import {
   type Base,
   basicsOf,
+  boundsQueue,
   type Client,
   type ClientOptions,
   type CommandOptions,
@@ -51,6 +52,8 @@ export function sentinelDriver(redis: Sentinel): Driver {
   return {
     ...basics,
     name: 'sentinel',
+    // node-redis 5 does not show its options.
+    hasBoundedQueue: () => !options || boundsQueue(options.nodeClientOptions),
     hasOwnWays: () => isWrapped(redis),
     send: (_, words, ticket) => send(redis, words, ticket),
     isAtPrimary: (onceItIs) => watch.isAtPrimary(onceItIs),

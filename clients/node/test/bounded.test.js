@@ -1,0 +1,45 @@
+// A client that can take only so many commands gets no burst: the application's own commands would fail.
+import assert from 'node:assert/strict';
+import { after, before, test } from 'node:test';
+import { Lockfence } from 'lockfence';
+import { nodeRedis, times, until, waitersAt } from './helpers.js';
+import { startRelay } from './relay.js';
+import { startServer } from './servers.js';
+
+const COUNT = 7;
+const CLIENTS = {
+  'a bounded command queue': (t, relay) => nodeRedis.single(t, relay, { commandsQueueMaxLength: 100 }),
+  'a pool': (t, relay) => nodeRedis.pool(t, relay, { minimum: 1, maximum: 2 }),
+};
+
+let server;
+before(async () => (server = await startServer()));
+after(() => server.stop());
+
+for (const [client, connect] of Object.entries(CLIENTS)) {
+  async function relayed(t) {
+    await server.run('FLUSHALL');
+    const relay = await startRelay(t, server);
+    return { relay, locks: new Lockfence(await connect(t, relay), { ttl: 600_000 }) };
+  }
+
+  for (const [waiters, options] of Object.entries({ readers: { shared: true }, 'semaphore waiters': { limit: 50 } })) {
+    test(`with ${client}, ${waiters} ask one at a time`, async (t) => {
+      const { relay, locks } = await relayed(t);
+      await server.run('LOCK.ACQUIRE a writer 600000');
+      const all = times(COUNT, () => locks.acquire('a', options));
+      await until(() => waitersAt(server, 'a'));
+      const { result } = await relay.measure(() => server.run('LOCK.RELEASE a writer').then(() => all));
+      assert.equal(relay.count('LOCK.ACQUIRE'), relay.count('KEEP'), 'each must ask from the queue of the server');
+      await Promise.all(result.map((lock) => lock.release()));
+    });
+  }
+
+  test(`with ${client}, a group asks for one lock at a time`, async (t) => {
+    const { relay, locks } = await relayed(t);
+    const names = Array.from({ length: COUNT }, (_, index) => `n${index}`);
+    const { result: group, trips } = await relay.measure(() => locks.acquireAll(names));
+    assert(trips > COUNT, `${trips} round trips`);
+    await group.release();
+  });
+}
