@@ -115,7 +115,8 @@ async def _take_batch(batch: Sequence[Acquisition], deadline: Deadline) -> tuple
 def _common_driver(members: Sequence[Acquisition]) -> Driver | None:
     """None if the members must go one at a time."""
     driver = members[0].driver
-    return driver if all(member.driver is driver and not member.terms.asks_alone for member in members) else None
+    may_batch = all(member.driver is driver and not member.terms.asks_alone for member in members)
+    return driver if may_batch and driver.allows_bursts else None
 
 
 def _has_room(driver: Driver, size: int) -> bool:
@@ -157,9 +158,10 @@ async def _refresh_all(members: Sequence[Acquisition]) -> None:
     with _batching(members) as driver:
         if driver:
             outcomes = await driver.run_with_renewals(together([member.refreshing() for member in members]))
-            for member, failures in zip(members, outcomes, strict=True):
-                member.judge_refresh(failures)
-            return
+            if driver.allows_bursts:  # otherwise this batch may have failed for lack of a permission
+                for member, failures in zip(members, outcomes, strict=True):
+                    member.judge_refresh(failures)
+                return
     for member in members:
         await member.refresh()
 

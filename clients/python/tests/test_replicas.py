@@ -150,3 +150,30 @@ def test_with_min_replicas_nobody_asks_together(primary: Server, mode: dict[str,
     with closing(Relay(primary)) as relay:
         asyncio.run(main())
     assert relay.count(b"WAIT") >= 5 and not relay.asks()
+
+
+@pytest.mark.parametrize("kind", ["readers", "semaphore", "group", "non-blocking group"])
+def test_a_user_who_may_not_confirm_asks_one_at_a_time(primary: Server, kind: str) -> None:
+    """Each reply then blocks the renewals' connection. The first burst finds that out, and must not be sent again."""
+    count = 40
+
+    async def burst(locks: lockfence.asyncio.Lockfence) -> None:
+        if kind.endswith("group"):
+            async with locks.lock_all([f"a{number}" for number in range(count)], 600, blocking=kind == "group"):
+                pass
+        else:
+            await release(await line_up(locks, "a", [{"shared": True} if kind == "readers" else {"limit": 99}] * count))
+
+    async def main() -> None:
+        async with redis.asyncio.Redis(port=relay.port, username="worker", password="secret") as client:
+            locks = lockfence.asyncio.Lockfence(client)
+            await burst(locks)
+            owners = [ask[2] for ask in relay.asks()]
+            assert any(b"CONFIRM" in request for request in relay.requests) and len(set(owners)) == len(owners)
+            relay.requests.clear()
+            await burst(locks)
+            assert len(relay.asks()) == (count if kind == "non-blocking group" else 0)
+
+    primary.client().execute_command("ACL", "SETUSER", "worker", "on", ">secret", "~*", "+@all", "-fence.check")
+    with closing(Relay(primary)) as relay:
+        asyncio.run(main())

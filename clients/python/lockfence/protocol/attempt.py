@@ -216,7 +216,8 @@ class Attempt:
     def _ask_all(self, port: Port, doublings: int) -> Steps[Round]:
         earlier, self.may_have_lease = self.may_have_lease, set(self.terms.servers)
         round = Round(port, self.terms, self._owner, self._memory)
-        yield from round.collect(self.deadline, doublings)
+        # A batch that could not be confirmed would be repeated without DEFER, ahead of the renewals.
+        yield from round.collect(self.deadline, doublings, is_repeatable=not self.is_in_batch)
         round.may_have_lease |= earlier
         self.may_have_lease, self.failures = round.may_have_lease, round.failures
         self.free_slots = round.free_slots

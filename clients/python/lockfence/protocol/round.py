@@ -29,12 +29,13 @@ class Round:
         self._raised: set[int] = set()
         self._strays: set[int] = set()  # those in `waiters` whose lease has no holder
 
-    def collect(self, deadline: Deadline, doublings: int) -> Steps[None]:
+    def collect(self, deadline: Deadline, doublings: int, is_repeatable: bool) -> Steps[None]:
         """Asks all servers for the lock. Slow ones get twice as long for each round that was lost before."""
         port, terms, highest_token = self._port, self._terms, self._memory.highest_token
         proposal = min(max(port.wall_us() + LEAD_US, highest_token + 1), MAX_TOKEN) if terms.is_quorum else None
         timeout = deadline.timeout(self.started, terms)
         command = terms.acquire(self._owner, timeout, proposal)
+        command.is_repeatable = is_repeatable
         requests = [port.send(server, command) for server in terms.servers]
         grace = GRACE * 2**doublings + (SIMULTANEOUS if deadline.is_try else 0)
         yield from gather(port, requests, timeout, terms.majority, grace=grace, latest=deadline.latest)

@@ -19,6 +19,7 @@ from ..local_queue import LocalQueues
 from .link import Reactor
 from .quorum import Servers
 from .readers import AFTER_HEAD, AFTER_INVITED, LockQueues
+from .receipts import CHECK
 from .router import Router
 
 T = TypeVar("T")
@@ -81,6 +82,11 @@ class Driver(ABC):
     async def close(self) -> None:
         """Closes the connections that are not in use."""
 
+    @property
+    def allows_bursts(self) -> bool:
+        """Not once a confirmation was forbidden: each grant then delays the renewals until the replicas have it."""
+        return CHECK not in self.servers.forbidden[self.servers.clients[0]]
+
     async def run_alone(self, procedure: Procedure[T], patience: float) -> T:
         """For a procedure that takes a connection of its own. It waits up to `patience` for one of the spare ones."""
         waiter = object()
@@ -115,6 +121,9 @@ class Driver(ABC):
             raise
 
     async def _ask_invited(self, attempt: Attempt) -> Grant | None:
+        if not self.allows_bursts:
+            self._turns.withdraw(attempt)
+            return None
         # Threads have few connections, and would need a round trip for every 30 requests.
         try:
             attempt.is_in_batch = self._shared_asks.enter(attempt)
