@@ -91,13 +91,18 @@ impl Arena {
         let row = |what: &str, unit, rounds: &[Vec<Score>], figure: fn(&Score) -> f64| {
             Row::of_sides(&format!("{what}, to {commit}"), unit, rounds, figure)
         };
-        Ok(vec![
+        let mut rows = vec![
             row("longest wait", "ms", &holding, |score| score.longest_wait_ms),
             row("least share", "%", &holding, |score| score.least_share * 100.0),
-            row("requests for a lock", "", &holding, |score| score.requests.expect("a watched server")),
             row("rate while holding", "/s", &holding, |score| score.per_second),
             row("rate with no hold", "/s", &no_hold, |score| score.per_second),
-        ])
+        ];
+        // On a quorum, the count depends on whether the watched server happens to have the lock's queue.
+        if servers.len() == 1 {
+            let requests = |score: &Score| score.requests.expect("a watched server");
+            rows.push(row("requests for a lock", "", &holding, requests));
+        }
+        Ok(rows)
     }
 }
 
