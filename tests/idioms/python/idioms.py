@@ -3,6 +3,7 @@
 import gc
 import logging
 import sys
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -160,8 +161,12 @@ def per_call(name: str) -> str:
         for _ in range(CALLS):
             with own_lock("other"):
                 pass
-        gc.collect()
-        connections = client.info("clients")["connected_clients"]
+        for _ in range(20):  # a dropped client's connection stays open for a moment
+            gc.collect()
+            connections = client.info("clients")["connected_clients"]
+            if connections < CALLS:
+                break
+            time.sleep(0.1)
         work()
         return "ran" if connections < CALLS else "leaked connections"
     return "skipped"
