@@ -78,7 +78,8 @@ class ReadersTest extends Scenario {
             waiter.result();
         }
         long requests = server.statistic("cmdstat_lock.acquire:calls=");
-        assertTrue(requests >= waiters.size() && requests < 6L * waiters.size(), requests + " requests");
+        // The first waiter's request may have been counted before the reset.
+        assertTrue(requests >= waiters.size() - 1 && requests < 6L * waiters.size(), requests + " requests");
     }
 
     @EachDriver
@@ -98,9 +99,11 @@ class ReadersTest extends Scenario {
     void aSemaphoresWaitersAskTogetherAndReturnInOrder(String driver) throws Exception {
         Server server = server();
         Proxy proxy = own(new Proxy(server));
-        Lockfence locks = connect(driver, "single", proxy.port());
+        Lockfence locks = own(new Tuned(driver, "single", Tuned.Option.NO_TIMEOUT).connect(proxy.port()))
+                .locks();
         server.occupy("a");
-        List<Task<HeldLock>> waiters = lineUp(locks, LONG.limit(50), "permit", 20);
+        // With Jedis, a grant invites at most 16 waiters. Any others would wait for the one whose reply is held.
+        List<Task<HeldLock>> waiters = lineUp(locks, LONG.limit(50), "permit", 16);
         Task<HeldLock> otherLimit = lineUp(locks, LONG.limit(51), "other", 1).get(0);
         Task<HeldLock> late = lineUp(locks, LONG.limit(50), "late", 1).get(0);
 
