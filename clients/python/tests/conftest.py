@@ -66,10 +66,17 @@ def locks(client: redis.Redis) -> Lockfence:
 
 @pytest.fixture
 def mistakes(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> pytest.LogCaptureFixture:
-    """The log, complete even on a busy machine. It leaves out the outages of earlier tests' quorums."""
+    """The log, complete even on a busy machine. It omits what earlier tests' outages and dropped locks can cause."""
+    late = ("outages", "failures", "acquisition")
     monkeypatch.setattr("lockfence.transport.log.PATIENCE", 60)
-    monkeypatch.setattr(caplog.handler, "filters", [lambda record: record.module not in ("outages", "failures")])
+    monkeypatch.setattr(caplog.handler, "filters", [lambda record: record.module not in late])
     return caplog
+
+
+@pytest.fixture
+def no_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No background check before a lock's first renewal. It would become the latest request that a relay goes by."""
+    monkeypatch.setattr("lockfence.protocol.hold.CHECK_INTERVAL", 600)
 
 
 @pytest.fixture

@@ -64,6 +64,7 @@ def test_it_holds_no_later_lock_while_it_waits(
     assert not any(is_free(server, each) for each in names)
 
 
+@pytest.mark.usefixtures("no_checks")
 def test_the_last_lock_of_a_batch_is_confirmed_too(client: redis.Redis, relay: Relay, names: list[str]) -> None:
     """In a cluster, its grant may be much older than that of a slow node."""
     group = Lockfence(relay.client()).lock_all(names[:3], 600, renew=False)
@@ -157,6 +158,7 @@ def test_lost_replies_leave_no_lease(server: Server, relay: Relay, names: list[s
     eventually(lambda: all(is_free(server, each) for each in names))
 
 
+@pytest.mark.usefixtures("no_checks")
 def test_groups_share_a_limit_on_their_batches(relay: Relay, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without one, the replies to many groups would keep the event loop from renewing other locks."""
     monkeypatch.setattr("lockfence.group.MOST_IN_BATCHES", 2)

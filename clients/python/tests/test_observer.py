@@ -91,6 +91,7 @@ def test_a_group_reports_once(locks: Lockfence, client: redis.Redis, events: Eve
     assert {event.names for event in events} == {tuple(names)} and events[-1].error is lost.value
 
 
+@pytest.mark.usefixtures("no_checks")
 def test_detach_and_resume(locks: Lockfence, client: redis.Redis, relay: Relay, events: Events, name: str) -> None:
     with locks.lock(name) as lock:
         relay.cuts = lambda latest: latest[0] == b"LOCK.EXTEND"

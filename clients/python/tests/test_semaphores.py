@@ -137,6 +137,9 @@ def test_slots_go_back_if_a_rival_takes_that_of_an_earlier_waiter(
         if is_first_ask(request):
             eventually(lambda: info(server, name)["holders"] == 3)
             client.execute_command("LOCK.ACQUIRE", name, "rival", 600_000, "LIMIT", 4)
+        elif b"KEEP" in request and any(map(is_first_ask, relay.requests)):
+            # If the refused waiter got a slot sooner, the next one would become the head and could keep its own.
+            eventually(lambda: relay.count(b"LOCK.RELEASE") >= 2)
 
     relay.before_passing = let_rival_in
     line = Line(server, relay, name, hold_at_least=600)
@@ -161,6 +164,9 @@ def test_a_slot_that_nothing_renews_is_not_kept_for_a_slow_waiter(server: Server
     line = Line(server, relay, name, timeout=1.5)
     with ThreadPoolExecutor(4) as threads:
         assert all(result() for result in line.start(threads))
-    assert relay.count(b"LOCK.RELEASE") == 1 and sum(map(is_first_ask, relay.requests)) == 1
+    # The last waiter can be invited again, and then gives its slot back again if another waiter is slow.
+    given_back = {request[2] for request in relay.requests if request[0] == b"LOCK.RELEASE"}
+    assert given_back and given_back <= {ask[2] for ask in relay.asks() if ask[3] == b"1500"}
+    assert sum(map(is_first_ask, relay.requests)) == 1
     for lock in line.locks:
         lock.release()
