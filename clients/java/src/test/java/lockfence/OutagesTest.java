@@ -6,6 +6,9 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
@@ -25,15 +28,16 @@ import redis.clients.jedis.Jedis;
 class OutagesTest extends Scenario {
     @EachDriver
     void aFailedAcquireIsLoggedOnceForEachCause(String driver) throws Exception {
-        Server dead = server();
+        // A bound socket refuses connections. Unlike the port of a killed server, no other test can take its port.
+        Socket dead = own(new Socket());
+        dead.bind(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0));
         List<String> command = Programs.java(
                 path -> !path.contains("logback"),
                 Jobs.class.getName(),
                 driver,
                 String.valueOf(server().port()),
                 String.valueOf(own(Server.start()).port()),
-                String.valueOf(dead.port()));
-        dead.kill();
+                String.valueOf(dead.getLocalPort()));
         Programs.run(Programs.ROOT, command);
     }
 

@@ -141,9 +141,15 @@ class ReadersTest extends Scenario {
         Proxy proxy = own(new Proxy(server));
         List<Task<HeldLock>> waiters = inviteFiveAndDelayTheThird(server, proxy, LONG.holdAtLeast(HOUR));
         assertTrue(server.send("LOCK.ACQUIRE", "a", "rival", HOUR.toMillis(), "LIMIT", 5) instanceof Long);
+        // This rival gets the first slot that is given back, so the third waiter needs both later waiters to release.
+        // Otherwise the fourth could become the first in line before it wakes up, and rightly keep its slot.
+        Task.start(() -> server.send("LOCK.ACQUIRE", "a", "next rival", HOUR.toMillis(), "LIMIT", 5, "WAIT", 0));
+        eventually(() -> server.count("a", "waiters") == 1);
         proxy.endDelay();
 
-        assertTrue(waiters.get(2).result().token() < waiters.get(3).result().token());
+        long third = waiters.get(2).result().token();
+        assertEquals(1L, server.send("LOCK.RELEASE", "a", "next rival"));
+        assertTrue(third < waiters.get(3).result().token());
         eventually(() -> server.count("a", "waiters") == 1);
         assertFalse(waiters.get(4).future().isDone());
         server.vacate("a");
