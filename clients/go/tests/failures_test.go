@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -38,7 +39,8 @@ func (f writerFunc) Write(line []byte) (int, error) {
 }
 
 // failureWarnings returns a function that lists the warnings about failed acquires on a server.
-func failureWarnings(t *testing.T) func(*server) []string {
+// It first waits until there are so many, because an acquire does not wait long for a log that has stalled.
+func failureWarnings(t *testing.T) func(s *server, least int) []string {
 	var mutex sync.Mutex
 	var lines []string
 	logTo(t, writerFunc(func(line []byte) {
@@ -46,7 +48,7 @@ func failureWarnings(t *testing.T) func(*server) []string {
 		defer mutex.Unlock()
 		lines = append(lines, string(line))
 	}))
-	return func(s *server) (found []string) {
+	list := func(s *server) (found []string) {
 		mutex.Lock()
 		defer mutex.Unlock()
 		for _, line := range lines {
@@ -55,6 +57,11 @@ func failureWarnings(t *testing.T) func(*server) []string {
 			}
 		}
 		return found
+	}
+	return func(s *server, least int) []string {
+		t.Helper()
+		eventually(t, "the failure is logged", func() bool { return len(list(s)) >= least })
+		return list(s)
 	}
 }
 
@@ -66,6 +73,33 @@ func isOneLineWith(t *testing.T, lines []string, texts ...string) {
 	for _, text := range texts {
 		mentions(t, errors.New(lines[0]), text)
 	}
+}
+
+// timeOutWhen returns the error of a wait whose deadline passes once it has begun and isDue holds.
+func timeOutWhen(t *testing.T, locks *lockfence.Lockfence, name string, isDue func() bool) error {
+	t.Helper()
+	ctx := stage(t, time.Hour)
+	result := later(func() (*lockfence.Lock, error) { return locks.Acquire(ctx, name) })
+	<-ctx.isAwaited
+	eventually(t, "the deadline is due", isDue)
+	ctx.expire()
+	_, err := result()
+	return err
+}
+
+func atOnce() bool { return true }
+
+// countQueueing counts the requests that take or keep a place in the server's queue. A waiter's second request shows
+// that it has read the reply to its first.
+func countQueueing(client *redis.Client) *atomic.Int64 {
+	requests := new(atomic.Int64)
+	client.AddHook(hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if words := command.Args(); slices.Contains(words, any("KEEP")) && words[2] != "lockfence" {
+			requests.Add(1)
+		}
+		return next(ctx, command)
+	}))
+	return requests
 }
 
 func TestAFailedAcquireWarnsOnceForEachCause(t *testing.T) {
@@ -84,11 +118,14 @@ func TestAFailedAcquireWarnsOnceForEachCause(t *testing.T) {
 		s.do(t, step.fault...)
 		used.TryAcquireAll(background, []string{"job", "other"})
 		s.locks(t).TryAcquire(background, "another job")
-		isOneLineWith(t, warnings(s)[count:], "level=WARN", "lock=job", step.cause)
+		isOneLineWith(t, warnings(s, count+1)[count:], "level=WARN", "lock=job", step.cause)
 	}
 	wrong := locksOn(t, redis.NewClient(&redis.Options{Addr: s.address, Username: "x", Password: "secret"}))
+	began := time.Now()
 	wrong.Acquire(background, "job")
-	isOneLineWith(t, warnings(s)[2:], "WRONGPASS")
+	// A program may exit as soon as the acquire returns, so the acquire waits up to 250 ms for the log.
+	equal(t, len(warnings(s, 0)) > 2 || time.Since(began) >= 250*time.Millisecond, true)
+	isOneLineWith(t, warnings(s, 3)[2:], "WRONGPASS")
 
 	// The server repeats the owner when it does not know a command.
 	bare := startBare(t)
@@ -100,27 +137,18 @@ func TestAFailedAcquireWarnsOnceForEachCause(t *testing.T) {
 	})
 	unchecked := hookedLocks(t, redis.Options{Addr: bare.address}, "before New", passCheck)
 	unchecked.Acquire(background, "job", lockfence.Holder("secret"))
-	isOneLineWith(t, warnings(bare), "module", "unknown command")
-	equal(t, strings.Contains(fmt.Sprint(warnings(s), warnings(bare)), "secret"), false)
+	isOneLineWith(t, warnings(bare, 1), "module", "unknown command")
+	equal(t, strings.Contains(fmt.Sprint(warnings(s, 3), warnings(bare, 1)), "secret"), false)
 }
 
 func TestADeadlineOnAFailingServerWarns(t *testing.T) {
 	warnings := failureWarnings(t)
-	timeOutWhen := func(locks *lockfence.Lockfence, hasFailed func() bool) {
-		t.Helper()
-		ctx := stage(t, time.Hour)
-		result := later(func() (*lockfence.Lock, error) { return locks.Acquire(ctx, "job") })
-		<-ctx.isAwaited
-		eventually(t, "the server has failed", hasFailed)
-		ctx.expire()
-		_, err := result()
-		failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
-	}
 	full, down, frozen := startBare(t, withModule()), startBare(t), startBare(t, withModule())
 
 	full.do(t, "CONFIG", "SET", "maxmemory", 1)
-	timeOutWhen(full.locks(t), func() bool { return full.refusals("OOM") > 1 })
-	isOneLineWith(t, warnings(full), "lock=job", "OOM")
+	err := timeOutWhen(t, full.locks(t), "job", func() bool { return full.refusals("OOM") > 1 })
+	failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
+	isOneLineWith(t, warnings(full, 1), "lock=job", "OOM")
 
 	// The deadline passes while go-redis is still dialling, so no request has failed yet.
 	down.kill()
@@ -130,14 +158,15 @@ func TestADeadlineOnAFailingServerWarns(t *testing.T) {
 		return net.Dial(network, address)
 	}
 	dialling := redis.NewClient(&redis.Options{Addr: down.address, Dialer: dial, DialerRetries: 20})
-	timeOutWhen(locksOn(t, dialling), func() bool { return dials.Load() > 1 })
-	isOneLineWith(t, warnings(down), "lock=job", "refused")
+	err = timeOutWhen(t, locksOn(t, dialling), "job", func() bool { return dials.Load() > 1 })
+	failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
+	isOneLineWith(t, warnings(down, 1), "lock=job", "refused")
 
 	frozen.pause()
 	defer frozen.resume()
-	_, err := frozen.locks(t).Acquire(within(t, 300*time.Millisecond), "job")
+	_, err = frozen.locks(t).Acquire(within(t, 300*time.Millisecond), "job")
 	failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
-	isOneLineWith(t, warnings(frozen), "lock=job", "has not answered")
+	isOneLineWith(t, warnings(frozen, 1), "lock=job", "has not answered")
 }
 
 func TestOnlyAWaitThatKeepsFailingWarns(t *testing.T) {
@@ -147,11 +176,13 @@ func TestOnlyAWaitThatKeepsFailingWarns(t *testing.T) {
 	began := time.Now()
 	stuck := queueFor(t, failing.locks(t), "job")
 
-	locks := healthy.locks(t, anHour)
+	client := redis.NewClient(&redis.Options{Addr: healthy.address})
+	requests := countQueueing(client)
+	locks := locksOn(t, client, anHour)
 	holder := take(t, healthy.locks(t), "job")
 	_, err := locks.TryAcquire(background, "job")
 	failsWith(t, err, lockfence.ErrHeld)
-	_, err = locks.Acquire(within(t, 500*time.Millisecond), "job")
+	err = timeOutWhen(t, locks, "job", func() bool { return requests.Load() > 1 })
 	failsWith(t, err, lockfence.ErrHeld)
 	_, err = locks.TryAcquire(background, "job", lockfence.TTL(time.Millisecond))
 	mentions(t, err, "ttl-ms")
@@ -167,12 +198,12 @@ func TestOnlyAWaitThatKeepsFailingWarns(t *testing.T) {
 	healthy.do(t, "CONFIG", "SET", "maxmemory", 0)
 	survivor()
 
-	eventually(t, "the wait warns", func() bool { return len(warnings(failing)) > 0 })
+	warnings(failing, 1)
 	equal(t, time.Since(began) >= 5*time.Second, true)
 	failing.do(t, "CONFIG", "SET", "maxmemory", 0)
 	stuck()
-	isOneLineWith(t, warnings(failing), "lock=job", "OOM", "keeps trying")
-	equal(t, fmt.Sprint(warnings(healthy)), "[]")
+	isOneLineWith(t, warnings(failing, 1), "lock=job", "OOM", "keeps trying")
+	equal(t, fmt.Sprint(warnings(healthy, 0)), "[]")
 }
 
 func TestALogThatPanicsChangesNoResult(t *testing.T) {
@@ -193,7 +224,7 @@ func TestAFailingServerDoesNotLookLikeAHeldLock(t *testing.T) {
 	// This server still answers LOCK.INFO and LOCK.RELEASE.
 	s.do(t, "CONFIG", "SET", "maxmemory", 1)
 	eventually(t, "the head has read a refusal", func() bool { return s.refusals("OOM") > 1 })
-	_, err := locks.Acquire(within(t, 50*time.Millisecond), "a")
+	err := timeOutWhen(t, locks, "a", atOnce)
 	failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
 	mentions(t, err, "OOM")
 	cancel()
@@ -204,10 +235,12 @@ func TestAFailingServerDoesNotLookLikeAHeldLock(t *testing.T) {
 func TestAFrozenServerDoesNotLookLikeAHeldLock(t *testing.T) {
 	s := startServer(t)
 	holder := take(t, s.locks(t), "a", anHour)
-	locks := locksOn(t, redis.NewClient(&redis.Options{Addr: s.address, ReadTimeout: -1}))
+	client := redis.NewClient(&redis.Options{Addr: s.address, ReadTimeout: -1})
+	requests := countQueueing(client)
+	locks := locksOn(t, client)
 	head := queueFor(t, locks, "a")
 	s.await(t, "a", "waiters", 1)
-	_, err := locks.Acquire(within(t, 1200*time.Millisecond), "a")
+	err := timeOutWhen(t, locks, "a", func() bool { return requests.Load() > 1 })
 	failsWith(t, err, lockfence.ErrHeld, context.DeadlineExceeded)
 
 	s.pause()
@@ -226,8 +259,7 @@ func TestAFailureIsForgottenOnceTheServerAnswers(t *testing.T) {
 	eventually(t, "the head has read a refusal", func() bool { return s.refusals("OOM") > 1 })
 	s.do(t, "CONFIG", "SET", "maxmemory", 0)
 	eventually(t, "the head blocks", func() bool { return s.info("clients", "blocked_clients") == 1 })
-	_, err := locks.Acquire(within(t, 50*time.Millisecond), "a")
-	failsWith(t, err, lockfence.ErrHeld)
+	failsWith(t, timeOutWhen(t, locks, "a", atOnce), lockfence.ErrHeld)
 	must(t, holder.Release(background))
 	head()
 }
@@ -282,7 +314,7 @@ func TestADeadlineThatIsShorterThanARoundTripDoesNotWarn(t *testing.T) {
 			return false
 		}
 		failsWith(t, err, lockfence.ErrUnavailable)
-		equal(t, fmt.Sprint(warnings(s)), "[]")
+		equal(t, fmt.Sprint(warnings(s, 0)), "[]")
 		return true
 	})
 }

@@ -146,6 +146,10 @@ func TestAGroupHoldsNoLaterLockWhileItWaits(t *testing.T) {
 	failsWith(t, err, lockfence.ErrHeld)
 	mentions(t, err, "004")
 	equal(t, s.count("005", "grants"), 0)
+	// A failed group waits only briefly for its releases, and a lease that is left would change the next batches.
+	for _, name := range names[:4] {
+		s.await(t, name, "holders", 0)
+	}
 
 	gathering := gather(within(t, patience), locks, names[:6], lockfence.HoldAtLeast(time.Hour))
 	s.await(t, "004", "waiters", 1)

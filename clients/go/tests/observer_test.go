@@ -51,7 +51,9 @@ func (r *recorder) expect(t *testing.T, want ...string) []lockfence.Event {
 
 func TestTheObserverSeesEachWaitOnce(t *testing.T) {
 	s, seen := startServer(t), new(recorder)
-	locks := s.locks(t, seen.option())
+	client := redis.NewClient(&redis.Options{Addr: s.address, PoolSize: 3}) // too small to block, so refusals come at once
+	requests := countQueueing(client)
+	locks := locksOn(t, client, seen.option())
 	holder := take(t, locks, "a")
 	seen.expect(t, "wait [a] granted")
 
@@ -60,8 +62,9 @@ func TestTheObserverSeesEachWaitOnce(t *testing.T) {
 	seen.expect(t, "wait [a] held", "wait [0 a] held")
 
 	ctx := stage(t, time.Hour)
+	requests.Store(0)
 	timingOut := later(func() (*lockfence.Lock, error) { return locks.Acquire(ctx, "a") })
-	s.await(t, "a", "waiters", 1)
+	eventually(t, "the head has read a refusal", func() bool { return requests.Load() > 1 })
 	followers, cancels := lineUp(t, locks, 1)
 	queued := time.Now()
 	s.await(t, "a", "waiters", 1)

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// Some of the programs make an acquire fail on purpose.
-var failureWarning = regexp.MustCompile(`(?m)^.* WARN lockfence: the lock could not be acquired .*(WRONGTYPE|NOREPLICAS).*\n`)
+// Some of the programs make an acquire fail on purpose. The one that waits for "free" tries again if the server is slow.
+var failureWarning = regexp.MustCompile(`(?m)^.* WARN lockfence: the lock could not be acquired .*(WRONGTYPE|NOREPLICAS|lock=free .*has not answered).*\n`)
 
 // Never change these programs: the folder names the release that they were written against.
 func TestAProgramOfARelease(t *testing.T) {

@@ -97,7 +97,9 @@ func describeSpans(spans tracetest.SpanStubs, blocked period) (lines []string) {
 		for _, span := range spans {
 			if span.Parent.Equal(parent.SpanContext) {
 				// The example reads the clock a moment after the library, which shifts the span but does not shorten it.
-				covers := span.StartTime.Before(blocked.to) && span.EndTime.Sub(span.StartTime) >= blocked.to.Sub(blocked.from)
+				// The shift has no bound, so the parent's times place the span.
+				covers := parent.StartTime.Before(blocked.to) && !span.EndTime.After(parent.EndTime) &&
+					span.EndTime.Sub(span.StartTime) >= blocked.to.Sub(blocked.from)
 				lines = append(lines, fmt.Sprintf("%s > %s: status %v, covers the wait: %t", parent.Name, span.Name, span.Status.Code, covers))
 			}
 		}
