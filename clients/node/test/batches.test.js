@@ -103,10 +103,9 @@ describe('batches', () => {
   test('a group of two asks for one lock after the other', async (t) => {
     const { relay, locks } = await relayed(t);
     const { trips } = await relay.measure(() => locks.acquireAll(['b', 'a']));
-    assert.deepEqual(relay.sent.match(/LOCK\.\w+(?=\r)|^[ab](?=\r)/gm), [
-      ...['LOCK.ACQUIRE', 'a', 'LOCK.ACQUIRE', 'b'],
-      ...['LOCK.EXTEND', 'a'],
-    ]);
+    // A background check can fall in between, and it names a lock too.
+    const commands = Array.from(relay.sent.matchAll(/(LOCK\.\w+)\s+\S+\s+(\S+)/g), ([, verb, key]) => `${verb} ${key}`);
+    assert.deepEqual(commands, ['LOCK.ACQUIRE a', 'LOCK.ACQUIRE b', 'LOCK.EXTEND a']);
     assert.equal(trips, 3);
   });
 

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { Lockfence, LockHeld, NoQuorum } from 'lockfence';
 import Redlock, { ExecutionError } from 'lockfence/redlock';
@@ -92,7 +93,13 @@ describe('side by side', { concurrency: true }, () => {
     const locks = new Lockfence(await ioredis.single(t, server));
     const holder = await locks.acquire('job');
     for (const wait of [0, 300]) await assert.rejects(locks.acquire('job', { wait }), LockHeld);
-    for (const ms of [0, 400]) await assert.rejects(locks.acquire('job', { signal: AbortSignal.timeout(ms) }));
+    await assert.rejects(locks.acquire('job', { signal: AbortSignal.timeout(0) }));
+    // This signal times out only once the server has answered, because a silent server does cause a warning.
+    const controller = new AbortController();
+    const queued = locks.acquire('job', { signal: controller.signal });
+    await Promise.all([sleep(400), until(() => waitersAt(server, 'job'))]);
+    controller.abort(new DOMException('too late', 'TimeoutError'));
+    await assert.rejects(queued, { name: 'TimeoutError' });
     await assert.rejects(locks.acquire('job', { ttl: 50 }), /ttl-ms/);
     await holder.release();
     await server.run(FULL);

@@ -174,12 +174,16 @@ test('behind a slow request, a waiter whose time ends keeps its grant, but not o
   let sendLate;
   interceptAcquire(t, redis, 1, (send) => (sendLate = send));
   await writerLeaves();
-  await until(async () => (await holders()) === 3);
+  // The ping follows the later waiters' requests. A poll for three holders could miss the short lease.
+  await until(() => sendLate);
+  await redis.ping();
   await until(async () => (await holders()) === 2);
   sendLate();
-  for (const wait of waits) await (await wait).check();
+  const [first, slow, kept, replaced] = await Promise.all(waits);
   assert.deepEqual(order(), [0, 1, 2, 3]);
-  assert.equal(await holders(), 4);
+  // A stall can end the new short lease too, so its token shows that it is new.
+  assert(kept.token < slow.token && slow.token < replaced.token);
+  for (const lock of [first, slow, kept]) await lock.check();
 });
 
 test('waiters pass nobody with another limit or mode', async (t) => {
