@@ -1,5 +1,7 @@
 //! Follows the advice for redis-rs under "Driver pitfalls" in docs/clients/README.md.
 
+use std::time::Instant;
+
 use lockfence_testkit::{Server, ServerKind, cmd};
 
 use crate::{LONG, ms, run};
@@ -21,20 +23,23 @@ fn a_default_async_connection_gets_a_held_lock_by_polling() {
     run(async {
         let client = redis::Client::open(server.url()).unwrap();
         let mut conn = client.get_multiplexed_async_connection().await.unwrap();
+        let began = Instant::now();
         let poll = async {
             loop {
-                if let Some(token) = acquire.query_async::<Option<u64>>(&mut conn).await.unwrap() {
-                    break token;
+                match acquire.query_async::<Option<u64>>(&mut conn).await {
+                    Ok(Some(token)) => break token,
+                    // The holder leaves only after a refusal, so polls that always time out never get the lock.
+                    Ok(None) if began.elapsed() >= ms(1_000) => {
+                        assert_eq!(cmd!(server.connect(), "LOCK.RELEASE", lock, "other").int(), 1);
+                    }
+                    Ok(None) => {}
+                    // On a busy machine, any reply can take longer than the driver's 500 ms.
+                    Err(error) => assert!(error.is_timeout(), "{error}"),
                 }
                 tokio::time::sleep(ms(50)).await;
             }
         };
-        let release = async {
-            tokio::time::sleep(ms(1_000)).await;
-            assert_eq!(cmd!(server.connect(), "LOCK.RELEASE", lock, "other").int(), 1);
-        };
-        let (token, ()) = tokio::join!(tokio::time::timeout(LONG, poll), release);
-        assert!(token.unwrap() > earlier);
+        assert!(tokio::time::timeout(LONG, poll).await.unwrap() > earlier);
     });
     assert_eq!(cmd!(server.connect(), "LOCK.RELEASE", lock, owner).int(), 1);
 }
