@@ -36,7 +36,7 @@ impl Arena {
 
         let times = in_turns(ours.len() + 1, self.effort.rounds(), |side| match ours.get_mut(side) {
             Some(replicated) => replicated.latency_us(ROUND.length),
-            None => 1e6 / writer.round(ROUND, Setting::Default, None).per_second,
+            None => 1e6 / writer.round(ROUND, Setting::Default, &[]).per_second,
         });
         let row = |side: usize, other: &str| {
             let (confirmed, theirs) = median_pair(zip(times[0].clone(), times[side].clone()));

@@ -85,7 +85,8 @@ impl Arena {
         let run = |teams: &mut [Team], workload, rounds| {
             in_turns(entrants.len(), self.effort.times(rounds), |side| {
                 let (index, setting) = entrants[side];
-                let watched = servers.first().filter(|_| libraries[index].name.starts_with(OURS));
+                let is_watched = libraries[index].name.starts_with(OURS);
+                let watched = servers.get(..1).filter(|_| is_watched).unwrap_or_default();
                 teams[index].round(self.scaled(workload), setting, watched)
             })
         };
@@ -129,7 +130,7 @@ impl Arena {
         const LENGTH: Duration = Duration::from_millis(150);
         let workload = self.scaled(Workload { workers, hold_ms: 0, length: LENGTH });
         let rates = in_turns(teams.len(), rounds, |side| {
-            teams[side].round(workload, Setting::Default, None).per_second
+            teams[side].round(workload, Setting::Default, &[]).per_second
         });
         Row::of_rounds(what, "/s", &rates[0], &rates[1])
     }
@@ -155,7 +156,7 @@ impl Arena {
     fn best(&self, team: &mut Team, settings: &[Setting]) -> Option<Setting> {
         let trial = self.scaled(Workload { length: HOLDING.length / 2, ..HOLDING });
         let waits =
-            settings.iter().map(|&setting| (setting, team.round(trial, setting, None).longest_wait_ms));
+            settings.iter().map(|&setting| (setting, team.round(trial, setting, &[]).longest_wait_ms));
         waits.min_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(setting, _)| setting)
     }
 

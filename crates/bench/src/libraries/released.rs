@@ -84,25 +84,21 @@ impl Arena {
         let mut teams = [start(None)?, start(Some(commit))?];
         let mut run = |workload, rounds| {
             in_turns(teams.len(), self.effort.times(rounds), |side| {
-                teams[side].round(self.scaled(workload), Setting::Default, servers.first())
+                // All servers count, because the one with the lock's queue gets more requests than the others.
+                teams[side].round(self.scaled(workload), Setting::Default, &servers)
             })
         };
         let (no_hold, holding) = (run(BRIEF, BRIEF_ROUNDS), run(HOLDING, FEW_ROUNDS));
         let row = |what: &str, unit, rounds: &[Vec<Score>], figure: fn(&Score) -> f64| {
             Row::of_sides(&format!("{what}, to {commit}"), unit, rounds, figure)
         };
-        let mut rows = vec![
+        Ok(vec![
             row("longest wait", "ms", &holding, |score| score.longest_wait_ms),
             row("least share", "%", &holding, |score| score.least_share * 100.0),
+            row("requests for a lock", "", &holding, |score| score.requests.expect("a watched server")),
             row("rate while holding", "/s", &holding, |score| score.per_second),
             row("rate with no hold", "/s", &no_hold, |score| score.per_second),
-        ];
-        // On a quorum, the count depends on whether the watched server happens to have the lock's queue.
-        if servers.len() == 1 {
-            let requests = |score: &Score| score.requests.expect("a watched server");
-            rows.push(row("requests for a lock", "", &holding, requests));
-        }
-        Ok(rows)
+        ])
     }
 }
 

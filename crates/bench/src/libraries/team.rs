@@ -60,19 +60,20 @@ impl Team {
         for worker in &mut self.workers {
             worker.read_pair();
         }
-        self.round(Workload { workers: self.workers.len(), hold_ms: 0, length }, setting, None);
-        self.round(alone, setting, None);
+        self.round(Workload { workers: self.workers.len(), hold_ms: 0, length }, setting, &[]);
+        self.round(alone, setting, &[]);
     }
 
-    /// Also counts the requests to `watched`.
-    pub(super) fn round(&mut self, workload: Workload, setting: Setting, watched: Option<&Server>) -> Score {
+    /// Also counts the requests for each grant, as a mean over the `watched` servers.
+    pub(super) fn round(&mut self, workload: Workload, setting: Setting, watched: &[Server]) -> Score {
         // A new lock, so that nothing that a round leaves behind slows the next.
         self.rounds += 1;
         let lock = format!("{}:{}", self.workers[0].name(), self.rounds);
-        if let Some(server) = watched {
+        for server in watched {
             server.connect().cmd(["CONFIG", "RESETSTAT"]);
         }
-        let granted_before = watched.map(granted);
+        let total = |count: fn(&Server) -> f64| watched.iter().map(count).sum::<f64>();
+        let granted_before = total(granted);
 
         let workers = &mut self.workers[..workload.workers];
         workers.iter_mut().for_each(|worker| worker.begin(&lock, workload, setting));
@@ -86,9 +87,7 @@ impl Team {
             // A worker that starved is served only because the round ends. The time after that says nothing.
             longest_wait_ms: waits.into_iter().fold(0.0, f64::max).min(workload.length.as_millis() as f64),
             least_share: fewest * workload.workers as f64 / all.max(1.0),
-            requests: watched
-                .zip(granted_before)
-                .map(|(server, before)| requests(server) / (granted(server) - before)),
+            requests: (!watched.is_empty()).then(|| total(requests) / (total(granted) - granted_before)),
         }
     }
 }
