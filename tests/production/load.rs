@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use lockfence_testkit::{Server, args, cmd, wait_until};
+use lockfence_testkit::{Conn, Server, args, cmd, wait_until};
 
 use crate::coverage::Coverage;
 use crate::form::{Form, load_function};
@@ -58,8 +58,10 @@ pub(crate) fn run<'a>(shards: &[Shard<'a>], primary_of: impl Fn(&str) -> &'a Ser
     thread::scope(|scope| {
         let _end = EndOnDrop(ended);
         for shard in shards {
+            // Before the operator lowers `maxmemory`, because Redis 8.8 then refuses to subscribe.
+            let mut subscriber = subscribe(shard.primary);
+            scope.spawn(move || repeat(ended, || drop(subscriber.try_recv_within(100))));
             scope.spawn(|| operate(shard, coverage, ended));
-            scope.spawn(|| subscribe(shard.primary, ended));
         }
         for (seed, account) in (0..).zip(accounts.iter().cycle().take(WORKERS)) {
             let mut worker = Worker::new(account, coverage, seed);
@@ -124,10 +126,10 @@ fn operate(shard: &Shard<'_>, coverage: &Coverage, ended: &AtomicBool) {
     });
 }
 
-fn subscribe(server: &Server, ended: &AtomicBool) {
+fn subscribe(server: &Server) -> Conn {
     let mut conn = server.connect();
     cmd!(conn, "PSUBSCRIBE", "__keyspace@0__:*:balance", "__keyspace@0__:*:lock").no_err();
-    repeat(ended, || drop(conn.try_recv_within(100)));
+    conn
 }
 
 /// The primary, its replica and its AOF have the same data.
