@@ -119,7 +119,9 @@ def await_alerts(server: Unit, count: int) -> None:
 def stop_as_advised(fleet: Fleet, desk: Host, slow: Unit, remedy: str) -> float:
     """Steps 2 to 5. Returns the time of the stop."""
     assert remedy.startswith("stop this server")
-    assert set(re.findall('"(.*)"', run(fleet, slow.host, SLOWLOG)[1])) <= {"CONFIG", "REWRITE"}
+    _, slow_log = run(fleet, slow.host, SLOWLOG)  # the exit code is grep's
+    assert "(error)" not in slow_log
+    assert set(re.findall('"(.*)"', slow_log)) <= {"CONFIG", "REWRITE"}
     check = CHECK
     if isinstance(fleet, ClusterFleet):
         (lock,) = re.findall("'(.*)'", remedy)
