@@ -17,7 +17,8 @@ test('programs for earlier releases compile, run and end by themselves', async (
   run('../node_modules/.bin/tsc', '-p', 'released');
   const ports = servers.map(({ port }) => port);
   const early = ['2c75dc3/locks', '2c75dc3/redlock', '47dda2c/locks', '47dda2c/redlock'];
-  for (const program of [...early, 'aafa747/locks', '931e33a/locks', 'a58176a/locks', '339a251/locks']) {
+  const later = ['aafa747/locks', '931e33a/locks', 'a58176a/locks', '339a251/locks', 'bcf38ac/locks'];
+  for (const program of [...early, ...later]) {
     for (const server of servers) await server.run('FLUSHALL');
     assert.equal(run(process.execPath, `../build/released/${program}.mjs`, ...ports), 'done\n');
   }
