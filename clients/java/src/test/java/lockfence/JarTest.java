@@ -237,6 +237,12 @@ class JarTest extends Scenario {
         assertTrue(Programs.run(folder, command).contains("all as in 1.6.0"));
     }
 
+    @Test
+    void aProgramForVersion190Works() throws Exception {
+        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version190.java", "" + server().port());
+        assertTrue(Programs.run(folder, command).contains("all as in 1.9.0"));
+    }
+
     private static String exampleWith(String text) throws Exception {
         List<String> found = blocksOfReadme("java").stream()
                 .filter(block -> block.contains(text))
