@@ -4,7 +4,13 @@ import { describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Lockfence, LockHeld, NoQuorum } from 'lockfence';
 import { orderOf } from '../dist/protocol/order.js';
-import { DRIVERS, host, ioredis, nodeRedis, serve, stat, times, until, waitersAt } from './helpers.js';
+import { DRIVERS, defer, host, ioredis, nodeRedis, serve, stat, times, until, waitersAt } from './helpers.js';
+import { startCluster } from './servers.js';
+
+/** Resolves when the lock has been granted, and is free again. */
+function untilGivenBack(server, name) {
+  return until(async () => (await server.run(`LOCK.INFO ${name}`))?.state === 'free', 20_000);
+}
 
 describe('waiting', { concurrency: 4 }, () => {
   for (const { name, single } of DRIVERS) {
@@ -165,6 +171,38 @@ describe('waiting', { concurrency: 4 }, () => {
   });
 
   const quorumOf = async (t, servers) => new Lockfence(await Promise.all(servers.map((at) => ioredis.single(t, at))));
+
+  test('a cancelled acquire that an ioredis cluster repeats after its release leaves no lease', async (t) => {
+    const servers = await startCluster();
+    for (const server of servers) defer(t, () => server.stop());
+    const redis = await ioredis.cluster(t, servers, { retryDelayOnFailover: 500 });
+    const [server] = servers;
+    await server.run('CLIENT PAUSE 60000 WRITE');
+    const controller = new AbortController();
+    const acquiring = new Lockfence(redis).acquire('b', { ttl: 600_000, signal: controller.signal });
+    await until(() => stat(server, 'blocked_clients'));
+    redis.once('-node', () => controller.abort());
+    await server.run('CLIENT KILL TYPE normal');
+    await Promise.all([server.run('CLIENT UNPAUSE'), assert.rejects(acquiring, { name: 'AbortError' })]);
+    await untilGivenBack(server, 'b');
+  });
+
+  test('a cancelled acquire that a hook of node-redis sends after its release leaves no lease', async (t) => {
+    const server = await serve(t);
+    const redis = await nodeRedis.single(t, server);
+    const send = redis.sendCommand.bind(redis);
+    const controller = new AbortController();
+    redis.sendCommand = async (words, options) => {
+      if (words[0] !== 'LOCK.ACQUIRE') return send(words, options);
+      // A release that finds no lease is sent once more.
+      await until(async () => (await stat(server, 'cmdstat_lock.release')) === 2);
+      return send(words, options);
+    };
+    const acquiring = new Lockfence(redis).acquire('a', { ttl: 600_000, signal: controller.signal });
+    controller.abort();
+    await assert.rejects(acquiring, { name: 'AbortError' });
+    await untilGivenBack(server, 'a');
+  });
 
   test('the waiters for a quorum queue at a server', async (t) => {
     const servers = await times(3, () => serve(t));

@@ -109,6 +109,8 @@ export class Runner implements Effects {
   #onReply(request: Request, reply: Reply): void {
     if (request.command.kind !== 'wait') this.#unanswered--;
     request.owner.onReply(request, reply);
+    // A driver may repeat an ACQUIRE after a pause or a redirection, and so behind the release of a cancelled attempt.
+    if (request.owner.outlivesRelease(request, reply)) this.release(request.owner);
     this.#machine?.onReply(request, reply, now());
     this.step();
   }

@@ -82,6 +82,8 @@ export const NO_LEASE = failure('temporary', 'this server does not have the leas
 export class Owner {
   /** For each server, the requests that it has granted or may yet grant, or for which it keeps a place. */
   readonly #claims: number[];
+  /** For each server, whether it has answered a release. */
+  readonly #isReleased: boolean[] = [];
 
   constructor(
     readonly text: string,
@@ -103,6 +105,13 @@ export class Owner {
     const isUnsent = reply.kind === 'failed' && reply.cause === 'unsent';
     const isRefused = reply.kind === 'taken' && !keepsPlace(request.command);
     if ((isRefused || isUnsent) && request.command.kind !== 'holders') this.#add(request, -1);
+    if (request.command.kind === 'release' && reply.kind !== 'failed') this.#isReleased[request.server] = true;
+  }
+
+  /** Whether this reply shows a lease or a place that may have begun after the owner's release. */
+  outlivesRelease({ server, command }: Request, reply: Reply): boolean {
+    if (!this.#isReleased[server]) return false;
+    return reply.kind === 'granted' || (reply.kind === 'taken' && keepsPlace(command));
   }
 
   #add({ server }: Request, claims: number): void {
