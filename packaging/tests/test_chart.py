@@ -179,6 +179,15 @@ def test_the_chart_has_a_true_copy_of_a_monitoring_file(name):
     assert (CHART / "monitoring" / name).read_bytes() == (ROOT / "packaging/monitoring" / name).read_bytes()
 
 
+def test_the_hand_over_hook_finds_the_new_primary_in_each_message_of_the_script() -> None:
+    [condition] = re.findall(r"^if (\[\[ \$report .*); then$", (CHART / "scripts/hand-over").read_text(), re.MULTILINE)
+    script = (ROOT / "packaging/lockfence-maintain").read_text()
+    [function] = re.findall(r"^hand_over_with_sentinel\(\) {$.*?^}$", script, re.MULTILINE | re.DOTALL)
+    messages = re.findall(r'(?:echo|within \d+) (".*?")', function)
+    find = "".join(f'report={message}; {condition}; echo "${{BASH_REMATCH[1]-}}"; ' for message in messages)
+    assert sh(find, new="locks-1.team.svc:6379").split() == ["locks-1.team.svc"] * 3
+
+
 def test_a_scrape_waits_for_a_slow_primary():
     (endpoint,) = the("PodMonitor", objects(metrics=METRICS))["spec"]["podMetricsEndpoints"]
     assert endpoint["interval"] == endpoint["scrapeTimeout"] == "30s"
