@@ -84,6 +84,16 @@ groups:
           summary: "{{ $labels.instance }} waits for a replica, and refuses locks and fenced writes"
           description: 'See "The server answers NOREPLICAS".'
 
+      - alert: LockfenceReplicaDisconnected
+        # The link is also down during a full sync, as in a rolling update.
+        expr: redis_script_values{key="lockfence_link_down"} == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The replica {{ $labels.instance }} is running, but does not replicate from its primary"
+          description: "Another failure can stop locking. The replica's log gives the cause, such as an outdated masterauth."
+
       - alert: LockfenceReplicaSlow
         # The module already ignores brief trouble, so this rule and the next need no "for".
         expr: redis_script_values{key="lockfence_slow_replicas"} > 0

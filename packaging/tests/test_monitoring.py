@@ -12,7 +12,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from support import WAIT_SECONDS, documented, free_port, redis_server, running, sh, wait_for
+from support import MODULE, WAIT_SECONDS, documented, free_port, redis_server, running, sh, wait_for
 
 PAGE = "monitoring.md"
 
@@ -70,7 +70,7 @@ def test_every_number_is_exported_and_the_rules_use_no_other(usr, server):
     token = server.client.execute_command("LOCK.ACQUIRE", "lock", "alice/1", 600_000)
     values = exported(usr, server)
     texts = {"lockfence_version", "lockfence_replica_wait_state"}
-    assert set(values) == set(server.client.info("lockfence")) - texts | {"lockfence_loaded"}
+    assert set(values) == set(server.client.info("lockfence")) - texts | {"lockfence_loaded", "lockfence_link_down"}
     assert values["lockfence_loaded"] == values["lockfence_held_locks"] == 1
     assert values["lockfence_highest_token"] == token
     assert set(re.findall(r'key="(\w+)"', (usr / "share/lockfence/rules.yml").read_text())) <= set(values)
@@ -78,7 +78,7 @@ def test_every_number_is_exported_and_the_rules_use_no_other(usr, server):
 
 def test_a_server_without_the_module_says_so(usr, tmp_path):
     with redis_server(tmp_path) as server:
-        assert exported(usr, server) == {"lockfence_loaded": 0}
+        assert exported(usr, server) == {"lockfence_loaded": 0, "lockfence_link_down": 0}
 
 
 def test_the_exporter_logs_in_with_the_password_from_its_environment(usr, server, monkeypatch):
@@ -117,6 +117,19 @@ def test_a_server_that_is_down_starts_the_alert_for_missing_metrics(server, quer
     assert query(missing) == []
     os.kill(server.pid, signal.SIGKILL)
     wait_for(lambda: query(missing) == [1])
+
+
+def test_an_outdated_password_starts_the_alert_for_a_disconnected_replica(usr, server, query, tmp_path):
+    disconnected = 'ALERTS{alertname="LockfenceReplicaDisconnected"}'
+    assert query(disconnected) == []
+    with redis_server(tmp_path, usr / MODULE) as primary:
+        primary.client.config_set("repl-diskless-sync-delay", 0, "requirepass", "new")
+        server.client.config_set("masterauth", "outdated")
+        server.client.replicaof("127.0.0.1", primary.port)
+        wait_for(lambda: query(disconnected) == [1])
+
+        server.client.config_set("masterauth", "new")
+        wait_for(lambda: query('redis_script_values{key="lockfence_link_down"}') == [0] and not query(disconnected))
 
 
 def test_the_documented_queries_show_grants_waits_and_holds(server, query):

@@ -25,6 +25,7 @@ HEALTHY = {
     "replica_pause_ms": "0x10",
     "replies_unconfirmed_total": "3x10",
     "replicas_counted": "2x10",
+    "link_down": "0x10",
     "slow_replicas": "0x10",
     "stalling": "0x10",
 }
@@ -38,6 +39,7 @@ FAULTS = {
     "LockfenceTokensAhead": {"tokens_ahead_ms": "3600000x10"},
     "LockfenceIncomplete": {"unapplied_changes": "0x9 1"},
     "LockfenceReplicaMissing": {"replica_pause_ms": "0x9 40000"},
+    "LockfenceReplicaDisconnected": {"link_down": "1x10", "replicas_counted": "0x10"},
     "LockfenceReplicaSlow": {"slow_replicas": "0x9 1"},
     "LockfencePrimarySlow": {"stalling": "0x9 1"},
     "LockfenceRepliesUnconfirmed": {"replies_unconfirmed_total": "3x9 4"},
@@ -51,6 +53,8 @@ HARMLESS = {
     "slow servers that have recovered": {"slow_replicas": "1x9 0", "stalling": "1x9 0"},
     "stalls on a server that counts no replicas": {"stalling": "1x10", "replicas_counted": "0x10"},
     "short burst": {"waiters": "0x9 100"},
+    "a shard with one replica": {"replicas_counted": "1x10"},
+    "a rolling update with long full syncs": {"link_down": "1x8 0 1", "replicas_counted": "0x8 1 0"},
 }
 
 
