@@ -33,6 +33,8 @@ EXPECTED_WARNING = 'lockfence: lock "k" could not be acquired: .*WRONGTYPE.*\n' 
         "a58176a/with_asyncio.py",
         "339a251/with_threads.py",
         "339a251/with_asyncio.py",
+        "bcf38ac/with_threads.py",
+        "bcf38ac/with_asyncio.py",
     ],
 )
 def test_a_released_program(start, program):
