@@ -2,9 +2,21 @@
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Lockfence, LockHeld, NoQuorum } from 'lockfence';
+import { Lockfence, LockHeld, LockLost, NoQuorum } from 'lockfence';
 import { orderOf } from '../dist/protocol/order.js';
-import { DRIVERS, defer, host, ioredis, nodeRedis, serve, stat, times, until, waitersAt } from './helpers.js';
+import {
+  DRIVERS,
+  defer,
+  host,
+  ioredis,
+  nodeRedis,
+  serve,
+  startProxy,
+  stat,
+  times,
+  until,
+  waitersAt,
+} from './helpers.js';
 import { startCluster } from './servers.js';
 
 /** Resolves when the lock has been granted, and is free again. */
@@ -168,6 +180,28 @@ describe('waiting', { concurrency: 4 }, () => {
     assert.equal((await server.run('LOCK.INFO a')).state, 'held');
     await server.run('CONFIG SET min-replicas-to-write 0');
     await until(async () => (await server.run('LOCK.INFO a')).state === 'free');
+  });
+
+  test('a release that ioredis repeats after a reconnect reports no loss if its token is still valid', async (t) => {
+    const server = await serve(t);
+    const proxy = await startProxy(t, server);
+    const locks = new Lockfence(await ioredis.single(t, proxy, { retryStrategy: () => 1 }), { ttl: 600_000 });
+    const cutRelease = (lock) => {
+      proxy.cutAfter = /LOCK.RELEASE/;
+      return lock.release();
+    };
+    await cutRelease(await locks.acquire('a'));
+    assert.equal(await stat(server, 'cmdstat_lock.release'), 2);
+
+    for (const commands of [['LOCK.BREAK a'], ['DEL a'], ['LOCK.BREAK a', 'LOCK.ACQUIRE a other 600000']]) {
+      const lock = await locks.acquire('a');
+      for (const command of commands) await server.run(command);
+      await assert.rejects(cutRelease(lock), LockLost);
+    }
+
+    const unverified = await locks.acquire('b');
+    await server.run('ACL SETUSER default -fence.check');
+    await assert.rejects(cutRelease(unverified), LockLost);
   });
 
   const quorumOf = async (t, servers) => new Lockfence(await Promise.all(servers.map((at) => ioredis.single(t, at))));

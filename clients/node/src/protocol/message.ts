@@ -35,7 +35,8 @@ export type Reply =
   | { readonly kind: 'holders'; readonly count: number; readonly owner?: string }
   /** To extend, check and release: the owner had the lease, or it did not. */
   | { readonly kind: 'confirmed' }
-  | { readonly kind: 'denied' }
+  /** `mayBeResent`: the client has reconnected during this release, and may have sent it twice. */
+  | { readonly kind: 'denied'; readonly mayBeResent?: boolean }
   | Failure;
 
 export interface Granted {

@@ -24,6 +24,7 @@ export interface Subject extends Settings {
 const RETRY_OPTION_MS = 60_000;
 
 const NO_KEEP = failure('noKeep', 'the module does not know KEEP');
+const DENIED_AFTER_RECONNECT: Reply = { kind: 'denied', mayBeResent: true };
 
 /** The ways to one primary. */
 interface Primary {
@@ -117,9 +118,14 @@ export class Server {
     };
     const onError = (error: unknown) => onAny(decodeError(command, error, this.driver.isClosed()));
     try {
+      const link = command.kind === 'release' ? this.driver.link?.(key) : undefined;
+      const onAnswer = (answer: unknown) => {
+        const reply = decode(command, answer);
+        onReply(link && reply.kind === 'denied' && link !== this.driver.link?.(key) ? DENIED_AFTER_RECONNECT : reply);
+      };
       if (keepsPlace(command) && sentAt < this.#without.keep) void Promise.resolve(NO_KEEP).then(onReply);
       else if (command.kind === 'wait') return this.#waiting.start(key, subject, request, onAny);
-      else this.#ask(subject, request, key, (answer) => onReply(decode(command, answer)), onError);
+      else this.#ask(subject, request, key, onAnswer, onError);
     } catch (error) {
       Promise.reject(error).catch(onError);
     }
