@@ -82,6 +82,11 @@ interface Driver {
         return false;
     }
 
+    /** Whether all connections of the pool that would serve this request are borrowed. */
+    default boolean isPoolFull(Request request) {
+        return false;
+    }
+
     /** Whether the client is known to be a cluster's. The first request shows that. */
     default boolean isCluster() {
         return false;

@@ -236,7 +236,7 @@ public final class FencedLock implements Lock {
 
     /** A thread that is not first asks the server itself only if the lock might not be what stops those ahead. */
     private boolean isBusyFor(LocalQueues.Ticket turn) {
-        return !turn.isFirst() && turn.isLockKnownToBeBusy(() -> locks.isPoolExhausted(name));
+        return !turn.isFirst() && turn.isLockKnownToBeBusy(locks.driver());
     }
 
     private interface Taker<E extends Exception> {

@@ -159,6 +159,12 @@ final class JedisDriver implements Driver {
     }
 
     @Override
+    public boolean isPoolFull(Request request) {
+        return pools.poolsOf(pools.nodeOf(request)).stream()
+                .anyMatch(pool -> pool.getMaxTotal() >= 0 && pool.getNumActive() >= pool.getMaxTotal());
+    }
+
+    @Override
     public boolean isCluster() {
         return pools.cluster() != null;
     }

@@ -1,6 +1,7 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 
 /**
@@ -12,23 +13,23 @@ final class LastAnswer {
     private static final Duration FRESH_FOR = Duration.ofSeconds(2);
 
     private Deadline freshUntil = Deadline.now();
-    private boolean hasFailed;
+    private Optional<LockfenceException> failure = Optional.empty();
     private CompletableFuture<Void> next = new CompletableFuture<>();
 
     /** Both a grant and a refusal show that the lock has a holder. */
-    synchronized void record(boolean isFailure) {
-        hasFailed = isFailure;
+    synchronized void record(Optional<LockfenceException> failure) {
+        this.failure = failure;
         freshUntil = Deadline.after(FRESH_FOR);
         next.complete(null);
         next = new CompletableFuture<>();
     }
 
-    synchronized boolean hasFailed() {
-        return hasFailed;
+    synchronized Optional<LockfenceException> failure() {
+        return failure;
     }
 
     synchronized boolean showsHolder() {
-        return !hasFailed && !freshUntil.hasPassed();
+        return failure.isEmpty() && !freshUntil.hasPassed();
     }
 
     /** Completes when there is a fresh outcome. */

@@ -6,11 +6,11 @@ import java.util.Collections;
 import java.util.Comparator;
 import java.util.Deque;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentMap;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.function.BooleanSupplier;
 import java.util.stream.Stream;
 
 /**
@@ -67,9 +67,9 @@ final class LocalQueues {
     }
 
     /** Tells the lock's waiters how a request for it has ended. */
-    void recordAnswer(String name, boolean isFailure) {
+    void recordAnswer(String name, Optional<LockfenceException> failure) {
         queues.computeIfPresent(name, (key, queue) -> {
-            queue.getFirst().lastAnswer.record(isFailure);
+            queue.getFirst().lastAnswer.record(failure);
             return queue;
         });
     }
@@ -157,21 +157,35 @@ final class LocalQueues {
             holdsLock = true;
         }
 
-        /** Whether a thread ahead holds the lock, or has just found it held. If not, only a request can tell. */
-        boolean isLockKnownToBeBusy(BooleanSupplier isPoolExhausted) {
-            if (isBehindHolder() || lastAnswer.showsHolder() || mayStarveFirst(isPoolExhausted)) {
+        /**
+         * Whether a thread ahead holds the lock, or has just found it held. If not, only a request can tell.
+         *
+         * @throws UnavailableException if the latest request has failed, and another would have to wait for the pool
+         */
+        boolean isLockKnownToBeBusy(Driver driver) {
+            if (isBehindHolder() || lastAnswer.showsHolder() || mayStarveFirst(driver)) {
                 return true;
             }
             if (!first) {
                 Deadline.after(ANSWER_PATIENCE)
                         .awaitUninterruptibly(CompletableFuture.anyOf(lastAnswer.fresh(), wakeup));
             }
-            return lastAnswer.showsHolder() || mayStarveFirst(isPoolExhausted);
+            return lastAnswer.showsHolder() || mayStarveFirst(driver);
         }
 
         /** This thread may have the connection that the first one needs, so it must not wait for the pool too. */
-        private boolean mayStarveFirst(BooleanSupplier isPoolExhausted) {
-            return !first && !lastAnswer.hasFailed() && isPoolExhausted.getAsBoolean();
+        private boolean mayStarveFirst(Driver driver) {
+            if (first) {
+                return false;
+            }
+            Request request = Request.of("LOCK.ACQUIRE", name);
+            Optional<LockfenceException> failure = lastAnswer.failure();
+            // Waiting threads prove nothing here: Jedis leaves them in an empty pool until another thread connects.
+            if (failure.isPresent() && driver.isPoolFull(request)) {
+                Outages.acquireFailed(name, failure.get());
+                throw UnavailableException.withoutFreeConnection(failure.get());
+            }
+            return failure.isEmpty() && driver.isPoolExhausted(request);
         }
 
         private boolean isBehindHolder() {

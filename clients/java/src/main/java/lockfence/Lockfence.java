@@ -171,8 +171,8 @@ public class Lockfence implements AutoCloseable {
         return dataServer;
     }
 
-    boolean isPoolExhausted(String name) {
-        return session.driver.isPoolExhausted(Request.of("LOCK.ACQUIRE", name));
+    Driver driver() {
+        return session.driver;
     }
 
     void checkUsable() {

@@ -103,6 +103,11 @@ final class SpringDriver implements Driver {
     }
 
     @Override
+    public boolean isPoolFull(Request request) {
+        return driver.isPoolFull(request);
+    }
+
+    @Override
     public boolean isCluster() {
         return driver.isCluster();
     }

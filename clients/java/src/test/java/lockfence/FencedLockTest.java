@@ -126,6 +126,27 @@ class FencedLockTest extends Scenario {
     }
 
     @Test
+    @SuppressWarnings("deprecation") // many programs still have a JedisPool
+    void afterAFailureATryDoesNotWaitForAFullPool() throws Exception {
+        Server server = server();
+        JedisPoolConfig two = new JedisPoolConfig();
+        two.setMaxTotal(2);
+        JedisPool pool = own(new JedisPool(two, Server.HOST, server.port()));
+        FencedLock lock = own(JedisLockfence.create(pool)).getLock("a", LONG);
+        server.send("CONFIG", "SET", "maxmemory", 1);
+        Task<Boolean> first = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
+        eventually(() -> server.statistic("errorstat_OOM:count=") > 1);
+        List<Jedis> borrowed = List.of(pool.getResource(), pool.getResource());
+        server.send("CONFIG", "SET", "maxmemory", 0);
+        Task<Boolean> timed = Task.start(() -> lock.tryLock(50, TimeUnit.MILLISECONDS));
+        for (Task<Boolean> later : List.of(Task.start(lock::tryLock), timed)) {
+            assertContains("OOM", assertInstanceOf(UnavailableException.class, later.failure()));
+        }
+        borrowed.forEach(Jedis::close);
+        assertTrue(first.result());
+    }
+
+    @Test
     void threadsBehindAHolderSendNothing() throws Exception {
         Server server = server();
         FencedLock lock = connect("jedis", server).getLock("a", LONG);
