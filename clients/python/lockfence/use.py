@@ -41,6 +41,7 @@ class Use:
     was_dropped = False  # after that, the program has dropped the lock object
     was_drop_logged = False
     refused: str | None = None  # the lock that another client has kept
+    group_loss: LockLost | None = None  # found by one release of a group, and raised by a concurrent one too
     observation: Observation | None = None  # if the client has an observer
 
     def __init__(self, caller: Caller, tell: OnLost, is_block: bool = False, exit: ref[Any] | None = None) -> None:

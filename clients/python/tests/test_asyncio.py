@@ -10,11 +10,13 @@ from contextvars import ContextVar
 
 import pytest
 from redis.asyncio import Redis
+from redis.exceptions import LockError
 from servers import Server
 from test_threads import data, in_line, info, is_free
 
 from lockfence import Fenced, LockHeld, LockLost
 from lockfence.asyncio import Lockfence
+from lockfence.testing import AsyncFakeLockfence
 
 
 @asynccontextmanager
@@ -181,5 +183,28 @@ def test_a_loss_is_reported_in_the_context_of_its_holder(server, name):
                 await locks.lock(name, on_lost=lambda _: told.put_nowait(request.get())).acquire()
                 await client.execute_command("LOCK.BREAK", name)
                 assert await told.get() == each
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+@pytest.mark.parametrize("turns", [0, 1, 2, 3, 4, 6])
+def test_a_block_reports_its_loss_beside_another_release(name: str, count: int, turns: int) -> None:
+    """The block's own release begins that many turns of the event loop after the other one."""
+    names = [f"{name}{number}" for number in range(count)]
+
+    async def main() -> None:
+        locks = AsyncFakeLockfence()
+        group = locks.lock_all(names)
+        with pytest.raises(LockError) as raised:
+            async with group:
+                locks.break_lock(names[-1])
+                other = asyncio.create_task(group.release())
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                is_first = not other.done()
+        assert isinstance(raised.value, LockLost) or not is_first
+        with pytest.raises(LockLost):
+            await other
 
     asyncio.run(main())
