@@ -7,7 +7,7 @@ After such a guard has failed, the use lets go of the object, and a tether tells
 from __future__ import annotations
 
 from functools import partial
-from weakref import ref
+from weakref import WeakMethod, ref
 
 from .errors import LockLost
 from .options import OnLost
@@ -20,8 +20,9 @@ class Tether:
     def __init__(self, use: Use, on_lost: OnLost | None) -> None:
         self.use, self._on_lost = use, on_lost
 
-    def loosen(self) -> None:
-        self.use.tell = partial(_tell_through, ref(self))
+    def loosen(self, tell: OnLost) -> None:
+        """`tell` is a method of the lock object. It also cancels a block whose `acquire` ran in another task."""
+        self.use.tell = partial(_tell_through, ref(self), WeakMethod(tell))
 
     def __del__(self) -> None:
         """It may run on any thread, under any mutex, after a fork or at exit, so it only leaves a note."""
@@ -29,8 +30,10 @@ class Tether:
         self.use.was_dropped = True
 
 
-def _tell_through(reference: ref[Tether], reason: LockLost) -> None:
-    if (tether := reference()) and tether._on_lost:
+def _tell_through(reference: ref[Tether], method: WeakMethod[OnLost], reason: LockLost) -> None:
+    if tell := method():
+        tell(reason)
+    elif (tether := reference()) and tether._on_lost:  # the program has kept only some members of a group
         tether._on_lost(reason)
 
 

@@ -221,3 +221,20 @@ def test_a_guard_that_discovers_a_loss_does_not_keep_the_object(server: Server, 
     reference = weakref.ref(group)
     del group
     assert reference() is None
+
+
+@pytest.mark.parametrize("guard", ["owned", "locked"])
+def test_a_block_whose_acquire_ran_in_another_task_is_cancelled(guard: str) -> None:
+    async def main() -> None:
+        locks = AsyncFakeLockfence()
+        lock = locks.lock("a")
+        acquire = lock.acquire
+        lock.acquire = lambda: asyncio.create_task(acquire())
+        with pytest.raises(LockLost):
+            async with lock:
+                locks.break_lock("a")
+                assert not await getattr(lock, guard)()
+                await asyncio.sleep(10)
+                pytest.fail("the block has outlived its lock")
+
+    asyncio.run(main())
