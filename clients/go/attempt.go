@@ -36,7 +36,7 @@ type attempt struct {
 	// looksForRoom makes a wait find out how many others could be granted too. A semaphore's grant has that number. A reader
 	// keeps its first request from blocking, so that a grant shows room for all.
 	looksForRoom bool
-	room         atomic.Int32
+	freeSlots    atomic.Int32
 }
 
 func newAttempt(server *server, name string, chosen options, answer *lastAnswer) *attempt {
@@ -149,7 +149,7 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 	err = a.request(lenient{ctx}, words...)
 	a.answer.setOpen(time.Time{})
 	if isLooking && err == nil {
-		a.room.Store(math.MaxInt32)
+		a.freeSlots.Store(math.MaxInt32)
 	}
 	if code, _ := errorReply(err); code == "QUEUEFULL" {
 		sleep(ctx, maxBackoff)
@@ -180,7 +180,7 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 	}
 	acquire := repeatable("LOCK.ACQUIRE", a.name, words...)
 	if a.looksForRoom && a.options.limit > 0 {
-		acquire.words, acquire.room = append(acquire.words, "WITHINFO"), &a.room
+		acquire.words, acquire.freeSlots = append(acquire.words, "WITHINFO"), &a.freeSlots
 	}
 	sent := time.Now()
 	reply := a.server.submit(ctx, acquire)

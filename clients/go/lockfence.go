@@ -206,8 +206,8 @@ func (l *Lockfence) waitInLine(ctx context.Context, name string, chosen options)
 func (l *Lockfence) waitAsHead(queue *localQueue, head *waiter, a *attempt) (granted lease, err error) {
 	a.looksForRoom = head.mode.asksTogether() && len(l.queues.followers(queue, 1)) > 0
 	defer func() {
-		if room := int(a.room.Load()); err == nil && room >= leastRoom {
-			go l.admitFollowers(a.name, queue, l.queues.replaceHead(queue), room)
+		if freeSlots := int(a.freeSlots.Load()); err == nil && freeSlots >= leastRoom {
+			go l.admitFollowers(a.name, queue, l.queues.replaceHead(queue), freeSlots)
 		} else {
 			l.queues.leave(a.name, queue, head)
 		}

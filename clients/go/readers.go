@@ -68,12 +68,12 @@ func (q *localQueues) replaceHead(queue *localQueue) *waiter {
 
 // admitFollowers invites batches until a request fails or the room is used up. Meanwhile the placeholder keeps the next head
 // from queueing on the server, which would make it refuse them.
-func (l *Lockfence) admitFollowers(name string, queue *localQueue, placeholder *waiter, room int) {
+func (l *Lockfence) admitFollowers(name string, queue *localQueue, placeholder *waiter, freeSlots int) {
 	defer l.queues.leave(name, queue, placeholder)
 	defer queue.setOpen(time.Time{})
 	isShared := placeholder.mode.shared
-	for granted := 1; ; room -= granted {
-		most := room
+	for granted := 1; ; freeSlots -= granted {
+		most := freeSlots
 		if isShared {
 			most = readerGrowth * granted
 		}

@@ -20,7 +20,7 @@ type request struct {
 	isRepeatable  bool  // whether it may run twice
 	writesThrough *pool // nil unless it is a write
 
-	room *atomic.Int32 // gets a semaphore's number of free slots; nil unless it is an acquire with WITHINFO
+	freeSlots *atomic.Int32 // gets a semaphore's number of free slots; nil unless it is an acquire with WITHINFO
 }
 
 func repeatable(command, name string, arguments ...any) request {
@@ -30,7 +30,7 @@ func repeatable(command, name string, arguments ...any) request {
 // command returns a command with words of its own: a user's hook may change them, as with a key prefix.
 // The context names the command, in case a hook passes on a copy.
 func (r request) command(ctx context.Context) (context.Context, *unrepeated) {
-	command := &unrepeated{Cmd: redis.NewCmd(ctx, slices.Clone(r.words)...), room: r.room}
+	command := &unrepeated{Cmd: redis.NewCmd(ctx, slices.Clone(r.words)...), freeSlots: r.freeSlots}
 	command.writesThrough.Store(r.writesThrough)
 	command.SetFirstKeyPos(1)
 	if r.isScript {
@@ -78,7 +78,7 @@ type unrepeated struct {
 	sends atomic.Int32 // counts the sends that are under way or may have happened; negative once it is abandoned
 
 	writesThrough atomic.Pointer[pool] // nil unless it is a write
-	room          *atomic.Int32        // the request's
+	freeSlots     *atomic.Int32        // the request's
 }
 
 func (*unrepeated) NoRetry() bool { return true }
@@ -111,7 +111,7 @@ func (c *unrepeated) abandon() bool { return c.sends.CompareAndSwap(0, math.MinI
 // unwrapGrant replaces the map that WITHINFO returns with the reply of any other acquire, a token or redis.Nil. A user's hook
 // would otherwise take a refusal for a grant, and log the holder's owner.
 func (c *unrepeated) unwrapGrant(err error) error {
-	if c.room == nil || err != nil {
+	if c.freeSlots == nil || err != nil {
 		return err
 	}
 	fields := asMap(c.Val())
@@ -120,8 +120,8 @@ func (c *unrepeated) unwrapGrant(err error) error {
 		return redis.Nil
 	}
 	if token, isGranted := fields["token"]; isGranted {
-		available, _ := fields["available"].(int64) // older modules do not report it
-		c.room.Store(int32(min(available, math.MaxInt32)))
+		freeSlots, _ := fields["available"].(int64) // older modules do not report it
+		c.freeSlots.Store(int32(min(freeSlots, math.MaxInt32)))
 		c.SetVal(token)
 	}
 	return nil
