@@ -15,6 +15,7 @@ import io.lettuce.core.cluster.api.StatefulRedisClusterConnection;
 import java.net.SocketAddress;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -63,6 +64,22 @@ class ShutdownTest extends Scenario {
         Thread.sleep(300); // time for a close that does not wait to return
         proxy.endDelay();
         assertEquals(0, holdersAfterClose.result());
+    }
+
+    @EachDriver
+    void closingAwaitsTheReleasesOfAWaitingGroup(String driver) throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server, Duration.ofMillis(10)));
+        Lockfence locks = connect(driver, "single", proxy.port());
+        List<String> names = List.of("a", "b", "c", "d");
+        server.occupy("d");
+        Task<HeldLock> group = Task.start(() -> locks.acquireAll(names, LONG));
+        eventually(() -> server.count("d", "waiters") == 1);
+        locks.close();
+        assertEquals(
+                List.of(0L, 0L, 0L, 1L),
+                names.stream().map(name -> server.count(name, "holders")).toList());
+        assertTrue(group.failure() instanceof IllegalStateException);
     }
 
     @Test
