@@ -133,7 +133,9 @@ public final class FencedLock implements Lock {
             return false;
         }
         // A thread that has closed its grant by mistake must still unlock, or the other threads would wait for it.
-        hold.isDisowned = hold.held.isLost();
+        if (hold.held.isLost()) {
+            hold.disown();
+        }
         return !hold.isDisowned;
     }
 
@@ -155,7 +157,7 @@ public final class FencedLock implements Lock {
             return isLocked;
         } finally {
             if (hold != null && !isLocked) {
-                hold.isDisowned = true; // the caller skips its unlock, and must still be able to lock again
+                hold.disown(); // the caller skips its unlock, and must still be able to lock again
             }
         }
     }
@@ -204,6 +206,10 @@ public final class FencedLock implements Lock {
     }
 
     private <E extends Exception> boolean acquire(Acquisition<E> acquisition) throws E {
+        Hold earlier = localLocks.find(name);
+        if (earlier != null) {
+            earlier.held.reportIfLost(); // a hold that has reached maxHold needs no unlock
+        }
         return locks.observeWait(List.of(name), acquisition).isPresent();
     }
 

@@ -32,6 +32,7 @@ public final class HeldLock implements AutoCloseable {
     private final LockOptions grantedWith;
     private final Deadline grantedAt = Deadline.now();
     private final AtomicBoolean released = new AtomicBoolean();
+    private final AtomicBoolean isReported = new AtomicBoolean();
     private volatile boolean isDetached;
     private volatile boolean hasAwaitedLog;
 
@@ -263,7 +264,7 @@ public final class HeldLock implements AutoCloseable {
             throw reportLoss(heldFor, lossMessage().orElseThrow());
         }
         isDetached = true;
-        session.observer.reportHold(leases, heldFor, Outcome.DETACHED, null);
+        reportOnce(heldFor, Outcome.DETACHED, null);
         LockOptions rest = grantedWith.ttl(lease.ttl()).holdAtLeast(minimumTime.get());
         return new Detached(lease.name, lease.owner, lease.token, /* servers= */ 1, rest).format();
     }
@@ -321,14 +322,25 @@ public final class HeldLock implements AutoCloseable {
                     .flatMap(lease -> lease.releaseFailure().stream())
                     .findFirst()
                     .orElse(null);
-            session.observer.reportHold(leases, heldFor, failure == null ? Outcome.RELEASED : Outcome.FAILED, failure);
+            reportOnce(heldFor, failure == null ? Outcome.RELEASED : Outcome.FAILED, failure);
         }
     }
 
     private LockLostException reportLoss(Duration heldFor, String message) {
         LockLostException loss = new LockLostException(message);
-        session.observer.reportHold(leases, heldFor, Outcome.LOST, loss);
+        reportOnce(heldFor, Outcome.LOST, loss);
         return loss;
+    }
+
+    /** Ends the hold for the observer, because the holder of a lost {@link FencedLock} may never unlock it. */
+    void reportIfLost() {
+        lossMessage().ifPresent(message -> reportLoss(grantedAt.elapsed(), message));
+    }
+
+    private void reportOnce(Duration heldFor, Outcome outcome, Throwable error) {
+        if (isReported.compareAndSet(false, true)) {
+            session.observer.reportHold(leases, heldFor, outcome, error);
+        }
     }
 
     /** Renews the lock now, with new times that count from now. */

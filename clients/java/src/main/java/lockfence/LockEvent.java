@@ -17,7 +17,7 @@ public final class LockEvent {
     public enum Phase {
         /** A call that acquires or resumes a lock. */
         WAIT,
-        /** The time until the application closed, unlocked or detached the lock. */
+        /** The time until the application closed, unlocked or detached the lock, or gave up a lost {@link FencedLock}. */
         HOLD;
 
         /** Returns the name in lower case, which is the same in all lockfence libraries. */

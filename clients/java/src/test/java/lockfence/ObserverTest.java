@@ -17,6 +17,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Lock;
+import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import lockfence.conformance.Clients;
 import lockfence.kit.EachDriver;
@@ -144,6 +145,37 @@ class ObserverTest extends Scenario {
         assertEquals(List.of("wait [a] granted"), summaries(waits));
         assertTrue(waits.get(0).duration().compareTo(MOMENT) >= 0);
         assertEquals(3, events.size());
+    }
+
+    @Test
+    void aLostLockThatNeedsNoUnlockEndsItsHoldOnce() throws Exception {
+        Server server = server();
+        FencedLock lock = observe("jedis", server.port(), events::add).getLock("a", LONG);
+        for (BooleanSupplier guard : List.<BooleanSupplier>of(lock::isHeldByCurrentThread, lock::isLocked)) {
+            lock.lock();
+            assertTrue(guard.getAsBoolean());
+            server.send("LOCK.BREAK", "a");
+            assertThrows(FencedException.class, lock.held()::check);
+            assertFalse(guard.getAsBoolean());
+            LockEvent hold = expect("wait [a] granted", "hold [a] lost").get(1);
+            assertTrue(hold.error().orElseThrow() instanceof LockLostException);
+            assertFalse(guard.getAsBoolean());
+            assertThrows(LockLostException.class, lock::unlock);
+            expect();
+        }
+    }
+
+    @Test
+    void lockingAgainAfterMaxHoldEndsTheEarlierHoldOnce() throws Exception {
+        Lockfence locks = observe("jedis", server().port(), events::add);
+        FencedLock lease = locks.getLock("a", LONG.maxHold(MOMENT));
+        lease.lock();
+        eventually(() -> !lease.held().isHeld());
+        locks.getLock("a", LONG).lock();
+        expect("wait [a] granted", "hold [a] lost", "wait [a] granted");
+        lease.unlock();
+        assertThrows(LockLostException.class, lease::unlock);
+        expect("hold [a] released");
     }
 
     @Test
