@@ -6,8 +6,11 @@ and reads `finish` or `throw`. Each job ends with a line such as `ran`, `skipped
 """
 
 import select
+import signal
 import subprocess
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from builds import Command
@@ -32,6 +35,14 @@ class Program:
     def ask(self, line: str) -> str:
         self._process.stdin.write(f"{line}\n".encode())
         return self.read()
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
 
     def log(self) -> str:
         return Path(self._log).read_text()

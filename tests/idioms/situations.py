@@ -7,6 +7,7 @@ from program import Program
 from servers import Server, eventually
 
 TTL = 10
+DEFAULT_TTL = 30
 WARNING = "could not be acquired"
 
 
@@ -34,14 +35,7 @@ class Situations:
         return self._job("exception", "throw")
 
     def busy(self) -> Seen:
-        key, milliseconds = self._key.template.format("busy"), 600_000
-        take = {
-            "lockfence": ["LOCK.ACQUIRE", key, "rival", milliseconds],
-            "string": ["SET", key, "rival", "PX", milliseconds],
-            "hash": ["HSET", key, "rival", 1],
-        }
-        with self._server.client() as client:
-            client.execute_command(*take[self._key.type])
+        self._give_to_rival("busy")
         return Seen(self._ask("busy"))
 
     def restart(self) -> Seen:
@@ -56,6 +50,19 @@ class Situations:
     def dead(self) -> Seen:
         self._stop_server()
         return Seen(self._ask("dead"))
+
+    def takeover(self) -> str:
+        """A leader freezes until a rival has its lock. Returns what the leader does after its current step."""
+        assert self._ask("leader") == self._ask("finish") == "working"
+        with self._program.frozen():
+            eventually(lambda: not self._is_held("leader"), 2 * TTL)
+            self._give_to_rival("leader")
+        return self._ask("finish")
+
+    def long_job(self) -> str:
+        """Returns what happens to the lock during work that takes longer than the default TTL."""
+        assert self._ask("long") == "working"
+        return self._fate("long", time.monotonic(), DEFAULT_TTL + TTL)
 
     def wait_for_warning(self) -> None:
         eventually(lambda: WARNING in self._program.log(), TTL)
@@ -72,9 +79,19 @@ class Situations:
         print(f"{self._key.type}: {line} -> {reply}")
         return "raised" if reply.startswith("raised ") else reply
 
-    def _fate(self, name: str, began: float) -> str:
+    def _give_to_rival(self, name: str) -> None:
+        key, milliseconds = self._key.template.format(name), 600_000
+        take = {
+            "lockfence": ["LOCK.ACQUIRE", key, "rival", milliseconds],
+            "string": ["SET", key, "rival", "PX", milliseconds],
+            "hash": ["HSET", key, "rival", 1],
+        }
+        with self._server.client() as client:
+            assert client.execute_command(*take[self._key.type])
+
+    def _fate(self, name: str, began: float, kept_after: float = 2 * TTL) -> str:
         while self._is_held(name):
-            if time.monotonic() > began + 2 * TTL:
+            if time.monotonic() > began + kept_after:
                 return "kept"
             time.sleep(0.25)
         return "released" if time.monotonic() < began + TTL / 2 else "expired"

@@ -31,7 +31,13 @@ class Row(NamedTuple):
 
 
 STRING = Key(type="string")
-PYTHON = {"expiring": "`timeout=N, renew=False`", "marker": "`timeout=N, hold_at_least=N`, then release"}
+PYTHON = {
+    "expiring": "`timeout=N, renew=False`",
+    "marker": "`timeout=N, hold_at_least=N`, then release",
+    "optional": "A wrapper whose timeout can be `None` needs `renew=timeout is None`",
+    "checked": "If you remove them from a loop, stop it when `lock.lost` is set",
+    "extended": "They raise `LockLost` once the lock is lost",
+}
 NODE = {"expiring": "`{ ttl: N, renew: false }`", "marker": "`{ ttl: N, holdAtLeast: N }`, then release"}
 DROP_IN = {"unchanged": "Unchanged: `acquire` does not renew"}
 GO = {"expiring": "`TTL(N), MaxHold(N)`", "marker": "`TTL(N), HoldAtLeast(N)`, then `Release`"}
@@ -58,7 +64,7 @@ def told(guide: str, **seen: Seen) -> tuple[Difference, ...]:
 
 
 QUIET_RELEASE = told("Python, Node.js and Java do not raise an error", restart=Seen("ran", "freed"))
-RENEWED = told("does not expire while its process lives", exception=Seen("work failed", "kept"))
+RENEWED = told("renews a lock until you release it", exception=Seen("work failed", "kept"))
 ROLLBACK = told("Add `renew=False`, because a rollback skips the callback", exception=Seen("work failed", "kept"))
 DROPPED = told("Dropping `Held` releases the lock", exception=Seen("work failed", "released"))
 GET = told("`GET` fails with `WRONGTYPE`", busy=Seen("raised"))
@@ -94,6 +100,7 @@ ROWS = [
     Row("redis-py", "guard", "renewed"),
     Row("redis-py", "forget", "renewed", RENEWED + QUIET_RELEASE),
     Row("redis-py", "forget", "expiring", QUIET_RELEASE),
+    Row("redis-py", "forget", "optional", QUIET_RELEASE),
     Row("redis-py", "marker", "marker"),
     Row("redis-py", "ignore", "renewed"),
     Row("redis-py", "reuse", "renewed", REUSE),

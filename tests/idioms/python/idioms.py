@@ -20,7 +20,15 @@ from redis.exceptions import LockError
 
 LIBRARY, SIDE, IDIOM, FORM, PORT, TTL = *sys.argv[1:6], int(sys.argv[6])
 URL = f"redis://127.0.0.1:{PORT}"
-FORMS: dict[str, dict[str, Any]] = {"renewed": {}, "expiring": {"renew": False}, "marker": {"hold_at_least": TTL}}
+TIMEOUT = None if IDIOM == "no_timeout" else TTL
+FORMS: dict[str, dict[str, Any]] = {
+    "renewed": {},
+    "expiring": {"renew": False},
+    "marker": {"hold_at_least": TTL},
+    "optional": {"renew": TIMEOUT is None},
+    "checked": {},
+    "extended": {},
+}
 CALLS = 20
 
 settings.configure(
@@ -46,12 +54,12 @@ def new_lock(name: str) -> Any:
     """A lock that does not wait."""
     if SIDE == "new":
         name = "lock:" + caches["default"].make_key(name) if LIBRARY == "django" else name
-        return locks.lock(name, timeout=TTL, blocking=False, **FORMS[FORM])
+        return locks.lock(name, timeout=TIMEOUT, blocking=False, **FORMS[FORM])
     if LIBRARY == "django":
         return caches["default"].lock(name, timeout=TTL, blocking=False)
     if LIBRARY == "python-redis-lock":
         return redis_lock.Lock(client, name, expire=TTL, blocking=False)
-    return client.lock(name, timeout=TTL, blocking=False)
+    return client.lock(name, timeout=TIMEOUT, blocking=False)
 
 
 def skip(name: str) -> str:
@@ -135,6 +143,25 @@ def token(lock: Any) -> None:
         work()
     finally:
         lock.release()
+
+
+@holding
+def lead(lock: Any) -> str:
+    """In the original, only the renewal stops the loop."""
+    with suppress(LockError):
+        while True:
+            if SIDE == "old":
+                lock.reacquire()
+            elif FORM == "extended":
+                lock.extend()
+            elif FORM == "checked" and lock.lost:
+                break
+            work()
+    return "stepped down"
+
+
+def no_timeout(name: str) -> str:
+    return skip(name)
 
 
 def get(name: str) -> str:
