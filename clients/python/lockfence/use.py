@@ -11,7 +11,7 @@ from collections.abc import Callable, Hashable
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
-from weakref import ref
+from weakref import WeakKeyDictionary, ref
 
 from .errors import LockLost
 from .observer import Observation
@@ -35,6 +35,7 @@ class Use:
 
     is_gathering = False  # a group has not got all its members yet
     was_told = False
+    told_in: Caller = None  # the thread that runs `on_lost`
     was_aborted = False
     may_have_warned = False  # that its acquire has failed
     may_skip_release = False  # the caller's guard has failed: see `tether`
@@ -46,9 +47,11 @@ class Use:
 
     def __init__(self, caller: Caller, tell: OnLost, is_block: bool = False, exit: ref[Any] | None = None) -> None:
         self.caller, self.tell, self.is_block, self._exit = caller, tell, is_block, exit
+        self.workers: WeakKeyDictionary[Any, None] = WeakKeyDictionary()  # see `tether`
 
     def report(self, reason: LockLost) -> None:
         """A tether may replace `tell` between a loss and its report."""
+        self.told_in = this_thread()
         self.tell(reason)
 
     def is_running(self) -> bool:

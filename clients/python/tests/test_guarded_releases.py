@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import queue
+import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
+from multiprocessing.pool import ThreadPool
 from typing import Any
 
+import fakeredis
 import pytest
 from redis.exceptions import LockError
 from servers import SHORT_TTL, Server, eventually
@@ -238,3 +243,76 @@ def test_a_block_whose_acquire_ran_in_another_task_is_cancelled(guard: str) -> N
                 pytest.fail("the block has outlived its lock")
 
     asyncio.run(main())
+
+
+USES: dict[str, Callable[[Any], object]] = {
+    "lost": lambda lock: lock.lost,
+    "token": lambda lock: lock.locks[1].token,
+    "check": lambda lock: lock.check(),
+    "extend": lambda lock: lock.extend(),
+    "owned": lambda lock: lock.owned(),
+}
+
+
+@pytest.mark.parametrize("use", USES)
+@pytest.mark.parametrize("kind", ["thread", "executor", "pool", "task"])
+def test_no_new_acquire_until_a_worker_has_ended(kind: str, use: str) -> None:
+    """A pool's thread lives on after its job."""
+    has_used, may_end = threading.Event(), threading.Event()
+    locks = FakeLockfence(fakeredis.FakeAsyncRedis() if kind == "task" else fakeredis.FakeRedis())
+    lock = locks.lock_all(["a", "b"])
+
+    def work() -> None:
+        USES[use](lock)
+        with ThreadPoolExecutor(1) as own_pool:  # the worker waits inside a pool's code
+            own_pool.submit(has_used.set)
+            own_pool.submit(may_end.wait, 60)
+
+    async def work_in_task() -> None:
+        await resolved(USES[use](lock))
+        has_used.set()
+        await until(may_end.is_set)
+
+    async def main(executor: ThreadPoolExecutor, pool: ThreadPool) -> None:
+        await held(lock)
+        if kind == "task":
+            worker = asyncio.create_task(work_in_task())
+            join = partial(asyncio.wait, [worker])
+        elif kind == "thread":
+            thread = threading.Thread(target=work)
+            thread.start()
+            join = thread.join
+        else:
+            join = executor.submit(work).result if kind == "executor" else pool.apply_async(work).get
+        try:
+            await until(has_used.is_set)
+            locks.break_lock("a")
+            assert not await resolved(lock.owned())
+            with pytest.raises(LockError, match="in use"):
+                await resolved(lock.acquire(blocking=False))
+        finally:
+            may_end.set()
+        await resolved(join())
+        await held(lock)
+        await resolved(lock.release())
+
+    with ThreadPoolExecutor(1) as executor, ThreadPool(1) as pool:
+        asyncio.run(main(executor, pool))
+
+
+def test_on_lost_and_a_late_look_do_not_count_as_work() -> None:
+    looks, may_end = queue.Queue[object](), threading.Event()
+
+    def look(question: Callable[[], object]) -> None:
+        looks.put(question())
+        may_end.wait(60)
+
+    locks = FakeLockfence()
+    lock = locks.lock("a", SHORT_TTL, on_lost=lambda reason: look(lambda: lock.token))
+    assert lock.acquire()
+    locks.break_lock("a")
+    threading.Thread(target=look, args=[lambda: lock.lost and not lock.owned()], daemon=True).start()
+    assert looks.get(timeout=60) and looks.get(timeout=60)
+    assert not lock.owned() and lock.acquire(blocking=False)
+    may_end.set()
+    lock.release()
