@@ -21,7 +21,8 @@ class LockEvent:
     """A wait or a hold that has ended, as passed to the `observer` of `Lockfence`. Later releases may add fields.
 
     Attributes:
-        phase: "wait" when an acquire or `resume` ends, and "hold" when you release or detach the lock.
+        phase: "wait" when an acquire or `resume` ends, and "hold" when you release or detach the lock. Outside a
+            `with` block, a hold also ends when `owned()` tells the thread or task that acquired it of a loss.
         names: The lock's name, or a group's names in sorted order.
         duration: In seconds. A wait includes the time behind other waiters in this process. A hold ends when you ask to
             give the lock up, so it includes neither the release itself nor the rest of `hold_at_least`.
@@ -98,6 +99,12 @@ class Observation:
             error = next(filter(None, self._endings.values()), None)
         self._phase = None
         self._report("hold", self._given_up - self._started, self._outcome_of_hold(error), error)
+
+    def end_lost_hold(self, lost: LockLost) -> None:
+        """Without a release."""
+        if self._phase == "hold":
+            self._phase = None
+            self._report("hold", clock.now() - self._started, "lost", lost)
 
     def fail(self, error: BaseException) -> None:
         """The caller gets this error, in either phase."""

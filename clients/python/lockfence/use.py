@@ -54,6 +54,10 @@ class Use:
         self.told_in = this_thread()
         self.tell(reason)
 
+    def was_left_by(self, caller: Caller) -> bool:
+        """Whether that caller has acquired, and may have skipped the release."""
+        return self.may_skip_release and self.caller == caller
+
     def is_running(self) -> bool:
         return not self.was_aborted and (self._exit is None or self._exit() is not None)
 

@@ -6,6 +6,7 @@ import asyncio
 import sys
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -243,3 +244,33 @@ class AsyncCallable:
 def test_it_must_be_a_regular_function(observer: Any) -> None:
     with pytest.raises(TypeError, match="observer must be"):
         FakeLockfence(observer=observer)
+
+
+@pytest.mark.parametrize("names", [["a"], ["a", "b"]])
+def test_a_loss_behind_a_guard(events: Events, names: list[str]) -> None:
+    """`if lock.owned(): lock.release()` never releases. Another thread's question is no such guard."""
+    locks = FakeLockfence(observer=events.append)
+    lock = locks.lock_all(names)
+    for ending in (lambda: None, lock.release):  # the next acquire, or a release, reports nothing more
+        events.clear()
+        assert lock.acquire() and lock.owned()
+        locks.break_lock("a")
+        with ThreadPoolExecutor(1) as other:
+            assert not other.submit(lock.owned).result() and len(events) == 1
+        assert not lock.owned() and not lock.owned()
+        with suppress(LockLost):
+            ending()
+        assert events.outcomes() == ["wait granted", "hold lost"] and events[1].error is lock.lost
+
+
+@pytest.mark.usefixtures("no_checks")
+def test_a_release_that_a_guard_skipped_in_an_outage(locks: Lockfence, relay: Relay, events: Events, name: str) -> None:
+    lock = locks.lock(name, 600)
+    assert lock.acquire()
+    relay.cuts = lambda latest: True
+    with pytest.raises(NoQuorum):
+        lock.owned()
+    relay.cuts = lambda latest: False
+    assert lock.acquire()
+    assert events.outcomes() == ["wait granted", "hold released", "wait granted"]
+    lock.release()
