@@ -1,4 +1,4 @@
-//! `LOCK.ACQUIRE lock owner ttl-ms [WAIT timeout-ms] [KEEP keep-ms] [SHARED | LIMIT n] [MINTOKEN t] [WITHINFO] [DEFER]`
+//! `LOCK.ACQUIRE lock owner ttl-ms [WAIT timeout-ms] [KEEP keep-ms] [SHARED | LIMIT n] [WAITED ms] [MINTOKEN t] [WITHINFO] [DEFER]`
 
 use lockfence_core::error::Refusal;
 use lockfence_core::owner::OwnerName;
@@ -27,6 +27,7 @@ pub(super) const COMMAND: Command = Command {
         Arg::number(c"keep-ms").after(c"KEEP").optional(),
         Arg::one_of(c"mode", &[Arg::word(c"shared", c"SHARED"), Arg::number(c"n").after(c"LIMIT")])
             .optional(),
+        Arg::number(c"ms").after(c"WAITED").optional(),
         MINTOKEN,
         Arg::word(c"withinfo", c"WITHINFO").optional(),
         DEFER,

@@ -24,6 +24,7 @@ fn odd_names() -> Vec<Vec<u8>> {
 
 /// Commands that can succeed, in which some words are replaced. `@` stands for a recent token.
 const COMMANDS: &str = "LOCK.ACQUIRE lock a 50|LOCK.ACQUIRE lock b 200 WAIT 3|LOCK.ACQUIRE lock c 5 SHARED WAIT 1 WITHINFO|\
+    LOCK.ACQUIRE lock d 50 SHARED WAITED 100 KEEP 20|\
     LOCK.ACQUIRE lock2 a 50 LIMIT 3 MINTOKEN @|LOCK.ACQUIRE lock b 50 WAIT 0|LOCK.ACQUIRE lock a 300|LOCK.ACQUIRE lock b 50 WAIT 0|LOCK.EXTEND lock a 50 MINTOKEN @|\
     LOCK.RELEASE lock a|LOCK.RELEASE lock2 b|LOCK.INFO lock FULL COUNT 2|LOCK.BREAK lock MAXTOKEN @|LOCK.BREAK lock2|\
     FENCE.ADVANCE fence @ PX 60000|FENCE.WRITE fence @ data x EX 10|FENCE.WRITE lock @ data x|FENCE.CALL fence @ APPEND data x|\

@@ -66,7 +66,7 @@ server_tests! {
     fn redis_cli_shows_each_commands_arguments(kind: ServerKind) {
         let server = Server::start(kind);
         for (name, arguments) in [
-            ("LOCK.ACQUIRE", "lock owner ttl-ms [WAIT timeout-ms] [KEEP keep-ms] [SHARED|LIMIT n] [MINTOKEN t] [WITHINFO] [DEFER]"),
+            ("LOCK.ACQUIRE", "lock owner ttl-ms [WAIT timeout-ms] [KEEP keep-ms] [SHARED|LIMIT n] [WAITED ms] [MINTOKEN t] [WITHINFO] [DEFER]"),
             ("LOCK.RELEASE", "lock owner"),
             ("LOCK.EXTEND", "lock owner ttl-ms [MINTOKEN t] [DEFER]"),
             ("LOCK.INFO", "lock [FULL [COUNT n]]"),

@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 use std::thread;
+use std::time::Duration;
 
 use crate::common::{
     LONG_MS, SOON, asking, assert_same_data, hold, holders, info, ms, number, owner, pair, queue, release,
@@ -105,6 +106,37 @@ server_tests! {
             }
         }
         assert_eq!(take(&mut conn, "limit", "me", "LIMIT 1"), number(&mut conn, "limit", "token"), "another n is none");
+    }
+
+    fn a_reader_that_has_waited_passes_only_later_waiters(kind: ServerKind) {
+        let (primary, replica) = pair(kind);
+        let mut conn = primary.connect();
+        let long_ago = format!("SHARED WAITED {LONG_MS}");
+        take(&mut conn, "lock", "first", "SHARED");
+        let mut writer = waiter(&primary, "lock", "writer", 1);
+        thread::sleep(Duration::from_millis(20));
+        assert_refused(&mut conn, "lock", &["SHARED", "SHARED WAITED 0", "SHARED WAITED 19"]);
+        conn.cmd(request("lock", "second", "SHARED KEEP 60000")).nil();
+        let token = take(&mut conn, "lock", "second", &long_ago);
+        assert_eq!(number(&mut conn, "lock", "waiters"), 1, "the reader has left the queue");
+        assert_same_data(&primary, &replica);
+
+        release(&mut conn, "lock", "first");
+        release(&mut conn, "lock", "second");
+        assert!(writer.recv(SOON).token() > token);
+        assert_refused(&mut conn, "lock", &[&long_ago]);
+    }
+
+    fn a_readers_blocked_request_passes_with_it(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        let least = take(&mut conn, "lock", "first", "SHARED") + 900_000;
+        let _writer = waiter(&server, "lock", "writer", 1);
+        let options = format!("SHARED WAIT 0 KEEP 60000 MINTOKEN {least}");
+        let mut blocked = waiter_with(&server, "lock", "second", &options, 2);
+        let token = take(&mut conn, "lock", "second", &format!("SHARED WAITED {LONG_MS}"));
+        assert!(token >= least);
+        assert_eq!(blocked.recv(SOON).token(), token);
     }
 
     /// Requests behind one that must wait also wait, even if they would fit.

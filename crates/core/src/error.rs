@@ -15,6 +15,8 @@ pub enum Refusal {
     Unexpected(String),
     /// An option lacks its value.
     WithoutValue(&'static str),
+    /// A request has `WAITED`, but is not a reader's.
+    WaitedWithoutShared,
     /// Too few or too many words. Holds the command's name, in lower case.
     WrongArity(&'static str),
     /// A number is not a plain decimal integer, or outside its range.
@@ -103,6 +105,7 @@ impl Refusal {
         match self {
             Self::Unexpected(word) => format!("ERR unexpected argument {word}"),
             Self::WithoutValue(name) => format!("ERR option {name} needs a value"),
+            Self::WaitedWithoutShared => String::from("ERR WAITED needs SHARED"),
             Self::WrongArity(command) => format!("ERR wrong number of arguments for '{command}' command"),
             Self::BadNumber { what, min, max } => {
                 format!("ERR {what} must be a decimal integer from {min} to {max}")

@@ -66,18 +66,25 @@ impl<H> Transaction<'_, H> {
     }
 
     /// Grants a request that fits the lock although there are waiters.
-    /// Either its owner must have a reservation, or all waiters must have reservations that leave room for it.
+    /// Either its owner must have a reservation, or all earlier waiters must have reservations that leave room for it.
+    /// With `WAITED`, a waiter is earlier only if it arrived before the reader began to wait in its client.
     #[cold]
     fn grant_beside_queue(&mut self, request: &Acquire<'_>) -> Result<Option<Grant>, Refusal> {
-        let owner = request.owner.bytes();
+        let (owner, mode) = (request.owner.bytes(), request.mode);
         let Some(queue) = self.queue.as_deref() else { return Ok(None) };
-        let reserved =
-            queue.place_of(owner, request.mode).map(|(id, _)| id).filter(|id| queue.is_reserved(*id));
-        if reserved.is_none() && (queue.next().is_some() || !self.has_room(request.mode)) {
+        let place = queue.place_of(owner, mode).map(|(id, _)| id);
+        let is_later =
+            |waiter: &Waiter<H>| self.now.mono.since_ms(waiter.since) < request.waited_ms.unwrap_or(0);
+        let is_next = queue.next().is_none_or(|(_, next)| is_later(next)) && self.has_room(mode);
+        if !is_next && !place.is_some_and(|id| queue.is_reserved(id)) {
             return Ok(None);
         }
-        let grant = self.grant(OwnerName::new(owner), request.ttl, request.mode, request.min_token)?;
-        self.answer(reserved.as_slice(), &Outcome::Granted(grant));
+        // The owner's blocked requests pass too, with their own TTLs and `MINTOKEN`s. This request then renews their lease.
+        if queue.of_kind(owner, mode).any(|(_, waiter)| !waiter.requests.is_empty()) {
+            self.serve_owner(owner, mode);
+        }
+        let grant = self.grant(OwnerName::new(owner), request.ttl, mode, request.min_token)?;
+        self.answer(place.as_slice(), &Outcome::Granted(grant));
         Ok(Some(grant))
     }
 

@@ -76,6 +76,10 @@ fn wrong_arguments_get_an_error_that_names_them() {
         (Acquire, "me 100 WITHINFO withinfo", "ERR unexpected argument \"withinfo\""),
         (Acquire, "me 100 SHARED LIMIT 2", "ERR unexpected argument \"LIMIT\""),
         (Acquire, "me 100 LIMIT 2 WAIT 5 SHARED", "ERR unexpected argument \"SHARED\""),
+        (Acquire, "me 100 SHARED WAITED", "ERR option WAITED needs a value"),
+        (Acquire, "me 100 SHARED WAITED 5 WAITED 5", "ERR unexpected argument \"WAITED\""),
+        (Acquire, "me 100 WAITED 5", "ERR WAITED needs SHARED"),
+        (Acquire, "me 100 WAITED 0 LIMIT 2", "ERR WAITED needs SHARED"),
         (Release, "", "ERR wrong number of arguments for 'lock.release' command"),
         (Release, "me too", "ERR wrong number of arguments for 'lock.release' command"),
         (Extend, "me", "ERR wrong number of arguments for 'lock.extend' command"),
@@ -119,11 +123,12 @@ fn unexpected_words_are_escaped_and_cut_in_errors() {
 }
 
 /// Each number of each command: the words before and after it, its name in errors, its range.
-const NUMBERS: [(Command, &str, &str, &str, u64, u64); 14] = [
+const NUMBERS: [(Command, &str, &str, &str, u64, u64); 15] = [
     (Command::Acquire, "me", "", "ttl-ms", 1, TTL_MS_MAX),
     (Command::Acquire, "me 100 KEEP", "", "KEEP keep-ms", 1, 60_000),
     (Command::Acquire, "me 100 WAIT", "", "WAIT timeout-ms", 0, TTL_MS_MAX),
     (Command::Acquire, "me 100 LIMIT", "", "LIMIT", 1, HOLDERS_MAX as u64),
+    (Command::Acquire, "me 100 SHARED WAITED", "", "WAITED", 0, TTL_MS_MAX),
     (Command::Acquire, "me 100 MINTOKEN", "", "MINTOKEN", 1, TOKEN_MAX),
     (Command::Extend, "me", "", "ttl-ms", 1, TTL_MS_MAX),
     (Command::Extend, "me 100 MINTOKEN", "", "MINTOKEN", 1, TOKEN_MAX),
@@ -300,9 +305,11 @@ proptest! {
     fn written_requests_are_parsed_unchanged(
         name in owner(), ttl in ttl(), wait in option::of(wait()), mode in mode(),
         min_token in option::of(token()), with_info in any::<bool>(), keep_ms in option::of(1..=60_000_u32),
+        waited_ms in option::of(0..=TTL_MS_MAX),
     ) {
         let owner = Owner::new(&name).unwrap();
-        let acquire = Acquire { owner, ttl, wait, keep_ms, mode, min_token, with_info };
+        let waited_ms = waited_ms.filter(|_| mode == Mode::Shared);
+        let acquire = Acquire { owner, ttl, wait, keep_ms, mode, waited_ms, min_token, with_info };
         let words = acquire.words(b"lock");
         prop_assert_eq!(&words[..2], &[b"LOCK.ACQUIRE".to_vec(), b"lock".to_vec()]);
         prop_assert_eq!(Acquire::parse(&after_the_lock(&words), 1..=TTL_MS_MAX), Ok(acquire));

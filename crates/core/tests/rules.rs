@@ -34,6 +34,8 @@ enum Step {
         ttl_ms: u64,
         wait_ms: Option<u64>,
         keep_ms: Option<u32>,
+        /// Ignored unless the mode is shared.
+        waited_ms: Option<u64>,
     },
     Release {
         owner: usize,
@@ -62,9 +64,13 @@ fn step() -> impl Strategy<Value = Step> {
     let owner = || 0..OWNERS.len();
     let mode = prop_oneof![Just(Mode::Exclusive), Just(Mode::Shared), (1..4_u32).prop_map(Mode::Limit)];
     let wait_ms = prop_oneof![Just(None), (1..400_u64).prop_map(Some)];
+    let keep_ms = proptest::option::of(1..400_u32);
+    let waited_ms = proptest::option::of(prop_oneof![0..2_u64, 0..300_u64]);
     prop_oneof![
-        10 => (owner(), mode, 1..300_u64, wait_ms, proptest::option::of(1..400_u32)).prop_map(
-            |(owner, mode, ttl_ms, wait_ms, keep_ms)| Step::Acquire { owner, mode, ttl_ms, wait_ms, keep_ms }
+        10 => (owner(), mode, 1..300_u64, wait_ms, keep_ms, waited_ms).prop_map(
+            |(owner, mode, ttl_ms, wait_ms, keep_ms, waited_ms)| {
+                Step::Acquire { owner, mode, ttl_ms, wait_ms, keep_ms, waited_ms }
+            }
         ),
         4 => owner().prop_map(|owner| Step::Release { owner }),
         2 => (owner(), 1..300_u64).prop_map(|(owner, ttl_ms)| Step::Extend { owner, ttl_ms }),
@@ -208,6 +214,7 @@ struct Request {
 struct Position {
     owner: usize,
     mode: Mode,
+    since: u64,
     /// The end of its place.
     kept_until: Option<u64>,
     blocked: Vec<Request>,
@@ -295,16 +302,13 @@ impl Model {
         while let Some(Position { owner, mode, kept_until, .. }) = self.waiters.get(self.reserved()).cloned()
         {
             let may_take = self.holds(owner) || self.fits_beside(&self.waiters[..self.reserved()], mode);
-            let same = |position: &Position| position.is_of(owner, mode);
-            let blocked = self.waiters.iter().filter(|other| same(other)).flat_map(|other| &other.blocked);
-            let longest = blocked.map(|request| request.ttl_ms).max();
-            let reply = match longest {
+            let reply = match self.longest_blocked(owner, mode) {
                 _ if kept_until.is_some_and(|until| until <= self.now) => Some(Reply::NotGranted),
                 Some(ttl_ms) => may_take.then(|| self.take(owner, mode, ttl_ms)).flatten(),
                 None => self.holds(owner).then_some(Reply::NotGranted),
             };
             let Some(reply) = reply else { return };
-            self.remove(same, &reply);
+            self.remove(|position| position.is_of(owner, mode), &reply);
         }
     }
 
@@ -315,11 +319,15 @@ impl Model {
         }
     }
 
-    fn acquire(&mut self, id: usize, ttl_ms: u64, asking: Position) {
+    fn acquire(&mut self, id: usize, ttl_ms: u64, waited_ms: u64, asking: Position) {
         let Position { owner, mode, .. } = asking;
         let (reserved, others) = self.waiters.split_at(self.reserved());
+        let passes_others = others.iter().all(|position| position.since + waited_ms > self.now);
         let is_next = reserved.iter().any(|position| position.is_of(owner, mode))
-            || (others.is_empty() && self.fits_beside(reserved, mode));
+            || (passes_others && self.fits_beside(reserved, mode));
+        if is_next && !self.holds(owner) {
+            self.grant_blocked(owner, mode);
+        }
         let held = self.holds(owner);
         if let Some(reply) = (held || is_next).then(|| self.take(owner, mode, ttl_ms)).flatten() {
             if !held {
@@ -338,6 +346,19 @@ impl Model {
         }
     }
 
+    /// Grants the owner's blocked requests, if it has any.
+    fn grant_blocked(&mut self, owner: usize, mode: Mode) {
+        let Some(ttl_ms) = self.longest_blocked(owner, mode) else { return };
+        let reply = self.take(owner, mode, ttl_ms).unwrap();
+        self.remove(|position| position.is_of(owner, mode), &reply);
+    }
+
+    /// The longest TTL among the owner's blocked requests.
+    fn longest_blocked(&self, owner: usize, mode: Mode) -> Option<u64> {
+        let own = self.waiters.iter().filter(|position| position.is_of(owner, mode));
+        own.flat_map(|position| &position.blocked).map(|request| request.ttl_ms).max()
+    }
+
     /// An owner that has a place has only that one position for this kind of mode.
     fn enqueue(&mut self, mut asking: Position) {
         let (owner, mode) = (asking.owner, asking.mode);
@@ -346,6 +367,7 @@ impl Model {
         let Some(first) = first.filter(|_| asking.kept_until.is_some()) else {
             return self.waiters.push(asking);
         };
+        asking.since = self.waiters[first].since;
         let shared = self.waiters.extract_if(.., |position| position.is_of(owner, mode));
         asking.blocked.extend(shared.flat_map(|position| position.blocked));
         self.waiters.insert(first, asking);
@@ -407,14 +429,16 @@ impl World {
     fn step(&mut self, id: usize, step: &Step) {
         let Self { core, model, tokens } = self;
         match *step {
-            Step::Acquire { owner, mode, ttl_ms, wait_ms, keep_ms } => {
+            Step::Acquire { owner, mode, ttl_ms, wait_ms, keep_ms, waited_ms } => {
                 let mut request =
                     Acquire::new(Owner::new(OWNERS[owner]).unwrap(), Ttl::from_ms(ttl_ms).unwrap());
                 (request.mode, request.wait, request.keep_ms) = (mode, wait_ms.map(Wait::Ms), keep_ms);
+                request.waited_ms = waited_ms.filter(|_| mode == Mode::Shared);
                 core.acquire(id, &request);
                 let blocked = Vec::from_iter(wait_ms.map(|ms| Request { id, ttl_ms, until: model.now + ms }));
                 let kept_until = keep_ms.map(|ms| model.now + u64::from(ms));
-                model.acquire(id, ttl_ms, Position { owner, mode, kept_until, blocked });
+                let asking = Position { owner, mode, since: model.now, kept_until, blocked };
+                model.acquire(id, ttl_ms, request.waited_ms.unwrap_or(0), asking);
             }
             Step::Release { owner } => {
                 let released =
@@ -557,6 +581,17 @@ proptest! {
             if let Step::Acquire { mode, wait_ms, keep_ms, .. } = step {
                 *mode = if *mode == Mode::Shared { Mode::Limit(3) } else { *mode };
                 *wait_ms = wait_ms.filter(|_| keep_ms.is_none());
+            }
+        }
+        compare_after_each(&steps);
+    }
+
+    /// With all modes, a reader rarely finds other readers in the lock and a writer in the queue.
+    #[test]
+    fn so_do_readers_beside_a_writer(mut steps in vec(step(), 1..80)) {
+        for step in &mut steps {
+            if let Step::Acquire { owner, mode, .. } = step {
+                *mode = if *owner == 0 { Mode::Exclusive } else { Mode::Shared };
             }
         }
         compare_after_each(&steps);

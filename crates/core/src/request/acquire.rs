@@ -1,4 +1,4 @@
-//! `LOCK.ACQUIRE lock owner ttl-ms [WAIT timeout-ms] [KEEP keep-ms] [SHARED | LIMIT n] [MINTOKEN t] [WITHINFO]`
+//! `LOCK.ACQUIRE lock owner ttl-ms [WAIT timeout-ms] [KEEP keep-ms] [SHARED | LIMIT n] [WAITED ms] [MINTOKEN t] [WITHINFO]`
 
 use alloc::string::ToString as _;
 use alloc::vec;
@@ -33,6 +33,8 @@ pub struct Acquire<'a> {
     pub keep_ms: Option<u32>,
     /// How many may hold it.
     pub mode: Mode,
+    /// How long a reader has already waited in its client. Only [`Mode::Shared`] has it.
+    pub waited_ms: Option<u64>,
     /// The least token asked for.
     pub min_token: Option<Token>,
     /// Whether it has `WITHINFO`, which makes the reply a map.
@@ -49,6 +51,7 @@ impl<'a> Acquire<'a> {
             wait: None,
             keep_ms: None,
             mode: Mode::Exclusive,
+            waited_ms: None,
             min_token: None,
             with_info: false,
         }
@@ -71,6 +74,9 @@ impl<'a> Acquire<'a> {
         let mut rest = options.iter().copied();
         while let Some(word) = rest.next() {
             request.parse_option(word, &mut rest)?;
+        }
+        if request.waited_ms.is_some() && request.mode != Mode::Shared {
+            return Err(Refusal::WaitedWithoutShared);
         }
         Ok(request)
     }
@@ -96,6 +102,8 @@ impl<'a> Acquire<'a> {
             self.with_info = true;
         } else if is(word, "KEEP") && self.keep_ms.is_none() {
             self.keep_ms = Some(number("KEEP keep-ms", value("KEEP")?, 1, limits::KEEP_MS_MAX)? as u32);
+        } else if is(word, "WAITED") && self.waited_ms.is_none() {
+            self.waited_ms = Some(number("WAITED", value("WAITED")?, 0, limits::TTL_MS_MAX)?);
         } else {
             return Err(unexpected(word));
         }
@@ -125,6 +133,10 @@ impl<'a> Acquire<'a> {
                 push("LIMIT");
                 push(&n.to_string());
             }
+        }
+        if let Some(ms) = self.waited_ms {
+            push("WAITED");
+            push(&ms.to_string());
         }
         if let Some(token) = self.min_token {
             push("MINTOKEN");
