@@ -1,6 +1,7 @@
 """The protocol against scripted servers, on a clock of its own; and the wire format."""
 
 import random
+from functools import partial
 from itertools import pairwise
 from math import inf
 
@@ -289,6 +290,19 @@ def test_an_extension_gives_a_server_that_it_needs_its_full_time(silent_at, is_n
         failed = port.run(hold.refresh(port, 30))
     assert failed == ({2: NO_ANSWER} if is_needed else {})
     assert (port.abandoned[0] >= 1000 + THREE.timeout) == is_needed
+
+
+@pytest.mark.parametrize("ending", [Hold.release, partial(Hold.linger, until=1010)])
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_the_end_of_a_hold_reaches_a_server_whose_grant_is_unread(ending, is_broken):
+    """A refresh has asked server 2 for the lease. That server's silence must not hide a loss at server 0."""
+    port = Port(lambda server, words: HANGS if server == 2 else 1)
+    hold = Hold(THREE, Grant(b"me/1", 7, 1000.0, {0: 7, 1: 7}, {0, 1}), renews=True)
+    assert not port.run(hold.refresh(port, None)) and (2, b"LOCK.ACQUIRE") in port.sent
+    port = Port(lambda server, words: [int(not is_broken), 1, HANGS][server])
+    port.run(ending(hold, port))
+    assert {server for server, _ in port.sent} == {0, 1, 2}
+    assert bool(hold.loss(port.time)) == is_broken and not hold.unreleased
 
 
 def test_the_pause_after_a_failed_renewal_is_at_most_a_quarter_of_the_lease_that_is_left():

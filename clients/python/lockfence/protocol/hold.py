@@ -152,17 +152,23 @@ class Hold:
     def release(self, port: Port) -> Steps[None]:
         """If it is repeated after an interruption, a lease that is gone proves no loss."""
         is_repeat, self._has_begun_release = self._has_begun_release, True
-        gone, failed = yield from release(port, self.terms, self.owner, self.may_have_lease, self.terms.timeout)
+        gone, failed = yield from release(port, self.terms, self.owner, self._servers_to_tell(), self.terms.timeout)
         self._note_end(set() if is_repeat else gone, failed)
 
     def linger(self, port: Port, until: float) -> Steps[Failures]:
         """In place of a release, lets the lease end at `until`. Returns why no majority did that."""
-        requests = yield from self._end_at(port, until, list(self.may_have_lease))
+        requests = yield from self._end_at(port, until, list(self._servers_to_tell()))
         self._note_end({request.server for request in requests if request.lease_is_gone}, failures(requests))
         if servers := to_ask_again(requests):
             port.background(partial(self._linger_later, until=until, servers=servers))
         lasts = until <= self.valid_until or sum(request.reply == 1 for request in requests) >= self.terms.majority
         return {} if lasts else failures(requests)
+
+    def _servers_to_tell(self) -> set[int]:
+        """A hold can end before the reply to a retake is read. Such a server does not count against a loss."""
+        retakes = [asked.request for asked in self._open if asked.question is Question.RETAKE]
+        unread = [each for each in retakes if (each.is_open and each.is_sent) or _may_be_granted(each)]
+        return {each.server for each in unread} | self.may_have_lease
 
     def _linger_later(self, port: Port, until: float, servers: list[int]) -> Steps[None]:
         yield from repeat(port, self.terms, servers, lambda servers: self._end_at(port, until, servers))
@@ -244,9 +250,10 @@ class Hold:
         answered = [asked for asked in self._open if not asked.request.is_open]
         if not answered or self.loss(now):
             return
-        self._open = [asked for asked in self._open if asked.request.is_open]
         for asked in answered:
             self._read_reply(asked, now)
+        # Only now, so that a release on another thread finds each retake here or in `may_have_lease`.
+        self._open = [asked for asked in self._open if asked.request.is_open]
         majority = self.terms.majority
         counting = [lease for lease in self._leases.values() if lease.counts]
         if len(counting) < majority:
@@ -264,7 +271,7 @@ class Hold:
         lease = self._leases.get(server)
         if asked.question is Question.EXTEND:
             self.terms.judge_extension(request)
-        elif asked.question is Question.RETAKE and (request.is_in_doubt or granted_token(request)):
+        elif asked.question is Question.RETAKE and _may_be_granted(request):
             self.may_have_lease = self.may_have_lease | {server}
         if lease and asked.sent < lease.confirmed:
             return  # a later renewal says more: this answer may be from a frozen primary that has been replaced
@@ -306,3 +313,7 @@ class Hold:
         if self.terms.no_majority_without(len(failed)):
             return f"it was not renewed in time ({self.terms.explain(failed)})"
         return "it was not renewed in time: this process or its event loop was stalled"
+
+
+def _may_be_granted(retake: Request) -> bool:
+    return retake.is_in_doubt or granted_token(retake) is not None
