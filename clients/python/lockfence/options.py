@@ -117,6 +117,13 @@ def new_owner() -> str:
     return owner_of(_process_name(os.getpid()), os.urandom(OWNER_RANDOM_BYTES)).decode()
 
 
+@cache
+def warn_of_default_expiry() -> None:
+    """In redis-py, a lock without a timeout never expires."""
+    why = f"expires after {DEFAULT_TIMEOUT} seconds, even while its holder works. Pass a timeout, or remove renew=False"
+    log.warn_caller("lockfence: a lock with renew=False and no timeout %s", why)
+
+
 def _hint(unknown: str) -> str:
     for ours, others in NAMES_ELSEWHERE.items():
         if unknown in others:
