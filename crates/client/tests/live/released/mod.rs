@@ -13,6 +13,7 @@ mod at_931e33a;
 mod at_a58176a;
 mod at_aafa747;
 mod at_bbb6234;
+mod at_bcf38ac7;
 mod at_e82e490;
 
 use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, server_tests};
@@ -97,5 +98,16 @@ server_tests! {
         let address = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
         assert!(run(at_881214c::failover_timeout(&address)) > Some(0));
         assert_eq!(run(at_02daee96::master_name(&address)), sentinel.name());
+    }
+
+    fn programs_of_version_1_9_work(kind: ServerKind) {
+        let (server, cluster) = (Server::start(kind), Cluster::start(kind));
+        run(at_bcf38ac7::observer(&server.url()));
+        let sentinel = Sentinel::watch(&server);
+        let address = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
+        assert!(run(at_bcf38ac7::peers(&address)).is_empty());
+        let address = format!("redis+cluster://127.0.0.1:{}", cluster.node(0).port());
+        let (voters, hash_tag) = run(at_bcf38ac7::voters_and_hash_tag(&address));
+        assert!((1..=3).contains(&voters) && hash_tag.is_some(), "{voters} {hash_tag:?}");
     }
 }
