@@ -29,8 +29,9 @@ for (const [client, connect] of Object.entries(CLIENTS)) {
       await server.run('LOCK.ACQUIRE a writer 600000');
       const all = times(COUNT, () => locks.acquire('a', options));
       await until(() => waitersAt(server, 'a'));
-      const { result } = await relay.measure(() => server.run('LOCK.RELEASE a writer').then(() => all));
-      assert.equal(relay.count('LOCK.ACQUIRE'), relay.count('KEEP'), 'each must ask from the queue of the server');
+      const { result, trips } = await relay.measure(() => server.run('LOCK.RELEASE a writer').then(() => all));
+      if (options.shared) assert(trips >= COUNT, `${trips} round trips`);
+      else assert.equal(relay.count('LOCK.ACQUIRE'), relay.count('KEEP'), 'each must ask from the queue of the server');
       await Promise.all(result.map((lock) => lock.release()));
     });
   }

@@ -1,8 +1,11 @@
 // Readers ask together after a grant.
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { Lockfence, LockHeld } from 'lockfence';
 import { FakeLockfence } from 'lockfence/testing';
+import { MemoryServer } from '../dist/fake/server.js';
+import { Server } from '../dist/transport/server.js';
 import { DRIVERS, defer, ioredis, serve, stat, times, until, waitersAt } from './helpers.js';
 import { startRelay } from './relay.js';
 
@@ -30,6 +33,9 @@ async function behindWriter(t, single = ioredis.single) {
 
 const holdersAt = async (server) => (await server.run('LOCK.INFO a'))?.holders ?? 0;
 
+/** The server does not count a request's time in transit as waiting, so a later writer needs this margin. */
+const outlastTransit = () => sleep(1000);
+
 // One at a time: a busy event loop would hold replies for so long that requests time out.
 describe('readers', () => {
   for (const { name, single } of DRIVERS) {
@@ -39,6 +45,19 @@ describe('readers', () => {
       const { trips } = await relay.measure(() => Promise.all([server.run('LOCK.RELEASE a writer'), all]));
       assert(trips <= 10, `${trips} round trips`);
       assert.equal(await holdersAt(server), 200);
+    });
+
+    test(`${name}: readers pass a writer that has come after them`, async (t) => {
+      const { server, granted, enqueue } = await behindWriter(t, single);
+      await enqueue(30, SHARED);
+      await outlastTransit();
+      await server.run('LOCK.ACQUIRE a later 600000 KEEP 60000');
+      const { all } = await enqueue(30, SHARED);
+      await server.run('LOCK.RELEASE a writer');
+      await until(async () => granted.length >= 30 && (await waitersAt(server, 'a')) === 2, 20_000);
+      assert.equal(await holdersAt(server), 30);
+      await server.run('LOCK.RELEASE a later');
+      await all;
     });
 
     for (const fault of ['cancelled', 'cut off']) {
@@ -79,20 +98,42 @@ describe('readers', () => {
     await all;
   });
 
-  test('readers do not pass a writer of another process, and only one of them is refused', async (t) => {
+  test('readers do not pass an earlier writer of another process, and only two of them are refused', async (t) => {
     const { server, relay, granted, enqueue } = await behindWriter(t);
-    const { all } = await enqueue(200, SHARED);
+    await enqueue(1, SHARED);
     const writing = new Lockfence(await ioredis.single(t, server)).acquire('a');
     await until(async () => (await waitersAt(server, 'a')) === 2);
+    const { all } = await enqueue(200, SHARED);
     relay.sent = '';
     await server.run('LOCK.RELEASE a writer');
     await until(async () => granted.length > 0 && (await waitersAt(server, 'a')) === 2);
     await granted[0].release();
     const writer = await writing;
     assert.equal(granted.length, 1);
-    assert.equal(relay.count('LOCK.ACQUIRE') - relay.count('KEEP'), 1);
+    assert(relay.count('LOCK.ACQUIRE') - relay.count('KEEP') <= 2);
     await writer.release();
     await all;
+  });
+
+  test('a reader whose time is up does not pass a writer of its own process', async (t) => {
+    const { server, locks, granted, enqueue } = await behindWriter(t);
+    await enqueue(1, SHARED);
+    const { all } = await enqueue(1, {});
+    const last = assert.rejects(locks.acquire('a', { ...SHARED, wait: 500 }), LockHeld);
+    // The writer reaches the server only now, after the last reader has begun to wait.
+    await Promise.all([server.run('LOCK.RELEASE a writer'), last]);
+    await until(() => granted.length > 0);
+    await granted[0].release();
+    await all;
+  });
+
+  test('an uncontended reader does not send WAITED', async (t) => {
+    const { relay, locks } = await behindWriter(t);
+    const lock = await locks.acquire('free', { ...SHARED, holder: 'me' });
+    const words = relay.sent.split('\r\n').filter((line) => /^[^*$]/.test(line));
+    // A client's first request asks whether the server defers its replies.
+    assert.match(words.join(' '), /LOCK.ACQUIRE free me\/\w+ 30000 SHARED WITHINFO$/);
+    await lock.release();
   });
 
   test('a full semaphore refuses at most one request for each grant', async (t) => {
@@ -123,6 +164,17 @@ describe('readers', () => {
     await last;
     await until(() => granted.length === 2);
     assert.equal(await holdersAt(server), 3);
+  });
+
+  test('with WAITED, the fake lets a reader pass a later writer, but not an earlier one', async (t) => {
+    const connection = Server.of(MemoryServer.of().asClient).driver.connect('a');
+    defer(t, () => connection.close());
+    const acquire = (owner, ...options) => connection.send(['LOCK.ACQUIRE', 'a', owner, 600_000, ...options]);
+    await acquire('first', 'SHARED');
+    void acquire('writer', 'WAIT', 600_000);
+    await until(async () => (await connection.send(['LOCK.INFO', 'a'])).waiters === 1);
+    assert.equal(await acquire('later', 'SHARED', 'WAITED', 0), null);
+    assert((await acquire('earlier', 'SHARED', 'WAITED', 600_000)) > 0);
   });
 
   test('the fake admits the readers before a writer, and then those behind it', async () => {

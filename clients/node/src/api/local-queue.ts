@@ -2,7 +2,7 @@
 import { setMaxListeners } from '../builtins.js';
 import { Attempt, type Outcome } from '../protocol/attempt.js';
 import { isTimeUp, type WaitLimit } from '../protocol/limit.js';
-import { leaseEnd, type Mode } from '../protocol/settings.js';
+import { leaseEnd, type Mode, TIME_MAX } from '../protocol/settings.js';
 import type { Quorum } from '../transport/quorum.js';
 import { allowsBursts, countAsOpen } from './bursts.js';
 import { Alarm, now } from './clock.js';
@@ -97,6 +97,13 @@ class Waiter {
     return this.#attempt !== undefined;
   }
 
+  /** For WAITED. It is 0 once a reader has left the queue, because a writer there may have been ahead of it. */
+  get #waited(): number {
+    if (this.mode !== 'shared' || !this.#queue || !this.#joinedAt) return 0;
+    const time = now();
+    return this.#runner.quorum.only?.acceptsWaited(time) ? Math.min(Math.floor(time - this.#joinedAt), TIME_MAX) : 0;
+  }
+
   start(): void {
     const { name, signal, limit, mode } = this.#terms;
     if (signal) {
@@ -172,7 +179,9 @@ class Waiter {
     queue.first = next;
     queue.behind?.delete(next);
     next.#alarm?.clear();
-    next.#takeTurn(outcome?.kind === 'won');
+    // A reader that queued at once would stay behind a writer that the invited readers pass.
+    const triesFirst = this.mode === 'shared' && next.#waited > 0;
+    next.#takeTurn(outcome?.kind === 'won' && !triesFirst);
     if (outcome?.kind === 'won') this.#invite(queue, AFTER_FIRST);
   }
 
@@ -260,7 +269,7 @@ class Waiter {
     const runner = this.#runner;
     const { name, ttl } = this.#terms;
     const { order, hints } = runner.quorum.memoryOf(name);
-    const attempt = new Attempt(this.#terms, runner, { limit, isContended, order, hints }, now());
+    const attempt = new Attempt(this.#terms, runner, { limit, isContended, waited: this.#waited, order, hints }, now());
     // A wrong address must show within one ttl.
     const failing = new FailingWait(runner.quorum, name, limit === 'forever' ? ttl : undefined);
     // A try from a position in the queue is one of several that are sent together.

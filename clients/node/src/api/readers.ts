@@ -1,12 +1,12 @@
 // Which waiters of a local queue ask together after a reader has been granted.
 //
-// They ask without waiting. The server refuses that if anybody is in its queue, so they pass no writer elsewhere.
+// They ask without waiting, and say how long they have waited here. The server lets them pass only later waiters.
 import type { Mode } from '../protocol/settings.js';
 import { spareRequests } from './bursts.js';
 
 /** A writer may be next after the first waiter. One request finds that out. */
 export const AFTER_FIRST = 1;
-/** A grant without waiting shows that nobody is queued. This also bounds the refusals that one grant can cause. */
+/** A grant without waiting shows that others may fit too. This also bounds the refusals that one grant can cause. */
 export const AFTER_INVITED = 8;
 /** Only this many positions are looked at, so that a grant costs the same in a queue of any length. */
 const WINDOW = 256;

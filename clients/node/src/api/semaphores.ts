@@ -1,6 +1,6 @@
 // How a semaphore's waiters ask together, after a grant that has shown free slots.
 //
-// As readers do, they ask without waiting, so they pass nobody in the server's queue. But they keep their slots only in
+// They ask without waiting, so they pass nobody in the server's queue. Unlike readers, they keep their slots only in
 // order. If later waiters could take all slots, an application that uses their results in order would deadlock.
 import type { Grant } from '../protocol/round.js';
 import type { Mode } from '../protocol/settings.js';

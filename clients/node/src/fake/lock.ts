@@ -10,6 +10,7 @@ export interface Wanted {
 }
 
 interface Waiter extends Wanted {
+  readonly since: number;
   onGrant(token: number): void;
 }
 
@@ -36,10 +37,12 @@ export class MemoryLock {
     return this.#holders;
   }
 
-  /** The token; undefined if the lock is refused. */
-  acquire(wanted: Wanted): number | undefined {
+  /** The token; undefined if the lock is refused. It passes the waiters that have come in the last `waited` ms. */
+  acquire(wanted: Wanted, waited: number): number | undefined {
     const own = this.extend(wanted.owner, wanted.ttl);
-    return own ?? (this.waiters.size === 0 && this.#admits(wanted.mode) ? this.#grant(wanted) : undefined);
+    const [next] = this.waiters;
+    const isNext = !next || performance.now() - next.since < waited;
+    return own ?? (isNext && this.#admits(wanted.mode) ? this.#grant(wanted) : undefined);
   }
 
   /** The token; null if the time runs out, or the connection is closed. */
@@ -50,7 +53,7 @@ export class MemoryLock {
         closed.removeEventListener('abort', giveUp);
         resolve(token);
       };
-      const waiter = { ...wanted, onGrant };
+      const waiter = { ...wanted, since: performance.now(), onGrant };
       const giveUp = () => this.waiters.delete(waiter) && onGrant(null);
       const timer = setTimeout(giveUp, ms).unref();
       closed.addEventListener('abort', giveUp);

@@ -96,7 +96,7 @@ export class MemoryServer {
     switch (command) {
       case 'LOCK.ACQUIRE':
         if (this.#fenceAt(String(key)) || (await this.#data.has(String(key)))) throw new Error(WRONG_TYPE);
-        this.#lockAt(key).acquire(wantedOf(args));
+        this.#lockAt(key).acquire(wantedOf(args), optionOf(args, 'WAITED'));
         return this.#lockAt(key).raise(String(first), optionOf(args, 'MINTOKEN')) ?? null;
       case 'LOCK.EXTEND':
         this.#lockAt(key).extend(String(first), Number(second));

@@ -40,6 +40,8 @@ export interface Plan {
   readonly order: readonly number[];
   /** The lock is probably held. On one server, the attempt then begins in the queue. */
   readonly isContended: boolean;
+  /** For a reader on one server: how many ms it has stood in the local queue. */
+  readonly waited?: number;
   /** Only on a quorum. */
   readonly hints?: Hints | undefined;
 }
@@ -140,9 +142,9 @@ export class Attempt extends Procedure<Outcome> {
 
   /** Runs a round, and as the head of the queue further ones. */
   *#contend(head?: Head): Steps<Next> {
-    const { limit, order, hints } = this.#plan;
+    const { limit, order, hints, waited } = this.#plan;
     for (;;) {
-      const round = new Round(this, this.#pauses, !head && limit === 'none');
+      const round = new Round(this, this.#pauses, !head && limit === 'none', head ? 0 : waited);
       const verdict = yield* this.#decide(round, head);
       if (typeof verdict === 'object') return { kind: 'won', grant: verdict };
       if (verdict === 'outdated') continue;

@@ -2,7 +2,8 @@
 import { perServer } from './settings.js';
 
 export type Command =
-  | { readonly kind: 'acquire'; readonly ttl: number; readonly minToken?: number }
+  /** With `waited`, a reader passes the waiters that have reached the server in the last so many ms. */
+  | { readonly kind: 'acquire'; readonly ttl: number; readonly minToken?: number; readonly waited?: number }
   /** Acquires through the server's queue. Without `timeout` there is no limit. `keeps`: its place outlasts it. */
   | { readonly kind: 'wait'; readonly ttl: number; readonly timeout?: number; readonly keeps: boolean }
   /** Acquires as an owner that waits, without blocking. */

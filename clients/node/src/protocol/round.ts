@@ -65,13 +65,14 @@ export class Round {
     readonly waiter: Waiter,
     readonly lostBefore: number,
     readonly isTry: boolean,
+    waited?: number,
   ) {
     const { settings, effects, now: startedAt } = waiter;
     this.startedAt = startedAt;
     this.#majority = majorityOf(settings.servers);
     this.#timeout = new Timeout(startedAt);
     const minToken = settings.servers > 1 ? effects.proposeToken() : undefined;
-    const command: Command = { kind: 'acquire', ttl: settings.ttl, minToken };
+    const command: Command = { kind: 'acquire', ttl: settings.ttl, minToken, waited };
     this.ballots = perServer<Ballot>(settings.servers, (server) => this.#ask(server, command));
   }
 

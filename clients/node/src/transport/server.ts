@@ -10,7 +10,7 @@ import { Replicas } from './replicas.js';
 import { Call, Router } from './router.js';
 import { SpareKeys } from './spare-keys.js';
 import { type Abandon, Waiting } from './waiting.js';
-import { decode, decodeError, encode, isProbeUnknown } from './wire.js';
+import { decode, decodeError, encode, isProbeUnknown, isWaitedUnknown } from './wire.js';
 
 export type { Redis };
 
@@ -44,7 +44,7 @@ export class Server {
   /** In a cluster one for each primary, by its route. */
   readonly #primaries = new Map<unknown, Primary>();
   /** Until when each option is left out. */
-  readonly #without = { keep: 0, probe: 0 };
+  readonly #without = { keep: 0, probe: 0, waited: 0 };
 
   private constructor(readonly driver: Driver) {
     this.identity = new Identity(driver, this.send);
@@ -77,6 +77,11 @@ export class Server {
   /** Whether a request has waited for this lock in the last seconds. */
   hasWaitedFor(name: string): boolean {
     return this.#waiting.pool.hasServed(this.keyOf(name));
+  }
+
+  /** False for a while after a module has refused WAITED. */
+  acceptsWaited(now: number): boolean {
+    return now >= this.#without.waited;
   }
 
   /** While this is called, the sentinels stay watched. A write then need not wait for them, and keeps its turn. */
@@ -146,6 +151,13 @@ export class Server {
       deferral.send(new Call(kind, key, words, owner.text, onAnswer, onError), true, (call) => {
         this.#replicas.renew(key, call.words, subject.minReplicas).then(call.resolve, call.reject);
       });
+    } else if (command.kind === 'acquire' && command.waited && this.acceptsWaited(sentAt)) {
+      const onRefusal = (error: unknown) => {
+        if (!isWaitedUnknown(error)) return onError(error);
+        this.#without.waited = sentAt + RETRY_OPTION_MS;
+        this.sendDeferrable(kind, key, words, owner.text).then(onAnswer, onError);
+      };
+      deferral.send(new Call(kind, key, [...words, 'WAITED', command.waited], owner.text, onAnswer, onRefusal), true);
     } else {
       const changed = command.kind === 'holders' ? undefined : owner.text;
       deferral.send(new Call(kind, key, words, changed, onAnswer, onError), true);

@@ -78,6 +78,11 @@ export function isProbeUnknown(thrown: unknown): boolean {
   return errorOf(thrown).message.startsWith('ERR wrong number of arguments');
 }
 
+/** Whether a module refuses LOCK.ACQUIRE's WAITED because it is too old. */
+export function isWaitedUnknown(thrown: unknown): boolean {
+  return errorOf(thrown).message.startsWith('ERR unexpected argument "WAITED"');
+}
+
 /** Whether a reply is this word. A client's type mapping may have made it a Buffer. */
 export function isStatus(answer: unknown, word: 'OK' | 'QUEUED'): boolean {
   return !Array.isArray(answer) && String(answer) === word;

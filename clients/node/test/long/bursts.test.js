@@ -1,5 +1,7 @@
 // Many requests at once, at a primary that holds its replies until the replicas have the change.
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { join } from 'node:path';
 import { describe, test } from 'node:test';
 import { Fenced, Lockfence, LockHeld } from 'lockfence';
 import {
@@ -15,6 +17,7 @@ import {
   stat,
   times,
   until,
+  waitersAt,
 } from '../helpers.js';
 import { startCluster } from '../servers.js';
 
@@ -155,4 +158,22 @@ test("a confirmation does not need room in node-redis's queue", async (t) => {
   await redis.ping();
   const [counts] = await Promise.all([writes, times(MANY, () => redis.get('other').catch(() => {}))]);
   assert.equal(counts.at(-1), MANY / 2);
+});
+
+test('a module without WAITED admits all readers, and is not asked for it again', async (t) => {
+  const script = join(import.meta.dirname, '../../../../scripts/released');
+  const module = String(execFileSync(script, ['931e33a'])).trim();
+  await times(DRIVERS.length, async (index) => {
+    const server = await serve(t, { module });
+    const locks = new Lockfence(await DRIVERS[index].single(t, server), { shared: true });
+    for (const name of ['a', 'b']) {
+      await server.run(`LOCK.ACQUIRE ${name} writer 600000`);
+      const all = times(30, () => locks.acquire(name));
+      await assert.rejects(locks.acquire(name, { wait: 50 }), LockHeld);
+      await until(() => waitersAt(server, name));
+      await server.run(`LOCK.RELEASE ${name} writer`);
+      await Promise.all((await all).map((lock) => lock.release()));
+      assert.match(await server.run('INFO commandstats'), /cmdstat_lock\.acquire:.*failed_calls=[12]\b/);
+    }
+  });
 });
