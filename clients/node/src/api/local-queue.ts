@@ -6,20 +6,13 @@ import { leaseEnd, type Mode, TIME_MAX } from '../protocol/settings.js';
 import type { Quorum } from '../transport/quorum.js';
 import { allowsBursts, countAsOpen } from './bursts.js';
 import { Alarm, now } from './clock.js';
-import { type Failures, LockHeld, noQuorum, notGrantedInPause, quoted } from './errors.js';
-import { FailingWait, warnOfFailures } from './failures.js';
+import { FailingWait } from './failures.js';
 import type { Terms } from './options.js';
-import { patiently } from './patience.js';
-import { askForPause } from './pause.js';
 import { AFTER_FIRST, AFTER_INVITED, invited } from './readers.js';
+import { Rejection } from './rejection.js';
 import { Renewal } from './renewal.js';
 import { Runner } from './runner.js';
 import { admitInOrder, withRoom } from './semaphores.js';
-
-/** How long a failed attempt waits for its release: the program may exit next. */
-const RELEASE_MS = 100;
-/** A signal that times out sooner than this says nothing about a server that has not answered. */
-const SILENCE_MS = 250;
 
 interface LocalQueue {
   /** The one that waits at the servers; undefined just after it has left, and while `admitInOrder` runs. */
@@ -47,7 +40,8 @@ export function hasWaiters(quorum: Quorum, name: string): boolean {
 
 /** Resolves when the lock is granted. Without `warns`, the caller decides whether NoQuorum needs a warning. */
 export function waitFor(quorum: Quorum, terms: Terms, warns: boolean): Promise<Renewal> {
-  return new Promise((resolve, reject) => new Waiter(new Runner(quorum, terms), warns, resolve, reject).start());
+  const runner = new Runner(quorum, terms);
+  return new Promise((resolve, reject) => new Waiter(runner, resolve, new Rejection(runner, warns, reject)).start());
 }
 
 /** Many waits may share a signal, and Node.js would warn at the eleventh. */
@@ -63,9 +57,8 @@ export function onAbort(signal: AbortSignal, listener: () => void): void {
 class Waiter {
   readonly #runner: Runner;
   readonly #terms: Terms;
-  readonly #warns: boolean;
   readonly #resolve: (renewal: Renewal) => void;
-  readonly #reject: (reason: unknown) => void;
+  readonly #rejection: Rejection;
   readonly #queues: Map<string, LocalQueue>;
   #queue?: LocalQueue;
   #attempt?: Attempt;
@@ -76,17 +69,13 @@ class Waiter {
   /** If it has stood behind others: since when, and when its turn came. */
   #joinedAt = 0;
   #turnAt = 0;
-  /** What was known when it was cancelled: the servers had failed, or they had not answered yet. */
-  #outage: Failures | undefined;
-  #silence: Failures | undefined;
 
-  constructor(runner: Runner, warns: boolean, resolve: (renewal: Renewal) => void, reject: (reason: unknown) => void) {
+  constructor(runner: Runner, resolve: (renewal: Renewal) => void, rejection: Rejection) {
     this.#runner = runner;
     this.#terms = runner.terms;
-    this.#warns = warns;
     this.#queues = queuesOf(runner.quorum);
     this.#resolve = resolve;
-    this.#reject = reject;
+    this.#rejection = rejection;
   }
 
   get mode(): Mode {
@@ -289,8 +278,7 @@ class Waiter {
 
   readonly #cancel = (): void => {
     this.#runner.context.run(() => {
-      this.#outage = (this.#queue?.first ?? this).#attempt?.outage;
-      if (this.#hasTimedOut) this.#silence = this.#attempt?.silenceOf(SILENCE_MS, now());
+      this.#rejection.onCancel((this.#queue?.first ?? this).#attempt, this.#hasTimedOut ? this.#attempt : undefined);
       this.#giveBack();
       if (!this.#attempt) this.#end({ kind: 'cancelled' });
       this.#attempt?.cancel();
@@ -301,47 +289,7 @@ class Waiter {
   #end(outcome: Outcome): void {
     this.#terms.signal?.removeEventListener('abort', this.#cancel);
     if (outcome.kind === 'won') this.#resolve(new Renewal(this.#runner, outcome.grant));
-    else if (this.#mayHidePause(outcome)) void this.#rejectWithPause();
-    else if (this.#runner.released) void this.#awaitRelease().then(() => this.#fail(outcome));
-    else this.#fail(outcome);
+    else this.#rejection.end(outcome);
     this.#leave(outcome);
-  }
-
-  async #awaitRelease(): Promise<void> {
-    const { released, quorum } = this.#runner;
-    if (!released) return;
-    // If the servers answer the release, or are only busy, their silence was no failure.
-    void released.then(() => (this.#silence = undefined));
-    await patiently(released, RELEASE_MS);
-    if (this.#silence && quorum.hasBacklog(this.#terms.name)) this.#silence = undefined;
-  }
-
-  #fail(outcome: Outcome): void {
-    const failures = ('failures' in outcome && outcome.failures) || this.#outage || this.#silence;
-    const reject = () => this.#reject(this.#reasonOf(outcome));
-    const warns = this.#warns || outcome.kind === 'cancelled';
-    if (failures && warns) void warnOfFailures(this.#runner.quorum, this.#terms.name, failures).then(reject);
-    else reject();
-  }
-
-  #mayHidePause(outcome: Outcome): boolean {
-    const { name, limit } = this.#terms;
-    if (outcome.kind !== 'held' || outcome.failures || limit === 'none') return false;
-    return this.#runner.quorum.only?.canPause(name) ?? false;
-  }
-
-  async #rejectWithPause(): Promise<void> {
-    const [error] = await Promise.all([askForPause(this.#runner), this.#awaitRelease()]);
-    const failures = error && [{ kind: 'failed', cause: 'temporary', error } as const];
-    this.#fail(failures ? { kind: 'held', failures } : { kind: 'held' });
-  }
-
-  #reasonOf(outcome: Outcome): unknown {
-    const { name, signal } = this.#terms;
-    if (outcome.kind === 'cancelled') return signal?.reason;
-    if (outcome.kind === 'noQuorum') return noQuorum(this.#runner.quorum, name, 'acquired', outcome.failures);
-    if (outcome.kind === 'held' && outcome.failures)
-      return notGrantedInPause(this.#runner.quorum, name, outcome.failures);
-    return new LockHeld(`lock ${quoted(name)} is held by another client: try later, or wait longer`);
   }
 }
