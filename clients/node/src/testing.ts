@@ -1,7 +1,7 @@
 // Stand-ins for the tests of your own code. They need no server: locks, queues and tokens live in memory.
 import { lockLost } from './api/errors.js';
-import { Lockfence } from './api/lockfence.js';
-import { checkName, type Defaults } from './api/options.js';
+import { type Defaults, Lockfence } from './api/lockfence.js';
+import { checkName } from './api/options.js';
 import { lockNameOf } from './api/redlock-keys.js';
 import { grantListeners, type Renewal } from './api/renewal.js';
 import { MemoryServer } from './fake/server.js';

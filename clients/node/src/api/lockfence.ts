@@ -6,10 +6,9 @@ import { quoted } from './errors.js';
 import { LockGroup } from './group.js';
 import { holdingOf, type LockInfo } from './info.js';
 import { Lock } from './lock.js';
-import { Observation, type Report, reportTo } from './observer.js';
+import { Observation, type Observer, type Report, reportTo } from './observer.js';
 import {
   checkName,
-  type Defaults,
   merged,
   OPTIONS,
   type Options,
@@ -19,6 +18,14 @@ import {
   termsOf,
   warnOfUnknown,
 } from './options.js';
+
+/** The default options for all locks of a `Lockfence`. */
+export interface Defaults extends Options {
+  /** An alias for `holder`. */
+  name?: string | undefined;
+  /** Receives an event after each wait and each hold, for your traces, metrics and logs. Its errors are ignored. */
+  observer?: Observer | undefined;
+}
 
 type Work<Held, T> = (held: Held) => T;
 type OptionsAndWork<Held, T> = [Work<Held, T>] | [Options, Work<Held, T>];

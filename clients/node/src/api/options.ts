@@ -6,7 +6,6 @@ import type { Subject } from '../transport/server.js';
 import { warnOnce } from '../warnings.js';
 import { now } from './clock.js';
 import { quoted } from './errors.js';
-import type { Observer } from './observer.js';
 
 /** Options for acquiring and holding a lock. All times are in milliseconds. */
 export interface Options {
@@ -36,14 +35,6 @@ export interface Options {
   minReplicas?: number | undefined;
   /** The name that other clients see in `info()`. Defaults to `host:pid`. */
   holder?: string | undefined;
-}
-
-/** The default options for all locks of a `Lockfence`. */
-export interface Defaults extends Options {
-  /** An alias for `holder`. */
-  name?: string | undefined;
-  /** Receives an event after each wait and each hold, for your traces, metrics and logs. Its errors are ignored. */
-  observer?: Observer | undefined;
 }
 
 /** The options for `Lockfence.resume`. `maxHold` counts from when the lock is resumed. */
