@@ -81,6 +81,11 @@ final class JedisDriver implements Driver {
     /** If new connections lead to a replica too, replacing them does not help for now. */
     private volatile Deadline sweepAt = Deadline.now();
 
+    /** {@link JedisInternals} fails to load with an older Jedis. */
+    static void checkVersion() {
+        Versions.require("Jedis 5", () -> JedisInternals.newArguments(Protocol.Command.PING));
+    }
+
     JedisDriver(Object pool, int poolSize, Lender lender) {
         this.lender = lender;
         this.share = SHARES.computeIfAbsent(pool, key -> Share.of(poolSize));

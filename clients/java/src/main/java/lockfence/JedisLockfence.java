@@ -50,10 +50,12 @@ public final class JedisLockfence {
 
     private static Lockfence on(UnifiedJedis client, Observer observer) {
         Objects.requireNonNull(client, "client");
+        JedisDriver.checkVersion();
         return new Lockfence(new JedisDriver(client, poolSize(client), work -> work.apply(client)), observer);
     }
 
     private static Lockfence on(Pool<Jedis> pool, Observer observer) {
+        JedisDriver.checkVersion();
         JedisDriver driver = new JedisDriver(pool, pool.getMaxTotal(), work -> {
             try (Jedis jedis = pool.getResource()) {
                 return work.apply(jedis);

@@ -1,6 +1,7 @@
 package lockfence;
 
 import io.lettuce.core.AbstractRedisClient;
+import io.lettuce.core.RedisConnectionStateListener;
 import io.lettuce.core.TimeoutOptions;
 import io.lettuce.core.api.StatefulConnection;
 import io.lettuce.core.cluster.RedisClusterClient;
@@ -14,6 +15,7 @@ import java.util.concurrent.ConcurrentMap;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.BiConsumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import lockfence.LettucePool.Link;
@@ -60,6 +62,9 @@ final class LettuceDriver implements Driver {
     private record Route(CompletableFuture<Node> node, CompletableFuture<Link> link) {}
 
     LettuceDriver(Supplier<AbstractRedisClient> clients) {
+        Versions.require("Lettuce 6.3", () -> {
+            BiConsumer<StatefulConnection<?, ?>, RedisConnectionStateListener> unused = StatefulConnection::addListener;
+        });
         this.pool = new LettucePool(clients, slots::opened);
     }
 

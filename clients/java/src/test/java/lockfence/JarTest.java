@@ -186,6 +186,32 @@ class JarTest extends Scenario {
     }
 
     @Test
+    void versionsThatCannotWorkAreRefusedAtStartup() throws Exception {
+        String path = classPathOf("""
+                <dependencyManagement><dependencies><dependency>
+                  <groupId>org.springframework.boot</groupId><artifactId>spring-boot-dependencies</artifactId>
+                  <version>2.7.18</version><type>pom</type><scope>import</scope>
+                </dependency></dependencies></dependencyManagement>
+                <dependencies>
+                  <dependency><groupId>org.springframework.data</groupId><artifactId>spring-data-redis</artifactId></dependency>
+                  <dependency><groupId>io.lettuce</groupId><artifactId>lettuce-core</artifactId></dependency>
+                  <dependency><groupId>redis.clients</groupId><artifactId>jedis</artifactId><version>4.4.8</version></dependency>
+                </dependencies>
+                """);
+        String output = Programs.run(folder, Programs.java(path, PROGRAMS + "/OnBoot2.java", "" + server().port()));
+        assertEquals(
+                List.of(
+                        "lockfence needs Lettuce 6.3 or later",
+                        "lockfence needs Spring Data Redis 3.2 (Spring Boot 3.2) or later",
+                        "lockfence needs Jedis 5 or later",
+                        "lockfence needs Jedis 5 or later"),
+                output.lines()
+                        .filter(line -> line.startsWith("lockfence needs"))
+                        .toList(),
+                output);
+    }
+
+    @Test
     void noWriteOfAnAwaitedJobFailsAtSpringsShutdown() throws Exception {
         Server single = server();
         Server cluster = clusterOfOne();
