@@ -84,6 +84,8 @@ final class LocalQueues {
         private final Deadline deadline;
         private final List<Object> mode;
         private final long joinedAt;
+        /** Whether it has joined behind another waiter. */
+        private volatile boolean hasStoodInLine;
         /** When this ticket became the first. It is used only inside the map's atomic operations. */
         private long turnBeganAt;
         /** Whether the previous first ticket left without the lock. It is used like {@link #turnBeganAt}. */
@@ -111,6 +113,11 @@ final class LocalQueues {
 
         boolean isInvited() {
             return isInvited;
+        }
+
+        /** Rounded down, and 0 for a waiter that found the queue empty. */
+        long waitedMs() {
+            return hasStoodInLine ? (deadline.clock().nanoTime() - joinedAt) / 1_000_000 : 0;
         }
 
         /** A later grant can invite this ticket again. */
@@ -222,6 +229,7 @@ final class LocalQueues {
             queues.compute(name, (key, found) -> {
                 Deque<Ticket> queue = found == null ? new ArrayDeque<>() : found;
                 first = queue.isEmpty();
+                hasStoodInLine = !first;
                 lastAnswer = first ? new LastAnswer() : queue.getFirst().lastAnswer;
                 queue.add(this);
                 return queue;

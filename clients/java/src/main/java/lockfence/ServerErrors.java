@@ -87,6 +87,11 @@ final class ServerErrors {
                 && NO_DEFER.matcher(error.getMessage()).lookingAt();
     }
 
+    /** What a module before version 1.10 answers. */
+    static boolean isRefusalOfWaited(LockfenceException error) {
+        return String.valueOf(error.getMessage()).startsWith("ERR unexpected argument \"WAITED\"");
+    }
+
     static boolean hasCode(Throwable error, String code) {
         return error instanceof LockfenceException
                 && String.valueOf(error.getMessage()).startsWith(code + " ");

@@ -24,7 +24,7 @@ class Session {
     private static final long HEARTBEAT_MS = 500;
     private static final long MIN_RETRY_MS = 100;
     private static final long MAX_RETRY_MS = 1000;
-    /** How long the library remembers that a module lacks PROBE. The server may be upgraded meanwhile. */
+    /** How long the library remembers that a module lacks PROBE or WAITED. The server may be upgraded meanwhile. */
     private static final Duration OLD_MODULE_MEMORY = Duration.ofMinutes(1);
 
     final Driver driver;
@@ -40,6 +40,7 @@ class Session {
     private final Set<Renewal> held = ConcurrentHashMap.newKeySet();
     private final AtomicReference<Deadline> quietUntil = new AtomicReference<>(Deadline.now());
     private volatile Deadline probeFrom;
+    private volatile Deadline waitedFrom;
     private volatile boolean closed;
 
     Session(Driver driver, Clock clock) {
@@ -51,6 +52,7 @@ class Session {
         this.observer = observer;
         this.clock = clock;
         this.probeFrom = now();
+        this.waitedFrom = now();
         Log.keepLogger();
         timer.setRemoveOnCancelPolicy(true);
         startHeartbeat(new WeakReference<>(driver));
@@ -131,6 +133,14 @@ class Session {
             probeFrom = after(OLD_MODULE_MEMORY);
             return probe(name, token);
         });
+    }
+
+    boolean maySendWaited() {
+        return waitedFrom.hasPassed();
+    }
+
+    void noteModuleWithoutWaited() {
+        waitedFrom = after(OLD_MODULE_MEMORY);
     }
 
     /** Sends the request again while a cluster refuses it because its slot is moving. */

@@ -3,8 +3,10 @@ package lockfence;
 import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
@@ -39,22 +41,79 @@ class ReadersTest extends Scenario {
         }
     }
 
-    @Test
-    void readersDoNotPassAWriterInAnotherProcess() throws Exception {
+    @EachDriver
+    void readersPassOnlyTheWritersThatCameAfterThem(String driver) throws Exception {
         Server server = server();
+        Lockfence locks = connect(driver, server);
         server.occupy("a");
-        List<Task<HeldLock>> readers = lineUp(connect("jedis", server), LONG.shared(), "reader", 5);
+        List<Task<HeldLock>> early = lineUp(locks, LONG.shared(), "early", 20);
+        eventually(() -> server.count("a", "waiters") == 1);
+        Thread.sleep(100); // the readers' lead must be longer than a request's way to the server
+        Task<HeldLock> writer =
+                lineUp(connect("jedis", server), LONG, "writer", 1).get(0);
+        eventually(() -> server.count("a", "waiters") == 2);
+        Thread.sleep(2); // the server compares whole milliseconds
+        List<Task<HeldLock>> late = lineUp(locks, LONG.shared(), "late", 2);
+
+        server.vacate("a");
+        eventually(() -> early.stream().allMatch(reader -> reader.future().isDone()));
+        eventually(() -> server.count("a", "waiters") == 2);
+        assertEquals(early.size(), server.count("a", "holders"));
+        closeOnceAllHold(early);
+        writer.result().close();
+        closeOnceAllHold(late);
+    }
+
+    @EachDriver
+    void onlyAReaderWhoseTurnHasComeSaysHowLongItHasWaited(String driver) throws Exception {
+        Server server = server("--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000");
+        Lockfence locks = connect(driver, server);
+        locks.acquire("a", LONG.shared().holder("alone")).close();
+        server.occupy("a");
+        List<Task<HeldLock>> writers = lineUp(locks, LONG, "writer", 2);
+        Task<HeldLock> reader = lineUp(locks, LONG.shared(), "patient", 1).get(0);
+        LockOptions impatient = LONG.shared().maxWait(Duration.ofMillis(20));
+        assertThrows(LockHeldException.class, () -> locks.acquire("a", impatient));
+        server.vacate("a");
+        for (Task<HeldLock> writer : writers) {
+            writer.result().close();
+        }
+        reader.result();
+
+        List<String> requests = ((List<?>) server.send("SLOWLOG", "GET", -1))
+                .stream()
+                        .map(entry -> ((List<?>) entry).get(3).toString())
+                        .filter(words -> words.matches(".*ACQUIRE.*(alone|WAITED).*"))
+                        // Now and then, Lettuce adds WITHINFO to a request.
+                        .map(words -> words.replaceAll("/\\w+|(?<=WAITED), \\d+|, WITHINFO", ""))
+                        .distinct()
+                        .toList();
+        assertEquals(
+                List.of(
+                        "[LOCK.ACQUIRE, a, patient0, 3600000, SHARED, KEEP, 4000, WAITED]",
+                        "[LOCK.ACQUIRE, a, alone, 3600000, SHARED, KEEP, 4000]"),
+                requests);
+    }
+
+    @EachDriver
+    void withAnOlderModuleReadersWaitForALaterWriter(String driver) throws Exception {
+        Server server = releasedServer("931e33a");
+        server.occupy("a");
+        List<Task<HeldLock>> readers = lineUp(connect(driver, server), LONG.shared(), "reader", 5);
         eventually(() -> server.count("a", "waiters") == 1);
         Task<HeldLock> writer =
                 lineUp(connect("jedis", server), LONG, "writer", 1).get(0);
         eventually(() -> server.count("a", "waiters") == 2);
 
+        long errorsBefore = server.statistic("errorstat_ERR:count=");
         server.vacate("a");
         eventually(() -> readers.get(0).future().isDone() && server.count("a", "waiters") == 2);
         assertEquals(1, server.count("a", "holders"));
         readers.get(0).result().close();
         writer.result().close();
         closeOnceAllHold(readers.subList(1, readers.size()));
+        long errors = server.statistic("errorstat_ERR:count=") - errorsBefore;
+        assertTrue(errors == 1 || errors == 2, errors + " errors"); // the next in line, and one invited reader
     }
 
     @Test
