@@ -101,6 +101,7 @@ const sentinelHint = "if it is a sentinel, name the sentinels and their primary:
 
 var (
 	errNoAnswer       = fmt.Errorf("%w: it has not answered", ErrUnavailable)
+	errOutOfTime      = fmt.Errorf("%w: it did not grant the lock in time", ErrUnavailable)
 	errUnknownPrimary = notRun(errors.New("no sentinel knows the client's MasterName"))
 )
 

@@ -119,11 +119,11 @@ func (v *invitation) deliver() {
 
 // askOutOfTurn reports whether the invited waiter has the lock, and has left the queue. Otherwise it keeps its position, even
 // after a permanent error, which may be that of a new connection.
-func (l *Lockfence) askOutOfTurn(name string, chosen options, queue *localQueue, v *invitation) (lease, bool) {
+func (l *Lockfence) askOutOfTurn(h *hold, name string, queue *localQueue, v *invitation) (lease, bool) {
 	defer close(v.finished)
 	ctx := v.waiter.ctx
 	// This request has an owner of its own, so its late release cannot end a later grant.
-	granted, err := newAttempt(l.server, name, chosen, &queue.lastAnswer).run(ctx, tryingFirst)
+	granted, err := newAttempt(h, name, &queue.lastAnswer).run(ctx, tryingFirst)
 	v.isKept = err == nil && v.mayKeep(granted)
 	close(v.decided)
 	if v.isKept {

@@ -318,3 +318,56 @@ func TestADeadlineThatIsShorterThanARoundTripDoesNotWarn(t *testing.T) {
 		return true
 	})
 }
+
+// opaque makes the contexts that are derived from it end with its own error.
+type opaque struct{ *staged }
+
+func (opaque) Value(any) any { return nil }
+
+// distant delays each reply by 30 ms, and ends the context while the reply to this command for this lock is on its way.
+func distant(ctx *staged, name, lock string) hook {
+	return func(values context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		err := next(values, command)
+		if command.Name() == name && command.Args()[1] == lock && err == nil {
+			ctx.expire()
+		}
+		time.Sleep(30 * time.Millisecond)
+		return err
+	}
+}
+
+func TestAFreeLockIsNotCalledHeld(t *testing.T) {
+	s := startServer(t)
+	for _, names := range [][]string{{"001"}, numbered(3)} {
+		// After a stall of the machine the request seems to have blocked, so that try does not count.
+		var err error
+		eventually(t, "the error is not ErrHeld", func() bool {
+			ctx := stage(t, time.Hour)
+			locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", distant(ctx, "lock.acquire", "001"))
+			_, err = locks.AcquireAll(opaque{ctx}, names)
+			return !errors.Is(err, lockfence.ErrHeld)
+		})
+		failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
+		for _, name := range names {
+			s.await(t, name, "holders", 0)
+		}
+	}
+}
+
+func TestALateGrantAfterAWaitIsCalledHeld(t *testing.T) {
+	s := startServer(t)
+	for _, c := range []struct {
+		names    []string
+		poolSize int
+	}{{[]string{"000"}, 20}, {[]string{"000"}, 1}, {numbered(2), 20}} {
+		holder, ctx := take(t, s.locks(t), "000"), stage(t, time.Hour)
+		settings := redis.Options{Addr: s.address, PoolSize: c.poolSize}
+		locks := hookedLocks(t, settings, "before New", distant(ctx, "lock.acquire", c.names[len(c.names)-1]))
+		gathering := gather(opaque{ctx}, locks, c.names)
+		s.await(t, "000", "waiters", 1)
+		time.Sleep(200 * time.Millisecond) // only its duration shows that a request has blocked
+		must(t, holder.Release(background))
+		_, err := gathering()
+		failsWith(t, err, lockfence.ErrHeld, context.DeadlineExceeded)
+	}
+}
