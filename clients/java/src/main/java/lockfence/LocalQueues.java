@@ -189,7 +189,7 @@ final class LocalQueues {
             Optional<LockfenceException> failure = lastAnswer.failure();
             // Waiting threads prove nothing here: Jedis leaves them in an empty pool until another thread connects.
             if (failure.isPresent() && driver.isPoolFull(request)) {
-                Outages.acquireFailed(name, failure.get());
+                Failures.acquireFailed(name, failure.get());
                 throw UnavailableException.withoutFreeConnection(failure.get());
             }
             return failure.isEmpty() && driver.isPoolExhausted(request);

@@ -11,7 +11,7 @@ import java.util.regex.Pattern;
  * Warns when the server is the reason that an acquire fails, because applications often take any failure for a busy
  * lock. The limit on warnings is process-wide, since some programs create a client for each job.
  */
-final class Outages {
+final class Failures {
     /** A wait that has kept failing for this long gets a warning although it goes on. */
     static final Duration LONG_FAILURE = Duration.ofSeconds(5);
 
@@ -29,7 +29,7 @@ final class Outages {
 
     private static volatile CompletableFuture<Void> lastLine = CompletableFuture.completedFuture(null);
 
-    private Outages() {}
+    private Failures() {}
 
     /** Never waits for the log. */
     static void acquireFailed(String name, LockfenceException failure) {

@@ -25,7 +25,7 @@ import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.junit.jupiter.api.function.Executable;
 import redis.clients.jedis.Jedis;
 
-class OutagesTest extends Scenario {
+class FailuresTest extends Scenario {
     @EachDriver
     void aFailedAcquireIsLoggedOnceForEachCause(String driver) throws Exception {
         // A bound socket refuses connections. Unlike the port of a killed server, no other test can take its port.
