@@ -189,7 +189,7 @@ final class JedisDriver implements Driver {
 
     /** Jedis lends idle connections that the server has closed, or that lead to a former primary. This goes past them. */
     private Object runOnSoundConnection(Request request, Retries retries) {
-        Attempts attempts = new Attempts(request);
+        RepeatedRequest repeated = new RepeatedRequest(request);
         UnavailableException outage = null;
         for (int attempt = 0; attempt <= share.poolSize + 1; attempt++) {
             Deadline atOnce = Deadline.after(AT_ONCE);
@@ -198,7 +198,7 @@ final class JedisDriver implements Driver {
             try {
                 reply = run(request, retries);
             } catch (UnavailableException failure) {
-                outage = attempts.failed(failure);
+                outage = repeated.failed(failure);
                 boolean mayRepeat = retries != Retries.NONE || !failure.mayHaveRun();
                 boolean foundReplica = ServerErrors.hasCode(failure, "READONLY") && sweepAt.hasPassed();
                 if (foundReplica || (retries != Retries.NONE && foundClosed(request, failure) && !atOnce.hasPassed())) {
@@ -218,7 +218,7 @@ final class JedisDriver implements Driver {
                 }
                 throw outage;
             }
-            return attempts.replied(reply);
+            return repeated.replied(reply);
         }
         sweepAt = Deadline.after(SWEEP_PAUSE);
         throw outage;

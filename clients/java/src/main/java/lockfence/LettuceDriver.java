@@ -239,12 +239,12 @@ final class LettuceDriver implements Driver {
             if ((failure.mayHaveRun() && !mayRunTwice) || !findsNewPrimary(request, route, failure)) {
                 throw failure;
             }
-            Attempts attempts = new Attempts(request);
-            attempts.failed(failure);
+            RepeatedRequest repeated = new RepeatedRequest(request);
+            repeated.failed(failure);
             try {
-                return attempts.replied(exchange(request, awaitRoute(request)));
+                return repeated.replied(exchange(request, awaitRoute(request)));
             } catch (UnavailableException second) {
-                throw attempts.failed(second);
+                throw repeated.failed(second);
             }
         }
     }

@@ -1,11 +1,11 @@
 package lockfence;
 
 /** The attempts at one request. One without a reply may have run, and a later one must not hide that. */
-final class Attempts {
+final class RepeatedRequest {
     private final Request request;
     private UnavailableException inDoubt;
 
-    Attempts(Request request) {
+    RepeatedRequest(Request request) {
         this.request = request;
     }
 

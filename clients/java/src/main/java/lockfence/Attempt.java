@@ -8,8 +8,8 @@ import java.util.concurrent.Future;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 
-/** One attempt to take one lock. All its requests have the same owner, so each of them is safe to repeat. */
-final class Waiter {
+/** One owner's requests to get one lock. The owner stays the same, so each of them is safe to repeat. */
+final class Attempt {
     private static final long KEEP_MS = 4000;
     private static final long MAX_WAITED_MS = Duration.ofDays(365).toMillis();
     /** The longest time between two requests, and between two looks at whether the lock is still wanted. */
@@ -45,7 +45,7 @@ final class Waiter {
     private CompletableFuture<Object> blocked = CompletableFuture.completedFuture(null);
 
     /** {@code onRefusal} hears why the server granted nothing at the deadline, unless another holder is the reason. */
-    Waiter(
+    Attempt(
             Session session,
             String name,
             LockOptions options,
@@ -150,7 +150,7 @@ final class Waiter {
         }
         // A separate owner, so that the release after a lost reply cannot end this waiter's later grant.
         Optional<Renewal> granted =
-                new Waiter(session, name, options, deadline, onRefusal, log).askByInvitation(ticket);
+                new Attempt(session, name, options, deadline, onRefusal, log).askByInvitation(ticket);
         if (granted.isEmpty()) {
             decline(ticket);
             return granted;
