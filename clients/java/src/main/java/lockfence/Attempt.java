@@ -86,7 +86,7 @@ final class Attempt {
     }
 
     private Optional<Renewal> queue(BooleanSupplier isWanted) throws InterruptedException {
-        LocalQueues.Ticket ticket = session.queues.join(name, deadline, options.mode);
+        LocalQueues.Waiter waiter = session.queues.join(name, deadline, options.mode);
         Optional<Renewal> granted = Optional.empty();
         try {
             // isWanted is asked only after a wait, because a group checks all its leases for the answer.
@@ -98,9 +98,9 @@ final class Attempt {
                 if (deadline.hasPassed()) {
                     return ask(request); // tells a lock that is held from a server that is down
                 }
-                ticket.returnIfSteppedOut();
-                if (!ticket.isFirst()) {
-                    granted = waitInLine(ticket);
+                waiter.returnIfSteppedOut();
+                if (!waiter.isFirst()) {
+                    granted = waitInLine(waiter);
                     if (granted.isPresent()) {
                         return granted;
                     }
@@ -110,7 +110,7 @@ final class Attempt {
                     failingSince = session.now(); // if this slice fails
                 }
                 try {
-                    granted = waitOneSlice(ticket);
+                    granted = waitOneSlice(waiter);
                     if (granted.isPresent()) {
                         return granted;
                     }
@@ -119,17 +119,17 @@ final class Attempt {
                         return granted;
                     }
                 } catch (UnavailableException outage) {
-                    decline(ticket);
-                    pauseAfter(outage, ticket);
+                    decline(waiter);
+                    pauseAfter(outage, waiter);
                 }
             } while (isWanted.getAsBoolean());
             return Optional.empty();
         } finally {
             // A single slot needs no invitation, because the next waiter asks anyway.
             if (granted.isPresent() && freeSlots > 1) {
-                ticket.offerSlots(Math.min(freeSlots, maxInvited()));
+                waiter.offerSlots(Math.min(freeSlots, maxInvited()));
             }
-            ticket.leave(granted.isPresent());
+            waiter.leave(granted.isPresent());
             if (granted.isPresent() && options.isShared()) {
                 // A lock that was contended probably still is, so one request finds out first.
                 session.queues.invite(name, options.mode, hasQueuedAtServer ? 1 : INVITATIONS, maxInvited());
@@ -142,34 +142,34 @@ final class Attempt {
         return session.driver.canPipeline() ? LocalQueues.MAX_INVITED : INVITATIONS;
     }
 
-    private Optional<Renewal> waitInLine(LocalQueues.Ticket ticket) throws InterruptedException {
+    private Optional<Renewal> waitInLine(LocalQueues.Waiter waiter) throws InterruptedException {
         // A waiter that has stepped out of line can still have a place at the server, under its own owner.
-        if (!ticket.isInvited() || mayBeKnown) {
-            ticket.sleep(deadline.orEarlier(session.after(SLICE)));
+        if (!waiter.isInvited() || mayBeKnown) {
+            waiter.sleep(deadline.orEarlier(session.after(SLICE)));
             return Optional.empty();
         }
         // A separate owner, so that the release after a lost reply cannot end this waiter's later grant.
         Optional<Renewal> granted =
-                new Attempt(session, name, options, deadline, onRefusal, log).askByInvitation(ticket);
+                new Attempt(session, name, options, deadline, onRefusal, log).askByInvitation(waiter);
         if (granted.isEmpty()) {
-            decline(ticket);
+            decline(waiter);
             return granted;
         }
-        return options.isSemaphore() ? keepInOrder(granted.get(), ticket) : granted;
+        return options.isSemaphore() ? keepInOrder(granted.get(), waiter) : granted;
     }
 
     /**
      * Keeps a slot only once all earlier waiters have left. If later waiters could take all slots, an application that uses
      * their results in order would deadlock. This waits only for requests that are already under way.
      */
-    private Optional<Renewal> keepInOrder(Renewal slot, LocalQueues.Ticket ticket) throws InterruptedException {
+    private Optional<Renewal> keepInOrder(Renewal slot, LocalQueues.Waiter waiter) throws InterruptedException {
         boolean isKept = false;
         try {
-            while (ticket.isInvited() && !ticket.isFirst() && !deadline.hasPassed()) {
-                ticket.sleep(deadline);
+            while (waiter.isInvited() && !waiter.isFirst() && !deadline.hasPassed()) {
+                waiter.sleep(deadline);
             }
             // At its deadline, any waiter may ask out of turn.
-            isKept = (ticket.isFirst() || deadline.hasPassed()) && slot.isHeld();
+            isKept = (waiter.isFirst() || deadline.hasPassed()) && slot.isHeld();
             return isKept ? Optional.of(slot) : Optional.empty();
         } finally {
             if (!isKept) {
@@ -179,19 +179,19 @@ final class Attempt {
     }
 
     /** For a waiter whose request has brought no grant, and that stays in line. */
-    private void decline(LocalQueues.Ticket ticket) {
+    private void decline(LocalQueues.Waiter waiter) {
         if (options.isSemaphore()) {
-            ticket.withdrawSlots();
+            waiter.withdrawSlots();
         } else {
-            ticket.endInvitation();
+            waiter.endInvitation();
         }
     }
 
     /** The server refuses this request if an earlier waiter is in its queue, so it overtakes no other process. */
-    private Optional<Renewal> askByInvitation(LocalQueues.Ticket ticket) throws InterruptedException {
+    private Optional<Renewal> askByInvitation(LocalQueues.Waiter waiter) throws InterruptedException {
         Optional<Renewal> granted = Optional.empty();
         try {
-            granted = askInTurn(request, ticket);
+            granted = askInTurn(request, waiter);
         } catch (UnavailableException outage) {
             if (deadline.hasPassed()) {
                 throw outage; // until then, the first waiter retries and warns
@@ -205,13 +205,13 @@ final class Attempt {
     }
 
     /** The first request makes or renews the place in the queue, and shows that the server answers. */
-    private Optional<Renewal> waitOneSlice(LocalQueues.Ticket ticket) throws InterruptedException {
+    private Optional<Renewal> waitOneSlice(LocalQueues.Waiter waiter) throws InterruptedException {
         Request keeping = request.with("KEEP", KEEP_MS);
-        Optional<Renewal> granted = askInTurn(withInfoIfUseful(keeping, ticket), ticket);
+        Optional<Renewal> granted = askInTurn(withInfoIfUseful(keeping, waiter), waiter);
         if (granted.isPresent()) {
             return granted;
         }
-        decline(ticket);
+        decline(waiter);
         mayBeKnown = true;
         hasQueuedAtServer = true;
         Deadline sent = session.now();
@@ -219,19 +219,19 @@ final class Attempt {
         if (waitMs == 0) {
             return Optional.empty(); // WAIT 0 would wait without limit
         }
-        Optional<CompletableFuture<Object>> reply = session.driver.block(withInfoIfUseful(keeping, ticket), waitMs);
+        Optional<CompletableFuture<Object>> reply = session.driver.block(withInfoIfUseful(keeping, waiter), waitMs);
         if (reply.isEmpty()) {
-            ticket.sleep(deadline.orEarlier(session.after(session.queues.pollInterval())));
+            waiter.sleep(deadline.orEarlier(session.after(session.queues.pollInterval())));
             return deadline.hasPassed() ? ask(keeping) : Optional.empty();
         }
         blocked = reply.get();
         session.after(Deadline.FOREVER).await(blocked);
-        return accept(tokenIn(Background.join(blocked)), sent, withInfoIfUseful(keeping, ticket));
+        return accept(tokenIn(Background.join(blocked)), sent, withInfoIfUseful(keeping, waiter));
     }
 
     /** With {@code WITHINFO}, a semaphore's grant says how many of the next waiters it has room for. */
-    private Request withInfoIfUseful(Request question, LocalQueues.Ticket ticket) {
-        return options.isSemaphore() && ticket.hasFollowers() ? question.with("WITHINFO") : question;
+    private Request withInfoIfUseful(Request question, LocalQueues.Waiter waiter) {
+        return options.isSemaphore() && waiter.hasFollowers() ? question.with("WITHINFO") : question;
     }
 
     /** Null for a refusal. Also notes the free slots, which older modules do not report. */
@@ -264,22 +264,22 @@ final class Attempt {
         Failures.acquireFailed(name, failure);
     }
 
-    private void pauseAfter(UnavailableException outage, LocalQueues.Ticket ticket) throws InterruptedException {
+    private void pauseAfter(UnavailableException outage, LocalQueues.Waiter waiter) throws InterruptedException {
         lastOutage = outage;
         session.turns.recordAnswer(name, Optional.of(outage));
         if (failingSince.plus(Failures.LONG_FAILURE).hasPassed() && !deadline.hasPassed()) {
             Failures.waitKeepsFailing(name, outage);
         }
-        session.warnOfOutage(name, outage, line -> warn(line, ticket));
-        ticket.sleep(deadline.orEarlier(session.after(RETRY_PAUSE.plus(session.queues.pollInterval()))));
+        session.warnOfOutage(name, outage, line -> warn(line, waiter));
+        waiter.sleep(deadline.orEarlier(session.after(RETRY_PAUSE.plus(session.queues.pollInterval()))));
         if (deadline.hasPassed()) {
             throw outage;
         }
     }
 
     /** A stalled log must not hold up the waiters behind this one. */
-    private void warn(String line, LocalQueues.Ticket ticket) {
-        Future<?> stepOut = session.schedule(session.after(LOG_PATIENCE), ticket::stepOut);
+    private void warn(String line, LocalQueues.Waiter waiter) {
+        Future<?> stepOut = session.schedule(session.after(LOG_PATIENCE), waiter::stepOut);
         try {
             log.accept(line);
         } catch (RuntimeException brokenLog) {
@@ -293,8 +293,8 @@ final class Attempt {
      * With {@code WAITED}, a reader passes the writers that reached the server while it stood in the local queue. It must
      * be first or invited, because a local writer ahead of it may be one of those.
      */
-    private Optional<Renewal> askInTurn(Request question, LocalQueues.Ticket ticket) throws InterruptedException {
-        long waitedMs = options.isShared() ? Math.min(ticket.waitedMs(), MAX_WAITED_MS) : 0;
+    private Optional<Renewal> askInTurn(Request question, LocalQueues.Waiter waiter) throws InterruptedException {
+        long waitedMs = options.isShared() ? Math.min(waiter.waitedMs(), MAX_WAITED_MS) : 0;
         if (waitedMs == 0 || !session.maySendWaited()) {
             return ask(question);
         }

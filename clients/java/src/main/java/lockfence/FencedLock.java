@@ -222,13 +222,13 @@ public final class FencedLock implements Lock {
         };
     }
 
-    private Optional<HeldLock> attempt(LocalQueues.Ticket turn, AtomicReference<String> refusal) {
+    private Optional<HeldLock> attempt(LocalQueues.Waiter turn, AtomicReference<String> refusal) {
         return isBusyFor(turn)
                 ? Optional.empty()
                 : locks.oneAttempt(name, ofThisThread()).run(refusal);
     }
 
-    private Optional<HeldLock> await(LocalQueues.Ticket turn, Deadline deadline, AtomicReference<String> refusal)
+    private Optional<HeldLock> await(LocalQueues.Waiter turn, Deadline deadline, AtomicReference<String> refusal)
             throws InterruptedException {
         while (!turn.isFirst() && !deadline.hasPassed()) {
             turn.sleep(deadline);
@@ -241,17 +241,17 @@ public final class FencedLock implements Lock {
     }
 
     /** A thread that is not first asks the server itself only if the lock might not be what stops those ahead. */
-    private boolean isBusyFor(LocalQueues.Ticket turn) {
+    private boolean isBusyFor(LocalQueues.Waiter turn) {
         return !turn.isFirst() && turn.isLockKnownToBeBusy(locks.driver());
     }
 
     private interface Taker<E extends Exception> {
-        Optional<HeldLock> take(LocalQueues.Ticket turn) throws E;
+        Optional<HeldLock> take(LocalQueues.Waiter turn) throws E;
     }
 
     private <E extends Exception> Optional<HeldLock> enter(Deadline deadline, Taker<E> taker) throws E {
         locks.checkUsable();
-        LocalQueues.Ticket turn = localLocks.turns.join(name, deadline);
+        LocalQueues.Waiter turn = localLocks.turns.join(name, deadline);
         Optional<HeldLock> granted = Optional.empty();
         try {
             granted = taker.take(turn);

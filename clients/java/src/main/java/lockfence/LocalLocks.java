@@ -15,14 +15,14 @@ final class LocalLocks {
     /** A grant that a thread has not unlocked yet. */
     static final class Hold {
         final HeldLock held;
-        final LocalQueues.Ticket turn;
+        final LocalQueues.Waiter turn;
         int count = 1;
         /** Whether the thread has been told that it no longer holds the lock, and so may never unlock it. */
         boolean isDisowned;
         /** The lost grant that this one replaces. An outer block may still unlock that. */
         private Hold replaced;
 
-        Hold(HeldLock held, LocalQueues.Ticket turn) {
+        Hold(HeldLock held, LocalQueues.Waiter turn) {
             this.held = held;
             this.turn = turn;
         }

@@ -29,17 +29,17 @@ final class LocalQueues {
     static final int MAX_INVITED = 256;
 
     /** A queue is used only inside the map's atomic operations. */
-    private final ConcurrentMap<String, Deque<Ticket>> queues = new ConcurrentHashMap<>();
+    private final ConcurrentMap<String, Deque<Waiter>> queues = new ConcurrentHashMap<>();
 
-    Ticket join(String name, Deadline deadline) {
+    Waiter join(String name, Deadline deadline) {
         return join(name, deadline, List.of());
     }
 
     /** {@code mode} is that of {@link LockOptions}. */
-    Ticket join(String name, Deadline deadline, List<Object> mode) {
-        Ticket ticket = new Ticket(name, deadline, mode);
-        ticket.enter();
-        return ticket;
+    Waiter join(String name, Deadline deadline, List<Object> mode) {
+        Waiter waiter = new Waiter(name, deadline, mode);
+        waiter.enter();
+        return waiter;
     }
 
     /** Invites up to {@code count} more of the first {@code among} waiters, and none behind a waiter of another mode. */
@@ -47,9 +47,9 @@ final class LocalQueues {
         queues.computeIfPresent(name, (key, queue) -> {
             frontOf(queue, mode)
                     .limit(among)
-                    .filter(ticket -> !ticket.first && !ticket.isInvited)
+                    .filter(waiter -> !waiter.first && !waiter.isInvited)
                     .limit(count)
-                    .forEach(Ticket::invite);
+                    .forEach(Waiter::invite);
             return queue;
         });
     }
@@ -79,16 +79,16 @@ final class LocalQueues {
         return Duration.ofMillis(Math.max(MIN_POLL_MS, Math.min(MAX_POLL_MS, queues.size())));
     }
 
-    final class Ticket {
+    final class Waiter {
         private final String name;
         private final Deadline deadline;
         private final List<Object> mode;
         private final long joinedAt;
         /** Whether it has joined behind another waiter. */
         private volatile boolean hasStoodInLine;
-        /** When this ticket became the first. It is used only inside the map's atomic operations. */
+        /** When this waiter became the first. It is used only inside the map's atomic operations. */
         private long turnBeganAt;
-        /** Whether the previous first ticket left without the lock. It is used like {@link #turnBeganAt}. */
+        /** Whether the previous first waiter left without the lock. It is used like {@link #turnBeganAt}. */
         private boolean followsMissedTurn;
 
         private volatile CompletableFuture<Void> wakeup = new CompletableFuture<>();
@@ -96,10 +96,10 @@ final class LocalQueues {
         private volatile boolean isInvited;
         private volatile boolean hasSteppedOut;
         private volatile boolean holdsLock;
-        /** All tickets of a queue share it. */
+        /** All waiters of a queue share it. */
         private volatile LastAnswer lastAnswer;
 
-        private Ticket(String name, Deadline deadline, List<Object> mode) {
+        private Waiter(String name, Deadline deadline, List<Object> mode) {
             this.name = name;
             this.mode = mode;
             this.deadline = deadline;
@@ -120,7 +120,7 @@ final class LocalQueues {
             return hasStoodInLine ? (deadline.clock().nanoTime() - joinedAt) / 1_000_000 : 0;
         }
 
-        /** A later grant can invite this ticket again. */
+        /** A later grant can invite this waiter again. */
         void endInvitation() {
             isInvited = false;
         }
@@ -140,7 +140,7 @@ final class LocalQueues {
          */
         void offerSlots(long slots) {
             queues.computeIfPresent(name, (key, queue) -> {
-                frontOf(queue, mode).skip(1).limit(slots).forEach(Ticket::invite);
+                frontOf(queue, mode).skip(1).limit(slots).forEach(Waiter::invite);
                 return queue;
             });
         }
@@ -149,17 +149,17 @@ final class LocalQueues {
         void withdrawSlots() {
             queues.computeIfPresent(name, (key, queue) -> {
                 frontOf(queue, mode)
-                        .dropWhile(ticket -> !ticket.equals(this))
-                        .filter(Ticket::isInvited)
-                        .forEach(ticket -> {
-                            ticket.endInvitation();
-                            ticket.wake();
+                        .dropWhile(waiter -> !waiter.equals(this))
+                        .filter(Waiter::isInvited)
+                        .forEach(waiter -> {
+                            waiter.endInvitation();
+                            waiter.wake();
                         });
                 return queue;
             });
         }
 
-        /** For a thread that keeps its ticket while it holds the lock. */
+        /** For a thread that keeps its waiter while it holds the lock. */
         void markAsHolder() {
             holdsLock = true;
         }
@@ -204,14 +204,14 @@ final class LocalQueues {
             return found.get();
         }
 
-        /** Ends early if this ticket becomes the first or is invited, or if this process releases the lock. */
+        /** Ends early if this waiter becomes the first or is invited, or if this process releases the lock. */
         void sleep(Deadline until) throws InterruptedException {
             if (until.await(wakeup)) {
                 wakeup = new CompletableFuture<>();
             }
         }
 
-        /** Lets the others go ahead in their order, while this ticket's thread is stuck. */
+        /** Lets the others go ahead in their order, while this waiter's thread is stuck. */
         void stepOut() {
             leave(/* wasGranted= */ true);
             first = false;
@@ -227,7 +227,7 @@ final class LocalQueues {
 
         private void enter() {
             queues.compute(name, (key, found) -> {
-                Deque<Ticket> queue = found == null ? new ArrayDeque<>() : found;
+                Deque<Waiter> queue = found == null ? new ArrayDeque<>() : found;
                 first = queue.isEmpty();
                 hasStoodInLine = !first;
                 lastAnswer = first ? new LastAnswer() : queue.getFirst().lastAnswer;
@@ -241,7 +241,7 @@ final class LocalQueues {
             queues.computeIfPresent(name, (key, queue) -> {
                 if (queue.remove(this) && first && !queue.isEmpty()) {
                     // An invited waiter may have a slot already, which it must not keep behind a waiter without one.
-                    Ticket next = wasGranted || queue.getFirst().isInvited ? queue.getFirst() : successorIn(queue);
+                    Waiter next = wasGranted || queue.getFirst().isInvited ? queue.getFirst() : successorIn(queue);
                     queue.remove(next);
                     queue.addFirst(next);
                     next.followsMissedTurn = !wasGranted;
@@ -255,10 +255,10 @@ final class LocalQueues {
          * Who follows a waiter that gave up. The next one starts at the back of the server's queue. In a backlog the oldest
          * would give up there too, and so would each after it: the process would never get the lock.
          */
-        private Ticket successorIn(Deque<Ticket> queue) {
+        private Waiter successorIn(Deque<Waiter> queue) {
             if (deadline.hasPassed()) {
                 return Collections.max(
-                        queue, Comparator.comparingLong(ticket -> Math.min(ticket.deadline.millisLeft(), AMPLE_MS)));
+                        queue, Comparator.comparingLong(waiter -> Math.min(waiter.deadline.millisLeft(), AMPLE_MS)));
             }
             // No deadline tells when an interrupt will come. But a second miss in a row, after a wait that was
             // mostly spent in line, shows a backlog.
@@ -285,12 +285,12 @@ final class LocalQueues {
     }
 
     /** The waiters that can be invited. */
-    private static Stream<Ticket> frontOf(Deque<Ticket> queue, List<Object> mode) {
-        return queue.stream().limit(MAX_INVITED).takeWhile(ticket -> ticket.mode.equals(mode));
+    private static Stream<Waiter> frontOf(Deque<Waiter> queue, List<Object> mode) {
+        return queue.stream().limit(MAX_INVITED).takeWhile(waiter -> waiter.mode.equals(mode));
     }
 
     /** Of waiters with the same limit, or with none, this is the newest. */
-    private static Ticket lastToEnd(Deque<Ticket> queue) {
+    private static Waiter lastToEnd(Deque<Waiter> queue) {
         return queue.stream()
                 .reduce((older, newer) -> newer.deadline.isBefore(older.deadline) ? older : newer)
                 .orElseThrow();

@@ -8,7 +8,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.stream.Stream;
-import lockfence.LocalQueues.Ticket;
+import lockfence.LocalQueues.Waiter;
 import org.junit.jupiter.api.Test;
 
 /** Who goes next when a wait ends before its deadline, as it does with an interrupt. */
@@ -20,7 +20,7 @@ class LocalQueuesTest {
     private final SimulatedClock clock = new SimulatedClock(0, 0);
     private final LocalQueues queues = new LocalQueues();
     /** By the order in which they came. */
-    private final Map<Integer, Ticket> waiting = new TreeMap<>();
+    private final Map<Integer, Waiter> waiting = new TreeMap<>();
 
     @Test
     void afterAnInterruptEarlyInATurnTheNewestWaiterGoesNext() {
@@ -32,14 +32,14 @@ class LocalQueuesTest {
 
     @Test
     void repeatedInvitationsStayAtTheFrontOfTheQueue() {
-        List<Ticket> readers = Stream.generate(() -> queues.join("a", Deadline.after(DAY), List.of("SHARED")))
+        List<Waiter> readers = Stream.generate(() -> queues.join("a", Deadline.after(DAY), List.of("SHARED")))
                 .limit(5)
                 .toList();
         queues.invite("a", List.of("SHARED"), 2, 3);
         queues.invite("a", List.of("SHARED"), 2, 3);
         assertEquals(
                 readers.subList(1, 3),
-                readers.stream().filter(Ticket::isInvited).toList());
+                readers.stream().filter(Waiter::isInvited).toList());
     }
 
     @Test
