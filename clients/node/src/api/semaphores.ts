@@ -18,7 +18,7 @@ interface Queued {
 export function withRoom<T extends Queued>(mode: Mode, grant: Grant, queue: Iterable<T>): T[] {
   const [ballot] = grant.ballots;
   if (typeof mode !== 'object' || ballot?.kind !== 'granted') return [];
-  const room = Math.min(ballot.available ?? 0, spareRequests());
+  const room = Math.min(ballot.freeSlots ?? 0, spareRequests());
   const waiters: T[] = [];
   for (const waiter of queue) {
     if (waiters.length === room || typeof waiter.mode !== 'object' || waiter.mode.limit !== mode.limit) break;

@@ -9,7 +9,7 @@ export interface Wanted {
   readonly mode: Mode;
 }
 
-interface Waiter extends Wanted {
+interface Blocked extends Wanted {
   readonly since: number;
   onGrant(token: number): void;
 }
@@ -25,7 +25,7 @@ interface Holder {
 let lastToken = Date.now() * 1000;
 
 export class MemoryLock {
-  readonly waiters = new Set<Waiter>();
+  readonly waiters = new Set<Blocked>();
   wasGranted = false;
   #holders: Holder[] = [];
   /** The token of the latest grant, unless the lock was broken since. */

@@ -2,7 +2,7 @@
 // refuses. That server comes after all of its leases in the lock's order, so heads never wait for each other in a circle.
 import { isTimeUp, timeoutOf } from './limit.js';
 import type { Request } from './message.js';
-import type { Answer, Waiter } from './procedure.js';
+import type { Answer, AttemptView } from './procedure.js';
 import { type Ballot, failureOf } from './round.js';
 import { FIRST_PAUSE_MS, longestPause, majorityOf } from './settings.js';
 
@@ -27,15 +27,15 @@ export class Head {
   #grantedBy?: number | undefined;
 
   constructor(
-    readonly waiter: Waiter,
+    readonly attempt: AttemptView,
     readonly server: number,
   ) {
-    this.#since = waiter.now;
+    this.#since = attempt.now;
   }
 
   /** After a lost round: whether to repeat it. `refusing` are the servers that refused, in the lock's `order`. */
   goesOn(ballots: readonly Ballot[], order: readonly number[], refusing: readonly number[]): boolean {
-    const { settings, effects, limit, owner, now } = this.waiter;
+    const { settings, effects, limit, owner, now } = this.attempt;
     const { ttl } = settings;
     if (isTimeUp(limit, now))
       return this.#repeats < TRY_REPEATS || now - this.#since < longestPause(ttl) * TRY_TIME_FACTOR;

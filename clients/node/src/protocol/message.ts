@@ -44,7 +44,7 @@ export interface Granted {
   readonly kind: 'granted';
   readonly token: number;
   /** How many slots of a semaphore non-blocking acquires could still take. Modules up to 1.8.0 do not say. */
-  readonly available?: number;
+  readonly freeSlots?: number;
 }
 
 /** Another client has the lock, or it is reserved for one. */

@@ -4,7 +4,7 @@
 // A module without KEEP gets one long WAIT.
 import { isTimeUp, timeoutOf, within } from './limit.js';
 import { type Command, type Failure, type Granted, NO_ANSWER, type Reply } from './message.js';
-import type { Steps, Waiter } from './procedure.js';
+import type { AttemptView, Steps } from './procedure.js';
 import { FIRST_PAUSE_MS, longestPause } from './settings.js';
 import { ANSWER_MS, Timeout } from './timeout.js';
 
@@ -14,24 +14,24 @@ export const WAIT_MS = 1000;
 type PlaceEnd = (Granted & { readonly sentAt: number }) | Failure | 'timeUp';
 
 /** `onRefusal` gets each reply that shows a held lock or a failing server. */
-export function* waitInQueue(waiter: Waiter, server: number, onRefusal: (reply: Reply) => void): Steps<PlaceEnd> {
-  const { settings, effects, limit } = waiter;
+export function* waitInQueue(attempt: AttemptView, server: number, onRefusal: (reply: Reply) => void): Steps<PlaceEnd> {
+  const { settings, effects, limit } = attempt;
   const { servers, ttl } = settings;
   let keeps = true;
   let pauses = 0;
-  while (!isTimeUp(limit, waiter.now)) {
-    let sentAt = waiter.now;
+  while (!isTimeUp(limit, attempt.now)) {
+    let sentAt = attempt.now;
     const left = timeoutOf(limit, sentAt);
     const timeout = keeps ? Math.min(left ?? WAIT_MS, WAIT_MS) : left;
-    let reply = yield* ask(waiter, server, { kind: 'wait', ttl, timeout, keeps });
-    if (reply.kind === 'taken' && waiter.now - sentAt >= WAIT_MS / 2) pauses = 0;
+    let reply = yield* ask(attempt, server, { kind: 'wait', ttl, timeout, keeps });
+    if (reply.kind === 'taken' && attempt.now - sentAt >= WAIT_MS / 2) pauses = 0;
     if (reply.kind === 'failed' && reply.cause !== 'noKeep') {
       if (reply.cause === 'unknown') onRefusal(reply);
       // Another server of a quorum can keep the queue. With one server, the same owner asks again.
       if (servers > 1 && (reply.cause === 'unknown' || reply.cause === 'final')) return reply;
-      if (isTimeUp(limit, waiter.now)) break;
-      sentAt = waiter.now;
-      reply = yield* ask(waiter, server, { kind: 'poll', ttl, keeps });
+      if (isTimeUp(limit, attempt.now)) break;
+      sentAt = attempt.now;
+      reply = yield* ask(attempt, server, { kind: 'poll', ttl, keeps });
     }
     if (reply.kind === 'granted') return { sentAt, ...reply };
     if (reply.kind === 'failed' && reply.cause === 'noKeep') {
@@ -43,20 +43,20 @@ export function* waitInQueue(waiter: Waiter, server: number, onRefusal: (reply: 
     // It counts from the request, so a WAIT that has run its time is followed by the next one at once.
     const pause = effects.jittered(Math.min(FIRST_PAUSE_MS * 2 ** pauses++, longestPause(ttl)));
     const pauseEnd = within(limit, sentAt + pause);
-    while (waiter.now < pauseEnd) yield pauseEnd;
+    while (attempt.now < pauseEnd) yield pauseEnd;
   }
   return 'timeUp';
 }
 
-function* ask(waiter: Waiter, server: number, command: Command): Steps<Reply> {
-  const request = waiter.effects.send(server, waiter.owner, command, waiter.now);
+function* ask(attempt: AttemptView, server: number, command: Command): Steps<Reply> {
+  const request = attempt.effects.send(server, attempt.owner, command, attempt.now);
   // The transport fails a poll if the server is silent. Repeating one that is only in a backlog would add to it.
   const blocksFor = command.kind === 'wait' ? command.timeout : undefined;
-  const timeout = blocksFor === undefined ? undefined : new Timeout(waiter.now, blocksFor + ANSWER_MS);
-  while (!timeout?.hasPassed(waiter.now)) {
+  const timeout = blocksFor === undefined ? undefined : new Timeout(attempt.now, blocksFor + ANSWER_MS);
+  while (!timeout?.hasPassed(attempt.now)) {
     const answer = yield timeout?.deadline;
     if (answer?.request === request) return answer.reply;
   }
-  waiter.effects.abandonWait();
+  attempt.effects.abandonWait();
   return NO_ANSWER;
 }

@@ -12,7 +12,7 @@ export interface Answer {
 export type Steps<T> = Generator<number | undefined, T, Answer | undefined>;
 
 /** An attempt to get a lock, as its parts see it. */
-export type Waiter = Procedure<unknown> & { readonly limit: WaitLimit; readonly owner: Owner };
+export type AttemptView = Procedure<unknown> & { readonly limit: WaitLimit; readonly owner: Owner };
 
 export class Procedure<T> implements Machine {
   outcome?: T;

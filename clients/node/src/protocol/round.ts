@@ -12,7 +12,7 @@ import {
   type Request,
   type Taken,
 } from './message.js';
-import type { Answer, Waiter } from './procedure.js';
+import type { Answer, AttemptView } from './procedure.js';
 import { count, leaseEnd, longestPause, majorityOf, perServer } from './settings.js';
 import { Timeout } from './timeout.js';
 
@@ -62,12 +62,12 @@ export class Round {
 
   /** Asks all servers. Each round that was lost before doubles the time for slower servers. */
   constructor(
-    readonly waiter: Waiter,
+    readonly attempt: AttemptView,
     readonly lostBefore: number,
     readonly isTry: boolean,
     waited?: number,
   ) {
-    const { settings, effects, now: startedAt } = waiter;
+    const { settings, effects, now: startedAt } = attempt;
     this.startedAt = startedAt;
     this.#majority = majorityOf(settings.servers);
     this.#timeout = new Timeout(startedAt);
@@ -94,7 +94,7 @@ export class Round {
   /** `late`: a majority granted the lock, but the lease has expired already. */
   verdict(): Grant | 'pending' | 'lost' | 'late' {
     const { startedAt, ballots } = this;
-    const { owner, now, settings } = this.waiter;
+    const { owner, now, settings } = this.attempt;
     const token = this.#token;
     if (token === undefined) return this.isSettled ? 'lost' : 'pending';
     if (this.#votesFor(token) < this.#majority) return ballots.some(isAsked) ? 'pending' : 'lost';
@@ -113,7 +113,7 @@ export class Round {
   onTime(now: number): void {
     if (typeof this.#grace === 'object' && this.#grace.until <= now) this.#grace = 'over';
     // The transport fails a request if the only server is silent. Repeating one that is in a backlog would add to it.
-    const isPatient = this.ballots.length === 1 && !isTimeUp(this.waiter.limit, now);
+    const isPatient = this.ballots.length === 1 && !isTimeUp(this.attempt.limit, now);
     if (this.#timeout.hasPassed(now) && !isPatient) {
       this.ballots.forEach((ballot, server) => {
         if (isAsked(ballot)) this.ballots[server] = NO_ANSWER;
@@ -123,7 +123,7 @@ export class Round {
   }
 
   #ask(server: number, command: Command, raise?: Asked['raise']): Asked {
-    const { effects, owner, now } = this.waiter;
+    const { effects, owner, now } = this.attempt;
     return { kind: 'asked', request: effects.send(server, owner, command, now), raise };
   }
 
@@ -135,7 +135,7 @@ export class Round {
     if (raise) return { kind: 'below', token: raise.from, refused: raise.to, refusal: reply };
     // A clock far ahead of this server's, this client's or another server's, must not shut the server out.
     const hadProposal = command.kind === 'acquire' && command.minToken !== undefined;
-    return hadProposal ? this.#ask(server, { kind: 'acquire', ttl: this.waiter.settings.ttl }) : reply;
+    return hadProposal ? this.#ask(server, { kind: 'acquire', ttl: this.attempt.settings.ttl }) : reply;
   }
 
   #proceed(now: number): void {
@@ -143,7 +143,7 @@ export class Round {
       const grace = Math.max(now - this.startedAt, GRACE_MS) * 2 ** this.lostBefore;
       // If the queue server has granted, a simultaneous try gives way. So this one must not give up before it knows.
       const extra = this.isTry && this.#hasNewRival ? SIMULTANEOUS_MS : 0;
-      this.#grace = { until: now + Math.min(grace + extra, longestPause(this.waiter.settings.ttl)) };
+      this.#grace = { until: now + Math.min(grace + extra, longestPause(this.attempt.settings.ttl)) };
     }
     this.#chooseToken();
     if (this.#token !== undefined && !this.#countsHigher) this.#raise(this.#token, now);
@@ -151,7 +151,8 @@ export class Round {
 
   /** Whether a server names another lease of the same length that has just begun. */
   get #hasNewRival(): boolean {
-    const isNew = (left?: number) => left !== undefined && Math.abs(left - this.waiter.settings.ttl) <= SIMULTANEOUS_MS;
+    const isNew = (left?: number) =>
+      left !== undefined && Math.abs(left - this.attempt.settings.ttl) <= SIMULTANEOUS_MS;
     return this.ballots.some((ballot) => ballot.kind === 'taken' && isNew(ballot.ttl));
   }
 
@@ -192,7 +193,7 @@ export class Round {
   #raise(token: number, now: number): void {
     this.ballots.forEach((ballot, server) => {
       if (!('token' in ballot) || !canRise(ballot, token)) return;
-      const command: Command = { kind: 'extend', ttl: this.waiter.settings.ttl, minToken: token };
+      const command: Command = { kind: 'extend', ttl: this.attempt.settings.ttl, minToken: token };
       this.ballots[server] = this.#ask(server, command, { from: ballot.token, to: token });
       this.#timeout = new Timeout(now);
     });

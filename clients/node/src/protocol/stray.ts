@@ -1,6 +1,6 @@
 // Notices a lease that only the queue server has. Its owner does not hold the lock, but blocks the queue.
 import type { Reply, Request, Taken } from './message.js';
-import type { Waiter } from './procedure.js';
+import type { AttemptView } from './procedure.js';
 import { count, majorityOf } from './settings.js';
 
 /** How far a lease must run down while it is denied. A head that has not won yet is denied too, but renews its lease. */
@@ -26,13 +26,13 @@ export class StrayWatch {
   #suspect?: { readonly owner: string; highestTtl: number } | undefined;
 
   constructor(
-    readonly waiter: Waiter,
+    readonly attempt: AttemptView,
     readonly queueServer: number,
   ) {}
 
   /** Asks all servers who holds the lock, after the queue server has named `lease`. */
   survey(lease: Taken): void {
-    const { settings, effects, owner, now } = this.waiter;
+    const { settings, effects, owner, now } = this.attempt;
     if (this.#survey && now < this.#survey.sentAt + SURVEY_EVERY_MS) return;
     if (!this.#survey?.isDenied) this.#suspect = undefined;
     this.#survey = { lease, sentAt: now, holders: new Map(), isDenied: false };
@@ -53,7 +53,7 @@ export class StrayWatch {
     // Servers name several holders in different orders.
     const isAlone = survey.holders.get(this.queueServer)?.count === 1;
     const denials = count([...survey.holders.values()], (held) => held.owner !== named && (held.count < 2 || isAlone));
-    if (named === undefined || denials < majorityOf(this.waiter.settings.servers)) return undefined;
+    if (named === undefined || denials < majorityOf(this.attempt.settings.servers)) return undefined;
     survey.isDenied = true;
     if (this.#suspect?.owner !== named) this.#suspect = { owner: named, highestTtl: ttl };
     this.#suspect.highestTtl = Math.max(this.#suspect.highestTtl, ttl);

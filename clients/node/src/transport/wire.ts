@@ -194,10 +194,10 @@ function ownerOf({ owner }: Readonly<Record<string, unknown>>): string | undefin
   return owner === null || owner === undefined ? undefined : String(owner);
 }
 
-function granted(answer: unknown, available?: unknown): Reply {
+function granted(answer: unknown, freeSlots?: unknown): Reply {
   const token = Number(answer);
   if (!Number.isSafeInteger(token) || token <= 0) return notUnderstood();
-  return Number(available) > 0 ? { kind: 'granted', token, available: Number(available) } : { kind: 'granted', token };
+  return Number(freeSlots) > 0 ? { kind: 'granted', token, freeSlots: Number(freeSlots) } : { kind: 'granted', token };
 }
 
 /** The answer itself is not shown: it may contain an owner, with which anyone can release the lock. */
