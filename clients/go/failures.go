@@ -31,12 +31,13 @@ var secrets = regexp.MustCompile(`(?s), with args beginning with.*|/[0-9a-f]{32}
 type stage struct {
 	name  string
 	began time.Time
+	ended time.Time // before a failed group is released, which can take long on a healthy server
 }
 
 // warnOfFailure logs the error that has ended an acquire, if the server is to blame.
 func (s *server) warnOfFailure(last stage, err error) {
 	if errors.Is(err, errNoAnswer) || errors.Is(err, os.ErrDeadlineExceeded) {
-		err = s.explainSilence(last.began, err)
+		err = s.explainSilence(last, err)
 	}
 	if isOfServer(err) {
 		s.warnOfCause("lockfence: the lock could not be acquired", last.name, err)
@@ -44,10 +45,10 @@ func (s *server) warnOfFailure(last stage, err error) {
 }
 
 // explainSilence returns nil if the caller's context may just have ended before a healthy server could answer.
-func (s *server) explainSilence(since time.Time, silence error) error {
+func (s *server) explainSilence(last stage, silence error) error {
 	// go-redis dials several times before it fails a request, which can take longer than the caller waits.
 	if s.single != nil {
-		if dial := s.single.failedDial.Load(); dial != nil && dial.at.After(since) {
+		if dial := s.single.failedDial.Load(); dial != nil && dial.at.After(last.began) {
 			return dial.err
 		}
 	}
@@ -55,7 +56,7 @@ func (s *server) explainSilence(since time.Time, silence error) error {
 	if errors.Is(silence, context.Canceled) {
 		enough = overdue
 	}
-	if time.Since(since) < enough {
+	if last.ended.Sub(last.began) < enough {
 		return nil
 	}
 	return silence

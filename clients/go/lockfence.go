@@ -123,6 +123,7 @@ func (l *Lockfence) gatherUntilWhole(ctx context.Context, names []string, chosen
 			h.begin()
 			return h, nil
 		}
+		last.ended = time.Now()
 		loss, wasLost := as[*LostError](h.Err())
 		h.abandon()
 		switch {
@@ -161,7 +162,14 @@ func (l *Lockfence) gather(ctx context.Context, h *hold, names []string, how pat
 		return err
 	}
 	*last = stage{name: names[0], began: time.Now()}
-	return renewAll(ctx, unconfirmed)
+	err = renewAll(ctx, unconfirmed)
+	// A large group takes many round trips to confirm, so only the time since the last answered one is silence.
+	for _, r := range unconfirmed {
+		if renewed := r.lastRenewed(); renewed.After(last.began) {
+			last.began = renewed
+		}
+	}
+	return err
 }
 
 // take gets one lock.

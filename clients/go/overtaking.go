@@ -20,7 +20,7 @@ func (r *renewal) supervise(request func(context.Context) error) (isOvertaken bo
 	err = request(context.WithValue(r.ctx, stepKey{}, true))
 	isOvertaken = !overtaking.Stop()
 	// With a short ReadTimeout, one timeout means little until the lease falls behind.
-	if metSilence(err) && (time.Since(sent) >= overdue || !r.isRenewedSince(time.Now().Add(-r.ttl/3))) {
+	if metSilence(err) && (time.Since(sent) >= overdue || time.Since(r.lastRenewed()) >= r.ttl/3) {
 		r.server.dropIdle(r.ctx, r.name, sent).awaitFor(min(r.server.grace(), r.ttl/20, r.timeLeft()/4))
 	}
 	return isOvertaken, err
@@ -74,8 +74,8 @@ func (r *renewal) timeLeft() time.Duration {
 	return time.Until(r.deadline())
 }
 
-func (r *renewal) isRenewedSince(moment time.Time) bool {
+func (r *renewal) lastRenewed() time.Time {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	return r.renewed.After(moment)
+	return r.renewed
 }

@@ -371,3 +371,31 @@ func TestALateGrantAfterAWaitIsCalledHeld(t *testing.T) {
 		failsWith(t, err, lockfence.ErrHeld, context.DeadlineExceeded)
 	}
 }
+
+func TestAGroupThatRunsOutOfTimeWarnsOnlyOfASilentServer(t *testing.T) {
+	warnings := failureWarnings(t)
+	// With one connection, the release of these locks takes longer than a silence that is logged.
+	giveUp := func(s *server, ctx *staged, hooks ...hook) {
+		locks := hookedLocks(t, redis.Options{Addr: s.address, PoolSize: 1}, "before New", hooks...)
+		_, err := locks.TryAcquireAll(opaque{ctx}, numbered(14))
+		failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
+	}
+	for _, command := range []string{"lock.acquire", "lock.extend"} {
+		// After a stall of the machine the warning is right, so that try does not count.
+		eventually(t, "nothing is logged", func() bool {
+			s, ctx := startBare(t, withModule()), stage(t, time.Hour)
+			giveUp(s, ctx, distant(ctx, command, "012"))
+			return len(warnings(s, 0)) == 0
+		})
+	}
+
+	frozen, ctx := startBare(t, withModule()), stage(t, time.Hour)
+	giveUp(frozen, ctx, func(values context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if command.Name() == "lock.extend" {
+			frozen.pause()
+			time.AfterFunc(time.Second, ctx.expire)
+		}
+		return next(values, command)
+	})
+	isOneLineWith(t, warnings(frozen, 1), "has not answered")
+}
