@@ -45,7 +45,7 @@ public final class FencedLock implements Lock {
     @Override
     public void lock() {
         if (!reenter()) {
-            acquire(Acquisition.uninterruptible(waitUntil(Deadline.after(Deadline.FOREVER))));
+            acquire(AcquireCall.uninterruptible(waitUntil(Deadline.after(Deadline.FOREVER))));
         }
     }
 
@@ -205,15 +205,15 @@ public final class FencedLock implements Lock {
         return true;
     }
 
-    private <E extends Exception> boolean acquire(Acquisition<E> acquisition) throws E {
+    private <E extends Exception> boolean acquire(AcquireCall<E> call) throws E {
         Hold earlier = localLocks.find(name);
         if (earlier != null) {
             earlier.held.reportIfLost(); // a hold that has reached maxHold needs no unlock
         }
-        return locks.observeWait(List.of(name), acquisition).isPresent();
+        return locks.observeWait(List.of(name), call).isPresent();
     }
 
-    private Acquisition<InterruptedException> waitUntil(Deadline deadline) {
+    private AcquireCall<InterruptedException> waitUntil(Deadline deadline) {
         return refusal -> {
             if (Thread.interrupted()) {
                 throw new InterruptedException();

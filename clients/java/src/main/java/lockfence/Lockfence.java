@@ -121,7 +121,7 @@ public class Lockfence implements AutoCloseable {
      */
     public HeldLock resume(String detached) {
         Detached lock = Detached.parse(detached);
-        Acquisition<RuntimeException> takeOver = refusal -> {
+        AcquireCall<RuntimeException> takeOver = refusal -> {
             HeldLock held = new HeldLock(session, List.of(lock.resume(session)), lock.options());
             held.ensureHeld();
             return Optional.of(held);
@@ -180,24 +180,24 @@ public class Lockfence implements AutoCloseable {
     }
 
     /** A call on a closed {@code Lockfence} or on an event loop is a mistake, and not a wait. */
-    <E extends Exception> Optional<HeldLock> observeWait(List<String> names, Acquisition<E> acquisition) throws E {
+    <E extends Exception> Optional<HeldLock> observeWait(List<String> names, AcquireCall<E> call) throws E {
         return session.observer.isPresent() && session.isUsable()
-                ? session.observer.observeWait(names, acquisition)
-                : acquisition.run(new AtomicReference<>());
+                ? session.observer.observeWait(names, call)
+                : call.run(new AtomicReference<>());
     }
 
     /** An interrupt can only end the wait for a connection. */
-    Acquisition<RuntimeException> oneAttempt(String name, LockOptions options) {
-        return Acquisition.uninterruptible(waitFor(name, options.maxWait(Duration.ZERO)));
+    AcquireCall<RuntimeException> oneAttempt(String name, LockOptions options) {
+        return AcquireCall.uninterruptible(waitFor(name, options.maxWait(Duration.ZERO)));
     }
 
-    Acquisition<InterruptedException> waitFor(String name, LockOptions options) {
+    AcquireCall<InterruptedException> waitFor(String name, LockOptions options) {
         return refusal -> Group.acquire(session, List.of(name), options, refusal::set);
     }
 
     private HeldLock acquireSorted(List<String> names, LockOptions options) throws InterruptedException {
         Objects.requireNonNull(options, "options");
-        Acquisition<InterruptedException> acquisition = refusal -> {
+        AcquireCall<InterruptedException> call = refusal -> {
             if (Thread.interrupted()) {
                 throw new InterruptedException();
             }
@@ -207,7 +207,7 @@ public class Lockfence implements AutoCloseable {
             }
             return held;
         };
-        return observeWait(names, acquisition).orElseThrow();
+        return observeWait(names, call).orElseThrow();
     }
 
     private static String heldByAnother(List<String> names) {

@@ -30,13 +30,13 @@ final class Observer {
         return callback != null;
     }
 
-    /** Runs the acquisition, and reports how it has ended. */
-    <E extends Exception> Optional<HeldLock> observeWait(List<String> names, Acquisition<E> acquisition) throws E {
+    /** Runs the call, and reports how it has ended. */
+    <E extends Exception> Optional<HeldLock> observeWait(List<String> names, AcquireCall<E> call) throws E {
         Deadline began = Deadline.now();
         AtomicReference<String> refusal = new AtomicReference<>();
         Optional<HeldLock> held;
         try {
-            held = acquisition.run(refusal);
+            held = call.run(refusal);
         } catch (IllegalArgumentException mistake) {
             throw mistake;
         } catch (Exception error) {

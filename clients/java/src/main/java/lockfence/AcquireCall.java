@@ -4,7 +4,7 @@ import java.util.Optional;
 import java.util.concurrent.atomic.AtomicReference;
 
 /** All the work of one call that acquires a lock. */
-interface Acquisition<E extends Exception> {
+interface AcquireCall<E extends Exception> {
     /**
      * Empty if the lock was not granted in time.
      *
@@ -13,13 +13,13 @@ interface Acquisition<E extends Exception> {
     Optional<HeldLock> run(AtomicReference<String> refusal) throws E;
 
     /** Starts again after each interrupt, which leaves no lock behind, and preserves the thread's interrupt status. */
-    static Acquisition<RuntimeException> uninterruptible(Acquisition<InterruptedException> acquisition) {
+    static AcquireCall<RuntimeException> uninterruptible(AcquireCall<InterruptedException> call) {
         return refusal -> {
             boolean interrupted = Thread.interrupted();
             try {
                 while (true) {
                     try {
-                        return acquisition.run(refusal);
+                        return call.run(refusal);
                     } catch (InterruptedException later) {
                         interrupted = true;
                     }
