@@ -138,9 +138,9 @@ final class LocalQueues {
          * Invites a waiter to each free slot of a semaphore. Call this before {@link #leave}, so that the next first
          * waiter is invited before it asks: the invited waiters must form the front of the queue, without a gap.
          */
-        void offerSlots(long slots) {
+        void offerSlots(long freeSlots) {
             queues.computeIfPresent(name, (key, queue) -> {
-                frontOf(queue, mode).skip(1).limit(slots).forEach(Waiter::invite);
+                frontOf(queue, mode).skip(1).limit(freeSlots).forEach(Waiter::invite);
                 return queue;
             });
         }
