@@ -75,6 +75,7 @@ class Command:
     is_repeatable: bool = True  # whether it may be sent again if its connection breaks
     then: Words | None = None  # follows on the same connection; the reply is then a list of both
     older: Callable[[], Command] | None = None  # for a module that does not know one of the words
+    option: bytes = b""  # that word, if modules can lack it and know the command's other options
     waits_its_turn: bool = True  # its timeout starts again with each answer to a request before it
 
 

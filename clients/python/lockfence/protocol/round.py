@@ -8,7 +8,7 @@ from .deadline import Deadline
 from .memory import Memory
 from .messages import GRACE, NO_ANSWER, Cause, Failure, Failures, Port, Request, Steps, ask, fields, gather
 from .order import rank
-from .terms import MAX_TOKEN, Grant, Terms, free_slots, granted_token
+from .terms import MAX_TOKEN, Grant, Terms, free_slots, granted_token, having_waited
 
 LEAD_US = 200_000
 """Tokens follow the servers' clocks. If asked for one this far ahead, all servers issue the same."""
@@ -29,13 +29,15 @@ class Round:
         self._raised: set[int] = set()
         self._strays: set[int] = set()  # those in `waiters` whose lease has no holder
 
-    def collect(self, deadline: Deadline, doublings: int, is_repeatable: bool) -> Steps[None]:
+    def collect(self, deadline: Deadline, doublings: int, is_repeatable: bool, waited: float | None) -> Steps[None]:
         """Asks all servers for the lock. Slow ones get twice as long for each round that was lost before."""
         port, terms, highest_token = self._port, self._terms, self._memory.highest_token
         proposal = min(max(port.wall_us() + LEAD_US, highest_token + 1), MAX_TOKEN) if terms.is_quorum else None
         timeout = deadline.timeout(self.started, terms)
         command = terms.acquire(self._owner, timeout, proposal)
         command.is_repeatable = is_repeatable
+        if waited is not None and terms.mode.shared:
+            command = having_waited(command, waited)
         requests = [port.send(server, command) for server in terms.servers]
         grace = GRACE * 2**doublings + (SIMULTANEOUS if deadline.is_try else 0)
         yield from gather(port, requests, timeout, terms.majority, grace=grace, latest=deadline.latest)

@@ -26,13 +26,20 @@ class Lease:
 
 
 @dataclass
+class Place:
+    taken: float
+    end: float
+
+
+@dataclass
 class Entry:
     leases: dict[bytes, Lease] = field(default_factory=dict)  # by owner
-    places: dict[bytes, float] = field(default_factory=dict)  # by owner, in order: when each ends
+    places: dict[bytes, Place] = field(default_factory=dict)  # by owner, in order
     latest_token: int | None = None  # stays valid after its lease, until the next grant or a break
 
-    def admits(self, owner: bytes, mode: Mode) -> bool:
-        is_first = next(iter(self.places), owner) == owner
+    def admits(self, owner: bytes, mode: Mode, waits_since: float) -> bool:
+        first = next(iter(self.places), owner)
+        is_first = first == owner or self.places[first].taken > waits_since
         has_room = len(self.leases) < (mode.limit or inf)
         return is_first and has_room and not any(lease.mode.excludes(mode) for lease in self.leases.values())
 
@@ -90,12 +97,15 @@ class Table:
     def _entry(self, name: bytes) -> Entry:
         entry, now = self._locks.setdefault(name, Entry()), clock.now()
         entry.leases = {owner: lease for owner, lease in entry.leases.items() if now < lease.end}
-        entry.places = {owner: end for owner, end in entry.places.items() if now < end}
+        entry.places = {owner: place for owner, place in entry.places.items() if now < place.end}
         return entry
 
     def _acquire(self, entry: Entry, owner: bytes, ttl: float, options: list[bytes]) -> object:
         now, mode = clock.now(), Mode(b"SHARED" in options, number_after(b"LIMIT", options))
-        if owner not in entry.leases and entry.admits(owner, mode):
+        if b"WAITED" in options and not mode.shared:
+            return Failure.from_reply("ERR WAITED needs SHARED")
+        waited = (number_after(b"WAITED", options) or 0) / 1000
+        if owner not in entry.leases and entry.admits(owner, mode, now - waited):
             self._highest_token = entry.latest_token = max(self._highest_token + 1, int((CLOCK_ORIGIN + now) * 1e6))
             entry.leases[owner] = Lease(self._highest_token, mode, now, now)
             entry.places.pop(owner, None)
@@ -103,7 +113,7 @@ class Table:
             lease.end = now + ttl
             return lease.token
         if keep_ms := number_after(b"KEEP", options):
-            entry.places[owner] = now + keep_ms / 1000
+            entry.places.setdefault(owner, Place(now, now)).end = now + keep_ms / 1000
         return [b"waiters", len(entry.places)]
 
 

@@ -28,7 +28,7 @@ RECONNECT_PAUSE = 0.05
 """Seconds. A quorum works without a server that is down, and must not try to connect for each lock."""
 ASKING = pack((b"ASKING",))
 OUTDATED_ROUTE_CODES = ("MOVED", "READONLY", "UNBLOCKED", "CLUSTERDOWN")
-UNKNOWN_WORD = ('ERR unexpected argument "KEEP"', "ERR wrong number of arguments")
+UNKNOWN_WORD = ('ERR unexpected argument "KEEP"', 'ERR unexpected argument "WAITED"', "ERR wrong number of arguments")
 IN_LINE_FOR = 0.25
 """Seconds after the server's latest answer."""
 
@@ -123,7 +123,7 @@ class Call(Request):
         self._asked = self.silent_since = clock.now()
 
     def pack_for(self, link: Link) -> None:
-        if self.command.older and self.command.words[0] in link.is_older_for:
+        if self.command.older and (self.command.option or self.command.words[0]) in link.is_older_for:
             self.command = self.command.older()
         command = self.command
         self.payload, self.timeout = pack(command.words), command.timeout
@@ -219,7 +219,7 @@ class Call(Request):
         if failure.code == "READONLY" and link:
             link.close(NO_ANSWER)  # the same host name may lead to the new primary
         if link and self.command.older and failure.text.startswith(UNKNOWN_WORD) and self.is_wanted:
-            link.is_older_for.add(self.command.words[0])
+            link.is_older_for.add(self.command.option or self.command.words[0])
             self._send_again(link.endpoint)
         elif failure.code not in ("MOVED", "ASK") or not self.is_wanted or self._redirects == MAX_REDIRECTS:
             self.finish(failure)
