@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -29,7 +30,8 @@ type attempt struct {
 	options options
 	answer  *lastAnswer
 	began   time.Time
-	rivals  *rivals // shared by the attempts of a group
+	joined  time.Time // zero unless the caller has stood behind another waiter in the local queue
+	rivals  *rivals   // shared by the attempts of a group
 
 	// leftTrace says that the server may have a place or a lease for this owner.
 	leftTrace bool
@@ -77,10 +79,11 @@ func (a *attempt) run(ctx context.Context, how patience) (lease, error) {
 }
 
 func (a *attempt) try(ctx context.Context) error {
-	if _, err := a.server.prepare(ctx, a.name); err != nil {
+	pool, err := a.server.prepare(ctx, a.name)
+	if err != nil {
 		return err
 	}
-	return a.request(ctx)
+	return a.request(ctx, pool)
 }
 
 // tryFirst records its answer, so that a caller who gives up gets the error of a wait.
@@ -149,7 +152,7 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 		}
 	}
 	a.answer.setOpen(time.Now())
-	err = a.request(lenient{ctx}, words...)
+	err = a.request(lenient{ctx}, pool, words...)
 	a.answer.setOpen(time.Time{})
 	if isLooking && err == nil {
 		a.freeSlots.Store(math.MaxInt32)
@@ -172,7 +175,7 @@ func (l lenient) Deadline() (time.Time, bool) {
 }
 
 // request sends LOCK.ACQUIRE. Without an error, the lock is held and its lease is young.
-func (a *attempt) request(ctx context.Context, queueing ...any) error {
+func (a *attempt) request(ctx context.Context, p *pool, queueing ...any) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -187,7 +190,7 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 		acquire.words, acquire.freeSlots = append(acquire.words, "WITHINFO"), &a.freeSlots
 	}
 	sent := time.Now()
-	reply := a.server.submit(ctx, acquire)
+	reply := a.submit(ctx, p, acquire)
 	token, err := reply.Int64()
 	if errors.Is(err, redis.Nil) {
 		a.leftTrace = a.leftTrace || len(queueing) > 0
@@ -213,6 +216,21 @@ func (a *attempt) request(ctx context.Context, queueing ...any) error {
 		return held(a.name)
 	}
 	return err
+}
+
+// submit adds WAITED for a reader that has stood in the local queue, so that it passes the writers that came later.
+func (a *attempt) submit(ctx context.Context, p *pool, acquire request) *redis.Cmd {
+	if a.options.shared && !a.joined.IsZero() && !p.lacksWaited.Load() {
+		longer := acquire
+		longer.words = append(longer.words, "WAITED", min(time.Since(a.joined), maxDuration).Milliseconds())
+		reply := a.server.submit(ctx, longer)
+		if _, rest := errorReply(reply.Err()); !strings.HasPrefix(rest, `unexpected argument "WAITED"`) {
+			return reply
+		}
+		p.lacksWaited.Store(true)
+		time.AfterFunc(time.Minute, func() { p.lacksWaited.Store(false) }) // the module may be upgraded
+	}
+	return a.server.submit(ctx, acquire)
 }
 
 // withdraw ends the attempt on the server.

@@ -191,10 +191,11 @@ func (l *Lockfence) take(ctx context.Context, h *hold, name string, how patience
 // waitInLine waits in the local queue, and then in the server's.
 func (l *Lockfence) waitInLine(ctx context.Context, h *hold, name string) (lease, error) {
 	queue, waiter := l.queues.join(ctx, name, h.options.mode())
+	attempt := newAttempt(h, name, &queue.lastAnswer)
 	if waiter.turn != nil {
+		attempt.joined = waiter.joined
 		h.rivals.areSeen.Store(true)
 	}
-	attempt := newAttempt(h, name, &queue.lastAnswer)
 	isHead, invited := waiter.await()
 	for ; invited != nil; isHead, invited = waiter.await() {
 		if granted, ok := l.askOutOfTurn(h, name, queue, invited); ok {

@@ -34,6 +34,7 @@ type pool struct {
 
 	prepared      atomic.Bool // the server's module was checked
 	lacksProbe    atomic.Bool // the module is older than FENCE.CHECK's option PROBE
+	lacksWaited   atomic.Bool // the module has lately refused LOCK.ACQUIRE's option WAITED
 	resetsAll     atomic.Bool // no connection from before New is left to look for
 	nodeHookOnce  sync.Once   // adds the nodeHook if the client is a node of a cluster
 	pauseQuestion sharedQuestion

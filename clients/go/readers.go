@@ -7,7 +7,7 @@ import (
 )
 
 // Readers, and a semaphore's waiters, ask in batches once a head has found room. Their requests are non-blocking, which
-// the server refuses if anybody is queued there. They keep their local positions until they are granted.
+// the server refuses if an earlier waiter is queued there. They keep their local positions until they are granted.
 //
 // Another process can take a semaphore's last slots during a batch. A waiter then gives its slot back if an earlier one got
 // none, because an application that uses its results in order would otherwise deadlock.
@@ -123,7 +123,9 @@ func (l *Lockfence) askOutOfTurn(h *hold, name string, queue *localQueue, v *inv
 	defer close(v.finished)
 	ctx := v.waiter.ctx
 	// This request has an owner of its own, so its late release cannot end a later grant.
-	granted, err := newAttempt(h, name, &queue.lastAnswer).run(ctx, tryingFirst)
+	attempt := newAttempt(h, name, &queue.lastAnswer)
+	attempt.joined = v.waiter.joined
+	granted, err := attempt.run(ctx, tryingFirst)
 	v.isKept = err == nil && v.mayKeep(granted)
 	close(v.decided)
 	if v.isKept {

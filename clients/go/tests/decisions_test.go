@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -66,6 +67,32 @@ func TestTheSharedDecisions(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { server.play(t, client) })
 		})
 	}
+}
+
+func TestAModuleWithoutWaitedIsAskedAgainEachMinute(t *testing.T) {
+	t.Parallel()
+	client := redis.NewClient(&redis.Options{})
+	t.Cleanup(func() { client.Close() })
+	var refusals atomic.Int64
+	client.AddHook(hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if slices.Contains(command.Args(), any("WAITED")) {
+			refusals.Add(1)
+			return errorReply(`ERR unexpected argument "WAITED"`)
+		}
+		return next(ctx, command)
+	}))
+	server := &scripted{decision: decision{Grants: []any{"held"}}, counts: map[string]int64{}, placeEnds: map[any]int64{}}
+	client.AddHook(server)
+	synctest.Test(t, func(t *testing.T) {
+		server.start = time.Now()
+		locks, err := lockfence.New(client, lockfence.Shared())
+		must(t, err)
+		go locks.Acquire(within(t, 2*time.Second), "a")
+		time.Sleep(time.Second)
+		_, err = locks.Acquire(within(t, 150*time.Second), "a")
+		failsWith(t, err, lockfence.ErrHeld, context.DeadlineExceeded)
+		equal(t, refusals.Load(), 3)
+	})
 }
 
 // scripted answers in place of a server: no request leaves the hook.

@@ -3,8 +3,14 @@ package lockfence_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/redis/go-redis/v9"
 
 	"lockfence.invalid/lockfence"
 )
@@ -54,7 +60,7 @@ func TestReadersAskTogether(t *testing.T) {
 	releaseEach(t, waiters)
 }
 
-func TestReadersPassNoWriter(t *testing.T) {
+func TestReadersPassNoLocalWriter(t *testing.T) {
 	s := startServer(t)
 	locks, r := relayed(t, s, 64)
 	holder := take(t, s.locks(t), "a")
@@ -69,20 +75,81 @@ func TestReadersPassNoWriter(t *testing.T) {
 
 	// The server has no queue at this moment, and would grant a new reader.
 	late, _ := lineUp(t, locks, 3, lockfence.Shared())
-	remoteWriter := queueFor(t, s.locks(t), "a")
-	s.await(t, "a", "waiters", 1)
 	r.pass(t, 4, 3)
-	s.await(t, "a", "waiters", 2)
-	equal(t, s.count("a", "holders"), 6)
+	s.await(t, "a", "waiters", 1)
+	equal(t, s.count("a", "holders"), 9)
 	r.hold()
+	releaseEach(t, slices.Concat(early, middle, localWriter, late))
+}
+
+// betweenWriters lines up readers behind a holder and a local writer, and a remote writer between the early and the late ones.
+func betweenWriters(t *testing.T, s *server, locks *lockfence.Lockfence) (early, late []pending, remoteWriter func() *lockfence.Lock) {
+	holder := take(t, s.locks(t), "a")
+	first, _ := lineUp(t, locks, 1)
+	early, _ = lineUp(t, locks, 8, lockfence.Shared())
+	must(t, holder.Release(background))
+	_, err := first[0]()
+	must(t, err)
+	s.await(t, "a", "waiters", 1)
+	time.Sleep(time.Second) // a reader's time in transit counts against it
+	remoteWriter = queueFor(t, s.locks(t), "a")
+	s.await(t, "a", "waiters", 2)
+	late, _ = lineUp(t, locks, 3, lockfence.Shared())
+	releaseEach(t, first)
+	return early, late, remoteWriter
+}
+
+func TestReadersPassOnlyALaterWriter(t *testing.T) {
+	s := startServer(t)
+	early, late, remoteWriter := betweenWriters(t, s, s.locks(t))
+	s.await(t, "a", "holders", 8)
+	s.await(t, "a", "waiters", 2)
 	releaseEach(t, early)
 	must(t, remoteWriter().Release(background))
-	s.await(t, "a", "holders", 3)
-	s.await(t, "a", "waiters", 1)
-	equal(t, s.count("a", "holders"), 3)
-	releaseEach(t, middle)
-	releaseEach(t, localWriter)
 	releaseEach(t, late)
+}
+
+// onWaited makes a call before each request with WAITED.
+func onWaited(call func()) hook {
+	return func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if slices.Contains(command.Args(), any("WAITED")) {
+			call()
+		}
+		return next(ctx, command)
+	}
+}
+
+func TestReadersWaitTheirTurnOnAModuleWithoutWaited(t *testing.T) {
+	long(t)
+	t.Parallel()
+	s := startBare(t, "loadmodule "+os.Getenv("LOCKFENCE_MODULE_WITHOUT_WAITED"))
+	var unknown atomic.Int64
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", onWaited(func() { unknown.Add(1) }))
+	early, late, remoteWriter := betweenWriters(t, s, locks)
+	_, err := early[0]()
+	must(t, err)
+	s.await(t, "a", "waiters", 2)
+	equal(t, s.count("a", "holders"), 1)
+	releaseEach(t, early[:1])
+	must(t, remoteWriter().Release(background))
+	releaseEach(t, slices.Concat(early, late))
+	equal(t, unknown.Load(), 1)
+}
+
+func TestAReaderWithNobodyAheadSendsNoWaited(t *testing.T) {
+	s := startServer(t)
+	sent := make(chan string, 1000)
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if words := command.Args(); command.Name() == "lock.acquire" && words[2] != "lockfence" {
+			sent <- fmt.Sprint(words[3:])
+		}
+		return next(ctx, command)
+	})
+	must(t, take(t, locks, "a", lockfence.Shared()).Release(background))
+	writer, head := behindWriter(t, s, locks, lockfence.Shared())
+	must(t, writer.Release(background))
+	releaseEach(t, head)
+	equal(t, [3]string{<-sent, <-sent, <-sent}, [3]string{"[3600000 SHARED]", "[3600000 SHARED]", "[3600000 KEEP 4000 WAIT 1000 SHARED]"})
 }
 
 func TestAFullSemaphoreCostsFewRequests(t *testing.T) {
