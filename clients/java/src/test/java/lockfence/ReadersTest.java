@@ -105,15 +105,15 @@ class ReadersTest extends Scenario {
                 lineUp(connect("jedis", server), LONG, "writer", 1).get(0);
         eventually(() -> server.count("a", "waiters") == 2);
 
-        long errorsBefore = server.statistic("errorstat_ERR:count=");
         server.vacate("a");
         eventually(() -> readers.get(0).future().isDone() && server.count("a", "waiters") == 2);
         assertEquals(1, server.count("a", "holders"));
         readers.get(0).result().close();
         writer.result().close();
         closeOnceAllHold(readers.subList(1, readers.size()));
-        long errors = server.statistic("errorstat_ERR:count=") - errorsBefore;
-        assertTrue(errors == 1 || errors == 2, errors + " errors"); // the next in line, and one invited reader
+        // Only the next in line and one invited reader can ask before the first error is known.
+        String statistics = (String) server.send("INFO", "commandstats");
+        assertTrue(statistics.matches("(?si).*lock.acquire:[^\n]*failed_calls=[12]\\b.*"), statistics);
     }
 
     @Test
