@@ -103,7 +103,7 @@ pub struct Transaction {
 
 impl Inner {
     fn run<T>(&self, future: impl Future<Output = T>) -> T {
-        reporting_after(&self.client.0, || self.handle.block_on(future))
+        reporting_after(&self.client.0.observer, || self.handle.block_on(future))
     }
 }
 

@@ -73,7 +73,7 @@ impl Lockfence {
     /// ```
     pub async fn acquire(&self, name: impl AsRef<[u8]>, options: Options) -> Result<Held, Error> {
         let name = name.as_ref();
-        let wait = Observation::of_wait(&self.0, [name]);
+        let wait = Observation::of_wait(&self.0.observer, [name]);
         let held = acquire::one(&self.0, name, options, options.wait.limit()).await;
         wait.end_wait(held.map(Held::hand_over), |held| &mut held.observation)
     }
@@ -97,7 +97,7 @@ impl Lockfence {
         if names.is_empty() {
             return Err(ConfigError::NoLockName.into());
         }
-        let wait = Observation::of_wait(&self.0, &names);
+        let wait = Observation::of_wait(&self.0.observer, &names);
         let group = acquire::all(&self.0, &names, options).await;
         wait.end_wait(group, |group| &mut group.observation)
     }
@@ -120,7 +120,7 @@ impl Lockfence {
         }
         let options = Options { mode, hold_at_least, ..Options::try_once().ttl(ttl) };
         let acquisition = Acquisition::new(&self.0, &name, Owners::Resumed(owner), options)?;
-        let wait = Observation::of_wait(&self.0, [name]);
+        let wait = Observation::of_wait(&self.0.observer, [name]);
         let held = acquire::start(acquisition, Start::Resume { token }).await;
         wait.end_wait(held.map(Held::hand_over), |held| &mut held.observation)
     }

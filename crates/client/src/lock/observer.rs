@@ -7,12 +7,11 @@ use std::cell::RefCell;
 use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lockfence_core::clock::Instant;
 
-use super::client_state::ClientState;
 use super::nudge;
 use crate::error::{ConfigError, Error, Lost};
 use crate::quorum::Released;
@@ -107,17 +106,20 @@ impl fmt::Display for LockOutcome {
 type Callback = dyn Fn(&LockEvent) + Send + Sync;
 
 /// The application's callback. Its panics are caught, so it does not affect the unwind safety of the types that contain it.
-pub(crate) struct Observer(AssertUnwindSafe<Arc<Callback>>);
+pub(crate) struct Observer {
+    callback: AssertUnwindSafe<Arc<Callback>>,
+    has_panicked: AtomicBool,
+}
 
 impl Observer {
     pub(crate) fn new(callback: Arc<Callback>) -> Self {
-        Self(AssertUnwindSafe(callback))
+        Self { callback: AssertUnwindSafe(callback), has_panicked: AtomicBool::new(false) }
     }
 }
 
 impl Clone for Observer {
     fn clone(&self) -> Self {
-        Self::new(Arc::clone(&self.0))
+        Self::new(Arc::clone(&self.callback))
     }
 }
 
@@ -132,7 +134,7 @@ impl fmt::Debug for Observer {
 pub(crate) struct Observation(Option<Box<Report>>);
 
 struct Report {
-    client: Arc<ClientState>,
+    observer: Arc<Observer>,
     /// What to report if the phase ends now.
     event: LockEvent,
     /// `None` once the event has its duration.
@@ -142,23 +144,24 @@ struct Report {
 }
 
 impl Observation {
-    pub(crate) fn of_wait(client: &Arc<ClientState>, names: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
-        if client.config.observer.is_none() {
-            return Self::default();
-        }
+    pub(crate) fn of_wait(
+        observer: &Option<Arc<Observer>>,
+        names: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Self {
+        let Some(observer) = observer else { return Self::default() };
         let names = names.into_iter().map(|name| name.as_ref().to_vec()).collect();
-        Self::begin(client, names, LockPhase::Wait, LockOutcome::Cancelled)
+        Self::begin(observer, names, LockPhase::Wait, LockOutcome::Cancelled)
     }
 
     fn begin(
-        client: &Arc<ClientState>,
+        observer: &Arc<Observer>,
         names: Vec<Vec<u8>>,
         phase: LockPhase,
         if_dropped: LockOutcome,
     ) -> Self {
         let event = LockEvent { phase, names, duration: Duration::ZERO, outcome: if_dropped, error: None };
-        let (client, running_since) = (client.clone(), Some(clock::mono()));
-        Self(Some(Box::new(Report { client, event, running_since, was_awaited: false })))
+        let (observer, running_since) = (observer.clone(), Some(clock::mono()));
+        Self(Some(Box::new(Report { observer, event, running_since, was_awaited: false })))
     }
 
     /// Reports a wait. After a grant, it also begins the hold, which `hold_of` finds in the guard.
@@ -171,7 +174,8 @@ impl Observation {
         match &mut result {
             Ok(guard) => {
                 let names = report.event.names.clone();
-                *hold_of(guard) = Self::begin(&report.client, names, LockPhase::Hold, LockOutcome::Released);
+                *hold_of(guard) =
+                    Self::begin(&report.observer, names, LockPhase::Hold, LockOutcome::Released);
                 report.conclude(LockOutcome::Granted, None);
             }
             Err(Error::Held { .. } | Error::TimedOut { .. }) => report.conclude(LockOutcome::Held, None),
@@ -251,9 +255,9 @@ impl Report {
     }
 
     fn deliver(&self) {
-        let Some(Observer(callback)) = &self.client.config.observer else { return };
-        let has_panicked = panic::catch_unwind(AssertUnwindSafe(|| (callback.0)(&self.event))).is_err();
-        if has_panicked && !self.client.observer_has_panicked.swap(true, Ordering::Relaxed) {
+        let Observer { callback, has_panicked } = &*self.observer;
+        let result = panic::catch_unwind(AssertUnwindSafe(|| (callback.0)(&self.event)));
+        if result.is_err() && !has_panicked.swap(true, Ordering::Relaxed) {
             logging::event!(WARN, [], "the observer panicked; this is logged only once, and affects no lock");
         }
     }
@@ -265,8 +269,8 @@ tokio::task_local! {
 
 /// Runs a call of the blocking client, and reports its events afterwards. Inside `block_on`, an observer that used the
 /// blocking client would panic.
-pub(crate) fn reporting_after<T>(client: &ClientState, call: impl FnOnce() -> T) -> T {
-    if client.config.observer.is_none() {
+pub(crate) fn reporting_after<T>(observer: &Option<Arc<Observer>>, call: impl FnOnce() -> T) -> T {
+    if observer.is_none() {
         return call();
     }
     let (result, reports) =
