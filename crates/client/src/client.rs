@@ -13,6 +13,7 @@ use crate::lock::acquisition::Acquisition;
 use crate::lock::client_state::ClientState;
 use crate::lock::data::DataServer;
 use crate::lock::detached::Detached;
+use crate::lock::gather;
 use crate::lock::group::Group;
 use crate::lock::held::Held;
 use crate::lock::observer::Observation;
@@ -98,7 +99,7 @@ impl Lockfence {
             return Err(ConfigError::NoLockName.into());
         }
         let wait = Observation::of_wait(&self.0.observer, &names);
-        let group = acquire::all(&self.0, &names, options).await;
+        let group = gather::all(&self.0, &names, options).await;
         wait.end_wait(group, |group| &mut group.observation)
     }
 

@@ -1,7 +1,7 @@
 //! Drives the protocol of [`crate::quorum`] over the transport, and gives the program its handles.
 //!
 //! [`acquire`] starts one task for each lock: [`task`] gets the lock as [`retry`] directs, [`renewal`] keeps it, [`release`]
-//! ends it. The program sees the lease through [`held`] or [`group`], and writes through [`fenced`] and [`transaction`].
+//! ends it. The program gets a [`held`] lock, or a [`group`] from [`gather`], and writes through [`fenced`] and [`transaction`].
 
 pub(crate) mod acquire;
 pub(crate) mod acquisition;
@@ -9,6 +9,7 @@ pub(crate) mod client_state;
 pub(crate) mod data;
 pub(crate) mod detached;
 pub(crate) mod fenced;
+pub(crate) mod gather;
 pub(crate) mod group;
 pub(crate) mod held;
 pub(crate) mod observer;
