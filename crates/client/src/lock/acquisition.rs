@@ -37,7 +37,7 @@ pub(crate) struct Acquisition {
     pub(super) ending: Mutex<Option<Ending>>,
     pub(super) failures: Failures,
     /// A semaphore's free slots after the latest grant. It stays 0 with a module that does not report them.
-    pub(super) room: AtomicUsize,
+    pub(super) free_slots: AtomicUsize,
 }
 
 impl Acquisition {
@@ -68,7 +68,7 @@ impl Acquisition {
             held_for: if awaits_replicas { HELD_FOR.min(ttl / 4) } else { Duration::ZERO },
             ending: Mutex::default(),
             failures: Failures::default(),
-            room: AtomicUsize::new(0),
+            free_slots: AtomicUsize::new(0),
         }))
     }
 

@@ -80,11 +80,11 @@ impl Queue {
         }
     }
 
-    /// Invites up to `room` of a semaphore's waiters, starting with the one whose turn is next.
-    fn offer_slots(&mut self, mode: Mode, room: usize) {
+    /// Invites up to `free_slots` of a semaphore's waiters, starting with the one whose turn is next.
+    fn offer_slots(&mut self, mode: Mode, free_slots: usize) {
         let is_idle =
             |position: &&Position| position.mode == mode && position.tell.is_some() && !position.has_offer;
-        let count = self.behind.values().take(room).take_while(is_idle).count();
+        let count = self.behind.values().take(free_slots).take_while(is_idle).count();
         // A single waiter gains nothing, and would need a second request if it were refused.
         if count < 2 {
             return;
@@ -119,7 +119,7 @@ pub(super) struct Waiter {
     joined_at: Instant,
     is_served: bool,
     /// The semaphore's free slots after its grant.
-    room: usize,
+    free_slots: usize,
 }
 
 impl LocalQueues {
@@ -147,7 +147,7 @@ impl LocalQueues {
             arrival: queue.arrivals,
             joined_at: clock::mono(),
             is_served: false,
-            room: 0,
+            free_slots: 0,
         };
         queue.arrivals += 1;
         (waiter, turn)
@@ -175,8 +175,8 @@ impl Waiter {
     }
 
     /// Notes that the waiter leaves with the lock, and how many of a semaphore's slots are still free.
-    pub(super) const fn serve(&mut self, room: usize) {
-        (self.is_served, self.room) = (true, room);
+    pub(super) const fn serve(&mut self, free_slots: usize) {
+        (self.is_served, self.free_slots) = (true, free_slots);
     }
 
     /// Follows an invitation that brought a semaphore's slot. The waiter may keep the slot if the turn closes without a message.
@@ -239,7 +239,7 @@ impl Drop for Waiter {
         let most_invited = INVITED_MAX / queues.len().max(1);
         let Some(queue) = queues.get_mut(&self.lock) else { return };
         let was_first = queue.behind.remove(&self.arrival).is_none();
-        queue.offer_slots(self.mode, self.room.min(most_invited));
+        queue.offer_slots(self.mode, self.free_slots.min(most_invited));
         if was_first && !self.pass_turn(queue) {
             queues.remove(&self.lock);
         } else if self.is_served && self.mode == Mode::Shared {
@@ -254,12 +254,12 @@ mod tests {
 
     #[test]
     fn the_queues_share_one_limit_on_invitations() {
-        for (mode, room) in [(Mode::Shared, 0), (Mode::Limit(1_000), 999)] {
+        for (mode, free_slots) in [(Mode::Shared, 0), (Mode::Limit(1_000), 999)] {
             let queues = LocalQueues::default();
             let join = |lock: &[u8]| queues.join(lock, WaitLimit::Forever, mode);
             let (_other, (mut first, _)) = (join(b"other"), join(b"lock"));
             let mut behind: Vec<_> = (0..2 * INVITED_MAX).map(|_| join(b"lock")).collect();
-            first.serve(room);
+            first.serve(free_slots);
             drop(first);
             let invited = behind.iter_mut().filter_map(|(_, turn)| turn.try_recv().ok()).count();
             assert_eq!(invited, INVITED_MAX / 2, "{mode:?}");

@@ -47,7 +47,7 @@ impl Acquisition {
             }
             _ => self.send(node, Role::of(command), cmd).await,
         };
-        self.note_room(&answer);
+        self.note_free_slots(&answer);
         wire::reply(command, answer)
     }
 
@@ -72,7 +72,7 @@ impl Acquisition {
             }
             (answer, _) => answer,
         };
-        self.note_room(&answer);
+        self.note_free_slots(&answer);
         let reply = wire::reply(command, answer);
         if let Reply::Failed(failure) = &reply
             && failure.lacks_keep()
@@ -124,11 +124,11 @@ impl Acquisition {
     }
 
     /// Records the free slots in a semaphore's grant. A new field in [`Reply`] would break applications that match it.
-    fn note_room(&self, answer: &Answer) {
+    fn note_free_slots(&self, answer: &Answer) {
         if let (Mode::Limit(_), Ok(value)) = (self.request.mode, answer)
-            && let Some(room) = wire::free_slots(value)
+            && let Some(free_slots) = wire::free_slots(value)
         {
-            self.room.store(room, Ordering::Relaxed);
+            self.free_slots.store(free_slots, Ordering::Relaxed);
         }
     }
 

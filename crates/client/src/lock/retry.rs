@@ -106,7 +106,7 @@ async fn attempt_invited(task: &mut Task, waiter: &Waiter) -> Result<Grant, Erro
 /// Leaves the local queue with the result of the last attempt.
 fn leave(mut waiter: Waiter, task: &Task, result: Result<Grant, Error>) -> Result<Grant, Error> {
     if result.is_ok() {
-        waiter.serve(task.acquisition.room.load(Ordering::Relaxed));
+        waiter.serve(task.acquisition.free_slots.load(Ordering::Relaxed));
     }
     result
 }
