@@ -72,15 +72,6 @@ impl Acquisition {
         }))
     }
 
-    /// Awaits a result from the lock's task. If this future is dropped, it registers a pending release, because the task may
-    /// already have a lease.
-    pub(super) async fn ending_if_dropped<T>(&self, result: impl Future<Output = T>) -> T {
-        let mut abandoned = Abandoned(Some(self));
-        let result = result.await;
-        abandoned.0 = None;
-        result
-    }
-
     /// Queues behind the client's other waiters for this lock.
     pub(super) fn join_queue(&self, limit: WaitLimit) -> (Waiter, Turn) {
         // On a quorum, only one node has the queue that protects a writer, so readers take turns as exclusive waiters do.
@@ -155,12 +146,24 @@ impl Acquisition {
     }
 }
 
-/// See [`Acquisition::ending_if_dropped`].
-struct Abandoned<'l>(Option<&'l Acquisition>);
+/// Awaits a result from the locks' tasks. If this future is dropped, it registers a pending release for each lock, because its
+/// task may already have a lease.
+pub(super) async fn ending_if_dropped<T>(
+    acquisitions: &[Arc<Acquisition>],
+    result: impl Future<Output = T>,
+) -> T {
+    let mut abandoned = Abandoned(acquisitions);
+    let result = result.await;
+    abandoned.0 = &[];
+    result
+}
+
+/// See [`ending_if_dropped`].
+struct Abandoned<'l>(&'l [Arc<Acquisition>]);
 
 impl Drop for Abandoned<'_> {
     fn drop(&mut self) {
-        if let Some(acquisition) = self.0 {
+        for acquisition in self.0 {
             let begin = || acquisition.client.endings.begin(&acquisition.request.lock);
             acquisition.ending.lock().get_or_insert_with(begin);
         }

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use futures_util::StreamExt as _;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::oneshot;
+use tracing::Instrument as _;
 
 use super::acquire::{Start, counted, one, spawn};
-use super::acquisition::Acquisition;
+use super::acquisition::{Acquisition, ending_if_dropped};
 use super::client_state::ClientState;
 use super::group::Group;
 use super::held::Held;
@@ -121,10 +123,7 @@ fn next_batch<'n>(
     rest.get(..rest.iter().take(size).take_while(passes_nobody).count().max(1)).unwrap_or(rest)
 }
 
-/// Waits for a single lock, or asks for several at once without waiting.
-///
-/// The results stop before the first lock that is not granted, so that the group asks for it alone. If there is no time to
-/// outlast a failure, that failure is the last result. Later grants are released, because waiting with them could deadlock.
+/// Waits for a single lock, or asks for several at once without waiting. The group asks alone for the first lock without a result.
 async fn batch(
     client: &Arc<ClientState>,
     names: &[&[u8]],
@@ -134,12 +133,20 @@ async fn batch(
     if let [name] = names {
         return vec![one(client, name, options, limit).await];
     }
-    let mut results = join_all(names.iter().map(|name| ask_ahead(client, name, options))).await;
-    let granted = results.iter().take_while(|result| result.is_ok()).count();
-    let has_failed = !matches!(results.get(granted), None | Some(Err(Error::Held { .. })));
-    let later = results.split_off(granted + usize::from(has_failed && limit.left_us(clock::mono()) == 0));
-    let later = Group::new(later.into_iter().flatten().collect());
-    later.release().await;
+    let owners = Owners::Named(client.config.name.clone());
+    let acquisitions: Vec<_> =
+        names.iter().map_while(|name| Acquisition::new(client, name, owners.clone(), options).ok()).collect();
+    let (asking, (mut tell, results)) = (ask_in_order(acquisitions.clone(), limit), oneshot::channel());
+    // A task releases the later grants, because the program may stop polling this future while it waits for one of those locks.
+    let task = async move {
+        tokio::select! {
+            biased;
+            () = tell.closed() => {}
+            results = asking => drop(tell.send(results)),
+        }
+    };
+    tokio::spawn(task.in_current_span());
+    let results = ending_if_dropped(&acquisitions, results).await.unwrap_or_default();
     let mut reported = Vec::new();
     for (name, result) in names.iter().zip(results) {
         reported
@@ -148,9 +155,20 @@ async fn batch(
     reported
 }
 
-/// A non-blocking acquire that is neither counted nor logged, because the group may discard its result.
-async fn ask_ahead(client: &Arc<ClientState>, name: &[u8], options: Options) -> Result<Held, Error> {
-    let acquisition = Acquisition::new(client, name, Owners::Named(client.config.name.clone()), options)?;
-    client.endings.wait(name, acquisition.node_timeout()).await;
-    acquisition.ending_if_dropped(spawn(&acquisition, Start::Acquire(WaitLimit::None))).await
+/// Makes non-blocking acquires that are neither counted nor logged, because the group may discard their results.
+///
+/// The results stop before the first lock that is not granted. If there is no time to outlast a failure, that failure is the
+/// last result. Later grants are released, because waiting with them could deadlock.
+async fn ask_in_order(acquisitions: Vec<Arc<Acquisition>>, limit: WaitLimit) -> Vec<Result<Held, Error>> {
+    let mut results = join_all(acquisitions.iter().map(ask_ahead)).await;
+    let granted = results.iter().take_while(|result| result.is_ok()).count();
+    let has_failed = !matches!(results.get(granted), None | Some(Err(Error::Held { .. })));
+    let later = results.split_off(granted + usize::from(has_failed && limit.left_us(clock::mono()) == 0));
+    Group::new(later.into_iter().flatten().collect()).release().await;
+    results
+}
+
+async fn ask_ahead(acquisition: &Arc<Acquisition>) -> Result<Held, Error> {
+    acquisition.client.endings.wait(&acquisition.request.lock, acquisition.node_timeout()).await;
+    spawn(acquisition, Start::Acquire(WaitLimit::None)).await
 }

@@ -1,14 +1,14 @@
 //! The handle of a lock that is held.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, slice};
 
 use lockfence_core::clock::Instant;
 use lockfence_core::ids::Mode;
 use tokio::sync::{mpsc, oneshot};
 
-use super::acquisition::Acquisition;
+use super::acquisition::{Acquisition, ending_if_dropped};
 use super::data::{DataServer, DataState};
 use super::detached::Detached;
 use super::fenced::Fenced;
@@ -245,7 +245,7 @@ impl Held {
     async fn order_release(&self, stays_until: Option<Instant>) -> Released {
         let (tell, result) = oneshot::channel();
         if self.orders.send(Order::Release(stays_until, tell)).is_ok()
-            && let Ok(released) = self.acquisition.ending_if_dropped(result).await
+            && let Ok(released) = ending_if_dropped(slice::from_ref(&self.acquisition), result).await
         {
             return released;
         }

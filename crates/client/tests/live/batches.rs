@@ -76,6 +76,41 @@ fn a_group_keeps_no_later_lock_while_it_waits() {
 }
 
 #[test]
+fn a_group_that_is_not_polled_keeps_no_later_lock() {
+    let server = Server::start(ServerKind::System);
+    let locks = patient_client(&server.url());
+    cmd!(server.connect(), "LOCK.ACQUIRE", "02", "two/1", 600_000).token();
+    run_in_order(async {
+        // The poll that gets the second lock also begins the batch.
+        let mut group = Box::pin(locks.acquire_all(names(4), WAIT));
+        while locks.stats().granted < 2 {
+            tokio::time::sleep(ms(1)).await;
+            assert!((&mut group).now_or_never().is_none());
+        }
+        until(|| calls(&server, "lock.release") == 1).await;
+        assert_eq!(held(&server), [0, 1, 2]);
+    });
+}
+
+#[test]
+fn the_locks_of_a_cancelled_batch_can_be_acquired_at_once() {
+    let server = Server::start(ServerKind::System);
+    let proxy = Proxy::to(&server);
+    let locks = patient_client(&proxy.url());
+    run_in_order(async {
+        locks.acquire("connect", WAIT).await.unwrap().release().await;
+        // Only the first two locks get their replies.
+        proxy.hold_after(Direction::ToClient, 2);
+        tokio::select! {
+            _ = locks.acquire_all(names(4), WAIT) => panic!("ended without a reply"),
+            () = until(|| held(&server) == [0, 1, 2, 3]) => {}
+        }
+        proxy.pass();
+        assert_eq!(locks.try_acquire("03").await.unwrap().release().await, Released::Ended);
+    });
+}
+
+#[test]
 fn a_batch_does_not_pass_a_waiter_of_its_own_client() {
     let server = Server::start(ServerKind::System);
     let locks = patient_client(&server.url());
