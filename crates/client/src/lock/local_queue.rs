@@ -1,11 +1,11 @@
 //! A client's waiters for each lock, first come, first served. Only the first of them waits at a server.
 //!
-//! After a reader's grant, the next readers are invited to ask without waiting, and keep their positions meanwhile. The server
-//! refuses such a request if anybody is in its queue, so they pass no writer of another client.
+//! A reader's grant invites the next readers to ask without waiting, and a semaphore's grant invites as many waiters as it reports
+//! free slots. They keep their positions meanwhile.
 //!
-//! A semaphore's grant invites as many waiters as it reports free slots. Another client may take those slots first, so an invited
-//! waiter keeps its grant only once it is the first. Otherwise later waiters could take every slot from an earlier one, and an
-//! application that uses their results in order would deadlock.
+//! The server may refuse one of them and grant a later one, so an invited waiter keeps its grant only once it is the first.
+//! Otherwise an earlier waiter could end up waiting for a later one, behind a writer or for a slot, and an application that uses
+//! their results in order would deadlock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -25,7 +25,7 @@ const INVITED_MAX: usize = 256;
 /// How many refused waiters a grant invites again. This bounds the refusals, and still doubles the grants in each round trip.
 const INVITED_AGAIN_MAX: usize = 2;
 
-/// Closes when the waiter is the first. Before that, a message invites it, or tells it to give back the slot that it has.
+/// Closes when the waiter is the first. Before that, a message invites it, or tells it to give back its grant.
 pub(super) type Turn = oneshot::Receiver<()>;
 
 /// A waiter behind the first.
@@ -36,7 +36,7 @@ struct Position {
     /// `None` while the waiter acts on a message.
     tell: Option<oneshot::Sender<()>>,
     was_refused: bool,
-    /// Whether it was invited to a semaphore's slot, and neither it nor an earlier waiter has been refused since.
+    /// Whether it was invited, and neither it nor an earlier waiter has been refused since. Such waiters are always at the front.
     has_offer: bool,
     /// Whether its task has begun to run.
     has_started: bool,
@@ -59,23 +59,20 @@ struct Queue {
     turn_began: Option<Instant>,
     /// Whether the previous first waiter left without the lock.
     missed_last_turn: bool,
-    first_mode: Mode,
     behind: BTreeMap<u64, Position>,
 }
 
 impl Queue {
     /// Invites up to `most` readers in their order, after a reader's grant. Nobody passes a waiter of another mode.
     fn invite(&mut self, most: usize) {
-        if self.first_mode != Mode::Shared {
-            return;
-        }
-        let next = self.behind.values_mut().take(most).take_while(|position| position.mode == Mode::Shared);
+        let next = self.behind.values_mut().take(most).skip_while(|position| position.has_offer);
         let mut invited_again = 0;
-        for position in next.filter(|position| position.tell.is_some()) {
+        for position in next.take_while(|position| position.mode == Mode::Shared && position.tell.is_some()) {
             invited_again += usize::from(position.was_refused);
             if invited_again > INVITED_AGAIN_MAX {
                 break;
             }
+            position.has_offer = true;
             position.notify();
         }
     }
@@ -136,8 +133,6 @@ impl LocalQueues {
                 has_started: false,
             };
             queue.behind.insert(queue.arrivals, position);
-        } else {
-            queue.first_mode = mode;
         }
         let waiter = Waiter {
             queues: self.clone(),
@@ -179,7 +174,7 @@ impl Waiter {
         (self.is_served, self.free_slots) = (true, free_slots);
     }
 
-    /// Follows an invitation that brought a semaphore's slot. The waiter may keep the slot if the turn closes without a message.
+    /// Follows an invitation that brought a grant. The waiter may keep the grant if the turn closes without a message.
     pub(super) fn granted(&self) -> Turn {
         let (mut queues, (tell, turn)) = (self.queues.0.lock(), oneshot::channel());
         if let Some(position) =
@@ -206,7 +201,7 @@ impl Waiter {
 
     /// Makes another waiter the first, and returns whether there is one.
     fn pass_turn(&self, queue: &mut Queue) -> bool {
-        let (Queue { behind, turn_began, missed_last_turn, first_mode, .. }, now) = (queue, clock::mono());
+        let (Queue { behind, turn_began, missed_last_turn, .. }, now) = (queue, clock::mono());
         // A caller may time out by dropping its future, so its deadline is unknown. Assume a backlog if two waiters in a row left
         // without the lock, and this one spent most of its wait in the local queue.
         let began = turn_began.replace(now).unwrap_or(self.joined_at);
@@ -218,7 +213,7 @@ impl Waiter {
         // The next waiter starts at the back of the server's queue. In a backlog the oldest would time out there too, so choose
         // the one with the most time left.
         let preferred = match self.limit.left_us(now) {
-            // A waiter with an offer may already have a slot, and only waits for this turn.
+            // A waiter with an offer may already have a grant, and only waits for this turn.
             _ if behind.values().next().is_some_and(|position| position.has_offer) => None,
             0 => backlog.min_by_key(|(_, position)| Reverse(position.limit.left_us(now))),
             // Of several with the same time left, this is the newest.
@@ -226,10 +221,7 @@ impl Waiter {
             _ => None,
         };
         let next = preferred.or_else(|| behind.first_key_value());
-        let next = next.map(|(arrival, _)| *arrival).and_then(|arrival| behind.remove(&arrival));
-        let Some(next) = next else { return false };
-        *first_mode = next.mode;
-        true
+        next.map(|(arrival, _)| *arrival).and_then(|arrival| behind.remove(&arrival)).is_some()
     }
 }
 
@@ -240,10 +232,12 @@ impl Drop for Waiter {
         let Some(queue) = queues.get_mut(&self.lock) else { return };
         let was_first = queue.behind.remove(&self.arrival).is_none();
         queue.offer_slots(self.mode, self.free_slots.min(most_invited));
+        // This also invites the reader whose turn is next, which would otherwise queue behind a writer that the others pass.
+        if self.is_served && self.mode == Mode::Shared {
+            queue.invite(most_invited);
+        }
         if was_first && !self.pass_turn(queue) {
             queues.remove(&self.lock);
-        } else if self.is_served && self.mode == Mode::Shared {
-            queue.invite(most_invited);
         }
     }
 }

@@ -62,7 +62,7 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
         if !is_invited {
             break true;
         }
-        let result = attempt_invited(task, &waiter).await;
+        let result = attempt_invited(task, &waiter, limit).await;
         if result.is_ok() || limit.left_us(clock::mono()) == 0 || task.tell.is_closed() {
             return leave(waiter, task, result.map_err(timed_out));
         }
@@ -83,20 +83,20 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
     task.attempt(WaitLimit::None).await.map_err(timed_out)
 }
 
-/// Makes an invited waiter's non-blocking attempt. It keeps a semaphore's slot only once all earlier waiters have left the queue.
-async fn attempt_invited(task: &mut Task, waiter: &Waiter) -> Result<Grant, Error> {
+/// Makes an invited waiter's non-blocking attempt. It keeps the grant only once all earlier waiters have left the queue.
+async fn attempt_invited(task: &mut Task, waiter: &Waiter, limit: WaitLimit) -> Result<Grant, Error> {
+    let is_reader = task.acquisition.request.mode == Mode::Shared;
     let grant = task.attempt(WaitLimit::None).await?;
-    if task.acquisition.request.mode == Mode::Shared {
-        return Ok(grant);
-    }
-    let is_first = tokio::select! {
+    let keeps = tokio::select! {
         biased;
         () = task.tell.closed() => false,
         // Nothing renews this lease yet, and an earlier waiter's request may have a much longer timeout.
         () = tokio::time::sleep(task.acquisition.node_timeout()) => false,
         give_back = waiter.granted() => give_back.is_err(),
+        // A reader must not time out on a lock that admits it.
+        () = clock::sleep_until(limit.ends_at()), if is_reader => true,
     };
-    if is_first {
+    if keeps {
         return Ok(grant);
     }
     task.release(grant.owner);

@@ -1,10 +1,10 @@
-//! A semaphore's waiters ask together while it has room, and keep their order.
+//! A semaphore's waiters share their round trips while it has free slots. They keep their order, and so do readers.
 
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use lockfence_client::{Held, Lockfence, Options, Stats};
-use lockfence_testkit::{Proxy, Server, ServerKind, cmd};
+use lockfence_client::{Held, Lockfence, Options, Released, Stats};
+use lockfence_testkit::{Proxy, Server, ServerKind, cmd, released_module};
 use tokio::runtime::{self, Runtime};
 use tokio::task::JoinHandle;
 
@@ -76,20 +76,23 @@ struct Overtaken {
 
 impl Overtaken {
     fn new(last: Options) -> Self {
-        let server = Server::start(ServerKind::System);
+        Self::on(Server::start(ServerKind::System), WAIT.limit(4), last.limit(4))
+    }
+
+    fn on(server: Server, earlier: Options, last: Options) -> Self {
         let locks = patient_client(&server.url());
         let [running, stalled] =
             [(); 2].map(|()| runtime::Builder::new_current_thread().enable_all().build().unwrap());
         cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "writer/1", 600_000).token();
         let start = |(runtime, options): (&Runtime, Options)| {
             let locks = locks.clone();
-            let waiter = runtime.spawn(async move { get(&locks, options.limit(4)).await });
+            let waiter = runtime.spawn(async move { get(&locks, options).await });
             // The runtime looks at its timers only after the waiter has joined the client's queue.
             runtime.block_on(async { tokio::time::sleep(ms(5)).await });
             waiter
         };
-        let waiters =
-            [(&running, WAIT), (&stalled, WAIT), (&running, WAIT), (&running, last)].map(start).into();
+        let waiters = [(&running, earlier), (&stalled, earlier), (&running, earlier), (&running, last)];
+        let waiters = waiters.map(start).into();
         running.block_on(async {
             until(|| count(&server, "waiters") == 1).await;
             cmd!(server.connect(), "LOCK.RELEASE", "lock", "writer/1").int();
@@ -123,6 +126,31 @@ fn later_waiters_give_their_slots_back_if_an_earlier_one_is_refused() {
         until(|| count(&server, "holders") == 1).await;
     });
     assert_eq!(locks.stats(), Stats { asked: 4, granted: 4, refused: 0, lost: 0 });
+}
+
+/// This module refuses the second reader, although it came before the writer.
+#[test]
+fn readers_that_are_used_in_order_do_not_deadlock_with_a_writer() {
+    let server = Server::builder(ServerKind::System).module(released_module("931e33a")).start();
+    let Overtaken { waiters, running, stalled, server, .. } =
+        Overtaken::on(server, WAIT.shared(), WAIT.shared());
+    let other = patient_client(&server.url());
+    let writer = running.spawn(async move { get(&other, WAIT).await.release().await });
+    running.block_on(until(|| count(&server, "waiters") == 1));
+    Overtaken::run_both(&running, &stalled, async {
+        for waiter in waiters {
+            assert_eq!(waiter.await.unwrap().release().await, Released::Ended);
+        }
+        assert_eq!(writer.await.unwrap(), Released::Ended);
+    });
+}
+
+#[test]
+fn a_reader_behind_a_stalled_one_keeps_its_grant_at_its_deadline() {
+    let last = Options::wait_up_to(ms(3_000)).shared();
+    let mut overtaken = Overtaken::on(Server::start(ServerKind::System), WAIT.shared(), last);
+    let last = overtaken.waiters.pop().unwrap();
+    assert!(overtaken.running.block_on(last).unwrap().is_held());
 }
 
 #[test]
