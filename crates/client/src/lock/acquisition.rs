@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use lockfence_core::clock::Instant;
 use lockfence_core::ids::Mode;
 
 use super::client_state::ClientState;
@@ -38,6 +39,8 @@ pub(crate) struct Acquisition {
     pub(super) failures: Failures,
     /// A semaphore's free slots after the latest grant. It stays 0 with a module that does not report them.
     pub(super) free_slots: AtomicUsize,
+    /// When the reader joined the local queue, if its next non-blocking request is to have `WAITED`.
+    pub(super) waiting_since: Mutex<Option<Instant>>,
 }
 
 impl Acquisition {
@@ -69,6 +72,7 @@ impl Acquisition {
             ending: Mutex::default(),
             failures: Failures::default(),
             free_slots: AtomicUsize::new(0),
+            waiting_since: Mutex::default(),
         }))
     }
 

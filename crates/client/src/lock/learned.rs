@@ -1,6 +1,7 @@
 //! What a client remembers between attempts.
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
 
 use lockfence_core::clock::Instant;
 
@@ -19,6 +20,7 @@ const HINTED_LOCKS_MAX: usize = 1_024;
 pub(super) enum Feature {
     Keep,
     Probe,
+    Waited,
 }
 
 /// What a client has learned.
@@ -26,6 +28,10 @@ pub(super) enum Feature {
 pub(super) struct Learned {
     lacks: Mutex<HashMap<(NodeId, Feature), (Failure, Instant)>>,
     hints: Mutex<HashMap<Vec<u8>, Hints>>,
+    /// Whether the module accepted the latest request with `WAITED`.
+    pub(super) has_waited: AtomicBool,
+    /// Held by the reader that finds out whether it does.
+    pub(super) trying_waited: tokio::sync::Mutex<()>,
 }
 
 impl Learned {

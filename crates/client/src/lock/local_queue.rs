@@ -113,7 +113,7 @@ pub(super) struct Waiter {
     limit: WaitLimit,
     mode: Mode,
     arrival: u64,
-    joined_at: Instant,
+    pub(super) joined_at: Instant,
     is_served: bool,
     /// The semaphore's free slots after its grant.
     free_slots: usize,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lockfence_core::clock::Instant;
 use lockfence_core::ids::Mode;
+use lockfence_core::limits::TTL_MS_MAX;
 use redis::Cmd;
 
 use super::acquisition::Acquisition;
@@ -32,6 +33,7 @@ impl Acquisition {
                     answer => answer,
                 }
             }
+            Command::Acquire { .. } => self.send_acquire(node, cmd).await,
             Command::Extend { .. } => return self.extend(node, command, cmd).await,
             Command::Check { .. } if learned.lack(node, Feature::Probe).is_none() => {
                 match wire::reply(
@@ -49,6 +51,22 @@ impl Acquisition {
         };
         self.note_free_slots(&answer);
         wire::reply(command, answer)
+    }
+
+    /// Sends a non-blocking acquire. With `WAITED`, a reader passes the writers that came after it.
+    async fn send_acquire(&self, node: NodeId, cmd: Cmd) -> Answer {
+        let (learned, since) = (&self.client.learned, self.waiting_since.lock().take());
+        if let Some(since) = since.filter(|_| learned.lack(node, Feature::Waited).is_none()) {
+            let waited = ("WAITED", clock::mono().since_ms(since).min(TTL_MS_MAX));
+            let answer = self.send(node, Role::Acquire, cmd.clone().arg(waited).take()).await;
+            let failure = wire::refusal(&answer).map(wire::failure);
+            learned.has_waited.store(answer.is_ok() && failure.is_none(), Ordering::Relaxed);
+            match failure.filter(|failure| failure.text.starts_with("ERR unexpected argument \"WAITED\"")) {
+                Some(failure) => learned.note_lack(node, Feature::Waited, &failure),
+                None => return answer,
+            }
+        }
+        self.send(node, Role::Acquire, cmd).await
     }
 
     /// Sends a waiting request with `KEEP`. If no connection is free for waiting, it only renews the queue position.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lockfence_core::ids::Mode;
 
+use super::learned::Learned;
 use super::local_queue::Waiter;
 use super::task::{Task, abandoned};
 use crate::clock;
@@ -86,7 +87,8 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
 /// Makes an invited waiter's non-blocking attempt. It keeps the grant only once all earlier waiters have left the queue.
 async fn attempt_invited(task: &mut Task, waiter: &Waiter, limit: WaitLimit) -> Result<Grant, Error> {
     let is_reader = task.acquisition.request.mode == Mode::Shared;
-    let grant = task.attempt(WaitLimit::None).await?;
+    let grant =
+        if is_reader { attempt_as_reader(task, waiter).await } else { task.attempt(WaitLimit::None).await }?;
     let keeps = tokio::select! {
         biased;
         () = task.tell.closed() => false,
@@ -101,6 +103,24 @@ async fn attempt_invited(task: &mut Task, waiter: &Waiter, limit: WaitLimit) -> 
     }
     task.release(grant.owner);
     Err(Error::TimedOut { by: None })
+}
+
+/// Makes a non-blocking attempt with `WAITED`. An older module answers that with an error, so only one reader sends it until the
+/// module has accepted it. The others ask without it meanwhile, and repeat a refused request once it has.
+async fn attempt_as_reader(task: &mut Task, waiter: &Waiter) -> Result<Grant, Error> {
+    let acquisition = task.acquisition.clone();
+    let Learned { has_waited, trying_waited, .. } = &acquisition.client.learned;
+    let trying = trying_waited.try_lock();
+    if trying.is_err() && !has_waited.load(Ordering::Relaxed) {
+        let result = task.attempt(WaitLimit::None).await;
+        let Err(Error::Held { .. }) = result else { return result };
+        drop(tokio::time::timeout(acquisition.node_timeout(), trying_waited.lock()).await);
+        if !has_waited.load(Ordering::Relaxed) {
+            return result;
+        }
+    }
+    *acquisition.waiting_since.lock() = Some(waiter.joined_at);
+    task.attempt(WaitLimit::None).await
 }
 
 /// Leaves the local queue with the result of the last attempt.

@@ -15,7 +15,7 @@ use crate::{LONG, client, client_of, get, ms, run, three};
 const FOREVER_MS: u64 = 3_600_000;
 
 /// The owners that wait at `server`, in order, and for how many ms each has waited.
-fn queue(server: &Server) -> Vec<(String, u64)> {
+pub(crate) fn queue(server: &Server) -> Vec<(String, u64)> {
     let info = cmd!(server.connect(), "LOCK.INFO", "lock", "FULL");
     let waiters = if info.is_nil() { &[] } else { info.field("waiter-list").items() };
     waiters

@@ -1,12 +1,14 @@
-//! Readers ask together instead of one after another.
+//! Readers share their round trips, and take turns with writers.
 
 use std::sync::Mutex;
 
 use futures_util::future::join_all;
 use lockfence_client::{Lockfence, Options};
-use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, released_module};
 
-use crate::{LONG, answer_once, calls, get, is_free, patient_client, run_in_order, until, warm_up};
+use crate::{
+    LONG, answer_once, calls, get, is_free, patient_client, places, run, run_in_order, until, warm_up,
+};
 
 const WAIT: Options = Options::wait_up_to(LONG);
 const MANY: usize = 200;
@@ -65,25 +67,52 @@ fn readers_do_not_pass_a_writer_of_their_own_client() {
     assert_eq!(*turns.lock().unwrap(), order);
 }
 
-#[test]
-fn readers_do_not_pass_a_writer_of_another_client() {
-    let server = Server::start(ServerKind::System);
+/// Queues `readers`, then another client's writer, and then two later readers. Returns the order of their turns.
+fn turns_around_a_writer(server: &Server, readers: usize) -> String {
     let (locks, other) = (patient_client(&server.url()), patient_client(&server.url()));
     let turns = Mutex::default();
     run_in_order(async {
         let held = get(&other, WAIT).await;
-        let readers = join_all((0..5).map(|_| take_turn(&locks, WAIT.shared(), 'r', &turns)));
+        let earlier = join_all((0..readers).map(|_| take_turn(&locks, WAIT.shared(), 'r', &turns)));
         let writer = async {
-            until(|| count(&server, "waiters") == 1).await;
+            // A request's time in transit counts against its reader, so the readers need a clear lead.
+            until(|| places::queue(server).first().is_some_and(|(_, waited_ms)| *waited_ms > 1_000)).await;
             take_turn(&other, WAIT, 'W', &turns).await;
         };
-        let release = async {
-            until(|| count(&server, "waiters") == 2).await;
-            held.release().await;
+        let later = async {
+            until(|| count(server, "waiters") == 2).await;
+            let later = join_all((0..2).map(|_| take_turn(&locks, WAIT.shared(), 'l', &turns)));
+            tokio::join!(biased; later, held.release());
         };
-        tokio::join!(readers, writer, release);
+        tokio::join!(earlier, writer, later);
     });
-    assert_eq!(*turns.lock().unwrap(), "rWrrrr");
+    turns.into_inner().unwrap()
+}
+
+#[test]
+fn readers_pass_only_a_writer_that_came_after_them() {
+    assert_eq!(turns_around_a_writer(&Server::start(ServerKind::System), 5), "rrrrrWll");
+}
+
+#[test]
+fn with_an_older_module_readers_wait_for_any_writer_and_cause_one_error() {
+    let server = Server::builder(ServerKind::System).module(released_module("931e33a")).start();
+    assert_eq!(turns_around_a_writer(&server, MANY), format!("rW{}ll", "r".repeat(MANY - 1)));
+    assert_eq!(places::count(&server, "lock.acquire", "failed_calls"), 1);
+}
+
+#[test]
+fn an_uncontended_reader_does_not_send_waited() {
+    let server = Server::start(ServerKind::System);
+    let locks = patient_client(&server.url());
+    cmd!(server.connect(), "CONFIG", "SET", "slowlog-log-slower-than", 0).ok();
+    run(async { get(&locks, Options::wait_forever().shared()).await.release().await });
+    let log = cmd!(server.connect(), "SLOWLOG", "GET", -1);
+    let commands = log.items().iter().map(|entry| entry.items()[3].items());
+    let acquires = commands.filter(|words| words[0].text() == "LOCK.ACQUIRE");
+    let options = acquires.flat_map(|words| &words[4..]).map(|word| word.text());
+    let options: Vec<String> = options.filter(|word| word.parse::<u64>().is_err()).collect();
+    assert_eq!(options, ["WAIT", "SHARED", "MINTOKEN", "WITHINFO", "KEEP"]);
 }
 
 #[test]
