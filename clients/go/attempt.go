@@ -37,7 +37,7 @@ type attempt struct {
 	leftTrace bool
 
 	// looksForRoom makes a wait find out how many others could be granted too. A semaphore's grant has that number. A reader
-	// keeps its first request from blocking, so that a grant shows room for all.
+	// keeps its first request from blocking, so that a grant shows room for all. With WAITED, any reader's grant does.
 	looksForRoom bool
 	freeSlots    atomic.Int32
 }
@@ -154,7 +154,7 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 	a.answer.setOpen(time.Now())
 	err = a.request(lenient{ctx}, pool, words...)
 	a.answer.setOpen(time.Time{})
-	if isLooking && err == nil {
+	if err == nil && (isLooking || a.options.shared && !pool.lacksWaited.Load()) {
 		a.freeSlots.Store(math.MaxInt32)
 	}
 	if code, _ := errorReply(err); code == "QUEUEFULL" {

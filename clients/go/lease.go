@@ -11,13 +11,14 @@ import (
 
 // lease is one grant of one lock.
 type lease struct {
-	server  *server
-	name    string
-	key     string // the name as the client's hooks send it
-	owner   string
-	ttl     time.Duration
-	token   int64
-	renewed time.Time // just before the latest request that the server granted was sent
+	server   *server
+	name     string
+	key      string // the name as the client's hooks send it
+	owner    string
+	ttl      time.Duration
+	token    int64
+	renewed  time.Time       // just before the latest request that the server granted was sent
+	admitted <-chan struct{} // closed when the readers behind this one have asked; nil unless it has invited them
 }
 
 // deadline is when the holder must stop. It is 1 % and 2 ms early, because clocks run at different rates.
@@ -39,6 +40,9 @@ func (l *lease) askToExtend(ctx context.Context, ttl time.Duration) *redis.Cmd {
 // release ends the lease, at the given time if that is in the future, and reports whether the server still had it.
 // If the server is unavailable, it goes on in the background until the lease must have expired. ctx must never end.
 func (l *lease) release(ctx context.Context, notBefore time.Time) (bool, error) {
+	if l.admitted != nil {
+		<-l.admitted
+	}
 	isHeld, err := l.releaseOnce(ctx, notBefore)
 	if errors.Is(err, ErrUnavailable) {
 		go l.repeatRelease(ctx, notBefore)

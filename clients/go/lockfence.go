@@ -221,7 +221,11 @@ func (l *Lockfence) waitAsHead(queue *localQueue, head *waiter, a *attempt) (gra
 	a.looksForRoom = head.mode.asksTogether() && len(l.queues.followers(queue, 1)) > 0
 	defer func() {
 		if freeSlots := int(a.freeSlots.Load()); err == nil && freeSlots >= leastRoom {
-			go l.admitFollowers(a.name, queue, l.queues.replaceHead(queue), freeSlots)
+			admission, finish := context.WithTimeout(context.Background(), min(maxAdmission, a.ttl/4))
+			go l.admitFollowers(a.name, queue, l.queues.replaceHead(queue), freeSlots, finish)
+			if head.mode.shared {
+				granted.admitted = admission.Done()
+			}
 		} else {
 			l.queues.leave(a.name, queue, head)
 		}

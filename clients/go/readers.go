@@ -17,6 +17,8 @@ const (
 	readerGrowth = 4
 	// leastRoom is the smallest batch of a semaphore. A single waiter does better as the head, whose request can queue.
 	leastRoom = 2
+	// maxAdmission is how long after its grant a reader's release can wait for its followers, so that no later writer shuts them out.
+	maxAdmission = 100 * time.Millisecond
 )
 
 // mode tells which waiters can hold a lock together. Its zero value is exclusive.
@@ -68,7 +70,8 @@ func (q *localQueues) replaceHead(queue *localQueue) *waiter {
 
 // admitFollowers invites batches until a request fails or the room is used up. Meanwhile the placeholder keeps the next head
 // from queueing on the server, which would make it refuse them.
-func (l *Lockfence) admitFollowers(name string, queue *localQueue, placeholder *waiter, freeSlots int) {
+func (l *Lockfence) admitFollowers(name string, queue *localQueue, placeholder *waiter, freeSlots int, finish func()) {
+	defer finish()
 	defer l.queues.leave(name, queue, placeholder)
 	defer queue.setOpen(time.Time{})
 	isShared := placeholder.mode.shared

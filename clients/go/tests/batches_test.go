@@ -32,7 +32,7 @@ func TestNoBatchesIfThePoolCanBeExhausted(t *testing.T) {
 	readers, _ := lineUp(t, locks, 6, lockfence.Shared())
 	must(t, holder.Release(background))
 	handOver(t, s, writer)
-	for holders := int64(3); holders <= 6; holders++ {
+	for holders := int64(2); holders <= 6; holders++ {
 		r.await(t, 1)
 		equal(t, s.count("a", "holders"), holders)
 		r.pass(t, 1)
@@ -142,7 +142,7 @@ func TestTheDeadlineOfAnInvitedReaderSparesItsSocket(t *testing.T) {
 	locks, r := relayedWith(t, &redis.Options{Addr: s.address, PoolSize: 64, ContextTimeoutEnabled: true}, 32)
 	holder := take(t, s.locks(t), "a")
 	writer, _ := lineUp(t, locks, 1)
-	readers, _ := lineUp(t, locks, 2, lockfence.Shared())
+	readers, _ := lineUp(t, locks, 1, lockfence.Shared())
 	ctx := stage(t, time.Hour)
 	hasty := later(func() (*lockfence.Lock, error) { return locks.Acquire(expiring{ctx}, "a", lockfence.Shared()) })
 	<-ctx.isAwaited
@@ -150,7 +150,7 @@ func TestTheDeadlineOfAnInvitedReaderSparesItsSocket(t *testing.T) {
 	must(t, holder.Release(background))
 	handOver(t, s, writer)
 	r.await(t, 1)
-	equal(t, s.count("a", "holders"), 3)
+	equal(t, s.count("a", "holders"), 2)
 	r.hold()
 	releaseEach(t, append(readers, hasty))
 }

@@ -55,7 +55,7 @@ func TestReadersAskTogether(t *testing.T) {
 	r.hold("lock.acquire")
 	must(t, holder.Release(background))
 	handOver(t, s, writer)
-	r.pass(t, 4, 16, 32, 6) // after two heads, and at most half of the pool
+	r.pass(t, 4, 16, 32, 7) // after the head, and at most half of the pool
 	s.await(t, "a", "holders", 60)
 	releaseEach(t, waiters)
 }
@@ -75,7 +75,7 @@ func TestReadersPassNoLocalWriter(t *testing.T) {
 
 	// The server has no queue at this moment, and would grant a new reader.
 	late, _ := lineUp(t, locks, 3, lockfence.Shared())
-	r.pass(t, 4, 3)
+	r.pass(t, 4, 4)
 	s.await(t, "a", "waiters", 1)
 	equal(t, s.count("a", "holders"), 9)
 	r.hold()
@@ -133,7 +133,7 @@ func TestReadersWaitTheirTurnOnAModuleWithoutWaited(t *testing.T) {
 	releaseEach(t, early[:1])
 	must(t, remoteWriter().Release(background))
 	releaseEach(t, slices.Concat(early, late))
-	equal(t, unknown.Load(), 1)
+	equal(t, unknown.Load() >= 1 && unknown.Load() <= 4, true) // the first batch
 }
 
 func TestAReaderWithNobodyAheadSendsNoWaited(t *testing.T) {
@@ -177,16 +177,16 @@ func TestABatchOfReadersLeavesNoLease(t *testing.T) {
 	for _, isCancelled := range []bool{true, false} {
 		holder := take(t, s.locks(t), "a")
 		writer, _ := lineUp(t, locks, 1)
-		waiters, cancels := lineUp(t, locks, 6, lockfence.Shared())
+		waiters, cancels := lineUp(t, locks, 5, lockfence.Shared())
 		r.hold("lock.acquire")
 		must(t, holder.Release(background))
 		handOver(t, s, writer)
 		r.await(t, 4)
 		if isCancelled {
-			cancels[5]()
-			_, err := waiters[5]()
+			cancels[4]()
+			_, err := waiters[4]()
 			failsWith(t, err, lockfence.ErrHeld, context.Canceled)
-			waiters = waiters[:5]
+			waiters = waiters[:4]
 		} else {
 			r.lose(errors.New("the reply is lost"))
 		}
@@ -194,4 +194,26 @@ func TestABatchOfReadersLeavesNoLease(t *testing.T) {
 		releaseEach(t, waiters)
 		s.await(t, "a", "holders", 0)
 	}
+}
+
+func TestReadersThatReleaseAtOncePassALaterWriter(t *testing.T) {
+	s := startServer(t)
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", onWaited(func() { time.Sleep(10 * time.Millisecond) }))
+	// The first reader's release waits only briefly, so a try with a stall of the machine does not count.
+	eventually(t, "all earlier readers go before the writer", func() bool {
+		early, late, remoteWriter := betweenWriters(t, s, locks)
+		var served atomic.Int64
+		readers := crowd(len(early), func(i int) {
+			if lock, err := early[i](); err == nil {
+				served.Add(1)
+				lock.Release(background)
+			}
+		})
+		writer := remoteWriter()
+		before := served.Load()
+		must(t, writer.Release(background))
+		readers.Wait()
+		releaseEach(t, late)
+		return before == int64(len(early))
+	})
 }
