@@ -206,9 +206,9 @@ impl Builder {
     /// Sets a function that is called when an acquire ends, and when you release, drop or detach a guard. Use it for traces and
     /// metrics.
     ///
-    /// The observer runs in the caller's task or thread, and so under the caller's `tracing` span. It may itself use locks. If it
-    /// panics, the client logs one warning and the call's result is unchanged. Keep it quick, because it blocks its thread: on a
-    /// current-thread runtime, that also delays renewals.
+    /// The observer runs in the caller's task or thread, and so under the caller's `tracing` span. If it needs a lock, use a
+    /// client without an observer, or it recurses. A panic changes no result, and only the client's first one is logged. Keep the
+    /// observer quick, because it blocks its thread: on a current-thread runtime, that also delays renewals.
     ///
     /// A lost lock is reported only when you give it up. To hear of a loss promptly, use [`Held::lost`](crate::Held::lost).
     #[must_use]

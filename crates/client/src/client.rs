@@ -84,8 +84,8 @@ impl Lockfence {
     /// The locks are acquired in sorted order, so two such calls cannot deadlock. If one lock is lost while the call waits for
     /// another, the call releases them all and starts again.
     ///
-    /// Free locks are requested in batches that double, so 100 locks take nine round trips. If a lock is busy, the call releases
-    /// the later locks of that batch before it waits. On a quorum, or if `options` allows no wait, it asks for one at a time.
+    /// Free locks are requested in batches that double. If a lock is busy, the call releases the later locks of that batch
+    /// before it waits. On a quorum, or if `options` allows no wait, it asks for one at a time.
     ///
     /// # Errors
     /// The errors of [`Self::acquire`], and [`Error::Lost`] if a lock is lost and `options` allows no wait.
