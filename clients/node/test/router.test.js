@@ -82,3 +82,21 @@ test('a renewal that overtakes a backlog holds back only the requests of its own
   await nextTurn();
   assert.equal(release.via, 'client');
 });
+
+test("a release follows its owner's acquire on a detour, even if its copy on the client is answered first", async (t) => {
+  const { router, answers } = openRouter(t);
+  router.send(callOf('ask', 'lock'));
+  answers.shift()(Promise.reject(new Error('Socket closed unexpectedly')));
+  await nextTurn();
+
+  const [acquire, release] = [callOf('ask', 'lock'), callOf('release', 'lock')];
+  router.send(acquire);
+  router.send(release);
+  const [answerPing, answerCopy] = answers.splice(0);
+  answerCopy(1);
+  await nextTurn();
+  answerPing('PONG');
+  await nextTurn();
+  assert(acquire.via instanceof Detour);
+  assert.equal(release.via, acquire.via);
+});

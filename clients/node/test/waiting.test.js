@@ -238,6 +238,27 @@ describe('waiting', { concurrency: 4 }, () => {
     await untilGivenBack(server, 'a');
   });
 
+  test("a cancelled wait's last request, if it is sent after its release, leaves no lease", async (t) => {
+    const server = await serve(t);
+    const redis = await nodeRedis.single(t, server);
+    const send = redis.sendCommand.bind(redis);
+    const controller = new AbortController();
+    let late;
+    // Behind a hook, a lock that is granted after a wait is verified through the client.
+    redis.sendCommand = async (words, options) => {
+      if (!words.includes('KEEP') || (await server.run('LOCK.INFO a')).owner !== words[2]) return send(words, options);
+      controller.abort();
+      late = untilGivenBack(server, 'a').then(() => send(words, options));
+      return late;
+    };
+    await server.run('LOCK.ACQUIRE a other 600000');
+    const acquiring = new Lockfence(redis).acquire('a', { ttl: 600_000, signal: controller.signal });
+    await until(() => waitersAt(server, 'a'));
+    await Promise.all([server.run('LOCK.RELEASE a other'), assert.rejects(acquiring, { name: 'AbortError' })]);
+    assert(await late);
+    await untilGivenBack(server, 'a');
+  });
+
   test('the waiters for a quorum queue at a server', async (t) => {
     const servers = await times(3, () => serve(t));
     const lock = await (await quorumOf(t, servers)).acquire('a');

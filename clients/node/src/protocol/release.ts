@@ -42,12 +42,8 @@ export class Release extends Procedure<never> {
     /** A rest of `keepUntil` is rounded up to `minTtl`. */
     const send = (server: number, minTtl = 1) => {
       const rest = Math.ceil(keepUntil - this.now);
-      return effects.send(
-        server,
-        owner,
-        rest > 0 ? { kind: 'extend', ttl: Math.max(rest, minTtl) } : RELEASE,
-        this.now,
-      );
+      const command: Command = rest > 0 ? { kind: 'extend', ttl: Math.max(rest, minTtl) } : RELEASE;
+      return effects.send(server, owner, command, this.now);
     };
     const servers = perServer<AtServer>(settings.servers, (server) =>
       owner.mayHaveLease(server) ? { request: send(server) } : { vote: 'notHeld' },

@@ -44,13 +44,14 @@ export class Waiting {
       // The user's client may be closed, or use another server, database or key than this connection.
       const poll = { kind: 'poll', ttl: settings.ttl, keeps: keepsPlace(request.command) } as const;
       const again = await ask({ send: (words) => this.#send('ask', key, words, owner) }, poll);
-      if (reply.kind !== 'granted') return again;
+      if (!isOpen || reply.kind !== 'granted') return again;
       if (again.kind !== 'granted' || again.token !== reply.token) return MISROUTED;
       this.#isSameDatabase = true;
       return reply;
     };
     void wait().then(async (reply) => {
-      if (!isOpen) return;
+      // The poll of an abandoned wait may have run after its owner's release, which must then be repeated.
+      if (!isOpen) return request.owner.outlivesRelease(request, reply) ? onReply(reply) : undefined;
       isOpen = false;
       const isReusable = reply.kind !== 'failed' || reply.cause === 'queueFull' || reply.cause === 'noKeep';
       if (pooled && isReusable) this.pool.giveBack(pooled);
