@@ -16,6 +16,7 @@ pub(crate) fn with_guards(parts: &[Part]) -> Vec<Part> {
         Part::Single | Part::Java | Part::Quorum | Part::Durable | Part::Contention => {
             &[Part::Released, Part::Fairness]
         }
+        Part::Batch | Part::Readers => &[Part::Shared],
         Part::Acquire | Part::Fenced | Part::Memory => &[Part::Module],
         _ => &[],
     };
@@ -29,7 +30,7 @@ pub(crate) fn with_guards(parts: &[Part]) -> Vec<Part> {
 pub(crate) fn of(part: Part, row: &Row) -> Option<Goal> {
     match (part, row.unit.as_str()) {
         // Compared with the previous release.
-        (Part::Released, _) => Some(AtLeast(0.8)),
+        (Part::Released | Part::Shared, _) => Some(AtLeast(0.8)),
         (Part::Fairness, "ms") => Some(AtMost(1.5)),
         (Part::Fairness, "%") => Some(AtLeast(0.9)),
         (Part::Fairness, "/s") => Some(AtLeast(0.75)),

@@ -60,7 +60,7 @@ struct Options {
     #[arg(long, default_value_t = DEFAULT_ROUNDS, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
-    /// The commit that the parts "released", "fairness" and "module" compare with
+    /// The commit that the parts "released", "fairness", "shared" and "module" compare with
     #[arg(long, default_value = previous_release(), value_name = "COMMIT")]
     against: String,
 
@@ -123,6 +123,7 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
             Part::Confirmed => Figures::Columns(arena.confirmed(&servers)?),
             Part::Lock => Figures::Columns(arena.lock()?),
             Part::Batch => Figures::Columns(arena.batch()?),
+            Part::Readers => Figures::Columns(arena.readers()?),
             Part::Cycle => Figures::Columns(arena.cycle()?),
             Part::Load => Figures::Columns(arena.load()?),
             Part::Handover => server::on_each(&servers, |kind| server::handover::measure(kind, effort)),
@@ -135,6 +136,7 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
             Part::Contention => Figures::Columns(arena.contention()?),
             Part::Released => Figures::Columns(arena.released(&options.against)?),
             Part::Fairness => Figures::Columns(arena.fairness(&options.against)?),
+            Part::Shared => Figures::Columns(arena.shared(&options.against)?),
             Part::Module => {
                 let module = arena.module_at(&options.against)?;
                 let measure = |&kind| server::released::measure(kind, effort, &options.against, &module);

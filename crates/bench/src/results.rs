@@ -35,6 +35,8 @@ pub(crate) enum Part {
     Lock,
     /// Many readers, semaphore holders or locks of a group at once, with a network delay
     Batch,
+    /// A stream of readers beside busy writers, with each library and with Redisson
+    Readers,
     /// Lock, read, write and release with each library, compared with a peer
     Cycle,
     /// Each library with 200 concurrent requests, with lockfence.replica-wait-ms and without
@@ -59,6 +61,8 @@ pub(crate) enum Part {
     Released,
     /// The same under contention, with the longest wait and the least share. Only --check shows it
     Fairness,
+    /// The same for readers of a free lock. Only --check shows it
+    Shared,
     /// The module beside that of a release. Only --check shows it
     Module,
 }
@@ -72,7 +76,7 @@ impl Part {
     }
 
     pub(crate) fn has_table(self) -> bool {
-        !matches!(self, Self::Contention | Self::Released | Self::Fairness | Self::Module)
+        !matches!(self, Self::Contention | Self::Released | Self::Fairness | Self::Shared | Self::Module)
     }
 }
 

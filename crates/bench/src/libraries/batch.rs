@@ -3,8 +3,12 @@
 //! A worker's arguments are the name of a driver or a peer, and the server's port. It reads a line for each round:
 //! `<lock> <kind> <count>`. It acquires that many locks concurrently, or as one group, and releases them once it has them
 //! all. The worker then prints the seconds that it took to acquire and to release.
+//!
+//! The line `<lock> stream <count> <gap ms> <hold ms> <wait ms>` starts that many readers instead, one after each gap. The
+//! worker then prints how many got the lock, and the longest wait of any reader in seconds. `readers.rs` uses this.
 
 use std::io;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use lockfence_testkit::{Proxy, Server, cmd};
@@ -17,7 +21,7 @@ use super::{Arena, FEW_ROUNDS};
 use crate::results::{Column, Goal, Row};
 use crate::rounds::{in_turns, median};
 
-const HOLDERS: usize = 200;
+pub(super) const HOLDERS: usize = 200;
 const GROUP_SIZE: usize = 100;
 /// In each direction.
 pub(super) const DELAY: Duration = Duration::from_millis(10);
@@ -27,7 +31,7 @@ const GROUP_GOALS: (f64, f64) = (12.0, 3.0);
 const HOLDERS_LIMIT: f64 = 50.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     Locks,
     Readers,
     Semaphore,
@@ -113,11 +117,10 @@ impl Arena {
     ) -> io::Result<()> {
         let server = Server::start(self.kind);
         let proxy = Proxy::to(&server);
-        let program = self.programs.batch_worker(language)?;
+        let program = self.programs.batch_worker(language, None)?;
         let mut runners = Vec::new();
         for entrant in entrants {
-            let mut runner =
-                Runner { worker: Worker::start(&program, entrant.name, &[proxy.port()])?, rounds: 0 };
+            let mut runner = Runner::start(&program, entrant.name, proxy.port())?;
             runner.warm_up(entrant.kinds, self.effort.length(warm_up(language) / 2));
             runners.push(runner);
         }
@@ -179,13 +182,17 @@ pub(super) fn round_trip(proxy: &Proxy) -> f64 {
     }))
 }
 
-struct Runner {
+pub(super) struct Runner {
     worker: Worker,
     rounds: usize,
 }
 
 impl Runner {
-    fn warm_up(&mut self, kinds: &[Kind], length: Duration) {
+    pub(super) fn start(program: &[PathBuf], name: &str, port: u16) -> io::Result<Self> {
+        Ok(Self { worker: Worker::start(program, name, &[port])?, rounds: 0 })
+    }
+
+    pub(super) fn warm_up(&mut self, kinds: &[Kind], length: Duration) {
         let began = Instant::now();
         while began.elapsed() < length {
             for &kind in kinds {
@@ -194,11 +201,20 @@ impl Runner {
         }
     }
 
+    /// How many readers acquire and release a free lock per second, if `count` start together.
+    pub(super) fn readers_per_second(&mut self, count: usize) -> f64 {
+        let Times { acquire, release } = self.round_of(Readers, count);
+        count as f64 / (acquire + release)
+    }
+
     fn round(&mut self, kind: Kind) -> Times {
+        self.round_of(kind, if kind == Group { GROUP_SIZE } else { HOLDERS })
+    }
+
+    fn round_of(&mut self, kind: Kind, count: usize) -> Times {
         // A new name, because a library may remember something about a lock that it has used.
         self.rounds += 1;
         let lock = format!("{}:{}", self.worker.name(), self.rounds);
-        let count = if kind == Group { GROUP_SIZE } else { HOLDERS };
         self.worker.write(&format!("{lock} {kind:?} {count}").to_lowercase());
         let (acquire, release) = self.worker.read_pair();
         await_rest(std::slice::from_ref(&self.worker));

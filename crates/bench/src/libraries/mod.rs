@@ -9,6 +9,7 @@ mod load;
 mod lock;
 mod pairing;
 mod programs;
+mod readers;
 mod released;
 mod team;
 

@@ -41,8 +41,12 @@ impl Programs {
     }
 
     /// The worker that `batch.rs` describes.
-    pub(super) fn batch_worker(&mut self, language: Language) -> io::Result<Vec<PathBuf>> {
-        self.program("batch", language, None)
+    pub(super) fn batch_worker(
+        &mut self,
+        language: Language,
+        commit: Option<&str>,
+    ) -> io::Result<Vec<PathBuf>> {
+        self.program("batch", language, commit)
     }
 
     fn program(&mut self, name: &str, language: Language, commit: Option<&str>) -> io::Result<Vec<PathBuf>> {

@@ -66,20 +66,35 @@ impl Team {
 
     /// Also counts the requests for each grant, as a mean over the `watched` servers.
     pub(super) fn round(&mut self, workload: Workload, setting: Setting, watched: &[Server]) -> Score {
-        // A new lock, so that nothing that a round leaves behind slows the next.
-        self.rounds += 1;
-        let lock = format!("{}:{}", self.workers[0].name(), self.rounds);
+        let lock = self.new_lock();
         for server in watched {
             server.connect().cmd(["CONFIG", "RESETSTAT"]);
         }
         let total = |count: fn(&Server) -> f64| watched.iter().map(count).sum::<f64>();
         let granted_before = total(granted);
 
-        let workers = &mut self.workers[..workload.workers];
-        workers.iter_mut().for_each(|worker| worker.begin(&lock, workload, setting));
-        let (grants, waits): (Vec<f64>, Vec<f64>) = workers.iter_mut().map(Worker::read_pair).unzip();
+        self.begin(&lock, workload, setting);
+        let score = self.score(workload);
         await_rest(&self.workers);
+        let requests = (!watched.is_empty()).then(|| total(requests) / (total(granted) - granted_before));
+        Score { requests, ..score }
+    }
 
+    /// Each round has its own lock, so that nothing that a round leaves behind slows the next.
+    pub(super) fn new_lock(&mut self) -> String {
+        self.rounds += 1;
+        format!("{}:{}", self.workers[0].name(), self.rounds)
+    }
+
+    /// Starts a round. If the workers are in one already, the new round follows it immediately.
+    pub(super) fn begin(&mut self, lock: &str, workload: Workload, setting: Setting) {
+        self.workers[..workload.workers].iter_mut().for_each(|worker| worker.begin(lock, workload, setting));
+    }
+
+    /// Waits for the end of the oldest round that has no score yet.
+    pub(super) fn score(&mut self, workload: Workload) -> Score {
+        let workers = &mut self.workers[..workload.workers];
+        let (grants, waits): (Vec<f64>, Vec<f64>) = workers.iter_mut().map(Worker::read_pair).unzip();
         let all: f64 = grants.iter().sum();
         let fewest = grants.iter().copied().fold(all, f64::min);
         Score {
@@ -87,7 +102,7 @@ impl Team {
             // A worker that starved is served only because the round ends. The time after that says nothing.
             longest_wait_ms: waits.into_iter().fold(0.0, f64::max).min(workload.length.as_millis() as f64),
             least_share: fewest * workload.workers as f64 / all.max(1.0),
-            requests: (!watched.is_empty()).then(|| total(requests) / (total(granted) - granted_before)),
+            requests: None,
         }
     }
 }

@@ -21,7 +21,7 @@ const CHART: &str = "performance.svg";
 const SUMMARY_PAGE: &str = "performance.md";
 const TABLES_PAGE: &str = "internals/benchmark.md";
 /// The sections of the summary page.
-const SUMMARY: [&str; 3] = ["lock", "overview", "batch"];
+const SUMMARY: [&str; 4] = ["lock", "overview", "batch", "readers"];
 
 /// A page has each of its sections between `<!-- its name -->` and this line.
 const END: &str = "<!-- end -->";
@@ -86,6 +86,7 @@ fn sections(results: &Results) -> Vec<(String, Option<String>)> {
         let table = match part {
             Part::Lock => tables::lock(columns),
             Part::Batch => tables::round_trips(columns),
+            Part::Readers => tables::quantities(columns),
             _ => results.race(part).map(tables::race).or_else(|| tables::columns(columns)),
         };
         sections.push((part.name(), table));

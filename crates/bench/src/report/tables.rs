@@ -60,6 +60,11 @@ pub(super) fn lock(columns: &[Column]) -> Option<String> {
     })
 }
 
+/// Only the figures, without their baselines.
+pub(super) fn quantities(columns: &[Column]) -> Option<String> {
+    grid(columns, |row| quantity(row.ours, &row.unit))
+}
+
 /// The baseline of each row is one round trip.
 pub(super) fn round_trips(columns: &[Column]) -> Option<String> {
     grid(columns, |row| number(row.ratio()))

@@ -2,16 +2,20 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
+import lockfence.LockHeldException;
 import lockfence.LockOptions;
 import lockfence.Lockfence;
 import org.redisson.api.RLock;
@@ -33,23 +37,65 @@ public final class Batch {
         List<Holder> holders(String name, String kind, int count);
     }
 
+    private interface Reader {
+        /** Acquires a shared lock, or returns nothing if the wait ends first. */
+        Optional<AutoCloseable> acquire(String name, Duration wait) throws InterruptedException;
+    }
+
+    private record Client(Library library, Reader reader) {}
+
+    private record Pace(Duration gap, Duration hold, Duration maxWait) {}
+
     private Batch() {}
 
     public static void main(String[] arguments) throws Exception {
-        Library library = connect(arguments[0], Integer.parseInt(arguments[1]));
+        Client client = connect(arguments[0], Integer.parseInt(arguments[1]));
         BufferedReader rounds = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         for (String line = rounds.readLine(); line != null; line = rounds.readLine()) {
             String[] words = line.split(" ", -1);
-            System.out.println(round(library.holders(words[0], words[1], Integer.parseInt(words[2]))));
+            int count = Integer.parseInt(words[2]);
+            if (words[1].equals("stream")) {
+                Pace pace = new Pace(millis(words[3]), millis(words[4]), millis(words[5]));
+                System.out.println(stream(client.reader(), words[0], count, pace));
+            } else {
+                System.out.println(round(client.library().holders(words[0], words[1], count)));
+            }
         }
         System.exit(0);
     }
 
-    private static Library connect(String driver, int port) {
-        return switch (driver) {
-            case "redisson" -> redisson(Load.redissonClient(port));
-            case "redisson with one hash" -> redissonWithOneHash(Load.redissonClient(port));
-            default -> ours(Load.lockfence(driver, port));
+    private static Duration millis(String word) {
+        return Duration.ofMillis(Long.parseLong(word));
+    }
+
+    private static Client connect(String driver, int port) {
+        if (driver.startsWith("redisson")) {
+            RedissonClient client = Load.redissonClient(port);
+            Library library = driver.equals("redisson with one hash") ? redissonWithOneHash(client) : redisson(client);
+            return new Client(library, redissonReader(client));
+        }
+        Lockfence locks = Load.lockfence(driver, port);
+        return new Client(ours(locks), ourReader(locks));
+    }
+
+    private static Reader ourReader(Lockfence locks) {
+        LockOptions shared = LockOptions.defaults().shared();
+        return (name, wait) -> {
+            try {
+                return Optional.of(locks.acquire(name, shared.maxWait(wait)));
+            } catch (LockHeldException timedOut) {
+                return Optional.empty();
+            }
+        };
+    }
+
+    /** The fixed lease saves Redisson the work of its watchdog. */
+    private static Reader redissonReader(RedissonClient client) {
+        return (name, wait) -> {
+            RLock lock = client.getReadWriteLock(name).readLock();
+            return lock.tryLock(wait.toMillis(), TimeUnit.SECONDS.toMillis(TTL_SECONDS), TimeUnit.MILLISECONDS)
+                    ? Optional.of(lock::unlock)
+                    : Optional.empty();
         };
     }
 
@@ -106,6 +152,32 @@ public final class Batch {
 
     private static List<String> numbered(String name, int count) {
         return IntStream.range(0, count).mapToObj(number -> name + ":" + number).toList();
+    }
+
+    private static String stream(Reader reader, String name, int count, Pace pace) throws Exception {
+        AtomicInteger admitted = new AtomicInteger();
+        Callable<Long> read = () -> {
+            long asked = System.nanoTime();
+            Optional<AutoCloseable> lock = reader.acquire(name, pace.maxWait());
+            long waited = System.nanoTime() - asked;
+            if (lock.isPresent()) {
+                admitted.incrementAndGet();
+                Thread.sleep(pace.hold().toMillis());
+                lock.get().close();
+            }
+            return waited;
+        };
+        List<Future<Long>> waits = new ArrayList<>();
+        long began = System.nanoTime();
+        for (int number = 0; number < count; number++) {
+            TimeUnit.NANOSECONDS.sleep(began + number * pace.gap().toNanos() - System.nanoTime());
+            waits.add(THREADS.submit(read));
+        }
+        long longest = 0;
+        for (Future<Long> waited : waits) {
+            longest = Math.max(longest, waited.get());
+        }
+        return admitted + " " + longest / NANOS_PER_SECOND;
     }
 
     /** Each holder keeps its thread, because a Redisson lock belongs to the thread that acquired it. */

@@ -62,6 +62,8 @@ public final class Worker {
             case "lockfence-lettuce" -> ours(LettuceLockfence.create(io.lettuce.core.RedisClient.create(url)));
             case "redisson" -> redisson(url, client -> client::getLock);
             case "redisson-fair" -> redisson(url, client -> client::getFairLock);
+            case "redisson-write" ->
+                redisson(url, client -> name -> client.getReadWriteLock(name).writeLock());
             default -> throw new IllegalArgumentException("unknown library: " + library);
         };
     }

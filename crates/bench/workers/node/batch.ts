@@ -1,7 +1,8 @@
 // Many locks at once with lockfence or a peer; src/libraries/batch.rs describes the input and output.
 import { createInterface } from 'node:readline';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { Redis } from 'ioredis';
-import { Lockfence } from 'lockfence';
+import { Lockfence, LockHeld } from 'lockfence';
 import { Mutex, Semaphore } from 'redis-semaphore';
 import Redlock from 'redlock';
 
@@ -9,7 +10,7 @@ const TTL_MS = 30_000;
 
 type Held = { release(): Promise<unknown> };
 /** What one holder acquires, for each kind of round that the library supports. */
-type Library = Record<string, (name: string, count: number) => Promise<Held>>;
+type Library = Record<string, (name: string, count: number, wait?: number) => Promise<Held>>;
 
 function numbered(name: string, count: number): string[] {
   return Array.from({ length: count }, (_, number) => `${name}:${number}`);
@@ -25,7 +26,7 @@ const libraries: Record<string, (client: Redis) => Library> = {
     const locks = new Lockfence(client);
     return {
       locks: (name) => locks.acquire(name),
-      readers: (name) => locks.acquire(name, { shared: true }),
+      readers: (name, _count, wait) => locks.acquire(name, { shared: true, wait }),
       semaphore: (name, limit) => locks.acquire(name, { limit }),
       group: (name, count) => locks.acquireAll(numbered(name, count)),
     };
@@ -52,13 +53,36 @@ const libraries: Record<string, (client: Redis) => Library> = {
 const [driver, port] = process.argv.slice(2);
 const library = libraries[driver](new Redis(Number(port), '127.0.0.1'));
 
-for await (const line of createInterface(process.stdin)) {
-  const [name, kind, size] = line.split(' ');
-  const count = Number(size);
+async function stream(name: string, count: number, [gap, hold, wait]: number[]): Promise<string> {
+  let admitted = 0;
+  let longest = 0;
+  const read = async (delay: number) => {
+    await sleep(delay);
+    const asked = performance.now();
+    const held = await library.readers(name, count, wait).catch((error) => {
+      if (!(error instanceof LockHeld)) throw error;
+    });
+    longest = Math.max(longest, performance.now() - asked);
+    if (!held) return;
+    admitted += 1;
+    await sleep(hold);
+    await held.release();
+  };
+  await Promise.all(Array.from({ length: count }, (_, number) => read(number * gap)));
+  return `${admitted} ${longest / 1000}`;
+}
+
+async function round(name: string, kind: string, count: number): Promise<string> {
   const began = performance.now();
   const all = await Promise.all(holders(kind, name, count).map((own) => library[kind](own, count)));
   const acquired = performance.now();
   await Promise.all(all.map((held) => held.release()));
-  console.log(`${(acquired - began) / 1000} ${(performance.now() - acquired) / 1000}`);
+  return `${(acquired - began) / 1000} ${(performance.now() - acquired) / 1000}`;
+}
+
+for await (const line of createInterface(process.stdin)) {
+  const [name, kind, ...numbers] = line.split(' ');
+  const [count, ...pace] = numbers.map(Number);
+  console.log(await (kind === 'stream' ? stream(name, count, pace) : round(name, kind, count)));
 }
 process.exit();

@@ -4,11 +4,14 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/bsm/redislock"
@@ -101,6 +104,27 @@ func round(take acquire, kind, name string, count int) {
 	fmt.Println(acquiring, releasing)
 }
 
+func stream(take acquire, name string, count int, gap, hold, wait time.Duration) {
+	var admitted atomic.Int64
+	waits := make([]time.Duration, count)
+	together(count, func(index int) error {
+		time.Sleep(time.Duration(index) * gap)
+		ctx, cancel := context.WithTimeout(context.Background(), wait)
+		defer cancel()
+		asked := time.Now()
+		lock, err := take(ctx, "readers", name, count)
+		waits[index] = time.Since(asked)
+		if errors.Is(err, lockfence.ErrHeld) {
+			return nil
+		}
+		check(err)
+		admitted.Add(1)
+		time.Sleep(hold)
+		return lock.Release(context.WithoutCancel(ctx))
+	})
+	fmt.Println(admitted.Load(), slices.Max(waits).Seconds())
+}
+
 func main() {
 	connect := ours
 	if os.Args[1] == "redislock" {
@@ -110,8 +134,16 @@ func main() {
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		var name, kind string
 		var count int
-		_, err := fmt.Sscan(lines.Text(), &name, &kind, &count)
+		words := strings.NewReader(lines.Text())
+		_, err := fmt.Fscan(words, &name, &kind, &count)
 		check(err)
-		round(take, kind, name, count)
+		if kind != "stream" {
+			round(take, kind, name, count)
+			continue
+		}
+		var gap, hold, wait time.Duration
+		_, err = fmt.Fscan(words, &gap, &hold, &wait)
+		check(err)
+		stream(take, name, count, gap*time.Millisecond, hold*time.Millisecond, wait*time.Millisecond)
 	}
 }
