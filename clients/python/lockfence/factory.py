@@ -11,7 +11,7 @@ from redis.exceptions import LockError
 from .backend import Backend
 from .lock import BaseLock
 from .observer import Observer, OnEvent
-from .options import DEFAULT_TIMEOUT, Duration, LockOptions, OnLost, Options, warn_of_default_expiry
+from .options import DEFAULT_TIMEOUT, Duration, LockOptions, OnLost, Options, warn_once
 from .protocol.detached import Detached
 
 L = TypeVar("L", bound=BaseLock)
@@ -90,8 +90,8 @@ class BaseLockfence(Generic[L, C]):
             LockError: An option has an invalid value, or two options conflict.
         """
         checked = self._options.overridden(options, self._count)
-        if not (timeout or checked.renew):
-            warn_of_default_expiry()
+        if not (timeout or checked.renew):  # in redis-py, such a lock never expires
+            warn_once("lockfence: with renew=False and no timeout, a lock expires after %s seconds", DEFAULT_TIMEOUT)
         timeout = timeout or DEFAULT_TIMEOUT
         return self._Lock(self._backend, name, timeout, blocking, blocking_timeout, on_lost, checked)
 

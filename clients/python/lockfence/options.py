@@ -92,7 +92,7 @@ def seconds(what: str, time: Duration) -> float:
     if isnan(time):
         raise LockError(f"{what} is not a number")
     if time is True:
-        _warn_of_true(what)
+        warn_once("lockfence: %s is a time, and True counts as 1 second", what)
     return float(time)
 
 
@@ -117,13 +117,6 @@ def new_owner() -> str:
     return owner_of(_process_name(os.getpid()), os.urandom(OWNER_RANDOM_BYTES)).decode()
 
 
-@cache
-def warn_of_default_expiry() -> None:
-    """In redis-py, a lock without a timeout never expires."""
-    why = f"expires after {DEFAULT_TIMEOUT} seconds, even while its holder works. Pass a timeout, or remove renew=False"
-    log.warn_caller("lockfence: a lock with renew=False and no timeout %s", why)
-
-
 def _hint(unknown: str) -> str:
     for ours, others in NAMES_ELSEWHERE.items():
         if unknown in others:
@@ -139,8 +132,8 @@ def _flag(what: str, value: object) -> bool:
 
 
 @cache
-def _warn_of_true(what: str) -> None:
-    log.warn_caller("lockfence: %s is a time, and True counts as 1 second", what)
+def warn_once(message: str, argument: object) -> None:
+    log.warn_caller(message, argument)
 
 
 def _mode(shared: bool, limit: int | None, servers: int) -> Mode:

@@ -14,7 +14,7 @@ from test_asyncio import connect
 from test_threads import data, is_free
 
 from lockfence import Lockfence, LockLost, NoQuorum
-from lockfence.options import warn_of_default_expiry
+from lockfence.options import warn_once
 from lockfence.protocol.detached import Detached
 
 DETACHED = json.loads((ROOT / "clients/conformance/shared/detached.json").read_text())
@@ -75,7 +75,7 @@ def test_loose_values_keep_their_meaning(locks, name, mistakes):
 
 
 def test_one_warning_for_no_timeout_without_renewal(locks, name, mistakes):
-    warn_of_default_expiry.cache_clear()
+    warn_once.cache_clear()
     assert locks.lock(name).timeout == locks.lock(name, 30, renew=False).timeout and not mistakes.messages
     assert locks.lock(name, timeout=None, renew=False).timeout == 30
     locks.lock_all([name, f"{name}2"], renew=False)
