@@ -6,7 +6,7 @@ meanwhile, so groups cannot deadlock. A group that may not wait asks one at a ti
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import takewhile
 
@@ -27,12 +27,12 @@ MOST_IN_BATCHES = 2 * MOST_AT_ONCE
 
 async def take_all(members: Sequence[Acquisition], use: Use, deadline: Deadline) -> Acquisition | None:
     """Returns the member that was refused, if any. If one is lost before the last is granted, it starts again."""
-    while_whole = Deadline(deadline.started, deadline.end, is_wanted=lambda: not _loss(members))
+    while_whole = Deadline(deadline.started, deadline.end, is_wanted=lambda: not first_loss(members))
     while True:
         is_last_try = not deadline.has_time(clock.now())
         use.is_gathering, use.was_told = True, False
         refused = await _take_each(members, deadline, while_whole)
-        failure = _loss(members) if refused else await _complete(members, use)
+        failure = first_loss(members) if refused else await _complete(members, use)
         if failure is None or (refused and is_last_try):
             return refused
         if is_last_try or (isinstance(failure, NoQuorum) and failure._is_final):
@@ -146,7 +146,7 @@ async def _complete(members: Sequence[Acquisition], use: Use) -> LockError | Non
     except (LockLost, NoQuorum) as error:
         return error
     use.is_gathering = False  # before the last look: a later loss is then reported
-    if lost := _loss(members):
+    if lost := first_loss(members):
         use.is_gathering = True
         return lost
     for member in members:
@@ -166,5 +166,5 @@ async def _refresh_all(members: Sequence[Acquisition]) -> None:
         await member.refresh()
 
 
-def _loss(members: Sequence[Acquisition]) -> LockLost | None:
+def first_loss(members: Iterable[Acquisition]) -> LockLost | None:
     return next(filter(None, (member.lost for member in members if member.is_held)), None)

@@ -101,7 +101,7 @@ class Observation:
         self._report("hold", self._given_up - self._started, self._outcome_of_hold(error), error)
 
     def end_lost_hold(self, lost: LockLost) -> None:
-        """Without a release."""
+        """After a guard has failed, no release may follow."""
         if self._phase == "hold":
             self._phase = None
             self._report("hold", clock.now() - self._started, "lost", lost)
