@@ -167,7 +167,9 @@ class Hold:
     def _servers_to_tell(self) -> set[int]:
         """A hold can end before the reply to a retake is read. Such a server does not count against a loss."""
         retakes = [asked.request for asked in self._open if asked.question is Question.RETAKE]
-        unread = [each for each in retakes if (each.is_open and each.is_sent) or _may_be_granted(each)]
+        unread = [
+            each for each in retakes if (each.is_open and each.is_sent) or each.is_in_doubt or granted_token(each)
+        ]
         return {each.server for each in unread} | self.may_have_lease
 
     def _linger_later(self, port: Port, until: float, servers: list[int]) -> Steps[None]:
@@ -271,7 +273,7 @@ class Hold:
         lease = self._leases.get(server)
         if asked.question is Question.EXTEND:
             self.terms.judge_extension(request)
-        elif asked.question is Question.RETAKE and _may_be_granted(request):
+        elif asked.question is Question.RETAKE and (request.is_in_doubt or granted_token(request)):
             self.may_have_lease = self.may_have_lease | {server}
         if lease and asked.sent < lease.confirmed:
             return  # a later renewal says more: this answer may be from a frozen primary that has been replaced
@@ -313,7 +315,3 @@ class Hold:
         if self.terms.no_majority_without(len(failed)):
             return f"it was not renewed in time ({self.terms.explain(failed)})"
         return "it was not renewed in time: this process or its event loop was stalled"
-
-
-def _may_be_granted(retake: Request) -> bool:
-    return retake.is_in_doubt or granted_token(retake) is not None
