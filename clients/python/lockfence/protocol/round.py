@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 from .deadline import Deadline
 from .memory import Memory
 from .messages import GRACE, NO_ANSWER, Cause, Failure, Failures, Port, Request, Steps, ask, fields, gather
 from .order import rank
-from .terms import MAX_TOKEN, Grant, Terms, free_slots, granted_token, having_waited
+from .terms import MAX_TOKEN, MAX_TTL_MS, Grant, Terms, free_slots, granted_token
 
 LEAD_US = 200_000
 """Tokens follow the servers' clocks. If asked for one this far ahead, all servers issue the same."""
@@ -37,7 +38,8 @@ class Round:
         command = terms.acquire(self._owner, timeout, proposal)
         command.is_repeatable = is_repeatable
         if waited is not None and terms.mode.shared:
-            command = having_waited(command, waited)
+            words = (*command.words, b"WAITED", b"%d" % min(1000 * waited, MAX_TTL_MS))
+            command = replace(command, words=words, option=b"WAITED", older=partial(replace, command))
         requests = [port.send(server, command) for server in terms.servers]
         grace = GRACE * 2**doublings + (SIMULTANEOUS if deadline.is_try else 0)
         yield from gather(port, requests, timeout, terms.majority, grace=grace, latest=deadline.latest)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from math import ceil, inf
 
@@ -152,12 +152,6 @@ class Grant:
 def owner_of(holder: bytes, random: bytes) -> bytes:
     """`lockfence ls` shows the part before the slash."""
     return b"%b/%b" % (holder, random.hex().encode())
-
-
-def having_waited(acquire: Command, seconds: float) -> Command:
-    """A reader's acquire that passes the waiters who reached the server after it had joined the local queue."""
-    words = (*acquire.words, b"WAITED", b"%d" % min(1000 * seconds, MAX_TTL_MS))
-    return replace(acquire, words=words, older=lambda: acquire, option=b"WAITED")
 
 
 def granted_token(request: Request) -> int | None:

@@ -26,20 +26,15 @@ class Lease:
 
 
 @dataclass
-class Place:
-    taken: float
-    end: float
-
-
-@dataclass
 class Entry:
     leases: dict[bytes, Lease] = field(default_factory=dict)  # by owner
-    places: dict[bytes, Place] = field(default_factory=dict)  # by owner, in order
+    places: dict[bytes, float] = field(default_factory=dict)  # by owner, in order: when each ends
+    arrivals: dict[bytes, float] = field(default_factory=dict)  # by owner: when its place was taken
     latest_token: int | None = None  # stays valid after its lease, until the next grant or a break
 
     def admits(self, owner: bytes, mode: Mode, waits_since: float) -> bool:
         first = next(iter(self.places), owner)
-        is_first = first == owner or self.places[first].taken > waits_since
+        is_first = first == owner or self.arrivals[first] > waits_since
         has_room = len(self.leases) < (mode.limit or inf)
         return is_first and has_room and not any(lease.mode.excludes(mode) for lease in self.leases.values())
 
@@ -97,7 +92,8 @@ class Table:
     def _entry(self, name: bytes) -> Entry:
         entry, now = self._locks.setdefault(name, Entry()), clock.now()
         entry.leases = {owner: lease for owner, lease in entry.leases.items() if now < lease.end}
-        entry.places = {owner: place for owner, place in entry.places.items() if now < place.end}
+        entry.places = {owner: end for owner, end in entry.places.items() if now < end}
+        entry.arrivals = {owner: entry.arrivals[owner] for owner in entry.places}
         return entry
 
     def _acquire(self, entry: Entry, owner: bytes, ttl: float, options: list[bytes]) -> object:
@@ -113,7 +109,8 @@ class Table:
             lease.end = now + ttl
             return lease.token
         if keep_ms := number_after(b"KEEP", options):
-            entry.places.setdefault(owner, Place(now, now)).end = now + keep_ms / 1000
+            entry.places[owner] = now + keep_ms / 1000
+            entry.arrivals.setdefault(owner, now)
         return [b"waiters", len(entry.places)]
 
 

@@ -9,7 +9,9 @@ from functools import partial
 from math import inf
 from typing import TypeVar
 
+from ...protocol.attempt import Attempt
 from ...protocol.messages import Procedure
+from ...protocol.place import WAIT_SLICE
 from .. import clock, host, log
 from ..local_queue import LocalQueues
 from .driver import Driver, Drivers, NewRouter
@@ -28,6 +30,8 @@ POOL_PATIENCE = 0.5
 """A server that hangs takes up all pools. After this many seconds, the renewal thread pipelines a request instead."""
 JUST_USED = 0.001
 """A pool that has read within this many seconds saves a system call."""
+READER_PATIENCE, READER_POLL = 1 / 8, 0.001
+"""A granted reader waits for the next one's answer for at most this part of its own wait, and polls this often."""
 
 _renewal_loops: dict[int, RenewalLoop] = {}  # by process
 
@@ -145,6 +149,13 @@ class BlockingDriver(Driver):
         inside = host.Flag()
         if not queues.enter(waiter, key, inside.set):
             inside.wait(None if deadline == inf else deadline - clock.now())
+
+    async def _let_next_reader_ask(self, granted: Attempt) -> None:
+        """A release has another connection, so it could overtake a request that is not answered yet."""
+        head, now = self._turns.head(granted.terms.name), clock.now()
+        until = now + min(now - granted.deadline.started, granted.terms.ttl, WAIT_SLICE) * READER_PATIENCE - READER_POLL
+        while head and head.is_invited and not head.has_early_grant and clock.now() < until:
+            await self.sleep(READER_POLL)
 
     def notifier(self) -> Callable[[Callable[[], object]], object]:
         return host.notifier()
