@@ -115,8 +115,8 @@ class _Lockable(AsyncWriter, Lockable):
 
         It does not matter which task acquired the lock through this object.
 
-        `release()` needs no such guard. If this raises or returns False and you skip the release, the task that
-        acquired the lock may acquire this object again. If you drop the object instead, the lock is lost and expires.
+        `release()` needs no such guard. If this fails and you skip the release, the acquiring task may acquire this
+        object again once its other users have ended. If you drop the object instead, the lock is lost and expires.
         """
         return await self._owned(_caller())
 

@@ -88,8 +88,8 @@ class _Lockable(Lockable):
 
         It does not matter which thread acquired the lock through this object.
 
-        `release()` needs no such guard. If this raises or returns False and you skip the release, the thread that
-        acquired the lock may acquire this object again. If you drop the object instead, the lock is lost and expires.
+        `release()` needs no such guard. If this fails and you skip the release, the acquiring thread may acquire this
+        object again once its other users have ended. If you drop the object instead, the lock is lost and expires.
         """
         return complete(self._owned(this_thread()))
 

@@ -167,10 +167,9 @@ class Hold:
     def _servers_to_tell(self) -> set[int]:
         """A hold can end before the reply to a retake is read. Such a server does not count against a loss."""
         retakes = [asked.request for asked in self._open if asked.question is Question.RETAKE]
-        unread = [
-            each for each in retakes if (each.is_open and each.is_sent) or each.is_in_doubt or granted_token(each)
-        ]
-        return {each.server for each in unread} | self.may_have_lease
+        awaited = {each.server for each in retakes if each.is_open and each.is_sent}
+        unread = {each.server for each in retakes if each.is_in_doubt or granted_token(each)}
+        return awaited | unread | self.may_have_lease
 
     def _linger_later(self, port: Port, until: float, servers: list[int]) -> Steps[None]:
         yield from repeat(port, self.terms, servers, lambda servers: self._end_at(port, until, servers))
