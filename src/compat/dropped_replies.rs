@@ -9,7 +9,7 @@ pub(crate) fn check_settings(ctx: Ctx) {
     if is_affected && ctx.setting("io-threads").is_some_and(|threads| threads != "1") {
         let line = format!(
             "WARNING: with io-threads, Valkey {major}.{minor}.{patch} can drop replies, so a client can mistake \
-             another reply for a grant. Set io-threads 1, or upgrade to Valkey 9.0.5 or 9.1.1"
+             another reply for a grant. Set io-threads 1, or upgrade to Valkey 9.1.1 or later"
         );
         log(Level::Warning, &line);
     }
