@@ -295,7 +295,7 @@ final class Attempt {
      */
     private Optional<Renewal> askInTurn(Request question, LocalQueues.Waiter waiter) throws InterruptedException {
         long waitedMs = options.isShared() ? Math.min(waiter.waitedMs(), MAX_WAITED_MS) : 0;
-        if (waitedMs == 0 || !session.maySendWaited()) {
+        if (waitedMs == 0 || !session.waitedFrom.hasPassed()) {
             return ask(question);
         }
         try {
@@ -304,7 +304,7 @@ final class Attempt {
             if (!ServerErrors.isRefusalOfWaited(refusal)) {
                 throw refusal;
             }
-            session.noteModuleWithoutWaited();
+            session.waitedFrom = session.after(Session.OLD_MODULE_MEMORY);
             return ask(question);
         }
     }

@@ -77,14 +77,9 @@ interface Driver {
         return false;
     }
 
-    /** Whether threads are waiting for a connection of the pool that would serve this request. */
-    default boolean isPoolExhausted(Request request) {
-        return false;
-    }
-
-    /** Whether all connections of the pool that would serve this request are borrowed. */
-    default boolean isPoolFull(Request request) {
-        return false;
+    /** Positive if this request's pool can lend a connection, 0 if all are borrowed, and negative if threads also wait. */
+    default int poolHeadroom(Request request) {
+        return 1;
     }
 
     /** Whether the client is known to be a cluster's. The first request shows that. */

@@ -133,8 +133,9 @@ public final class FencedLock implements Lock {
             return false;
         }
         // A thread that has closed its grant by mistake must still unlock, or the other threads would wait for it.
-        if (hold.held.isLost()) {
-            hold.disown();
+        hold.isDisowned = hold.held.isLost();
+        if (hold.isDisowned) {
+            hold.held.reportIfLost();
         }
         return !hold.isDisowned;
     }
@@ -157,7 +158,8 @@ public final class FencedLock implements Lock {
             return isLocked;
         } finally {
             if (hold != null && !isLocked) {
-                hold.disown(); // the caller skips its unlock, and must still be able to lock again
+                hold.isDisowned = true; // the caller skips its unlock, and must still be able to lock again
+                hold.held.reportIfLost();
             }
         }
     }
@@ -242,7 +244,7 @@ public final class FencedLock implements Lock {
 
     /** A thread that is not first asks the server itself only if the lock might not be what stops those ahead. */
     private boolean isBusyFor(LocalQueues.Waiter turn) {
-        return !turn.isFirst() && turn.isLockKnownToBeBusy(locks.driver());
+        return !turn.isFirst() && turn.isLockKnownToBeBusy(() -> locks.poolHeadroom(name));
     }
 
     private interface Taker<E extends Exception> {

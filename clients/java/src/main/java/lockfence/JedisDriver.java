@@ -81,7 +81,6 @@ final class JedisDriver implements Driver {
     /** If new connections lead to a replica too, replacing them does not help for now. */
     private volatile Deadline sweepAt = Deadline.now();
 
-    /** {@link JedisInternals} fails to load with an older Jedis. */
     static void checkVersion() {
         Versions.require("Jedis 5", () -> JedisInternals.newArguments(Protocol.Command.PING));
     }
@@ -159,14 +158,12 @@ final class JedisDriver implements Driver {
     }
 
     @Override
-    public boolean isPoolExhausted(Request request) {
-        return pools.poolsOf(pools.nodeOf(request)).stream().anyMatch(pool -> pool.getNumWaiters() > 0);
-    }
-
-    @Override
-    public boolean isPoolFull(Request request) {
+    public int poolHeadroom(Request request) {
         return pools.poolsOf(pools.nodeOf(request)).stream()
-                .anyMatch(pool -> pool.getMaxTotal() >= 0 && pool.getNumActive() >= pool.getMaxTotal());
+                .filter(pool -> pool.getMaxTotal() >= 0)
+                // After an outage, threads can be left waiting in a pool with room, until another thread connects.
+                .mapToInt(pool -> pool.getNumActive() < pool.getMaxTotal() ? 1 : -pool.getNumWaiters())
+                .reduce(1, Math::min);
     }
 
     @Override

@@ -26,11 +26,6 @@ final class LocalLocks {
             this.held = held;
             this.turn = turn;
         }
-
-        void disown() {
-            isDisowned = true;
-            held.reportIfLost();
-        }
     }
 
     private static final class Holds {

@@ -11,6 +11,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentMap;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.IntSupplier;
 import java.util.stream.Stream;
 
 /**
@@ -84,8 +85,6 @@ final class LocalQueues {
         private final Deadline deadline;
         private final List<Object> mode;
         private final long joinedAt;
-        /** Whether it has joined behind another waiter. */
-        private volatile boolean hasStoodInLine;
         /** When this waiter became the first. It is used only inside the map's atomic operations. */
         private long turnBeganAt;
         /** Whether the previous first waiter left without the lock. It is used like {@link #turnBeganAt}. */
@@ -93,6 +92,7 @@ final class LocalQueues {
 
         private volatile CompletableFuture<Void> wakeup = new CompletableFuture<>();
         private volatile boolean first;
+        private volatile boolean hasStoodInLine;
         private volatile boolean isInvited;
         private volatile boolean hasSteppedOut;
         private volatile boolean holdsLock;
@@ -164,35 +164,28 @@ final class LocalQueues {
             holdsLock = true;
         }
 
-        /**
-         * Whether a thread ahead holds the lock, or has just found it held. If not, only a request can tell.
-         *
-         * @throws UnavailableException if the latest request has failed, and another would have to wait for the pool
-         */
-        boolean isLockKnownToBeBusy(Driver driver) {
-            if (isBehindHolder() || lastAnswer.showsHolder() || mayStarveFirst(driver)) {
+        /** Whether a thread ahead holds the lock, or has just found it held. If not, only a request can tell. */
+        boolean isLockKnownToBeBusy(IntSupplier poolHeadroom) {
+            if (isBehindHolder() || lastAnswer.showsHolder() || mayStarveFirst(poolHeadroom)) {
                 return true;
             }
             if (!first) {
                 Deadline.after(ANSWER_PATIENCE)
                         .awaitUninterruptibly(CompletableFuture.anyOf(lastAnswer.fresh(), wakeup));
             }
-            return lastAnswer.showsHolder() || mayStarveFirst(driver);
+            return lastAnswer.showsHolder() || mayStarveFirst(poolHeadroom);
         }
 
         /** This thread may have the connection that the first one needs, so it must not wait for the pool too. */
-        private boolean mayStarveFirst(Driver driver) {
-            if (first) {
-                return false;
-            }
-            Request request = Request.of("LOCK.ACQUIRE", name);
+        private boolean mayStarveFirst(IntSupplier poolHeadroom) {
+            int headroom = first ? 1 : poolHeadroom.getAsInt();
             Optional<LockfenceException> failure = lastAnswer.failure();
-            // Waiting threads prove nothing here: Jedis leaves them in an empty pool until another thread connects.
-            if (failure.isPresent() && driver.isPoolFull(request)) {
+            // After a failure, the first thread pauses before it retries, so the pool may show no waiter yet.
+            if (failure.isPresent() && headroom <= 0) {
                 Failures.acquireFailed(name, failure.get());
                 throw UnavailableException.withoutFreeConnection(failure.get());
             }
-            return failure.isEmpty() && driver.isPoolExhausted(request);
+            return headroom < 0;
         }
 
         private boolean isBehindHolder() {

@@ -171,8 +171,8 @@ public class Lockfence implements AutoCloseable {
         return dataServer;
     }
 
-    Driver driver() {
-        return session.driver;
+    int poolHeadroom(String name) {
+        return session.driver.poolHeadroom(Request.of("LOCK.ACQUIRE", name));
     }
 
     void checkUsable() {

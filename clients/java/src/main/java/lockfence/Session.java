@@ -25,13 +25,15 @@ class Session {
     private static final long MIN_RETRY_MS = 100;
     private static final long MAX_RETRY_MS = 1000;
     /** How long the library remembers that a module lacks PROBE or WAITED. The server may be upgraded meanwhile. */
-    private static final Duration OLD_MODULE_MEMORY = Duration.ofMinutes(1);
+    static final Duration OLD_MODULE_MEMORY = Duration.ofMinutes(1);
 
     final Driver driver;
     final Observer observer;
     final LocalQueues queues = new LocalQueues();
     /** The threads in line for each {@link FencedLock}. A thread stays first here for as long as it holds the lock. */
     final LocalQueues turns = new LocalQueues();
+    /** Until then, readers do not send {@code WAITED}, because a module has refused it. */
+    volatile Deadline waitedFrom;
 
     private final Clock clock;
     private final ScheduledThreadPoolExecutor timer = new ScheduledThreadPoolExecutor(
@@ -40,7 +42,6 @@ class Session {
     private final Set<Renewal> held = ConcurrentHashMap.newKeySet();
     private final AtomicReference<Deadline> quietUntil = new AtomicReference<>(Deadline.now());
     private volatile Deadline probeFrom;
-    private volatile Deadline waitedFrom;
     private volatile boolean closed;
 
     Session(Driver driver, Clock clock) {
@@ -133,14 +134,6 @@ class Session {
             probeFrom = after(OLD_MODULE_MEMORY);
             return probe(name, token);
         });
-    }
-
-    boolean maySendWaited() {
-        return waitedFrom.hasPassed();
-    }
-
-    void noteModuleWithoutWaited() {
-        waitedFrom = after(OLD_MODULE_MEMORY);
     }
 
     /** Sends the request again while a cluster refuses it because its slot is moving. */

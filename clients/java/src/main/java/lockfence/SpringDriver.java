@@ -98,13 +98,8 @@ final class SpringDriver implements Driver {
     }
 
     @Override
-    public boolean isPoolExhausted(Request request) {
-        return driver.isPoolExhausted(request);
-    }
-
-    @Override
-    public boolean isPoolFull(Request request) {
-        return driver.isPoolFull(request);
+    public int poolHeadroom(Request request) {
+        return driver.poolHeadroom(request);
     }
 
     @Override
