@@ -1,7 +1,6 @@
 package lockfence;
 
 import java.util.function.Consumer;
-import org.springframework.context.Lifecycle;
 import org.springframework.data.redis.connection.RedisConnection;
 import org.springframework.data.redis.connection.RedisConnectionFactory;
 import org.springframework.data.redis.connection.jedis.JedisConnectionFactory;
@@ -35,22 +34,14 @@ public final class SpringLockfence {
 
     private static Lockfence on(RedisConnectionFactory factory, Observer observer) {
         if (factory instanceof LettuceConnectionFactory lettuce) {
-            checkVersion(factory);
             return OnLettuce.create(lettuce, observer);
         }
         if (factory instanceof JedisConnectionFactory jedis) {
-            checkVersion(factory);
             return OnJedis.create(jedis, observer);
         }
         String found = factory == null ? "null" : factory.getClass().getName();
         throw new IllegalArgumentException(
                 "expected a LettuceConnectionFactory or a JedisConnectionFactory, not " + found);
-    }
-
-    private static void checkVersion(RedisConnectionFactory factory) {
-        if (!(factory instanceof Lifecycle)) {
-            throw new IllegalStateException("lockfence needs Spring Data Redis 3.2 (Spring Boot 3.2) or later");
-        }
     }
 
     /** Each driver has a class of its own, which is loaded only if the application has that driver. */
@@ -67,10 +58,10 @@ public final class SpringLockfence {
 
     private static final class OnJedis {
         static Lockfence create(JedisConnectionFactory factory, Observer observer) {
+            SpringRestart restart = new SpringRestart(factory);
             JedisDriver.checkVersion();
             var pool = factory.getPoolConfig();
             int poolSize = pool == null ? JedisDriver.DEFAULT_POOL_SIZE : pool.getMaxTotal();
-            SpringRestart restart = new SpringRestart(factory);
             JedisDriver driver = new JedisDriver(factory, poolSize, work -> {
                 restart.ensureRunning();
                 try (RedisConnection connection = factory.getConnection()) {

@@ -3,6 +3,7 @@ package lockfence;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import org.springframework.context.Lifecycle;
+import org.springframework.data.redis.connection.RedisConnectionFactory;
 
 /**
  * At shutdown, Spring stops the connection factory while beans and awaited jobs may still hold locks. Their next request
@@ -21,8 +22,11 @@ final class SpringRestart {
 
     private volatile Deadline restartBy = Deadline.now();
 
-    SpringRestart(Lifecycle factory) {
-        this.factory = factory;
+    SpringRestart(RedisConnectionFactory factory) {
+        if (!(factory instanceof Lifecycle lifecycle)) {
+            throw new IllegalStateException("lockfence needs Spring Data Redis 3.2 (Spring Boot 3.2) or later");
+        }
+        this.factory = lifecycle;
     }
 
     /** From the start of {@code preparation} until the stop, nothing connects through the factory. */

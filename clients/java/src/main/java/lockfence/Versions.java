@@ -1,9 +1,6 @@
 package lockfence;
 
-/**
- * Refuses a dependency that is too old for any lock to work, which would otherwise look like an outage. It tries what
- * the library needs, because a shaded jar shows no version, and some unsupported versions do work.
- */
+/** Refuses a driver that is too old to work. It tries what the library needs, because a shaded jar shows no version. */
 final class Versions {
     private Versions() {}
 
