@@ -123,7 +123,7 @@ fn next_batch<'n>(
     rest.get(..rest.iter().take(size).take_while(passes_nobody).count().max(1)).unwrap_or(rest)
 }
 
-/// Waits for a single lock, or asks for several at once without waiting. The group asks alone for the first lock without a result.
+/// Waits for a single lock, or asks for several at once without waiting. The group then asks alone for a refused lock.
 async fn batch(
     client: &Arc<ClientState>,
     names: &[&[u8]],

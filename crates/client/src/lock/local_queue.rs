@@ -1,7 +1,7 @@
 //! A client's waiters for each lock, first come, first served. Only the first of them waits at a server.
 //!
-//! A reader's grant invites the next readers to ask without waiting, and a semaphore's grant invites as many waiters as it reports
-//! free slots. They keep their positions meanwhile.
+//! A reader's grant invites the next readers to ask without waiting, and a semaphore's grant invites as many waiters as it
+//! reports free slots. They keep their positions meanwhile.
 //!
 //! The server may refuse one of them and grant a later one, so an invited waiter keeps its grant only once it is the first.
 //! Otherwise an earlier waiter could end up waiting for a later one, behind a writer or for a slot, and an application that uses
