@@ -201,23 +201,26 @@ impl Runner {
         }
     }
 
-    /// How many readers acquire and release a free lock per second, if `count` start together.
-    pub(super) fn readers_per_second(&mut self, count: usize) -> f64 {
-        let Times { acquire, release } = self.round_of(Readers, count);
-        count as f64 / (acquire + release)
+    /// How many readers acquire and release a free lock per second, if they start in batches of `size`.
+    pub(super) fn readers_per_second(&mut self, size: usize) -> f64 {
+        let batches = (0..HOLDERS / size).map(|_| self.batch(Readers, size));
+        let seconds: f64 = batches.map(|times| times.acquire + times.release).sum();
+        await_rest(std::slice::from_ref(&self.worker));
+        HOLDERS as f64 / seconds
     }
 
     fn round(&mut self, kind: Kind) -> Times {
-        self.round_of(kind, if kind == Group { GROUP_SIZE } else { HOLDERS })
+        let times = self.batch(kind, if kind == Group { GROUP_SIZE } else { HOLDERS });
+        await_rest(std::slice::from_ref(&self.worker));
+        times
     }
 
-    fn round_of(&mut self, kind: Kind, count: usize) -> Times {
+    fn batch(&mut self, kind: Kind, count: usize) -> Times {
         // A new name, because a library may remember something about a lock that it has used.
         self.rounds += 1;
         let lock = format!("{}:{}", self.worker.name(), self.rounds);
         self.worker.write(&format!("{lock} {kind:?} {count}").to_lowercase());
         let (acquire, release) = self.worker.read_pair();
-        await_rest(std::slice::from_ref(&self.worker));
         Times { acquire, release }
     }
 }

@@ -14,7 +14,7 @@ use super::team::Worker;
 use crate::rounds::in_turns;
 
 pub(super) const CONCURRENT: usize = 50;
-const ROUNDS: usize = 13;
+pub(super) const ROUNDS: usize = 13;
 const ROUND: Duration = Duration::from_millis(200);
 
 /// One row of a table.

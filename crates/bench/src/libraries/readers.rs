@@ -10,8 +10,9 @@ use super::batch::{DELAY, HOLDERS, Kind, Runner};
 use super::lineup::Language::{self, Go, Java, Node, Python, Rust};
 use super::lineup::{ON_JEDIS, ON_LETTUCE, Setting};
 use super::load::{set_delay, warm_up};
+use super::pairing::ROUNDS;
 use super::team::{Team, Worker, Workload};
-use super::{Arena, FEW_ROUNDS, MANY_ROUNDS};
+use super::{Arena, FEW_ROUNDS};
 use crate::limits::confirmed;
 use crate::results::{Column, Goal, OURS, Part, Row, Score};
 use crate::rounds::in_turns;
@@ -131,8 +132,8 @@ impl Arena {
             Row::of_rounds(&format!("{what}, to {commit}"), "/s", &rates[0], &rates[1])
         };
         Ok(vec![
-            row("one reader", &mut near, 1, MANY_ROUNDS),
-            row(&format!("{HOLDERS} readers"), &mut near, HOLDERS, MANY_ROUNDS),
+            row("one reader", &mut near, 1, ROUNDS),
+            row(&format!("{HOLDERS} readers"), &mut near, HOLDERS, ROUNDS),
             row(&format!("{HOLDERS} readers with a delay"), &mut far, HOLDERS, FEW_ROUNDS),
         ])
     }
