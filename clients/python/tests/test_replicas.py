@@ -149,7 +149,9 @@ def test_with_min_replicas_nobody_asks_together(primary: Server, mode: dict[str,
     primary.client().config_set("lockfence.replica-wait-ms", 0)
     with closing(Relay(primary)) as relay:
         asyncio.run(main())
-    assert relay.count(b"WAIT") >= 5 and not relay.asks()
+    commands = [request[0] for request in relay.requests if request[0] in (b"LOCK.ACQUIRE", b"WAIT")]
+    assert commands[:10] == [b"LOCK.ACQUIRE", b"WAIT"] * 5
+    assert all(b"WAITED" in request for request in relay.asks())  # a reader's turn at the head of the line
 
 
 @pytest.mark.parametrize("kind", ["readers", "semaphore", "group", "non-blocking group"])
