@@ -1,5 +1,6 @@
 // Uses the Node library as a test tells it: worker.mjs node-redis|ioredis topology [host:]port[/database]…
 // For the topology `stand-in`, the arguments are the port of the data, and a Unix socket with a user for each connection.
+import { appendFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { createServer } from 'node:net';
 import { createInterface } from 'node:readline';
@@ -143,6 +144,16 @@ class User {
 
   turn({ name, words, ...options }, signal) {
     return this.#locks.using(name, { ...optionsOf(options), signal }, (lock) => lock.call(...words));
+  }
+
+  visit({ name, names, hold, journal, label, ...given }, signal) {
+    const options = { ...optionsOf(given), signal };
+    const stay = async () => {
+      appendFileSync(journal, `enter ${label}\n`);
+      if (hold) await sleep(hold);
+      appendFileSync(journal, `leave ${label}\n`);
+    };
+    return names ? this.#locks.usingAll(names, options, stay) : this.#locks.using(name, options, stay);
   }
 
   start({ operations }) {

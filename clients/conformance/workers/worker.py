@@ -28,6 +28,7 @@ HOST = "127.0.0.1"
 library, topology, *servers = sys.argv[1:]
 is_async = library == "asyncio"
 driver = redis.asyncio if is_async else redis
+sleep = asyncio.sleep if is_async else time.sleep
 holder = None if os.environ.get("DEFAULT_HOLDER") else library
 password = os.environ.get("SERVER_PASSWORD")
 settings = {"protocol": 3, "cache_config": CacheConfig()} if os.environ.get("CLIENT_CACHE") else {}
@@ -66,6 +67,11 @@ def seconds(ms):
 def describe(error):
     name = "LockLost" if isinstance(error, lockfence.LockLost) else type(error).__name__
     return f"{name}: {error}"
+
+
+def append(path, line):
+    with open(path, "a") as file:
+        file.write(f"{line}\n")
 
 
 async def concurrently(action, values):
@@ -108,6 +114,16 @@ class Worker:
         try:
             return await done(user.call(words))
         finally:
+            await done(user.release())
+
+    async def visit(self, hold, journal, label, **options):
+        user = Worker(self.locks)
+        await (user.acquire_all if "names" in options else user.acquire)(**options)
+        try:
+            append(journal, f"enter {label}")
+            await done(sleep(seconds(hold)))
+        finally:
+            append(journal, f"leave {label}")
             await done(user.release())
 
     async def start(self, operations):
@@ -154,8 +170,6 @@ class Worker:
         return refused
 
     async def rush(self, name, times, every, hold, wait=None, cancel=None):
-        sleep = asyncio.sleep if is_async else time.sleep
-
         async def take(lock):
             try:
                 return await asyncio.wait_for(done(lock.acquire()), seconds(cancel))

@@ -3,6 +3,7 @@
 #[cfg(feature = "observer")]
 mod observer;
 mod operations;
+mod visit;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -17,6 +18,7 @@ use tokio::time::{interval, sleep, timeout};
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::operations::Operations;
+use crate::visit::visit;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -45,6 +47,8 @@ struct Arguments {
     servers: Vec<String>,
     expiry: Option<u64>,
     text: String,
+    journal: String,
+    label: String,
     operations: Vec<(u32, String, Self)>,
     number: u32,
 }
@@ -150,6 +154,7 @@ impl Worker {
             let result = async move {
                 match (request.as_str(), fence, transaction) {
                     ("turn", ..) => turn(&locks, &with).await,
+                    ("visit", ..) => visit(&locks, &with).await,
                     ("call", Some(fence), _) => call(&fence, &with.words).await,
                     ("transaction", _, Some(transaction)) => commit(transaction, &with.commands).await,
                     _ => Err(format!("cannot start {request}").into()),

@@ -24,6 +24,7 @@ import (
 type arguments struct {
 	Name, Key, Value, URL  string
 	Text, Topology         string
+	Journal, Label         string
 	Port                   int
 	Names, Servers         []string
 	TTL, Wait, Every, Hold *float64
@@ -184,6 +185,8 @@ func (w *worker) serve(ctx context.Context, request string, given arguments) (an
 		return w.burst(ctx, given), nil
 	case "turn":
 		return w.turn(ctx, given)
+	case "visit":
+		return nil, w.visit(ctx, given)
 	case "start":
 		for _, each := range given.Operations {
 			w.operations.start(*w, each)

@@ -9,9 +9,11 @@ import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
 import com.google.gson.JsonParser;
 import java.io.BufferedReader;
+import java.io.FileOutputStream;
 import java.io.IOException;
 import java.io.InputStreamReader;
 import java.io.PrintStream;
+import java.io.UncheckedIOException;
 import java.net.URI;
 import java.sql.Connection;
 import java.sql.DriverManager;
@@ -158,6 +160,7 @@ public final class Worker {
                     return call(held::call, texts(arguments.get("words")));
                 }
             }
+            case "visit" -> visit(arguments);
             case "call" -> {
                 return call(fence == null ? lock::call : fence::call, texts(arguments.get("words")));
             }
@@ -195,6 +198,28 @@ public final class Worker {
             String request = operation.get(1).getAsString();
             JsonObject arguments = operation.get(2).getAsJsonObject();
             operations.start(number, () -> copy.serve(request, arguments));
+        }
+    }
+
+    private void visit(JsonObject arguments) throws InterruptedException {
+        try (HeldLock held = arguments.has("names")
+                ? locks.acquireAll(texts(arguments.get("names")), optionsOf(arguments))
+                : locks.acquire(text(arguments, "name"), optionsOf(arguments))) {
+            note("enter", arguments);
+            try {
+                Thread.sleep(arguments.get("hold").getAsLong());
+            } finally {
+                note("leave", arguments);
+            }
+        }
+    }
+
+    /** Uses a stream, because an interrupt would close a channel. */
+    private static void note(String step, JsonObject arguments) {
+        try (FileOutputStream journal = new FileOutputStream(text(arguments, "journal"), true)) {
+            journal.write((step + " " + text(arguments, "label") + "\n").getBytes(UTF_8));
+        } catch (IOException error) {
+            throw new UncheckedIOException(error);
         }
     }
 
