@@ -1,7 +1,7 @@
 """Workers with the libraries of releases. Run this file to build those that are missing or out of date.
 
 The libraries of 1.0.0 get their own workers, and later ones get today's. Python, Node.js and Java get today's drivers.
-For Java, the worker is that of 1.5.0, because today's needs classes that those libraries lack.
+Before 1.9.0, Java's worker is that of 1.5.0, because today's needs classes that those libraries lack.
 """
 
 import os
@@ -12,13 +12,14 @@ from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from releases import PREVIOUS, SINCE_1_0, V1_0, V1_1, V1_5
+from releases import PREVIOUS, SINCE_1_0, V1_0, V1_1, V1_5, V1_9
 from worker import JAVA_TARGET, ROOT, TARGET, class_archive
 
 IS_FULL = os.environ.get("LOCKFENCE_TABLE") == "full"
 IN_TABLE = SINCE_1_0[1:] if IS_FULL else (PREVIOUS,)
 RELEASES = SINCE_1_0 if IS_FULL else (V1_0, V1_1, PREVIOUS)
 WITH_RUST = IN_TABLE  # it takes longer to build than all others together
+WITH_OBSERVER = SINCE_1_0[SINCE_1_0.index(V1_9) :]
 SCRIPT_WORKERS = "clients/conformance/workers"
 GO_WORKER = "clients/go/tests/worker"
 JAVA_WORKER = "clients/java/src/test/java/lockfence/conformance"
@@ -91,14 +92,18 @@ def _build_scripts(release: str, tree: Path) -> None:
 def _build_go(release: str, tree: Path) -> None:
     _extract(release, tree, GO_WORKER, "clients/go")
     package = tree / ("clients/go/internal/worker" if release == V1_0 else GO_WORKER)
-    (package / "observer.go").unlink(missing_ok=True)  # most releases have no observer
+    if release not in WITH_OBSERVER:
+        (package / "observer.go").unlink(missing_ok=True)
     subprocess.run(["go", "build", "-o", tree / "go-worker"], cwd=package, check=True)
 
 
 def _build_java(release: str, tree: Path) -> None:
-    _unpack(release, tree, "clients/java")
-    if release != V1_0:
-        _unpack(V1_5, tree, JAVA_WORKER)
+    if release in WITH_OBSERVER:
+        _extract(release, tree, JAVA_WORKER, "clients/java")
+    else:
+        _unpack(release, tree, "clients/java")
+        if release != V1_0:
+            _unpack(V1_5, tree, JAVA_WORKER)
     drivers = (JAVA_TARGET / "worker.classpath").read_text()
     options = ["-proc:none", "-cp", drivers, "-sourcepath", "main/java:test/java", "-d", "main/resources"]
     command = ["javac", "-J-XX:TieredStopAtLevel=1", *options, tree / JAVA_WORKER / "Worker.java"]

@@ -9,6 +9,7 @@ COMMITS = dict(re.findall(r"^([1-9]\S+) (\w+)", (ROOT / "tests/released/releases
 SINCE_1_0 = tuple(COMMITS.values())
 PREVIOUS = SINCE_1_0[-1]
 V1_0, V1_1, V1_2, V1_5 = COMMITS["1.0.0"], COMMITS["1.1.0"], COMMITS["1.2.0"], COMMITS["1.5.0"]
+V1_9 = COMMITS["1.9.0"]
 WITHOUT_KEEP = "47dda2c"
 
 
