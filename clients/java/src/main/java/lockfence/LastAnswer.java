@@ -18,6 +18,10 @@ final class LastAnswer {
 
     /** Both a grant and a refusal show that the lock has a holder. */
     synchronized void record(Optional<LockfenceException> failure) {
+        if (failure.flatMap(error -> Causes.find(error, InterruptedException.class))
+                .isPresent()) {
+            return; // Jedis fails a thread that is interrupted in its pool, which says nothing about the server
+        }
         this.failure = failure;
         freshUntil = Deadline.after(FRESH_FOR);
         next.complete(null);

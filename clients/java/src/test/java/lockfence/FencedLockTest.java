@@ -147,6 +147,28 @@ class FencedLockTest extends Scenario {
     }
 
     @Test
+    @SuppressWarnings("deprecation") // many programs still have a JedisPool
+    void anInterruptInAFullPoolIsNoFailureForTheOtherThreads() throws Exception {
+        Server server = server();
+        JedisPoolConfig one = new JedisPoolConfig();
+        one.setMaxTotal(1);
+        JedisPool pool = own(new JedisPool(one, Server.HOST, server.port()));
+        FencedLock lock = own(JedisLockfence.create(pool)).getLock("a", LONG);
+        assertFalse(lock.isLocked()); // the first request shows the pool
+        Jedis borrowed = pool.getResource();
+        Task<Boolean> cancelled = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
+        eventually(() -> pool.getNumWaiters() == 1);
+        Task<Boolean> next = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
+        eventually(next::isWaitingOrDone);
+        cancelled.thread().interrupt();
+        assertInstanceOf(InterruptedException.class, cancelled.failure());
+        eventually(() -> pool.getNumWaiters() == 1);
+        assertFalse(Task.start(lock::tryLock).result());
+        borrowed.close();
+        assertTrue(next.result());
+    }
+
+    @Test
     void threadsBehindAHolderSendNothing() throws Exception {
         Server server = server();
         FencedLock lock = connect("jedis", server).getLock("a", LONG);
