@@ -31,7 +31,7 @@ def errors_of_bursts(topology, worker):
 
 @pytest.mark.parametrize(("release", "kind"), [(V1_0, Single), (V1_1, Single), (V1_1, WithReplicaWait)])
 def test_bursts_get_no_error_from_a_released_module(monkeypatch, launch, release, kind):
-    """Concurrent requests cause no error replies on module 1.0.0 or later, even with the ACL permissions of 1.0.0."""
+    """Concurrent exclusive locks cause no error replies since module 1.0.0, even with the ACL permissions of 1.0.0."""
     monkeypatch.setenv("LOCKFENCE_MODULE", released_module(release))
     # A lock that is held for a second gets a background check, whose PROBE this module does not know.
     excused = {"fence.check"} if release == V1_0 else set()
@@ -43,7 +43,7 @@ def test_bursts_get_no_error_from_a_released_module(monkeypatch, launch, release
 
 @pytest.mark.parametrize("kind", [Single, WithReplicaWait])
 def test_bursts_need_no_new_permission(launch, kind):
-    """Concurrent requests cause no error replies on module 1.0.0 or later, even with the ACL permissions of 1.0.0."""
+    """Concurrent exclusive locks cause no error replies since module 1.0.0, even with the ACL permissions of 1.0.0."""
     allowed = [*listed_permissions("connecting", "locks", "FENCE.CALL", release=V1_0), "+incr"]
     for_replicas_and_test = ["+replconf", "+psync", "+acl|log", "+config|resetstat"]
     with kind() as topology:

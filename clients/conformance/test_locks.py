@@ -193,7 +193,7 @@ def test_a_frozen_waiter_loses_its_place_and_queues_again(topology, workers, nam
 @on(*WITH_DATA)
 @pytest.mark.parametrize("mode", [{"shared": True}, {"limit": 100}], ids=["readers", "semaphore"])
 def test_a_crowd_stays_behind_an_earlier_writer(topology, workers, name, mode):
-    """Waiters that ask together never overtake a writer that was waiting first."""
+    """Readers and a semaphore's waiters never pass a writer that was waiting before them."""
     crowd = 20
 
     @at_once(workers, f"{name} {mode}")
@@ -202,12 +202,14 @@ def test_a_crowd_stays_behind_an_earlier_writer(topology, workers, name, mode):
             return topology.ask("LOCK.ACQUIRE", name, "writer", HOUR, "KEEP", 60_000)[0]
 
         release = topology.occupy(name)
-        me.send("burst", names=[name] * crowd, wait=HOUR, **mode)
+        me.start(operations=[[1, "turn", {"name": name, "words": ["INCR", f"{name}:count"], **mode}]])
         topology.await_waiters(name, 1)
         assert not ask_as_writer()
+        me.send("burst", names=[name] * crowd, wait=HOUR, **mode)
+        time.sleep(0.1)  # so that the crowd is probably in line when the first waiter's grant invites it
         release()
         eventually(ask_as_writer)
-        # Only the process's first waiter was in the server's queue before the writer.
-        assert int(topology.ask("GET", f"{name}:count")[0] or 0) <= 1
+        assert int(topology.ask("GET", f"{name}:count")[0]) == 1
         topology.ask("LOCK.RELEASE", name, "writer")
-        assert sorted(outcome["count"] for outcome in me.result()) == list(range(1, crowd + 1))
+        assert sorted(outcome["count"] for outcome in me.result()) == list(range(2, crowd + 2))
+        assert [reply["number"] for reply in eventually(me.ended)] == [1]
