@@ -8,7 +8,7 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from math import inf
 from pathlib import Path
 
@@ -16,6 +16,7 @@ import pytest
 import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
+from relay import Relay
 from servers import SHORT_TTL, Proxy, Server, eventually
 
 from lockfence import Fenced, Lockfence, LockHeld, LockLost, NoQuorum
@@ -351,3 +352,30 @@ def test_a_lock_can_be_used_again(server: Server, name: str) -> None:
         with lock:
             assert lock.lost is None
         time.sleep(2.1)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.usefixtures("no_checks")
+def test_two_releases_at_once_agree(server: Server, relay: Relay, name: str, is_lost: bool) -> None:
+    """Each thread has its own connection, so the second request could overtake the first."""
+    lock, releases = Lockfence(relay.client()).lock(name, 600), []
+    assert lock.acquire()
+    if is_lost:
+        server.client().execute_command("LOCK.BREAK", name)
+
+    def overtake(request: list[bytes]) -> None:
+        if request[0] == b"LOCK.RELEASE" and relay.count(b"LOCK.RELEASE") == 1:
+            releases.append(threads.submit(lock.release))
+            has_overlapped.wait(60)
+            wait(releases, timeout=0.2)
+
+    def acquisitions(original=lock._acquisitions):
+        found = original()
+        if relay.count(b"LOCK.RELEASE"):
+            has_overlapped.set()
+        return found
+
+    relay.before_passing, lock._acquisitions, has_overlapped = overtake, acquisitions, threading.Event()
+    with ThreadPoolExecutor(2) as threads:
+        errors = [threads.submit(lock.release).exception(), releases[0].exception()]
+    assert [type(error) for error in errors] == [LockLost if is_lost else type(None)] * 2
