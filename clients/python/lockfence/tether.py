@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
-from functools import partial
+from functools import cache, partial
 from traceback import walk_stack
 from types import CodeType, FrameType
 from weakref import WeakMethod, ref
@@ -23,8 +23,6 @@ from .use import Use, this_thread
 
 POOLS = ("concurrent.futures.thread", "multiprocessing.pool")
 """The modules whose threads outlive their jobs."""
-
-_thread = threading.local()
 
 
 class Tether:
@@ -63,7 +61,14 @@ def note_worker(use: Use) -> None:
             use.workers[task] = None
     elif this_thread() not in (use.caller, use.told_in):
         function = _function_of_pool(sys._getframe())
-        use.workers[_thread.__dict__.setdefault("jobs", {}).setdefault(function, _Job(function))] = None
+        jobs = _local(threading.local).__dict__.setdefault("jobs", {})
+        use.workers[jobs.setdefault(function, _Job(function))] = None
+
+
+@cache
+def _local(kind: type[threading.local]) -> threading.local:
+    """gevent may replace the class after this import."""
+    return kind()
 
 
 def has_other_worker(use: Use) -> bool:

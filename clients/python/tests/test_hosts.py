@@ -47,7 +47,7 @@ def test_gunicorn_with_gevent_and_django(start):
 def test_gevent_patches_after_the_import(server, name):
     """As in gunicorn with --preload."""
     with running(server, "-W", "ignore", "-m", "preloaded", name, stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout.read() == "resumed\nnot reentrant\n"
+        assert process.stdout.read() == "resumed\nnot reentrant\nacquired again\n"
 
 
 @pytest.mark.long

@@ -26,3 +26,9 @@ with gevent.Timeout(20), locks.lock(name):
         locks.lock(name).acquire()
     except redis.exceptions.LockError:
         print("not reentrant")
+
+lock = locks.lock(f"{name}:reused")
+assert lock.acquire()
+gevent.spawn(lock.check).get()
+lock.redis.execute_command("LOCK.BREAK", lock.name)
+print("acquired again" if not lock.owned() and lock.acquire(blocking=False) else "refused")
