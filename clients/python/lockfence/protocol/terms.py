@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import ceil, inf
+from typing import NamedTuple
 
 from .messages import Cause, Channel, Command, Failure, Failures, Request, Words, fields
 
@@ -29,8 +30,7 @@ SHORT_TIMEOUT = 1.0
 LONG_TIMEOUT = 5.0
 
 
-@dataclass(frozen=True, slots=True)
-class Mode:
+class Mode(NamedTuple):
     shared: bool = False
     limit: int | None = None
 
@@ -60,15 +60,9 @@ class Terms:
         self.is_quorum = len(servers) > 1
         self.ttl = ttl_ms / 1000
         self.timeout = SHORT_TIMEOUT if self.is_quorum else min(max(self.ttl / 3, SHORT_TIMEOUT), LONG_TIMEOUT)
-
-    @property
-    def asks_alone(self) -> bool:
-        """Never in a group's batch, nor together with other waiters.
-
-        A quorum's rounds are timed by the servers' answers. With `min_replicas`, each WAIT blocks the renewals'
-        connection for a round trip to the replicas.
-        """
-        return self.is_quorum or self.min_replicas > 0
+        # Never in a group's batch, nor together with other waiters. A quorum's rounds are timed by the servers'
+        # answers. With `min_replicas`, each WAIT blocks the renewals' connection for a round trip to the replicas.
+        self.asks_alone = self.is_quorum or min_replicas > 0
 
     def lease_end(self, sent: float, ttl_ms: int | None = None) -> float:
         """When a lease that was requested at `sent` may have ended."""
