@@ -141,7 +141,8 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 		return err
 	}
 	words := []any{"KEEP", keep.Milliseconds()}
-	isLooking := isFirst && a.looksForRoom && a.options.shared
+	// A trial of WAITED must not block, because other readers wait for its reply.
+	isLooking := isFirst && a.looksForRoom && a.options.shared || a.wantsWaited() && pool.waitedTrial.Load() == nil
 	if reserved := pool.reserve(ctx, isFirst); reserved != nil {
 		defer reserved.release()
 		// After a failure, an immediate reply tells the other waiters that the server is back.
@@ -218,9 +219,14 @@ func (a *attempt) request(ctx context.Context, p *pool, queueing ...any) error {
 	return err
 }
 
+func (a *attempt) wantsWaited() bool { return a.options.shared && !a.joined.IsZero() }
+
 // submit adds WAITED for a reader that has stood in the local queue, so that it passes the writers that came later.
 func (a *attempt) submit(ctx context.Context, p *pool, acquire request) *redis.Cmd {
-	if a.options.shared && !a.joined.IsZero() && !p.lacksWaited.Load() {
+	if a.wantsWaited() {
+		defer p.joinWaitedTrial(a.server.grace())()
+	}
+	if a.wantsWaited() && !p.lacksWaited.Load() {
 		longer := acquire
 		longer.words = append(longer.words, "WAITED", min(time.Since(a.joined), maxDuration).Milliseconds())
 		reply := a.server.submit(ctx, longer)
@@ -228,7 +234,7 @@ func (a *attempt) submit(ctx context.Context, p *pool, acquire request) *redis.C
 			return reply
 		}
 		p.lacksWaited.Store(true)
-		time.AfterFunc(time.Minute, func() { p.lacksWaited.Store(false) }) // the module may be upgraded
+		time.AfterFunc(time.Minute, p.forgetWaited)
 	}
 	return a.server.submit(ctx, acquire)
 }

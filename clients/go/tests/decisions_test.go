@@ -77,6 +77,7 @@ func TestAModuleWithoutWaitedIsAskedAgainEachMinute(t *testing.T) {
 	client.AddHook(hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
 		if slices.Contains(command.Args(), any("WAITED")) {
 			refusals.Add(1)
+			time.Sleep(10 * time.Millisecond)
 			return errorReply(`ERR unexpected argument "WAITED"`)
 		}
 		return next(ctx, command)
@@ -87,11 +88,17 @@ func TestAModuleWithoutWaitedIsAskedAgainEachMinute(t *testing.T) {
 		server.start = time.Now()
 		locks, err := lockfence.New(client, lockfence.Shared())
 		must(t, err)
-		go locks.Acquire(within(t, 2*time.Second), "a")
-		time.Sleep(time.Second)
-		_, err = locks.Acquire(within(t, 150*time.Second), "a")
-		failsWith(t, err, lockfence.ErrHeld, context.DeadlineExceeded)
-		equal(t, refusals.Load(), 3)
+		names := numbered(3)
+		errs := make([]error, len(names))
+		crowd(len(names), func(i int) {
+			go locks.Acquire(within(t, 2*time.Second), names[i])
+			time.Sleep(time.Second)
+			_, errs[i] = locks.Acquire(within(t, 150*time.Second), names[i])
+		}).Wait()
+		for _, err := range errs {
+			failsWith(t, err, lockfence.ErrHeld, context.DeadlineExceeded)
+		}
+		equal(t, refusals.Load(), 3) // for all locks together
 	})
 }
 
