@@ -64,10 +64,20 @@ export interface Failure {
    * - `queueFull`: the lock is held, and its queue has no room.
    * - `tooFarAhead`: the server refuses `minToken`.
    * - `noKeep`: the module is too old to keep places.
+   * - `noWaited`: the module is too old for `waited`.
    * - `misrouted`: it was granted where the user's client does not reach, and is being released.
    * - `final`: asking again does not help.
    */
-  readonly cause: 'unsent' | 'unknown' | 'temporary' | 'queueFull' | 'tooFarAhead' | 'noKeep' | 'misrouted' | 'final';
+  readonly cause:
+    | 'unsent'
+    | 'unknown'
+    | 'temporary'
+    | 'queueFull'
+    | 'tooFarAhead'
+    | 'noKeep'
+    | 'noWaited'
+    | 'misrouted'
+    | 'final';
   readonly error: Error;
   /** The server's shortest lease, if it has refused a shorter one. */
   readonly minTtl?: number;

@@ -10,7 +10,7 @@ import { Replicas } from './replicas.js';
 import { Call, Router } from './router.js';
 import { SpareKeys } from './spare-keys.js';
 import { type Abandon, Waiting } from './waiting.js';
-import { decode, decodeError, encode, isProbeUnknown, isWaitedUnknown } from './wire.js';
+import { decode, decodeError, encode, isProbeUnknown } from './wire.js';
 
 export type { Redis };
 
@@ -119,6 +119,7 @@ export class Server {
     const key = this.keyOf(subject.name);
     const onAny = (reply: Reply) => {
       if (reply.kind === 'failed' && reply.cause === 'noKeep') this.#without.keep = sentAt + RETRY_OPTION_MS;
+      if (reply.kind === 'failed' && reply.cause === 'noWaited') this.#without.waited = sentAt + RETRY_OPTION_MS;
       onReply(reply);
     };
     const onError = (error: unknown) => onAny(decodeError(command, error, this.driver.isClosed()));
@@ -152,12 +153,7 @@ export class Server {
         this.#replicas.renew(key, call.words, subject.minReplicas).then(call.resolve, call.reject);
       });
     } else if (command.kind === 'acquire' && command.waited && this.acceptsWaited(sentAt)) {
-      const onRefusal = (error: unknown) => {
-        if (!isWaitedUnknown(error)) return onError(error);
-        this.#without.waited = sentAt + RETRY_OPTION_MS;
-        this.sendDeferrable(kind, key, words, owner.text).then(onAnswer, onError);
-      };
-      deferral.send(new Call(kind, key, [...words, 'WAITED', command.waited], owner.text, onAnswer, onRefusal), true);
+      deferral.send(new Call(kind, key, [...words, 'WAITED', command.waited], owner.text, onAnswer, onError), true);
     } else {
       const changed = command.kind === 'holders' ? undefined : owner.text;
       deferral.send(new Call(kind, key, words, changed, onAnswer, onError), true);

@@ -78,11 +78,6 @@ export function isProbeUnknown(thrown: unknown): boolean {
   return errorOf(thrown).message.startsWith('ERR wrong number of arguments');
 }
 
-/** Whether a module refuses LOCK.ACQUIRE's WAITED because it is too old. */
-export function isWaitedUnknown(thrown: unknown): boolean {
-  return errorOf(thrown).message.startsWith('ERR unexpected argument "WAITED"');
-}
-
 /** Whether a reply is this word. A client's type mapping may have made it a Buffer. */
 export function isStatus(answer: unknown, word: 'OK' | 'QUEUED'): boolean {
   return !Array.isArray(answer) && String(answer) === word;
@@ -211,6 +206,7 @@ function causeOf(error: Error): Failure['cause'] {
   if (code === undefined) return isOffline(error) ? 'unsent' : 'unknown';
   if (code === 'QUEUEFULL') return 'queueFull';
   if (message.startsWith('ERR unexpected argument "KEEP"')) return 'noKeep';
+  if (message.startsWith('ERR unexpected argument "WAITED"')) return 'noWaited';
   if (/^ERR MINTOKEN .*too far ahead/.test(message)) return 'tooFarAhead';
   return FINAL_CODES.has(code) && !message.startsWith('ERR max number of clients') ? 'final' : 'temporary';
 }

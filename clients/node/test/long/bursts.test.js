@@ -160,11 +160,14 @@ test("a confirmation does not need room in node-redis's queue", async (t) => {
   assert.equal(counts.at(-1), MANY / 2);
 });
 
-test('a module without WAITED admits all readers, and is not asked for it again', async (t) => {
+function serveWithoutWaited(t) {
   const script = join(import.meta.dirname, '../../../../scripts/released');
-  const module = String(execFileSync(script, ['931e33a'])).trim();
+  return serve(t, { module: String(execFileSync(script, ['931e33a'])).trim() });
+}
+
+test('a module without WAITED admits all readers, and is not asked for it again', async (t) => {
   await times(DRIVERS.length, async (index) => {
-    const server = await serve(t, { module });
+    const server = await serveWithoutWaited(t);
     const locks = new Lockfence(await DRIVERS[index].single(t, server), { shared: true });
     for (const name of ['a', 'b']) {
       await server.run(`LOCK.ACQUIRE ${name} writer 600000`);
@@ -176,4 +179,20 @@ test('a module without WAITED admits all readers, and is not asked for it again'
       assert.match(await server.run('INFO commandstats'), /cmdstat_lock\.acquire:.*failed_calls=[12]\b/);
     }
   });
+});
+
+test('readers that are cancelled while a module refuses WAITED leave no lease when the client quits', async (t) => {
+  const server = await serveWithoutWaited(t);
+  const redis = await ioredis.single(t, server);
+  const controller = new AbortController();
+  const locks = new Lockfence(redis, { shared: true, ttl: 600_000, signal: controller.signal });
+  await server.run('LOCK.ACQUIRE a writer 600000');
+  const all = times(5, () => locks.using('a', () => controller.abort()).catch(() => {}));
+  await assert.rejects(locks.acquire('a', { wait: 50 }), LockHeld);
+  await until(() => waitersAt(server, 'a'));
+  await server.run('LOCK.RELEASE a writer');
+  await all;
+  await redis.quit();
+  assert.match(await server.run('INFO commandstats'), /cmdstat_lock\.acquire:.*failed_calls=[12]\b/);
+  assert.equal((await server.run('LOCK.INFO a')).state, 'free');
 });
