@@ -228,7 +228,7 @@ impl Waiter {
 impl Drop for Waiter {
     fn drop(&mut self) {
         let mut queues = self.queues.0.lock();
-        let most_invited = INVITED_MAX / queues.len().max(1);
+        let most_invited = INVITED_MAX.div_ceil(queues.len().max(1));
         let Some(queue) = queues.get_mut(&self.lock) else { return };
         let was_first = queue.behind.remove(&self.arrival).is_none();
         queue.offer_slots(self.mode, self.free_slots.min(most_invited));
@@ -258,5 +258,16 @@ mod tests {
             let invited = behind.iter_mut().filter_map(|(_, turn)| turn.try_recv().ok()).count();
             assert_eq!(invited, INVITED_MAX / 2, "{mode:?}");
         }
+    }
+
+    #[test]
+    fn the_next_reader_is_invited_however_many_locks_have_waiters() {
+        let queues = LocalQueues::default();
+        let join = |lock: &[u8]| queues.join(lock, WaitLimit::Forever, Mode::Shared);
+        let _others: Vec<_> = (0..INVITED_MAX).map(|lock| join(&lock.to_be_bytes())).collect();
+        let ((mut first, _), (_next, mut turn)) = (join(b"lock"), join(b"lock"));
+        first.serve(0);
+        drop(first);
+        assert_eq!(turn.try_recv(), Ok(()));
     }
 }
