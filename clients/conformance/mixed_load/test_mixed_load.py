@@ -77,7 +77,7 @@ def test_beside_the_previous_release(start_load: StartLoad, module: str, monkeyp
 @pytest.mark.parametrize(
     ("servers", "libraries", "fault"),
     [
-        pytest.param(ThreeServers, PYTHON * 2, Setup.no_fault, id="python_on_a_quorum"),
+        pytest.param(ThreeServers, PYTHON * 2, Setup.rival_tries, id="python_on_a_quorum"),
         pytest.param(TwoShards, ("ioredis",) * 4, Setup.kill_connections, id="ioredis_on_a_cluster"),
     ],
 )
