@@ -163,7 +163,7 @@ func TestADeadlineOnAFailingServerWarns(t *testing.T) {
 	isOneLineWith(t, warnings(down, 1), "lock=job", "refused")
 
 	frozen.pause()
-	defer frozen.resume()
+	defer frozen.kill() // in go-redis 9.19, Close races with a reply that is just arriving
 	_, err = frozen.locks(t).Acquire(within(t, 300*time.Millisecond), "job")
 	failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
 	isOneLineWith(t, warnings(frozen, 1), "lock=job", "has not answered")
