@@ -31,7 +31,6 @@ type attempt struct {
 	answer  *lastAnswer
 	began   time.Time
 	joined  time.Time // zero unless the caller has stood behind another waiter in the local queue
-	rivals  *rivals   // shared by the attempts of a group
 
 	// leftTrace says that the server may have a place or a lease for this owner.
 	leftTrace bool
@@ -42,13 +41,12 @@ type attempt struct {
 	freeSlots    atomic.Int32
 }
 
-func newAttempt(h *hold, name string, answer *lastAnswer) *attempt {
+func newAttempt(server *server, name string, chosen options, answer *lastAnswer) *attempt {
 	return &attempt{
-		lease:   lease{server: h.server, name: name, owner: h.options.newOwner(), ttl: h.options.ttl},
-		options: h.options,
+		lease:   lease{server: server, name: name, owner: chosen.newOwner(), ttl: chosen.ttl},
+		options: chosen,
 		answer:  answer,
 		began:   time.Now(),
-		rivals:  &h.rivals,
 	}
 }
 
@@ -149,7 +147,6 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 		mayBlock := reserved == pool.blocking && a.answer.lastFailure() == nil
 		if wait := pool.waitFor(ctx); mayBlock && wait >= time.Millisecond && !isLooking {
 			words = append(words, "WAIT", wait.Milliseconds())
-			defer a.rivals.noteBlocking(time.Now())
 		}
 	}
 	a.answer.setOpen(time.Now())
@@ -159,7 +156,6 @@ func (a *attempt) queue(ctx context.Context, isFirst bool) error {
 		a.freeSlots.Store(math.MaxInt32)
 	}
 	if code, _ := errorReply(err); code == "QUEUEFULL" {
-		a.rivals.areSeen.Store(true)
 		sleep(ctx, maxBackoff)
 		return held(a.name)
 	}
@@ -195,7 +191,6 @@ func (a *attempt) request(ctx context.Context, p *pool, queueing ...any) error {
 	token, err := reply.Int64()
 	if errors.Is(err, redis.Nil) {
 		a.leftTrace = a.leftTrace || len(queueing) > 0
-		a.rivals.areSeen.Store(true)
 		return held(a.name)
 	}
 	if code, _ := errorReply(err); code == "WRONGTYPE" {

@@ -27,8 +27,8 @@ var (
 	// you must stop working. The error normally also matches [ErrLost]. It does not if the command was rejected because
 	// the key of its [Fence] has expired or been deleted.
 	ErrFenced = errors.New("lockfence: the write was rejected")
-	// ErrUnavailable means that the server did not answer in time, or is temporarily refusing requests. A write may or
-	// may not have run, unless the error also matches [ErrNotRun].
+	// ErrUnavailable means that the server did not answer, or is temporarily refusing requests. A write may or may not
+	// have run, unless the error also matches [ErrNotRun].
 	ErrUnavailable = errors.New("lockfence: the server is unavailable")
 	// ErrNotRun means that the request was refused or never sent, so it is safe to retry. The error also matches
 	// [ErrUnavailable].
@@ -101,7 +101,6 @@ const sentinelHint = "if it is a sentinel, name the sentinels and their primary:
 
 var (
 	errNoAnswer       = fmt.Errorf("%w: it has not answered", ErrUnavailable)
-	errOutOfTime      = fmt.Errorf("%w: it did not grant the lock in time", ErrUnavailable)
 	errUnknownPrimary = notRun(errors.New("no sentinel knows the client's MasterName"))
 )
 

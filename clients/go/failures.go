@@ -67,7 +67,7 @@ func isOfServer(err error) bool {
 		return true
 	}
 	_, isTooShort := minimumTTL(err)
-	return err != nil && !isTooShort && !errors.Is(err, ErrHeld) && !errors.Is(err, errOutOfTime) && !errors.Is(err, redis.ErrClosed)
+	return err != nil && !isTooShort && !errors.Is(err, ErrHeld) && !errors.Is(err, redis.ErrClosed)
 }
 
 // failingWait follows the requests of one wait.

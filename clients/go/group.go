@@ -35,7 +35,7 @@ func (l *Lockfence) takeAll(ctx context.Context, h *hold, names []string, how pa
 			most = 1
 		}
 		*last = stage{name: names[len(h.renewals)], began: time.Now()}
-		granted, err := l.take(ctx, h, last.name, how)
+		granted, err := l.take(ctx, last.name, h.options, how)
 		if err != nil {
 			return nil, err
 		}
@@ -72,7 +72,7 @@ func (l *Lockfence) takeBatch(ctx context.Context, h *hold, b batch, names []str
 	grants, asks := make([]lease, b.size), make([]*task, b.size)
 	for i := range asks {
 		asks[i] = spawn(func() (err error) {
-			grants[i], err = newAttempt(h, names[i], new(lastAnswer)).run(ctx, tryingFirst)
+			grants[i], err = newAttempt(l.server, names[i], h.options, new(lastAnswer)).run(ctx, tryingFirst)
 			return err
 		})
 	}

@@ -58,7 +58,6 @@ type hold struct {
 	renewals []*renewal // sorted by name
 	ctx      context.Context
 	end      context.CancelCauseFunc
-	rivals   rivals
 
 	notBefore time.Time   // the end of HoldAtLeast
 	limit     *time.Timer // for MaxHold

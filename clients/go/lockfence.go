@@ -129,8 +129,6 @@ func (l *Lockfence) gatherUntilWhole(ctx context.Context, names []string, chosen
 		switch {
 		case errors.Is(err, ErrUnavailable) && how == waiting && ctx.Err() == nil && l.server.reached.Load():
 			// The server failed while the group was being confirmed.
-		case !wasLost && ctx.Err() != nil && errors.Is(err, ErrHeld) && !h.rivals.mayExist(l.server):
-			return nil, withEnd(ctx, errOutOfTime)
 		case !wasLost:
 			return nil, err
 		case ctx.Err() != nil:
@@ -173,32 +171,31 @@ func (l *Lockfence) gather(ctx context.Context, h *hold, names []string, how pat
 }
 
 // take gets one lock.
-func (l *Lockfence) take(ctx context.Context, h *hold, name string, how patience) (lease, error) {
+func (l *Lockfence) take(ctx context.Context, name string, chosen options, how patience) (lease, error) {
 	// Readers try first: in the local queue, each would wait for the round trip of the one before it.
-	if how == trying || h.options.shared && !l.queues.hasOtherMode(name, h.options.mode()) {
-		granted, err := newAttempt(h, name, new(lastAnswer)).run(ctx, trying)
+	if how == trying || chosen.shared && !l.queues.hasOtherMode(name, chosen.mode()) {
+		granted, err := newAttempt(l.server, name, chosen, new(lastAnswer)).run(ctx, trying)
 		if how == trying || ctx.Err() != nil || !isWorthWaiting(err) {
 			return granted, err
 		}
 	}
-	granted, err := l.waitInLine(ctx, h, name)
+	granted, err := l.waitInLine(ctx, name, chosen)
 	if errors.Is(err, ErrHeld) {
-		err = cmp.Or(l.server.explainPause(ctx, name, h.options), err)
+		err = cmp.Or(l.server.explainPause(ctx, name, chosen), err)
 	}
 	return granted, err
 }
 
 // waitInLine waits in the local queue, and then in the server's.
-func (l *Lockfence) waitInLine(ctx context.Context, h *hold, name string) (lease, error) {
-	queue, waiter := l.queues.join(ctx, name, h.options.mode())
-	attempt := newAttempt(h, name, &queue.lastAnswer)
+func (l *Lockfence) waitInLine(ctx context.Context, name string, chosen options) (lease, error) {
+	queue, waiter := l.queues.join(ctx, name, chosen.mode())
+	attempt := newAttempt(l.server, name, chosen, &queue.lastAnswer)
 	if waiter.turn != nil {
 		attempt.joined = waiter.joined
-		h.rivals.areSeen.Store(true)
 	}
 	isHead, invited := waiter.await()
 	for ; invited != nil; isHead, invited = waiter.await() {
-		if granted, ok := l.askOutOfTurn(h, name, queue, invited); ok {
+		if granted, ok := l.askOutOfTurn(name, chosen, queue, invited); ok {
 			return granted, nil
 		}
 	}

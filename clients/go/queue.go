@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -209,19 +208,4 @@ func (a *lastAnswer) explain(ctx context.Context, name string) error {
 		why = cmp.Or(a.lastFailure(), errNoAnswer)
 	}
 	return fmt.Errorf("%w: %w", why, ended(ctx))
-}
-
-// rivals tells an acquire that waited for another holder from one that only ran out of time.
-type rivals struct {
-	areSeen         atomic.Bool  // a request was refused, or a waiter stood behind another in the local queue
-	longestBlocking atomic.Int64 // the duration of the longest request with WAIT
-}
-
-func (r *rivals) noteBlocking(sent time.Time) {
-	r.longestBlocking.Store(max(r.longestBlocking.Load(), int64(time.Since(sent))))
-}
-
-// mayExist also counts a slow request, because a grant does not say whether its request has blocked.
-func (r *rivals) mayExist(s *server) bool {
-	return r.areSeen.Load() || r.longestBlocking.Load() > 2*s.roundTrip.Load()+int64(time.Millisecond)
 }

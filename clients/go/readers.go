@@ -122,11 +122,11 @@ func (v *invitation) deliver() {
 
 // askOutOfTurn reports whether the invited waiter has the lock, and has left the queue. Otherwise it keeps its position, even
 // after a permanent error, which may be that of a new connection.
-func (l *Lockfence) askOutOfTurn(h *hold, name string, queue *localQueue, v *invitation) (lease, bool) {
+func (l *Lockfence) askOutOfTurn(name string, chosen options, queue *localQueue, v *invitation) (lease, bool) {
 	defer close(v.finished)
 	ctx := v.waiter.ctx
 	// This request has an owner of its own, so its late release cannot end a later grant.
-	attempt := newAttempt(h, name, &queue.lastAnswer)
+	attempt := newAttempt(l.server, name, chosen, &queue.lastAnswer)
 	attempt.joined = v.waiter.joined
 	granted, err := attempt.run(ctx, tryingFirst)
 	v.isKept = err == nil && v.mayKeep(granted)

@@ -336,24 +336,6 @@ func distant(ctx *staged, name, lock string) hook {
 	}
 }
 
-func TestAFreeLockIsNotCalledHeld(t *testing.T) {
-	s := startServer(t)
-	for _, names := range [][]string{{"001"}, numbered(3)} {
-		// After a stall of the machine the request seems to have blocked, so that try does not count.
-		var err error
-		eventually(t, "the error is not ErrHeld", func() bool {
-			ctx := stage(t, time.Hour)
-			locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", distant(ctx, "lock.acquire", "001"))
-			_, err = locks.AcquireAll(opaque{ctx}, names)
-			return !errors.Is(err, lockfence.ErrHeld)
-		})
-		failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
-		for _, name := range names {
-			s.await(t, name, "holders", 0)
-		}
-	}
-}
-
 func TestALateGrantAfterAWaitIsCalledHeld(t *testing.T) {
 	s := startServer(t)
 	for _, c := range []struct {
@@ -365,7 +347,6 @@ func TestALateGrantAfterAWaitIsCalledHeld(t *testing.T) {
 		locks := hookedLocks(t, settings, "before New", distant(ctx, "lock.acquire", c.names[len(c.names)-1]))
 		gathering := gather(opaque{ctx}, locks, c.names)
 		s.await(t, "000", "waiters", 1)
-		time.Sleep(200 * time.Millisecond) // only its duration shows that a request has blocked
 		must(t, holder.Release(background))
 		_, err := gathering()
 		failsWith(t, err, lockfence.ErrHeld, context.DeadlineExceeded)
