@@ -356,8 +356,11 @@ def test_a_lock_can_be_used_again(server: Server, name: str) -> None:
 
 @pytest.mark.parametrize("is_lost", [False, True])
 @pytest.mark.usefixtures("no_checks")
-def test_two_releases_at_once_agree(server: Server, relay: Relay, name: str, is_lost: bool) -> None:
+def test_two_releases_at_once_agree(
+    server: Server, relay: Relay, name: str, is_lost: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Each thread has its own connection, so the second request could overtake the first."""
+    monkeypatch.setattr("lockfence.lock.SHORT_TIMEOUT", 60)
     lock, releases = Lockfence(relay.client()).lock(name, 600), []
     assert lock.acquire()
     if is_lost:
@@ -379,3 +382,28 @@ def test_two_releases_at_once_agree(server: Server, relay: Relay, name: str, is_
     with ThreadPoolExecutor(2) as threads:
         errors = [threads.submit(lock.release).exception(), releases[0].exception()]
     assert [type(error) for error in errors] == [LockLost if is_lost else type(None)] * 2
+
+
+@pytest.mark.usefixtures("no_checks")
+def test_a_child_does_not_wait_for_ever_for_its_parents_release(relay: Relay, name: str) -> None:
+    lock, has_arrived, has_forked = Lockfence(relay.client()).lock(name, 600), threading.Event(), threading.Event()
+    assert lock.acquire()
+
+    def delay(request: list[bytes]) -> None:
+        has_arrived.set()
+        has_forked.wait(60)
+
+    relay.before_passing = delay
+    with ThreadPoolExecutor(1) as threads:
+        release = threads.submit(lock.release)
+        assert has_arrived.wait(60)
+        if (child := os.fork()) == 0:
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            signal.alarm(20)
+            try:
+                lock.release()
+            finally:
+                os._exit(0)
+        has_forked.set()
+        release.result()
+    assert os.waitpid(child, 0)[1] == 0
