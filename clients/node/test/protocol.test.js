@@ -187,7 +187,7 @@ test('on one server, a waiter has one request open, and keeps its owner through 
 
 test('a module without KEEP gets one long WAIT', () => {
   const { machine, open, answer } = waiter('forever');
-  answer(1, failure('noKeep', 'too old'));
+  answer(1, failure('tooOld', 'too old'));
   assert.deepEqual([open.length, open[0].command.timeout, machine.deadline], [1, undefined, undefined]);
 });
 

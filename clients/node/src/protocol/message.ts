@@ -63,21 +63,11 @@ export interface Failure {
    * - `temporary`: the server refuses for now.
    * - `queueFull`: the lock is held, and its queue has no room.
    * - `tooFarAhead`: the server refuses `minToken`.
-   * - `noKeep`: the module is too old to keep places.
-   * - `noWaited`: the module is too old for `waited`.
+   * - `tooOld`: the module lacks the request's option, which is KEEP for a wait or poll, and WAITED for an acquire.
    * - `misrouted`: it was granted where the user's client does not reach, and is being released.
    * - `final`: asking again does not help.
    */
-  readonly cause:
-    | 'unsent'
-    | 'unknown'
-    | 'temporary'
-    | 'queueFull'
-    | 'tooFarAhead'
-    | 'noKeep'
-    | 'noWaited'
-    | 'misrouted'
-    | 'final';
+  readonly cause: 'unsent' | 'unknown' | 'temporary' | 'queueFull' | 'tooFarAhead' | 'tooOld' | 'misrouted' | 'final';
   readonly error: Error;
   /** The server's shortest lease, if it has refused a shorter one. */
   readonly minTtl?: number;

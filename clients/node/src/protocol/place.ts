@@ -25,7 +25,7 @@ export function* waitInQueue(attempt: AttemptView, server: number, onRefusal: (r
     const timeout = keeps ? Math.min(left ?? WAIT_MS, WAIT_MS) : left;
     let reply = yield* ask(attempt, server, { kind: 'wait', ttl, timeout, keeps });
     if (reply.kind === 'taken' && attempt.now - sentAt >= WAIT_MS / 2) pauses = 0;
-    if (reply.kind === 'failed' && reply.cause !== 'noKeep') {
+    if (reply.kind === 'failed' && reply.cause !== 'tooOld') {
       if (reply.cause === 'unknown') onRefusal(reply);
       // Another server of a quorum can keep the queue. With one server, the same owner asks again.
       if (servers > 1 && (reply.cause === 'unknown' || reply.cause === 'final')) return reply;
@@ -34,7 +34,7 @@ export function* waitInQueue(attempt: AttemptView, server: number, onRefusal: (r
       reply = yield* ask(attempt, server, { kind: 'poll', ttl, keeps });
     }
     if (reply.kind === 'granted') return { sentAt, ...reply };
-    if (reply.kind === 'failed' && reply.cause === 'noKeep') {
+    if (reply.kind === 'failed' && reply.cause === 'tooOld') {
       keeps = false;
       continue;
     }

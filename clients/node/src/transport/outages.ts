@@ -38,7 +38,7 @@ export class Outages {
 
   note({ command, sentAt }: Request, reply: Reply, now: number): void {
     // A wait needs a connection of its own, and another request follows if it fails.
-    if (reply.kind === 'failed' && (command.kind === 'wait' || reply.cause === 'noKeep')) return;
+    if (reply.kind === 'failed' && (command.kind === 'wait' || reply.cause === 'tooOld')) return;
     if (reply.kind === 'failed' && isOfServer(command, reply)) {
       // If it took longer to fail, this process has stalled.
       if (sentAt >= this.#workedAt) this.#noteFailure(reply.error, sentAt, Math.min(now, sentAt + ANSWER_MS));

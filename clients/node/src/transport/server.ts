@@ -23,7 +23,7 @@ export interface Subject extends Settings {
 /** For how long an option is left out that the module was too old for. The module may be upgraded. */
 const RETRY_OPTION_MS = 60_000;
 
-const NO_KEEP = failure('noKeep', 'the module does not know KEEP');
+const NO_KEEP = failure('tooOld', 'the module does not know KEEP');
 const DENIED_AFTER_RECONNECT: Reply = { kind: 'denied', mayBeResent: true };
 
 /** The ways to one primary. */
@@ -118,8 +118,8 @@ export class Server {
     const { command, sentAt } = request;
     const key = this.keyOf(subject.name);
     const onAny = (reply: Reply) => {
-      if (reply.kind === 'failed' && reply.cause === 'noKeep') this.#without.keep = sentAt + RETRY_OPTION_MS;
-      if (reply.kind === 'failed' && reply.cause === 'noWaited') this.#without.waited = sentAt + RETRY_OPTION_MS;
+      if (reply.kind === 'failed' && reply.cause === 'tooOld')
+        this.#without[command.kind === 'acquire' ? 'waited' : 'keep'] = sentAt + RETRY_OPTION_MS;
       onReply(reply);
     };
     const onError = (error: unknown) => onAny(decodeError(command, error, this.driver.isClosed()));

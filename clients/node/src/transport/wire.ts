@@ -205,8 +205,7 @@ function causeOf(error: Error): Failure['cause'] {
   const code = codeOf(error);
   if (code === undefined) return isOffline(error) ? 'unsent' : 'unknown';
   if (code === 'QUEUEFULL') return 'queueFull';
-  if (message.startsWith('ERR unexpected argument "KEEP"')) return 'noKeep';
-  if (message.startsWith('ERR unexpected argument "WAITED"')) return 'noWaited';
+  if (/^ERR unexpected argument "(KEEP|WAITED)"/.test(message)) return 'tooOld';
   if (/^ERR MINTOKEN .*too far ahead/.test(message)) return 'tooFarAhead';
   return FINAL_CODES.has(code) && !message.startsWith('ERR max number of clients') ? 'final' : 'temporary';
 }
