@@ -95,6 +95,7 @@ fn readers_pass_only_a_writer_that_came_after_them() {
 }
 
 #[test]
+#[ignore = "long: make test-all"]
 fn with_an_older_module_readers_wait_for_any_writer_and_cause_one_error() {
     let server = Server::builder(ServerKind::System).module(released_module("931e33a")).start();
     let turns = turns_around_a_writer(&server, MANY);

@@ -130,6 +130,7 @@ fn later_waiters_give_their_slots_back_if_an_earlier_one_is_refused() {
 
 /// This module refuses the second reader, although it came before the writer.
 #[test]
+#[ignore = "long: make test-all"]
 fn readers_that_are_used_in_order_do_not_deadlock_with_a_writer() {
     let server = Server::builder(ServerKind::System).module(released_module("931e33a")).start();
     let Overtaken { waiters, running, stalled, server, .. } =
