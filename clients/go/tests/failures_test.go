@@ -371,6 +371,7 @@ func TestAGroupThatRunsOutOfTimeWarnsOnlyOfASilentServer(t *testing.T) {
 	}
 
 	frozen, ctx := startBare(t, withModule()), stage(t, time.Hour)
+	defer frozen.kill() // in go-redis 9.19, Close hangs while a request to a frozen server is pending
 	giveUp(frozen, ctx, func(values context.Context, command redis.Cmder, next redis.ProcessHook) error {
 		if command.Name() == "lock.extend" {
 			frozen.pause()
