@@ -77,7 +77,7 @@ interface Driver {
         return false;
     }
 
-    /** Positive if this request's pool can lend a connection, 0 if all are borrowed, and negative if threads also wait. */
+    /** Positive if this request's pool can lend a connection, 0 if none is spare, and negative if threads must wait. */
     default int poolHeadroom(Request request) {
         return 1;
     }

@@ -161,8 +161,9 @@ final class JedisDriver implements Driver {
     public int poolHeadroom(Request request) {
         return pools.poolsOf(pools.nodeOf(request)).stream()
                 .filter(pool -> pool.getMaxTotal() >= 0)
-                // After an outage, threads can be left waiting in a pool with room, until another thread connects.
-                .mapToInt(pool -> pool.getNumActive() < pool.getMaxTotal() ? 1 : -pool.getNumWaiters())
+                // A pool that may still open a connection has room, even if an outage has left threads waiting in it.
+                .filter(pool -> pool.getCreatedCount() - pool.getDestroyedCount() >= pool.getMaxTotal())
+                .mapToInt(pool -> pool.getNumIdle() - pool.getNumWaiters())
                 .reduce(1, Math::min);
     }
 

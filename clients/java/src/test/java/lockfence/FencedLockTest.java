@@ -12,7 +12,9 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.util.HashSet;
 import java.util.List;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.Executors;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Scenario;
@@ -24,6 +26,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 import redis.clients.jedis.Jedis;
 import redis.clients.jedis.JedisPool;
 import redis.clients.jedis.JedisPoolConfig;
+import redis.clients.jedis.exceptions.JedisException;
 
 class FencedLockTest extends Scenario {
     @EachDriver
@@ -123,6 +126,47 @@ class FencedLockTest extends Scenario {
         assertFalse(Task.start(lock::tryLock).result());
         borrowed.forEach(Jedis::close);
         assertTrue(first.result());
+    }
+
+    @Test
+    @SuppressWarnings("deprecation") // many programs still have a JedisPool
+    void aConnectionOnItsWayToAWaitingThreadIsNoRoomForATry() throws Exception {
+        JedisPoolConfig one = new JedisPoolConfig();
+        one.setMaxTotal(1);
+        JedisPool pool = own(new JedisPool(one, Server.HOST, server().port()));
+        Lockfence locks = own(JedisLockfence.create(pool));
+        takeAndRelease(locks, "first use");
+        Jedis borrowed = pool.getResource();
+        BlockingQueue<Jedis> handedOver = new LinkedBlockingQueue<>();
+        int threads = 100;
+        for (int thread = 0; thread < threads; thread++) {
+            var unused = Task.start(() -> handedOver.add(pool.getResource()));
+        }
+        eventually(() -> pool.getNumWaiters() == threads);
+        for (int waiting = threads; waiting > 0; waiting--) {
+            borrowed.close();
+            assertTrue(locks.poolHeadroom("a") < 0 || waiting <= 2, waiting + " threads were waiting");
+            borrowed = handedOver.take();
+        }
+        borrowed.close();
+    }
+
+    @Test
+    @SuppressWarnings("deprecation") // many programs still have a JedisPool
+    void aPoolThatLostItsConnectionsHasRoomEvenIfThreadsWait() throws Exception {
+        Server server = server();
+        JedisPoolConfig one = new JedisPoolConfig();
+        one.setMaxTotal(1);
+        JedisPool pool = own(new JedisPool(one, Server.HOST, server.port()));
+        Lockfence locks = own(JedisLockfence.create(pool));
+        takeAndRelease(locks, "first use");
+        Jedis borrowed = pool.getResource();
+        var unused = Task.start(pool::getResource);
+        eventually(() -> locks.poolHeadroom("a") < 0);
+        server.kill();
+        assertThrows(JedisException.class, () -> pool.returnBrokenResource(borrowed));
+        assertEquals(1, pool.getNumWaiters());
+        assertTrue(locks.poolHeadroom("a") > 0);
     }
 
     @Test
