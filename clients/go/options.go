@@ -46,8 +46,8 @@ func TTL(ttl time.Duration) Option {
 }
 
 // Shared requests a shared (read) lock, which admits other shared holders but no exclusive holder. It cannot be
-// combined with [Limit]. A reader that waits does not pass a writer that was waiting first, unless waiters are
-// reordered, for example after the first waiter in this process times out.
+// combined with [Limit]. A reader that waits does not pass a writer that reached the server first, unless waiters
+// are reordered, for example after the first waiter in this process times out.
 func Shared() Option {
 	return func(o *options) error {
 		o.shared = true
