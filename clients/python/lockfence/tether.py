@@ -37,7 +37,7 @@ class Tether:
 
     def __del__(self) -> None:
         """It may run on any thread, under any mutex, after a fork or at exit, so it only leaves a note."""
-        self.use.tell = self._on_lost or _ignore
+        self.use.tell = self._on_lost or (lambda reason: None)
         self.use.was_dropped = True
 
 
@@ -46,10 +46,6 @@ def _tell_through(reference: ref[Tether], method: WeakMethod[OnLost], reason: Lo
         tell(reason)
     elif (tether := reference()) and tether._on_lost:  # the program has kept only some members of a group
         tether._on_lost(reason)
-
-
-def _ignore(reason: LockLost) -> None:
-    pass
 
 
 def note_worker(use: Use) -> None:

@@ -300,6 +300,54 @@ def test_no_new_acquire_until_a_worker_has_ended(kind: str, use: str) -> None:
         asyncio.run(main(executor, pool))
 
 
+@pytest.mark.parametrize("is_group", [False, True])
+def test_a_supervisor_need_not_await_the_worker_that_it_cancels(is_group: bool) -> None:
+    locks = AsyncFakeLockfence()
+    lock = locks.lock_all(["a", "b"]) if is_group else locks.lock("a")
+
+    async def work() -> None:
+        assert not lock.lost
+        await asyncio.Event().wait()
+
+    async def main() -> None:
+        assert await lock.acquire()
+        worker = asyncio.create_task(work())
+        await asyncio.sleep(0)
+        locks.break_lock("a")
+        assert not await lock.owned()
+        worker.cancel()
+        assert await lock.acquire(blocking=False)
+        assert worker.cancelled()
+        await lock.release()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_group", [False, True])
+def test_a_release_frees_the_object_from_a_status_thread(is_group: bool) -> None:
+    locks = FakeLockfence()
+    lock = locks.lock_all(["a", "b"]) if is_group else locks.lock("a")
+    has_looked, may_end = threading.Event(), threading.Event()
+
+    def report_status() -> None:
+        assert not lock.lost
+        has_looked.set()
+        may_end.wait(60)
+
+    assert lock.acquire()
+    threading.Thread(target=report_status, daemon=True).start()
+    assert has_looked.wait(60)
+    locks.break_lock("a")
+    assert not lock.owned()
+    with pytest.raises(LockError, match="in use"):
+        lock.acquire(blocking=False)
+    with pytest.raises(LockLost):
+        lock.release()
+    assert lock.acquire(blocking=False)
+    may_end.set()
+    lock.release()
+
+
 def test_on_lost_and_a_late_look_do_not_count_as_work() -> None:
     looks, may_end = queue.Queue[object](), threading.Event()
 
