@@ -29,7 +29,14 @@ createClient({ url: process.argv[2] }).connect().then(async (redis) => {
 """
 
 RUST = """
-use lockfence_client::{Lockfence, Options};
+use lockfence_client::{Group, Held, Lockfence, Options, admin::Admin, blocking};
+
+// Programs use these in `catch_unwind`. The crate's own tests cannot check that, because TLS removes these traits.
+const _: () = {
+    const fn is_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    is_unwind_safe::<(Lockfence, Held, Group, Admin, blocking::Lockfence, blocking::Held, blocking::Group)>();
+    is_unwind_safe::<(blocking::Fenced, blocking::Transaction)>();
+};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

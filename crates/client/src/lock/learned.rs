@@ -1,6 +1,7 @@
 //! What a client remembers between attempts.
 
 use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::AtomicBool;
 
 use lockfence_core::clock::Instant;
@@ -30,8 +31,8 @@ pub(super) struct Learned {
     hints: Mutex<HashMap<Vec<u8>, Hints>>,
     /// Whether the module accepted the latest request with `WAITED`.
     pub(super) has_waited: AtomicBool,
-    /// Held by the reader that finds out whether it does.
-    pub(super) trying_waited: tokio::sync::Mutex<()>,
+    /// Held by the reader that finds out whether it does. It guards no data, and the client must stay unwind-safe.
+    pub(super) trying_waited: AssertUnwindSafe<tokio::sync::Mutex<()>>,
 }
 
 impl Learned {
