@@ -92,11 +92,11 @@ async fn attempt_invited(task: &mut Task, waiter: &Waiter, limit: WaitLimit) -> 
     let keeps = tokio::select! {
         biased;
         () = task.tell.closed() => false,
+        // A reader must not time out on a lock that admits it, even if it is polled late.
+        () = clock::sleep_until(limit.ends_at()), if is_reader => true,
         // Nothing renews this lease yet, and an earlier waiter's request may have a much longer timeout.
         () = tokio::time::sleep(task.acquisition.node_timeout()) => false,
         give_back = waiter.granted() => give_back.is_err(),
-        // A reader must not time out on a lock that admits it.
-        () = clock::sleep_until(limit.ends_at()), if is_reader => true,
     };
     if keeps {
         return Ok(grant);
