@@ -1,7 +1,6 @@
 //! What a client remembers between attempts.
 
 use std::collections::HashMap;
-use std::panic::AssertUnwindSafe;
 use std::sync::atomic::AtomicBool;
 
 use lockfence_core::clock::Instant;
@@ -32,7 +31,7 @@ pub(super) struct Learned {
     /// Whether the module accepted the latest request with `WAITED`.
     pub(super) has_waited: AtomicBool,
     /// Held by the reader that finds out whether it does. It guards no data, and the client must stay unwind-safe.
-    pub(super) trying_waited: AssertUnwindSafe<tokio::sync::Mutex<()>>,
+    pub(super) trying_waited: std::panic::AssertUnwindSafe<tokio::sync::Mutex<()>>,
 }
 
 impl Learned {

@@ -64,7 +64,9 @@ async fn attempt_in_turn(task: &mut Task, limit: WaitLimit) -> Result<Grant, Err
             break true;
         }
         let result = attempt_invited(task, &waiter, limit).await;
-        if result.is_ok() || limit.left_us(clock::mono()) == 0 || task.tell.is_closed() {
+        // A waiter that gave its grant back was not refused, so it must reach the last try.
+        let is_over = limit.left_us(clock::mono()) == 0 && !matches!(result, Err(Error::TimedOut { .. }));
+        if result.is_ok() || is_over || task.tell.is_closed() {
             return leave(waiter, task, result.map_err(timed_out));
         }
         turn = waiter.refused();
@@ -92,11 +94,11 @@ async fn attempt_invited(task: &mut Task, waiter: &Waiter, limit: WaitLimit) -> 
     let keeps = tokio::select! {
         biased;
         () = task.tell.closed() => false,
-        // A reader must not time out on a lock that admits it, even if it is polled late.
-        () = clock::sleep_until(limit.ends_at()), if is_reader => true,
         // Nothing renews this lease yet, and an earlier waiter's request may have a much longer timeout.
         () = tokio::time::sleep(task.acquisition.node_timeout()) => false,
         give_back = waiter.granted() => give_back.is_err(),
+        // A reader must not time out on a lock that admits it.
+        () = clock::sleep_until(limit.ends_at()), if is_reader => true,
     };
     if keeps {
         return Ok(grant);
