@@ -193,7 +193,7 @@ def test_a_frozen_waiter_loses_its_place_and_queues_again(topology, workers, nam
 @on(*WITH_DATA)
 @pytest.mark.parametrize("mode", [{"shared": True}, {"limit": 100}], ids=["readers", "semaphore"])
 def test_a_crowd_stays_behind_an_earlier_writer(topology, workers, name, mode):
-    """Readers and a semaphore's waiters never pass a writer that was waiting before them."""
+    """Readers and a semaphore's waiters never pass a writer that is ahead of them locally or at the server."""
     crowd = 20
 
     @at_once(workers, f"{name} {mode}")
