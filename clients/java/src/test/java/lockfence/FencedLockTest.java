@@ -114,9 +114,7 @@ class FencedLockTest extends Scenario {
     @Test
     @SuppressWarnings("deprecation") // many programs still have a JedisPool
     void aTryDoesNotWaitBehindAThreadThatNeedsItsConnection() throws Exception {
-        JedisPoolConfig two = new JedisPoolConfig();
-        two.setMaxTotal(2);
-        JedisPool pool = own(new JedisPool(two, Server.HOST, server().port()));
+        JedisPool pool = poolOf(server(), 2);
         Lockfence locks = own(JedisLockfence.create(pool));
         takeAndRelease(locks, "first use");
         FencedLock lock = locks.getLock("a", LONG);
@@ -131,9 +129,7 @@ class FencedLockTest extends Scenario {
     @Test
     @SuppressWarnings("deprecation") // many programs still have a JedisPool
     void aConnectionOnItsWayToAWaitingThreadIsNoRoomForATry() throws Exception {
-        JedisPoolConfig one = new JedisPoolConfig();
-        one.setMaxTotal(1);
-        JedisPool pool = own(new JedisPool(one, Server.HOST, server().port()));
+        JedisPool pool = poolOf(server(), 1);
         Lockfence locks = own(JedisLockfence.create(pool));
         takeAndRelease(locks, "first use");
         Jedis borrowed = pool.getResource();
@@ -155,9 +151,7 @@ class FencedLockTest extends Scenario {
     @SuppressWarnings("deprecation") // many programs still have a JedisPool
     void aPoolThatLostItsConnectionsHasRoomEvenIfThreadsWait() throws Exception {
         Server server = server();
-        JedisPoolConfig one = new JedisPoolConfig();
-        one.setMaxTotal(1);
-        JedisPool pool = own(new JedisPool(one, Server.HOST, server.port()));
+        JedisPool pool = poolOf(server, 1);
         Lockfence locks = own(JedisLockfence.create(pool));
         takeAndRelease(locks, "first use");
         Jedis borrowed = pool.getResource();
@@ -173,9 +167,7 @@ class FencedLockTest extends Scenario {
     @SuppressWarnings("deprecation") // many programs still have a JedisPool
     void afterAFailureATryDoesNotWaitForAFullPool() throws Exception {
         Server server = server();
-        JedisPoolConfig two = new JedisPoolConfig();
-        two.setMaxTotal(2);
-        JedisPool pool = own(new JedisPool(two, Server.HOST, server.port()));
+        JedisPool pool = poolOf(server, 2);
         FencedLock lock = own(JedisLockfence.create(pool)).getLock("a", LONG);
         server.send("CONFIG", "SET", "maxmemory", 1);
         Task<Boolean> first = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
@@ -194,9 +186,7 @@ class FencedLockTest extends Scenario {
     @SuppressWarnings("deprecation") // many programs still have a JedisPool
     void anInterruptInAFullPoolIsNoFailureForTheOtherThreads() throws Exception {
         Server server = server();
-        JedisPoolConfig one = new JedisPoolConfig();
-        one.setMaxTotal(1);
-        JedisPool pool = own(new JedisPool(one, Server.HOST, server.port()));
+        JedisPool pool = poolOf(server, 1);
         FencedLock lock = own(JedisLockfence.create(pool)).getLock("a", LONG);
         assertFalse(lock.isLocked()); // the first request shows the pool
         Jedis borrowed = pool.getResource();
@@ -364,5 +354,12 @@ class FencedLockTest extends Scenario {
         assertFalse(lock.isHeldByCurrentThread());
         assertTrue(lock.tryLock());
         assertTrue(lock.token() > first);
+    }
+
+    @SuppressWarnings("deprecation") // many programs still have a JedisPool
+    private JedisPool poolOf(Server server, int size) {
+        JedisPoolConfig config = new JedisPoolConfig();
+        config.setMaxTotal(size);
+        return own(new JedisPool(config, Server.HOST, server.port()));
     }
 }
