@@ -31,7 +31,7 @@ class Gate:
         )
 
     def close(self, patterns: list[str]) -> None:
-        """Returns when for each pattern a request waits at the gate, with all that follow it on its connection."""
+        """Stops a request for each pattern, with all that follow it, and waits until no relayed request is held."""
         if not patterns:
             return
         self._set(patterns)
