@@ -32,6 +32,10 @@ const CONTENDERS: [(Library, usize); 9] = [
 const BRIEF: Workload = Workload { length: Duration::from_millis(150), ..NO_HOLD };
 const BRIEF_ROUNDS: usize = 13;
 
+/// The sides warm up in turns. A team of Node workers that idles through the other's whole warm-up is a quarter slower
+/// for several seconds afterwards.
+const WARM_UP_TURNS: usize = 6;
+
 impl Arena {
     /// Throughput without contention.
     pub(crate) fn released(&mut self, commit: &str) -> io::Result<Vec<Column>> {
@@ -74,14 +78,16 @@ impl Arena {
     fn contended(&mut self, library: &Library, servers: usize, commit: &str) -> io::Result<Vec<Row>> {
         let servers = self.servers(&Lineup { servers, ..SINGLE });
         let ports: Vec<u16> = servers.iter().map(Server::port).collect();
-        let mut start = |commit| -> io::Result<Team> {
+        let mut start = |commit| {
             let program = self.programs.worker_at(library.language, commit)?;
-            let mut team = Team::start(&program, library.name, &ports, WORKERS)?;
-            // Both sides run nearly the same code, so a short warm-up favours neither.
-            team.warm_up(self.effort.length(warm_up(library.language)), Setting::Default);
-            Ok(team)
+            Team::start(&program, library.name, &ports, WORKERS)
         };
         let mut teams = [start(None)?, start(Some(commit))?];
+        // Both sides run nearly the same code, so a short warm-up favours neither.
+        let turn = self.effort.length(warm_up(library.language) / WARM_UP_TURNS as u32);
+        in_turns(teams.len(), WARM_UP_TURNS, |side| {
+            teams[side].warm_up(turn, Setting::Default);
+        });
         let mut run = |workload, rounds| {
             in_turns(teams.len(), self.effort.times(rounds), |side| {
                 // All servers count, because the one with the lock's queue gets more requests than the others.
