@@ -37,9 +37,11 @@ pub(crate) fn of(part: Part, row: &Row) -> Option<Goal> {
         (Part::Fairness, _) => Some(AtMost(1.2)),
         (Part::Module, "B") => Some(AtMost(1.05)),
         (Part::Module, _) => Some(AtMost(1.15)),
-        // These goals are met or nearly met, so each only needs a margin.
+        // The goal with a margin is the limit, unless the row has its own.
         (Part::Lock, ROUND_TRIPS) | (Part::Others, _) => row.goal.map(|goal| goal.relaxed(1.15)),
-        (Part::Confirmed | Part::Handover | Part::Load, _) => row.goal.map(|goal| goal.relaxed(1.5)),
+        (Part::Confirmed | Part::Handover | Part::Load, _) => {
+            row.limit.or(row.goal.map(|goal| goal.relaxed(1.5)))
+        }
         _ => row.limit,
     }
 }
