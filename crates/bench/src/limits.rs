@@ -28,6 +28,11 @@ pub(crate) fn with_guards(parts: &[Part]) -> Vec<Part> {
 
 /// The limit for the ratio of a row.
 pub(crate) fn of(part: Part, row: &Row) -> Option<Goal> {
+    row.limit.or_else(|| of_part(part, row))
+}
+
+/// The limit for a row that has none of its own.
+fn of_part(part: Part, row: &Row) -> Option<Goal> {
     match (part, row.unit.as_str()) {
         // Compared with the previous release.
         (Part::Released | Part::Shared, _) => Some(AtLeast(0.8)),
@@ -37,12 +42,10 @@ pub(crate) fn of(part: Part, row: &Row) -> Option<Goal> {
         (Part::Fairness, _) => Some(AtMost(1.2)),
         (Part::Module, "B") => Some(AtMost(1.05)),
         (Part::Module, _) => Some(AtMost(1.15)),
-        // The goal with a margin is the limit, unless the row has its own.
+        // These goals only need a margin.
         (Part::Lock, ROUND_TRIPS) | (Part::Others, _) => row.goal.map(|goal| goal.relaxed(1.15)),
-        (Part::Confirmed | Part::Handover | Part::Load, _) => {
-            row.limit.or(row.goal.map(|goal| goal.relaxed(1.5)))
-        }
-        _ => row.limit,
+        (Part::Confirmed | Part::Handover | Part::Load, _) => row.goal.map(|goal| goal.relaxed(1.5)),
+        _ => None,
     }
 }
 
