@@ -55,7 +55,7 @@ pub(super) fn read_lock_from(reader: &mut Reader<'_>, now: Now) -> Result<Lock, 
 
 /// Reads the holders, which must all have the same kind of mode. The `n` of `LIMIT n` may differ between them.
 fn read_holders(reader: &mut Reader<'_>, counter: u64, now: Now) -> Result<Vec<StoredHolder>, Corrupt> {
-    // The count may exceed `HOLDERS_MAX`, because the first release did not limit SHARED holders.
+    // The bound is loose on purpose: a tighter one gains nothing, and could reject stored data.
     let count = reader.number_in("number of holders", 0, u64::from(u32::MAX))?;
     let mut holders = Vec::new();
     let mut modes = None;
