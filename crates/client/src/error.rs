@@ -100,12 +100,6 @@ pub enum Lost {
     Released,
     /// The lock reached its [`max_hold`](crate::Options::max_hold) limit.
     HeldTooLong,
-    /// No longer used. A lock that another client has taken is reported as [`Self::Broken`].
-    #[deprecated(note = "a lock that another client has is reported as `Broken`")]
-    Taken {
-        /// The holder.
-        by: Owner,
-    },
 }
 
 impl Lost {
@@ -129,8 +123,6 @@ impl fmt::Display for Lost {
             Self::NoQuorum(_) => f.write_str("too few nodes renewed it"),
             Self::Released => f.write_str("released"),
             Self::HeldTooLong => f.write_str("held for as long as allowed"),
-            #[expect(deprecated, reason = "it can still be made")]
-            Self::Taken { by } => write!(f, "taken by {by}"),
         }?;
         if self.nodes().is_empty() { Ok(()) } else { write!(f, ": {}", list(self.nodes())) }
     }
@@ -266,9 +258,6 @@ pub enum ConfigError {
         /// The client's TTL.
         ttl: Duration,
     },
-    /// The deprecated `Builder::wait_slice` setting is not between 100 ms and 365 days.
-    #[error("the slice of a wait must be from 100ms to 365 days, not {0:?}")]
-    BadWaitSlice(Duration),
     /// A file passed to `Builder::tls_files` cannot be read.
     #[error("cannot read {}: {cause}", .file.display())]
     UnreadableFile {
@@ -276,23 +265,6 @@ pub enum ConfigError {
         file: PathBuf,
         /// The operating system's error message.
         cause: String,
-    },
-    /// No longer used. A duration that is out of range is reported as [`Self::BadTime`].
-    #[deprecated(note = "reported as `BadTime`")]
-    #[error("the ttl {0:?} is out of range")]
-    BadTtl(Duration),
-    /// No longer used. A duration that is out of range is reported as [`Self::BadTime`].
-    #[deprecated(note = "reported as `BadTime`")]
-    #[error("the time for a fenced command {0:?} is out of range")]
-    BadFenceTimeout(Duration),
-    /// No longer used. A duration that is out of range is reported as [`Self::BadTime`].
-    #[deprecated(note = "reported as `BadTime`")]
-    #[error("the node timeout {timeout:?} is out of range for the ttl {ttl:?}")]
-    BadNodeTimeout {
-        /// The timeout.
-        timeout: Duration,
-        /// The client's TTL.
-        ttl: Duration,
     },
 }
 

@@ -28,7 +28,6 @@ mod settings;
 pub use attempt::{Attempt, Hints};
 pub(crate) use causes::is_token_gap;
 pub use hold::{Hold, Loss};
-pub(crate) use message::WAIT_FOREVER_MS;
 pub use message::{
     Action, Command, Contention, Effect, Failure, FailureKind, KEEP_MS, OwnerId, Reply, SendId,
 };

@@ -32,44 +32,18 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 
 /// A node as the user wrote it. Never printed with a password.
 #[derive(Clone)]
-pub(crate) enum Address {
-    Url(String),
-    /// The sentinels' URLs. Login and database in the first one are the primary's.
-    Sentinel {
-        primary: String,
-        urls: Vec<String>,
-    },
-    Cluster(Vec<String>),
-}
+pub(crate) struct Address(pub(crate) String);
 
 impl std::fmt::Debug for Address {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Url(url) => f.write_str(&shown(url)),
-            Self::Sentinel { urls, .. } | Self::Cluster(urls) => {
-                f.debug_list().entries(urls.iter().map(|url| shown(url))).finish()
-            }
-        }
+        f.write_str(&shown(&self.0))
     }
 }
 
 impl Address {
     /// Parses and validates the address.
     pub(crate) fn target(&self, access: &Access) -> Result<Target, ConfigError> {
-        let endpoints = |urls: &[String]| {
-            let one =
-                |url: &String| endpoint(url, &shown(url), &[], access).map_err(|error| explain(url, error));
-            urls.iter().map(one).collect::<Result<Vec<_>, _>>()
-        };
-        match self {
-            Self::Url(url) => target_of(url, access).map_err(|error| explain(url, error)),
-            Self::Cluster(urls) => cluster(endpoints(urls)?),
-            Self::Sentinel { primary, urls } => {
-                let sentinels = endpoints(urls)?;
-                let endpoint = sentinels.first().cloned().ok_or(ConfigError::NoNodes)?;
-                Ok(behind_sentinels(primary, endpoint, sentinels, &RedisConnectionInfo::default()))
-            }
-        }
+        target_of(&self.0, access).map_err(|error| explain(&self.0, error))
     }
 }
 
@@ -104,7 +78,7 @@ fn target_of(url: &str, access: &Access) -> Result<Target, ConfigError> {
     match (group.kind, group.path.as_slice()) {
         (Kind::Cluster, [] | ["" | "0"]) if settings.db() == 0 => {
             let seeds = group.endpoints(None, access)?;
-            cluster(seeds.into_iter().map(|seed| seed.with_login(settings.clone())).collect())
+            Ok(cluster(seeds.into_iter().map(|seed| seed.with_login(settings.clone())).collect()))
         }
         (Kind::Cluster, _) => Err(bad("a cluster has no database but 0")),
         (Kind::Sentinel, [primary] | [primary, _]) if !primary.is_empty() && !query::has_options(primary) => {
@@ -115,12 +89,9 @@ fn target_of(url: &str, access: &Access) -> Result<Target, ConfigError> {
     }
 }
 
-fn cluster(seeds: Vec<Endpoint>) -> Result<Target, ConfigError> {
-    if seeds.is_empty() {
-        return Err(ConfigError::NoNodes);
-    }
+fn cluster(seeds: Vec<Endpoint>) -> Target {
     let name = format!("cluster {}/0", hosts(&seeds));
-    Ok(Target { name, topology: Topology::Cluster(seeds) })
+    Target { name, topology: Topology::Cluster(seeds) }
 }
 
 /// `login` is for the sentinels.
@@ -298,7 +269,7 @@ mod tests {
     use crate::transport::connect::Endpoint;
 
     fn target(url: &str) -> Target {
-        let target = Address::Url(url.to_owned()).target(&Access::default());
+        let target = Address(url.to_owned()).target(&Access::default());
         target.unwrap_or_else(|error| unreachable!("{url}: {error}"))
     }
 
@@ -390,7 +361,7 @@ mod tests {
             ("redis://a:26379?master_name=main&addr=b:26379", "redis+sentinel://"),
             ("redis://a,b", "for each server"),
         ] {
-            let refused = Address::Url(url.to_owned()).target(&Access::default()).unwrap_err();
+            let refused = Address(url.to_owned()).target(&Access::default()).unwrap_err();
             assert!(refused.to_string().contains(cause), "{url}: {refused}");
         }
     }

@@ -54,23 +54,6 @@ pub(crate) fn count(server: &Server, command: &str, field: &str) -> u64 {
 }
 
 server_tests! {
-    #[allow(deprecated, reason = "released programs set a slice")]
-    fn a_waiter_keeps_its_place_from_one_slice_of_its_wait_to_the_next(kind: ServerKind) {
-        let servers = [Server::start(kind)];
-        hold(&servers);
-        run(async {
-            let sliced = client_of([servers[0].url().as_str()]).wait_slice(ms(100)).build().unwrap();
-            let first = queued(sliced, &servers);
-            let second = queued(client(&servers), &servers);
-            wait_until("several slices", LONG, || queue(&servers[0]), |queue| queue[0].1 > 500);
-            release(&servers);
-            let first = first.await.unwrap();
-            assert!(!second.is_finished());
-            first.release().await;
-            assert_eq!(second.await.unwrap().release().await, Released::Ended);
-        });
-    }
-
     fn a_wait_that_times_out_leaves_no_place(kind: ServerKind) {
         let servers = [Server::start(kind)];
         hold(&servers);
