@@ -9,9 +9,12 @@ from contextlib import suppress
 
 from servers import Proxy, Server
 
-from lockfence.transport.resp import Parser
+from lockfence.transport.resp import Parser, pack
 
 Request = list[bytes]
+
+SKIP_REPLY = pack((b"CLIENT", b"REPLY", b"SKIP"))
+UNCONFIRMED = pack((b"EVAL", b"return redis.error_reply('UNCONFIRMED the replicas are late')", b"0"))
 
 
 class Relay(Proxy):
@@ -20,6 +23,8 @@ class Relay(Proxy):
         self.holds: Callable[[Request], bool] = lambda latest: False  # given the connection's latest request
         self.cuts: Callable[[Request], bool] = lambda latest: False  # the connection breaks, and the reply is lost
         self.before_passing: Callable[[Request], None] = lambda request: None  # it may delay the request
+        self.unconfirms: Callable[[Request], bool] = lambda request: False  # it runs, but its reply is UNCONFIRMED
+        self.connections = 0
         super().__init__(server)
 
     def count(self, command: bytes) -> int:
@@ -30,6 +35,7 @@ class Relay(Proxy):
         return [request for request in self.requests if is_ask(request)]
 
     def _pass_on(self, client: socket.socket) -> None:
+        self.connections += 1
         parser, replies, latest = Parser(), b"", [b""]
         with suppress(ConnectionError), client, socket.create_connection(("127.0.0.1", self.server.port)) as server:
             while True:
@@ -39,10 +45,13 @@ class Relay(Proxy):
                     if source is server:
                         replies += data
                         continue
+                    passed = []
                     for latest in parser.feed(data):
                         self.requests.append(latest)
                         self.before_passing(latest)
-                    server.sendall(data)
+                        packed = pack(tuple(latest))
+                        passed += [SKIP_REPLY, packed, UNCONFIRMED] if self.unconfirms(latest) else [packed]
+                    server.sendall(b"".join(passed))
                 if replies and self.cuts(latest):
                     return
                 if replies and not self.holds(latest):
