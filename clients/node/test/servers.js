@@ -24,12 +24,12 @@ if (!built(MODULE)) throw new Error(`no module at ${MODULE}: run "cargo build" i
 const KEEPER = '"$@" & read -r _; kill -9 $!; wait 2>/dev/null';
 
 /** Starts a server, with more `lines` in its configuration. */
-export async function startServer({ port, lines = [], isSentinel = false, hasModule = true, module = MODULE } = {}) {
+export async function startServer({ port, lines = [], isSentinel = false, hasModule = true } = {}) {
   port ??= await freePort();
   const folder = mkdtempSync(join(tmpdir(), 'lockfence-'));
   const file = join(folder, 'redis.conf');
   const settings = [`port ${port}`, 'bind 127.0.0.1', `dir ${folder}`, ...lines];
-  if (!isSentinel) settings.push('save ""', ...(hasModule ? [`loadmodule ${module}`] : []));
+  if (!isSentinel) settings.push('save ""', ...(hasModule ? [`loadmodule ${MODULE}`] : []));
   if (lines.includes('cluster-enabled yes')) settings.push(`cluster-port ${await freePort()}`);
   writeFileSync(file, settings.join('\n'));
   const words = ['redis-server', file, ...(isSentinel ? ['--sentinel'] : [])];
