@@ -11,10 +11,10 @@ import { Fenced, Lockfence, LockLost, NoQuorum } from 'lockfence';
 
 const ELECTION = 'lock:{report}';
 
-const [name, url] = process.argv.slice(2);
+const [holder, url] = process.argv.slice(2);
 const redis = new Redis(url);
 redis.on('error', (error) => console.error(error.message));
-const locks = new Lockfence(redis, { name }); // the default TTL of 30 s outlasts a failover
+const locks = new Lockfence(redis, { holder }); // the default TTL of 30 s outlasts a failover
 
 const shutdown = new AbortController();
 for (const event of ['SIGINT', 'SIGTERM']) process.once(event, () => shutdown.abort());

@@ -12,7 +12,7 @@ import { type Effects, type Failure, failure, type Owner, type Reply, type Reque
 import { WAIT_MS, waitInQueue } from './place.js';
 import { Procedure, type Steps } from './procedure.js';
 import { type Ahead, failureOf, type Grant, Round, serverAhead } from './round.js';
-import { count, FIRST_PAUSE_MS, longestPause, majorityOf, type Settings } from './settings.js';
+import { count, FIRST_PAUSE_MS, longestPause, majorityOf, perServer, type Settings } from './settings.js';
 import { StrayWatch } from './stray.js';
 import { ANSWER_MS } from './timeout.js';
 
@@ -235,6 +235,9 @@ export class Attempt extends Procedure<Outcome> {
       return this.#hasTried ? this.#refusal() : 'try';
     }
     if (end.kind === 'failed') {
+      // A try lacks the queue's options, and would only find the lock held again.
+      if (end.needsNewerModule)
+        return { kind: 'noQuorum', failures: perServer(servers, (at) => (at === server ? end : undefined)) };
       this.#isOutage = end.cause === 'unknown';
       return yield* this.#retreat();
     }

@@ -1,0 +1,51 @@
+// A proxy that answers some commands with errors that a healthy server of today does not give.
+import { once } from 'node:events';
+import { connect, createServer } from 'node:net';
+import { defer, host } from './helpers.js';
+
+const bulk = (text) => `$${text.length}\r\n${text}\r\n`;
+const encoded = (...words) => `*${words.length}\r\n${words.map(bulk).join('')}`;
+
+/** The first command in `text`, if all of it has arrived. No word may contain a line break. */
+function firstCommand(text) {
+  const lines = text.split('\r\n');
+  const length = 1 + 2 * Number(lines[0].slice(1));
+  if (lines.length <= length) return undefined;
+  const words = lines.slice(1, length).filter((_, at) => at % 2 === 1);
+  return { line: words.join(' '), bytes: encoded(...words) };
+}
+
+/**
+ * `commands` lists what clients have sent, and `closed` counts the connections that have ended.
+ * If `refuse` is set and returns an error for a command, the command gets that reply and does not run.
+ */
+export async function startFaultyProxy(t, server) {
+  const proxy = { commands: [], closed: 0 };
+
+  function forwarded({ line, bytes }) {
+    proxy.commands.push(line);
+    const error = proxy.refuse?.(line);
+    if (error) return encoded('EVAL', 'return redis.error_reply(ARGV[1])', '0', error);
+    return bytes;
+  }
+
+  const listener = createServer({ noDelay: true }, (client) => {
+    const upstream = connect({ host, port: server.port, noDelay: true });
+    let requests = '';
+    client.setEncoding('latin1').on('data', (text) => {
+      requests += text;
+      for (let command = firstCommand(requests); command; command = firstCommand(requests)) {
+        requests = requests.slice(command.bytes.length);
+        upstream.write(forwarded(command), 'latin1');
+      }
+    });
+    upstream.on('data', (bytes) => client.write(bytes));
+    client.on('close', () => proxy.closed++);
+    client.on('error', () => {}).on('close', () => upstream.end());
+    upstream.on('error', () => {}).on('close', () => client.destroy());
+    defer(t, () => upstream.destroy());
+  });
+  await once(listener.listen(0, host), 'listening');
+  defer(t, () => listener.close());
+  return Object.assign(proxy, { port: listener.address().port });
+}
