@@ -47,7 +47,7 @@ test('renewals, loss listeners, queued and cancelled waiters keep their own cont
   assert.deepEqual([foreign(), listenersRequest], [[], 'request 1']);
 });
 
-test('requests that wait for the answer to DEFER, or for a batch of renewals, keep their own context', async (t) => {
+test('requests that wait for a confirmation, or for a batch of renewals, keep their own context', async (t) => {
   const { primary } = await startReplicated(t);
   const { has, foreign } = trace(t);
   const locks = new Lockfence(await ioredis.single(t, primary), { minReplicas: 1 });

@@ -131,7 +131,7 @@ describe('readers', () => {
     const { relay, locks } = await behindWriter(t);
     const lock = await locks.acquire('free', { ...SHARED, holder: 'me' });
     const words = relay.sent.split('\r\n').filter((line) => /^[^*$]/.test(line));
-    // A client's first request asks whether the server defers its replies.
+    // A client's first request learns whether locking can pause.
     assert.match(words.join(' '), /LOCK.ACQUIRE free me\/\w+ 30000 SHARED WITHINFO$/);
     await lock.release();
   });

@@ -2,10 +2,12 @@
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Lockfence } from 'lockfence';
+import { burst } from './confirmations.js';
 import {
   ALL_DRIVERS,
   DRIVERS,
   ioredis,
+  serve,
   startReplicated,
   stat,
   timeoutOptions,
@@ -100,4 +102,28 @@ test("the client's WAIT covers a fenced write", async (t) => {
     assert.equal(await redis.wait(1, 100), 0);
     replica.thaw();
   }
+});
+
+test('a user without +fence.check has its bursts served if the server does not wait for replicas', async (t) => {
+  const server = await serve(t);
+  await server.run('ACL SETUSER worker on >secret ~* +@all -fence.check');
+  for (const { name, single } of DRIVERS) {
+    const locks = new Lockfence(await single(t, server, { username: 'worker', password: 'secret' }), { ttl: 600_000 });
+    const counts = await times(50, (at) => locks.using(`${name}${at}`, (lock) => lock.call('INCR', `${name}:n`)));
+    assert.equal(new Set(counts).size, 50);
+  }
+});
+
+test('bursts share their round trips once the setting is turned on', async (t) => {
+  const { primary, isIn } = await startReplicated(t);
+  await primary.run('CONFIG SET lockfence.replica-wait-ms 0');
+  const lock = await new Lockfence(await ioredis.single(t, primary)).acquire('a', { ttl: 600_000 });
+  await burst(lock);
+  await primary.run('CONFIG SET lockfence.replica-wait-ms 15000');
+  await until(() => isIn('ok'));
+  await until(async () => {
+    const before = await stat(primary, 'lockfence_replies_held_total');
+    await burst(lock, 'count', 100);
+    return (await stat(primary, 'lockfence_replies_held_total')) - before < 50;
+  });
 });
