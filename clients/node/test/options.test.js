@@ -144,6 +144,34 @@ describe('options', { concurrency: 4 }, () => {
     });
   });
 
+  /** Breaks a lock on two of three servers. Resolves to the third, which still has the lease. */
+  async function breakOnMajority(servers, name) {
+    for (const server of servers) await until(async () => (await server.run(`LOCK.INFO ${name}`))?.state === 'held');
+    for (const server of servers.slice(1)) await server.run(`LOCK.BREAK ${name}`);
+    return servers[0];
+  }
+
+  test('holdAtLeast applies to the leases that are left of a lost lock', async (t) => {
+    const servers = await times(3, () => serve(t));
+    const locks = new Lockfence(await times(3, (at) => ioredis.single(t, servers[at])));
+    const lock = await locks.acquire('a', { ttl: 1_200_000, holdAtLeast: 600_000, renew: false });
+    const left = await breakOnMajority(servers, 'a');
+    await until(() => lock.signal.aborted);
+    await assert.rejects(lock.release(), LockLost);
+    const ttl = async () => (await left.run('LOCK.INFO a'))['ttl-ms'];
+    await until(async () => !((await ttl()) > 600_000));
+    assert((await ttl()) > 400_000);
+  });
+
+  test('a resume that finds the lock lost releases the leases that are left', async (t) => {
+    const servers = await times(3, () => serve(t));
+    const locks = new Lockfence(await times(3, (at) => ioredis.single(t, servers[at])));
+    const detached = await (await locks.acquire('a', { ttl: 600_000, holdAtLeast: 600_000 })).detach();
+    const left = await breakOnMajority(servers, 'a');
+    await assert.rejects(locks.resume(detached), LockLost);
+    await until(async () => (await left.run('LOCK.INFO a')).state === 'free');
+  });
+
   for (const size of [1, 3]) {
     const start = async (t) => {
       const servers = await times(size, () => serve(t));
