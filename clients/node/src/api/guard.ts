@@ -1,7 +1,7 @@
 // Sends commands that a server runs only if tokens are valid: by the module's commands, or by the script.
 import type { Value, Words } from '../transport/driver.js';
 import type { Server } from '../transport/server.js';
-import { codeOf, errorOf, explained, isUnknownCommand } from '../transport/wire.js';
+import { codeOf, errorOf, explained, isUnknownCommand, notConfirmed } from '../transport/wire.js';
 import { warnOnce } from '../warnings.js';
 import { Fenced, partlyApplied } from './errors.js';
 import { type Claim, checkWords, ScriptRunner } from './script-runner.js';
@@ -100,6 +100,8 @@ function warnIfDamaged<T>(reply: T): T {
 function rethrow(error: unknown): never {
   const code = codeOf(error);
   if (code === 'PARTIAL') throw partlyApplied(errorOf(error));
+  // Callers take a server's error reply to mean that nothing has run.
+  if (code === 'UNCONFIRMED') throw notConfirmed(error);
   throw code === 'FENCED' ? fenced(error) : error;
 }
 

@@ -8,7 +8,7 @@
 import { Head } from './head.js';
 import type { Hints } from './hints.js';
 import { isTimeUp, type WaitLimit, within } from './limit.js';
-import { type Effects, type Failure, failure, type Owner, type Reply, type Request } from './message.js';
+import { type Effects, type Failure, failure, isUnconfirmed, type Owner, type Reply, type Request } from './message.js';
 import { WAIT_MS, waitInQueue } from './place.js';
 import { Procedure, type Steps } from './procedure.js';
 import { type Ahead, failureOf, type Grant, Round, serverAhead } from './round.js';
@@ -61,7 +61,7 @@ export class Attempt extends Procedure<Outcome> {
   #failures?: (Failure | undefined)[];
   /** In that round, the server whose token others refused as too far ahead. */
   #ahead: Ahead | undefined;
-  /** Whether the queue server has failed since then. */
+  /** Whether the queue server has failed since then, or a grant was unconfirmed. */
   #isOutage = false;
   /** Whether a round has found the lock held. */
   #hasTried = false;
@@ -157,7 +157,7 @@ export class Attempt extends Procedure<Outcome> {
       }
       this.#failures = verdict === 'late' ? ballots.map(() => TOO_LATE) : ballots.map(failureOf);
       this.#ahead = serverAhead(ballots);
-      this.#isOutage = false;
+      this.#isOutage = !hasQuorum && this.#failures.some(isUnconfirmed);
       this.#hasTried = hasQuorum;
       this.#roundFailures = hasQuorum ? undefined : this.#failures;
 
@@ -222,6 +222,11 @@ export class Attempt extends Procedure<Outcome> {
     const { settings, owner, now: since } = this;
     const { servers, ttl } = settings;
     const end = yield* waitInQueue(this, server, (reply) => {
+      if (isUnconfirmed(reply)) {
+        // The lock is no longer held by another client, but a pause follows, in which the queue answers as if it were.
+        this.#hasTried = false;
+        this.#isOutage = true;
+      }
       if (servers === 1) this.#failures = [reply.kind === 'failed' && reply.cause !== 'queueFull' ? reply : undefined];
       if (servers === 1 || reply.kind !== 'taken') return;
       this.#strays ??= new StrayWatch(this, server);

@@ -1,0 +1,152 @@
+// UNCONFIRMED: a command has run, but the replicas have not confirmed it. It counts as a lost reply.
+import assert from 'node:assert/strict';
+import { describe, test } from 'node:test';
+import { Lockfence } from 'lockfence';
+import Redlock from 'lockfence/redlock';
+import { startFaultyProxy } from './faulty-proxy.js';
+import { DRIVERS, ioredis, serve, times, until, waitersAt } from './helpers.js';
+
+const LONG = { ttl: 600_000 };
+const IN_DOUBT = { name: 'Error', message: /: the commands may or may not have run$/ };
+const NO_QUORUM = { name: 'NoQuorum', message: /UNCONFIRMED/ };
+
+async function start(t, { single }, size = 1, options = {}) {
+  const servers = await times(size, () => serve(t));
+  const proxies = await times(size, (at) => startFaultyProxy(t, servers[at]));
+  const clients = await times(size, (at) => single(t, proxies[at], options));
+  return {
+    servers,
+    proxies,
+    clients,
+    locks: new Lockfence(clients, LONG),
+    /** At each server, so many of the next commands that match get UNCONFIRMED. */
+    unconfirm(pattern, count = Number.POSITIVE_INFINITY) {
+      for (const proxy of proxies) {
+        let left = count;
+        proxy.unconfirm = (line) => pattern.test(line) && left-- > 0;
+      }
+    },
+    /** Waiters then poll through the client. A WAIT has its own connection, and on a slow machine a release overtakes it. */
+    refuseWaits() {
+      for (const proxy of proxies) proxy.refuse = (line) => line.includes(' WAIT ') && 'LOADING not now';
+    },
+    sent: (pattern) => proxies.flatMap(({ commands }) => commands).filter((line) => pattern.test(line)),
+    async untilFree(...names) {
+      for (const server of servers) {
+        for (const name of names) await until(async () => (await server.run(`LOCK.INFO ${name}`))?.state !== 'held');
+      }
+    },
+  };
+}
+
+const ownersOf = (lines) => new Set(lines.map((line) => line.split(' ')[2]));
+
+describe('UNCONFIRMED', { concurrency: 4 }, () => {
+  for (const driver of DRIVERS) {
+    test(`${driver.name}: a write or fence is in doubt, is sent once, and keeps its connection`, async (t) => {
+      const { servers, proxies, clients, locks, unconfirm, sent } = await start(t, driver);
+      const lock = await locks.acquire('a');
+      const fence = await lock.fence(clients[0]);
+      const redlock = await new Redlock(clients).acquire(['r'], LONG.ttl);
+      unconfirm(/^FENCE.(WRITE|CALL|ADVANCE)/);
+      await assert.rejects(lock.write('text', 'words'), IN_DOUBT);
+      await assert.rejects(redlock.write('r', 'text', 'words'), IN_DOUBT);
+      await assert.rejects(fence.call('INCR', 'count'), IN_DOUBT);
+      await assert.rejects(lock.fence(clients[0], 'named'), IN_DOUBT);
+      await times(20, () => assert.rejects(lock.call('INCR', 'count'), IN_DOUBT));
+      assert.equal(await servers[0].run('GET count'), '21');
+      assert.deepEqual([sent(/ text /).length, sent(/ named /).length, proxies[0].closed], [2, 1, 0]);
+    });
+
+    test(`${driver.name}: an acquire asks again with its owner, also after a WAIT and a poll`, async (t) => {
+      const { servers, proxies, locks, unconfirm, sent } = await start(t, driver);
+      unconfirm(/^LOCK.ACQUIRE/, 3);
+      const lock = await locks.acquire('a');
+      assert.equal(lock.token, (await servers[0].run('LOCK.INFO a')).token);
+      assert.deepEqual([ownersOf(sent(/^LOCK.ACQUIRE/)).size, sent(/^LOCK.RELEASE/), proxies[0].closed], [1, [], 0]);
+    });
+
+    for (const size of [1, 3]) {
+      const on = `${driver.name}, ${size} server(s)`;
+
+      test(`${on}: an acquire that gives up is no busy lock, and leaves no lease`, async (t) => {
+        const { clients, locks, unconfirm, refuseWaits, untilFree } = await start(t, driver, size);
+        refuseWaits();
+        unconfirm(/^LOCK.ACQUIRE/);
+        for (const options of [{ wait: 0 }, { wait: 100 }, { wait: 100, shared: true }]) {
+          await assert.rejects(locks.acquire('a', options), { name: 'NoQuorum' });
+          await untilFree('a');
+        }
+        await assert.rejects(locks.acquire('a', { signal: AbortSignal.timeout(100) }), { name: 'TimeoutError' });
+        const refusal = await new Redlock(clients, { retryCount: 0 }).acquire(['r'], LONG.ttl).catch((error) => error);
+        assert.deepEqual([refusal.name, refusal.cause.name], ['ExecutionError', 'NoQuorum']);
+        await untilFree('a', 'lockfence:{r}');
+      });
+
+      test(`${on}: a group is granted after a retry, or leaves no lease`, async (t) => {
+        const { locks, unconfirm, refuseWaits, untilFree } = await start(t, driver, size);
+        const names = [...'abcdefg'];
+        unconfirm(/^LOCK.(ACQUIRE [cf]|EXTEND a)/, 4);
+        await locks.usingAll(names, (group) => assert.equal(group.locks.length, names.length));
+        await untilFree(...names);
+        refuseWaits();
+        unconfirm(/^LOCK.ACQUIRE [ef]/);
+        await assert.rejects(locks.acquireAll(names, { wait: 300 }), { name: 'NoQuorum' });
+        await untilFree(...names);
+      });
+
+      test(`${on}: renewals keep trying, and a failed detach or resume keeps the lock`, async (t) => {
+        const { locks, unconfirm, sent } = await start(t, driver, size);
+        const lock = await locks.acquire('a');
+        unconfirm(/^LOCK.EXTEND/);
+        const [isExtended] = await Promise.all([lock.extend(), assert.rejects(lock.detach(), NO_QUORUM)]);
+        assert.deepEqual([isExtended, lock.signal.aborted], [false, false]);
+
+        unconfirm(/^LOCK.EXTEND/, 0);
+        const remaining = lock.remaining;
+        await until(() => lock.remaining > remaining);
+        const detached = await lock.detach();
+        unconfirm(/^LOCK.EXTEND/);
+        await assert.rejects(locks.resume(detached), NO_QUORUM);
+        unconfirm(/^LOCK.EXTEND/, 0);
+        assert.equal((await locks.resume(detached)).token, lock.token);
+        assert.deepEqual(sent(/^LOCK.RELEASE/), []);
+      });
+    }
+  }
+
+  test('a write is not sent again by a client that reconnects and resends on every error', async (t) => {
+    const { servers, locks, unconfirm } = await start(t, ioredis, 1, { reconnectOnError: () => 2 });
+    const lock = await locks.acquire('a');
+    unconfirm(/^FENCE.CALL/, 1);
+    await assert.rejects(lock.call('INCR', 'count'), /may or may not have run/);
+    assert.equal(await servers[0].run('GET count'), '1');
+  });
+
+  test("a redlock's extension fails, and the lock can still be extended and released", async (t) => {
+    const { clients, unconfirm, untilFree } = await start(t, ioredis);
+    const lock = await new Redlock(clients).acquire(['r'], LONG.ttl);
+    unconfirm(/^LOCK.EXTEND/, 1);
+    await assert.rejects(lock.extend(LONG.ttl), { name: 'ExecutionError' });
+    await (await lock.extend(LONG.ttl)).release();
+    await untilFree('lockfence:{r}');
+  });
+
+  test('a quorum grants the lock without one server, and releases the lease there too', async (t) => {
+    const { proxies, locks, untilFree } = await start(t, ioredis, 3);
+    proxies[0].unconfirm = (line) => /^LOCK.(ACQUIRE|EXTEND)/.test(line);
+    await locks.using('a', { wait: 60_000 }, async (lock) => assert(await lock.extend()));
+    await untilFree('a');
+  });
+
+  test('a waiter on a quorum gets the lock after its grant in the queue was unconfirmed', async (t) => {
+    const { servers, locks, unconfirm, untilFree } = await start(t, ioredis, 3);
+    for (const server of servers) await server.run('LOCK.ACQUIRE a other 600000');
+    unconfirm(/ WAIT /);
+    const used = locks.using('a', () => 'done');
+    await until(() => waitersAt(servers, 'a'));
+    for (const server of servers) await server.run('LOCK.RELEASE a other');
+    assert.equal(await used, 'done');
+    await untilFree('a');
+  });
+});
