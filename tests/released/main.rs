@@ -1,6 +1,6 @@
-//! What released versions stored still opens, and what they offered still works.
+//! What any release stored still opens, and what the previous release offered still works.
 //!
-//! Each release in `releases.txt` has a directory here, named after its commit. Never change one to make a test pass.
+//! A release's directory is named after its commit. Never change one to make a test pass.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod offered;

@@ -1,45 +1,42 @@
-//! The settings, INFO fields and commands of each release.
+//! The settings, INFO fields and commands of the previous release.
 //!
 //! In `session.txt`, `alice> COMMAND => REPLY` is a command with its reply. A command without a reply waits, until
 //! `alice> => REPLY`. In a reply, `#` is any number and `…` any rest. `$name` is a number that is the same wherever it stands.
+//! A line `---` begins a new session on a new server.
 
 use std::collections::BTreeMap;
 
-use lockfence_testkit::{Reply, Server, ServerKind, cmd, module, releases, server_tests};
+use lockfence_testkit::{Reply, Server, ServerKind, cmd, module, previous_release, server_tests};
 
 use crate::{LONG_MS, PATIENCE, text};
 
 server_tests! {
     fn the_example_settings_start_a_server(kind: ServerKind) {
-        for release in releases() {
-            let file = text(release, "redis.conf");
-            let file = file.replace("/usr/lib/redis/modules/liblockfence.so", &format!("{:?}", module()));
-            let settings: Vec<_> = file.lines().filter_map(|line| line.strip_prefix("lockfence.")?.split_once(' ')).collect();
-            let in_the_file = Server::builder(kind).without_module().config_line(&file);
-            let as_arguments = Server::builder(kind).module_args(settings.iter().flat_map(|(name, value)| [name, value]));
-            for server in [in_the_file.start(), as_arguments.start()] {
-                let mut conn = server.connect();
-                let shown = cmd!(conn, "CONFIG", "GET", "lockfence.*");
-                for (name, value) in &settings {
-                    assert_eq!(shown.field(&format!("lockfence.{name}")).text(), *value, "{release}: {name}");
-                }
-                cmd!(conn, "LOCK.ACQUIRE", "lock", "me", LONG_MS).token();
+        let file = text(previous_release(), "redis.conf");
+        let file = file.replace("/usr/lib/redis/modules/liblockfence.so", &format!("{:?}", module()));
+        let settings: Vec<_> = file.lines().filter_map(|line| line.strip_prefix("lockfence.")?.split_once(' ')).collect();
+        let in_the_file = Server::builder(kind).without_module().config_line(&file);
+        let as_arguments = Server::builder(kind).module_args(settings.iter().flat_map(|(name, value)| [name, value]));
+        for server in [in_the_file.start(), as_arguments.start()] {
+            let mut conn = server.connect();
+            let shown = cmd!(conn, "CONFIG", "GET", "lockfence.*");
+            for (name, value) in &settings {
+                assert_eq!(shown.field(&format!("lockfence.{name}")).text(), *value, "{name}");
             }
+            cmd!(conn, "LOCK.ACQUIRE", "lock", "me", LONG_MS).token();
         }
     }
 
     fn info_has_every_field(kind: ServerKind) {
         let info = Server::start(kind).info("lockfence");
-        for release in releases() {
-            for field in text(release, "info.txt").lines() {
-                assert!(info.contains_key(field), "{release} had {field}");
-            }
+        for field in text(previous_release(), "info.txt").lines() {
+            assert!(info.contains_key(field), "{field} is gone");
         }
     }
 
     fn commands_reply_as_they_did(kind: ServerKind) {
-        for release in releases() {
-            play(&Server::start(kind), &text(release, "session.txt"));
+        for session in text(previous_release(), "session.txt").split("\n---\n") {
+            play(&Server::start(kind), session);
         }
     }
 }

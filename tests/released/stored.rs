@@ -1,4 +1,4 @@
-//! Loads the files that `scripts/fixtures` let each release write, and compares with what that release said it had.
+//! Loads the files that `scripts/fixtures` let a release write, and compares with what that release said it had.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use lockfence_testkit::{
-    Conn, Reply, Server, ServerBuilder, ServerKind, WallClock, cmd, on_servers_with, parse, releases,
+    Conn, Reply, Server, ServerBuilder, ServerKind, WallClock, cmd, on_servers_with, parse, previous_release,
     server_tests, wait_for, wait_until,
 };
 
@@ -15,6 +15,11 @@ use crate::{LONG_MS, PATIENCE, path, text};
 const YEAR_SECONDS: i64 = 365 * 86_400;
 /// How far times may have moved on. The stored leases differ by half a day or more.
 const TOLERANCE_MS: u64 = 600_000;
+
+/// One release for each distinct stored form. The releases in between wrote the same as the one before them.
+fn releases() -> [&'static str; 4] {
+    ["7f1f49c", "2c75dc3", "47dda2c", previous_release()]
+}
 
 server_tests! {
     fn an_rdb_file_opens_whole(kind: ServerKind) {

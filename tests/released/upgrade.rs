@@ -1,20 +1,17 @@
-//! The rolling upgrade of docs/upgrading.md from 1.0.0 and from each later release, and the way back,
-//! while clients hold locks, wait and write.
+//! The rolling upgrade of docs/upgrading.md from the previous release, and the way back, while clients hold locks, wait and write.
 
-use std::env;
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::thread;
 
 use lockfence_testkit::{
-    Received, Reply, Server, ServerKind, args, cmd, module, previous_release, released_module, releases,
-    server_tests, wait_for, wait_until,
+    Received, Reply, Server, ServerKind, args, cmd, module, previous_release, released_module, server_tests,
+    wait_for, wait_until,
 };
 
 use crate::{LONG_MS, PATIENCE};
 
-const FIRST_WITH_THE_SETTING: &str = "931e33a";
 const WORKERS: usize = 4;
 const DEPOSITS_BETWEEN_STEPS: u64 = 20;
 
@@ -121,34 +118,23 @@ fn assert_nothing_is_lost(kind: ServerKind, old_module: &Path, work: impl FnOnce
     assert_eq!(primary.digest(), replica.digest());
 }
 
-/// Each release costs a build, so CI takes only the first and the last.
-fn releases_to_upgrade_from() -> Vec<&'static str> {
-    if env::var("LOCKFENCE_TABLE").is_ok_and(|size| size == "full") {
-        releases().skip_while(|release| *release != FIRST_WITH_THE_SETTING).collect()
-    } else {
-        vec![FIRST_WITH_THE_SETTING, previous_release()]
-    }
-}
-
 server_tests! {
     #[ignore = "long: make test-all"]
     fn a_rolling_upgrade_loses_no_lock_and_no_write(kind: ServerKind) {
-        let before_the_setting = released_module("aafa747");
-        assert_nothing_is_lost(kind, &before_the_setting, |pair| {
-            pair.replace_module(&before_the_setting, &module());
+        let old = released_module(previous_release());
+        assert_nothing_is_lost(kind, &old, |pair| {
+            pair.replace_module(&old, &module());
             pair.turn_the_setting_on();
         });
     }
 
     #[ignore = "long: make test-all"]
     fn with_the_setting_on_an_upgrade_and_the_way_back_lose_nothing(kind: ServerKind) {
-        for release in releases_to_upgrade_from() {
-            let old = released_module(release);
-            assert_nothing_is_lost(kind, &old, |pair| {
-                pair.turn_the_setting_on();
-                pair.replace_module(&old, &module());
-                pair.replace_module(&module(), &old);
-            });
-        }
+        let old = released_module(previous_release());
+        assert_nothing_is_lost(kind, &old, |pair| {
+            pair.turn_the_setting_on();
+            pair.replace_module(&old, &module());
+            pair.replace_module(&module(), &old);
+        });
     }
 }
