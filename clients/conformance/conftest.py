@@ -6,10 +6,11 @@ from functools import partial
 
 import pytest
 from postgres import Postgres
+from released_workers import program_of
 from scenario import libraries_for
 from servers import Server
 from topologies import Single, installed_server
-from worker import Worker
+from worker import LIBRARIES, Worker
 
 RIVALS = {
     "threads": "rust",
@@ -23,8 +24,20 @@ RIVALS = {
 }
 
 
+def pytest_addoption(parser):
+    parser.addoption("--previous-libraries", action="store_true", help="test the libraries of the previous release")
+
+
 def pytest_configure(config):
     config.addinivalue_line("markers", "on: see scenario.py")
+    config.addinivalue_line("markers", "new_rule: the libraries of the previous release do not follow this rule")
+    if config.getoption("previous_libraries"):
+        LIBRARIES.update({library: program_of(library) for library in LIBRARIES})
+
+
+def pytest_runtest_setup(item):
+    if item.config.getoption("previous_libraries") and item.get_closest_marker("new_rule"):
+        pytest.skip("the previous release does not have this rule")
 
 
 def pytest_generate_tests(metafunc):

@@ -3,7 +3,6 @@
 A thread of the test leads each worker through its transfers, so that a fault can fall between the read and the write.
 """
 
-import os
 import random
 import threading
 from collections import Counter
@@ -12,13 +11,14 @@ from contextlib import closing, suppress
 
 import psycopg
 import pytest
+from length import IS_FULL
 from servers import eventually
 from topologies import Single, connect
 from worker import LIBRARIES, WITH_SQL, Exited, Failed, Worker
 
 import lockfence.sql
 
-TRANSFERS = int(os.environ.get("LOCKFENCE_BANK_TRANSFERS", "2000"))
+TRANSFERS = 10_000 if IS_FULL else 2000
 ACCOUNTS = [f"account:{number}" for number in range(8)]
 BALANCE = 1000
 TOTAL = BALANCE * len(ACCOUNTS)

@@ -4,7 +4,7 @@ from collections import Counter
 from contextlib import ExitStack, closing
 
 import pytest
-from releases import V1_0, V1_1, listed_permissions, released_module
+from releases import PREVIOUS, listed_permissions
 from scenario import assert_bursts_work, on, raises
 from servers import Server, eventually
 from sharding_proxy import ShardingProxy
@@ -29,22 +29,10 @@ def errors_of_bursts(topology, worker):
     return +errors
 
 
-@pytest.mark.parametrize(("release", "kind"), [(V1_0, Single), (V1_1, Single), (V1_1, WithReplicaWait)])
-def test_bursts_get_no_error_from_a_released_module(monkeypatch, launch, release, kind):
-    """Concurrent exclusive locks cause no error replies since module 1.0.0, even with the ACL permissions of 1.0.0."""
-    monkeypatch.setenv("LOCKFENCE_MODULE", released_module(release))
-    # A lock that is held for a second gets a background check, whose PROBE this module does not know.
-    excused = {"fence.check"} if release == V1_0 else set()
-    with kind() as topology:
-        for library in LIBRARIES:
-            errors = errors_of_bursts(topology, launch(library, topology))
-            assert set(errors) <= excused, (library, errors)
-
-
 @pytest.mark.parametrize("kind", [Single, WithReplicaWait])
 def test_bursts_need_no_new_permission(launch, kind):
-    """Concurrent exclusive locks cause no error replies since module 1.0.0, even with the ACL permissions of 1.0.0."""
-    allowed = [*listed_permissions("connecting", "locks", "FENCE.CALL", release=V1_0), "+incr"]
+    """Concurrent exclusive locks cause no error replies with the ACL permissions of the previous release."""
+    allowed = [*listed_permissions("connecting", "locks", "FENCE.CALL", release=PREVIOUS), "+incr"]
     for_replicas_and_test = ["+replconf", "+psync", "+acl|log", "+config|resetstat"]
     with kind() as topology:
         server = topology.clients[topology.primaries[0]]

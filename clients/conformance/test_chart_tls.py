@@ -12,7 +12,7 @@ import pytest
 import redis
 from logins import BLOCKS
 from pages import block, replaced
-from released_workers import IS_FULL
+from length import IS_FULL
 from safe_setup import PASSWORDS, ShippedServer, shipped
 from servers import Server, eventually, free_port
 from worker import JAVA_TARGET, ROOT
@@ -139,7 +139,7 @@ def command_for(driver, files, host, port):
     return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp", path, files / "Main.java"]
 
 
-@pytest.mark.skipif(not IS_FULL, reason="it compiles nine programs: set LOCKFENCE_TABLE=full")
+@pytest.mark.skipif(not IS_FULL, reason="it compiles nine programs: set LOCKFENCE_LENGTH=full")
 @pytest.mark.parametrize("wrong_name", [None, "sentinel", "primary"])
 @pytest.mark.parametrize("driver", LANGUAGES)
 def test_a_driver_writes_only_if_the_certificate_has_both_names(files, tmp_path, driver, wrong_name):

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 
 import example_programs as programs
 import pytest
-from released_workers import IS_FULL
+from length import IS_FULL
 from safe_setup import safe_setup
 from servers import eventually
 

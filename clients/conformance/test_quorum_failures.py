@@ -66,6 +66,39 @@ def test_the_leases_of_a_lost_lock_stay_until_the_holder_lets_go(quorum, workers
         eventually(lambda: quorum.count(name, "holders") == 0)
 
 
+@pytest.mark.new_rule
+def test_a_lost_lock_keeps_its_minimum_time(quorum, workers):
+    """`hold_at_least` also applies to the leases that remain of a lost lock."""
+    *broken, kept = quorum.primaries
+
+    @at_once(workers, "lock")
+    def _(me, name):
+        me.acquire(name=name, ttl=3 * HOUR, hold_at_least=HOUR)
+        eventually(lambda: quorum.count(name, "holders") == 3)
+        for server in broken:
+            quorum.at(server, "LOCK.BREAK", name)
+        eventually(me.lost)
+        let_go(me)
+        eventually(lambda: quorum.state(kept, name)["ttl-ms"] <= HOUR)
+        assert quorum.state(kept, name)["ttl-ms"] > HOUR / 2
+
+
+@pytest.mark.new_rule
+def test_a_failed_resume_leaves_no_lease(quorum, workers):
+    """A `resume` that finds the lock lost releases its remaining leases."""
+
+    @at_once(workers, "lock")
+    def _(me, name):
+        me.acquire(name=name, ttl=HOUR)
+        eventually(lambda: quorum.count(name, "holders") == 3)
+        text = me.detach()
+        for server in quorum.primaries[1:]:
+            quorum.at(server, "LOCK.BREAK", name)
+        with raises("^LockLost"):
+            me.resume(text=text)
+        eventually(lambda: quorum.count(name, "holders") == 0)
+
+
 def test_a_holder_takes_the_server_that_a_rival_had_at_the_grant(quorum, workers):
     """A holder soon gains a server that a rival held at the grant, and then survives another server's failure."""
     failing, _, missing = quorum.primaries

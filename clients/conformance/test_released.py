@@ -1,32 +1,24 @@
-"""Today's libraries beside a module without `KEEP`, and beside the libraries of releases."""
+"""Today's libraries beside the libraries and the module of the previous release."""
 
 import itertools
 
 import pytest
-from released_workers import RELEASES, WITH_RUST, program_of
-from releases import V1_0, V1_1, WITHOUT_KEEP, released_module
+from released_workers import program_of
+from releases import released_module
 from scenario import HOUR, assert_bursts_work, libraries_for, raises
 from topologies import Quorum, Single, WithReplicaWait, connect
-from worker import LARGE, LIBRARIES, NODE, SMALL
+from worker import LIBRARIES, NODE
+
+ONE_FOR_EACH_LANGUAGE = ("threads", "ioredis", "rust", "go", "lettuce")
 
 
 @pytest.fixture
 def released(launch):
-    """Starts workers with the libraries of a release, by default those for Python and Node.js."""
-    return lambda release, topology, libraries=("threads", "ioredis"), **environment: [
-        launch(f"released {library}", topology, program=program_of(release, library), environment=environment)
+    """Starts workers with the libraries of the previous release."""
+    return lambda topology, libraries, **environment: [
+        launch(f"released {library}", topology, program=program_of(library), environment=environment)
         for library in libraries
     ]
-
-
-def large_libraries_of(release):
-    """One for each language that has a worker."""
-    return ("threads", "ioredis", "rust") if release in WITH_RUST else ("threads", "ioredis")
-
-
-@pytest.fixture
-def module_without_keep(monkeypatch):
-    monkeypatch.setenv("LOCKFENCE_MODULE", released_module(WITHOUT_KEEP))
 
 
 def take_turns(topology, queue):
@@ -50,41 +42,24 @@ def with_one_queue(topology):
 
 
 @pytest.mark.parametrize("kind", [Single, Quorum])
-def test_the_large_libraries_work_without_keep(module_without_keep, launch, kind):
-    """Python, Node.js and Rust also work with modules before 1.0.0, which lack `KEEP`. Go and Java refuse those."""
-    with kind() as topology:
-        take_turns(with_one_queue(topology), [launch(library, topology) for library in [*LARGE, LARGE[0]]])
-
-
-@pytest.mark.parametrize("library", SMALL)
-def test_the_small_libraries_refuse_a_module_without_keep(module_without_keep, single, launch, library):
-    """Python, Node.js and Rust also work with modules before 1.0.0, which lack `KEEP`. Go and Java refuse those."""
-    single.occupy("lock")
-    with raises("^(?!LockHeld).*module"):
-        launch(library, single).acquire(name="lock")
-
-
-@pytest.mark.parametrize("kind", [Single, Quorum])
 def test_released_libraries_share_a_queue_with_new_ones(released, launch, kind):
-    """The current libraries share queues, fences and detached locks with those of 1.0.0 and later."""
+    """The current libraries share queues, fences and detached locks with those of the previous release."""
     with kind() as topology:
         new = [
             launch(library, topology)
             for library in ("rust", "asyncio", "go", "node-redis", "jedis")
             if library in libraries_for(kind)
         ]
-        python, node = released(V1_0, topology)
+        python, node = released(topology, ("threads", "ioredis"))
         take_turns(with_one_queue(topology), [new[0], python, new[1], node, *new[2:]])
 
 
 @pytest.mark.parametrize("data", ["plain", "with_module"])
 @pytest.mark.parametrize("prefix", ["", "app:"])
 def test_released_libraries_and_new_ones_fence_each_other(request, single, released, launch, data, prefix):
-    """The current libraries share queues, fences and detached locks with those of 1.0.0 and later."""
+    """The current libraries share queues, fences and detached locks with those of the previous release."""
     port = request.getfixturevalue(data).port
-    old = []
-    for release in RELEASES:
-        old += released(release, single, ["ioredis"] if prefix else large_libraries_of(release), KEY_PREFIX=prefix)
+    old = released(single, ["ioredis"] if prefix else ONE_FOR_EACH_LANGUAGE, KEY_PREFIX=prefix)
     new = [launch(library, single, environment={"KEY_PREFIX": prefix}) for library in (NODE if prefix else LIBRARIES)]
     for pair in itertools.product(old, new):
         for earlier, later in (pair, pair[::-1]):
@@ -100,8 +75,8 @@ def test_released_libraries_and_new_ones_fence_each_other(request, single, relea
 
 
 def test_released_libraries_and_new_ones_resume_each_others_locks(single, released, launch):
-    """The current libraries share queues, fences and detached locks with those of 1.0.0 and later."""
-    old = [worker for release in RELEASES for worker in released(release, single, large_libraries_of(release))]
+    """The current libraries share queues, fences and detached locks with those of the previous release."""
+    old = released(single, ONE_FOR_EACH_LANGUAGE)
     new = [launch(library, single) for library in LIBRARIES]
     for pair in itertools.product(old, new):
         for earlier, later in (pair, pair[::-1]):
@@ -112,36 +87,27 @@ def test_released_libraries_and_new_ones_resume_each_others_locks(single, releas
             later.release()
 
 
-def test_released_libraries_stay_safe_with_replica_wait(released):
-    """With `replica-wait-ms`, the libraries of 1.0.0 report an unconfirmed write, but do not confirm transactions."""
+def assert_works_with_replica_wait(topology, worker):
+    key = f"data:{worker}"
+    assert_bursts_work(worker)
+    worker.acquire(name=f"lock:{worker}", ttl=HOUR)
+    assert worker.transaction(commands=[["INCR", key]]) == [1]
+    with topology.hung_replica(), raises("may or may not have run"):
+        worker.transaction(commands=[["INCR", key]])
+    assert worker.call(words=["GET", key]) == "2"
+    worker.release()
+
+
+def test_released_libraries_work_with_the_new_module(released):
+    """A release's libraries work with the module of the release before, and its module with those libraries."""
     with WithReplicaWait() as topology:
-        primary = topology.clients[topology.primaries[0]]
-        for worker in released(V1_0, topology, ("threads", "ioredis", "go", "lettuce")):
-            key = f"data:{worker}"
-            worker.acquire(name=f"lock:{worker}", ttl=HOUR)
-            assert worker.transaction(commands=[["INCR", key]]) == [1]
-            worker.write(key=key, value="confirmed")
-            primary.config_resetstat()
-            with topology.hung_replica(), raises("^(?!Fenced|LockLost)"):
-                worker.write(key=key, value="unconfirmed")
-            assert primary.get(key) == "unconfirmed"
-            assert primary.info("commandstats")["cmdstat_fence.write"]["calls"] == 1
-            with topology.hung_replica():
-                assert worker.transaction(commands=[["DEL", key]]) == [1]
-            worker.release()
+        for worker in released(topology, LIBRARIES):
+            assert_works_with_replica_wait(topology, worker)
 
 
-def test_the_libraries_of_1_1_work_with_replica_wait(released):
-    """With `replica-wait-ms`, the libraries of 1.1.0 acquire many locks at once, and confirm their transactions."""
+def test_new_libraries_work_with_the_released_module(monkeypatch, launch):
+    """A release's libraries work with the module of the release before, and its module with those libraries."""
+    monkeypatch.setenv("LOCKFENCE_MODULE", released_module())
     with WithReplicaWait() as topology:
         for library in LIBRARIES:
-            if library == "rust" and V1_1 not in WITH_RUST:
-                continue
-            [worker], key = released(V1_1, topology, [library]), f"data:{library}"
-            assert_bursts_work(worker)
-            worker.acquire(name=f"lock:{library}", ttl=HOUR)
-            assert worker.transaction(commands=[["INCR", key]]) == [1]
-            with topology.hung_replica(), raises("may or may not have run"):
-                worker.transaction(commands=[["INCR", key]])
-            assert worker.call(words=["GET", key]) == "2"
-            worker.release()
+            assert_works_with_replica_wait(topology, launch(library, topology))

@@ -8,7 +8,7 @@ import redis
 from servers import Server, eventually
 from topologies import Cluster, Quorum, Single, Topology, WithReplicaWait, as_map
 
-from .plan import ITEMS, NAMES, OCCUPIED, Kind
+from .plan import NAMES, OCCUPIED, Kind
 from .transcript import Transcript
 
 Steps = Iterator[float]
@@ -96,18 +96,10 @@ class Setup(Topology):
         server.start()
         self.transcripts[server].follow()
 
-    def rival_tries(self, random: Random) -> Steps:
-        """A rival has one server of a quorum at some grants. That server is slow when the holders ask it again."""
-        pipeline = self.clients[self.lock_servers[-1]].pipeline(transaction=False)
-        for _ in range(12):
-            for name in ITEMS:
-                pipeline.execute_command("LOCK.ACQUIRE", name, "rival", 60_000)
-            pipeline.execute()
-            yield random.uniform(0.05, 0.15)
-            for name in ITEMS:
-                pipeline.execute_command("LOCK.RELEASE", name, "rival")
-            pipeline.client_pause(200, all=False).execute()
-            yield 0.3
+    def abandon_lease(self, random: Random) -> Steps:
+        """Takes a slot of a semaphore, and never releases it."""
+        self.ask("LOCK.ACQUIRE", "slots:5", "abandoned", 600_000, "LIMIT", 5, "WAIT", 0)
+        yield 0
 
     def _note_victims(self, server: Server) -> list[str]:
         """Returns the IDs of the server's clients, except for the transcript's MONITOR."""
