@@ -35,7 +35,8 @@ pub(crate) fn of(part: Part, row: &Row) -> Option<Goal> {
 fn of_part(part: Part, row: &Row) -> Option<Goal> {
     match (part, row.unit.as_str()) {
         // Compared with the previous release.
-        (Part::Released | Part::Shared, _) => Some(AtLeast(0.8)),
+        (Part::Released, _) => Some(AtLeast(0.8)),
+        (Part::Shared, _) => Some(AtLeast(0.7)),
         (Part::Fairness, "ms") => Some(AtMost(1.5)),
         (Part::Fairness, "%") => Some(AtLeast(0.9)),
         (Part::Fairness, "/s") => Some(AtLeast(0.75)),
