@@ -22,7 +22,7 @@ fn history(conn: &mut Conn) -> [Vec<Vec<u8>>; 4] {
 #[track_caller]
 fn assert_all_held(server: &Server) {
     let mut conn = server.connect();
-    // The exception that older-releases.md names.
+    // The exception that docs/internals/formats.md names.
     if !server.kind().is_valkey() {
         assert_eq!(owner(&mut conn, "expiring").as_deref(), Some("alice"));
     }

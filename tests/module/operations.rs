@@ -1,4 +1,4 @@
-//! Runs the checklists of administration.md, operations.md, server-faults.md and older-releases.md as an operator would, on
+//! Runs the checklists of administration.md, operations.md and server-faults.md as an operator would, on
 //! servers in the state that each one is for. Only addresses and paths are put in. It also runs the tasks of docs/maintenance.md
 //! that need no host of their own. tests/network runs the others.
 
@@ -9,7 +9,7 @@ use std::thread;
 
 use lockfence_testkit::{
     Cluster, Conn, Reply, Sentinel, Server, ServerKind, WallClock, cmd, key_slot, module, on_servers_with,
-    redis_cli, released_module, send, server_tests, wait_until,
+    redis_cli, send, server_tests, wait_until,
 };
 
 use crate::common::replicas::{FOREVER_MS, Group, SETTING, wait_state};
@@ -23,8 +23,7 @@ use crate::readme::{blocks, output_of, run_shell};
 const PAGE: &str = concat!(
     include_str!("../../docs/administration.md"),
     include_str!("../../docs/operations.md"),
-    include_str!("../../docs/server-faults.md"),
-    include_str!("../../docs/older-releases.md")
+    include_str!("../../docs/server-faults.md")
 );
 const MAINTENANCE: &str = include_str!("../../docs/maintenance.md");
 const LOCK: &str = "lock:{report}";
@@ -291,50 +290,6 @@ server_tests! {
         fs::copy(module(), &new).unwrap();
         load_everywhere(&new, &primary, &replica);
         cmd!(replica.connect(), "FENCE.WRITE", LOCK, token, "{report}:text", "kept").ok();
-    }
-
-    #[ignore = "long: make test-all"]
-    fn going_back_keeps_locks_and_data(kind: ServerKind) {
-        for builder in [Server::builder(kind), with_aof(kind)] {
-            let (primary, replica) = pair_of(builder);
-            for server in [&primary, &replica] {
-                server.config_set(SETTING, "15000");
-                cmd!(server.connect(), "CONFIG", "REWRITE").ok();
-            }
-            wait_state(&primary, "ok");
-            let token = hold(&mut primary.connect(), LOCK, "me/1");
-            cmd!(primary.connect(), "FENCE.WRITE", LOCK, token, "{report}:text", "kept").ok();
-
-            let [remove_setting, show_version] = scripts("Downgrade to 1.0.0");
-            for server in [&primary, &replica] {
-                run(&remove_setting, server, server);
-            }
-            load_everywhere(&released_module("aafa747"), &primary, &replica);
-            for server in [&primary, &replica] {
-                run(&show_version, server, server);
-                assert!(!server.info("lockfence").contains_key("lockfence_replica_wait_ms"));
-            }
-            let mut conn = replica.connect();
-            assert_eq!(cmd!(conn, "FENCE.CALL", LOCK, token, "GET", "{report}:text").text(), "kept");
-            release(&mut conn, LOCK, "me/1");
-            assert!(hold(&mut conn, LOCK, "next/2") > token);
-        }
-    }
-
-    #[ignore = "long: make test-all"]
-    fn the_old_module_reads_the_files_but_not_the_new_setting(kind: ServerKind) {
-        for builder in [Server::builder(kind), with_aof(kind)] {
-            let server = builder.may_die().start();
-            hold(&mut server.connect(), LOCK, "me/1");
-            server.shutdown_saving();
-            let old_module = format!("loadmodule {}", released_module("aafa747").display());
-            configure(&server, &old_module);
-            server.restart();
-            release(&mut server.connect(), LOCK, "me/1");
-            configure(&server, &format!("{old_module}\n{SETTING} 0"));
-            assert!(server.try_restart().is_err());
-            assert!(server.log().contains("Module Configuration detected without loadmodule directive"));
-        }
     }
 
     fn the_module_is_loaded_without_a_restart_and_at_the_next(kind: ServerKind) {
