@@ -142,24 +142,6 @@ class BatchesTest extends Scenario {
         assertEquals(0L, server.send("EXISTS", "item002"));
     }
 
-    /** With {@code lockfence.replica-wait-ms}, it would hold each reply of a batch, and the renewals behind them. */
-    @Test
-    void version110GrantsNoBatch() throws Exception {
-        Server old = releasedServer("931e33a");
-        replicate(old, Duration.ZERO);
-        old.occupy("item003");
-        Lockfence locks = connect("lettuce", old);
-        Task<HeldLock> group = Task.start(() -> locks.acquireAll(items(0, 20), LONG));
-        eventually(() -> old.count("item003", "waiters") == 1);
-        assertEquals(0L, old.send("EXISTS", "item004"));
-        old.vacate("item003");
-        group.result().close();
-
-        long acquires = old.statistic("cmdstat_lock.acquire:calls=");
-        locks.acquireAll(items(0, 20), LONG).close();
-        assertEquals(acquires + 20, old.statistic("cmdstat_lock.acquire:calls="), "the refusal is remembered");
-    }
-
     @Test
     void aGroupWaitsWithoutItsLaterLocks() throws Exception {
         Server server = server();

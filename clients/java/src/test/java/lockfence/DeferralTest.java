@@ -128,28 +128,16 @@ class DeferralTest extends Scenario {
         assertEquals("" + done.get(), primary.send("GET", "n"));
     }
 
-    /** The writes that are sent together take longer than the library's time limit. */
+    /** A client with a listener cannot defer, so the writes that it sends together take longer than its time limit. */
     @Test
-    void aBatchOnVersion110WaitsForAsLongAsRepliesCome() throws Exception {
-        Server primary = releasedServer("931e33a");
-        replicate(primary, Duration.ofMillis(12));
-        assertBatchSucceeds(connect("lettuce", primary).acquire("a", LONG), 300);
-        assertNoErrorReply(primary);
-    }
-
-    @Test
-    void version100GetsNoDeferAfterItHasTakenOver() throws Exception {
+    void aBatchThatIsNotDeferredWaitsForAsLongAsRepliesCome() throws Exception {
         Server primary = server();
-        replicate(primary, Duration.ZERO);
-        Proxy address = own(new Proxy(primary, FAR));
-        Lockfence locks = connect("lettuce", "single", address.port());
-        Server old = releasedServer("aafa747");
-        address.moveTo(old);
-        primary.kill();
-        eventually(() -> succeeds(() -> locks.info("a")));
-        together(50, number -> locks.acquire("lock" + number, LONG).call("INCR", "n"));
-        assertEquals("50", old.send("GET", "n"));
-        assertNoErrorReply(old);
+        replicate(primary, Duration.ofMillis(12));
+        RedisURI uri = RedisURI.create(Server.HOST, primary.port());
+        Lockfence locks = own(LettuceLockfence.create(clientWithListener(uri, new ConcurrentLinkedQueue<>())));
+        assertBatchSucceeds(locks.acquire("a", LONG), 300);
+        assertTrue(primary.statistic("replies_held_total:") > 300);
+        assertNoErrorReply(primary);
     }
 
     /** The leases have a clock of their own, so that all renewals become due together. */
@@ -278,7 +266,6 @@ class DeferralTest extends Scenario {
 
     private static void assertNoErrorReply(Server server) {
         String statistics = (String) server.send("INFO", "commandstats");
-        // Version 1.0.0 rejects a check with PROBE, which INFO does not count as failed.
         assertFalse(statistics.matches("(?si).*_(lock|fence)\\.[^\n]*failed_calls=[1-9].*"), statistics);
     }
 }

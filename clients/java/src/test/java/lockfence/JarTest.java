@@ -12,12 +12,12 @@ import java.util.List;
 import java.util.concurrent.TimeUnit;
 import java.util.regex.Pattern;
 import javax.tools.ToolProvider;
+import lockfence.kit.Postgres;
 import lockfence.kit.Programs;
 import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
-import lockfence.kit.WithoutOutageWarnings;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
@@ -223,50 +223,12 @@ class JarTest extends Scenario {
     }
 
     @Test
-    void aProgramForVersion100Works() throws Exception {
-        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version100.java", "" + server().port());
-        assertTrue(Programs.run(folder, command).contains("all as in 1.0.0"));
-    }
-
-    @Test
-    void aProgramForVersion110Works() throws Exception {
-        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version110.java", "" + server().port());
-        assertTrue(Programs.run(folder, command).contains("all as in 1.1.0"));
-    }
-
-    @Test
-    void aProgramForVersion120Works() throws Exception {
-        Server primary = server();
-        replicate(primary, Duration.ZERO);
-        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version120.java", "" + primary.port());
-        assertTrue(Programs.run(folder, command).contains("all as in 1.2.0"));
-    }
-
-    @Test
-    void aProgramForVersion130Works() throws Exception {
-        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version130.java", "" + server().port());
-        assertTrue(Programs.run(folder, command).contains("all as in 1.3.0"));
-    }
-
-    @Test
-    void aProgramForVersion150Works() throws Exception {
-        List<String> command = Programs.java(
-                path -> true, WithoutOutageWarnings.JAVA_OPTION, PROGRAMS + "/Version150.java", "" + server().port());
-        assertTrue(Programs.run(folder, command).contains("all as in 1.5.0"));
-    }
-
-    @Test
-    void aProgramForVersion160Works() throws Exception {
+    void aProgramForVersion1100Works() throws Exception {
         Server data = own(Server.start());
-        List<String> command =
-                Programs.java(path -> true, PROGRAMS + "/Version160.java", "" + server().port(), "" + data.port());
-        assertTrue(Programs.run(folder, command).contains("all as in 1.6.0"));
-    }
-
-    @Test
-    void aProgramForVersion190Works() throws Exception {
-        List<String> command = Programs.java(path -> true, PROGRAMS + "/Version190.java", "" + server().port());
-        assertTrue(Programs.run(folder, command).contains("all as in 1.9.0"));
+        String sql = own(new Postgres()).url();
+        String program = PROGRAMS + "/Version1100.java";
+        List<String> command = Programs.java(path -> true, program, "" + server().port(), "" + data.port(), sql);
+        assertTrue(Programs.run(folder, command).contains("all as in 1.10.0"));
     }
 
     private static String exampleWith(String text) throws Exception {

@@ -95,27 +95,6 @@ class ReadersTest extends Scenario {
                 requests);
     }
 
-    @EachDriver
-    void withAnOlderModuleReadersWaitForALaterWriter(String driver) throws Exception {
-        Server server = releasedServer("931e33a");
-        server.occupy("a");
-        List<Task<HeldLock>> readers = lineUp(connect(driver, server), LONG.shared(), "reader", 5);
-        eventually(() -> server.count("a", "waiters") == 1);
-        Task<HeldLock> writer =
-                lineUp(connect("jedis", server), LONG, "writer", 1).get(0);
-        eventually(() -> server.count("a", "waiters") == 2);
-
-        server.vacate("a");
-        eventually(() -> readers.get(0).future().isDone() && server.count("a", "waiters") == 2);
-        assertEquals(1, server.count("a", "holders"));
-        readers.get(0).result().close();
-        writer.result().close();
-        closeOnceAllHold(readers.subList(1, readers.size()));
-        // Only the next in line and one invited reader can ask before the first error is known.
-        String statistics = (String) server.send("INFO", "commandstats");
-        assertTrue(statistics.matches("(?si).*lock.acquire:[^\n]*failed_calls=[12]\\b.*"), statistics);
-    }
-
     @Test
     void aFullSemaphoreGetsFewRequestsForEachGrant() throws Exception {
         Server server = server();

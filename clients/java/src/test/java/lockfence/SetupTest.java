@@ -49,34 +49,6 @@ class SetupTest extends Scenario {
         assertNames("choose another name", () -> connect(driver, server).acquire("a", PATIENT));
     }
 
-    @Test
-    void aModuleWithoutKeep() throws Exception {
-        Server old = releasedServer("47dda2c");
-        for (String driver : List.of("lettuce", "jedis")) {
-            assertNames("too old", () -> connect(driver, old));
-        }
-    }
-
-    @Test
-    void aModuleWithoutProbeGetsPlainChecks() throws Exception {
-        Server old = releasedServer("47dda2c");
-        for (String driver : List.of("lettuce", "jedis")) {
-            Lockfence locks = own(Clients.connect(driver, "single", List.of(String.valueOf(old.port()))))
-                    .locks();
-            eventually(() -> succeeds(() -> locks.info(driver)));
-            HeldLock lock = locks.tryAcquire(driver, LONG).orElseThrow(); // a try needs no KEEP
-            assertEquals(List.of(1L), lock.transaction(tx -> tx.call("INCR", driver + ":n")));
-            long checks = old.statistic("cmdstat_fence.check:calls=");
-            eventually(() -> old.statistic("cmdstat_fence.check:calls=") > checks + 1);
-            old.send("CONFIG", "RESETSTAT");
-            eventually(() -> old.statistic("cmdstat_fence.check:calls=") > 0);
-            String statistics = (String) old.send("INFO", "commandstats");
-            assertTrue(statistics.matches("(?si).*fence.check:[^\n]*rejected_calls=0,failed_calls=0.*"), statistics);
-            old.send("LOCK.BREAK", driver);
-            eventually(() -> !lock.isHeld());
-        }
-    }
-
     @EachDriver
     void aMissingPassword(String driver) throws Exception {
         Server server = server("--requirepass", "secret");

@@ -27,9 +27,12 @@ public final class Postgres implements AutoCloseable {
         run("pg_ctl", "start", "-D", ".", "-l", "log", "-o", "-F -k '' -h " + Server.HOST + " -p " + port);
     }
 
+    public String url() {
+        return "jdbc:postgresql://" + Server.HOST + ":" + port + "/postgres";
+    }
+
     public Connection connect() throws SQLException {
-        return DriverManager.getConnection(
-                "jdbc:postgresql://" + Server.HOST + ":" + port + "/postgres", "postgres", "");
+        return DriverManager.getConnection(url(), "postgres", "");
     }
 
     private void run(String program, String... arguments) throws IOException, InterruptedException {

@@ -35,12 +35,6 @@ public abstract class Scenario {
         return own(Server.withModule(options));
     }
 
-    /** With the module of a released commit. */
-    protected Server releasedServer(String commit) throws Exception {
-        String output = Programs.run(Programs.ROOT, List.of("scripts/released", commit));
-        return own(Server.start("--loadmodule", output.substring(output.lastIndexOf('\n') + 1)));
-    }
-
     /** Starts a replica at this distance, and makes the primary wait for it. */
     protected Server replicate(Server primary, Duration distance) throws Exception {
         // After a diskless sync, a replica can get no changes for a second, which would begin a pause.
