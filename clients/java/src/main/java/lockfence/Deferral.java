@@ -30,7 +30,6 @@ final class Deferral {
     private boolean isAllowed;
     private boolean defers;
     private boolean deferredBeforeReconnect;
-    private boolean hasRefusedBatch;
     /** Null unless one is under way. */
     private Question question;
 
@@ -56,13 +55,12 @@ final class Deferral {
         this.mayAsk = mayAsk;
     }
 
-    /** Forgets the answer, because the new connection may lead to an older module. */
+    /** Forgets the answer, because the new connection may lead to another server. */
     synchronized void reconnected(boolean allowsDeferring) {
         connection++;
         isAllowed = allowsDeferring;
         deferredBeforeReconnect |= defers;
         defers = false;
-        hasRefusedBatch = false;
         question = null;
         askAt = Deadline.now();
     }
@@ -101,49 +99,9 @@ final class Deferral {
             case WITH_INFO ->
                 reply.whenComplete((info, failure) -> answered(decision.question, info, failure))
                         .thenApply(Form.WITH_INFO::usualReply);
-            case DEFERRED ->
-                reply.thenCompose(pair -> confirm(request, pair, decision.connection))
-                        .exceptionallyCompose(failure -> {
-                            if (!ServerErrors.isRefusalOfDefer(Background.unwrap(failure))) {
-                                return CompletableFuture.failedFuture(failure);
-                            }
-                            // A redirection or a proxy has led to an older module, which has run nothing.
-                            learn(false, decision.connection);
-                            return transmit.apply(Form.PLAIN);
-                        });
+            case DEFERRED -> reply.thenCompose(pair -> confirm(request, pair, decision.connection));
         };
         return result.whenComplete((usual, failure) -> leave());
-    }
-
-    /**
-     * As {@link #send}, for a request of a group's batch. Module 1.1.0 may hold each reply, and the renewals behind it,
-     * without saying so. So the request has {@code DEFER} even if that seems needless: such a module then refuses it.
-     */
-    CompletableFuture<Object> sendInBatch(Request request, Function<Form, CompletableFuture<Object>> transmit) {
-        long sentOn;
-        boolean mustDefer;
-        synchronized (this) {
-            sentOn = connection;
-            mustDefer = isAllowed && !defers && request.isDeferrable();
-        }
-        if (!mustDefer) {
-            return send(request, transmit);
-        }
-        return transmit.apply(Form.DEFERRED)
-                .thenCompose(pair -> confirm(request, pair, sentOn))
-                .whenComplete((usual, failure) -> {
-                    if (ServerErrors.isRefusalOfDefer(Background.unwrap(failure))) {
-                        noteRefusedBatch(sentOn);
-                    }
-                });
-    }
-
-    synchronized boolean hasRefusedBatch() {
-        return hasRefusedBatch;
-    }
-
-    private synchronized void noteRefusedBatch(long sentOn) {
-        hasRefusedBatch |= sentOn == connection;
     }
 
     /** Waits for the confirmation of a transaction, which shares its {@code CONFIRM} with deferred replies. */

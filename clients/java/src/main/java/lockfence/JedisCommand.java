@@ -17,13 +17,13 @@ final class JedisCommand {
 
     final CommandArguments arguments;
 
-    private final boolean isRelease;
+    private final Request request;
     private volatile boolean isSent;
     private int releasesSent;
 
     JedisCommand(Request request) {
         byte[] command = request.command().getBytes(UTF_8);
-        isRelease = request.isRelease();
+        this.request = request;
         arguments = JedisInternals.newArguments(() -> command);
         for (int index = 0; index < request.arguments().size(); index++) {
             if (index == request.keyIndex()) {
@@ -45,7 +45,7 @@ final class JedisCommand {
         public byte[] getRaw() {
             isSent = true;
             // A tracer reads arguments too. A release has only one beside its key.
-            if (isRelease && STACK.getCallerClass() == Protocol.class) {
+            if (request.isRelease() && STACK.getCallerClass() == Protocol.class) {
                 releasesSent++;
             }
             return bytes;
@@ -67,7 +67,7 @@ final class JedisCommand {
 
     LockfenceException toException(RuntimeException failure) {
         return Causes.find(failure, JedisDataException.class)
-                .map(error -> ServerErrors.toException(error.getMessage()))
+                .map(error -> ServerErrors.toException(error.getMessage(), request))
                 .or(() -> Causes.refusedCertificate(failure))
                 .orElseGet(
                         () -> isSent ? UnavailableException.unanswered(failure) : UnavailableException.unsent(failure));

@@ -124,7 +124,7 @@ final class LettuceCommand extends AsyncCommand<byte[], byte[], Object> {
 
     private void takeReply() {
         if (getOutput().hasError()) {
-            reply.completeExceptionally(ServerErrors.toException(getError()));
+            reply.completeExceptionally(ServerErrors.toException(getError(), forServer));
         } else {
             reply.complete(((LettuceReply) getOutput()).asReceived());
         }

@@ -93,8 +93,7 @@ final class LettuceDriver implements Driver {
 
     @Override
     public CompletableFuture<Object> send(Request request) {
-        Supplier<CompletableFuture<Object>> start = () -> start(request, /* isInBatch= */ false);
-        return request.isCheck() ? start.get() : renewing.passLater(nodeOf(request), start);
+        return request.isCheck() ? start(request) : renewing.passLater(nodeOf(request), () -> start(request));
     }
 
     /** If requests cannot be deferred, a renewal behind a batch waits for the replicas once for each lock of that batch. */
@@ -113,7 +112,7 @@ final class LettuceDriver implements Driver {
     public List<CompletableFuture<Object>> pipeline(List<Request> requests) {
         List<CompletableFuture<Object>> replies = requests.stream()
                 .map(request -> (request.isRelease() ? releasingBatches : takingBatches)
-                        .passLater(nodeOf(request), () -> start(request, /* isInBatch= */ true)))
+                        .passLater(nodeOf(request), () -> start(request)))
                 .toList();
         replies.forEach(Deadline.after(Deadline.FOREVER)::awaitUninterruptibly);
         return replies;
@@ -273,22 +272,19 @@ final class LettuceDriver implements Driver {
         return Background.join(primaryOf(route).deferral.send(request, transmit));
     }
 
-    private CompletableFuture<Object> start(Request request, boolean isInBatch) {
+    private CompletableFuture<Object> start(Request request) {
         return CompletableFuture.supplyAsync(() -> route(request), courier)
                 .thenCompose(route -> Background.orTimeout(route.link, TIMEOUT).handle((link, failure) -> route))
-                .thenComposeAsync(route -> start(request, route, isInBatch), courier);
+                .thenComposeAsync(route -> start(request, route), courier);
     }
 
     /** The route is done. */
-    private CompletableFuture<Object> start(Request request, Route route, boolean isInBatch) {
+    private CompletableFuture<Object> start(Request request, Route route) {
         Function<Form, CompletableFuture<Object>> transmit = form -> transmit(request, form, route);
         if (route.link.isCompletedExceptionally()) {
             return transmit.apply(Form.PLAIN);
         }
-        Deferral deferral = primaryOf(route).deferral;
-        return then(
-                prepare(request, route),
-                ready -> isInBatch ? deferral.sendInBatch(request, transmit) : deferral.send(request, transmit));
+        return then(prepare(request, route), ready -> primaryOf(route).deferral.send(request, transmit));
     }
 
     private CompletableFuture<Void> prepare(Request request, Route route) {

@@ -44,7 +44,7 @@ final class LettucePrimary {
     }
 
     boolean acceptsBatches() {
-        return !hasListener && !deferral.hasRefusedBatch();
+        return !hasListener;
     }
 
     /** Notes the command's reply, which gives the commands behind it more time. */

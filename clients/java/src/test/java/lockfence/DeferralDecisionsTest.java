@@ -167,15 +167,6 @@ class DeferralDecisionsTest {
     }
 
     @Test
-    void aRequestThatAnOlderModuleRefusesIsSentAgainAsUsual() {
-        connect("yes", MANY);
-        var refusal = ServerErrors.toException("ERR token must be a decimal integer from 1 to 9007199254740991");
-        var result = deferral.send(WRITE, form -> form == Form.PLAIN ? completedFuture("OK") : failedFuture(refusal));
-        assertEquals("OK", result.join());
-        assertEquals(Form.PLAIN, formOf(WRITE));
-    }
-
-    @Test
     void aReplyWithoutAReceiptEndsDeferring() {
         connect("yes", MANY);
         assertEquals("OK", arrive("a", null).join());

@@ -82,11 +82,12 @@ final class ScriptedServer implements Driver {
                 : new Answer(rule.reply() != null ? rule.reply() : usual(kind, words.get(1)), 0);
         long delay = "silent".equals(answer.reply) ? TIMEOUT_MS : rule.delay() == null ? DELAY_MS : rule.delay();
         CompletableFuture<Object> reply = new CompletableFuture<>();
-        var unused = clock.schedule((answer.blockedMs + delay) * MS, false, () -> deliver(answer.reply, reply));
+        var unused =
+                clock.schedule((answer.blockedMs + delay) * MS, false, () -> deliver(request, answer.reply, reply));
         return reply;
     }
 
-    private static void deliver(Object scripted, CompletableFuture<Object> reply) {
+    private static void deliver(Request request, Object scripted, CompletableFuture<Object> reply) {
         if (scripted instanceof Number number) {
             reply.complete(number.longValue());
         } else if (scripted.equals("held")) {
@@ -94,7 +95,7 @@ final class ScriptedServer implements Driver {
         } else if (scripted.equals("silent")) {
             reply.completeExceptionally(UnavailableException.unanswered(new TimeoutException()));
         } else {
-            reply.completeExceptionally(ServerErrors.toException((String) scripted));
+            reply.completeExceptionally(ServerErrors.toException((String) scripted, request));
         }
     }
 

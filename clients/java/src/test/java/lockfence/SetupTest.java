@@ -16,6 +16,7 @@ import lockfence.conformance.Clients;
 import lockfence.conformance.JedisClients;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Programs;
+import lockfence.kit.Relay;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import org.junit.jupiter.api.Test;
@@ -47,6 +48,24 @@ class SetupTest extends Scenario {
         Server server = server();
         server.send("SET", "a", "text");
         assertNames("choose another name", () -> connect(driver, server).acquire("a", PATIENT));
+    }
+
+    @EachDriver
+    void aModuleThatLacksAnOption(String driver) throws Exception {
+        Relay relay = own(new Relay(server()));
+        Lockfence locks = connect(driver, "single", relay.port());
+        String error = "ERR unexpected argument \"KEEP\"";
+        relay.replaceSuccess("KEEP", error, 2);
+        assertEquals(
+                error + ": this request needs a newer lockfence module (1.10.0 or later)",
+                assertThrowsExactly(LockfenceException.class, () -> locks.acquire("a", PATIENT))
+                        .getMessage());
+        assertNames("newer lockfence module", () -> locks.acquire("b", PATIENT));
+
+        HeldLock lock = locks.acquire("c", PATIENT);
+        relay.replaceSuccess("FENCE.CALL", error, 1);
+        var ofTheUsersCommand = assertThrows(LockfenceException.class, () -> lock.call("INCR", "n"));
+        assertEquals(error, ofTheUsersCommand.getMessage());
     }
 
     @EachDriver

@@ -37,7 +37,7 @@ class ThreadsTest extends Scenario {
     /** A process of its own, so that no other test's threads count. */
     static final class Holder {
         private static final Logger LOG = Logger.getLogger("lockfence");
-        /** The kinds of thread that 1.8.0 has. */
+
         private static final Set<String> RELEASED_THREADS = Set.of(
                 "lockfence-timer", "lockfence-timeouts", "lockfence-worker", "lockfence-courier", "lockfence-log");
 
