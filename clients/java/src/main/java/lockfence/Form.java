@@ -8,15 +8,12 @@ import java.util.List;
 /** How {@link Deferral} words a request for the server, and how the usual reply is found in the server's. */
 enum Form {
     PLAIN,
-    /** A request for a lock whose reply is a map, which also says whether the server defers. */
-    WITH_INFO,
     /** The server reports success at once, as a pair of a receipt and the usual reply. */
     DEFERRED;
 
     Request of(Request request) {
         return switch (this) {
             case PLAIN -> request;
-            case WITH_INFO -> request.with("WITHINFO");
             case DEFERRED -> request.isOfLock() ? request.with("DEFER") : withMarkedToken(request);
         };
     }
@@ -27,14 +24,7 @@ enum Form {
     }
 
     Object usualReply(Object reply) {
-        return switch (this) {
-            case PLAIN -> reply;
-            case WITH_INFO -> {
-                var fields = Replies.toMap(reply);
-                yield Long.valueOf(1).equals(fields.get("granted")) ? fields.get("token") : null;
-            }
-            case DEFERRED -> isPair(reply) ? ((List<?>) reply).get(1) : reply;
-        };
+        return this == DEFERRED && isPair(reply) ? ((List<?>) reply).get(1) : reply;
     }
 
     private static Request withMarkedToken(Request request) {

@@ -14,7 +14,6 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentMap;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeoutException;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.BiConsumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
@@ -47,7 +46,6 @@ final class LettuceDriver implements Driver {
     private final Turnstile releasingBatches = new Turnstile(Batch.MAX_SIZE);
     private final SpareKeys spareKeys = new SpareKeys(this::routeAndDeliver, SlotHash::getSlot);
     private final Receipts receipts = new Receipts(this::confirm, SlotHash::getSlot);
-    private final AtomicBoolean mayAskForInfo = new AtomicBoolean(true);
     private final ConcurrentMap<Node, LettucePrimary> primaries = new ConcurrentHashMap<>();
     /**
      * Sends the requests of the background, and passes on their replies. A lease sends under its monitor, and takes that
@@ -179,7 +177,7 @@ final class LettuceDriver implements Driver {
     }
 
     private LettucePrimary primaryAt(Node node) {
-        return primaries.computeIfAbsent(node, key -> new LettucePrimary(new Deferral(receipts, mayAskForInfo)));
+        return primaries.computeIfAbsent(node, key -> new LettucePrimary(new Deferral(receipts)));
     }
 
     private LettucePrimary primaryOf(Route route) {
@@ -268,7 +266,6 @@ final class LettuceDriver implements Driver {
         if (route.link.isCompletedExceptionally() || request.isConfirmation() || request.equals(SpareKeys.READ_SLOTS)) {
             return Background.join(transmit.apply(Form.PLAIN));
         }
-        Background.join(prepare(request, route));
         return Background.join(primaryOf(route).deferral.send(request, transmit));
     }
 
@@ -284,11 +281,7 @@ final class LettuceDriver implements Driver {
         if (route.link.isCompletedExceptionally()) {
             return transmit.apply(Form.PLAIN);
         }
-        return then(prepare(request, route), ready -> primaryOf(route).deferral.send(request, transmit));
-    }
-
-    private CompletableFuture<Void> prepare(Request request, Route route) {
-        return primaryOf(route).deferral.prepare(request, question -> transmit(question, Form.PLAIN, route));
+        return primaryOf(route).deferral.send(request, transmit);
     }
 
     /** The caller's thread keeps the time, so a request needs no timer. */

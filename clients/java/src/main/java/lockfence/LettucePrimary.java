@@ -1,8 +1,6 @@
 package lockfence;
 
 import io.lettuce.core.CommandListenerWriter;
-import io.lettuce.core.RedisChannelHandler;
-import io.lettuce.core.RedisConnectionStateListener;
 import io.lettuce.core.StatefulRedisConnectionImpl;
 import io.lettuce.core.api.StatefulConnection;
 import java.time.Duration;
@@ -30,16 +28,7 @@ final class LettucePrimary {
         // A CommandListener would take a deferred reply for a success, before the replicas have the change.
         hasListener = current instanceof StatefulRedisConnectionImpl<?, ?> toOneServer
                 && toOneServer.getChannelWriter() instanceof CommandListenerWriter;
-        boolean allowsDeferring = current instanceof StatefulRedisConnectionImpl && !hasListener;
-        current.addListener(new RedisConnectionStateListener() {
-            @Override
-            public void onRedisDisconnected(RedisChannelHandler<?, ?> broken) {
-                if (current.equals(connection)) {
-                    deferral.reconnected(allowsDeferring);
-                }
-            }
-        });
-        deferral.reconnected(allowsDeferring);
+        deferral.setAllowed(current instanceof StatefulRedisConnectionImpl && !hasListener);
         connection = current;
     }
 

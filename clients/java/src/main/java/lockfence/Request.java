@@ -64,15 +64,6 @@ record Request(String command, List<byte[]> arguments, int keyIndex, boolean isA
         return command.startsWith("LOCK.");
     }
 
-    boolean isAcquire() {
-        return command.equals("LOCK.ACQUIRE");
-    }
-
-    /** Of an acquire without {@code WAIT}: whether its caller wants the map, and not only the token. */
-    boolean asksForInfo() {
-        return wordIs(arguments.size() - 1, "WITHINFO");
-    }
-
     /** Whether a server that waits for replicas holds the reply, unless the request has {@code DEFER}. */
     boolean isDeferrable() {
         return switch (command) {
@@ -81,11 +72,6 @@ record Request(String command, List<byte[]> arguments, int keyIndex, boolean isA
             case "FENCE.CHECK" -> arguments.size() == 2;
             default -> false;
         };
-    }
-
-    /** Whether the key is a lock that this process has been granted. */
-    boolean isOfHolder() {
-        return !isAtFence && !isAcquire() && !isRelease() && !command.equals("LOCK.INFO");
     }
 
     boolean isRelease() {

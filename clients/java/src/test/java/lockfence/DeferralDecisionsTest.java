@@ -2,7 +2,6 @@ package lockfence;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.concurrent.CompletableFuture.completedFuture;
-import static java.util.concurrent.CompletableFuture.failedFuture;
 import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
@@ -22,20 +21,17 @@ import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.TimeoutException;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Predicate;
 import lockfence.kit.Programs;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 
-/** The section {@code deferral} of the table that all libraries run, and how a connection learns that it may defer. */
+/** The section {@code deferral} of the table that all libraries run, and when deferring ends. */
 class DeferralDecisionsTest {
     private static final int MANY = 8;
     private static final Request ACQUIRE = Request.of("LOCK.ACQUIRE", "a", "owner", 1000);
     private static final Request WRITE = Request.of("FENCE.WRITE", "a", 7, "key", 1);
-    private static final List<Object> YES = List.of("granted", 0L, "defer", 1L);
-    private static final List<Object> NO = List.of("granted", 0L);
     private static final Map<String, Request> REQUESTS = Map.of(
             "acquire", ACQUIRE,
             "poll", ACQUIRE.with("KEEP", 4000),
@@ -50,7 +46,12 @@ class DeferralDecisionsTest {
 
     record Section(List<Choice> requests, List<Course> confirmations) {}
 
-    record Choice(String name, String answer, int open, String request, boolean defers) {}
+    record Choice(
+            String name,
+            @SerializedName("null_receipt") boolean nullReceipt,
+            int open,
+            String request,
+            boolean defers) {}
 
     record Course(String name, List<Step> steps) {}
 
@@ -66,8 +67,7 @@ class DeferralDecisionsTest {
     private record Confirm(Request request, CompletableFuture<Object> reply) {}
 
     private final List<Confirm> confirms = new CopyOnWriteArrayList<>();
-    private final Deferral deferral =
-            new Deferral(new Receipts(this::awaitAnswer, Arrays::hashCode), new AtomicBoolean(true));
+    private final Deferral deferral = new Deferral(new Receipts(this::awaitAnswer, Arrays::hashCode));
 
     private static Section section() throws IOException {
         String text = Files.readString(Programs.ROOT.resolve("clients/conformance/shared/decisions.json"));
@@ -85,14 +85,17 @@ class DeferralDecisionsTest {
     @ParameterizedTest
     @MethodSource("requests")
     void aRequest(Choice choice) {
-        connect(choice.answer, choice.open);
+        connect(choice.open);
+        if (choice.nullReceipt) {
+            assertEquals("OK", arrive("a", null).join());
+        }
         assertEquals(choice.defers, formOf(REQUESTS.get(choice.request)) == Form.DEFERRED, choice.name);
     }
 
     @ParameterizedTest
     @MethodSource("confirmations")
     void aConfirmation(Course course) throws Exception {
-        connect("yes", MANY);
+        connect(MANY);
         Map<String, CompletableFuture<Object>> results = new TreeMap<>();
         for (Step step : course.steps) {
             if (step.arrives != null) {
@@ -114,7 +117,7 @@ class DeferralDecisionsTest {
 
     @Test
     void aConfirmationWhoseSlotHasMovedTriesAnotherKey() throws Exception {
-        connect("yes", MANY);
+        connect(MANY);
         var unused = arrive("first", "r1");
         eventually(() -> confirms.size() == 1);
         var moved = List.of(arrive("moved", "r1"), arrive("moved", "r1"));
@@ -133,7 +136,7 @@ class DeferralDecisionsTest {
 
     @Test
     void onlyOkConfirms() throws Exception {
-        connect("yes", MANY);
+        connect(MANY);
         for (Object reply : Arrays.asList("QUEUED", 1L, null, List.of("OK"))) {
             var result = arrive("a", "r1");
             eventually(() -> confirms.size() == 1);
@@ -144,19 +147,19 @@ class DeferralDecisionsTest {
 
     @Test
     void aForbiddenConfirmationEndsDeferringForGood() throws Exception {
-        connect("yes", MANY);
+        connect(MANY);
         var result = arrive("a", "r1");
         eventually(() -> confirms.size() == 1);
         answer("r1", "NOPERM this user has no permissions to run the 'FENCE.CHECK' command");
         assertInDoubt(result);
         assertEquals(Form.PLAIN, formOf(WRITE));
-        connect("yes", MANY);
+        connect(MANY);
         assertEquals(Form.PLAIN, formOf(WRITE));
     }
 
     @Test
     void aSilentServerCostsAllResultsOneTimeout() throws Exception {
-        connect("yes", MANY);
+        connect(MANY);
         var first = arrive("a", "r1");
         eventually(() -> confirms.size() == 1);
         var gathered = arrive("a", "r1");
@@ -167,70 +170,20 @@ class DeferralDecisionsTest {
     }
 
     @Test
+    void aFencesWriteIsNotDeferred() {
+        connect(MANY);
+        assertEquals(Form.PLAIN, formOf(WRITE.atFence()));
+    }
+
+    @Test
     void aReplyWithoutAReceiptEndsDeferring() {
-        connect("yes", MANY);
+        connect(MANY);
         assertEquals("OK", arrive("a", null).join());
         assertEquals(Form.PLAIN, formOf(WRITE));
     }
 
-    @Test
-    void onlyAHolderAmongManyAsksAndOnlyOnce() {
-        connect("none", MANY - 1);
-        assertFalse(asks(WRITE, completedFuture(YES)));
-        var unused = formOf(WRITE);
-        assertFalse(asks(ACQUIRE, completedFuture(YES)));
-        assertTrue(asks(WRITE, completedFuture(null)));
-        CompletableFuture<Object> info = new CompletableFuture<>();
-        assertTrue(asks(WRITE, info));
-        assertFalse(asks(WRITE, info));
-        info.complete(NO);
-        assertFalse(asks(WRITE, info));
-        assertEquals(Form.PLAIN, formOf(ACQUIRE));
-    }
-
-    @Test
-    void aBurstOfRenewalsWaitsForTheAnswerAndSharesItsFailure() {
-        connect("none", MANY);
-        CompletableFuture<Object> silent = new CompletableFuture<>();
-        var failed = deferral.prepare(REQUESTS.get("extend"), question -> silent);
-        assertTrue(deferral.prepare(WRITE, question -> silent).isDone());
-        silent.completeExceptionally(UnavailableException.unanswered(new TimeoutException()));
-        assertFalse(assertThrows(UnavailableException.class, () -> Background.join(failed))
-                .mayHaveRun());
-
-        CompletableFuture<Object> info = new CompletableFuture<>();
-        var ready = deferral.prepare(REQUESTS.get("extend"), question -> info);
-        assertFalse(ready.isDone());
-        info.complete(YES);
-        ready.join();
-        assertEquals(Form.DEFERRED, formOf(REQUESTS.get("extend")));
-    }
-
-    @Test
-    void aReconnectForgetsAYesAndAsksAtOnce() {
-        connect("yes", 0);
-        deferral.reconnected(true);
-        CompletableFuture<Object> late = new CompletableFuture<>();
-        assertTrue(asks(REQUESTS.get("probe"), late));
-        deferral.reconnected(true);
-        late.complete(YES);
-        assertEquals(Form.WITH_INFO, formOf(ACQUIRE));
-    }
-
-    @Test
-    void aForbiddenQuestionIsNotRepeated() {
-        connect("none", MANY);
-        assertTrue(asks(WRITE, failedFuture(ServerErrors.toException("NOPERM this user has no permissions"))));
-        deferral.reconnected(true);
-        assertFalse(asks(WRITE, completedFuture(YES)));
-    }
-
-    private void connect(String answer, int open) {
-        deferral.reconnected(true);
-        if (!answer.equals("none")) {
-            deferral.send(ACQUIRE, form -> completedFuture(answer.equals("yes") ? YES : NO))
-                    .join();
-        }
+    private void connect(int open) {
+        deferral.setAllowed(true);
         for (int number = 0; number < open; number++) {
             var unused = formOf(WRITE);
         }
@@ -244,15 +197,6 @@ class DeferralDecisionsTest {
             return new CompletableFuture<>();
         });
         return forms.get(0);
-    }
-
-    private boolean asks(Request request, CompletableFuture<Object> reply) {
-        AtomicBoolean hasAsked = new AtomicBoolean();
-        var unused = deferral.prepare(request, question -> {
-            hasAsked.set(true);
-            return reply;
-        });
-        return hasAsked.get();
     }
 
     private CompletableFuture<Object> arrive(String lock, String receipt) {

@@ -94,6 +94,51 @@ class DeferralTest extends Scenario {
     }
 
     @Test
+    void aColdBurstSharesItsRoundTripsWithoutAQuestion() throws Exception {
+        Server primary = server("--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000");
+        replicate(primary, FAR);
+        Lockfence locks =
+                own(LettuceLockfence.create(own(RedisClient.create(RedisURI.create(Server.HOST, primary.port())))));
+        together(200, number -> locks.acquire("lock" + number, LONG));
+        assertHeldFewerThan(200 / 2, primary);
+        String requests = primary.send("SLOWLOG", "GET", -1).toString();
+        assertTrue(requests.contains("DEFER"));
+        assertFalse(requests.contains("WITHINFO") || requests.contains("LOCK.INFO"));
+    }
+
+    @Test
+    void deferringBeginsAfterTheSettingIsTurnedOn() throws Exception {
+        Server primary = server("--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000");
+        replicate(primary, FAR);
+        primary.send("CONFIG", "SET", "lockfence.replica-wait-ms", 0);
+        HeldLock lock = connect(
+                        "lettuce", "single", own(new Proxy(primary, FAR)).port())
+                .acquire("a", LONG);
+        eventually(() -> {
+            together(40, number -> lock.write("key", 1));
+            return primary.send("SLOWLOG", "GET", -1).toString().contains(":DEFER");
+        });
+        waitForReplicas(primary);
+        eventually(() -> {
+            long held = primary.statistic("replies_held_total:");
+            together(40, number -> lock.write("key", 1));
+            return primary.statistic("replies_held_total:") - held < 40 / 2;
+        });
+    }
+
+    @Test
+    void aUserWhoMayNotConfirmGetsAllItsLocks() throws Exception {
+        Server primary = server();
+        replicate(primary, FAR);
+        primary.send("ACL", "SETUSER", "default", "-fence.check");
+        Lockfence locks = connect("lettuce", primary);
+        List<Object> held = together(60, number -> locks.acquire("lock" + number, LONG));
+        together(60, number -> ((HeldLock) held.get(number)).call("INCR", "n"));
+        assertEquals("60", primary.send("GET", "n"));
+        assertEquals(1, primary.count("lock59", "grants"));
+    }
+
+    @Test
     void aBlockingCommandOfTheProgramHoldsUpNoConfirmation() throws Exception {
         Server primary = server();
         replicate(primary, FAR);
@@ -161,7 +206,6 @@ class DeferralTest extends Scenario {
         waitForReplicas(primary);
         replica.pause();
         eventually(() -> primary.send("INFO", "lockfence").toString().contains("replica_wait_state:paused"));
-        Thread.sleep(5000); // for so long the library remembers that the setting was off
 
         now.addAndGet(HOUR.dividedBy(2).toNanos());
         eventually(() -> primary.statistic("errorstat_NOREPLICAS:count=") >= 2000);

@@ -84,8 +84,7 @@ class ReadersTest extends Scenario {
                 .stream()
                         .map(entry -> ((List<?>) entry).get(3).toString())
                         .filter(words -> words.matches(".*ACQUIRE.*(alone|WAITED).*"))
-                        // Now and then, Lettuce adds WITHINFO to a request.
-                        .map(words -> words.replaceAll("/\\w+|(?<=WAITED), \\d+|, WITHINFO", ""))
+                        .map(words -> words.replaceAll("/\\w+|(?<=WAITED), \\d+", ""))
                         .distinct()
                         .toList();
         assertEquals(
