@@ -10,6 +10,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
+import java.util.OptionalLong;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
@@ -34,6 +35,20 @@ class LockingTest extends Scenario {
         }
         assertEquals(Optional.empty(), locks.info("a"));
         assertTrue(locks.acquire("a").token() > first);
+    }
+
+    @EachDriver
+    void infoHasTheLimitAndTheTimeHeld(String driver) throws Exception {
+        Lockfence locks = connect(driver, server());
+        locks.acquire("one", LONG);
+        locks.acquire("three", LONG.limit(3));
+        locks.acquire("read", LONG.shared());
+        assertEquals(OptionalLong.of(1), locks.info("one").orElseThrow().limit());
+        assertEquals(OptionalLong.of(3), locks.info("three").orElseThrow().limit());
+        assertEquals(OptionalLong.empty(), locks.info("read").orElseThrow().limit());
+        Thread.sleep(50);
+        Duration heldFor = locks.info("one").orElseThrow().heldFor();
+        assertTrue(heldFor.toMillis() >= 45 && heldFor.toMinutes() < 10, heldFor.toString());
     }
 
     @EachDriver

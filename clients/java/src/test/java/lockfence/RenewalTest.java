@@ -60,6 +60,26 @@ class RenewalTest extends Scenario {
     }
 
     @EachDriver
+    void aLostLockKeepsItsMinimumTime(String driver) throws Exception {
+        Server server = server();
+        Lockfence locks = connect(driver, server);
+        LockOptions options = LONG.holdAtLeast(HOUR.dividedBy(2));
+        HeldLock group = locks.acquireAll(List.of("a", "b", "c"), options);
+        server.send("LOCK.BREAK", "a");
+        assertThrows(FencedException.class, () -> group.write("key", 1));
+        assertThrows(LockLostException.class, group::close);
+        HeldLock overdue = locks.acquire("d", options.maxHold(Duration.ofMillis(1)));
+        eventually(() -> !overdue.isHeld());
+        assertThrows(LockLostException.class, overdue::close);
+
+        assertEquals(0, server.count("a", "holders"));
+        for (String name : List.of("b", "c", "d")) {
+            long minutes = Duration.ofMillis(server.count(name, "ttl-ms")).toMinutes();
+            assertTrue(20 < minutes && minutes <= 30, name + " has " + minutes + " minutes");
+        }
+    }
+
+    @EachDriver
     void aNodeThatHangsCostsOnlyItsOwnLocks(String driver) throws Exception {
         List<Server> nodes = cluster();
         Lockfence locks = connect(driver, "cluster", nodes.get(0).port());
