@@ -127,7 +127,8 @@ final class LettuceDriver implements Driver {
             LettuceCommand command = new LettuceCommand(request.with("WAIT", waitMs));
             abandonAfter(BLOCKING_TIMEOUT, () -> Duration.ZERO, link, command);
             return dispatch(CompletableFuture.completedFuture(link), command, request)
-                    .whenComplete((reply, failure) -> pool.giveBack(link, failure == null));
+                    .whenComplete((reply, failure) -> pool.giveBack(
+                            link, failure == null || UnavailableException.isUnconfirmed(Background.unwrap(failure))));
         });
     }
 

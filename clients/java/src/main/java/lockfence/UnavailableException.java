@@ -3,21 +3,27 @@ package lockfence;
 import java.util.concurrent.TimeoutException;
 
 /**
- * Thrown when the server does not answer, or is temporarily refusing requests. Check {@link #mayHaveRun} before you
- * retry a write.
+ * Thrown when the server does not answer, is temporarily refusing requests, or its replicas have not confirmed a
+ * request. Check {@link #mayHaveRun} before you retry a write.
  */
 public final class UnavailableException extends LockfenceException {
     private static final long serialVersionUID = 1;
 
     private final boolean mayHaveRun;
+    private final boolean isUnconfirmed;
 
     public UnavailableException(String message, boolean mayHaveRun) {
         this(message, null, mayHaveRun);
     }
 
     public UnavailableException(String message, Throwable cause, boolean mayHaveRun) {
+        this(message, cause, mayHaveRun, /* isUnconfirmed= */ false);
+    }
+
+    private UnavailableException(String message, Throwable cause, boolean mayHaveRun, boolean isUnconfirmed) {
         super(message, cause);
         this.mayHaveRun = mayHaveRun;
+        this.isUnconfirmed = isUnconfirmed;
     }
 
     static UnavailableException refused(String error) {
@@ -43,7 +49,18 @@ public final class UnavailableException extends LockfenceException {
         return new UnavailableException(
                 "the replicas did not confirm the " + what + ", so it may or may not have run: " + cause.getMessage(),
                 cause,
-                true);
+                /* mayHaveRun= */ true,
+                /* isUnconfirmed= */ true);
+    }
+
+    /** The server's error {@code UNCONFIRMED}. It has no cause, because the connection is sound. */
+    static UnavailableException unconfirmed(String error) {
+        return new UnavailableException(error, null, /* mayHaveRun= */ true, /* isUnconfirmed= */ true);
+    }
+
+    /** Whether the request has succeeded on the primary, although a failover can still undo it. */
+    static boolean isUnconfirmed(Throwable failure) {
+        return failure instanceof UnavailableException outage && outage.isUnconfirmed;
     }
 
     /** Whether the connection failed, in contrast to a refusal by the server. */

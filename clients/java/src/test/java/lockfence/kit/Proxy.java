@@ -29,7 +29,7 @@ public final class Proxy implements AutoCloseable {
     private final CompletableFuture<Boolean> swallowedWasReset = new CompletableFuture<>();
     private final Duration roundTrip;
     private volatile Hold hold;
-    private volatile Server server;
+    private volatile int serverPort;
     private volatile List<Socket> silenced = List.of();
     private volatile boolean isDown;
 
@@ -39,9 +39,17 @@ public final class Proxy implements AutoCloseable {
         this(server, Duration.ZERO);
     }
 
+    public Proxy(Relay relay) throws IOException {
+        this(relay.port(), Duration.ZERO);
+    }
+
     /** What a client sends arrives later by a round trip, and so does its first byte by one more. */
     public Proxy(Server first, Duration roundTrip) throws IOException {
-        this.server = first;
+        this(first.port(), roundTrip);
+    }
+
+    private Proxy(int serverPort, Duration roundTrip) throws IOException {
+        this.serverPort = serverPort;
         this.roundTrip = roundTrip;
         Task.start(() -> {
             while (!listener.isClosed()) {
@@ -57,7 +65,7 @@ public final class Proxy implements AutoCloseable {
 
     /** New connections lead to this server. */
     public void moveTo(Server next) {
-        server = next;
+        serverPort = next.port();
     }
 
     /** The next request with this text runs, and its connection breaks in place of the reply. */
@@ -106,7 +114,7 @@ public final class Proxy implements AutoCloseable {
             client.close();
             return;
         }
-        Socket upstream = new Socket(InetAddress.getLoopbackAddress(), server.port());
+        Socket upstream = new Socket(InetAddress.getLoopbackAddress(), serverPort);
         client.setTcpNoDelay(true);
         upstream.setTcpNoDelay(true);
         sockets.addAll(List.of(client, upstream));
