@@ -158,7 +158,6 @@ const HINTS: &[(&str, &str)] = &[
         "--fsync needs Redis 7.2 or Valkey, and an AOF. A server with data needs CONFIG SET appendonly yes first, or it \
          restarts empty: follow \"Turn the AOF on\" in operations.md",
     ),
-    ("unknown command 'LOCK.LOG'", "load the lockfence module into this server, or upgrade it"),
     ("unknown command 'SCAN'", RENAMED),
     (
         "unknown command 'SELECT'",

@@ -47,14 +47,14 @@ pub(super) fn time(server: &Server, setup: &Setup) -> Result<(), Problem> {
     )
 }
 
-/// With the setting in its file, a server that does not know the setting would not start.
-fn advice(setup: &Setup, if_all_know_it: &'static str) -> &'static str {
-    if setup.has_server_without_replica_wait() {
-        "upgrade the module on every server, and only then set lockfence.replica-wait-ms; see upgrading.md"
+/// With the setting in its file, a server without the module would not start.
+fn advice(setup: &Setup, if_all_have_it: &'static str) -> &'static str {
+    if setup.has_server_without_module() {
+        "load the module on every server, and only then set lockfence.replica-wait-ms"
     } else if setup.has_unseen_server() {
-        "check that every server has the module 1.1 or later, and only then set lockfence.replica-wait-ms. See \"Turn it on\" in replicas.md for the value"
+        "check that every server has the module, and only then set lockfence.replica-wait-ms. See \"Turn it on\" in replicas.md for the value"
     } else {
-        if_all_know_it
+        if_all_have_it
     }
 }
 

@@ -90,10 +90,9 @@ impl<'a> Setup<'a> {
         self.beside(server).any(|other| other.replica_wait_ms() > 0)
     }
 
-    /// Whether any server lacks the module, or has one that is older than `lockfence.replica-wait-ms`.
-    pub(super) fn has_server_without_replica_wait(&self) -> bool {
+    pub(super) fn has_server_without_module(&self) -> bool {
         let mut all = self.servers.iter().flat_map(|server| server.unconnected.iter().chain([server]));
-        all.any(|server| server.report.info.is_ok() && server.info("lockfence_replica_wait_ms").is_err())
+        all.any(|server| !server.report.has_module)
     }
 
     /// Whether a server that is known to exist has not shown its `INFO`.
@@ -163,7 +162,7 @@ impl<'a> Server<'a> {
         self.info("master_link_status").is_ok_and(|status| status != "up")
     }
 
-    /// Whether it keeps stalling for more than a second. Older modules do not report that.
+    /// Whether it keeps stalling for more than a second.
     pub(super) fn is_stalling(&self) -> bool {
         self.info("lockfence_stalling").is_ok_and(|flag| flag == "1")
     }
@@ -200,7 +199,7 @@ impl<'a> Server<'a> {
         of_sentinels.into_iter().chain(of_module).fold(self.replicas.len(), usize::max)
     }
 
-    /// 0 also for a module that is older than the setting.
+    /// 0 also for a server without the module.
     pub(super) fn replica_wait_ms(&self) -> i64 {
         self.number("lockfence_replica_wait_ms").unwrap_or(0)
     }

@@ -2,12 +2,11 @@
 
 use std::process::Command;
 
-use lockfence_testkit::{
-    Cluster, Sentinel, Server, ServerBuilder, ServerKind, cmd, module, released_module, wait_until,
-};
+use lockfence_testkit::{Cluster, Sentinel, Server, ServerBuilder, ServerKind, cmd, wait_until};
 
 use crate::common::*;
 use crate::doctor::{concludes, finds, set, sound, wait_aof};
+use crate::relay;
 
 pub(crate) const WAIT: &str = "lockfence.replica-wait-ms";
 pub(crate) const NOTHING: &str = "A crash or a failover loses no lock and no fenced write.";
@@ -38,36 +37,20 @@ pub(crate) fn through(sentinel: &Sentinel) -> Command {
     at(&format!("redis+sentinel://localhost:{}/{}", sentinel.server().port(), sentinel.name()))
 }
 
-/// With the setting in its file, a server with that module would not start.
 #[test]
-#[ignore = "long: make test-all"]
-fn an_older_module_must_be_upgraded_before_it_gets_the_setting() {
-    let old = || sound().module(released_module("aafa747"));
-    for (primary, replica) in [(old(), old()), (sound(), old()), (old(), sound())] {
-        let primary = primary.start();
-        let _replica = replica_of(&primary, replica);
-        let ended = end(lockfence([&primary]).arg("doctor"));
-        ended.prints("upgrade the module on every server, and only then set");
-    }
-}
-
-#[test]
-#[ignore = "long: make test-all"]
-fn during_an_upgrade_each_server_with_the_old_module_is_reported() {
-    let (old, new) = (released_module("931e33a"), module());
-    let primary = sound().module(&old).start();
-    let replica = replica_of(&primary, sound().module(&old));
-    let upgrade = |server: &Server| {
-        server.restart_with_module(&old, &new);
-        replica.wait_in_sync(&primary);
-        wait_aof(&replica);
-    };
+fn each_server_with_another_version_of_the_module_is_reported() {
+    const FIELD: &str = concat!("lockfence_version:", env!("CARGO_PKG_VERSION"));
+    // The reply must keep its length.
+    let other_version =
+        |_: &str, reply: &str| Some(reply.replace(FIELD, &FIELD.replace(|c: char| c.is_ascii_digit(), "0")));
+    let (primary, replica) = (sound().start(), sound().start());
+    let [to_primary, to_replica] = [&primary, &replica].map(|server| relay::to(server, other_version));
+    set(&replica, "replica-announce-port", &to_replica.to_string());
+    replica.replicate_from(&primary);
+    replica.wait_in_sync(&primary);
     wait_aof(&replica);
-    finds(lockfence([&primary]), &[("version", primary.port()), ("version", replica.port())]);
-    upgrade(&replica);
-    finds(lockfence([&primary]), &[("version", primary.port())]);
-    upgrade(&primary);
-    finds(lockfence([&primary]), &[]);
+    finds(at(&format!("127.0.0.1:{to_primary}")), &[("version", to_primary), ("version", to_replica)]);
+    finds(lockfence([&primary]), &[("version", to_replica)]);
 }
 
 #[test]
@@ -77,10 +60,10 @@ fn the_advice_on_the_setting_depends_on_all_servers() {
     let bare = sound().without_module().start();
     let doctor = |servers: &[&Server]| end(lockfence(servers.iter().copied()).arg("doctor"));
     doctor(&[&primary]).prints("remedy: set lockfence.replica-wait-ms on every server");
-    doctor(&[&primary, &other, &bare]).prints("upgrade the module on every server, and only then set");
+    doctor(&[&primary, &other, &bare]).prints("load the module on every server, and only then set");
     let mut conn = replica.connect();
     cmd!(conn, "CONFIG", "SET", "requirepass", "other").ok();
-    doctor(&[&primary]).prints("check that every server has the module 1.1 or later");
+    doctor(&[&primary]).prints("check that every server has the module, and only then");
     cmd!(conn, "CONFIG", "SET", "requirepass", "").ok();
 }
 

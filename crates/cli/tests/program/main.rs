@@ -29,6 +29,7 @@ mod old_server;
 mod pages;
 mod patient;
 mod pause;
+mod relay;
 mod released;
 mod run;
 mod safe_operations;
