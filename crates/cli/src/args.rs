@@ -4,13 +4,15 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, value_parser};
 use clap_complete::Shell;
 use lockfence_client::Wait;
 
 use crate::failure::CONFLICT;
-use crate::numbers::{parse_limit, within};
 use crate::{durations, help};
+
+/// The most holders that the module allows.
+const HOLDERS_MAX: i64 = 1_000_000;
 
 /// Run commands under a distributed lock, and inspect locks
 #[derive(Debug, Parser)]
@@ -135,7 +137,7 @@ pub(crate) struct Info {
     pub(crate) lock: OsString,
 
     /// Number of holders and waiters to list, or 0 for all. Defaults to 100, or as many as fit in the terminal
-    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = within(0..=u64::MAX))]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) count: Option<u64>,
 
     /// Print JSON
@@ -167,7 +169,7 @@ pub(crate) struct Watch {
     pub(crate) interval: Duration,
 
     /// Exit after N updates, with the exit code of the last one
-    #[arg(long, short, value_name = "N", allow_negative_numbers = true, value_parser = within(1..=u64::MAX))]
+    #[arg(long, short, value_name = "N", allow_negative_numbers = true, value_parser = value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,
 }
 
@@ -177,7 +179,7 @@ pub(crate) struct Log {
     pub(crate) pattern: Option<OsString>,
 
     /// Number of entries to show, newest first, or 0 for all. Defaults to 20, or as many as fit in the terminal
-    #[arg(long, short, short_alias = 'n', value_name = "N", allow_negative_numbers = true, value_parser = within(0..=u16::MAX))]
+    #[arg(long, short, short_alias = 'n', value_name = "N", allow_negative_numbers = true)]
     pub(crate) count: Option<u16>,
 
     /// Print JSON
@@ -247,12 +249,12 @@ pub(crate) struct Run {
     pub(crate) shared: bool,
 
     /// Allow up to N holders at a time (a semaphore). All clients must use the same N. Not supported on a quorum
-    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = parse_limit)]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = value_parser!(u32).range(1..=HOLDERS_MAX))]
     pub(crate) limit: Option<u32>,
 
     /// Start the command only after N replicas have the lock, waiting up to 5s for them. A failover can still lose the lock
     /// or fenced writes. Not supported on a quorum
-    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = within(0..=u32::MAX))]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) min_replicas: Option<u32>,
 
     /// Start the command only after the lock is on the server's disk, so that it survives a crash. Not supported on a quorum
@@ -265,7 +267,7 @@ pub(crate) struct Run {
 
     /// Exit code to use if another client holds the lock
     #[arg(long, short = 'E', value_name = "CODE", default_value_t = CONFLICT)]
-    #[arg(allow_negative_numbers = true, value_parser = within(0..=u8::MAX))]
+    #[arg(allow_negative_numbers = true)]
     pub(crate) conflict_exit_code: u8,
 
     /// Do not report a held lock or an outage while waiting, and do not warn about options

@@ -118,7 +118,7 @@ fn h_names_a_host() -> bool {
 
 /// clap quotes arguments that it does not understand, and an address may contain a password.
 fn without_urls(error: &str) -> String {
-    let may_be_address = |text: &str| text.contains("://") || text.contains(['@', '=']);
+    let may_be_address = |text: &str| text.contains("://") || (text.contains(['@', '=']) && !is_range(text));
     // An argument may have spaces, and clap may quote only a part of it.
     let arguments = env::args_os().map(|argument| argument.to_string_lossy().into_owned());
     let error = arguments
@@ -126,4 +126,11 @@ fn without_urls(error: &str) -> String {
         .fold(error.to_owned(), |error, argument| error.replace(&argument, "…"));
     let words = error.trim_end().trim_start_matches("error: ").split_inclusive(char::is_whitespace);
     words.map(|word| if may_be_address(word) { "'…' " } else { word }).collect()
+}
+
+/// Whether it is a range of numbers as clap writes it, such as `0..=255`.
+fn is_range(text: &str) -> bool {
+    text.trim()
+        .split_once("..=")
+        .is_some_and(|ends| ends.0.parse::<i64>().is_ok() && ends.1.parse::<i64>().is_ok())
 }

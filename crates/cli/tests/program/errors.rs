@@ -16,7 +16,7 @@ fn usage_errors_say_what_is_wrong() {
         ("run -l lock --ttl 0 true", "the ttl must be"),
         ("run -l lock --wait 1m -n true", "--no-wait"),
         ("run -l lock --shared --limit 2 true", "--limit"),
-        ("run -l lock --limit 0 true", "the limit must be"),
+        ("run -l lock --limit 0 true", "1..=1000000"),
         ("ls --tls-cert /nowhere", "--tls-key"),
         ("ls --tls-ca /nowhere", "cannot read /nowhere"),
         ("ls --node localhost:port", "an address is like redis://host:6379"),

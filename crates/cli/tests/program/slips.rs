@@ -279,11 +279,11 @@ fn names_of_other_tools_and_numbers_out_of_range() {
         ("--node a..1 list", "write ls"),
         ("unlock a", "write break"),
         ("ls --timeout 5", "--node-timeout"),
-        ("run -l a -E 300 true", "from 0 to 255"),
-        ("run -l a -E -1 true", "from 0 to 255"),
-        ("run -l a --limit 5000000000 true", "from 1 to 1000000"),
-        ("log --count 70000", "from 0 to 65535"),
-        ("watch --count 0", "from 1 to "),
+        ("run -l a -E 300 true", "0..=255"),
+        ("run -l a -E -1 true", "0..=255"),
+        ("run -l a --limit 5000000000 true", "1..=1000000"),
+        ("log --count 70000", "0..=65535"),
+        ("watch --count 0", "not in 1.."),
     ] {
         end(at("127.0.0.1:1").args(args.split(' '))).code(125).says(hint);
     }
