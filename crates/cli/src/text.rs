@@ -5,16 +5,16 @@ use std::io::{self, Write as _};
 use lockfence_client::Owner;
 use lockfence_client::admin::Mode;
 
-use crate::{secrets, stderr};
+use crate::stderr;
 
 /// Prints data. A closed pipe is an error, not a panic.
 pub(crate) fn print(text: &str) -> io::Result<()> {
-    io::stdout().lock().write_all(secrets::hide(text).as_bytes())
+    io::stdout().lock().write_all(text.as_bytes())
 }
 
 /// Prints a message for people.
 pub(crate) fn say(message: &str) {
-    stderr::write(format!("lockfence: {}\n", readable(&secrets::hide(message))));
+    stderr::write(format!("lockfence: {}\n", readable(message)));
 }
 
 /// Text that cannot control a terminal.

@@ -149,14 +149,9 @@ fn no_user_is_described_and_only_doctor_asks_about_users() {
         .start();
     let asked =
         || BTreeSet::from_iter(server.info("commandstats").into_keys().filter(|name| name.contains("acl|")));
-    // The space makes the program inspect the servers.
-    end(at(&format!("redis+cluster://127.0.0.1:1, 127.0.0.1:{}", server.port())).args([
-        "run",
-        "-l",
-        "lock",
-        "--no-wait",
-        "true",
-    ]));
+    // After an unknown command, the program inspects the servers.
+    let bare = Server::builder(ServerKind::System).without_module().start();
+    end(lockfence([&server, &bare]).arg("ls")).code(125);
     assert!(server.info("commandstats").contains_key("cmdstat_pubsub|numsub"));
     assert_eq!(asked(), BTreeSet::new());
     let ended = end(lockfence([&server]).args(["doctor", "--node-timeout", "1m"]));

@@ -51,49 +51,44 @@ fn an_address_in_place_of_a_name() {
 
 #[test]
 fn a_password_after_an_address() {
-    let servers = [server(), server()];
-    let [a, b] = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port()));
-    // Each password has two dots in a row, so that no name server is asked about it.
-    for password in ["Hunter..2", "Hunter..2!", "Hunter..2/x", "Hunter..2#x"] {
+    let (server, other) = (server(), server());
+    let [a, b] = [&server, &other].map(|server| format!("127.0.0.1:{}", server.port()));
+    let mut conn = server.connect();
+    cmd!(conn, "CONFIG", "RESETSTAT").ok();
+    // A password that is also a known host's name must not count as that host.
+    for password in ["Hunter..2", "Hunter..2!", "Hunter..2/x", "Hunter..2#x", "localhost"] {
         for list in [
             format!("{a} {password}"),
+            format!("{a} ann..1 {password}"),
+            format!("{a},{b},{password}"),
+            format!("{a}?password=x,{password}"),
             format!("redis://{a},{password}"),
-            format!("redis+cluster://{a},{password}"),
+            format!("redis+cluster://{a} {password}"),
         ] {
             for args in ["ls --json", "doctor", "run -n -l lock true"] {
-                let ended = end(at(&list).args(args.split(' ')));
-                assert!(!format!("{ended:?}").to_lowercase().contains("hunter"), "{list}: {ended:?}");
+                let all = format!("{:?}", end(at(&list).args(args.split(' '))).code(125).says("redis://"));
+                assert!(!all.to_lowercase().contains("hunter") && !all.contains(password), "{list}: {all}");
             }
         }
     }
-    end(at(&format!("{a} Hunter..2")).arg("ls")).code(119).says("redis://:password@host");
-    end(at(&format!("{a} {b} Hunter..2")).args("run -l lock echo ran".split(' '))).code(0).prints("ran");
+    assert!(cmd!(conn, "INFO", "stats").text().contains("total_connections_received:0"));
+    end(at(&format!("{a} Hunter..2")).arg("ls")).code(125).says("redis://:password@host");
     assert!(!end(at("").args(["--node", &a, "hunter", "ls"])).code(125).err.contains("hunter"));
-    end(at("first..host").arg("ls")).code(119).says("first..host");
 }
 
 #[test]
-fn a_quorum_shows_its_unknown_hosts() {
+fn unknown_hosts_are_shown() {
     // Each name has two dots in a row, so that no name server is asked about it.
     for list in [
-        "a..1,b..2,c..3",
-        "a..1 b..2 c..3",
-        "redis+cluster://a..1,b..2,c..3",
+        "c..3",
+        "a..1,b..2:7000,c..3:7000",
+        "a..1 redis://b..2 redis://c..3",
+        "redis+cluster://a..1,c..3",
         "redis+sentinel://a..1,b..2,c..3/main",
     ] {
-        let ended = end(at(list).args(["ls", "--json"]));
-        assert!(!ended.code(119).prints("c..3:").out.contains('…'), "{ended:?}");
+        end(at(list).args(["ls", "--json"])).code(119).prints("c..3:");
     }
     end(at("").args("ls --json --node a..1:7000 --node b..2:7000 --node c..3".split(' '))).prints("c..3:");
-    for list in [
-        "a..1 hunter..2",
-        "redis://a..1,ann..1,hunter..2",
-        "a..1,b..2,c..3 hunter..2",
-        "a..1:7000 ann..1 hunter..2",
-        "a..1 ann..1 hunter..2!",
-    ] {
-        assert!(!format!("{:?}", end(at(list).args(["ls", "--json"]))).contains("hunter"), "{list}");
-    }
 }
 
 #[test]
@@ -112,21 +107,13 @@ fn spaces_between_the_hosts_of_sentinels() {
 fn spaces_between_the_hosts_of_a_cluster() {
     let (cluster, others) = (Cluster::start(ServerKind::System), [server(), server()]);
     let [a, b, c] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", cluster.node(index).port()));
-    let run = |list: &str, lock| end(at(list).args(["run", "-l", lock, PROGRAM, "ls", "--json"]));
-    let votes = |ended: Ended| {
-        assert_eq!(ended.code(0).err, "");
-        ended.json()["nodes"].as_array().unwrap().len()
-    };
-    for lock in ["a", "b", "c"] {
-        assert_eq!(votes(run(&format!("redis+cluster://{a}, {b}, {c}"), lock)), 1);
-    }
-    let [d, e] = others.each_ref().map(|server| format!("127.0.0.1:{}", server.port()));
-    assert_eq!(votes(run(&format!("redis+cluster://{a}, {d}, {e}"), "a")), 3, "these are a quorum");
-
-    cluster.nodes().iter().for_each(|node| node.config_set("requirepass", "hunter"));
-    let ended = run(&format!("redis+cluster://:hunter@{a}, {b}, {c}"), "a");
+    let run = |list: &str| end(at(list).args(["run", "-l", "lock", PROGRAM, "ls", "--json"]));
+    let votes = |list: &str| run(list).code(0).json()["nodes"].as_array().unwrap().len();
+    let ended = run(&format!("redis+cluster://:hunter@{a}, {b}, {c}"));
     assert!(!ended.code(125).says("remove the spaces").err.contains("hunter"));
-    assert_eq!(votes(run(&format!("redis+cluster://:hunter@{a},{b},{c}"), "a")), 1);
+    assert_eq!(votes(&format!("redis+cluster://{a},{b},{c}")), 1);
+    let [d, e] = others.each_ref().map(Server::url);
+    assert_eq!(votes(&format!("redis+cluster://{a}, {d}, {e}")), 3, "these are a quorum");
 }
 
 #[test]

@@ -125,13 +125,12 @@ fn a_password_that_looks_like_a_server_with_options_is_not_printed() {
 }
 
 #[test]
-fn an_option_may_end_like_a_server() {
+fn an_option_that_ends_like_a_server_must_be_encoded() {
     let server = Server::builder(ServerKind::System).password("hunter").start();
     take(&server, "build7/secret");
-    for host in ["127.0.0.1", "localhost"] {
-        let url = format!("redis://:hunter@{host}:{}?owner=me@pod:80", server.port());
-        end(at(&url).arg("ls")).code(0).prints("build7").says("has no effect");
-    }
+    let url = format!("redis://:hunter@127.0.0.1:{}?owner=me@pod:80", server.port());
+    assert!(!end(at(&url).arg("ls")).code(125).says("@ is %40").err.contains("hunter"));
+    end(at(&url.replace("me@", "me%40")).arg("ls")).code(0).prints("build7").says("has no effect");
 }
 
 #[test]

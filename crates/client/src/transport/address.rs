@@ -239,6 +239,7 @@ pub(crate) fn shown(url: &str) -> String {
         || login.contains("password=")
         || place.contains(['=', ' ', '%'])
         || !hosts.split(',').all(is_host)
+        || (hosts.contains(',') && !scheme.contains('+'))
         || has_text_as_database(scheme, after_login);
     if may_have_secret { format!("{scheme}://…") } else { place.to_owned() }
 }
@@ -321,7 +322,7 @@ mod tests {
             ("redis://a?password=p;ssl,tls@w&family=0", "a:6379 false - p;ssl,tls@w 0"),
             ("redis://a?clientName=17@pod:80&owner=ann@b.example", "a:6379 false - - 0"),
             ("redis://a?encrypt=false&transport=tcp&virtual_host=0", "a:6379 false - - 0"),
-            ("redis://[::1]?owner=me@pod:80", "::1:6379 false - - 0"),
+            ("redis://[::1]?owner=me%40pod:80", "::1:6379 false - - 0"),
             ("unix:///server.sock?owner=me@pod:80", "/server.sock false - - 0"),
             ("unix:///a=b/server.sock", "/a=b/server.sock false - - 0"),
             ("redis://a/2?db=", "a:6379 false - - 2"),
@@ -360,6 +361,9 @@ mod tests {
             ("unix:///server.sock?DB=2", "another database"),
             ("redis://a:26379?master_name=main&addr=b:26379", "redis+sentinel://"),
             ("redis://a,b", "for each server"),
+            ("redis://:a@localhost:1?b=c@d:6379", "%40"),
+            ("redis://:a@localhost?b+c=d@e", "%40"),
+            ("redis+cluster://:a@localhost?b=c@d,e", "%40"),
         ] {
             let refused = Address(url.to_owned()).target(&Access::default()).unwrap_err();
             assert!(refused.to_string().contains(cause), "{url}: {refused}");
@@ -377,6 +381,7 @@ mod tests {
             ("redis+sentinel://u:s3/cr3t@host,other/name", "host,other/name"),
             ("redis://u:s3cr3t", "redis://…"),
             ("redis://:123", "redis://…"),
+            ("redis://host:1,s3cr3t", "redis://…"),
             ("redis://host:1/s3cr3t", "redis://…"),
             ("redis+sentinel://host/name/2", "redis+sentinel://host/name/2"),
             ("redis+sentinel://host/name/s3cr3t", "redis+sentinel://…"),

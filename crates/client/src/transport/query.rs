@@ -64,12 +64,21 @@ pub(super) fn apply(
                     "the option {name}= is not supported: with it, other drivers mean another lock"
                 ));
             }
-            // A host that resolves is assumed to be real, and not part of an unescaped password.
-            _ if !is_socket && may_end_a_login(&name, &value) && url.socket_addrs(|| Some(0)).is_err() => {
-                return Err(format!("its host is unknown, and may be a part of the password: {NOT_ESCAPED}"));
-            }
             _ => ignored.push(name),
         }
+    }
+    let has_doubtful_host = url.password().is_some() && url.port().is_none();
+    // Only an unescaped @ can end a login, so this reads the options as they were written.
+    let mut written_options =
+        url.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+    let is_ignored = |name: &str| name.contains(['%', '+']) || ignored.iter().any(|other| other == name);
+    if !is_socket
+        && written_options
+            .any(|(name, value)| is_ignored(name) && may_end_a_login(name, value, has_doubtful_host))
+    {
+        return Err(format!(
+            "an @ in an option may be the end of a password: {NOT_ESCAPED}; in an option, @ is %40"
+        ));
     }
     let fragment = url.fragment().filter(|fragment| !fragment.is_empty() && !has_tls);
     if fragment.is_some_and(|text| text.contains('@')) || ignored.iter().any(|name| name.contains('@')) {
@@ -133,12 +142,14 @@ pub(super) fn has_options(text: &str) -> bool {
 }
 
 /// Whether an option looks like the end of a password and its server, as in `redis://:a@b?c=d@host:6379`.
-fn may_end_a_login(name: &str, value: &str) -> bool {
-    let server = value.rsplit_once('@').map_or("", |(_, server)| server);
+///
+/// `has_doubtful_host` says that the host before the options follows a password and has no port, as `b` does there.
+fn may_end_a_login(name: &str, value: &str, has_doubtful_host: bool) -> bool {
+    let Some((_, server)) = value.rsplit_once('@') else { return false };
     let has_port =
         server.split(':').skip(1).any(|port| port.starts_with(|first: char| first.is_ascii_digit()));
     // Clients are often named like `worker@host:80`.
-    has_port && !name.to_ascii_lowercase().ends_with("name")
+    (has_port || has_doubtful_host) && !name.to_ascii_lowercase().ends_with("name")
 }
 
 fn names_password(option: &str) -> bool {
