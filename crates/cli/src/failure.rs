@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, ErrorKind};
 
 use lockfence_client::admin::AtNode;
-use lockfence_client::{ConfigError, Error, NodeError};
+use lockfence_client::{CauseKind, ConfigError, Error, NodeError};
 
 use crate::text;
 
@@ -90,7 +90,7 @@ impl From<io::Error> for Failure {
 
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
-        Self::new(USAGE, with_hint(&error.to_string()))
+        Self::new(USAGE, with_hint(CauseKind::Other, &error.to_string()))
     }
 }
 
@@ -100,10 +100,10 @@ impl From<Error> for Failure {
             Error::NoQuorum(errors) => Self::of_servers(NO_QUORUM, &errors),
             Error::RefusedByNodes(errors) => Self::of_servers(USAGE, &errors),
             Error::Indeterminate(_) | Error::NotDurable { .. } => {
-                Self::new(NO_QUORUM, with_hint(&error.to_string()))
+                Self::new(NO_QUORUM, with_hint(CauseKind::Other, &error.to_string()))
             }
-            Error::Lost(_) => Self::new(LOST, with_hint(&error.to_string())),
-            _ => Self::new(USAGE, with_hint(&error.to_string())),
+            Error::Lost(_) => Self::new(LOST, with_hint(CauseKind::Other, &error.to_string())),
+            _ => Self::new(USAGE, with_hint(CauseKind::Other, &error.to_string())),
         }
     }
 }
@@ -124,20 +124,28 @@ pub(crate) fn need_majority<T>(answers: &[AtNode<T>]) -> Result<(), Failure> {
 }
 
 pub(crate) fn of_server(error: &NodeError) -> String {
-    with_hint(&format!("{}: {}", error.node, error.cause))
+    with_hint(error.kind(), &error.to_string())
 }
 
 /// Adds what to do about the errors that new users meet.
-fn with_hint(error: &str) -> String {
-    hint(error)
+fn with_hint(kind: CauseKind, error: &str) -> String {
+    hint(kind, error)
         .filter(|hint| !error.contains(hint))
         .map_or_else(|| error.to_owned(), |hint| format!("{error} ({hint})"))
 }
 
-pub(crate) fn hint(error: &str) -> Option<&'static str> {
-    if error.contains("no primary \"") && error.contains("uthentication") {
-        return Some(SENTINEL_LOGIN);
+pub(crate) fn hint(kind: CauseKind, error: &str) -> Option<&'static str> {
+    match kind {
+        CauseKind::SentinelLogin => Some(SENTINEL_LOGIN),
+        CauseKind::UnservedSlots => Some("for a single server use redis://"),
+        CauseKind::UnreadableError => Some(LOAD_OR_ALLOW),
+        // Among several sentinels, another one may have failed for a more telling reason.
+        CauseKind::ConnectTimeout => hint_for_text(error).or(Some(CHECK_ADDRESS)),
+        _ => hint_for_text(error),
     }
+}
+
+fn hint_for_text(error: &str) -> Option<&'static str> {
     HINTS.iter().find(|(part, _)| error.contains(part)).map(|(_, hint)| *hint)
 }
 
@@ -146,18 +154,15 @@ pub(crate) fn refuses_for_now(error: &str) -> bool {
 }
 
 pub(crate) fn is_closed_connection(error: &str) -> bool {
-    hint(error) == Some(CLOSED)
+    hint_for_text(error) == Some(CLOSED)
 }
 
-/// Part of an error, and what to do. The first match counts.
+/// Part of an error from the server, a driver or the system, and what to do. The first match counts.
 const HINTS: &[(&str, &str)] = &[
     ("'SENTINEL'", NO_SENTINEL),
     ("`SENTINEL`", NO_SENTINEL), // as Redis 6 quotes it
-    (
-        "WAITAOF",
-        "--fsync needs Redis 7.2 or Valkey, and an AOF. A server with data needs CONFIG SET appendonly yes first, or it \
-         restarts empty: follow \"Turn the AOF on\" in operations.md",
-    ),
+    ("unknown command 'WAITAOF'", NEEDS_AOF),
+    ("appendonly is disabled", NEEDS_AOF),
     ("unknown command 'SCAN'", RENAMED),
     (
         "unknown command 'SELECT'",
@@ -166,10 +171,6 @@ const HINTS: &[(&str, &str)] = &[
     (
         "unknown command",
         "load the lockfence module into this server, which must be Redis 7 or later, or Valkey",
-    ),
-    (
-        "is not UTF-8",
-        "load the lockfence module into this server, which must be Redis 7 or later, or Valkey; or allow the key with ACL SETUSER",
     ),
     ("NOAUTH", "put user and password into the URL: redis://user:password@host; or set REDISCLI_AUTH"),
     ("uthentication", CHECK_LOGIN),
@@ -205,8 +206,6 @@ const HINTS: &[(&str, &str)] = &[
         "the server may want a client certificate, or have a key other than RSA (not RSA-PSS), P-256, P-384 or Ed25519",
     ),
     ("CertificateRequired", "the server wants a client certificate: use --tls-cert and --tls-key"),
-    ("names no servers", "for a single server use redis://"),
-    ("no connection within", CHECK_ADDRESS),
     ("onnection reset", CLOSED),
     ("roken pipe", CLOSED),
     ("end of file", CLOSED),
@@ -216,6 +215,10 @@ const HINTS: &[(&str, &str)] = &[
          in a list, repeat redis:// for each server; percent-encode the password: # is %23, / is %2F and ? is %3F",
     ),
 ];
+const NEEDS_AOF: &str = "--fsync needs Redis 7.2 or Valkey, and an AOF. A server with data needs CONFIG SET appendonly yes \
+     first, or it restarts empty: follow \"Turn the AOF on\" in operations.md";
+const LOAD_OR_ALLOW: &str = "load the lockfence module into this server, which must be Redis 7 or later, or Valkey; \
+     or allow the key with ACL SETUSER";
 const NO_SENTINEL: &str = "this server is not a sentinel: sentinels usually listen on port 26379";
 pub(crate) const ONE_CLUSTER: &str = "a cluster counts as one server: write redis+cluster://host,host";
 pub(crate) const NAME_SENTINELS: &str =

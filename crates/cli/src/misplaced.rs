@@ -4,8 +4,8 @@ use std::ffi::OsStr;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use lockfence_client::NodeError;
 use lockfence_client::admin::{Admin, AtNode, Inspected};
+use lockfence_client::{CauseKind, NodeError};
 
 use crate::failure::{Failure, NAME_SENTINELS, of_server};
 use crate::text;
@@ -71,13 +71,12 @@ pub(crate) async fn explain_sentinels(result: Result<u8, Failure>, admin: &Admin
 }
 
 fn other_cause(at: &AtNode<Vec<Inspected>>) -> Option<String> {
-    /// These refusals hide whether it is a sentinel.
-    const FIRST_TO_CURE: [&str; 2] = ["NOAUTH", "names no servers"];
     let reports = || at.answer.iter().flatten().map(|server| &server.report);
     if reports().flatten().any(|report| report.mode() == Some("sentinel")) {
         return Some(format!("{} is a sentinel, and keeps no locks; {NAME_SENTINELS}", at.node));
     }
     let mut refusals = reports().filter_map(|report| report.as_ref().err()).chain(at.answer.as_ref().err());
-    let refusal = refusals.find(|refusal| FIRST_TO_CURE.iter().any(|part| refusal.cause.contains(part)))?;
+    // These refusals hide whether it is a sentinel.
+    let refusal = refusals.find(|no| no.cause.contains("NOAUTH") || no.kind() == CauseKind::UnservedSlots)?;
     Some(of_server(&NodeError { node: at.node.clone(), cause: refusal.cause.clone() }))
 }

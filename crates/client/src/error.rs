@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use lockfence_core::limits;
 
+use crate::cause::{CauseKind, SLOW_LOOKUP};
 use crate::owner::Owner;
 use crate::quorum;
 
 /// Longest client name: an owner consists of it, a slash and 32 digits.
 pub(crate) const NAME_BYTES_MAX: usize = limits::OWNER_BYTES_MAX - 33;
-
-/// Identifies a slow lookup in the text of a [`NodeError`]. A new field would break applications that construct that struct.
-pub(crate) const SLOW_LOOKUP: &str = "the DNS lookup of its host takes longer than";
 
 /// An error from a lock operation or a fenced command.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -140,6 +138,12 @@ pub struct NodeError {
 }
 
 impl NodeError {
+    /// Returns the kind of the failure.
+    #[must_use]
+    pub fn kind(&self) -> CauseKind {
+        CauseKind::of(&self.cause)
+    }
+
     /// Returns `true` if the request timed out waiting for DNS. The lookup continues, so a retry may succeed.
     #[must_use]
     pub fn is_slow_lookup(&self) -> bool {

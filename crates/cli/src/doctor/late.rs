@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lockfence_client::CauseKind;
 use lockfence_client::admin::{AtNode, Inspected, NoAnswer};
 
 use super::remark::{Problem, Verdict};
@@ -17,7 +18,7 @@ const LATE_ANSWER: &str = "if this happens again, check the server's disk, load 
 type Node = AtNode<Vec<Inspected>>;
 
 pub(super) fn is_timeout(why: &NoAnswer) -> bool {
-    ["no connection within", "no answer within"].iter().any(|words| why.cause.contains(words))
+    matches!(why.kind(), CauseKind::ConnectTimeout | CauseKind::ReplyTimeout)
 }
 
 pub(super) fn has_timeout(node: &Node) -> bool {

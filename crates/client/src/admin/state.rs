@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockfence_core::ids::Mode;
 
+use crate::cause::CauseKind;
 use crate::owner::Owner;
 use crate::quorum::Failure;
 
@@ -21,6 +22,12 @@ pub struct NoAnswer {
 }
 
 impl NoAnswer {
+    /// Returns the kind of the failure.
+    #[must_use]
+    pub fn kind(&self) -> CauseKind {
+        CauseKind::of(&self.cause)
+    }
+
     pub(super) fn passing(cause: &str) -> Self {
         Self { cause: cause.to_owned(), lasting: false }
     }

@@ -11,7 +11,7 @@ use super::query;
 use super::sentinel::Sentinels;
 use super::server::{Target, Topology};
 use crate::error::ConfigError;
-use crate::warnings::TARGET;
+use crate::warnings::NO_EFFECT;
 
 /// The default port of sentinels.
 const SENTINEL_PORT: u16 = 26379;
@@ -213,7 +213,7 @@ fn endpoint(url: &str, shown: &str, also_known: &[&str], access: &Access) -> Res
     let settings = query::apply(url, info.redis_settings().clone(), also_known).map_err(bad)?;
     let has_password = settings.password().is_some() || access.fallback_password.is_some();
     if !has_password && settings.username().is_some_and(|user| user != "default") {
-        tracing::warn!(target: TARGET, "{USER_ALONE}");
+        tracing::warn!(target: NO_EFFECT, "{USER_ALONE}");
     }
     Endpoint::new(with_settings(info.set_redis_settings(settings)), access).map_err(bad)
 }

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use redis::RedisConnectionInfo;
 
-use crate::warnings::TARGET;
+use crate::warnings::NO_EFFECT;
 
 /// Other drivers treat these options as the server's address or as a key prefix, and would therefore use a different lock.
 const ANOTHER_LOCK: [&str; 4] = ["host", "port", "path", "keyPrefix"];
@@ -110,7 +110,7 @@ pub(super) fn apply(
         follows_password |= option.split(OTHER_SEPARATORS).any(names_password);
     }
     for what in warnings {
-        tracing::warn!(target: TARGET, "{what} in a server's address has no effect");
+        tracing::warn!(target: NO_EFFECT, "{what} in a server's address has no effect");
     }
     Ok(settings)
 }

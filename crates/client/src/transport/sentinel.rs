@@ -16,6 +16,7 @@ use super::connect::Endpoint;
 use super::pool::{Checks, Pool};
 use super::request::{Kind, Request, deadline};
 use super::wire::{self, bytes, command_of, field};
+use crate::cause::{NO_ANSWER, NO_PRIMARY};
 use crate::clock;
 use crate::quorum::{Failure, FailureKind};
 
@@ -180,14 +181,14 @@ impl Primary {
         for sentinel in &view.sentinels {
             let failure = match &sentinel.report {
                 Err(failure) if sentinel.overdue_at.is_none() || failure.kind.is_final() => failure.clone(),
-                _ => not_sent(format!("no answer within {}", clock::in_ms(within))),
+                _ => not_sent(format!("{NO_ANSWER} {}", clock::in_ms(within))),
             };
             if !failure.kind.is_final() {
                 kind = FailureKind::NotSent;
             }
             causes.push(format!("{}: {}", sentinel.pool.endpoint().addr(), failure.text));
         }
-        Failure::new(kind, format!("no primary {:?}: {}", self.name, causes.join("; ")))
+        Failure::new(kind, format!("{NO_PRIMARY} {:?}: {}", self.name, causes.join("; ")))
     }
 }
 
