@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::common::*;
+use crate::relay;
 
 /// The cells of a line.
 fn cells(line: &str) -> Vec<&str> {
@@ -118,6 +119,28 @@ fn a_quorum_is_shown_as_one() {
     end(lockfence(&servers).arg("ls")).code(119).says("too few servers answered");
     assert!(begin.elapsed() < Duration::from_secs(3), "{:?}", begin.elapsed());
     servers[1].resume();
+}
+
+#[test]
+fn a_break_without_a_confirmed_reply_may_or_may_not_have_run() {
+    let server = server();
+    let unconfirmed = relay::to(&server, |requests, reply| {
+        let error = "-UNCONFIRMED the replicas have not confirmed this command\r\n";
+        Some(if requests.contains("LOCK.BREAK") { error } else { reply }.to_owned())
+    });
+    let lost =
+        relay::to(&server, |requests, reply| (!requests.contains("LOCK.BREAK")).then(|| reply.to_owned()));
+    let break_at =
+        |port: u16| end(at(&format!("127.0.0.1:{port}")).args(["break", "lock", "--yes", "--json"]));
+    for port in [unconfirmed, lost] {
+        take(&server, "build7/secret");
+        let printed = break_at(port).code(119).says("may or may not have run").json();
+        assert!(printed["nodes"][0]["ended"].is_null() && is_free(&server), "{printed}");
+    }
+    take(&server, "build7/secret");
+    server.config_set("min-replicas-to-write", "1");
+    assert!(!break_at(server.port()).code(119).says("NOREPLICAS").err.contains("may not have run"));
+    assert!(!is_free(&server));
 }
 
 #[test]

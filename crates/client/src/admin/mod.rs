@@ -30,8 +30,9 @@ use futures_util::future::join_all;
 pub use lockfence_core::ids::Mode;
 use lockfence_core::ids::Token;
 use lockfence_core::request::Break;
+use redis::Value;
 
-use self::ask::{answered, is_of_that_key, names, states};
+use self::ask::{is_of_that_key, names, states};
 use self::inspect::Depth;
 pub use self::inspect::{Inspected, Report};
 pub use self::log::LogEntry;
@@ -42,7 +43,7 @@ use crate::client::Lockfence;
 use crate::lock::nudge::sharing_woken_tasks;
 use crate::transport::request::Request;
 use crate::transport::server::Server;
-use crate::transport::wire::{not_understood, number};
+use crate::transport::wire::{self, Answer, not_understood, number};
 
 /// How long a node may take to answer, by default.
 const WITHIN: Duration = Duration::from_secs(5);
@@ -145,6 +146,8 @@ impl Admin {
     ///
     /// Their tokens become stale on that node at once, and the next waiter gets the lock. Holders notice within about a second.
     /// On a quorum, the lock is broken once this succeeds on a majority of the nodes.
+    ///
+    /// If a node's reply is lost, or its replicas do not confirm the break, its error says that the break may or may not have run.
     pub async fn break_lock(&self, lock: impl AsRef<[u8]>) -> Vec<AtNode<u64>> {
         self.send_breaks(lock.as_ref(), |_| Ok(Some(Break::default()))).await
     }
@@ -198,7 +201,7 @@ impl Admin {
         let request = &request;
         let carry_out = |node: &'s Server| async move {
             let Some(request) = request(node.name())? else { return Ok(0) };
-            let ended = answered(node.send(Request::plain(request.words(lock), self.within), lock).await)?;
+            let ended = broken(node.send(Request::plain(request.words(lock), self.within), lock).await)?;
             number(&ended).ok_or_else(|| not_understood(&ended).into())
         };
         self.at_all(carry_out).await
@@ -212,6 +215,19 @@ impl Admin {
         let answers = sharing_woken_tasks(join_all(self.client.0.servers.iter().map(work))).await;
         self.nodes().into_iter().zip(answers).map(|(node, answer)| AtNode { node, answer }).collect()
     }
+}
+
+/// The reply to `LOCK.BREAK`. A failure says so if the break may have run.
+fn broken(answer: Answer) -> Result<Value, NoAnswer> {
+    let mut failure = match answer {
+        Ok(Value::ServerError(error)) => wire::failure(&error),
+        Ok(reply) => return Ok(reply),
+        Err(failure) => failure,
+    };
+    if failure.kind.may_have_happened() {
+        failure.text = format!("the break may or may not have run: {}", failure.text);
+    }
+    Err(failure.into())
 }
 
 /// The request that breaks only the holders that were seen at that node.
