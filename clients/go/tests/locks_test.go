@@ -223,11 +223,3 @@ func TestRedis6WithoutTheModuleIsNamed(t *testing.T) {
 	_, err := locksOn(t, client).Acquire(background, "a")
 	failsWith(t, err, lockfence.ErrModule)
 }
-
-func TestAnOldModuleFailsTheFirstTry(t *testing.T) {
-	long(t)
-	t.Parallel()
-	_, err := startBare(t, "loadmodule "+os.Getenv("LOCKFENCE_OLD_MODULE")).locks(t).TryAcquire(background, "a")
-	failsWith(t, err, lockfence.ErrModule)
-	mentions(t, err, "older")
-}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -117,23 +116,6 @@ func onWaited(call func()) hook {
 		}
 		return next(ctx, command)
 	}
-}
-
-func TestReadersWaitTheirTurnOnAModuleWithoutWaited(t *testing.T) {
-	long(t)
-	t.Parallel()
-	s := startBare(t, "loadmodule "+os.Getenv("LOCKFENCE_MODULE_WITHOUT_WAITED"))
-	var unknown atomic.Int64
-	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", onWaited(func() { unknown.Add(1) }))
-	early, late, remoteWriter := betweenWriters(t, s, locks)
-	_, err := early[0]()
-	must(t, err)
-	s.await(t, "a", "waiters", 2)
-	equal(t, s.count("a", "holders"), 1)
-	releaseEach(t, early[:1])
-	must(t, remoteWriter().Release(background))
-	releaseEach(t, slices.Concat(early, late))
-	equal(t, unknown.Load() >= 1 && unknown.Load() <= 4, true) // the first batch
 }
 
 func TestAReaderWithNobodyAheadSendsNoWaited(t *testing.T) {

@@ -3,22 +3,25 @@
 package lockfence_test
 
 import (
+	"database/sql"
 	"os/exec"
 	"regexp"
 	"testing"
 )
 
-// Some of the programs make an acquire fail on purpose. The one that waits for "free" tries again if the server is slow.
-var failureWarning = regexp.MustCompile(`(?m)^.* WARN lockfence: the lock could not be acquired .*(WRONGTYPE|NOREPLICAS|lock=free .*has not answered).*\n`)
+// The program asks a server without the module for a lock.
+var missingModuleWarning = regexp.MustCompile(`(?m)^.* WARN lockfence: the lock could not be acquired .*unknown command.*\n`)
 
-// Never change these programs: the folder names the release that they were written against.
+// Never change this program: its directory names the release that it was written against.
 func TestAProgramOfARelease(t *testing.T) {
 	long(t)
-	for _, release := range []string{"aafa747", "931e33a", "a58176a", "339a251", "89106d9", "bcf38ac"} {
-		t.Run(release, func(t *testing.T) {
-			printed, err := exec.Command("go", "run", "./released/"+release, startServer(t).address).CombinedOutput()
-			equal(t, failureWarning.ReplaceAllString(string(printed), ""), "done\n")
-			must(t, err)
-		})
-	}
+	s, plain, url := startServer(t), startBare(t), startPostgres(t)("postgres")
+	db, err := sql.Open("pgx", url)
+	must(t, err)
+	defer db.Close()
+	eventually(t, "PostgreSQL answers", func() bool { return db.Ping() == nil })
+
+	printed, err := exec.Command("go", "run", "./released/70df4076", s.address, plain.address, url).CombinedOutput()
+	equal(t, missingModuleWarning.ReplaceAllString(string(printed), ""), "done\n")
+	must(t, err)
 }

@@ -1,5 +1,3 @@
-//go:build fences
-
 package main
 
 import (
