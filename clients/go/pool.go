@@ -32,14 +32,11 @@ type pool struct {
 	pollers   atomic.Int64
 	waitSlice time.Duration
 
-	prepared      atomic.Bool // the server's module was checked
-	lacksProbe    atomic.Bool // the module is older than FENCE.CHECK's option PROBE
-	lacksWaited   atomic.Bool // the module has lately refused LOCK.ACQUIRE's option WAITED
+	firstLock     sync.Once   // resets the connections from before New
 	resetsAll     atomic.Bool // no connection from before New is left to look for
 	nodeHookOnce  sync.Once   // adds the nodeHook if the client is a node of a cluster
 	pauseQuestion sharedQuestion
-	failedDial    atomic.Pointer[failedDial]      // nil unless the latest dial failed
-	waitedTrial   atomic.Pointer[context.Context] // ends with the first request that has WAITED; nil before that
+	failedDial    atomic.Pointer[failedDial] // nil unless the latest dial failed
 
 	passing  semaphore // of one renewal that passes a hanging request
 	dropping sync.Mutex
@@ -121,24 +118,6 @@ func (p *pool) reserve(ctx context.Context, isFirst bool) semaphore {
 			return nil
 		}
 	}
-}
-
-// joinWaitedTrial lets the first request with WAITED go alone, and makes the others wait for its reply. Many refusals at once
-// from an older module would open the application's circuit breaker.
-func (p *pool) joinWaitedTrial(limit time.Duration) (end func()) {
-	own, end := context.WithTimeout(context.Background(), limit)
-	if !p.waitedTrial.CompareAndSwap(nil, &own) {
-		if trial := p.waitedTrial.Load(); trial != nil {
-			<-(*trial).Done()
-		}
-	}
-	return end
-}
-
-// forgetWaited starts a new trial, because the module may have been upgraded.
-func (p *pool) forgetWaited() {
-	p.lacksWaited.Store(false)
-	p.waitedTrial.Store(nil)
 }
 
 // canSpare reports whether a further request would leave a connection for the application.

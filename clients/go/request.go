@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/redis/go-redis/v9"
@@ -61,6 +62,13 @@ func (r request) needsOtherConnection(err error) bool {
 	code, _ := errorReply(err)
 	isClosed := errors.Is(err, redis.ErrClosed) || mayHaveRun(err) && isFromNetwork(err) && !isTimeout(err)
 	return code == "READONLY" || r.isRepeatable && isClosed
+}
+
+// needsNewerModule tells the refusal of an option. It has no other cause, because no user input becomes an option of a lock command.
+func (r request) needsNewerModule(err error) bool {
+	code, rest := errorReply(err)
+	command, _ := r.words[0].(string)
+	return code == "ERR" && strings.HasPrefix(rest, "unexpected argument") && strings.HasPrefix(command, "LOCK.")
 }
 
 // hidesEarlierRun tells a reply that misleads if the request may have run before: a refusal, or a release that looks like a loss.
@@ -120,7 +128,7 @@ func (c *unrepeated) unwrapGrant(err error) error {
 		return redis.Nil
 	}
 	if token, isGranted := fields["token"]; isGranted {
-		freeSlots, _ := fields["available"].(int64) // older modules do not report it
+		freeSlots, _ := fields["available"].(int64)
 		c.freeSlots.Store(int32(min(freeSlots, math.MaxInt32)))
 		c.SetVal(token)
 	}

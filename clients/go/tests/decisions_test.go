@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -67,39 +66,6 @@ func TestTheSharedDecisions(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { server.play(t, client) })
 		})
 	}
-}
-
-func TestAModuleWithoutWaitedIsAskedAgainEachMinute(t *testing.T) {
-	t.Parallel()
-	client := redis.NewClient(&redis.Options{})
-	t.Cleanup(func() { client.Close() })
-	var refusals atomic.Int64
-	client.AddHook(hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
-		if slices.Contains(command.Args(), any("WAITED")) {
-			refusals.Add(1)
-			time.Sleep(10 * time.Millisecond)
-			return errorReply(`ERR unexpected argument "WAITED"`)
-		}
-		return next(ctx, command)
-	}))
-	server := &scripted{decision: decision{Grants: []any{"held"}}, counts: map[string]int64{}, placeEnds: map[any]int64{}}
-	client.AddHook(server)
-	synctest.Test(t, func(t *testing.T) {
-		server.start = time.Now()
-		locks, err := lockfence.New(client, lockfence.Shared())
-		must(t, err)
-		names := numbered(3)
-		errs := make([]error, len(names))
-		crowd(len(names), func(i int) {
-			go locks.Acquire(within(t, 2*time.Second), names[i])
-			time.Sleep(time.Second)
-			_, errs[i] = locks.Acquire(within(t, 150*time.Second), names[i])
-		}).Wait()
-		for _, err := range errs {
-			failsWith(t, err, lockfence.ErrHeld, context.DeadlineExceeded)
-		}
-		equal(t, refusals.Load(), 3) // for all locks together
-	})
 }
 
 // scripted answers in place of a server: no request leaves the hook.
@@ -233,9 +199,6 @@ func (s *scripted) acquire(reply any, words []any, now int64) (any, int64) {
 func (s *scripted) ProcessHook(redis.ProcessHook) redis.ProcessHook {
 	return func(_ context.Context, command redis.Cmder) error {
 		words := command.Args()
-		if slices.Contains(words, "KEEP") && numberAfter("KEEP", words) == 0 {
-			return errorReply("ERR KEEP keep-ms must be positive")
-		}
 		_, request, _ := strings.Cut(command.Name(), ".")
 		reply, readAt := s.answer(request, words)
 		if reply == "silent" {

@@ -94,7 +94,7 @@ func atOnce() bool { return true }
 func countQueueing(client *redis.Client) *atomic.Int64 {
 	requests := new(atomic.Int64)
 	client.AddHook(hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
-		if words := command.Args(); slices.Contains(words, any("KEEP")) && words[2] != "lockfence" {
+		if slices.Contains(command.Args(), any("KEEP")) {
 			requests.Add(1)
 		}
 		return next(ctx, command)
@@ -129,14 +129,7 @@ func TestAFailedAcquireWarnsOnceForEachCause(t *testing.T) {
 
 	// The server repeats the owner when it does not know a command.
 	bare := startBare(t)
-	passCheck := hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
-		if command.Name() == "lock.acquire" && command.Args()[2] == "lockfence" {
-			return errorReply("ERR KEEP must be positive")
-		}
-		return next(ctx, command)
-	})
-	unchecked := hookedLocks(t, redis.Options{Addr: bare.address}, "before New", passCheck)
-	unchecked.Acquire(background, "job", lockfence.Holder("secret"))
+	bare.locks(t).Acquire(background, "job", lockfence.Holder("secret"))
 	isOneLineWith(t, warnings(bare, 1), "module", "unknown command")
 	equal(t, strings.Contains(fmt.Sprint(warnings(s, 3), warnings(bare, 1)), "secret"), false)
 }
@@ -270,7 +263,7 @@ func TestWaitersLearnOfAnErrorThatEndedTheWaitBeforeThem(t *testing.T) {
 	first, second := make(chan struct{}), make(chan struct{})
 	defer close(second)
 	holdBack := hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
-		if command.Name() == "lock.acquire" && command.Args()[1] == "a" && command.Args()[2] != "lockfence" {
+		if command.Name() == "lock.acquire" && command.Args()[1] == "a" {
 			<-[]chan struct{}{first, second}[min(requests.Add(1)-1, 1)]
 		}
 		return next(ctx, command)

@@ -43,7 +43,7 @@ func numberAfter(option string, words []any) (number int64) {
 	return number
 }
 
-// Programs rely on the words and types that hooks saw in 1.0.0.
+// Programs rely on the words and types that their hooks see.
 func TestHooksSeePlainArguments(t *testing.T) {
 	s := startServer(t)
 	client := redis.NewClient(&redis.Options{Addr: s.address})

@@ -7,7 +7,9 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -36,8 +38,6 @@ func TestOneHolderAndRisingTokens(t *testing.T) {
 func TestAFreeLockCostsTwoRequests(t *testing.T) {
 	s := startServer(t)
 	locks := s.locks(t)
-	must(t, take(t, locks, "a").Release(background))
-	s.do(t, "CONFIG", "RESETSTAT")
 	must(t, take(t, locks, "a").Release(background))
 	equal(t, [3]int{s.calls("lock.acquire"), s.calls("lock.extend"), s.calls("lock.release")}, [3]int{1, 0, 1})
 }
@@ -222,4 +222,59 @@ func TestRedis6WithoutTheModuleIsNamed(t *testing.T) {
 	}))
 	_, err := locksOn(t, client).Acquire(background, "a")
 	failsWith(t, err, lockfence.ErrModule)
+}
+
+func TestAModuleThatLacksAnOptionFailsTheRequestAtOnce(t *testing.T) {
+	s := startServer(t)
+	var refusals atomic.Int64
+	lacking := func(option string) *lockfence.Lockfence {
+		refusals.Store(0)
+		return hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+			words := command.Args()
+			if place := slices.Index(words, any(option)); place >= 0 && !slices.Contains(words[:place], any("KEEP")) {
+				refusals.Add(1)
+				words[place] = "UNKNOWN"
+			}
+			return next(ctx, command)
+		})
+	}
+	needsNewerModule := func(_ *lockfence.Lock, err error) {
+		t.Helper()
+		failsWith(t, err, lockfence.ErrModule)
+		mentions(t, err, `ERR unexpected argument "UNKNOWN"`)
+		equal(t, strings.HasSuffix(err.Error(), ": this request needs a newer lockfence module (1.10.0 or later)"), true)
+	}
+
+	locks := lacking("KEEP")
+	needsNewerModule(locks.Acquire(within(t, patience), "a"))
+	equal(t, refusals.Load(), 1)
+	lock, err := locks.TryAcquire(background, "a")
+	must(t, err)
+	must(t, lock.Release(background))
+
+	// Only the requests of invited readers are refused, so one that asked again as the head would get the lock.
+	locks = lacking("WAITED")
+	holder := take(t, s.locks(t), "a")
+	writer, _ := lineUp(t, locks, 1)
+	readers, _ := lineUp(t, locks, 2, lockfence.Shared())
+	must(t, holder.Release(background))
+	handOver(t, s, writer)
+	needsNewerModule(readers[1]())
+	releaseEach(t, readers[:1])
+	equal(t, refusals.Load(), 1)
+}
+
+func TestAnUnlimitedWaitOutlastsTheRefusalsOfAServerThatItHasJustReached(t *testing.T) {
+	s := startServer(t)
+	ctx, cancel := context.WithCancel(background)
+	defer cancel()
+	var requests atomic.Int64
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(context.Context, redis.Cmder, redis.ProcessHook) error {
+		if requests.Add(1) == 5 {
+			cancel()
+		}
+		return errorReply("QUARANTINE this server grants no locks yet")
+	})
+	_, err := locks.Acquire(ctx, "a", lockfence.TTL(time.Millisecond))
+	failsWith(t, err, lockfence.ErrUnavailable, context.Canceled)
 }

@@ -39,6 +39,7 @@ func TestWaitersGiveUpTogetherOnAServerThatNeverAnswers(t *testing.T) {
 	}))
 	locks := locksOn(t, client, lockfence.TTL(30*time.Second))
 	synctest.Test(t, func(t *testing.T) {
+		defer time.Sleep(time.Minute) // for the release that follows an unanswered acquire
 		began := time.Now()
 		failures := make([]error, 100)
 		var all sync.WaitGroup

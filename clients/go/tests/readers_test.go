@@ -122,8 +122,8 @@ func TestAReaderWithNobodyAheadSendsNoWaited(t *testing.T) {
 	s := startServer(t)
 	sent := make(chan string, 1000)
 	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
-		if words := command.Args(); command.Name() == "lock.acquire" && words[2] != "lockfence" {
-			sent <- fmt.Sprint(words[3:])
+		if command.Name() == "lock.acquire" {
+			sent <- fmt.Sprint(command.Args()[3:])
 		}
 		return next(ctx, command)
 	})

@@ -364,22 +364,6 @@ func TestAClientThatReadsFromReplicasConfirmsAtThePrimary(t *testing.T) {
 	}
 }
 
-func TestAModuleWithoutProbeGetsPlainChecks(t *testing.T) {
-	s := startServer(t)
-	client := redis.NewClient(&redis.Options{Addr: s.address})
-	var probes atomic.Int64
-	client.AddHook(hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
-		if slices.Contains(command.Args(), "PROBE") {
-			probes.Add(1)
-			return errorReply("ERR wrong number of arguments for 'FENCE.CHECK' command")
-		}
-		return next(ctx, command)
-	}))
-	take(t, locksOn(t, client, anHour), "a")
-	eventually(t, "the holder checks twice", func() bool { return s.calls("fence.check") >= 2 })
-	equal(t, [2]int{int(probes.Load()), s.calls("lock.extend")}, [2]int{1, 0})
-}
-
 func TestTheClientsWaitCoversAWrite(t *testing.T) {
 	primary := startServer(t, "repl-diskless-sync-delay 0")
 	replica := startReplica(t, primary)
