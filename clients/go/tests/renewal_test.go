@@ -1,6 +1,7 @@
 package lockfence_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -93,4 +94,42 @@ func TestAFailedReleaseEndsTheRenewals(t *testing.T) {
 	mentions(t, group.Release(background), "NOPERM")
 	s.await(t, "a", "holders", 0)
 	s.await(t, "b", "holders", 0)
+}
+
+// Each lease here would last three hours on the server, so the release must neither end it nor leave it alone.
+func TestHoldAtLeastAppliesToALostLock(t *testing.T) {
+	s := startServer(t)
+	const longer = 3 * time.Hour
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if words := command.Args(); command.Name() == "lock.acquire" {
+			words[3] = longer.Milliseconds()
+		} else if command.Name() == "lock.extend" && words[3] == time.Second.Milliseconds() {
+			return errorReply("NOREPLICAS locking is paused")
+		}
+		return next(ctx, command)
+	})
+	isShortened := func(name string, released error) {
+		t.Helper()
+		failsWith(t, released, lockfence.ErrLost)
+		eventually(t, "the lease is shortened", func() bool { return s.count(name, "ttl-ms") <= time.Hour.Milliseconds() })
+		equal(t, s.count(name, "ttl-ms") > (time.Hour/2).Milliseconds(), true)
+	}
+	minimum := lockfence.HoldAtLeast(time.Hour)
+
+	expired := take(t, locks, "expired", minimum, lockfence.TTL(time.Second))
+	awaitLoss(t, expired.Context(), lockfence.Expired)
+	isShortened("expired", expired.Release(background))
+
+	overtaken, data := take(t, locks, "overtaken", minimum, lockfence.TTL(longer)), s.locks(t)
+	s.do(t, "FENCE.ADVANCE", "fence:overtaken", overtaken.Token()+1)
+	_, err := overtaken.Fence(background, data)
+	failsWith(t, err, lockfence.ErrFenced, lockfence.ErrLost)
+	isShortened("overtaken", overtaken.Release(background))
+
+	group, err := locks.AcquireAll(background, []string{"broken", "intact"}, minimum, lockfence.TTL(longer))
+	must(t, err)
+	s.do(t, "LOCK.BREAK", "broken")
+	awaitLoss(t, group.Context(), lockfence.Broken)
+	isShortened("intact", group.Release(background))
+	equal(t, s.count("broken", "holders"), 0)
 }
