@@ -1,0 +1,188 @@
+package lockfence_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"lockfence.invalid/lockfence"
+)
+
+const errUnconfirmed = errorReply("UNCONFIRMED the replicas have not confirmed this command in time")
+
+// laggard is a hook that lets a command run, and then replaces its reply, as the module does if a replica lags.
+type laggard struct {
+	mutex   sync.Mutex
+	command string
+	key     string
+	left    int
+	owners  []any // of each such command that has succeeded on the server
+}
+
+func withLaggard(t *testing.T, s *server) (*lockfence.Lockfence, *laggard) {
+	l := new(laggard)
+	return hookedLocks(t, redis.Options{Addr: s.address, PoolSize: 20}, "before New", l.process), l
+}
+
+// spoil replaces the next successful replies to a command for this key.
+func (l *laggard) spoil(command, key string, times int) {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	l.command, l.key, l.left, l.owners = command, key, times, nil
+}
+
+func (l *laggard) process(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+	err := next(ctx, command)
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	if err != nil || command.Name() != l.command || command.Args()[1] != l.key {
+		return err
+	}
+	if l.owners = append(l.owners, command.Args()[2]); len(l.owners) > l.left {
+		return nil
+	}
+	return errUnconfirmed
+}
+
+// sent returns how often the command has succeeded on the server, and with how many owners.
+func (l *laggard) sent() [2]int {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	return [2]int{len(l.owners), len(slices.Compact(slices.Clone(l.owners)))}
+}
+
+func isUnconfirmed(t *testing.T, err error) {
+	t.Helper()
+	failsWith(t, err, lockfence.ErrUnavailable)
+	mentions(t, err, "UNCONFIRMED")
+	equal(t, errors.Is(err, lockfence.ErrNotRun), false)
+}
+
+func TestAnUnconfirmedWriteOrFenceIsNotSentAgain(t *testing.T) {
+	s := startServer(t)
+	locks, l := withLaggard(t, s)
+	lock := take(t, locks, "a", anHour)
+	l.spoil("fence.call", "a", 1)
+	isInDoubt(t, lock.Call(background, "INCR", "count").Err())
+	equal(t, s.do(t, "GET", "count"), "1")
+	l.spoil("fence.write", "a", 1)
+	isInDoubt(t, lock.Write(background, "data", 1, 0))
+	equal(t, s.calls("fence.write"), 1)
+
+	l.spoil("fence.advance", "fence:a", 1)
+	_, err := lock.Fence(background, locks)
+	isUnconfirmed(t, err)
+	equal(t, s.calls("fence.advance"), 1)
+	fence, err := lock.Fence(background, locks)
+	must(t, err)
+	l.spoil("fence.call", "fence:a", 1)
+	isInDoubt(t, fence.Call(background, "INCR", "count").Err())
+	equal(t, s.do(t, "GET", "count"), "2")
+	must(t, lock.Err())
+}
+
+func TestAWaiterAsksAgainForItsUnconfirmedGrant(t *testing.T) {
+	s := startServer(t)
+	// The first client blocks with WAIT, and the second polls.
+	for _, poolSize := range []int{20, 1} {
+		l, holder := new(laggard), take(t, s.locks(t), "a")
+		waiter := queueFor(t, hookedLocks(t, redis.Options{Addr: s.address, PoolSize: poolSize}, "before New", l.process), "a", anHour)
+		s.await(t, "a", "waiters", 1)
+		l.spoil("lock.acquire", "a", 2)
+		must(t, holder.Release(background))
+		must(t, waiter().Release(background))
+		equal(t, l.sent(), [2]int{3, 1})
+		equal(t, s.count("a", "holders"), 0)
+	}
+}
+
+func TestAnAcquireThatGivesUpReleasesItsUnconfirmedGrant(t *testing.T) {
+	s, names := startServer(t), numbered(3)
+	locks, l := withLaggard(t, s)
+	l.spoil("lock.acquire", names[2], 1000)
+	_, err := locks.TryAcquireAll(background, names, anHour)
+	isUnconfirmed(t, err)
+	for _, name := range names {
+		s.await(t, name, "holders", 0)
+	}
+
+	isUnconfirmed(t, timeOutWhen(t, locks, names[2], func() bool { return l.sent()[0] > 3 }))
+	s.await(t, names[2], "holders", 0)
+}
+
+func TestAGrantThatIsUnconfirmedAfterTheDeadlineDoesNotLookLikeAHeldLock(t *testing.T) {
+	s := startServer(t)
+	// After a stall of the machine, the call may end before it has read the reply, so that try does not count.
+	eventually(t, "the error names the cause", func() bool {
+		ctx := stage(t, time.Hour)
+		locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(values context.Context, command redis.Cmder, next redis.ProcessHook) error {
+			if err := next(values, command); command.Name() != "lock.acquire" {
+				return err
+			}
+			ctx.expire()
+			return errUnconfirmed
+		})
+		_, err := locks.Acquire(ctx, "a", anHour)
+		failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
+		s.await(t, "a", "holders", 0)
+		return errors.Is(err, errUnconfirmed)
+	})
+}
+
+func TestAWaitingGroupOutlastsUnconfirmedGrantsAndRenewals(t *testing.T) {
+	s, names := startServer(t), numbered(7)
+	locks, l := withLaggard(t, s)
+	for _, command := range []string{"lock.acquire", "lock.extend"} {
+		l.spoil(command, names[1], 2) // the first of a batch
+		group, err := locks.AcquireAll(within(t, patience), names, anHour)
+		must(t, err)
+		equal(t, l.sent()[0] > 2, true)
+		must(t, group.Release(background))
+		for _, name := range names {
+			s.await(t, name, "holders", 0)
+		}
+	}
+}
+
+func TestAReaderKeepsItsPositionIfItsGrantIsUnconfirmed(t *testing.T) {
+	s := startServer(t)
+	locks, r := relayed(t, s, 64)
+	holder := take(t, s.locks(t), "a")
+	writer, _ := lineUp(t, locks, 1)
+	readers, _ := lineUp(t, locks, 5, lockfence.Shared())
+	r.hold("lock.acquire")
+	must(t, holder.Release(background))
+	handOver(t, s, writer)
+	r.await(t, 4)
+	r.lose(errUnconfirmed)
+	r.hold()
+	releaseEach(t, readers)
+	s.await(t, "a", "holders", 0)
+}
+
+func TestAnUnconfirmedRenewalCostsNoLock(t *testing.T) {
+	s := startServer(t)
+	locks, l := withLaggard(t, s)
+	lock := take(t, locks, "a", anHour)
+	l.spoil("lock.extend", "a", 1000)
+	isUnconfirmed(t, lock.Renew(background))
+	eventually(t, "the renewal keeps trying", func() bool { return l.sent()[0] > 3 })
+	_, err := lock.Detach(background)
+	isUnconfirmed(t, err)
+
+	l.spoil("lock.extend", "a", 0)
+	detached, err := lock.Detach(background)
+	must(t, err)
+	other, l := withLaggard(t, s)
+	l.spoil("lock.extend", "a", 1)
+	_, err = other.Resume(background, detached)
+	isUnconfirmed(t, err)
+	resumed, err := other.Resume(background, detached)
+	must(t, err)
+	must(t, resumed.Release(background))
+}
