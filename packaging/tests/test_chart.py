@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+from pathlib import Path
 from unittest.mock import ANY
 
 import pytest
@@ -12,6 +13,7 @@ import yaml
 from support import ROOT, TARGET, sh
 
 CHART = ROOT / "packaging/helm"
+RELEASED = "70df4076"  # 1.10.0
 METRICS = {"enabled": True, "podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}
 NO_USER = {"runAsUser": None, "runAsGroup": None, "fsGroup": None}
 QUIET_IN_A_RESTART = "LockfenceLeasesExpired", "LockfenceRepliesUnconfirmed"
@@ -42,6 +44,17 @@ def the(kind, found):
     return match
 
 
+def server_env(found: list[dict]) -> dict[str, str | None]:
+    server = the("StatefulSet", found)["spec"]["template"]["spec"]["containers"][0]
+    return {each["name"]: each.get("value") for each in server["env"]}
+
+
+@pytest.fixture
+def released_chart(tmp_path: Path) -> Path:
+    sh(f"git -C {ROOT} archive {RELEASED}:packaging/helm | tar -x", tmp_path)
+    return tmp_path
+
+
 @pytest.mark.parametrize("setup", ["safe", "quorum"])
 def test_a_setup_passes_the_linter_and_renders(setup):
     lint = helm("lint", "--strict", setup=setup)
@@ -59,19 +72,18 @@ def test_with_a_secret_of_your_own_each_rendering_is_the_same():
 
 def test_the_options_of_the_page_work():
     text = helm("template", "locks", "--skip-tests", "--set", "workerCommands={rpush,hset}").stdout
-    assert " +rpush +hset\n" in text
+    assert ' +rpush +hset"\n' in text
     assert "\nkind: Pod\n" not in text
 
 
 def test_yes_and_no_need_no_quotes():
-    text = rendered(config={"activedefrag": True, "rdbcompression": False})
-    assert "\n    activedefrag yes\n    rdbcompression no\n" in text
+    found = objects(config={"activedefrag": True, "rdbcompression": False})
+    assert server_env(found)["FURTHER_SETTINGS"] == "activedefrag yes\nrdbcompression no"
 
 
-def test_settings_become_lines_and_restart_the_pods():
-    text = rendered(config={"loadmodule": ["a.so", "b.so 1"], "maxmemory": 2_000_000_000, "save": ""})
-    assert '\n    loadmodule a.so\n    loadmodule b.so 1\n    maxmemory 2000000000\n    save ""\n' in text
-    assert re.search("checksum/config: .*", text)[0] not in rendered()
+def test_settings_become_lines_in_the_pods_environment():
+    found = objects(config={"loadmodule": ["a.so", "b.so 1"], "maxmemory": 2_000_000_000, "save": ""})
+    assert server_env(found)["FURTHER_SETTINGS"] == 'loadmodule a.so\nloadmodule b.so 1\nmaxmemory 2000000000\nsave ""'
 
 
 @pytest.mark.parametrize(
@@ -144,13 +156,16 @@ def test_policies_reach_all_pods_and_change_no_selector_or_claim():
         {"metrics": METRICS, "podSecurityContext": {"runAsGroup": 0, "fsGroup": None}},
     ],
 )
-def test_reused_values_of_1_5_0_give_the_same_objects(values, tmp_path):
-    chart = shutil.copytree(CHART, tmp_path / "chart")
-    today = yaml.safe_load((CHART / "values.yaml").read_text())
-    names = "imagePullSecrets setup workerKeys workerCommands longestTtlSeconds config storage resources placement"
-    del today["resources"]["exporter"]
-    (chart / "values.yaml").write_text(json.dumps({name: today[name] for name in names.split()}))
+def test_reused_values_of_the_last_release_give_the_same_objects(values, released_chart):
+    chart = shutil.copytree(CHART, released_chart / "today")
+    shutil.copy(released_chart / "values.yaml", chart)
     assert rendered(chart=chart, passwordSecret="mine", **values) == rendered(passwordSecret="mine", **values)
+
+
+def test_pods_of_the_last_release_have_the_variables_that_todays_server_script_reads(released_chart: Path) -> None:
+    """During an upgrade, they restart with the new ConfigMap."""
+    read = set(re.findall(r"\$\(*([A-Z_]{2,})", (CHART / "scripts/start-server").read_text()))
+    assert {"WORKER_RIGHTS", "FURTHER_SETTINGS"} <= read <= server_env(objects(chart=released_chart)).keys()
 
 
 def test_an_empty_value_does_not_bring_the_default_user_back():
@@ -245,6 +260,7 @@ def test_a_restart_silences_two_alerts_of_its_own_release_for_a_while(tmp_path):
         ({"metrics": {"podMonitor": {"enabled": True}}}, "metrics.enabled"),
         ({"tlsSecret": True}, "tlsSecret"),
         ({"tlsSecret": "mine", "config": {"port": 6378}}, "invalid propertyName 'port'"),
+        ({"valuesVersion": None}, "instead of --reuse-values"),
         ({"replicas": 5}, "replicas"),
         ({"longestTtlSeconds": 0}, "longestTtlSeconds"),
         ({"workerKeys": ["a nopass"]}, "workerKeys"),

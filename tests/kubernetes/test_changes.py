@@ -3,19 +3,14 @@
 import json
 from dataclasses import replace
 
-import pytest
-
 from cluster import RELEASED, TODAY, image, until
-from pages import follow, inline, task
+from pages import follow, inline
 from release import PODS, is_ready, on
 from workload import Workload
 
 
-@pytest.mark.parametrize(
-    ("own", "version"),
-    [("safe redis-8.8", "previous"), ("safe valkey-9.1", "1.5.0"), ("quorum redis-7.0", "previous")],
-)
-def test_upgrades_from_the_released_chart_and_their_rollbacks(own, version):
+@on("safe redis-8.8", "safe valkey-9.1", "quorum redis-7.0")
+def test_upgrades_from_the_released_chart_and_their_rollbacks(own):
     def objects():
         kinds = "statefulsets,services,configmaps,pdb,pvc,secrets"
         return own.cluster.sh(f"kubectl get {kinds} {own.selector} -o custom-columns=:metadata.name,:metadata.uid")
@@ -30,7 +25,7 @@ def test_upgrades_from_the_released_chart_and_their_rollbacks(own, version):
         assert (objects(), own.passwords()) == before
         own.check_with_doctor()
 
-    replace(own, chart=f"./released/{version}").install(RELEASED)
+    replace(own, chart="./released/previous").install(RELEASED)
     own.wait_until_ready()
     own.ask(own.primary(), "SET kept yes")
     workload, before = Workload(own), (objects(), own.passwords())
@@ -38,6 +33,22 @@ def test_upgrades_from_the_released_chart_and_their_rollbacks(own, version):
     change(inline("helm rollback"), RELEASED, 0)
     change("helm upgrade lockfence packaging/helm --values -", TODAY, 0)
     change(inline("helm rollback"), RELEASED, 0)
+
+
+@on("safe valkey-9.1", "quorum redis-7.0")
+def test_a_new_installation_opens_the_volumes_of_the_first_chart(own):
+    replace(own, chart="./released/1.5.0").install(RELEASED)
+    own.wait_until_ready()
+    own.ask(own.primary(), "SET kept yes")
+    passwords = own.passwords()
+    own.uninstall()
+    until("the pods are gone", lambda: not own.pods(), 300)
+    own.install()
+    own.wait_until_ready()
+    assert own.ask(own.primary(), "GET kept") == "yes"
+    assert own.passwords() == passwords
+    own.check_that_locks_work()
+    own.check_with_doctor()
 
 
 def check_a_refused_setting(release, name, value):
@@ -67,12 +78,12 @@ def test_a_refused_setting_stops_no_server(own):
 
 @on("quorum valkey-9.1")
 def test_a_refused_setting_in_the_upgrade_from_the_released_chart_stops_no_server(own):
-    replace(own, chart="./released/1.5.0").install(RELEASED)
+    replace(own, chart="./released/previous").install(RELEASED)
     check_a_refused_setting(own, "maxmemory", "1Gi")
 
 
 @on("safe redis-7.0")
-def test_a_wrong_first_image_is_corrected_and_a_pod_keeps_the_settings_of_its_revision(own):
+def test_a_wrong_first_image_is_corrected(own):
     own.install(options="--set image=lockfence.invalid/typo:1 --set 'workerKeys={$(POD)$$}'")
     until("there are three pods", lambda: len(own.pods()) == 3)
     own.upgrade(f"--set image={image(own.server)}")
@@ -82,9 +93,15 @@ def test_a_wrong_first_image_is_corrected_and_a_pod_keeps_the_settings_of_its_re
     own.check_that_locks_work()
     assert "~$(POD)$$" in own.ask(0, "ACL LIST")
 
+
+@on("safe redis-7.0")
+def test_a_pod_of_the_released_chart_restarts_with_the_new_scripts_and_its_own_settings(own):
+    replace(own, chart="./released/previous").install(RELEASED)
+    own.wait_until_ready()
+    script = own.cluster.sh("cat packaging/helm/scripts/start-server")
     own.upgrade("--set image=lockfence.invalid/typo:1,config.maxmemory=1gb")
     own.cluster.sh("kubectl annotate pod lockfence-1 refresh=now")
-    until("pod 1 has the new ConfigMap", lambda: "1gb" in own.exec(1, "cat /chart/further.conf"))
+    until("pod 1 has the new ConfigMap", lambda: own.exec(1, "cat /chart/start-server") == script)
     own.cluster.attempt("kubectl exec lockfence-1 -- redis-cli SHUTDOWN")
     until("its server restarts", lambda: own.pods()[1]["status"]["containerStatuses"][0]["restartCount"])
     own.wait_for_log(1, "Ready to accept")
@@ -122,22 +139,3 @@ def test_pods_share_no_node_that_lacks_the_label_of_a_zone(own):
     until("the scheduler has decided", lambda: len(scheduled()) == 3 and "True" in scheduled())
     assert scheduled() == ["False", "False", "True"]
     assert "didn't match pod anti-affinity rules" in own.cluster.sh("kubectl events")
-
-
-@on("safe redis-7.0")
-def test_pods_of_the_released_chart_leave_the_node_that_they_share(own):
-    def wait_until_unschedulable(n):
-        conditions = f"kubectl get pod lockfence-{n} -o jsonpath={{.status.conditions}}"
-        until(f"pod {n} finds no node", lambda: "anti-affinity" in own.cluster.attempt(conditions).stdout)
-
-    zones = "--set placement.topologyKey=topology.kubernetes.io/zone"
-    one_node = r"--set 'placement.nodeSelector.kubernetes\.io/hostname=node1'"
-    replace_volume, _ = task("One pod is damaged")[1].splitlines()
-    replace(own, chart="./released/1.5.0").install(RELEASED, f"{zones} {one_node}")
-    own.wait_until_ready()
-    with Workload(own).promises():
-        own.cluster.sh(f"helm upgrade lockfence packaging/helm --values - {zones}", json.dumps(own.values()))
-        for n in 2, 1:
-            wait_until_unschedulable(n)
-            follow(own, replace_volume.replace("lockfence-1", f"lockfence-{n}"))
-    assert len({pod["spec"]["nodeName"] for pod in own.pods()}) == 3
