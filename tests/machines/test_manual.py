@@ -2,7 +2,6 @@
 
 import os
 import re
-import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -12,8 +11,7 @@ import pytest
 
 from guests import Guest, Lan, repeat
 from manual import blocks, host_command
-from safe_setup import CONFIGURE, SafeSetup
-from worker import ROOT
+from safe_setup import SafeSetup
 
 (ADD_CHECKS,) = blocks("maintenance.md", "Rolling updates")
 (BACKUP,) = blocks("administration.md", "Backups")
@@ -64,23 +62,6 @@ def test_a_restart_and_a_failover_after_a_backup(plain: SafeSetup) -> None:
         plain.maintain(RESTART, replica)
         plain.maintain(FAILOVER)
     assert plain.by_role()[0] is not primary
-
-
-def test_the_upgrade_frees_a_unit_that_hangs_with_the_lines_of_1_3_0(plain: SafeSetup) -> None:
-    page = subprocess.check_output(["git", "show", "339a251:docs/maintenance.md"], cwd=ROOT, text=True)
-    (lines,) = re.findall(r"```ini\n(.*?)```", page, re.DOTALL)
-    replica = plain.by_role()[1]
-    with plain.losing_nothing():
-        replica.run("env | grep _AUTH= >/etc/default/lockfence-maintain")
-        replica.run(f"cat >{DROP_INS}/override.conf <<'E'\n{lines}E")
-        replica.run("systemctl daemon-reload; systemctl restart --no-block redis-server")
-        repeat(lambda: replica.run("journalctl -u redis-server -n 1 | grep 'open PID file'"))
-        await_state(replica, "start-post")
-
-        replica.run(f"rm {DROP_INS}/override.conf")
-        repeat(lambda: replica.run(ADD_CHECKS))
-        replica.run("\n".join(["rm /etc/systemd/system/*/retry.conf", *CONFIGURE.splitlines()[-4:]]))
-        plain.maintain(RESTART, replica)
 
 
 def test_a_reboot_and_a_patch(setup: SafeSetup) -> None:

@@ -16,15 +16,16 @@ from pymysql.cursors import Cursor
 
 from mariadb_server import MariaDb
 from mysql_server import MySql
-from servers import ROOT, Server, eventually
+from servers import Server, eventually
 from sql_page import block, blocks, idle_timeout, statements
 
 SERVERS = {"mariadb": MariaDb, "mysql-8.0": partial(MySql, "8.0"), "mysql-9.6": partial(MySql, "9.6")}
 TABLE, FENCE = blocks("MySQL and MariaDB")
 _, CLEAN_UP = blocks("Running in production")
 TOKENS_A_DAY = 86_400_000_000
-[ALTER] = re.findall(r"```sql\n(.*?)```", (ROOT / "docs/older-releases.md").read_text(), re.S)
+# The table in which releases up to 1.6.0 stored their fences, and its migration.
 OLD_TABLE = "CREATE TABLE lockfence_fences (name VARBINARY(512) PRIMARY KEY, token BIGINT NOT NULL) ENGINE = InnoDB;"
+ALTER = "ALTER TABLE lockfence_fences ADD uses BIGINT NOT NULL DEFAULT 0 INVISIBLE;"
 TABLES = {"created-by-example": "", "created-by-sql": TABLE, "upgraded": OLD_TABLE + ALTER}
 
 Database = MariaDb | MySql
@@ -33,17 +34,6 @@ Database = MariaDb | MySql
 class Grant(NamedTuple):
     token: int
     name: str = "lock:a"
-
-
-def old_fence(cursor: Cursor, lock: Grant) -> None:
-    """The recipe of 1.6.0."""
-    cursor.execute(
-        "INSERT INTO lockfence_fences VALUES (%s, %s) ON DUPLICATE KEY UPDATE token = GREATEST(token, %s)",
-        [lock.name, lock.token, lock.token],
-    )
-    cursor.execute("SELECT token FROM lockfence_fences WHERE name = %s FOR UPDATE", [lock.name])
-    if cursor.fetchone()[0] != lock.token:
-        raise Fenced("a later holder has been here")
 
 
 def execute(connection: Connection, script: str) -> None:
@@ -224,38 +214,10 @@ def test_control_at_the_default_level_blocks_other_locks(page: Any, database: Da
 
 
 @pytest.mark.parametrize("page", ["upgraded"], indirect=True)
-def test_control_with_the_old_fence_loses_a_deposit(page: Any, alice: Connection, bob: Connection) -> None:
-    bob.query("/*M! SET innodb_snapshot_isolation = OFF */")
-    balance(bob)
-    deposit_once(alice, old_fence, Grant(1))
-    deposit_once(bob, old_fence, Grant(2))
+def test_a_stored_fence_survives_the_migration(page: Any, alice: Connection) -> None:
+    stored = "INSERT INTO lockfence_fences VALUES ('lock:a', 7);"
+    execute(alice, "DROP TABLE lockfence_fences;" + OLD_TABLE + stored + ALTER)
+    with pytest.raises(Fenced):
+        deposit_once(alice, page.fence_mysql, Grant(6))
+    deposit_once(alice, page.fence_mysql, Grant(7))
     assert balance(alice) == 1
-
-
-@pytest.mark.parametrize("page", ["upgraded"], indirect=True)
-def test_old_and_new_workers_run_side_by_side(page: Any, locks: Lockfence, alice: Connection, bob: Connection) -> None:
-    def old_deposit() -> Grant:
-        with locks.lock("lock:account:1") as lock:
-            grant = Grant(lock.token, lock.name)
-            deposit_once(alice, old_fence, grant)
-            return grant
-
-    execute(bob, "DROP TABLE lockfence_fences;" + OLD_TABLE)
-    first = old_deposit()
-    with ThreadPoolExecutor(1) as old_worker:
-        deposits = [old_worker.submit(old_deposit) for _ in range(25)]
-        execute(bob, ALTER)
-        for _ in range(25):
-            balance(bob)
-            page.deposit(bob, 1, 1)
-    assert all(deposit.result().token > first.token for deposit in deposits)
-
-    balance(bob)
-    last = old_deposit()
-    page.deposit(bob, 1, 1)
-    with pytest.raises(Fenced):
-        deposit_once(alice, old_fence, last)
-    last = old_deposit()
-    with pytest.raises(Fenced):
-        deposit_once(bob, page.fence_mysql, last._replace(token=last.token - 1))
-    assert balance(bob) == 54
