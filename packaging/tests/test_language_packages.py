@@ -73,7 +73,7 @@ def project(dist, tmp_path):
 def released(tmp_path_factory):
     """A folder with the wheel and the npm package of the last release. The documented commands must replace them."""
     folder = tmp_path_factory.mktemp("released")
-    sh(f"git -C {ROOT} archive 47dda2c clients | tar -x", folder)
+    sh(f"git -C {ROOT} archive 70df4076 clients | tar -x", folder)
     sh("python3 -m pip wheel --quiet --no-deps ./clients/python", folder)
     sh(f"npm ci --ignore-scripts --no-audit; npm pack --pack-destination {folder}", folder / "clients/node")
     return folder
