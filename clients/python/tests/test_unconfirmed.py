@@ -158,6 +158,23 @@ def test_a_member_of_a_batch(relay: Relay, name: str, times: float) -> None:
     assert all(is_free(relay.server, each) for each in names)
 
 
+def test_a_group_that_loses_a_member_on_its_last_try_reports_the_failure(relay: Relay, name: str) -> None:
+    """A short lease ends while the server waits for its replicas."""
+    names = [name + "a", name + "b"]
+    group = Lockfence(relay.client()).lock_all(names, 600)
+
+    def lose_first(request: Request) -> None:
+        if request[:2] == [ACQUIRE, names[1].encode()]:
+            relay.server.client().execute_command("LOCK.BREAK", names[0])
+            eventually(lambda: group.locks[0].lost)
+
+    relay.before_passing = lose_first
+    unconfirm(relay, ACQUIRE, key=names[1])
+    with pytest.raises(NoQuorum, match="UNCONFIRMED"):
+        group.acquire(blocking=False)
+    assert all(is_free(relay.server, each) for each in names)
+
+
 def test_a_renewal_keeps_trying(relay: Relay, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with Lockfence(relay.client()).lock(name, 600) as lock:
         hold = lock._acquisition.hold
