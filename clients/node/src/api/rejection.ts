@@ -12,6 +12,9 @@ const RELEASE_MS = 100;
 /** A signal that times out sooner than this says nothing about a server that has not answered. */
 const SILENCE_MS = 250;
 
+/** With `failures`, the lock was held, but locking is paused by now. */
+type Ending = Outcome | { readonly kind: 'held'; readonly failures: Failures };
+
 export class Rejection {
   readonly #runner: Runner;
   readonly #warns: boolean;
@@ -47,7 +50,7 @@ export class Rejection {
     if (this.#silence && quorum.hasBacklog(this.#runner.terms.name)) this.#silence = undefined;
   }
 
-  #fail(outcome: Outcome): void {
+  #fail(outcome: Ending): void {
     const failures = ('failures' in outcome && outcome.failures) || this.#outage || this.#silence;
     const reject = () => this.#reject(this.#reasonOf(outcome));
     const warns = this.#warns || outcome.kind === 'cancelled';
@@ -57,22 +60,20 @@ export class Rejection {
 
   #mayHidePause(outcome: Outcome): boolean {
     const { name, limit } = this.#runner.terms;
-    if (outcome.kind !== 'held' || outcome.failures || limit === 'none') return false;
+    if (outcome.kind !== 'held' || limit === 'none') return false;
     return this.#runner.quorum.only?.canPause(name) ?? false;
   }
 
   async #rejectWithPause(): Promise<void> {
     const [error] = await Promise.all([askForPause(this.#runner), this.#awaitRelease()]);
-    const failures = error && [{ kind: 'failed', cause: 'temporary', error } as const];
-    this.#fail(failures ? { kind: 'held', failures } : { kind: 'held' });
+    this.#fail(error ? { kind: 'held', failures: [{ error }] } : { kind: 'held' });
   }
 
-  #reasonOf(outcome: Outcome): unknown {
+  #reasonOf(outcome: Ending): unknown {
     const { name, signal } = this.#runner.terms;
     if (outcome.kind === 'cancelled') return signal?.reason;
     if (outcome.kind === 'noQuorum') return noQuorum(this.#runner.quorum, name, 'acquired', outcome.failures);
-    if (outcome.kind === 'held' && outcome.failures)
-      return notGrantedInPause(this.#runner.quorum, name, outcome.failures);
+    if ('failures' in outcome) return notGrantedInPause(this.#runner.quorum, name, outcome.failures);
     return new LockHeld(`lock ${quoted(name)} is held by another client: try later, or wait longer`);
   }
 }

@@ -29,8 +29,7 @@ const TOO_LATE = failure('unknown', 'the lease ended before the answer was read:
 
 export type Outcome =
   | { readonly kind: 'won'; readonly grant: Grant }
-  /** With `failures`, the latest round has failed, and only the queue has refused since then: as in a pause. */
-  | { readonly kind: 'held'; readonly failures?: readonly (Failure | undefined)[] }
+  | { readonly kind: 'held' }
   | { readonly kind: 'noQuorum'; readonly failures: readonly (Failure | undefined)[] }
   | { readonly kind: 'cancelled' };
 
@@ -284,7 +283,7 @@ export class Attempt extends Procedure<Outcome> {
       if (this.#ahead) failures[this.#ahead.server] ??= this.#ahead.failure;
       return { kind: 'noQuorum', failures };
     }
-    const isPause = this.#roundFailures?.some((failed) => failed?.error.message.startsWith('NOREPLICAS'));
-    return isPause ? { kind: 'held', failures: this.#roundFailures } : { kind: 'held' };
+    // If only the queue has refused since a failed round, the lock may be free: it answers the same in a pause.
+    return this.#roundFailures ? { kind: 'noQuorum', failures: this.#roundFailures } : { kind: 'held' };
   }
 }
