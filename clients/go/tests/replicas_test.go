@@ -159,7 +159,7 @@ func TestATryThatNoReplicaConfirmsLeavesNoLock(t *testing.T) {
 	primary.await(t, "a", "holders", 0)
 }
 
-func TestAWaitThatEndsInAPauseNamesTheReplica(t *testing.T) {
+func TestAWaitThatEndsInAPauseIsAnOutageAndNamesTheReplica(t *testing.T) {
 	single, replicaOfSingle := startWaitingPrimary(t)
 	node, replicaOfNode := startShard(t)
 	waitForReplicas(t, node)
@@ -185,12 +185,14 @@ func TestAWaitThatEndsInAPauseNamesTheReplica(t *testing.T) {
 		head := giveUp("{a}free")
 		seen := new(recorder)
 		_, behindHead := locks.Acquire(within(t, 100*time.Millisecond), "{a}free", seen.option())
-		failsWith(t, behindHead, lockfence.ErrHeld, context.DeadlineExceeded)
+		failsWith(t, behindHead, lockfence.ErrUnavailable, context.DeadlineExceeded)
 		equal(t, seen.expect(t, "wait [{a}free] failed")[0].Err, behindHead)
 		cancelled := giveUp("{a}read", lockfence.Shared(), seen.option())()
 		seen.expect(t, "wait [{a}read] cancelled")
-		for _, err := range []error{behindHead, head(), cancelled} {
-			failsWith(t, err, lockfence.ErrHeld)
+		_, ofGroup := locks.AcquireAll(within(t, 100*time.Millisecond), []string{"{a}free", "{a}other"})
+		failsWith(t, ofGroup, lockfence.ErrUnavailable, context.DeadlineExceeded)
+		for _, err := range []error{behindHead, head(), cancelled, ofGroup} {
+			failsWith(t, err, lockfence.ErrUnavailable)
 			mentions(t, err, "replica "+shard.replica.address)
 			equal(t, strings.Contains(err.Error(), "another client"), false)
 		}
