@@ -60,7 +60,7 @@ func keyAsSent(reply *redis.Cmd, given string) string {
 // A connection that a failover closes during its login gives the error of a closed client, but only once.
 func (r request) needsOtherConnection(err error) bool {
 	code, _ := errorReply(err)
-	isClosed := errors.Is(err, redis.ErrClosed) || mayHaveRun(err) && isFromNetwork(err) && !isTimeout(err)
+	isClosed := errors.Is(err, redis.ErrClosed) || lostConnection(err)
 	return code == "READONLY" || r.isRepeatable && isClosed
 }
 

@@ -3,6 +3,7 @@ package lockfence_test
 import (
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"sync"
 	"testing"
@@ -117,21 +118,42 @@ func TestAnAcquireThatGivesUpReleasesItsUnconfirmedGrant(t *testing.T) {
 
 func TestAGrantThatIsUnconfirmedAfterTheDeadlineDoesNotLookLikeAHeldLock(t *testing.T) {
 	s := startServer(t)
-	// After a stall of the machine, the call may end before it has read the reply, so that try does not count.
-	eventually(t, "the error names the cause", func() bool {
-		ctx := stage(t, time.Hour)
-		locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(values context.Context, command redis.Cmder, next redis.ProcessHook) error {
-			if err := next(values, command); command.Name() != "lock.acquire" {
-				return err
-			}
-			ctx.expire()
-			return errUnconfirmed
+	// The module either answers with an error or closes the connection.
+	for _, failure := range []error{errUnconfirmed, io.EOF} {
+		// After a stall of the machine, the call may end before it has read the reply, so that try does not count.
+		eventually(t, "the error names the cause", func() bool {
+			ctx := stage(t, time.Hour)
+			locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(values context.Context, command redis.Cmder, next redis.ProcessHook) error {
+				if err := next(values, command); command.Name() != "lock.acquire" {
+					return err
+				}
+				ctx.expire()
+				return failure
+			})
+			_, err := locks.Acquire(ctx, "a", anHour)
+			failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
+			s.await(t, "a", "holders", 0)
+			return errors.Is(err, failure)
 		})
-		_, err := locks.Acquire(ctx, "a", anHour)
-		failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
-		s.await(t, "a", "holders", 0)
-		return errors.Is(err, errUnconfirmed)
+	}
+}
+
+func TestAWaiterBehindAnUnconfirmedGrantDoesNotCallTheLockHeld(t *testing.T) {
+	s := startServer(t)
+	confirmed, confirm := context.WithCancel(background)
+	defer confirm()
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		err := next(ctx, command)
+		if command.Name() == "lock.acquire" {
+			<-confirmed.Done()
+		}
+		return err
 	})
+	head := queueFor(t, locks, "a")
+	s.await(t, "a", "holders", 1)
+	failsWith(t, timeOutWhen(t, locks, "a", atOnce), lockfence.ErrUnavailable, context.DeadlineExceeded)
+	confirm()
+	head()
 }
 
 func TestAWaitingGroupOutlastsUnconfirmedGrantsAndRenewals(t *testing.T) {
