@@ -214,7 +214,7 @@ mod tests {
 
     #[tokio::test]
     async fn replies_are_confirmed_as_the_shared_table_says() {
-        use crate::transport::deferral::Read;
+        use crate::transport::deferral::{Deferral, Read};
 
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/conformance/shared/decisions.json");
         let table: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
@@ -224,11 +224,12 @@ mod tests {
                 let text = |field: &str| step[field].as_str();
                 if let Some(key) = text("arrives") {
                     let receipt = text("receipt").map_or(Value::Nil, |it| Value::BulkString(it.into()));
-                    match Read::of_deferred(&Role::Renewal, Ok(Value::Array(vec![receipt, Value::Int(1)]))) {
+                    let answer = Ok(Value::Array(vec![receipt, Value::Int(1)]));
+                    match Deferral::default().read(&Role::Renewal, true, answer) {
                         Read::Unconfirmed { receipt, .. } => {
                             world.arrive(key, str::from_utf8(&receipt).unwrap())
                         }
-                        Read::SettingIsOff(_) => world.confirmed.push(key.to_owned()),
+                        Read::Final(Ok(_)) => world.confirmed.push(key.to_owned()),
                         other => panic!("{other:?}"),
                     }
                 } else {

@@ -6,16 +6,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use lockfence_client::{Error, Fenced, Held, Lockfence, Options, blocking};
 use lockfence_testkit::{
-    Cluster, Direction, Sentinel, Server, ServerKind, cmd, key_slot, released_module, server_tests,
-    wait_until,
+    Cluster, Direction, Proxy, Sentinel, Server, ServerKind, cmd, key_slot, server_tests, wait_until,
 };
 use redis::Value;
 
 use crate::places::count;
-use crate::replica_wait::{
-    field, patient, replicated, wait_for_state, with_distant_replica, with_module_and_distant_replica,
-};
-use crate::{LONG, client_of, get, ms, run};
+use crate::replica_wait::{field, patient, replicated, wait_for_state, with_distant_replica};
+use crate::{LONG, client_of, get, ms, patient_client, run, until};
 
 const MANY: usize = 300;
 
@@ -195,7 +192,7 @@ fn requests_with_a_lock_and_a_write_each_share_their_confirmations() {
     run(sharing(&[&primary], "grants and writes", join_all((0..MANY / 3).map(serve))));
 }
 
-/// The first ones are held, the next ones wait to learn whether they can be deferred, and the last ones are deferred at once.
+/// The first ones are held, and the later ones are deferred.
 #[test]
 fn writes_on_an_open_connection_keep_the_order_of_their_first_poll() {
     let (primary, _replica) = replicated(ServerKind::System);
@@ -210,14 +207,14 @@ fn writes_on_an_open_connection_keep_the_order_of_their_first_poll() {
 }
 
 #[test]
-fn few_requests_are_not_deferred_and_ask_nothing() {
+fn few_requests_are_not_deferred() {
     let (primary, _replica) = replicated(ServerKind::System);
     let locks = patient(&primary);
     run(async {
         let held = get(&locks, Options::try_once()).await;
         assert_counted(increment(&held.fence_here().unwrap(), "count", 7).await, 1);
     });
-    assert_eq!((replies_held([&primary]), count(&primary, "lock.info", "calls")), (8, 0));
+    assert_eq!(replies_held([&primary]), 8);
 }
 
 #[test]
@@ -269,16 +266,44 @@ fn a_user_who_may_check_only_locks_has_its_writes_through_a_fence_confirmed() {
     });
 }
 
-/// There, the lock's name may be a key with other data.
 #[test]
-fn a_server_with_only_fences_is_not_asked_about_a_lock() {
-    let (server, data) = (Server::start(ServerKind::System), Server::start(ServerKind::System));
+fn a_user_who_may_not_check_fences_has_its_writes_confirmed_on_a_server_with_only_fences() {
+    let (server, (data, _replica)) = (Server::start(ServerKind::System), replicated(ServerKind::System));
+    cmd!(data.connect(), "ACL", "SETUSER", "default", "-fence.check").ok();
     run(async {
         let held = get(&patient(&server), Options::try_once()).await;
         let fenced = held.fence(&redis::Client::open(data.url()).unwrap()).await.unwrap();
-        assert_counted(increment(&fenced, "lock", 30).await, 1);
+        assert_counted(increment(&fenced, "count", 30).await, 1);
     });
-    assert_eq!(count(&data, "lock.info", "calls"), 0);
+    assert_no_error_replies(&data);
+}
+
+#[test]
+fn a_user_who_may_not_check_needs_no_confirmation_while_the_setting_is_off() {
+    let server = Server::start(ServerKind::System);
+    cmd!(server.connect(), "ACL", "SETUSER", "default", "-fence.check").ok();
+    run(async {
+        let held = acquire(&patient(&server), 30).await;
+        extend(&held).await;
+        assert_counted(increment(&held[0].fence_here().unwrap(), "count", 30).await, 1);
+    });
+}
+
+#[test]
+fn a_cold_burst_is_sent_without_waiting_for_a_reply() {
+    let server = Server::start(ServerKind::System);
+    let proxy = Proxy::to(&server);
+    let locks = patient_client(&proxy.url());
+    run(async {
+        // This opens the connection, and tells nothing about the setting.
+        locks.info("lock").await.unwrap();
+        proxy.hold(Direction::ToClient);
+        let pass = async {
+            until(|| count(&server, "lock.acquire", "calls") == 50).await;
+            proxy.pass();
+        };
+        tokio::join!(acquire(&locks, 50), pass);
+    });
 }
 
 #[test]
@@ -449,33 +474,20 @@ fn a_process_keeps_2000_locks_through_a_pause() {
     });
 }
 
-#[test]
-#[ignore = "long: make test-all"]
-fn released_modules_send_no_error_reply() {
-    for commit in ["aafa747", "931e33a"] {
-        let server = Server::builder(ServerKind::System).module(released_module(commit)).start();
-        let locks = client_of([server.url().as_str()]).ttl(10 * LONG).node_timeout(LONG).build().unwrap();
-        run(async {
-            let held = acquire(&locks, 30).await;
-            extend(&held).await;
-            assert_counted(increment(&held[0].fence_here().unwrap(), "count", 30).await, 1);
-        });
-        assert_no_error_replies(&server);
-    }
-}
-
-/// This module holds each reply, so the batch takes over 6 s.
+/// A server with only fences holds each reply, so the batch takes over 6 s.
 #[test]
 #[ignore = "long: make test-all"]
 fn only_the_users_timeout_ends_writes_that_queue_behind_held_replies() {
-    let (primary, _link, _replica) = with_module_and_distant_replica(&released_module("931e33a"), ms(100));
-    let client = || client_of([primary.url().as_str()]).ttl(LONG);
+    let (server, (primary, _link, _replica)) =
+        (Server::start(ServerKind::System), with_distant_replica(ms(100)));
+    let client = || client_of([server.url().as_str()]).ttl(LONG);
+    let data = redis::Client::open(primary.url()).unwrap();
     run(async {
         let held = get(&client().build().unwrap(), Options::try_once()).await;
-        assert_counted(increment(&held.fence_here().unwrap(), "count", 60).await, 1);
+        assert_counted(increment(&held.fence(&data).await.unwrap(), "count", 60).await, 1);
         assert_no_error_replies(&primary);
         let held = client().fence_timeout(ms(500)).build().unwrap().try_acquire("other").await.unwrap();
-        let last = increment(&held.fence_here().unwrap(), "count", 60).await.pop().unwrap();
+        let last = increment(&held.fence(&data).await.unwrap(), "count", 60).await.pop().unwrap();
         assert!(matches!(last, Err(Error::Indeterminate(_))), "{last:?}");
     });
 }

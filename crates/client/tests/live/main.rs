@@ -98,8 +98,7 @@ pub(crate) async fn until(condition: impl Fn() -> bool) {
     }
 }
 
-/// Opens the shared connection and one for waiting. The first reply also tells the client whether the server can defer, which
-/// a burst would otherwise have to wait for.
+/// Opens the shared connection and one for waiting.
 pub(crate) async fn warm_up(locks: &Lockfence) {
     for options in [Options::try_once(), Options::wait_up_to(LONG)] {
         get(locks, options).await.release().await;

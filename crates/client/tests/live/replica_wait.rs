@@ -1,12 +1,11 @@
 //! A primary that holds its replies until its replicas have the change: `lockfence.replica-wait-ms`.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use lockfence_client::{Error, Held, Lockfence, Lost, Options, Released};
 use lockfence_testkit::{
-    Direction, Proxy, Server, ServerKind, cmd, module, released_module, server_tests, wait_until,
+    Direction, Proxy, Server, ServerKind, cmd, released_module, server_tests, wait_until,
 };
 use redis::Value;
 
@@ -144,12 +143,7 @@ fn by_default_an_answer_may_take_longer_than_a_round_trip() {
 
 /// A primary, the link to its replica, and the replica.
 pub(crate) fn with_distant_replica(delay: Duration) -> (Server, Proxy, Server) {
-    with_module_and_distant_replica(&module(), delay)
-}
-
-pub(crate) fn with_module_and_distant_replica(module: &Path, delay: Duration) -> (Server, Proxy, Server) {
-    let start =
-        || Server::builder(ServerKind::System).module(module).arg("repl-diskless-sync-delay", 0).start();
+    let start = || Server::builder(ServerKind::System).arg("repl-diskless-sync-delay", 0).start();
     let (primary, replica) = (start(), start());
     let link = Proxy::to(&primary);
     cmd!(replica.connect(), "REPLICAOF", "127.0.0.1", link.port()).ok();
