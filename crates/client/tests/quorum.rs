@@ -9,7 +9,6 @@ use lockfence_client::quorum::{
 };
 use lockfence_core::clock::{Instant, Now, Wall};
 use lockfence_core::ids::Mode;
-use lockfence_core::limits;
 
 const TOKEN: u64 = 1_764_428_400_000_000;
 const TTL_MS: u64 = 30_000;
@@ -490,23 +489,6 @@ fn a_waiter_that_missed_the_queue_node_looks_for_it_once_more() {
     assert_eq!([3, 3].map(|answering| begins_with_round(&mut story, answering)), [true, false]);
     story.at = story.at.plus_ms(1_000);
     assert_eq!([2, 2, 2].map(|answering| begins_with_round(&mut story, answering)), [true, true, false]);
-}
-
-#[test]
-fn a_module_without_keep_gets_one_wait_that_is_as_long_as_it_allows() {
-    let mut story = Story::new();
-    let limit = WaitLimit::Until(story.at.plus_us(u64::MAX));
-    let mut attempt = story.attempt(Settings::new(1, TTL_MS), limit);
-    let asked = requests(&mut attempt);
-    story.answer(&mut attempt, &asked, [taken(0)]);
-    let short = requests(&mut attempt);
-    assert!(matches!(short[..], [(_, _, Command::Acquire { wait_ms: Some(1_000), .. })]), "{short:?}");
-    let refusal = Failure::new(FailureKind::Fatal, "ERR unexpected argument \"KEEP\"");
-    story.answer(&mut attempt, &short, [Reply::Failed(refusal)]);
-    let Some(Action::Effect(Effect::Send { command, answer_by: None, .. })) = attempt.action() else {
-        panic!("{attempt:?}")
-    };
-    assert!(matches!(command, Command::Acquire { wait_ms: Some(limits::TTL_MS_MAX), .. }), "{command:?}");
 }
 
 /// The client calls `action`, but `effect` is released API for callers that send neither `KEEP` nor `LOCK.INFO`.

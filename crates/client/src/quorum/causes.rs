@@ -42,7 +42,7 @@ impl Causes {
 
     pub(super) fn note_reply(&mut self, node: NodeId, reply: &Reply) {
         (self.failures[node], self.contention) = match reply {
-            Reply::Failed(failure) if !failure.lacks_keep() => (Some(failure.clone()), None),
+            Reply::Failed(failure) => (Some(failure.clone()), None),
             Reply::Taken(contention) => (None, Some(self.as_far_as_proven(contention))),
             _ => (None, self.contention.take()),
         };
@@ -80,7 +80,11 @@ impl Causes {
     pub(super) fn refused_for_good(&self) -> Option<Outcome> {
         let refusing = self.failures.count(|failure| failure.as_ref().is_some_and(|it| it.kind.is_final()));
         let is_hopeless = self.settings.nodes.saturating_sub(refusing) < self.settings.majority();
-        is_hopeless.then(|| Outcome::Refused(self.failures.clone()))
+        is_hopeless.then(|| self.refused())
+    }
+
+    pub(super) fn refused(&self) -> Outcome {
+        Outcome::Refused(self.failures.clone())
     }
 
     /// Another client has the lock, or too few nodes answer.

@@ -112,7 +112,7 @@ pub enum Effect {
 pub enum Action {
     /// What all state machines ask for.
     Effect(Effect),
-    /// Like [`Effect::Send`], with `KEEP` [`KEEP_MS`]. If the module lacks that option, pass its error to `on_reply`.
+    /// Like [`Effect::Send`], with `KEEP` [`KEEP_MS`].
     Keep {
         /// Pass this to `on_reply` with the reply.
         id: SendId,
@@ -177,11 +177,6 @@ impl Failure {
         Self { kind, text: text.into() }
     }
 
-    /// Whether the node's module is older than the option `KEEP`.
-    pub(crate) fn lacks_keep(&self) -> bool {
-        self.text.starts_with("ERR unexpected argument \"KEEP\"")
-    }
-
     pub(super) fn timed_out() -> Self {
         Self::new(FailureKind::Unknown, "no answer in time")
     }
@@ -204,6 +199,8 @@ pub enum FailureKind {
     TooFarAhead,
     /// The node refused it and will again (permission, wrong type, unknown command …). Nothing was done.
     Fatal,
+    /// The node's module is too old for an option of the request. Nothing was done.
+    TooOld,
     /// The answer is not from lockfence. The outcome is unknown, and trying again does not help.
     NotUnderstood,
 }
@@ -218,7 +215,7 @@ impl FailureKind {
     /// Whether asking again will fail in the same way.
     #[must_use]
     pub const fn is_final(self) -> bool {
-        matches!(self, Self::Fatal | Self::NotUnderstood)
+        matches!(self, Self::Fatal | Self::TooOld | Self::NotUnderstood)
     }
 }
 

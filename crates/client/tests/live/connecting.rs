@@ -1,7 +1,7 @@
 //! Servers that take no new connection, and connections that nobody waits for.
 
 use lockfence_client::{Options, Released};
-use lockfence_testkit::{Conn, Direction, Proxy, Server, ServerKind, cmd, released_module, wait_until};
+use lockfence_testkit::{Conn, Direction, Proxy, Server, ServerKind, cmd, wait_until};
 
 use crate::{LONG, client, client_of, get, ms, run, three};
 
@@ -31,12 +31,6 @@ fn waits_at_maxclients(servers: &[Server]) {
 fn a_wait_at_maxclients_uses_the_connection_that_a_try_would() {
     waits_at_maxclients(&[Server::start(ServerKind::System)]);
     waits_at_maxclients(&three(ServerKind::System));
-}
-
-#[test]
-#[ignore = "long: make test-all"]
-fn a_wait_at_maxclients_works_with_a_module_that_keeps_no_places() {
-    waits_at_maxclients(&[Server::builder(ServerKind::System).module(released_module("47dda2c")).start()]);
 }
 
 #[test]

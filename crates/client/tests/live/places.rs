@@ -1,4 +1,4 @@
-//! Waiting when hosts vanish, links fail, leases stay behind, or the module is older than `KEEP`.
+//! Waiting when hosts vanish, links fail, or leases stay behind.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::future::join_all;
 use lockfence_client::quorum::KEEP_MS;
 use lockfence_client::{Error, Held, Lockfence, Options, Released};
-use lockfence_testkit::{Proxy, Server, ServerKind, cmd, released_module, server_tests, wait_until};
+use lockfence_testkit::{Proxy, Server, ServerKind, cmd, server_tests, wait_until};
 use tokio::task::JoinHandle;
 
 use crate::{LONG, client, client_of, get, ms, run, three};
@@ -170,33 +170,6 @@ server_tests! {
             release(&servers);
             assert_eq!(staying.await.unwrap().release().await, Released::Ended);
             vanishing.abort();
-        });
-    }
-}
-
-#[test]
-#[ignore = "long: make test-all"]
-fn waiters_are_served_by_a_module_without_keep() {
-    for count_of_servers in [1, 3] {
-        let start = |_| Server::builder(ServerKind::System).module(released_module("47dda2c")).start();
-        let servers: Vec<Server> = (0..count_of_servers).map(start).collect();
-        hold(&servers);
-        run(async {
-            let waiters = [(); 3].map(|()| queued(client(&servers), &servers));
-            let shortest = || servers.iter().flat_map(queue).map(|(_, waited_ms)| waited_ms).min();
-            wait_until("several seconds", LONG, shortest, |waited_ms| *waited_ms > Some(2_500));
-            let refused = servers.iter().map(|server| count(server, "lock.acquire", "failed_calls"));
-            assert_eq!(refused.sum::<u64>(), 3, "each client has sent KEEP once");
-            release(&servers);
-            let served = waiters.map(async |waiter| {
-                let held = waiter.await.unwrap();
-                let token = held.token();
-                assert_eq!(held.release().await, Released::Ended);
-                token
-            });
-            let tokens = join_all(served).await;
-            // On a quorum, a waiter queues at another server if the first one answers late.
-            assert!(count_of_servers > 1 || tokens.is_sorted(), "{tokens:?}");
         });
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use lockfence_client::{Lockfence, Options};
-use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, released_module};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
 
 use crate::{
     LONG, answer_once, calls, client_of, get, is_free, ms, patient_client, places, run, run_in_order, until,
@@ -122,15 +122,6 @@ fn turns_around_a_writer(server: &Server, readers: usize) -> String {
 #[test]
 fn readers_pass_only_a_writer_that_came_after_them() {
     assert_eq!(turns_around_a_writer(&Server::start(ServerKind::System), 5), "rrrrrWll");
-}
-
-#[test]
-#[ignore = "long: make test-all"]
-fn with_an_older_module_readers_wait_for_any_writer_and_cause_one_error() {
-    let server = Server::builder(ServerKind::System).module(released_module("931e33a")).start();
-    let turns = turns_around_a_writer(&server, MANY);
-    assert!(turns.starts_with("rW"), "{turns}");
-    assert_eq!(places::count(&server, "lock.acquire", "failed_calls"), 1);
 }
 
 #[test]

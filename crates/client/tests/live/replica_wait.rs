@@ -4,9 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use lockfence_client::{Error, Held, Lockfence, Lost, Options, Released};
-use lockfence_testkit::{
-    Direction, Proxy, Server, ServerKind, cmd, released_module, server_tests, wait_until,
-};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, server_tests, wait_until};
 use redis::Value;
 
 use crate::{LONG, add_replica, client_of, get, ms, run, wait_for_replica};
@@ -195,19 +193,5 @@ fn renewals_that_queue_behind_held_replies_lose_no_lock() {
             }
         }
         assert_eq!(held.iter().filter(|held| held.is_held()).count(), 40);
-    });
-}
-
-#[test]
-#[ignore = "long: make test-all"]
-fn an_older_module_is_asked_for_a_probe_once_and_then_for_plain_checks() {
-    let server = Server::builder(ServerKind::System).module(released_module("47dda2c")).start();
-    run(async {
-        let held = get(&patient(&server), Options::try_once().ttl(10 * LONG)).await;
-        let count = |field| crate::places::count(&server, "fence.check", field);
-        wait_until("several checks", LONG, || count("calls"), |calls| *calls >= 3);
-        assert_eq!(count("rejected_calls") + count("failed_calls"), 1);
-        assert_eq!(cmd!(server.connect(), "LOCK.BREAK", "lock").int(), 1);
-        assert!(matches!(held.lost().await, Lost::Broken(_)));
     });
 }

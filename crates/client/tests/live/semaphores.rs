@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use lockfence_client::{Held, Lockfence, Options, Released, Stats};
-use lockfence_testkit::{Proxy, Server, ServerKind, cmd, released_module};
+use lockfence_testkit::{Proxy, Server, ServerKind, cmd};
 use tokio::runtime::{self, Runtime};
 use tokio::task::JoinHandle;
 
@@ -128,11 +128,9 @@ fn later_waiters_give_their_slots_back_if_an_earlier_one_is_refused() {
     assert_eq!(locks.stats(), Stats { asked: 4, granted: 4, refused: 0, lost: 0 });
 }
 
-/// This module refuses the second reader, although it came before the writer.
 #[test]
-#[ignore = "long: make test-all"]
 fn readers_that_are_used_in_order_do_not_deadlock_with_a_writer() {
-    let server = Server::builder(ServerKind::System).module(released_module("931e33a")).start();
+    let server = Server::start(ServerKind::System);
     let Overtaken { waiters, running, stalled, server, .. } =
         Overtaken::on(server, WAIT.shared(), WAIT.shared());
     let other = patient_client(&server.url());

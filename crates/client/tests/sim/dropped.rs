@@ -21,8 +21,7 @@ fn drops_in_any_world(seed: u64, step: u32) -> bool {
 /// A world without faults, in which client 0 waits until client 1 releases the lock. Returns whether client 0 dropped
 /// its acquire or lock before the end.
 fn drops_in_a_calm_world(seed: u64, step: u32) -> bool {
-    let plan =
-        Plan { seed, broken: Broken::default(), tell: false, nodes: 3, clients: 2, all_have_keep: false };
+    let plan = Plan { seed, broken: Broken::default(), tell: false, nodes: 3, clients: 2 };
     let mut world = World::of_size(Rng::new(seed), plan);
     world.network.calm();
     for client in &mut world.clients {

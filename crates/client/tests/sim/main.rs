@@ -1,7 +1,7 @@
 //! Simulation of the quorum protocol. Each seed gives one world with its own faults: lost, late, repeated and reordered
 //! messages, partitions, crashes with and without data, paused nodes, LOCK.BREAK and DEL, clocks that drift and jump,
 //! and programs that pause, die or cancel. The nodes run the module's own core. Some worlds mix shared and exclusive
-//! locks, and some nodes lack `KEEP`.
+//! locks.
 //!
 //! Checked in every world:
 //! - the tokens of confirmed grants that exclude each other are unique and rise in real time;

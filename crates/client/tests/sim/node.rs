@@ -37,8 +37,6 @@ pub(crate) struct Make {
     pub(crate) ppm: i64,
     pub(crate) wall_offset: i64,
     pub(crate) quarantine_ms: u64,
-    /// Without it, the node has an older module.
-    pub(crate) has_keep: bool,
     pub(crate) bug: Option<NodeBug>,
 }
 
@@ -112,10 +110,6 @@ impl Node {
     /// Whether it keeps a lease over a restart by its wall clock alone.
     pub(crate) fn has_no_quarantine(&self) -> bool {
         self.make.quarantine_ms == 0
-    }
-
-    pub(crate) fn has_keep(&self) -> bool {
-        self.make.has_keep
     }
 
     pub(crate) fn is_held(&self, now: u64) -> bool {

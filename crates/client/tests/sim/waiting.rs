@@ -87,9 +87,9 @@ fn clients_that_miss_different_nodes_each_get_a_third_of_an_equal_share() {
     println!("least share {least:.2}");
 }
 
-/// Clients that each ask once, when they are told to, and nodes that have `KEEP`.
+/// Clients that each ask once, when they are told to.
 fn calm(seed: u64, nodes: usize, clients: usize) -> World {
-    let plan = Plan { seed, broken: Broken::default(), tell: false, nodes, clients, all_have_keep: true };
+    let plan = Plan { seed, broken: Broken::default(), tell: false, nodes, clients };
     let mut world = World::of_size(Rng::new(seed), plan);
     world.network.calm();
     world.crowded = true;

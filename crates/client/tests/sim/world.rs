@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use lockfence_client::quorum::{Failure, FailureKind, NodeId, Reply, Settings, order};
+use lockfence_client::quorum::{NodeId, Reply, Settings, order};
 use lockfence_core::ids::Mode;
 
 use crate::checks::{Granted, Report};
@@ -21,7 +21,6 @@ const GRANTS_WANTED: u64 = 5;
 /// Every world must end by this time.
 const END_AT: u64 = 400_000_000;
 const LOOK_EVERY_US: u64 = 500_000;
-const LACKS_KEEP: &str = "ERR unexpected argument \"KEEP\"";
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, Default)]
@@ -78,7 +77,6 @@ pub(crate) struct Plan {
     pub(crate) tell: bool,
     pub(crate) nodes: usize,
     pub(crate) clients: usize,
-    pub(crate) all_have_keep: bool,
 }
 
 pub(crate) struct World {
@@ -122,7 +120,7 @@ impl World {
         let mut rng = Rng::new(seed);
         let nodes = [1, 3, 3, 3, 3, 3, 5, 4][rng.range(0, 8) as usize];
         let clients = rng.range(3, 6) as usize;
-        let mut world = Self::of_size(rng, Plan { seed, broken, tell, nodes, clients, all_have_keep: false });
+        let mut world = Self::of_size(rng, Plan { seed, broken, tell, nodes, clients });
         world.shared = [0, 0, 3_000, 6_000, 9_000][world.rng.range(0, 5) as usize];
         for client in 0..world.clients.len() {
             let at = world.rng.range(0, 600_000);
@@ -136,8 +134,7 @@ impl World {
     /// Three nodes without faults, and contenders that ask again at once. The first `readers` of them want a shared
     /// lock.
     pub(crate) fn crowded(seed: u64, clients: usize, readers: usize) -> Self {
-        let plan =
-            Plan { seed, broken: Broken::default(), tell: false, nodes: 3, clients, all_have_keep: false };
+        let plan = Plan { seed, broken: Broken::default(), tell: false, nodes: 3, clients };
         let mut world = Self::of_size(Rng::new(seed), plan);
         world.network.calm();
         world.crowded = true;
@@ -165,10 +162,9 @@ impl World {
         // The longest lease, slow clocks included.
         let without = durable && rng.chance(5_000);
         let quarantine_ms = if without { 0 } else { (TTL_US + TTL_US / 50) / 1000 };
-        let make = |node: usize| {
+        let make = |_| {
             let (ppm, wall_offset) = (rng.around(3_000), rng.around(skew));
-            let has_keep = plan.all_have_keep || !(seed + node as u64).is_multiple_of(5);
-            Node::new(Make { ppm, wall_offset, quarantine_ms, has_keep, bug: broken.node })
+            Node::new(Make { ppm, wall_offset, quarantine_ms, bug: broken.node })
         };
         let nodes = (0..node_count).map(make).collect();
         let mut settings = Settings::new(node_count, TTL_US / 1000);
@@ -433,18 +429,6 @@ impl World {
     fn request(&mut self, node: NodeId, msg: Msg, ask: Ask) {
         if let Some(reply) = self.plan.broken.client.and_then(|bug| bug.answers(ask)) {
             return self.at(self.now, Event::ToClient(msg, reply));
-        }
-        let failed = |kind, text| Event::ToClient(msg, Reply::Failed(Failure::new(kind, text)));
-        match ask {
-            _ if self.nodes[node.0].has_keep() => {}
-            // The client remembers this refusal.
-            Ask::Keep(_) => return self.at(self.now, failed(FailureKind::Fatal, LACKS_KEEP)),
-            // A long wait has no timeout. If its messages are lost, TCP ends the connection.
-            _ if ask.waits() && !self.crowded => {
-                self.at(self.now + TTL_US, Event::Close(node, msg));
-                self.at(self.now + TTL_US, failed(FailureKind::Unknown, "the connection timed out"));
-            }
-            _ => {}
         }
         self.stats.count("confirmed_by_extend", u64::from(ask.raises()));
         self.stats.count("through_the_queue", u64::from(ask.waits()));

@@ -273,6 +273,7 @@ impl Attempt {
                 self.hints.found_stray(place.node, owner);
                 self.begin_again(cx);
             }
+            News::TooOld => self.end(self.causes.refused()),
             News::Failed => self.begin_again(cx),
         }
     }

@@ -20,6 +20,8 @@ pub(super) enum News {
     Granted,
     /// The queue is blocked by a lease of this owner, who does not hold the lock.
     Stray(Owner),
+    /// The node cannot queue this waiter. Another round would only lead to the same node again.
+    TooOld,
     Failed,
 }
 
@@ -108,16 +110,11 @@ impl Place {
                 return Some(News::Won(*token, sent));
             }
             Reply::Granted { .. } => return Some(News::Granted),
-            // Without KEEP, the place lasts only as long as the request.
-            Reply::Failed(failure) if failure.lacks_keep() => {
-                let id = out.send(self.node, self.command(plan, plan.wait_ms(now)), None);
-                self.step = Step::Asked { id, sent: now, wait_us };
-                return None;
-            }
             Reply::Taken(contention) => {
                 self.backoff.start_over_if_lasted(sent, now);
                 self.stray.look(settings, contention, now, out);
             }
+            Reply::Failed(failure) if failure.kind == FailureKind::TooOld => return Some(News::TooOld),
             Reply::Failed(failure) if self.outlasts(plan, failure.kind) => {}
             Reply::Failed(_) | Reply::Done(_) => return Some(News::Failed),
         }
@@ -134,7 +131,10 @@ impl Place {
         match failure {
             FailureKind::Refused => plan.settings.nodes == 1 || self.backoff.pauses() == 0,
             FailureKind::NotSent | FailureKind::Unknown => plan.settings.nodes == 1,
-            FailureKind::TooFarAhead | FailureKind::Fatal | FailureKind::NotUnderstood => false,
+            FailureKind::TooFarAhead
+            | FailureKind::Fatal
+            | FailureKind::TooOld
+            | FailureKind::NotUnderstood => false,
         }
     }
 
