@@ -108,7 +108,7 @@ impl Lockfence {
     /// Give the string to only one process. If two processes resume it, both hold the lock.
     ///
     /// # Errors
-    /// * [`Error::Lost`] if the lease has already ended.
+    /// * [`Error::Lost`] if the lease has already ended. On a quorum, any remaining leases are then released.
     /// * [`Error::Config`] if the string is damaged, or comes from a client with a different number of nodes.
     /// * [`Error::RefusedByNodes`] if the servers reject the request permanently.
     /// * [`Error::NoQuorum`] or [`Error::Indeterminate`] if the servers are unavailable. You can retry.

@@ -97,7 +97,7 @@ impl Options {
     /// Keeps the lock taken for at least `time` after it is acquired, so that a job started on several hosts runs only once.
     ///
     /// If you release the lock earlier, the call does not wait, but sets the lease to expire at the end of that time. Await
-    /// [`release`](crate::Held::release) before you exit.
+    /// [`release`](crate::Held::release) before you exit. This also applies to the leases that remain after the lock is lost.
     ///
     /// The lock expires after its normal TTL instead if your process ends before the release is sent, or if the remaining time
     /// exceeds the server's `lockfence.max-ttl-ms`.

@@ -1,5 +1,5 @@
-//! Taking over a lock from another process: one round of renewals. It never acquires. If it fails it releases nothing, so
-//! it can be repeated after an outage.
+//! Taking over a lock from another process: one round of renewals. It never acquires or releases, so it can be repeated
+//! after an outage. If the lock is lost, the caller releases the remaining leases.
 
 use lockfence_core::clock::Instant;
 
