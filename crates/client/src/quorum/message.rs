@@ -191,7 +191,7 @@ impl Failure {
 pub enum FailureKind {
     /// The request was not sent: the node could not be reached.
     NotSent,
-    /// The request was sent; its outcome is unknown.
+    /// The request was sent, but its reply was lost or the replicas did not confirm it. Its outcome is unknown.
     Unknown,
     /// The node refused it for now (quarantine, loading, read-only, queue full …). Nothing was done.
     Refused,

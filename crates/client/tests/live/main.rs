@@ -49,6 +49,7 @@ mod slow_dns;
 mod soak;
 mod too_old;
 mod transactions;
+mod unconfirmed;
 mod waiters;
 mod without_runtime;
 

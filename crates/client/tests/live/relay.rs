@@ -16,6 +16,8 @@ use crate::{LONG, client_of};
 pub(crate) enum Fault {
     /// The server does not get the request, and the client gets this error.
     Rejects(&'static str),
+    /// The server runs the request, and the client gets `UNCONFIRMED`.
+    Unconfirmed,
 }
 
 struct Rule {
@@ -87,6 +89,10 @@ impl State {
             let reply = match self.fault_for(request.items().iter().map(Reply::text).collect()) {
                 None => server.exchange(&bytes)?,
                 Some(Fault::Rejects(error)) => format!("-{error}\r\n").into_bytes(),
+                Some(Fault::Unconfirmed) => {
+                    server.exchange(&bytes)?;
+                    b"-UNCONFIRMED the command has run, but the replicas did not confirm it\r\n".to_vec()
+                }
             };
             client.stream.write_all(&reply).ok()?;
         }
