@@ -13,15 +13,30 @@ final class LastAnswer {
     private static final Duration FRESH_FOR = Duration.ofSeconds(2);
 
     private Deadline freshUntil = Deadline.now();
+    private Deadline heldUntil = Deadline.now();
     private Optional<LockfenceException> failure = Optional.empty();
     private CompletableFuture<Void> next = new CompletableFuture<>();
 
-    /** Both a grant and a refusal show that the lock has a holder. */
-    synchronized void record(Optional<LockfenceException> failure) {
-        if (failure.flatMap(error -> Causes.find(error, InterruptedException.class))
-                .isPresent()) {
+    /** Both a grant and a refused try show that the lock has a holder. */
+    synchronized void recordHolder() {
+        heldUntil = Deadline.after(FRESH_FOR);
+        record(Optional.empty());
+    }
+
+    /** A place in the queue shows only that the server answers, because it also queues waiters in a pause. */
+    synchronized void recordQueueing() {
+        record(Optional.empty());
+    }
+
+    synchronized void recordFailure(LockfenceException error) {
+        if (Causes.find(error, InterruptedException.class).isPresent()) {
             return; // Jedis fails a thread that is interrupted in its pool, which says nothing about the server
         }
+        heldUntil = Deadline.now();
+        record(Optional.of(error));
+    }
+
+    private void record(Optional<LockfenceException> failure) {
         this.failure = failure;
         freshUntil = Deadline.after(FRESH_FOR);
         next.complete(null);
@@ -33,6 +48,10 @@ final class LastAnswer {
     }
 
     synchronized boolean showsHolder() {
+        return !heldUntil.hasPassed();
+    }
+
+    synchronized boolean showsWorkingServer() {
         return failure.isEmpty() && !freshUntil.hasPassed();
     }
 

@@ -128,7 +128,7 @@ final class LettuceDriver implements Driver {
             abandonAfter(BLOCKING_TIMEOUT, () -> Duration.ZERO, link, command);
             return dispatch(CompletableFuture.completedFuture(link), command, request)
                     .whenComplete((reply, failure) -> pool.giveBack(
-                            link, failure == null || UnavailableException.isUnconfirmed(Background.unwrap(failure))));
+                            link, failure == null || ServerErrors.hasCode(Background.unwrap(failure), "UNCONFIRMED")));
         });
     }
 

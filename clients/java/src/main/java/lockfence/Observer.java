@@ -6,7 +6,6 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import lockfence.LockEvent.Outcome;
 import lockfence.LockEvent.Phase;
@@ -33,14 +32,13 @@ final class Observer {
     /** Runs the call, and reports how it has ended. */
     <E extends Exception> Optional<HeldLock> observeWait(List<String> names, AcquireCall<E> call) throws E {
         Deadline began = Deadline.now();
-        AtomicReference<String> refusal = new AtomicReference<>();
         Optional<HeldLock> held;
         try {
-            held = call.run(refusal);
+            held = call.run();
         } catch (IllegalArgumentException mistake) {
             throw mistake;
         } catch (Exception error) {
-            if (error instanceof LockHeldException && refusal.get() == null) {
+            if (error instanceof LockHeldException) {
                 reportWait(names, began, Outcome.HELD, null);
             } else {
                 Outcome outcome = error instanceof InterruptedException ? Outcome.CANCELLED : Outcome.FAILED;
@@ -48,13 +46,7 @@ final class Observer {
             }
             throw error;
         }
-        if (held.isPresent()) {
-            reportWait(names, began, Outcome.GRANTED, null);
-        } else if (refusal.get() == null) {
-            reportWait(names, began, Outcome.HELD, null);
-        } else {
-            reportWait(names, began, Outcome.FAILED, new LockHeldException(refusal.get()));
-        }
+        reportWait(names, began, held.isPresent() ? Outcome.GRANTED : Outcome.HELD, null);
         return held;
     }
 

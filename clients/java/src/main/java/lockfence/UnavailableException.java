@@ -10,20 +10,14 @@ public final class UnavailableException extends LockfenceException {
     private static final long serialVersionUID = 1;
 
     private final boolean mayHaveRun;
-    private final boolean isUnconfirmed;
 
     public UnavailableException(String message, boolean mayHaveRun) {
         this(message, null, mayHaveRun);
     }
 
     public UnavailableException(String message, Throwable cause, boolean mayHaveRun) {
-        this(message, cause, mayHaveRun, /* isUnconfirmed= */ false);
-    }
-
-    private UnavailableException(String message, Throwable cause, boolean mayHaveRun, boolean isUnconfirmed) {
         super(message, cause);
         this.mayHaveRun = mayHaveRun;
-        this.isUnconfirmed = isUnconfirmed;
     }
 
     static UnavailableException refused(String error) {
@@ -49,18 +43,12 @@ public final class UnavailableException extends LockfenceException {
         return new UnavailableException(
                 "the replicas did not confirm the " + what + ", so it may or may not have run: " + cause.getMessage(),
                 cause,
-                /* mayHaveRun= */ true,
-                /* isUnconfirmed= */ true);
+                /* mayHaveRun= */ true);
     }
 
     /** The server's error {@code UNCONFIRMED}. It has no cause, because the connection is sound. */
     static UnavailableException unconfirmed(String error) {
-        return new UnavailableException(error, null, /* mayHaveRun= */ true, /* isUnconfirmed= */ true);
-    }
-
-    /** Whether the request has succeeded on the primary, although a failover can still undo it. */
-    static boolean isUnconfirmed(Throwable failure) {
-        return failure instanceof UnavailableException outage && outage.isUnconfirmed;
+        return new UnavailableException(error, null, /* mayHaveRun= */ true);
     }
 
     /** Whether the connection failed, in contrast to a refusal by the server. */

@@ -93,13 +93,11 @@ class ObserverTest extends Scenario {
         replicate(server, Duration.ZERO).kill();
         eventually(() -> server.send("INFO", "lockfence").toString().contains("replica_wait_state:paused"));
         LockOptions brief = LONG.maxWait(MOMENT);
-        expectError("wait [a] failed", assertThrows(LockfenceException.class, () -> locks.acquire("a", brief)));
-        try {
-            assertFalse(locks.getLock("b").tryLock(MOMENT.toMillis(), TimeUnit.MILLISECONDS));
-        } catch (UnavailableException tooLateToQueue) {
-            // On a busy machine, the time can pass before the first request.
-        }
-        expect("wait [b] failed");
+        expectError("wait [a] failed", assertThrows(UnavailableException.class, () -> locks.acquire("a", brief)));
+        FencedLock lock = locks.getLock("b");
+        expectError(
+                "wait [b] failed",
+                assertThrows(UnavailableException.class, () -> lock.tryLock(MOMENT.toMillis(), TimeUnit.MILLISECONDS)));
     }
 
     @Test

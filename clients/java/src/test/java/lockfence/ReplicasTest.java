@@ -23,6 +23,7 @@ import lockfence.kit.Tuned.Option;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import redis.clients.jedis.UnifiedJedis;
@@ -168,7 +169,7 @@ class ReplicasTest extends Scenario {
     }
 
     @EachDriver
-    void aWaitThatEndsInAPauseNamesTheReplica(String driver) throws Exception {
+    void aWaitThatEndsInAPauseIsAnOutageAndNamesTheReplica(String driver) throws Exception {
         start(Duration.ZERO);
         Lockfence locks = connect(driver, primary);
         LockOptions briefly = LONG.maxWait(Duration.ofSeconds(1));
@@ -176,11 +177,37 @@ class ReplicasTest extends Scenario {
         assertContains("another client", assertThrows(LockHeldException.class, () -> locks.acquire("busy", briefly)));
         replica.kill();
         awaitState("paused");
-        var failure = assertThrows(LockHeldException.class, () -> locks.acquire("free", briefly));
+        var registry = new LockfenceLockRegistry(locks, "app");
+        assertPaused(() -> locks.acquire("free", briefly));
+        assertPaused(() -> locks.acquire("free", briefly.shared()));
+        assertPaused(() -> locks.acquire("free", briefly.limit(2)));
+        assertPaused(() -> locks.acquireAll(List.of("free", "other"), briefly));
+        assertPaused(() -> locks.getLock("free").tryLock(1, TimeUnit.SECONDS));
+        assertPaused(() -> registry.executeLocked("job", Duration.ofSeconds(1), () -> {}));
+        eventually(() -> primary.count("free", "waiters") == 0);
+    }
+
+    @EachDriver
+    void aPauseIsAlsoAnOutageBehindAnotherThread(String driver) throws Exception {
+        start(Duration.ZERO);
+        Lockfence locks = connect(driver, primary);
+        FencedLock lock = locks.getLock("free");
+        replica.kill();
+        awaitState("paused");
+        Task<Boolean> first = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
+        eventually(() -> primary.statistic("blocked_clients:") == 1);
+        assertPaused(lock::tryLock);
+        assertPaused(() -> lock.tryLock(1500, TimeUnit.MILLISECONDS));
+        assertPaused(() -> locks.acquire("free", LONG.maxWait(Duration.ofMillis(100))));
+        primary.send("CONFIG", "SET", "lockfence.replica-wait-ms", 0);
+        assertTrue(first.result());
+    }
+
+    private void assertPaused(Executable acquire) {
+        var failure = assertThrows(UnavailableException.class, acquire);
+        assertFalse(failure.mayHaveRun());
         assertContains("NOREPLICAS", failure);
         assertContains(String.valueOf(replica.port()), failure);
-        assertFalse(locks.getLock("free").tryLock(1, TimeUnit.SECONDS));
-        eventually(() -> primary.count("free", "waiters") == 0);
     }
 
     @EachDriver

@@ -23,6 +23,9 @@ import org.junit.jupiter.api.function.Executable;
 class UnconfirmedTest extends Scenario {
     private static final String ERROR =
             "UNCONFIRMED the replicas have not confirmed this command in time, so it may or may not have run";
+    /** Only the last try of a wait has no KEEP, and so has four words. */
+    private static final String LAST_TRY = "*4\r\n$12\r\nLOCK.ACQUIRE";
+
     private static final int ALWAYS = Integer.MAX_VALUE;
     private static final LockOptions BRIEFLY = LONG.maxWait(Duration.ofSeconds(1));
     private static final List<String> GROUP =
@@ -107,14 +110,25 @@ class UnconfirmedTest extends Scenario {
         Lockfence locks = start(driver);
         server.occupy("a");
         relay.replaceSuccess("LOCK.ACQUIRE", ERROR, ALWAYS);
-        // Only the last try has no KEEP, and so has four words.
-        var lastTry = proxy.delay("*4\r\n$12\r\nLOCK.ACQUIRE");
+        var lastTry = proxy.delay(LAST_TRY);
         Task<HeldLock> waiter = Task.start(() -> locks.acquire("a", BRIEFLY));
         lastTry.await();
         server.vacate("a");
         proxy.endDelay();
         assertInstanceOf(UnavailableException.class, waiter.failure());
         awaitFree(List.of("a"));
+    }
+
+    @EachDriver
+    void aLastTryWithoutAnAnswerDoesNotLookLikeABusyLock(String driver) throws Exception {
+        Lockfence locks = start(driver);
+        server.occupy("a");
+        var lastTry = proxy.delay(LAST_TRY);
+        Task<HeldLock> waiter = Task.start(() -> locks.acquire("a", BRIEFLY));
+        lastTry.await();
+        proxy.setDown(true);
+        assertInstanceOf(UnavailableException.class, waiter.failure());
+        proxy.setDown(false);
     }
 
     @EachDriver
