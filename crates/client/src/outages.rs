@@ -14,8 +14,7 @@ use crate::{clock, logging};
 const WARNS_AFTER_US: u64 = 5_000_000;
 
 /// These errors are about one lock or its options, and come from a node that works.
-const ABOUT_ONE_LOCK: [&str; 5] =
-    ["WRONGTYPE", "QUEUEFULL", "LOCKLOST", "ERR ttl-ms", "ERR unexpected argument"];
+const ABOUT_ONE_LOCK: [&str; 4] = ["WRONGTYPE", "QUEUEFULL", "LOCKLOST", "ERR ttl-ms"];
 
 /// The outage of one node, if it has one.
 #[derive(Debug, Default)]
@@ -117,7 +116,7 @@ mod tests {
 
     const LEASE: bool = true;
     const OTHER: bool = false;
-    const GRANTED: Reply = Reply::Granted { token: 1 };
+    const GRANTED: Reply = Reply::Granted { token: 1, free_slots: 0 };
 
     fn failed(kind: FailureKind, text: &str) -> Reply {
         Reply::Failed(Failure::new(kind, text))

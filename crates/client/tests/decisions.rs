@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use lockfence_client::quorum::{
-    Action, Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Hold, KEEP_MS, NodeId,
-    Outcome, OwnerId, Release, Released, Reply, SendId, Settings, WaitLimit,
+    Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Hold, KEEP_MS, NodeId, Outcome,
+    OwnerId, Release, Released, Reply, SendId, Settings, WaitLimit,
 };
 use lockfence_core::clock::{Instant, Now, Wall};
 use lockfence_core::ids::Mode;
@@ -75,7 +75,7 @@ impl<'case> Server<'case> {
         let reply = match (command, reply.as_u64(), reply.as_str()) {
             (Command::Acquire { owner, .. }, Some(token), _) => {
                 self.leases.insert(owner);
-                Reply::Granted { token }
+                Reply::Granted { token, free_slots: 0 }
             }
             (_, Some(number), _) => Reply::Done(number == 1),
             (_, _, Some("silent")) => return None,
@@ -260,23 +260,20 @@ impl<'case> Run<'case> {
             let is_in_time = (ends[0].as_u64()..=ends[1].as_u64()).contains(&Some(self.now_ms));
             self.seen.insert("ends".to_owned(), if is_in_time { ends.clone() } else { json!(self.now_ms) });
         }
-        while let Some(action) =
-            self.attempt.action().or_else(|| self.hold.as_mut()?.effect().map(Action::Effect))
-        {
-            self.apply(None, action);
+        while let Some(effect) = self.attempt.effect().or_else(|| self.hold.as_mut()?.effect()) {
+            self.apply(None, effect);
         }
         for index in 0..self.releases.len() {
             while let Some(effect) = self.releases[index].effect() {
-                self.apply(Some(index), Action::Effect(effect));
+                self.apply(Some(index), effect);
             }
         }
     }
 
-    fn apply(&mut self, release: Option<usize>, action: Action) {
-        let keeps = matches!(action, Action::Keep { .. });
-        match action {
-            Action::Effect(Effect::Send { id, node, command, answer_by })
-            | Action::Keep { id, node, command, answer_by } => {
+    fn apply(&mut self, release: Option<usize>, effect: Effect) {
+        let keeps = matches!(effect, Effect::Keep { .. });
+        match effect {
+            Effect::Send { id, node, command, answer_by } | Effect::Keep { id, node, command, answer_by } => {
                 if let Command::Acquire { owner, .. } = command {
                     assert!(!self.released_owners.contains(&owner), "{}", self.case["name"]);
                 }
@@ -289,19 +286,18 @@ impl<'case> Run<'case> {
                     self.replies.entry(self.now_ms + delay_ms).or_default().push((release, id, reply));
                 }
             }
-            Action::Effect(Effect::Release { owner, nodes }) => {
+            Effect::Release { owner, nodes } => {
                 self.released_owners.insert(owner);
                 self.releases.push(Release::start(self.settings, owner, &nodes, time(self.now_ms)));
             }
-            Action::Look { id, .. } => {
+            Effect::Look { id, .. } => {
                 self.replies.entry(self.now_ms + REPLY_MS).or_default().push((
                     None,
                     id,
                     error("NOPERM", "info"),
                 ));
             }
-            Action::Effect(Effect::Abandon(_)) => {}
-            other => panic!("{other:?}"),
+            Effect::Abandon(_) => {}
         }
     }
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use lockfence_client::quorum::{
-    Action, Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Hints, Hold, Loss, NodeId,
-    Outcome, OwnerId, Release, Released, Reply, SendId, Settings, WaitLimit,
+    Attempt, Command, Contention, Context, Effect, Failure, FailureKind, Hints, Hold, Loss, NodeId, Outcome,
+    OwnerId, Release, Released, Reply, SendId, Settings, WaitLimit,
 };
 use lockfence_core::clock::{Instant, Now, Wall};
 use lockfence_core::ids::Mode;
@@ -71,25 +71,20 @@ impl Story {
 
 fn sent(effect: impl FnMut() -> Option<Effect>) -> Vec<Sent> {
     let send = |effect| match effect {
-        Effect::Send { id, node, command, .. } => Some((id, node, command)),
-        Effect::Abandon(_) | Effect::Release { .. } => None,
+        Effect::Send { id, node, command, .. } | Effect::Keep { id, node, command, .. } => {
+            Some((id, node, command))
+        }
+        Effect::Look { .. } | Effect::Abandon(_) | Effect::Release { .. } => None,
     };
     std::iter::from_fn(effect).filter_map(send).collect()
 }
 
-/// As [`sent`], for an attempt. Its requests may have `KEEP`.
 fn requests(attempt: &mut Attempt) -> Vec<Sent> {
-    let send = |action| match action {
-        Action::Keep { id, node, command, .. } | Action::Effect(Effect::Send { id, node, command, .. }) => {
-            Some((id, node, command))
-        }
-        _ => None,
-    };
-    std::iter::from_fn(|| attempt.action()).filter_map(send).collect()
+    sent(|| attempt.effect())
 }
 
 fn granted() -> Reply {
-    Reply::Granted { token: TOKEN }
+    Reply::Granted { token: TOKEN, free_slots: 0 }
 }
 
 fn taken(waiters: u64) -> Reply {
@@ -206,7 +201,7 @@ fn a_raised_shared_lock_is_lost_only_when_a_renewal_fails() {
         let settings = Settings { mode: Mode::Shared, ..Settings::new(3, TTL_MS) };
         let mut attempt = story.attempt(settings, WaitLimit::None);
         let asked = requests(&mut attempt);
-        let higher = Reply::Granted { token: TOKEN + 1 };
+        let higher = Reply::Granted { token: TOKEN + 1, free_slots: 0 };
         story.answer(&mut attempt, &asked, [granted(), higher, failed(FailureKind::NotSent)]);
         let raise = requests(&mut attempt);
         assert!(
@@ -313,20 +308,17 @@ fn after_one_ttl_a_head_gives_up_its_lease_and_queues_behind_the_holder() {
     let mut story = Story::new();
     let began = story.at;
     let (mut attempt, first) = head(&mut story, vec![granted(), taken(0), taken(0)]);
-    let mut actions = Vec::new();
-    while actions.is_empty() && story.at.since_ms(began) < 2 * TTL_MS {
+    let mut effects = Vec::new();
+    while effects.is_empty() && story.at.since_ms(began) < 2 * TTL_MS {
         let asked = story.wait(&mut attempt);
         story.answer(&mut attempt, &asked, [granted(), taken(1), taken(0)]);
-        actions.extend(std::iter::from_fn(|| attempt.action()));
+        effects.extend(std::iter::from_fn(|| attempt.effect()));
     }
     assert!((TTL_MS..=TTL_MS + 1_000).contains(&story.at.since_ms(began)));
-    let [
-        Action::Effect(Effect::Abandon(id)),
-        Action::Effect(Effect::Release { nodes, .. }),
-        Action::Keep { node, command, .. },
-    ] = &actions[..]
+    let [Effect::Abandon(id), Effect::Release { nodes, .. }, Effect::Keep { node, command, .. }] =
+        &effects[..]
     else {
-        panic!("{actions:?}")
+        panic!("{effects:?}")
     };
     assert_eq!((*id, nodes.len(), *node, waits(*command)), (first[0].0, 3, NodeId(1), true));
 }
@@ -374,14 +366,14 @@ fn a_waiter_leaves_the_queue_only_for_a_lease_that_runs_down() {
             let ttl_ms = if is_renewed { TTL_MS } else { TTL_MS - story.at.since_ms(began) };
             let lease = Contention { owner: Some(b"other".to_vec().into()), waiters: 1, ttl_ms };
             story.answer(&mut attempt, &wait, [Reply::Taken(lease.clone())]);
-            while let Some(action) = attempt.action() {
-                match action {
-                    Action::Keep { id, node, command, .. } => wait = vec![(id, node, command)],
-                    Action::Look { id, node, .. } => {
+            while let Some(effect) = attempt.effect() {
+                match effect {
+                    Effect::Keep { id, node, command, .. } => wait = vec![(id, node, command)],
+                    Effect::Look { id, node, .. } => {
                         let seen = if node == NodeId(0) { lease.clone() } else { Contention::default() };
                         story.step(|cx| attempt.on_reply(cx, id, Reply::Taken(seen)));
                     }
-                    other => has_left |= other == Action::Effect(Effect::Abandon(wait[0].0)),
+                    other => has_left |= other == Effect::Abandon(wait[0].0),
                 }
             }
         }
@@ -491,30 +483,6 @@ fn a_waiter_that_missed_the_queue_node_looks_for_it_once_more() {
     assert_eq!([2, 2, 2].map(|answering| begins_with_round(&mut story, answering)), [true, true, false]);
 }
 
-/// The client calls `action`, but `effect` is released API for callers that send neither `KEEP` nor `LOCK.INFO`.
-#[test]
-fn effect_turns_a_request_with_keep_into_an_unlimited_wait_and_skips_looks() {
-    let mut story = Story::new();
-    let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::Forever);
-    let asked = sent(|| attempt.effect());
-    story.answer(&mut attempt, &asked, std::iter::repeat(taken(0)));
-    for has_looks in [false, true] {
-        let mut same = attempt.clone();
-        let actions: Vec<Action> = std::iter::from_fn(|| same.action()).collect();
-        assert_eq!(actions.iter().any(|action| matches!(action, Action::Look { .. })), has_looks);
-        let Some(&Action::Keep { id, node, command: Command::Acquire { owner, min_token, .. }, .. }) =
-            actions.last()
-        else {
-            panic!("{actions:?}")
-        };
-        let command = Command::Acquire { owner, min_token, wait_ms: Some(0) };
-        let effects: Vec<Effect> = std::iter::from_fn(|| attempt.effect()).collect();
-        assert_eq!(effects, [Effect::Send { id, node, command, answer_by: None }]);
-        story.at = story.at.plus_ms(1_000);
-        story.answer(&mut attempt, &[(id, node, command)], [taken(1)]);
-    }
-}
-
 /// The two near nodes answer at once, but one has restarted. The distant one has a later token than `MINTOKEN`.
 #[test]
 fn a_distant_node_is_waited_for_if_the_near_ones_cannot_agree() {
@@ -522,10 +490,14 @@ fn a_distant_node_is_waited_for_if_the_near_ones_cannot_agree() {
     let began = story.at;
     let mut attempt = story.attempt(Settings::new(3, TTL_MS), WaitLimit::None);
     let asked = requests(&mut attempt);
-    story.answer(&mut attempt, &asked, [Reply::Granted { token: TOKEN + 15_000_000 }, granted()]);
+    story.answer(
+        &mut attempt,
+        &asked,
+        [Reply::Granted { token: TOKEN + 15_000_000, free_slots: 0 }, granted()],
+    );
     assert!(attempt.deadline() > Some(began.plus_ms(400)));
     story.at = began.plus_ms(400);
-    story.answer(&mut attempt, &asked[2..], [Reply::Granted { token: TOKEN + 1 }]);
+    story.answer(&mut attempt, &asked[2..], [Reply::Granted { token: TOKEN + 1, free_slots: 0 }]);
     let raise = requests(&mut attempt);
     story.answer(&mut attempt, &raise, [Reply::Done(true)]);
     assert!(matches!(attempt.outcome(), Some(Outcome::Won(grant)) if grant.token == TOKEN + 1));
@@ -543,7 +515,7 @@ fn a_node_that_refuses_a_high_token_is_not_reported_as_held() {
             let reply = match (node, command) {
                 (NodeId(2), _) => failed(FailureKind::NotSent),
                 (_, Command::Extend { .. }) => failed(FailureKind::TooFarAhead),
-                (NodeId(0), _) => Reply::Granted { token: TOKEN + 30_000_000 },
+                (NodeId(0), _) => Reply::Granted { token: TOKEN + 30_000_000, free_slots: 0 },
                 _ => granted(),
             };
             story.step(|cx| attempt.on_reply(cx, id, reply));
@@ -589,13 +561,13 @@ fn a_free_lock_is_won_although_nodes_refuse_each_others_tokens() {
     for (floors, expected) in [(&[0, 30, 32][..], 32), (&[30, 41, 52], 41), (&[0, 30, 41, 52, 63], 41)] {
         let mut story = Story::new();
         let mut attempt = story.attempt(Settings::new(floors.len(), TTL_MS), WaitLimit::None);
-        while let Some(Action::Effect(Effect::Send { id, node, command, .. })) = attempt.action() {
+        while let Some(Effect::Send { id, node, command, .. }) = attempt.effect() {
             let reply = match command {
                 Command::Extend { min_token, .. } if min_token > Some(token(floors[node.0] + 10)) => {
                     failed(FailureKind::TooFarAhead)
                 }
                 Command::Extend { .. } => Reply::Done(true),
-                _ => Reply::Granted { token: token(floors[node.0]) },
+                _ => Reply::Granted { token: token(floors[node.0]), free_slots: 0 },
             };
             story.step(|cx| attempt.on_reply(cx, id, reply));
         }

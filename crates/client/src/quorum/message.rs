@@ -8,9 +8,6 @@ use lockfence_core::clock::Instant;
 use super::nodes::NodeId;
 use crate::owner::Owner;
 
-/// The `WAIT` argument that means no timeout.
-pub(crate) const WAIT_FOREVER_MS: u64 = 0;
-
 /// The argument of `KEEP`: a waiter loses its place after three requests in a row have not arrived.
 pub const KEEP_MS: u64 = 4_000;
 
@@ -49,7 +46,7 @@ pub struct SendId(pub u64);
 /// A request to one node about the state machine's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Command {
-    /// `LOCK.ACQUIRE lock owner ttl [WAIT …] [MINTOKEN …] WITHINFO`
+    /// `LOCK.ACQUIRE lock owner ttl [WAIT …] [WAITED …] [MINTOKEN …] WITHINFO`
     Acquire {
         /// The owner that asks.
         owner: OwnerId,
@@ -58,6 +55,8 @@ pub enum Command {
         /// How many ms to wait in the node's queue (0: without limit). Such a request needs a connection of its own: it
         /// would block all others on a shared one.
         wait_ms: Option<u64>,
+        /// How long a reader has waited in its client. It passes the writers that came after it.
+        waited_ms: Option<u64>,
     },
     /// `LOCK.EXTEND lock owner ttl [MINTOKEN …]`
     Extend {
@@ -71,8 +70,8 @@ pub enum Command {
         /// The owner whose lease and waiting requests end.
         owner: OwnerId,
     },
-    /// `FENCE.CHECK lock token`: whether the token is still valid. An exclusive one stays valid after the lease has ended,
-    /// until the next grant. A read: nothing is replicated.
+    /// `FENCE.CHECK lock token PROBE`: whether the token is still valid. An exclusive one stays valid after the lease has
+    /// ended, until the next grant. A read: nothing is replicated.
     Check {
         /// The holder's token at that node.
         token: u64,
@@ -93,6 +92,24 @@ pub enum Effect {
         /// If there is no reply by then, pass a failure to `on_reply`. The caller may add time for connecting.
         answer_by: Option<Instant>,
     },
+    /// Like [`Self::Send`], with `KEEP` [`KEEP_MS`].
+    Keep {
+        /// Pass this to `on_reply` with the reply.
+        id: SendId,
+        /// The queue node.
+        node: NodeId,
+        /// A [`Command::Acquire`].
+        command: Command,
+        /// As for [`Self::Send`].
+        answer_by: Option<Instant>,
+    },
+    /// Send `LOCK.INFO lock`. The reply is [`Reply::Taken`] if the lock has one holder or none, else `Reply::Done(false)`.
+    Look {
+        /// Pass this to `on_reply` with the reply.
+        id: SendId,
+        /// The node.
+        node: NodeId,
+    },
     /// Close the connection of that waiting request, so that the node takes it out of its queue.
     Abandon(SendId),
     /// Run a [`Release`](super::Release) in the background.
@@ -104,36 +121,6 @@ pub enum Effect {
     },
 }
 
-/// An action that an [`Attempt`](super::Attempt) requests.
-///
-/// This is a separate type because new variants of [`Effect`] or [`Command`] would break exhaustive matches in applications.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum Action {
-    /// What all state machines ask for.
-    Effect(Effect),
-    /// Like [`Effect::Send`], with `KEEP` [`KEEP_MS`].
-    Keep {
-        /// Pass this to `on_reply` with the reply.
-        id: SendId,
-        /// The queue node.
-        node: NodeId,
-        /// A [`Command::Acquire`].
-        command: Command,
-        /// As for [`Effect::Send`].
-        answer_by: Option<Instant>,
-    },
-    /// Send `LOCK.INFO lock`. The reply is [`Reply::Taken`] if the lock has one holder or none, else `Reply::Done(false)`.
-    Look {
-        /// Pass this to `on_reply` with the reply.
-        id: SendId,
-        /// The node.
-        node: NodeId,
-        /// After this the reply no longer matters.
-        answer_by: Instant,
-    },
-}
-
 /// A node's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
@@ -141,6 +128,8 @@ pub enum Reply {
     Granted {
         /// The token.
         token: u64,
+        /// A semaphore's slots that are still free, and 0 for other locks.
+        free_slots: usize,
     },
     /// ACQUIRE: not granted.
     Taken(Contention),
@@ -219,58 +208,44 @@ impl FailureKind {
     }
 }
 
-/// Actions that the caller has not fetched yet.
+/// Effects that the caller has not fetched yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Outbox {
     sent: u64,
-    actions: VecDeque<Action>,
+    effects: VecDeque<Effect>,
 }
 
 impl Outbox {
     pub(super) fn send(&mut self, node: NodeId, command: Command, answer_by: Option<Instant>) -> SendId {
-        self.request(|id| Action::Effect(Effect::Send { id, node, command, answer_by }))
+        self.request(|id| Effect::Send { id, node, command, answer_by })
     }
 
     pub(super) fn keep(&mut self, node: NodeId, command: Command, answer_by: Instant) -> SendId {
-        self.request(|id| Action::Keep { id, node, command, answer_by: Some(answer_by) })
+        self.request(|id| Effect::Keep { id, node, command, answer_by: Some(answer_by) })
     }
 
-    pub(super) fn look(&mut self, node: NodeId, answer_by: Instant) -> SendId {
-        self.request(|id| Action::Look { id, node, answer_by })
+    pub(super) fn look(&mut self, node: NodeId) -> SendId {
+        self.request(|id| Effect::Look { id, node })
     }
 
-    fn request(&mut self, action: impl FnOnce(SendId) -> Action) -> SendId {
+    fn request(&mut self, effect: impl FnOnce(SendId) -> Effect) -> SendId {
         self.sent = self.sent.saturating_add(1);
         let id = SendId(self.sent);
-        self.actions.push_back(action(id));
+        self.effects.push_back(effect(id));
         id
     }
 
     pub(super) fn abandon(&mut self, id: SendId) {
-        self.actions.push_back(Action::Effect(Effect::Abandon(id)));
+        self.effects.push_back(Effect::Abandon(id));
     }
 
     pub(super) fn release(&mut self, owner: OwnerId, nodes: Vec<NodeId>) {
         if !nodes.is_empty() {
-            self.actions.push_back(Action::Effect(Effect::Release { owner, nodes }));
+            self.effects.push_back(Effect::Release { owner, nodes });
         }
     }
 
-    pub(super) fn pop_action(&mut self) -> Option<Action> {
-        self.actions.pop_front()
-    }
-
-    /// The next action that an [`Effect`] can express.
     pub(super) fn pop(&mut self) -> Option<Effect> {
-        loop {
-            match self.pop_action()? {
-                Action::Effect(effect) => return Some(effect),
-                Action::Keep { id, node, command: Command::Acquire { owner, min_token, .. }, .. } => {
-                    let command = Command::Acquire { owner, min_token, wait_ms: Some(WAIT_FOREVER_MS) };
-                    return Some(Effect::Send { id, node, command, answer_by: None });
-                }
-                Action::Keep { .. } | Action::Look { .. } => {}
-            }
-        }
+        self.effects.pop_front()
     }
 }

@@ -1,5 +1,7 @@
 //! The quorum protocol: what a client of N independent nodes sends, when it holds a lock, and until when.
 //!
+//! **This module is unstable.** It is public only for the simulation and the model check, and any release may change it.
+//!
 //! Each state machine gets replies and the time, and returns what to send and when to call it again:
 //! - [`Attempt`] gets a lock. It asks all nodes at once (a [`Round`]); if the lock is taken it queues at one of them.
 //! - [`Hold`] keeps the lock: it renews the lease, notices a loss and says why.
@@ -28,9 +30,7 @@ mod settings;
 pub use attempt::{Attempt, Hints};
 pub(crate) use causes::is_token_gap;
 pub use hold::{Hold, Loss};
-pub use message::{
-    Action, Command, Contention, Effect, Failure, FailureKind, KEEP_MS, OwnerId, Reply, SendId,
-};
+pub use message::{Command, Contention, Effect, Failure, FailureKind, KEEP_MS, OwnerId, Reply, SendId};
 pub use nodes::{NodeId, PerNode, order};
 pub use outcome::{Outcome, WaitLimit};
 pub use release::{Release, Released};

@@ -77,6 +77,8 @@ pub struct Grant {
     pub owner: OwnerId,
     /// The fencing token.
     pub token: u64,
+    /// A semaphore's slots that were still free, and 0 for other locks.
+    pub free_slots: usize,
     /// When the clock was read for the round that won it.
     pub started: Instant,
     /// Until when it is surely held.
@@ -98,12 +100,14 @@ impl Grant {
         settings: &Settings,
         owner: OwnerId,
         token: u64,
+        free_slots: usize,
         sent: Instant,
         out: Outbox,
     ) -> Self {
         Self {
             owner,
             token,
+            free_slots,
             started: sent,
             valid_until: settings.lease_end(sent),
             tokens: PerNode::new(1, |_| Some(token)),
@@ -129,6 +133,9 @@ pub struct Round {
     is_over: bool,
     /// The number of rounds lost before this one. Each doubles the grace period for slower nodes.
     lost_before: u32,
+    waited_ms: Option<u64>,
+    /// As the latest grant reports them.
+    free_slots: usize,
 }
 
 impl Round {
@@ -137,12 +144,13 @@ impl Round {
         settings: Settings,
         owner: OwnerId,
         min_token: u64,
+        waited_ms: Option<u64>,
         lost_before: u32,
         now: Instant,
         out: &mut Outbox,
     ) -> Self {
-        let command = Command::Acquire { owner, min_token: Some(min_token), wait_ms: None };
-        Self { lost_before, ..Self::ask_all(settings, owner, command, Question::Grant, now, out) }
+        let command = Command::Acquire { owner, min_token: Some(min_token), wait_ms: None, waited_ms };
+        Self { lost_before, waited_ms, ..Self::ask_all(settings, owner, command, Question::Grant, now, out) }
     }
 
     /// Asks all nodes to renew the leases of a lock that was won with `token`.
@@ -177,6 +185,8 @@ impl Round {
             settles_at: None,
             is_over: false,
             lost_before: 0,
+            waited_ms: None,
+            free_slots: 0,
         }
     }
 
@@ -223,7 +233,8 @@ impl Round {
             }
             // Retry without `MINTOKEN`, so that a fast clock on this client or another node does not exclude this node.
             (Question::Grant, Reply::Failed(failure)) if failure.kind == FailureKind::TooFarAhead => {
-                let command = Command::Acquire { owner: self.owner, min_token: None, wait_ms: None };
+                let (owner, waited_ms) = (self.owner, self.waited_ms);
+                let command = Command::Acquire { owner, min_token: None, wait_ms: None, waited_ms };
                 let id = out.send(node, command, Some(self.settings.node_deadline(now)));
                 Ballot::Asked { id, question: Question::GrantAnyToken }
             }
@@ -232,7 +243,10 @@ impl Round {
                 let id = out.send(node, command, Some(self.settings.node_deadline(now)));
                 Ballot::Asked { id, question: Question::ResumeAnyToken }
             }
-            (Question::Grant | Question::GrantAnyToken, Reply::Granted { token }) => Ballot::Granted(token),
+            (Question::Grant | Question::GrantAnyToken, Reply::Granted { token, free_slots }) => {
+                self.free_slots = free_slots;
+                Ballot::Granted(token)
+            }
             (Question::Grant | Question::GrantAnyToken, Reply::Taken(contention)) => {
                 Ballot::Taken(contention)
             }
@@ -336,6 +350,7 @@ impl Round {
         Grant {
             owner: self.owner,
             token,
+            free_slots: self.free_slots,
             started: self.started,
             valid_until: self.valid_until(),
             tokens: PerNode::new(self.settings.nodes, |node| self.ballots[node].token()),

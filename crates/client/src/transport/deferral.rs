@@ -165,8 +165,10 @@ mod tests {
     fn role(name: &str) -> Role {
         let (owner, min_token) = (OwnerId(1), None);
         match name {
-            "acquire" | "poll" => Role::of(Command::Acquire { owner, min_token, wait_ms: None }),
-            "wait" => Role::of(Command::Acquire { owner, min_token, wait_ms: Some(1) }),
+            "acquire" | "poll" => {
+                Role::of(Command::Acquire { owner, min_token, wait_ms: None, waited_ms: None })
+            }
+            "wait" => Role::of(Command::Acquire { owner, min_token, wait_ms: Some(1), waited_ms: None }),
             "extend" => Role::of(Command::Extend { owner, min_token }),
             "release" => Role::of(Command::Release { owner }),
             "probe" => Role::of(Command::Check { token: 1 }),

@@ -1,7 +1,7 @@
 //! A client: the protocol's own state machines, for one acquisition.
 
 use lockfence_client::quorum::{
-    Action, Attempt, Context, Effect, Failure, FailureKind, Hold, NodeId, Outcome, Reply, SendId,
+    Attempt, Context, Effect, Failure, FailureKind, Hold, NodeId, Outcome, Reply, SendId,
 };
 use lockfence_core::clock::{Instant, Now};
 
@@ -44,7 +44,7 @@ pub(crate) struct Client {
     pub(crate) broken: Option<Instant>,
 }
 
-pub(crate) type Effects = Vec<(u8, Action)>;
+pub(crate) type Effects = Vec<(u8, Effect)>;
 
 /// The client that makes the step, and the time.
 #[derive(Clone, Copy)]
@@ -87,7 +87,9 @@ impl Client {
 
     fn take(&mut self, step: Step<'_>, machine: u8, id: SendId, reply: &Reply) {
         let reply = match (reply, self.caps_tokens_at) {
-            (Reply::Granted { token }, Some(cap)) => &Reply::Granted { token: cap.min(*token) },
+            (&Reply::Granted { token, free_slots }, Some(cap)) => {
+                &Reply::Granted { token: cap.min(token), free_slots }
+            }
             _ => reply,
         };
         self.step(step, |client, cx| match (&mut client.hold, &mut client.attempt) {
@@ -147,7 +149,7 @@ impl Client {
     /// Collects the machines' effects and outcomes.
     fn collect(&mut self, step: Step<'_>) -> Effects {
         let mut effects = Effects::new();
-        let attempt = self.attempt.as_mut().into_iter().flat_map(|it| std::iter::from_fn(|| it.action()));
+        let attempt = self.attempt.as_mut().into_iter().flat_map(|it| std::iter::from_fn(|| it.effect()));
         effects.extend(attempt.map(|effect| (LOCK, effect)));
         self.outcome(step);
         self.note_timeouts(step, &effects);
@@ -157,7 +159,7 @@ impl Client {
             self.hold.iter_mut().filter(|hold| hold.deadline().is_none()).for_each(Hold::release);
         }
         let hold = self.hold.as_mut().into_iter().flat_map(|it| std::iter::from_fn(|| it.effect()));
-        effects.extend(hold.map(|effect| (LOCK, Action::Effect(effect))));
+        effects.extend(hold.map(|effect| (LOCK, effect)));
         if self.hold.as_ref().is_some_and(|hold| hold.deadline().is_none()) {
             self.hold = None;
         }
@@ -166,8 +168,8 @@ impl Client {
 
     /// With a lease of one tick, a round ends by itself when its requests time out.
     fn note_timeouts(&mut self, step: Step<'_>, effects: &Effects) {
-        let new = effects.iter().filter_map(|(_, action)| match action {
-            Action::Effect(Effect::Send { id, answer_by, .. }) | Action::Keep { id, answer_by, .. } => {
+        let new = effects.iter().filter_map(|(_, effect)| match effect {
+            Effect::Send { id, answer_by, .. } | Effect::Keep { id, answer_by, .. } => {
                 Some(((*answer_by)?, *id))
             }
             _ => None,

@@ -126,7 +126,7 @@ impl Node {
         self.serve(now, answers);
         let reply =
             match asked.command {
-                Command::Acquire { owner, min_token, wait_ms } => {
+                Command::Acquire { owner, min_token, wait_ms, .. } => {
                     let until = wait_ms.map(|ms| (ms > 0).then(|| now.mono.plus_ms(ms)));
                     self.acquire(setup, now, asked, owner, min_token, until)
                 }
@@ -290,7 +290,7 @@ impl Node {
         request.mode = mode;
         request.min_token = min_token.and_then(Token::new);
         match self.transact(now, |transaction| transaction.acquire(&request)) {
-            Ok(Some(grant)) => Some(Reply::Granted { token: grant.token.get() }),
+            Ok(Some(grant)) => Some(Reply::Granted { token: grant.token.get(), free_slots: 0 }),
             Ok(None) => None,
             Err(refusal) => Some(Reply::Failed(failure(&refusal))),
         }

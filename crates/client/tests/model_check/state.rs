@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use lockfence_client::quorum::{self, Command, Effect, Failure, FailureKind, NodeId, Reply, SendId};
+use lockfence_client::quorum::{Command, Effect, Failure, FailureKind, NodeId, Reply, SendId};
 use lockfence_core::clock::Now;
 
 use crate::client::{Client, Effects, LOCK, RELEASES, Step};
@@ -292,16 +292,8 @@ impl State {
     fn client(&mut self, setup: &Setup, client: usize, work: impl FnOnce(&mut Client, Step<'_>) -> Effects) {
         let step = self.step(setup, client);
         let effects = work(Arc::make_mut(&mut self.clients[client]), step);
-        for (machine, action) in effects {
-            match action {
-                quorum::Action::Effect(effect) => self.effect(setup, client, machine, effect),
-                quorum::Action::Keep { id, node, command, .. } => {
-                    self.messages.insert(Key { client, machine, id }, Message::Request(node, command, true));
-                }
-                // It changes no node. Its reply can only make a waiter begin again, as a silent queue node does.
-                quorum::Action::Look { .. } => {}
-                other => panic!("{other:?}"),
-            }
+        for (machine, effect) in effects {
+            self.effect(setup, client, machine, effect);
         }
     }
 
@@ -322,6 +314,11 @@ impl State {
                 };
                 self.messages.insert(Key { client, machine, id }, message);
             }
+            Effect::Keep { id, node, command, .. } => {
+                self.messages.insert(Key { client, machine, id }, Message::Request(node, command, true));
+            }
+            // It changes no node. Its reply can only make a waiter begin again, as a silent queue node does.
+            Effect::Look { .. } => {}
             Effect::Abandon(id) => {
                 let key = Key { client, machine, id };
                 let on_its_way = self.messages.get(&key).and_then(|message| match message {

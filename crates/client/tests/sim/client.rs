@@ -1,8 +1,8 @@
 //! A client: the protocol's state machines, its own clock, and a program that uses the lock.
 
 use lockfence_client::quorum::{
-    Action, Attempt, Command, Context, Effect, Failure, FailureKind, Grant, Hints, Hold, Loss, NodeId,
-    Outcome, OwnerId, Release, Reply, Settings, WaitLimit,
+    Attempt, Command, Context, Effect, Failure, FailureKind, Grant, Hints, Hold, Loss, NodeId, Outcome,
+    OwnerId, Release, Reply, Settings, WaitLimit,
 };
 use lockfence_core::clock::{Instant, Now, Wall};
 use lockfence_core::ids::Mode;
@@ -217,14 +217,13 @@ impl Client {
         };
         let until = if let WaitLimit::Until(at) = limit { Some(at) } else { None };
         let attempt = self.step(now, |client, cx| {
-            Attempt::start_with(
-                client.settings,
-                client.order.clone(),
-                limit,
-                client.seen,
-                client.hints.clone(),
-                cx,
-            )
+            let (settings, order) = (client.settings, client.order.clone());
+            // On one node, the library lets a reader ask from its local queue, without waiting.
+            if settings.nodes == 1 && mode == Mode::Shared && limit == WaitLimit::None {
+                let since = time.mono.minus_us(now % TTL_US);
+                return Attempt::start_as_reader(settings, order, since, client.seen, cx);
+            }
+            Attempt::start_with(settings, order, limit, client.seen, client.hints.clone(), cx)
         });
         let key = self.key();
         self.doing = Doing::Trying(Box::new(Trying { key, attempt, since: now, until }));
@@ -316,34 +315,31 @@ impl Client {
     /// Collects the machine's effects and its outcome.
     fn collect(&mut self, now: u64, did: &mut Vec<Did>) {
         let (client, mode) = (self.id, self.settings.mode);
-        let (key, actions): (u32, Vec<Action>) = match &mut self.doing {
-            Doing::Trying(trying) => (trying.key, std::iter::from_fn(|| trying.attempt.action()).collect()),
-            Doing::Holding(holding) => {
-                (holding.key, std::iter::from_fn(|| holding.hold.effect().map(Action::Effect)).collect())
-            }
+        let (key, effects): (u32, Vec<Effect>) = match &mut self.doing {
+            Doing::Trying(trying) => (trying.key, std::iter::from_fn(|| trying.attempt.effect()).collect()),
+            Doing::Holding(holding) => (holding.key, std::iter::from_fn(|| holding.hold.effect()).collect()),
             Doing::Nothing => (0, Vec::new()),
         };
         let msg = |id| Msg { client, key, id, mode };
         let is_trying = matches!(self.doing, Doing::Trying(_));
-        for action in actions {
-            match action {
-                Action::Effect(Effect::Send { id, node, command, answer_by }) => {
+        for effect in effects {
+            match effect {
+                Effect::Send { id, node, command, answer_by } => {
                     self.timeouts.extend(answer_by.filter(|_| is_trying).map(|at| (at, msg(id))));
                     did.push(Did::Ask(node, msg(id), Ask::Plain(command)));
                 }
-                Action::Keep { id, node, command, answer_by } => {
+                Effect::Keep { id, node, command, answer_by } => {
                     let answer_by = answer_by.filter(|_| self.bug != Some(ClientBug::NeverTimesOut));
                     self.timeouts.extend(answer_by.map(|at| (at, msg(id))));
                     did.push(Did::Ask(node, msg(id), Ask::Keep(command)));
                 }
-                Action::Look { id, node, .. } => did.push(Did::Ask(node, msg(id), Ask::Look)),
-                Action::Effect(Effect::Abandon(id)) => did.push(Did::Abandon(msg(id))),
-                Action::Effect(Effect::Release { owner, nodes }) => {
+                Effect::Look { id, node, .. } => did.push(Did::Ask(node, msg(id), Ask::Look)),
+                Effect::Abandon(id) => did.push(Did::Abandon(msg(id))),
+                Effect::Release { owner, nodes } => {
                     let key = self.key();
                     self.releases
                         .push((key, Release::start(self.settings, owner, &nodes, self.now(now).mono)));
                 }
-                other => panic!("{other:?}"),
             }
         }
         self.releases.retain_mut(|(key, release)| {

@@ -246,10 +246,11 @@ impl Node {
         let now = self.now(true_now);
         let Some(command) = ask.command() else { return Some(self.info(now)) };
         match command {
-            Command::Acquire { owner, min_token, wait_ms } => {
+            Command::Acquire { owner, min_token, wait_ms, waited_ms } => {
                 let name = owner.to_string();
                 let mut request = Acquire::new(Owner::new(name.as_bytes())?, ttl());
                 request.mode = msg.mode;
+                request.waited_ms = waited_ms;
                 request.keep_ms = matches!(ask, Ask::Keep(_)).then_some(KEEP_MS as u32);
                 request.min_token = min_token.and_then(Token::new);
                 request.wait = wait_ms.map(|ms| if ms == 0 { Wait::Forever } else { Wait::Ms(ms) });
@@ -279,7 +280,7 @@ impl Node {
             self.memory.lock = forgot_its_holders(&self.memory.lock, now);
         }
         match self.transact(now, answers, |transaction| transaction.acquire(request)) {
-            Ok(Some(grant)) => Some(Reply::Granted { token: grant.token.get() }),
+            Ok(Some(grant)) => Some(Reply::Granted { token: grant.token.get(), free_slots: 0 }),
             Err(refusal) => Some(Reply::Failed(failure(&refusal))),
             Ok(None) if request.wait.is_some() => {
                 if !self.closed.contains(&msg) {
@@ -410,7 +411,7 @@ fn contention(standing: lockfence_core::queue::Contention) -> Contention {
 
 fn reply(outcome: Outcome) -> Reply {
     match outcome {
-        Outcome::Granted(grant) => Reply::Granted { token: grant.token.get() },
+        Outcome::Granted(grant) => Reply::Granted { token: grant.token.get(), free_slots: 0 },
         Outcome::NotGranted(standing) => Reply::Taken(contention(standing)),
         Outcome::Refused(refusal) => Reply::Failed(failure(&refusal)),
         Outcome::LockLost | Outcome::Demoted => {

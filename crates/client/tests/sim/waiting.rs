@@ -102,7 +102,7 @@ fn calm(seed: u64, nodes: usize, clients: usize) -> World {
 /// Gives a lease at `node` to an owner that never releases it.
 fn leave_lease(world: &mut World, node: NodeId, mode: Mode) {
     let msg = Msg { client: 0, key: u32::MAX, id: SendId(0), mode };
-    let command = Command::Acquire { owner: OwnerId(1), min_token: None, wait_ms: None };
+    let command = Command::Acquire { owner: OwnerId(1), min_token: None, wait_ms: None, waited_ms: None };
     world.at(world.now, Event::ToNode(node, msg, Ask::Plain(command)));
 }
 

@@ -130,8 +130,12 @@ impl Head {
         }
         self.stop_waiting(out);
         if let Some(node) = next {
-            let command =
-                Command::Acquire { owner: self.owner, min_token: None, wait_ms: Some(plan.wait_ms(now)) };
+            let command = Command::Acquire {
+                owner: self.owner,
+                min_token: None,
+                wait_ms: Some(plan.wait_ms(now)),
+                waited_ms: None,
+            };
             self.wait = Wait::Open(node, out.send(node, command, None));
         }
     }

@@ -18,7 +18,7 @@ mod stray;
 use lockfence_core::clock::{Instant, sooner};
 
 use super::causes::Causes;
-use super::message::{Action, Effect, Outbox, OwnerId, Reply, SendId};
+use super::message::{Effect, Outbox, OwnerId, Reply, SendId};
 use super::nodes::NodeId;
 use super::outcome::{Outcome, WaitLimit};
 use super::round::{Ballot, Grant, Round, Verdict};
@@ -65,7 +65,8 @@ impl Attempt {
         seen: u64,
         cx: &mut Context<'_>,
     ) -> Self {
-        let mut attempt = Self::new(Plan { settings, order, limit, seen }, Hints::default());
+        let mut attempt =
+            Self::new(Plan { settings, order, limit, seen, waiting_since: None }, Hints::default());
         attempt.ask_all(None, cx);
         attempt
     }
@@ -91,7 +92,7 @@ impl Attempt {
         hints: Hints,
         cx: &mut Context<'_>,
     ) -> Self {
-        let mut attempt = Self::new(Plan { settings, order, limit, seen }, hints);
+        let mut attempt = Self::new(Plan { settings, order, limit, seen, waiting_since: None }, hints);
         match join::known_queue_node(&attempt.plan, &attempt.hints, cx.mono()) {
             Some(node) => {
                 attempt.causes.not_answered_yet(node);
@@ -102,6 +103,20 @@ impl Attempt {
         attempt
     }
 
+    /// A non-blocking attempt of a reader that has waited in its client `since` then.
+    pub fn start_as_reader(
+        settings: Settings,
+        order: Vec<NodeId>,
+        since: Instant,
+        seen: u64,
+        cx: &mut Context<'_>,
+    ) -> Self {
+        let plan = Plan { settings, order, limit: WaitLimit::None, seen, waiting_since: Some(since) };
+        let mut attempt = Self::new(plan, Hints::default());
+        attempt.ask_all(None, cx);
+        attempt
+    }
+
     fn new(plan: Plan, hints: Hints) -> Self {
         let causes = Causes::new(plan.settings);
         let (backoff, out) = Default::default();
@@ -109,12 +124,6 @@ impl Attempt {
     }
 
     /// The next thing to do.
-    pub fn action(&mut self) -> Option<Action> {
-        self.out.pop_action()
-    }
-
-    /// As [`Self::action`], for callers that send neither `KEEP` nor `LOCK.INFO`. Their place lasts as long as their
-    /// connection, and they wait for a stray lease to expire.
     pub fn effect(&mut self) -> Option<Effect> {
         self.out.pop()
     }
@@ -259,9 +268,10 @@ impl Attempt {
         let Phase::Queued(place) = &mut self.phase else { return };
         self.backoff.start_over_if_lasted(place.since, cx.mono());
         match news {
-            News::Won(token, sent) => {
+            News::Won { token, free_slots, sent } => {
                 let out = core::mem::take(&mut self.out);
-                let grant = Grant::of_one_node(&self.plan.settings, place.owner, token, sent, out);
+                let grant =
+                    Grant::of_one_node(&self.plan.settings, place.owner, token, free_slots, sent, out);
                 self.phase = Phase::Ended(Some(Outcome::Won(grant)));
             }
             // The lease began at an unknown time during the wait, so a new round must restart it.
@@ -285,7 +295,9 @@ impl Attempt {
         };
         let settings = self.plan.settings;
         let min_token = settings.min_token(cx.now, self.plan.seen);
-        let round = Round::start(settings, owner, min_token, lost_before, cx.mono(), &mut self.out);
+        let waited_ms = self.plan.waited_ms(cx.mono());
+        let round =
+            Round::start(settings, owner, min_token, waited_ms, lost_before, cx.mono(), &mut self.out);
         self.phase = Phase::Asking { round, head };
     }
 

@@ -16,7 +16,11 @@ use crate::quorum::settings::Context;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum News {
     /// The only node granted this token quickly enough for the lease to count from the given send time.
-    Won(u64, Instant),
+    Won {
+        token: u64,
+        free_slots: usize,
+        sent: Instant,
+    },
     Granted,
     /// The queue is blocked by a lease of this owner, who does not hold the lock.
     Stray(Owner),
@@ -104,15 +108,15 @@ impl Place {
         self.step = Step::Pausing { until: now };
         self.may_be_known |= !matches!(reply, Reply::Failed(failure) if !failure.kind.may_have_happened());
         match reply {
-            Reply::Granted { token }
+            Reply::Granted { token, free_slots }
                 if self.needs_no_round && now.since_us(sent) <= settings.ttl_us() / 3 =>
             {
-                return Some(News::Won(*token, sent));
+                return Some(News::Won { token: *token, free_slots: *free_slots, sent });
             }
             Reply::Granted { .. } => return Some(News::Granted),
             Reply::Taken(contention) => {
                 self.backoff.start_over_if_lasted(sent, now);
-                self.stray.look(settings, contention, now, out);
+                self.stray.look(settings, contention, out);
             }
             Reply::Failed(failure) if failure.kind == FailureKind::TooOld => return Some(News::TooOld),
             Reply::Failed(failure) if self.outlasts(plan, failure.kind) => {}
@@ -147,7 +151,7 @@ impl Place {
 
     fn command(&self, plan: &Plan, wait_ms: u64) -> Command {
         let min_token = self.needs_no_round.then(|| plan.seen.saturating_add(1));
-        Command::Acquire { owner: self.owner, min_token, wait_ms: Some(wait_ms) }
+        Command::Acquire { owner: self.owner, min_token, wait_ms: Some(wait_ms), waited_ms: None }
     }
 
     fn stop_waiting(&self, out: &mut Outbox) {

@@ -3,10 +3,12 @@
 use lockfence_core::clock::Instant;
 use lockfence_core::limits;
 
-use crate::quorum::message::WAIT_FOREVER_MS;
 use crate::quorum::nodes::NodeId;
 use crate::quorum::outcome::WaitLimit;
 use crate::quorum::settings::{Context, Settings};
+
+/// The `WAIT` argument that means no timeout.
+const WAIT_FOREVER_MS: u64 = 0;
 
 /// The first pause after a failure.
 const FIRST_PAUSE_US: u64 = 1_000;
@@ -26,12 +28,19 @@ pub(super) struct Plan {
     pub(super) limit: WaitLimit,
     /// The highest token of any grant that this client has had.
     pub(super) seen: u64,
+    /// Since when a reader has waited in its client.
+    pub(super) waiting_since: Option<Instant>,
 }
 
 impl Plan {
     /// The argument of `WAIT`. A node refuses more than the longest ttl.
     pub(super) fn wait_ms(&self, now: Instant) -> u64 {
         self.limit.ends_at().map_or(WAIT_FOREVER_MS, |at| at.left_ms(now).clamp(1, limits::TTL_MS_MAX))
+    }
+
+    /// The argument of `WAITED`, which has the same limit.
+    pub(super) fn waited_ms(&self, now: Instant) -> Option<u64> {
+        self.waiting_since.map(|since| now.since_ms(since).min(limits::TTL_MS_MAX))
     }
 }
 

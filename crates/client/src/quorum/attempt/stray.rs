@@ -1,8 +1,6 @@
 //! Detects a stray lease: one at the queue node whose owner does not hold the lock, left by a crashed waiter or a lost release.
 //! It would block the queue until it expires, although a majority of the nodes is free.
 
-use lockfence_core::clock::Instant;
-
 use crate::owner::Owner;
 use crate::quorum::message::{Contention, Outbox, Reply, SendId};
 use crate::quorum::nodes::{NodeId, PerNode};
@@ -49,13 +47,13 @@ impl StrayWatch {
     }
 
     /// Asks all nodes about the owner that a refusal names.
-    pub(super) fn look(&mut self, settings: &Settings, refusal: &Contention, now: Instant, out: &mut Outbox) {
+    pub(super) fn look(&mut self, settings: &Settings, refusal: &Contention, out: &mut Outbox) {
         if self.denied(settings).is_none() {
             self.suspect = None;
         }
         (self.named, self.ttl_ms) = (refusal.owner.clone(), refusal.ttl_ms);
         for (node, view) in self.views.iter_mut().filter(|(_, view)| **view != View::NotToBeAsked) {
-            *view = View::Asked(out.look(node, settings.node_deadline(now)));
+            *view = View::Asked(out.look(node));
         }
     }
 
