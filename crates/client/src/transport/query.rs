@@ -67,18 +67,9 @@ pub(super) fn apply(
             _ => ignored.push(name),
         }
     }
-    let has_doubtful_host = url.password().is_some() && url.port().is_none();
-    // Only an unescaped @ can end a login, so this reads the options as they were written.
-    let mut written_options =
-        url.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
-    let is_ignored = |name: &str| name.contains(['%', '+']) || ignored.iter().any(|other| other == name);
-    if !is_socket
-        && written_options
-            .any(|(name, value)| is_ignored(name) && may_end_a_login(name, value, has_doubtful_host))
-    {
-        return Err(format!(
-            "an @ in an option may be the end of a password: {NOT_ESCAPED}; in an option, @ is %40"
-        ));
+    if !is_socket {
+        let has_doubtful_host = url.password().is_some() && url.port().is_none();
+        check_ignored(url.query().unwrap_or_default(), &ignored, has_doubtful_host)?;
     }
     let fragment = url.fragment().filter(|fragment| !fragment.is_empty() && !has_tls);
     if fragment.is_some_and(|text| text.contains('@')) || ignored.iter().any(|name| name.contains('@')) {
@@ -132,6 +123,18 @@ fn check_before_options(written: &str, host: &str, path: &str, is_socket: bool) 
     // redis-rs resolves `.` and `..`, also if they are percent-encoded. For redis-py, such a path means database 0.
     if !is_socket && before_options.splitn(4, '/').nth(3).is_some_and(|path| path.contains(['.', '%'])) {
         return Err("the path must be a database's number".to_owned());
+    }
+    Ok(())
+}
+
+/// Refuses an ignored option that may be the end of a login. Only an unescaped `@` can end one, so `query` is not decoded.
+fn check_ignored(query: &str, ignored: &[Cow<str>], has_doubtful_host: bool) -> Result<(), String> {
+    let is_ignored = |name: &str| name.contains(['%', '+']) || ignored.iter().any(|other| other == name);
+    let mut options = query.split('&').filter_map(|option| option.split_once('='));
+    if options.any(|(name, value)| is_ignored(name) && may_end_a_login(name, value, has_doubtful_host)) {
+        return Err(format!(
+            "an @ in an option may be the end of a password: {NOT_ESCAPED}; in an option, @ is %40"
+        ));
     }
     Ok(())
 }
