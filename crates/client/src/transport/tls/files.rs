@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openssl::pkey::PKey;
-use openssl::x509::X509;
 use redis::ClientTlsConfig;
 use rustls::ClientConfig;
 use tokio::task::spawn_blocking;
@@ -114,15 +112,13 @@ fn read_again(file: &Path, old: &[u8]) -> Result<Vec<u8>, String> {
     read(file).map_err(|error| error.to_string())
 }
 
-/// Checks with OpenSSL that the key matches the certificate. rustls cannot for X.509 v1, which `openssl x509 -req` produces.
+/// Checks that the key matches the certificate. rustls cannot parse X.509 v1, which `openssl x509 -req` produces, so this looks
+/// for the public key's encoding in the certificate's.
 fn check_pair(pem: &ClientTlsConfig) -> Result<(), String> {
     let pair = identity(pem, ClientConfig::builder().crypto_provider())?;
     let (Some(certificate), Some(key)) = (pair.cert.first(), pair.key.public_key()) else { return Ok(()) };
-    let certified = X509::from_der(certificate).and_then(|certificate| certificate.public_key());
-    match (certified, PKey::public_key_from_der(&key)) {
-        (Ok(certified), Ok(key)) if certified.public_eq(&key) => Ok(()),
-        _ => Err(FOREIGN_KEY.to_owned()),
-    }
+    let has_key = certificate.windows(key.len()).any(|part| part == key.as_ref());
+    if has_key { Ok(()) } else { Err(FOREIGN_KEY.to_owned()) }
 }
 
 fn warn_if_unusable(file: &Path, reloaded: Result<(), String>) {
