@@ -54,9 +54,10 @@ def test_nothing_is_deferred_behind_a_proxy(topology, me):
     assert proxy.refused <= {b"COMMAND", b"FENCE.ADVANCE", b"EVAL"}
 
 
+@pytest.mark.new_rule
 @on(WithReplicaWait)
 def test_the_error_in_a_pause_names_the_replica(topology, workers, name):
-    """While locking pauses for a missing replica, the error names that replica."""
+    """While locking pauses for a missing replica, an acquire fails with the outage error, which names that replica."""
     primary = topology.clients[topology.primaries[0]]
     with topology.hung_replica():
         eventually(lambda: primary.info("lockfence")["lockfence_replica_wait_state"] == "paused")
@@ -64,5 +65,5 @@ def test_the_error_in_a_pause_names_the_replica(topology, workers, name):
             for worker in workers.values():
                 worker.send("acquire", name=f"{name} {worker}", wait=wait)
             for worker in workers.values():
-                with raises(f"replica.*:{topology.replicas[0].port}"):
+                with raises(f"^(?!LockHeld).*replica.*:{topology.replicas[0].port}"):
                     worker.result()
