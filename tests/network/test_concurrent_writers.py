@@ -3,7 +3,7 @@
 A held request blocks its connection. So the primary is cut off just as a deferred request of each library is about to
 arrive: only the library's confirmation then stands between that request's reply and its caller.
 
-With LOCKFENCE_YEAR=full, each setup also runs with the other server and the other command.
+With LOCKFENCE_LENGTH=full, each setup also runs with the other server and the other command.
 """
 
 import re

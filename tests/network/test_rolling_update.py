@@ -1,6 +1,6 @@
 """Rolling updates by SIGTERM, with the commands of docs/maintenance.md, while a bank and leaders run.
 
-With LOCKFENCE_YEAR=full, there are more cases, a full sync takes longer than the TTL, and the pauses are asserted.
+With LOCKFENCE_LENGTH=full, there are more cases, a full sync takes longer than the TTL, and the pauses are asserted.
 Otherwise a full sync only takes longer than `lockfence.replica-wait-ms`.
 """
 

@@ -23,7 +23,7 @@ FAILOVER = "Fail over with Sentinel"
 HOUR_MS = 3_600_000
 
 pytestmark = pytest.mark.usefixtures("disks")
-long = pytest.mark.skipif(not IS_FULL, reason="needs LOCKFENCE_YEAR=full")
+long = pytest.mark.skipif(not IS_FULL, reason="needs LOCKFENCE_LENGTH=full")
 
 
 class ShippedFleet(SentinelFleet):

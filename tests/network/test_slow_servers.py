@@ -34,7 +34,7 @@ while now() < finish do end
 """
 
 pytestmark = pytest.mark.usefixtures("password", "disks")
-long = pytest.mark.skipif(not IS_FULL, reason="needs LOCKFENCE_YEAR=full")
+long = pytest.mark.skipif(not IS_FULL, reason="needs LOCKFENCE_LENGTH=full")
 
 
 def under_sentinel(network: Network) -> Fleet:

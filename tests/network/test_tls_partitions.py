@@ -1,4 +1,4 @@
-"""Sentinel's timing under TLS, with the advised settings. These tests run only with LOCKFENCE_YEAR=full."""
+"""Sentinel's timing under TLS, with the advised settings. These tests run only with LOCKFENCE_LENGTH=full."""
 
 import signal
 import time
@@ -14,7 +14,7 @@ from setups import Sentinel, observe
 from test_script_arguments import SecuredFleet
 from topologies import installed_server
 
-pytestmark = pytest.mark.skipif(not IS_FULL, reason="needs LOCKFENCE_YEAR=full")
+pytestmark = pytest.mark.skipif(not IS_FULL, reason="needs LOCKFENCE_LENGTH=full")
 
 PING_PERIOD = 1
 SLACK = 1  # for Sentinel's timer, and for the test's own polling

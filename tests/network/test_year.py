@@ -1,6 +1,6 @@
 """A year of operations, with the commands of docs/maintenance.md, while a bank and leaders run.
 
-With LOCKFENCE_YEAR=full, the times are the manual's, and the pauses are asserted. Otherwise the TTL and the syncs are
+With LOCKFENCE_LENGTH=full, the times are the manual's, and the pauses are asserted. Otherwise the TTL and the syncs are
 shorter, and the pauses are only printed. In both forms, a full sync takes longer than the TTL.
 """
 

@@ -1,6 +1,5 @@
 //! Runs the workers beside an operator and a subscriber for each primary, and checks what they leave.
 
-use std::env;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -47,9 +46,7 @@ fn repeat(ended: &AtomicBool, mut step: impl FnMut()) {
 }
 
 pub(crate) fn run<'a>(shards: &[Shard<'a>], primary_of: impl Fn(&str) -> &'a Server) {
-    let seconds =
-        env::var("LOCKFENCE_PRODUCTION_SECONDS").map_or(5, |text| text.parse().expect("whole seconds"));
-    let length = Duration::from_secs(seconds);
+    let length = Duration::from_secs(lockfence_testkit::by_length(5, 5, 600));
     let tags = (0..ACCOUNTS).map(|number| format!("{{acct:{number}}}"));
     let accounts: Vec<_> = tags.map(|tag| Account::open(primary_of(&tag), tag)).collect();
     shards.iter().for_each(|shard| load_function(shard.primary));

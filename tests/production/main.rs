@@ -1,6 +1,6 @@
 //! The module on servers as operators configure them, and with all that those servers offer.
 //!
-//! The load runs for `LOCKFENCE_PRODUCTION_SECONDS` (5 s) on each server. With `--nocapture` it prints figures.
+//! The load runs for 5 s on each server, or 600 s with `LOCKFENCE_LENGTH=full`. With `--nocapture` it prints figures.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod coverage;

@@ -1,5 +1,5 @@
-//! 50 clients send all commands to a primary and its replica, with one fault after the other, for `LOCKFENCE_SOAK_SECONDS`
-//! (5 s). With `--nocapture` it prints figures.
+//! 50 clients send all commands to a primary and its replica, with one fault after the other, for 5 to 600 s, by
+//! `LOCKFENCE_LENGTH`. With `--nocapture` it prints figures.
 //!
 //! It checks that the server never crashes or hangs, that a lock's tokens rise, and that no two leases of a lock overlap
 //! unless their modes allow it. At the end, primary and replica must have the same data, and their memory must be free again.
@@ -449,8 +449,7 @@ fn finish(world: &World, memory_before: u64) {
 
 server_tests! {
     fn tokens_rise_and_leases_exclude_through_every_fault(kind: ServerKind) {
-        let seconds = std::env::var("LOCKFENCE_SOAK_SECONDS").ok().and_then(|text| text.parse().ok());
-        let length = Duration::from_secs(seconds.unwrap_or(5));
+        let length = Duration::from_secs(lockfence_testkit::by_length(5, 20, 600));
         let world = World::new(kind);
         let memory_before = world.primary().used_memory();
         let began = Instant::now();

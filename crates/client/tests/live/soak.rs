@@ -1,4 +1,4 @@
-//! Eight workers on three locks during failovers and slot moves, for `LOCKFENCE_SOAK_SECONDS` (default 5).
+//! Eight workers on three locks during failovers and slot moves, for 5 to 600 s, by `LOCKFENCE_LENGTH`.
 
 use std::fs::File;
 use std::io::Write;
@@ -13,8 +13,7 @@ use tokio::task::JoinHandle;
 use crate::{LONG, ms};
 
 fn seconds() -> Duration {
-    let seconds = std::env::var("LOCKFENCE_SOAK_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
-    Duration::from_secs(seconds.unwrap_or(5))
+    Duration::from_secs(lockfence_testkit::by_length(5, 20, 600))
 }
 
 /// Each lock with a data key in the same slot.

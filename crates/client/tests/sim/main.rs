@@ -12,7 +12,7 @@
 //!
 //! [`waiting`] checks shares, delays and costs in worlds that are made for that, and [`one_failure`] checks that locks last.
 //!
-//! `LOCKFENCE_SIM_PERCENT=n` runs n % of all worlds, `LOCKFENCE_SIM_SEEDS=n` runs n worlds with faults, and
+//! `LOCKFENCE_LENGTH=full` runs all worlds, `LOCKFENCE_SIM_SEEDS=n` runs n worlds with faults, and
 //! `LOCKFENCE_SIM_SEED=n` runs world n and prints its events on stderr.
 #![allow(
     clippy::unwrap_used,
@@ -93,7 +93,7 @@ impl Ask {
 
 /// All `worlds` take minutes, so by default a fortieth of them runs.
 fn worlds(worlds: u64) -> u64 {
-    number("LOCKFENCE_SIM_PERCENT").map_or(worlds / 40, |percent| (worlds * percent).div_ceil(100))
+    lockfence_testkit::by_length(worlds / 40, worlds.div_ceil(10), worlds)
 }
 
 fn number(name: &str) -> Option<u64> {
