@@ -10,9 +10,9 @@ from contextlib import closing, contextmanager
 
 import pytest
 import redis
+from length import IS_FULL
 from logins import BLOCKS
 from pages import block, replaced
-from length import IS_FULL
 from safe_setup import PASSWORDS, ShippedServer, shipped
 from servers import Server, eventually, free_port
 from worker import JAVA_TARGET, ROOT

@@ -9,7 +9,6 @@ from unittest.mock import ANY
 
 import pytest
 import yaml
-
 from support import ROOT, TARGET, sh
 
 CHART = ROOT / "packaging/helm"

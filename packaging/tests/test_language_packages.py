@@ -4,7 +4,6 @@ import shutil
 import zipfile
 
 import pytest
-
 from support import ROOT, TARGET, VERSION, assert_program_writes, assert_written, documented, sh
 
 GIT = {"REPO": ROOT.as_uri(), "COMMIT": sh("git rev-parse HEAD", ROOT).strip()}

@@ -11,7 +11,6 @@ from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-
 from support import MODULE, WAIT_SECONDS, documented, free_port, redis_server, running, sh, wait_for
 
 PAGE = "monitoring.md"

@@ -7,7 +7,6 @@ import signal
 import subprocess
 
 import pytest
-
 from support import ROOT, VERSION, WAIT_SECONDS, sh
 
 COMMIT = "git -c user.name=test -c user.email=test@example.org -c commit.gpgsign=false commit --allow-empty -qm test"

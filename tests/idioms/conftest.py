@@ -3,7 +3,6 @@ import json
 from collections.abc import Callable
 
 import pytest
-
 from builds import Command
 
 

@@ -6,7 +6,6 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-
 from builds import Command
 from program import Program
 from servers import ROOT, Server

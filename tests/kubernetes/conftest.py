@@ -4,7 +4,6 @@ import logging
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-
 from certificates import create_secret
 from cluster import RELEASED, TODAY, Cluster
 from prometheus import define_kinds

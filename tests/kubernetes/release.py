@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 import yaml
-
 from cluster import TODAY, Cluster, image, until
 
 PODS = range(3)

@@ -5,7 +5,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 
 import pytest
-
 from certificates import create_secret
 from cluster import NODES, until
 from pages import task

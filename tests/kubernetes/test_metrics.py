@@ -3,7 +3,6 @@
 import time
 
 import pytest
-
 from cluster import until
 from pages import follow, task
 from prometheus import Prometheus

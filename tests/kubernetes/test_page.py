@@ -5,7 +5,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import yaml
-
 from cluster import image
 from pages import blocks, follow
 from release import PODS, Release

@@ -4,7 +4,6 @@ import json
 import subprocess
 
 import pytest
-
 from cluster import ROOT, image, until
 from pages import follow, task
 from release import Release, is_ready

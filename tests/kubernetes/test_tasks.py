@@ -3,7 +3,6 @@
 import random
 
 import pytest
-
 from cluster import until
 from pages import TASKS_PAGE, blocks, follow, inline, task
 from release import PODS, on

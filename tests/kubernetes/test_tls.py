@@ -5,10 +5,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 from itertools import product
 
+import certificates
 import pytest
 import yaml
-
-import certificates
 from cluster import until
 from pages import TLS_PAGE, blocks, follow, inline, task
 from release import PODS, Release, on

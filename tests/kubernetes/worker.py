@@ -12,6 +12,7 @@ from collections.abc import Callable
 from urllib.parse import parse_qsl, urlsplit
 
 import redis
+
 from lockfence import Lockfence
 
 ADDRESS, TTL = os.environ["LOCKFENCE_NODES"], int(sys.argv[1])

@@ -10,7 +10,6 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 import yaml
-
 from cluster import HERE, ROOT, Cluster, image, until
 from pages import TLS_PAGE, blocks
 from release import PODS, Release

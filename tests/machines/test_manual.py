@@ -8,7 +8,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-
 from guests import Guest, Lan, repeat
 from manual import blocks, host_command
 from safe_setup import SafeSetup

@@ -8,6 +8,7 @@ import sys
 import time
 
 import redis
+
 from lockfence import Lockfence
 
 names = {"redis": redis, "Lockfence": Lockfence}

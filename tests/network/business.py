@@ -10,7 +10,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import redis
-
 from clients import PROGRAM, Client, one_of_each
 from fleet import Fleet, Unit
 from setups import observe

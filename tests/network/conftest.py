@@ -6,7 +6,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-
 from bounds import Bounds
 from clients import COMMANDS, WITH_TRANSPORT
 from fleet import PASSWORD

@@ -11,7 +11,6 @@ from contextlib import suppress
 from pathlib import Path
 
 import redis
-
 from hosts import Host, Network, Process, send_signal
 from manual import advised_for_valkey, blocks
 from nodes import Node, Server

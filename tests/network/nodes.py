@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import redis
-
 from hosts import Host, kill, send_signal
 from servers import eventually, module
 from topologies import PATIENCE, as_map

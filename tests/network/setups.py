@@ -8,7 +8,6 @@ from typing import TypeVar
 
 import pytest
 import redis
-
 from hosts import Host, Network
 from nodes import Node, Server
 from topologies import PATIENCE, as_map, succeeds

@@ -11,7 +11,6 @@ import threading
 from contextlib import ExitStack
 
 import pytest
-
 from bounds import IS_FULL, Bounds
 from bursts import MOVING, STAYING, TAGS, Bursts, Tally
 from clients import WRITERS, Client, for_each, meanwhile, one_of_each

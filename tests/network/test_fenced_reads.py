@@ -3,7 +3,6 @@
 from collections.abc import Callable
 
 import pytest
-
 from clients import WRITERS, Client, for_each, one_of_each
 from hosts import Network
 from setups import ClusterWithReplicaWait, Replicated, SentinelWithReplicaWait, observe, on

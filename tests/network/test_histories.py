@@ -4,7 +4,6 @@ import logging
 import time
 
 import pytest
-
 from bounds import FOLLOW_WITHIN, Bounds
 from clients import WITH_TRANSPORT, WRITERS, Client
 from faults import Fault, Faults

@@ -3,7 +3,6 @@
 import time
 
 import pytest
-
 from bounds import Bounds
 from clients import WRITERS, Client, for_each, one_of_each
 from hosts import Network

@@ -5,7 +5,6 @@ from contextlib import closing, suppress
 
 import pytest
 import redis
-
 from fleet import PASSWORD, ClusterFleet, SentinelFleet, Unit
 from hosts import Network
 from manual import host_command

@@ -10,7 +10,6 @@ from contextlib import ExitStack
 from statistics import median
 
 import pytest
-
 from bounds import BACK_WITHIN, Bounds
 from clients import WRITERS, Client, for_each, meanwhile, one_of_each, sleep_until
 from hosts import Network

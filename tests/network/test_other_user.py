@@ -3,7 +3,6 @@
 import subprocess
 
 import pytest
-
 from hosts import Network, Process
 from nodes import Server
 from worker import TARGET

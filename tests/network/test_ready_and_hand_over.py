@@ -6,7 +6,6 @@ import time
 from contextlib import nullcontext
 
 import pytest
-
 from bounds import IS_FULL, Bounds
 from fleet import ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Network

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from contextlib import closing
 
 import pytest
-
 from bounds import IS_FULL, Bounds
 from business import LIBRARIES, Business, longest_gap
 from fleet import ClusterFleet, Fleet, SentinelFleet, Unit

@@ -6,7 +6,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-
 from fleet import PASSWORD, ClusterFleet, Fleet, SentinelFleet, Unit, keeps_old_reports
 from hosts import Network
 from manual import advised_for_valkey

@@ -7,7 +7,6 @@ import subprocess
 import time
 
 import pytest
-
 from fleet import ClusterFleet, Fleet, SentinelFleet
 from hosts import Network, send_signal
 from setups import observe

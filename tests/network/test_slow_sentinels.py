@@ -9,7 +9,6 @@ from contextlib import closing, contextmanager, suppress
 
 import pytest
 import redis
-
 from bounds import IS_FULL
 from fleet import PASSWORD, SentinelFleet, Unit
 from hosts import Network

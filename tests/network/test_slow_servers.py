@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 import redis
-
 from bounds import IS_FULL, Bounds
 from business import LIBRARIES, Business, longest_gap
 from fleet import ClusterFleet, Fleet, SentinelFleet, Unit

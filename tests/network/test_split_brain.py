@@ -9,7 +9,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 import pytest
-
 from bounds import FOLLOW_WITHIN, NOTICE_WITHIN, Bounds
 from clients import PROGRAM, WITH_TRANSPORT, WRITERS, Client, for_each, meanwhile, one_of_each, sleep_until
 from hosts import Network

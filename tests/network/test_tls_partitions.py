@@ -6,7 +6,6 @@ from contextlib import suppress
 
 import pytest
 import redis
-
 from bounds import IS_FULL, Bounds
 from fleet import Unit, keeps_old_reports
 from hosts import Network

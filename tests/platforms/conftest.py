@@ -1,7 +1,6 @@
 from contextlib import closing
 
 import pytest
-
 from servers import Server
 from tools import run
 from wine import Wine

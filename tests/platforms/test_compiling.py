@@ -4,7 +4,6 @@ import os
 import shutil
 
 import pytest
-
 from pages import block, replaced
 from tools import CACHE, from_conda, run
 from worker import ROOT

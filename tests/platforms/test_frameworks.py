@@ -10,11 +10,11 @@ from http.client import HTTPConnection
 import pytest
 import redis
 import valkey
-from lockfence import Lockfence
-
 from servers import eventually, free_port
 from tools import PROGRAMS, npm_install, run, running
 from worker import ROOT
+
+from lockfence import Lockfence
 
 REQUESTS = 60  # FastAPI has 40 threads
 PATIENCE = 120

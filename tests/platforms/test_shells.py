@@ -4,7 +4,6 @@ import re
 import sys
 
 import pytest
-
 from tools import from_conda, run
 from worker import ROOT
 

@@ -4,7 +4,6 @@ import shutil
 import sys
 
 import pytest
-
 from pages import block
 from servers import eventually
 from tools import PROGRAMS, npm_install, run

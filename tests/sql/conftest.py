@@ -2,13 +2,13 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from lockfence import Lockfence
-
 from builds import Build, Command
 from postgres import Postgres
 from postgres_bank import Bank
 from servers import Server
 from sql_examples import Edits, Example
+
+from lockfence import Lockfence
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 
 import pymysql
-
 from builds import TOOLS, run
 from servers import ROOT, eventually
 

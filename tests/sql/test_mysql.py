@@ -10,14 +10,14 @@ from typing import Any, NamedTuple
 
 import pymysql
 import pytest
-from lockfence import Fenced, Lockfence
-from pymysql import Connection
-from pymysql.cursors import Cursor
-
 from mariadb_server import MariaDb
 from mysql_server import MySql
+from pymysql import Connection
+from pymysql.cursors import Cursor
 from servers import Server, eventually
 from sql_page import block, blocks, idle_timeout, statements
+
+from lockfence import Fenced, Lockfence
 
 SERVERS = {"mariadb": MariaDb, "mysql-8.0": partial(MySql, "8.0"), "mysql-9.6": partial(MySql, "9.6")}
 TABLE, FENCE = blocks("MySQL and MariaDB")

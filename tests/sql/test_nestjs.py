@@ -9,10 +9,10 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from lockfence import Lockfence
-
 from builds import HERE, node_modules, run
 from servers import Server
+
+from lockfence import Lockfence
 
 
 @pytest.fixture(scope="module")

@@ -5,13 +5,13 @@ from contextlib import closing
 from datetime import date
 
 import pytest
-from lockfence import Lockfence
-
 from builds import Build, Command
 from postgres_bank import Bank, Worker
 from servers import ROOT, eventually
 from sql_examples import EXAMPLES, RETRY, REUSED_STRUCT, Example, named
 from sql_page import SECTIONS, block, idle_timeout
+
+from lockfence import Lockfence
 
 
 @pytest.fixture(scope="module", params=EXAMPLES, ids=str)

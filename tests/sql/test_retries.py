@@ -3,7 +3,6 @@
 from contextlib import closing
 
 import pytest
-
 from builds import Build, Command
 from postgres_bank import Bank
 from servers import eventually

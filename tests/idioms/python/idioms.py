@@ -15,8 +15,9 @@ from django.conf import settings
 from django.core.cache import caches
 from django.db import transaction
 from django_redis import get_redis_connection
-from lockfence import Lockfence
 from redis.exceptions import LockError
+
+from lockfence import Lockfence
 
 LIBRARY, SIDE, IDIOM, FORM, PORT, TTL = *sys.argv[1:6], int(sys.argv[6])
 URL = f"redis://127.0.0.1:{PORT}"

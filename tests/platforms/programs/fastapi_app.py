@@ -3,9 +3,10 @@
 import os
 from typing import Annotated
 
-import lockfence.asyncio
 import redis.asyncio
 from fastapi import Depends, FastAPI
+
+import lockfence.asyncio
 
 client = redis.from_url(os.environ["REDIS_URL"])
 locks = lockfence.Lockfence(client)

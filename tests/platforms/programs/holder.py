@@ -4,8 +4,9 @@ import asyncio
 import sys
 import threading
 
-import lockfence.asyncio
 import redis.asyncio
+
+import lockfence.asyncio
 
 
 def with_threads(port):

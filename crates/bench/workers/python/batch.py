@@ -7,10 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from time import perf_counter, sleep
 
-import lockfence
-import lockfence.asyncio
 import redis
 import redis.asyncio
+
+import lockfence
+import lockfence.asyncio
 
 
 @dataclass

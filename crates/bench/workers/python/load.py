@@ -8,10 +8,11 @@ from dataclasses import dataclass
 from functools import partial
 from time import perf_counter
 
-import lockfence
-import lockfence.asyncio
 import redis
 import redis.asyncio
+
+import lockfence
+import lockfence.asyncio
 
 TTL_SECONDS = 30
 

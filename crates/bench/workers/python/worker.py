@@ -8,6 +8,7 @@ from time import perf_counter, sleep
 
 import redis
 import redis_lock
+
 from lockfence import Lockfence
 
 TTL_SECONDS = 30
