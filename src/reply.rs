@@ -10,6 +10,8 @@ const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong ki
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 const LOCK_LOST: &str = "LOCKLOST the lock's key was deleted, replaced or moved while this request waited";
 const DEMOTED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed to replica";
+pub(crate) const UNCONFIRMED: &str = "UNCONFIRMED the replicas have not confirmed this command in time, so it may or may \
+                                      not have run (lockfence.replica-wait-ms)";
 
 /// Why a command was not carried out.
 #[derive(Debug)]
@@ -122,6 +124,7 @@ pub(crate) fn outcome(ctx: Ctx, outcome: &Outcome, with_info: bool, key: &[u8]) 
         Outcome::Refused(refusal) => ctx.reply_error(&refusal.line(key)),
         Outcome::LockLost => ctx.reply_error(LOCK_LOST),
         Outcome::Demoted => ctx.reply_error(DEMOTED),
+        Outcome::Unconfirmed => ctx.reply_error(UNCONFIRMED),
     }
 }
 

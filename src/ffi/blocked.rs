@@ -19,7 +19,7 @@ pub(crate) struct Callbacks {
     pub(crate) disconnect: raw::RedisModuleDisconnectFunc,
 }
 
-/// A client that waits. Call [`BlockedClient::answer`] or [`BlockedClient::forget`] exactly once.
+/// A client that waits. Call [`BlockedClient::answer`], [`BlockedClient::answer_with`] or [`BlockedClient::forget`] exactly once.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Clone, Copy)]
 pub(crate) struct BlockedClient(*mut raw::RedisModuleBlockedClient);
 
@@ -53,14 +53,15 @@ impl BlockedClient {
         Self(unsafe { api!(RedisModule_GetBlockedClientHandle(ctx.raw())) })
     }
 
-    /// Buffers the reply that `write` produces. The server sends it when the client is unblocked.
-    pub(crate) fn write_reply(self, write: impl FnOnce(Ctx)) {
+    /// Ends the wait of a client that has no reply callback, with the reply that `write` produces.
+    pub(crate) fn answer_with(self, write: impl FnOnce(Ctx)) {
         // SAFETY: the wait has not ended. The server returns a new context, which is freed once.
         unsafe {
             let ctx = Ctx::new(api!(RedisModule_GetThreadSafeContext(self.0)));
             write(ctx);
             api!(RedisModule_FreeThreadSafeContext(ctx.raw()));
         }
+        self.forget();
     }
 
     /// Ends the wait; the reply callback gets `data`, the free callback drops it.

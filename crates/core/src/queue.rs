@@ -114,6 +114,8 @@ pub enum Outcome {
     LockLost,
     /// The server became a replica.
     Demoted,
+    /// The lock was granted, but the replicas have not confirmed that in time.
+    Unconfirmed,
 }
 
 /// A waiter that has left the queue, and its answer.

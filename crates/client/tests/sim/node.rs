@@ -417,6 +417,7 @@ fn reply(outcome: Outcome) -> Reply {
         Outcome::LockLost | Outcome::Demoted => {
             Reply::Failed(Failure::new(FailureKind::Refused, "the key was deleted"))
         }
+        Outcome::Unconfirmed => unreachable!("these servers have no replicas"),
     }
 }
 
