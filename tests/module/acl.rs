@@ -1,7 +1,7 @@
 //! ACLs: the module's commands, their keys, and the commands that FENCE.CALL runs.
 
 use crate::common::{LONG_MS, SOON, hold, lock_state, release, wait_queue, words};
-use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, module, server_tests};
+use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, module, on_servers_with, server_tests};
 
 /// The public commands, each with arguments.
 const COMMANDS: [&str; 10] = [
@@ -97,26 +97,49 @@ server_tests! {
         assert_eq!(lock_state(&mut admin, "lock"), before);
     }
 
-    /// Redis 7.0 leaves modules out of all categories. There, `lockfence doctor` names such users.
-    fn the_categories_write_and_admin_have_the_commands_of_the_module(kind: ServerKind) {
+    /// Redis 7.0 leaves modules out of all categories, so there the module enforces them itself.
+    fn the_categories_have_the_commands_of_the_module(kind: ServerKind) {
         let server = Server::builder(kind).without_module().start();
         let mut earlier = user(&server, "~* +@all -@write -@admin");
         server.connect().cmd(args!["MODULE", "LOAD", module().to_str().unwrap()]).ok();
         let token = hold(&mut server.connect(), "lock", "me");
-        let writes = [&format!("FENCE.WRITE lock {token} data x"), "LOCK.ACQUIRE other me 1000", "LOCK.RELEASE other me"];
+        let (write, call) = (format!("FENCE.WRITE lock {token} data x"), format!("FENCE.CALL lock {token} GET data"));
+        let writes = [&write, &call, "LOCK.ACQUIRE other me 1000", "LOCK.RELEASE lock me", "LOCK.EXTEND lock me 1000", "FENCE.ADVANCE fence 1"];
+        let reads = ["LOCK.INFO lock", &format!("FENCE.CHECK lock {token}")];
         let of_admins = ["LOCK.BREAK other", "LOCK.LOG", "LF.RESUME", "LF.HANDOVER other"];
-        let is_refused = kind.is_valkey() || kind.redis_at_least(7, 2);
-        let check = |conn: &mut Conn, commands: &[&str]| {
-            if is_refused {
-                return assert_noperm(conn, commands);
+        assert_noperm(&mut earlier, &[&writes[..], &of_admins].concat());
+        for (category, denied, allowed) in [
+            ("write", &writes[..], &reads[..]),
+            ("read", &reads, &writes[..1]),
+            ("admin", &of_admins, &writes[..2]),
+            ("dangerous", &of_admins, &reads),
+        ] {
+            let mut conn = user(&server, &format!("~* +@all -@{category}"));
+            assert_noperm(&mut conn, denied);
+            allowed.iter().for_each(|command| drop(conn.cmd(words(command)).no_err()));
+        }
+        let mut reader = user(&server, "~* +@all -@write");
+        assert!(reader.cmd([args!["EVAL", "return redis.call(unpack(ARGV))", 0], words(&write)].concat()).is_err());
+        assert_eq!(cmd!(server.connect(), "ACL", "LOG", 1).items()[0].field("object").text(), "fence.write");
+    }
+
+    fn a_user_without_a_category_can_be_given_one_of_its_commands(kind: ServerKind) {
+        let server = Server::start(kind);
+        let token = hold(&mut server.connect(), "lock", "me");
+        for (rules, allowed, denied) in [
+            ("-@write -@admin +fence.write", &*format!("FENCE.WRITE lock {token} data x"), &["LOCK.RELEASE lock me", "LOCK.LOG"][..]),
+            ("-@read +lock.info", "LOCK.INFO lock", &["FENCE.CHECK lock 1"]),
+            ("-@admin +lock.log", "LOCK.LOG", &["LOCK.BREAK lock"]),
+        ] {
+            let mut conn = user(&server, &format!("~* +@all {rules}"));
+            if !kind.is_valkey() && !kind.redis_at_least(7, 2) {
+                let refusal = conn.cmd(words(allowed)).err().to_owned();
+                let more = refusal.split_once("add these rules to the user: ").expect("a remedy").1;
+                server.connect().cmd(words(&format!("ACL SETUSER u {more}"))).ok();
             }
-            commands.iter().for_each(|command| drop(conn.cmd(words(command)).no_err()));
-        };
-        check(&mut earlier, &[&writes[..], &of_admins].concat());
-        check(&mut user(&server, "~* +@all -@write"), &writes);
-        check(&mut user(&server, "~* +@all -@admin"), &of_admins);
-        check(&mut user(&server, "~* +@all -@dangerous"), &of_admins);
-        cmd!(user(&server, "~* +@all -@write +fence.write"), "FENCE.WRITE", "lock", token, "data", "x").ok();
+            conn.cmd(words(allowed)).no_err();
+            assert_noperm(&mut conn, denied);
+        }
     }
 
     /// Modules can add categories since Redis 7.4 and Valkey 8.0.
@@ -155,4 +178,20 @@ server_tests! {
         worker.recv(SOON).token();
         assert_noperm(&mut worker, &["LOCK.EXTEND lock w 1000"]);
     }
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_user_of_some_databases_cannot_use_the_commands_for_the_whole_server() {
+    on_servers_with(
+        |kind| kind.valkey_at_least(9, 1),
+        |kind| {
+            let server = Server::start(kind);
+            let mut tenant = user(&server, "~* +@all db=1");
+            cmd!(tenant, "SELECT", 1).ok();
+            hold(&mut tenant, "lock", "me");
+            assert_noperm(&mut tenant, &["LOCK.LOG", "LOCK.LOG RESET", "LF.RESUME"]);
+            cmd!(user(&server, "~* +@all"), "LOCK.LOG").no_err();
+        },
+    );
 }
