@@ -1,6 +1,6 @@
 //! Servers with I/O threads. The newer ones must not ask the module for a command's keys, so the module checks those itself.
 
-use crate::common::{SOON, hold, words};
+use crate::common::{LONG_MS, SOON, hold, release, words};
 use lockfence_testkit::{
     Cluster, Conn, Reply, Server, ServerBuilder, ServerKind, args, cmd, key_slot, server_tests,
 };
@@ -9,6 +9,19 @@ const LOCK: &str = "{s}lock";
 
 fn with_threads(builder: ServerBuilder) -> ServerBuilder {
     builder.arg("io-threads", 2).arg("io-threads-do-reads", "yes").arg("appendonly", "yes")
+}
+
+/// Takes the lock. A server that can drop replies grants it only while its threads are off.
+fn hold_lock(server: &Server) -> u64 {
+    let set_threads = |count| {
+        if server.kind().drops_replies_with_threads() {
+            server.config_set("io-threads", count);
+        }
+    };
+    set_threads("1");
+    let token = hold(&mut server.connect(), LOCK, "me");
+    set_threads("2");
+    token
 }
 
 /// On a single server, and on a node of a cluster.
@@ -31,7 +44,7 @@ server_tests! {
                 server.config_set("io-threads-always-active", "yes");
             }
             let mut conn = server.connect();
-            let token = hold(&mut conn, LOCK, "me");
+            let token = hold_lock(server);
             let batch = format!("FENCE.WRITE {LOCK} {token} {{s}}k v\r\nFENCE.CALL {LOCK} {token} INCR {{s}}n\r\n").repeat(500);
             let mut clients: Vec<Conn> = (0..24).map(|_| server.connect()).collect();
             clients.iter_mut().for_each(|client| client.send_raw(batch.as_bytes()));
@@ -49,18 +62,27 @@ server_tests! {
         assert!(cmd!(server.connect(), "CONFIG", "SET", "io-threads", 2).is_err() || kind.is_valkey());
     }
 
-    fn the_log_warns_if_the_threads_can_drop_replies(kind: ServerKind) {
+    fn no_lock_is_granted_while_the_threads_can_drop_replies(kind: ServerKind) {
         const WARNING: &str = "can drop replies";
-        let version = kind.version();
-        let is_affected = matches!((version.major, version.minor, version.patch), (9, 0, ..5) | (9, 1, 0)) && kind.is_valkey();
-        assert_eq!(with_threads(Server::builder(kind)).start().log().contains(WARNING), is_affected);
+        let server = with_threads(Server::builder(kind)).start();
+        let mut conn = server.connect();
+        assert_eq!(server.log().contains(WARNING), kind.drops_replies_with_threads());
         assert!(!Server::start(kind).log().contains(WARNING));
+        if kind.drops_replies_with_threads() {
+            let refusal = cmd!(conn, "LOCK.ACQUIRE", LOCK, "me", LONG_MS);
+            assert!(refusal.assert_err_prefix("MISCONF ").contains("Set io-threads 1"));
+        }
+        let token = hold_lock(&server);
+        assert_eq!(cmd!(conn, "LOCK.ACQUIRE", "other", "me", LONG_MS).is_err(), kind.drops_replies_with_threads());
+        assert_eq!(cmd!(conn, "LOCK.EXTEND", LOCK, "me", LONG_MS).int(), 1);
+        conn.cmd(fenced(token, "WRITE {s}k v")).ok();
+        release(&mut conn, LOCK, "me");
     }
 
     fn every_key_needs_its_permission(kind: ServerKind) {
         on_both(kind, |server| {
             let mut admin = server.connect();
-            let token = hold(&mut admin, LOCK, "me");
+            let token = hold_lock(server);
             for (keys, command, allowed) in [
                 ("~{s}lock %W~{s}k", "WRITE {s}k GET", true),
                 ("~{s}lock %W~{s}k", "WRITE {s}k v EX 100", true),
@@ -90,7 +112,7 @@ server_tests! {
         let cluster = Cluster::builder(kind).primaries(2).nodes(with_threads).start();
         let (from, slot) = (cluster.owner_index(LOCK), key_slot(LOCK.as_bytes()));
         let (mut source, mut target) = (cluster.node(from).connect(), cluster.node(1 - from).connect());
-        let token = hold(&mut source, LOCK, "me");
+        let token = hold_lock(cluster.node(from));
         let near = (0..100).map(|n| n.to_string()).find(|key| cluster.owner_index(key) == from).unwrap();
         for command in [format!("WRITE {near} v"), format!("CALL SET {near} v"), format!("CALL DEL {{s}}k {near}")] {
             let request = fenced(token, &command);

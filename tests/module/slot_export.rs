@@ -1,7 +1,7 @@
 //! CLUSTER MIGRATESLOTS on a Valkey with I/O threads, which can send a change before the snapshot that overwrites it.
 
 use crate::common::replicas;
-use crate::common::{LONG_MS, SOON, hold, owner, stat, use_once};
+use crate::common::{LONG_MS, SOON, hold, owner, stat};
 use lockfence_testkit::{
     Cluster, Conn, Server, ServerBuilder, ServerKind, cmd, key_slot, on_servers_with, wait_until,
 };
@@ -36,18 +36,20 @@ fn wait_state(conn: &mut Conn, states: &[&str]) -> String {
     wait_until("the migration", SOON, state, |state| states.contains(&state.as_str()))
 }
 
-/// A grant and a fenced write during the snapshot. `meanwhile` runs before them.
-fn write_during_export(cluster: &Cluster, meanwhile: impl Fn(&Server)) {
+/// A renewal and a fenced write during the snapshot. `before` runs before the export, and `meanwhile` before those commands.
+/// The lock is granted first, because these servers grant none once they have threads.
+fn write_during_export(cluster: &Cluster, before: impl Fn(&Server), meanwhile: impl Fn(&Server)) {
     let from = cluster.owner_index(LOCK);
     let (node, mut source) = (cluster.node(from), cluster.node(from).connect());
-    use_once(&mut source, LOCK);
+    hold(&mut source, LOCK, "alice");
+    before(node);
     cmd!(source, "FENCE.ADVANCE", FENCE, 1).no_err();
     cmd!(source, "FENCE.WRITE", FENCE, 1, "{s}data", "old").ok();
     node.config_set("rdb-key-save-delay", "2000000");
     begin_export(cluster, from);
     wait_state(&mut source, &["snapshotting", "failed"]);
     meanwhile(node);
-    hold(&mut source, LOCK, "alice");
+    assert_eq!(cmd!(source, "LOCK.EXTEND", LOCK, "alice", 10 * LONG_MS).int(), 1);
     cmd!(source, "FENCE.WRITE", FENCE, 2, "{s}data", "new").ok();
 
     let mut target = cluster.node(1 - from).connect();
@@ -58,7 +60,7 @@ fn write_during_export(cluster: &Cluster, meanwhile: impl Fn(&Server)) {
         begin_export(cluster, from);
         wait_state(&mut source, &["success"]);
     }
-    cmd!(target, "LOCK.ACQUIRE", LOCK, "bob", LONG_MS).nil();
+    assert!(cmd!(target, "LOCK.INFO", LOCK).field("ttl-ms").int() > LONG_MS.cast_signed());
     cmd!(target, "FENCE.WRITE", FENCE, 1, "{s}data", "stale").assert_err_prefix("FENCED ");
     assert_eq!(cmd!(target, "GET", "{s}data").text(), "new");
     assert_eq!(stat(cluster.node(1 - from), "unapplied_changes"), 0);
@@ -66,17 +68,14 @@ fn write_during_export(cluster: &Cluster, meanwhile: impl Fn(&Server)) {
 
 #[test]
 #[ignore = "long: make test-all"]
-fn active_threads_lose_no_grant_and_no_write() {
-    on_valkey_9(|cluster| {
-        start_threads(cluster.owner(LOCK));
-        write_during_export(cluster, |_| ());
-    });
+fn active_threads_lose_no_renewal_and_no_write() {
+    on_valkey_9(|cluster| write_during_export(cluster, start_threads, |_| ()));
 }
 
 #[test]
 #[ignore = "long: make test-all"]
 fn threads_that_start_during_the_snapshot_lose_nothing() {
-    on_valkey_9(|cluster| write_during_export(cluster, start_threads));
+    on_valkey_9(|cluster| write_during_export(cluster, |_| (), start_threads));
 }
 
 /// Both need the server's event before it sleeps, for which a module has only one handler.
@@ -87,7 +86,7 @@ fn the_wait_for_replicas_and_the_watch_on_threads_work_side_by_side() {
         let node = cluster.owner(LOCK);
         node.config_set(replicas::SETTING, "1000");
         replicas::wait_state(node, "ok");
-        write_during_export(cluster, start_threads);
+        write_during_export(cluster, |_| (), start_threads);
     });
 }
 
@@ -97,13 +96,13 @@ fn a_slot_moves_while_the_threads_of_its_node_are_idle() {
     on_valkey_9(|cluster| {
         let from = cluster.owner_index(LOCK);
         let (node, target) = (cluster.node(from), cluster.node(1 - from));
+        let mut source = node.connect();
+        hold(&mut source, LOCK, "alice");
         node.config_set("io-threads", "2");
         if !node.kind().valkey_at_least(9, 1) {
             node.config_set("events-per-io-thread", "1000");
         }
         start_threads(target);
-        let mut source = node.connect();
-        hold(&mut source, LOCK, "alice");
         begin_export(cluster, from);
         wait_state(&mut source, &["success"]);
         assert_eq!(owner(&mut target.connect(), LOCK).as_deref(), Some("alice"));

@@ -6,7 +6,6 @@ pub(crate) const USER: &str = "worker";
 pub(crate) const PASSWORD: &str = "secret";
 
 const SETTINGS: &str = "
-    io-threads 2
     appendonly yes
     lazyfree-lazy-eviction yes
     lazyfree-lazy-expire yes
@@ -29,14 +28,18 @@ const DEFRAGMENTATION: &str = "
 
 pub(crate) fn configure(kind: ServerKind, builder: ServerBuilder) -> ServerBuilder {
     // Valkey uses its threads only under a load that a slow machine may not reach.
-    let threads = if kind.valkey_at_least(9, 1) {
-        "io-threads-always-active yes"
+    let threads = if kind.drops_replies_with_threads() {
+        "io-threads 1" // or the module grants no lock
+    } else if kind.valkey_at_least(9, 1) {
+        "io-threads 2\nio-threads-always-active yes"
     } else if kind.valkey_at_least(8, 0) {
-        "events-per-io-thread 0"
+        "io-threads 2\nevents-per-io-thread 0"
     } else {
-        "io-threads-do-reads yes"
+        "io-threads 2\nio-threads-do-reads yes"
     };
-    let user = format!("user {USER} on >{PASSWORD} ~{{acct:*}}:* +@all -@admin +lock.break");
+    // Redis 7.0 needs the rules that deny the other administrative commands by name.
+    let admin = "-@admin -lock.log -lf.handover -lf.incomplete -lf.probe -lf.resume -lf.run +lock.break";
+    let user = format!("user {USER} on >{PASSWORD} ~{{acct:*}}:* +@all {admin}");
     let builder = builder.config_line(SETTINGS).config_line(threads).config_line(&user);
     if kind.can_defragment() { builder.config_line(DEFRAGMENTATION) } else { builder }
 }
@@ -55,7 +58,8 @@ pub(crate) fn signs(server: &Server) -> Vec<String> {
         "pubsub_patterns",
     ];
     // Earlier servers cannot be made to use their threads.
-    if server.kind().redis_at_least(8, 0) || server.kind().valkey_at_least(8, 0) {
+    let kind = server.kind();
+    if (kind.redis_at_least(8, 0) || kind.valkey_at_least(8, 0)) && !kind.drops_replies_with_threads() {
         signs.push("io_threaded_reads_processed");
     }
     if cmd!(conn, "CONFIG", "GET", "activedefrag").field("activedefrag").text() == "yes" {

@@ -61,6 +61,12 @@ impl ServerKind {
         self.is_valkey() && self.version() >= Version { major, minor, patch: 0 }
     }
 
+    /// Whether this server's I/O threads can drop replies (valkey#4060), so that the module grants no lock with them.
+    pub fn drops_replies_with_threads(self) -> bool {
+        let Version { major, minor, patch, .. } = self.version();
+        self.is_valkey() && matches!((major, minor, patch), (9, 0, ..5) | (9, 1, 0))
+    }
+
     /// Active defragmentation needs the server's own build of jemalloc, which Debian replaces.
     pub fn can_defragment(self) -> bool {
         let server = Server::builder(self).without_module().start();
