@@ -44,6 +44,7 @@ mod refused;
 mod renamed;
 mod replica_wait;
 mod replica_wait_cluster;
+mod replica_wait_default;
 mod replication;
 mod scripts;
 mod sentences;
