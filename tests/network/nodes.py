@@ -75,9 +75,10 @@ class Node:
 
 class Server(Node):
     PORT = 6379
+    DURABLE = ('save ""', "appendonly yes", "appendfsync always", "repl-diskless-sync-delay 0")
 
-    def __init__(self, host: Host, parent: Path, *settings: str) -> None:
-        durable = ['save ""', "appendonly yes", "appendfsync always", "repl-diskless-sync-delay 0"]
+    def __init__(self, host: Host, parent: Path, *settings: str, is_stock: bool = False) -> None:
+        durable = () if is_stock else self.DURABLE
         super().__init__(host, parent, self.PORT, [f"loadmodule {module()}", *durable, *settings])
 
     def restart_empty(self, quarantine: int) -> None:

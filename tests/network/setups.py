@@ -14,6 +14,7 @@ from topologies import PATIENCE, as_map, succeeds
 
 T = TypeVar("T")
 DETECTION_MS = 2000  # until Sentinel or a cluster suspects a silent primary
+WITHOUT_REPLICA_WAIT = ("lockfence.replica-wait-ms 0",)
 
 
 def observe(check: Callable[[], T | None]) -> T:
@@ -32,7 +33,7 @@ def observe(check: Callable[[], T | None]) -> T:
 class Setup:
     kind: str  # as workers call it
     servers: list[Server]
-    replica_wait = 0  # seconds: the setting `lockfence.replica-wait-ms`
+    replica_wait = 0  # seconds: an explicit `lockfence.replica-wait-ms`
     uses_names = False  # as docs/replicas.md advises for servers whose IP address can change
 
     def hosts(self) -> list[Host]:
@@ -91,6 +92,9 @@ class Quorum(Setup):
 class Replicated(Setup, ABC):
     """The first server begins as the primary. Clients that prefer their first address get the one that will fail."""
 
+    settings: tuple[str, ...] = ()  # of every server
+    is_stock = False  # whether persistence and timeouts are left at their defaults
+
     @abstractmethod
     def elected(self) -> Server | None:
         """The primary of the latest election."""
@@ -116,7 +120,7 @@ class Replicated(Setup, ABC):
 
     def await_health(self) -> None:
         observe(self.is_healthy)
-        if self.replica_wait:
+        if self.settings != WITHOUT_REPLICA_WAIT:
             observe(lambda: self.primary().counted_replicas() == len(self.replicas()))
 
     def await_promotion(self, old: Server) -> float:
@@ -131,24 +135,25 @@ class Replicated(Setup, ABC):
             settings += (f"lockfence.replica-wait-ms {1000 * self.replica_wait}",)
         if self.uses_names:
             settings += (f"replica-announce-ip {host.name}", f"cluster-announce-hostname {host.name}")
-        return Server(host, network.folder, *settings)
+        return Server(host, network.folder, *self.settings, *settings, is_stock=self.is_stock)
 
 
 class Sentinel(Replicated):
-    """Three hosts, each with a server and a sentinel."""
+    """Three hosts, each with a sentinel, and with a server unless there are fewer replicas."""
 
     kind = "sentinel"
+    replica_count = 2
 
     def __init__(self, network: Network) -> None:
         primary = self._add_server(network)
         place = f"{self._name_of(primary.host)} {Server.PORT}"
-        self.servers = [primary, *(self._add_server(network, f"replicaof {place}") for _ in range(2))]
-        observe(lambda: primary.has_replicas(2))
-        settings = [
-            f"sentinel monitor main {place} 2",
-            f"sentinel down-after-milliseconds main {DETECTION_MS}",
-            f"sentinel failover-timeout main {2 * DETECTION_MS}",
-        ]
+        replicas = [self._add_server(network, f"replicaof {place}") for _ in range(self.replica_count)]
+        self.servers = [primary, *replicas]
+        observe(lambda: primary.has_replicas(self.replica_count))
+        settings = [f"sentinel monitor main {place} 2"]
+        if not self.is_stock:
+            settings.append(f"sentinel down-after-milliseconds main {DETECTION_MS}")
+            settings.append(f"sentinel failover-timeout main {2 * DETECTION_MS}")
         hosts = self._hosts_for_sentinels(network)
         self.sentinels = [self._add_sentinel(network, host, settings) for host in hosts]
         self.await_health()
@@ -163,7 +168,8 @@ class Sentinel(Replicated):
 
     def is_healthy(self) -> bool:
         primary = self.elected()
-        return primary.has_replicas(2) and all(self._sees_all(sentinel, primary) for sentinel in self.sentinels)
+        has_replicas = primary.has_replicas(self.replica_count)
+        return has_replicas and all(self._sees_all(sentinel, primary) for sentinel in self.sentinels)
 
     def replicas(self) -> list[Server]:
         primary = self.primary()
@@ -177,7 +183,7 @@ class Sentinel(Replicated):
         return as_map(sentinel.ask("SENTINEL", "MASTER", "main"))
 
     def _hosts_for_sentinels(self, network: Network) -> list[Host]:
-        return self.hosts()
+        return [*self.hosts(), *(network.add_host() for _ in range(2 - self.replica_count))]
 
     def _add_sentinel(self, network: Network, host: Host, settings: list[str]) -> Node:
         if self.uses_names:
@@ -188,9 +194,10 @@ class Sentinel(Replicated):
     def _sees_all(self, sentinel: Node, primary: Server) -> bool:
         view = self.view(sentinel)
         replicas, peers = (map(as_map, sentinel.ask("SENTINEL", kind, "main")) for kind in ("REPLICAS", "SENTINELS"))
+        roles = [(replica["flags"], replica["role-reported"]) for replica in replicas]
         return (
             (view["ip"], view["flags"]) == (self._name_of(primary.host), "master")
-            and [(replica["flags"], replica["role-reported"]) for replica in replicas] == [("slave", "slave")] * 2
+            and roles == [("slave", "slave")] * self.replica_count
             and [peer["flags"] for peer in peers] == ["sentinel"] * 2
         )
 
@@ -199,12 +206,16 @@ class SentinelWithReplicaWait(Sentinel):
     replica_wait = 15
 
 
+class SentinelWithoutReplicaWait(Sentinel):
+    settings = WITHOUT_REPLICA_WAIT
+
+
 class SentinelWithNames(SentinelWithReplicaWait):
     uses_names = True
 
 
-class SentinelsApart(Sentinel):
-    """Each sentinel has a host of its own."""
+class SentinelsApart(SentinelWithoutReplicaWait):
+    """Each sentinel has a host of its own, and a primary that has been replaced goes on answering."""
 
     def sides(self, server: Server) -> tuple[list[Host], list[Host]]:
         alone, others = super().sides(server)
@@ -220,7 +231,9 @@ class Cluster(Replicated):
     kind = "cluster"
 
     def __init__(self, network: Network) -> None:
-        settings = ["cluster-enabled yes", f"cluster-node-timeout {DETECTION_MS}"]
+        settings = ["cluster-enabled yes"]
+        if not self.is_stock:
+            settings.append(f"cluster-node-timeout {DETECTION_MS}")
         self.servers = [self._add_server(network, *settings) for _ in range(4)]
         primary, replica, second, third = self.servers
         for server, slots in {second: (0, 4999), third: (5000, 9999), primary: (10_000, 16_383)}.items():
@@ -259,6 +272,10 @@ class Cluster(Replicated):
 
 class ClusterWithReplicaWait(Cluster):
     replica_wait = 2 * DETECTION_MS // 1000
+
+
+class ClusterWithoutReplicaWait(Cluster):
+    settings = WITHOUT_REPLICA_WAIT
 
 
 class ClusterWithNames(ClusterWithReplicaWait):

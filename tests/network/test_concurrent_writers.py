@@ -17,7 +17,15 @@ from clients import WRITERS, Client, for_each, meanwhile, one_of_each
 from gate import Gate
 from hosts import Network
 from nodes import Server
-from setups import Cluster, ClusterWithReplicaWait, Replicated, SentinelsApart, SentinelWithReplicaWait, observe
+from setups import (
+    Cluster,
+    ClusterWithoutReplicaWait,
+    ClusterWithReplicaWait,
+    Replicated,
+    SentinelsApart,
+    SentinelWithReplicaWait,
+    observe,
+)
 from topologies import installed_server
 from worker import DEFER_GRANTS, DEFER_WRITES
 
@@ -167,7 +175,7 @@ def test_without_the_confirmation_some_are_lost(
 
 @cases(
     always=[case(SentinelsApart, REDIS, WRITES, WRITERS - {*DEFER_WRITES})],
-    in_full_form=[case(Cluster, VALKEY, WRITES, WRITERS - {*DEFER_WRITES})],
+    in_full_form=[case(ClusterWithoutReplicaWait, VALKEY, WRITES, WRITERS - {*DEFER_WRITES})],
 )
 def test_without_the_setting_some_are_lost(
     network: Network, setup: Replicated, command: str, libraries: list[str], bounds: Bounds

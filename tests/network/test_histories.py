@@ -9,7 +9,16 @@ from clients import WITH_TRANSPORT, WRITERS, Client
 from faults import Fault, Faults
 from history import History
 from hosts import Network
-from setups import Cluster, ClusterWithReplicaWait, Quorum, Sentinel, SentinelWithReplicaWait, Setup, Single, on
+from setups import (
+    ClusterWithoutReplicaWait,
+    ClusterWithReplicaWait,
+    Quorum,
+    SentinelWithoutReplicaWait,
+    SentinelWithReplicaWait,
+    Setup,
+    Single,
+    on,
+)
 from workload import REGISTER, TTL, Workload
 
 # The lease of the holder, a grant to a waiter that cannot hear of it, and the places of other waiters.
@@ -57,7 +66,7 @@ def test_a_history_is_that_of_a_fenced_mutex(
     assert verdict == "Ok", f"see {picture}"
 
 
-@on(pytest.param(Sentinel, marks=pytest.mark.longest), Cluster)
+@on(pytest.param(SentinelWithoutReplicaWait, marks=pytest.mark.longest), ClusterWithoutReplicaWait)
 def test_a_history_without_replica_wait_loses_only_in_failovers(
     network: Network, setup: Setup, libraries: list[str], seed: int, bounds: Bounds
 ) -> None:

@@ -1,4 +1,7 @@
-"""The primary's host is cut off from the other servers. Clients reach all hosts, and must leave the old primary."""
+"""The primary's host is cut off from the other servers. Clients reach all hosts, and must leave the old primary.
+
+The wait for replicas is off, so the old primary goes on acknowledging writes, and only the library can end the losses.
+"""
 
 import itertools
 import math
@@ -13,7 +16,7 @@ from bounds import FOLLOW_WITHIN, NOTICE_WITHIN, Bounds
 from clients import PROGRAM, WITH_TRANSPORT, WRITERS, Client, for_each, meanwhile, one_of_each, sleep_until
 from hosts import Network
 from nodes import Server
-from setups import Cluster, Replicated, Sentinel, Setup, Single, observe, on
+from setups import ClusterWithoutReplicaWait, Replicated, SentinelWithoutReplicaWait, Setup, Single, observe, on
 from worker import Failed
 
 WATCHED = FOLLOW_WITHIN + 4
@@ -78,7 +81,7 @@ def split_while_writing(network: Network, data: Replicated, writers: list[Client
         yield
 
 
-@on(Sentinel, Cluster)
+@on(SentinelWithoutReplicaWait, ClusterWithoutReplicaWait)
 @pytest.mark.libraries(WITH_TRANSPORT)
 def test_holders_follow_the_promotion(
     network: Network, setup: Replicated, libraries: list[str], bounds: Bounds
@@ -99,7 +102,7 @@ def test_holders_follow_the_promotion(
 
 
 @on(Single)
-@pytest.mark.parametrize("data_setup", [Sentinel, Cluster])
+@pytest.mark.parametrize("data_setup", [SentinelWithoutReplicaWait, ClusterWithoutReplicaWait])
 @pytest.mark.libraries(WITH_TRANSPORT & WRITERS)
 def test_fences_follow_the_promotion(
     network: Network, setup: Setup, data_setup: Callable[[Network], Replicated], libraries: list[str], bounds: Bounds

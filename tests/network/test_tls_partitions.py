@@ -30,7 +30,7 @@ def fleet(request: pytest.FixtureRequest, network: Network, monkeypatch: pytest.
 
 def increment(server: Unit) -> int | None:
     """Returns the counter, if the fenced write is acknowledged."""
-    with suppress(redis.ResponseError, redis.ConnectionError):  # an unconfirmed reply closes the connection
+    with suppress(redis.ResponseError, redis.ConnectionError):
         if token := server.try_lock("writer"):
             return server.ask("FENCE.CALL", "{a}lock", token, "INCR", "{a}counter")
     return None

@@ -1,0 +1,148 @@
+"""With stock settings everywhere, one fault loses no acknowledged grant or write, and locking resumes by itself.
+
+A plain client on each server's host uses that server whenever it can, so it also finds a primary that has been replaced.
+With LOCKFENCE_YEAR=full, each fault runs in each setup and on three servers.
+"""
+
+import itertools
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+
+import pytest
+import redis
+
+from bounds import IS_FULL, Bounds
+from hosts import Network
+from nodes import Server
+from setups import WITHOUT_REPLICA_WAIT, Cluster, Replicated, Sentinel, observe
+from topologies import installed_server
+
+HOUR_MS = 3_600_000
+WAIT = 15  # the default's wait time under Sentinel, and a cluster's stock timeout
+LONGEST_PAUSE = 25  # a cluster can take half a timeout longer to notice a silent replica
+
+
+class StockSentinel(Sentinel):
+    is_stock = True
+
+
+class StockSentinelWithOneReplica(StockSentinel):
+    replica_count = 1
+
+
+class StockSentinelWithoutReplicaWait(StockSentinel):
+    settings = WITHOUT_REPLICA_WAIT
+
+
+class StockCluster(Cluster):
+    is_stock = True
+
+
+@dataclass
+class Acknowledged:
+    server: Server
+    at: float
+    key: str
+
+
+def keep_writing(server: Server, acknowledged: list[Acknowledged], stop: threading.Event) -> None:
+    for number in itertools.count():
+        if stop.wait(0.05):
+            return
+        lock = f"{{a}}{server}:{number}"
+        with suppress(redis.ResponseError, redis.ConnectionError):
+            token = server.ask("LOCK.ACQUIRE", lock, "me", HOUR_MS)
+            acknowledged.append(Acknowledged(server, time.monotonic(), lock))
+            server.ask("FENCE.WRITE", lock, token, f"{lock}:data", 1)
+            acknowledged.append(Acknowledged(server, time.monotonic(), f"{lock}:data"))
+
+
+@contextmanager
+def writing(setup: Replicated) -> Iterator[list[Acknowledged]]:
+    servers, acknowledged, stop = [setup.primary(), *setup.replicas()], [], threading.Event()
+    with ThreadPoolExecutor(len(servers)) as pool:
+        writers = [pool.submit(keep_writing, server, acknowledged, stop) for server in servers]
+        try:
+            await_write(acknowledged, servers[0])
+            yield acknowledged
+        finally:
+            stop.set()
+    for writer in writers:
+        writer.result()
+
+
+def await_write(acknowledged: list[Acknowledged], server: Server) -> None:
+    since = time.monotonic()
+    observe(lambda: any(each.server is server and each.at > since for each in reversed(acknowledged)))
+
+
+def plan_failover(network: Network, setup: Replicated, acknowledged: list[Acknowledged]) -> None:
+    old = setup.primary()
+    setup.plan_failover()
+    setup.await_promotion(old)
+    observe(lambda: not old.is_primary())
+
+
+def cut_off_primary(network: Network, setup: Replicated, acknowledged: list[Acknowledged]) -> None:
+    old = setup.primary()
+    with network.isolation(old.host):
+        time.sleep(WAIT)  # which leaves enough patience for a stock sentinel's 30 s
+        setup.await_promotion(old)
+        await_write(acknowledged, setup.primary())
+    observe(lambda: not old.is_primary())
+
+
+def cut_off_replica(network: Network, setup: Replicated, acknowledged: list[Acknowledged]) -> None:
+    primary = setup.primary()
+    with network.isolation(setup.replicas()[0].host):
+        observe(lambda: primary.replica_wait_state() == "paused")
+        await_write(acknowledged, primary)
+    observe(lambda: primary.counted_replicas() == len(setup.replicas()))
+
+
+Fault = Callable[[Network, Replicated, list[Acknowledged]], None]
+
+
+def go_through(fault: Fault, network: Network, setup: Replicated) -> tuple[int, float]:
+    """Returns how many acknowledged grants and writes are lost, and the longest time without one."""
+    with writing(setup) as acknowledged:
+        fault(network, setup, acknowledged)
+        await_write(acknowledged, setup.primary())
+    keys, times = [each.key for each in acknowledged], sorted(each.at for each in acknowledged)
+    lost = len(keys) - setup.primary().redis.exists(*keys)
+    return lost, max(later - earlier for earlier, later in itertools.pairwise(times))
+
+
+ALL_CASES = itertools.product(
+    ["system", "redis-8.8", "valkey-9.1"],
+    [StockSentinel, StockSentinelWithOneReplica, StockCluster],
+    [cut_off_primary, cut_off_replica, plan_failover],
+)
+CASES = list(ALL_CASES) if IS_FULL else [("system", StockSentinel, plan_failover)]
+
+
+@pytest.mark.parametrize(("server", "stock", "fault"), CASES)
+def test_one_fault_loses_nothing(
+    network: Network,
+    server: str,
+    stock: type[Replicated],
+    fault: Fault,
+    bounds: Bounds,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    if server != "system":
+        monkeypatch.setenv("REDIS_SERVER", installed_server(server))
+    lost, pause = go_through(fault, network, stock(network))
+    bounds.at_most(0, "acknowledged grants and writes", {"lost": lost})
+    if fault is not cut_off_primary:
+        bounds.at_most(LONGEST_PAUSE, "seconds of the longest pause", {"server": pause})
+
+
+def test_without_replica_wait_a_planned_failover_loses_writes(network: Network, bounds: Bounds) -> None:
+    """The control."""
+    lost, _ = go_through(plan_failover, network, StockSentinelWithoutReplicaWait(network))
+    bounds.at_least(1, "acknowledged grants and writes", {"lost": lost})
