@@ -138,6 +138,8 @@ fn a_stranded_primary_names_a_remedy_that_works(kind: ServerKind) {
     let remedy = error.split_once(" send ").unwrap().1;
     conn.cmd(remedy.split(' ').collect::<Vec<_>>()).ok();
     hold(&mut conn, "lock", "me");
+    primary.config_set(SETTING, "-1");
+    hold(&mut conn, "next", "me");
     primary.kill9();
     primary.restart();
     assert_eq!(stat(&primary, "replica_wait_auto"), 1);

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import redis
 from hosts import Host, Network, Process, send_signal
-from manual import advised_for_valkey, blocks
+from manual import blocks
 from nodes import Node, Server
 from servers import module
 from setups import Setup, observe
@@ -24,7 +24,7 @@ BALLAST = 200  # keys, which a slow sync spreads its time over
 
 
 def keeps_old_reports() -> bool:
-    """Whether the server under test is Valkey 9.1 or later, whose sentinels need a setting of their own."""
+    """Whether the server under test is Valkey 9.1 or later, whose sentinels keep outdated reports of a failure."""
     version = subprocess.check_output([os.environ.get("REDIS_SERVER", "redis-server"), "--version"], text=True)
     valkey = re.match(r"Valkey server v=(\d+)\.(\d+)", version)
     return valkey is not None and (int(valkey[1]), int(valkey[2])) >= (9, 1)
@@ -215,8 +215,6 @@ class SentinelFleet(Fleet):
         advised = blocks("replicas.md", "Turn it on", "text")[1]
         lines = advised.replace("10.0.0.1", (primary or server).host.address).splitlines()
         lines.append(f"sentinel auth-pass mymaster {PASSWORD}")
-        if keeps_old_reports():
-            lines.append(f"sentinel down-after-milliseconds mymaster {advised_for_valkey('down-after-milliseconds')}")
         lines = [line.replace("mymaster", self.master) for line in lines]
         if self.sentinel_password:
             lines.append(f"requirepass {self.sentinel_password}")

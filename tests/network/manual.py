@@ -23,11 +23,6 @@ def procedure(heading: str, *servers: object) -> str:
     return template.format(*servers)
 
 
-def advised_for_valkey(setting: str) -> int:
-    """What the setup's steps advise for the sentinels of Valkey 9.1 and later."""
-    return int(re.search(rf"change `{setting}` to (\d+)", (ROOT / "docs/replicas.md").read_text())[1])
-
-
 def host_command(purpose: str) -> str:
     """An option from the table in "Restart the servers"."""
     (option,) = re.findall(rf"^\| {purpose} \| `(.*)` \|$", (ROOT / "docs/maintenance.md").read_text(), re.MULTILINE)

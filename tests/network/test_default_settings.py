@@ -1,6 +1,6 @@
 """With stock settings everywhere, one fault loses no acknowledged grant or write, and locking resumes by itself.
 
-A plain client on each server's host uses that server whenever it can, so it also finds a primary that has been replaced.
+A plain client on each server's host uses that server whenever it can, even a primary that has been replaced.
 With LOCKFENCE_YEAR=full, each fault runs in each setup and on three servers.
 """
 

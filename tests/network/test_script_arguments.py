@@ -6,9 +6,9 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from fleet import PASSWORD, ClusterFleet, Fleet, SentinelFleet, Unit, keeps_old_reports
+
+from fleet import PASSWORD, ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Network
-from manual import advised_for_valkey
 from setups import observe
 from terminal import Stopped, Terminal
 from topologies import installed_server
@@ -111,8 +111,6 @@ class SecuredFleet(SentinelFleet):
         server = super().install_host(primary)
         server.configure(*self._shared, "tls-port 6379")
         self.sentinels[-1].configure(*self._shared, "tls-port 26379")
-        if keeps_old_reports():
-            self.sentinels[-1].configure(f"sentinel failover-timeout main {advised_for_valkey('failover-timeout')}")
         return server
 
     def ssh(self, address: str, command: list[str]) -> int:
