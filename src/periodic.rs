@@ -1,5 +1,5 @@
 //! Work without a command: serves queues when leases end, ends waits that timed out, releases locks whose new holder has
-//! disconnected, drops idle records.
+//! disconnected, stores stand-ins, drops idle records.
 //!
 //! While the server is paused or fails over, nothing may be written. The work is done afterwards.
 
@@ -43,8 +43,10 @@ pub(crate) unsafe extern "C" fn timer_fired(ctx: *mut raw::RedisModuleCtx, _data
 /// Otherwise, arms the timer for work that came from loading, replication or a role change.
 pub(crate) fn cron(ctx: Ctx) {
     outbox::cron();
+    let to_recover = state::with(|state| state.ledger.sweep(clock::now().mono));
     if ctx.flags() & REPLAYS == 0 && !must_not_write() {
         first_release::announce_end(ctx);
+        recover(ctx, &to_recover);
     }
     incomplete::cron(ctx);
     let now = clock::now().mono;
@@ -94,6 +96,18 @@ fn serve_queue(ctx: Ctx, key: &DbKey, now: Instant) {
         Err(_) => state::with(|state| {
             state.queues.schedule_check(key.db, &key.name, Some(now.plus_ms(REFUSED_MS)));
         }),
+    }
+}
+
+/// Runs a transaction on locks that have missing leases, so that `SCAN`, the replicas and the AOF get their stand-ins.
+fn recover(ctx: Ctx, locks: &[(u32, Box<[u8]>)]) {
+    for (db, name) in locks {
+        ctx.select_db(*db);
+        match run_handover(ctx, name, None) {
+            Ok(()) => {}
+            Err(error) if is_lost(&error) => state::with(|state| state.ledger.postpone(*db, name)),
+            Err(_) => return,
+        }
     }
 }
 

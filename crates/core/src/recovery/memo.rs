@@ -1,7 +1,4 @@
-//! What a server notes about each lease outside its data, so that a crash cannot create a second holder.
-//!
-//! A lease that the loaded data lacks is given to a *stand-in*, an ordinary holder named `before-restart/…` whose token no
-//! client has. The real holder is not restored: its writes may be lost too, so it must find out.
+//! What is known about a lease outside the keyspace, and how stand-ins are named.
 
 use crate::clock::Instant;
 use crate::event::Lease;
@@ -9,16 +6,20 @@ use crate::ids::Mode;
 use crate::lock::Holder;
 use crate::owner::{Form, OwnerName, padded};
 
-const STAND_IN: &[u8; 15] = b"before-restart/";
+const PREFIX: &[u8] = b"stand-in/";
+const DIGITS: usize = 16;
+
+/// The prefix, and the ID of the real holder in hex.
+pub(crate) type StandInName = [u8; PREFIX.len() + DIGITS];
 
 /// The latest state of one owner's lease of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memo {
-    /// See [`owner_id`].
+    /// An even hash of the holder's name. A stand-in has its real holder's plus one, so it keeps its name in a second crash.
     pub owner: u64,
     /// The holder's token.
     pub token: u64,
-    /// When the grant was made.
+    /// When the grant was made. It tells two leases of one owner apart.
     pub since: Instant,
     /// Has ended if the holder has left.
     pub lease: Lease,
@@ -34,30 +35,29 @@ impl Memo {
     }
 
     /// The same memo after its holder has left.
-    #[must_use]
-    pub const fn ended(self) -> Self {
+    pub(crate) const fn ended(self) -> Self {
         Self { lease: Lease { ends: self.since, length_ms: 0 }, ..self }
     }
 }
 
-/// A hash of the name, which is even. A stand-in has its real holder's ID plus one, so it keeps its name in a second crash.
-#[must_use]
-pub fn owner_id(owner: OwnerName<'_>) -> u64 {
+/// See [`Memo::owner`].
+pub(crate) fn owner_id(owner: OwnerName<'_>) -> u64 {
     let name = owner.bytes();
-    let digits = name.strip_prefix(STAND_IN).and_then(|digits| str::from_utf8(digits).ok());
-    digits
-        .and_then(|digits| u64::from_str_radix(digits, 16).ok())
-        .map_or_else(|| hash(0, &name) & !1, |id| id | 1)
+    let digits = name.strip_prefix(PREFIX).filter(|digits| digits.len() == DIGITS);
+    match digits.and_then(|digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()) {
+        Some(real_holder) => real_holder | 1,
+        None => hash(0, &name) & !1,
+    }
 }
 
 pub(crate) fn is_stand_in(owner: OwnerName<'_>) -> bool {
-    matches!(owner.0, Form::Long(name) if name.starts_with(STAND_IN))
+    matches!(owner.0, Form::Long(name) if name.starts_with(PREFIX))
 }
 
 /// The name of the stand-in for the owner with this ID.
-pub(crate) fn stand_in(owner: u64) -> [u8; 31] {
-    let mut name = padded(STAND_IN);
-    for (at, digit) in name.iter_mut().rev().take(16).enumerate() {
+pub(crate) fn stand_in(owner: u64) -> StandInName {
+    let mut name: StandInName = padded(PREFIX);
+    for (at, digit) in name.iter_mut().rev().take(DIGITS).enumerate() {
         let value = ((owner & !1) >> (4 * at)) as u8 & 15;
         *digit = value + if value < 10 { b'0' } else { b'a' - 10 };
     }
