@@ -65,7 +65,12 @@ server_tests! {
     fn a_server_that_has_restarted_empty_gets_its_data_back(kind: ServerKind) {
         let server = with_data(kind);
         add_to_settings(&server, &commented("append"));
+        // The module needs CONFIG to refuse such a start.
+        let settings = server.dir().join("redis.conf");
+        let usual = fs::read_to_string(&settings).unwrap();
+        fs::write(&settings, format!("{usual}\nrename-command CONFIG \"\"\n")).unwrap();
         server.restart();
+        fs::write(&settings, usual).unwrap();
         assert_eq!(cmd!(server.connect(), "DBSIZE").int(), 0);
         let copy = server.dir().join("copy.rdb");
         fs::copy(server.dir().join("dump.rdb"), &copy).unwrap();

@@ -230,22 +230,6 @@ server_tests! {
         assert_same_data(&server, &replica);
     }
 
-    fn an_evicted_lock_is_broken(kind: ServerKind) {
-        let server = Server::builder(kind).arg("maxmemory-policy", "allkeys-random").start();
-        let mut conn = server.connect();
-        let token = hold(&mut conn, "L", "me");
-        let mut waiting = waiter(&server, "L", "w", 1);
-        server.config_set("maxmemory", "1");
-        let evict = || {
-            cmd!(conn, "SET", "x", "y");
-            cmd!(conn, "EXISTS", "L").int()
-        };
-        wait_until("the lock to be evicted", SOON, evict, |there| *there == 0);
-        assert_one_error(&mut waiting, "LOCKLOST ");
-        server.config_set("maxmemory", "0");
-        assert!(hold(&mut conn, "L", "next") > token);
-    }
-
     fn volatile_policies_do_not_evict_locks(kind: ServerKind) {
         let server = Server::builder(kind).arg("maxmemory-policy", "volatile-ttl").start();
         let mut conn = server.connect();

@@ -23,8 +23,8 @@ fn long_owner(index: usize) -> String {
 }
 
 /// By how many bytes the server's memory grows with each of many keys.
-fn bytes_each(kind: ServerKind, command: impl Fn(usize) -> Vec<Vec<u8>>) -> u64 {
-    let server = Server::start(kind);
+fn bytes_each(kind: ServerKind, lease_file: &str, command: impl Fn(usize) -> Vec<Vec<u8>>) -> u64 {
+    let server = Server::builder(kind).module_args(["lease-file", lease_file]).start();
     let settled = || {
         let mut last = 0;
         wait_for("used_memory to settle", SOON, || {
@@ -56,10 +56,16 @@ server_tests! {
             |index: usize| format!("9f3c51d0a72b71e88c04d1f6{index:08x}"),
             |index: usize| format!("c56a4180-65aa-42ec-a945-5fd2{index:08x}"),
         ] {
-            let plain = bytes_each(kind, |index| args!["SET", name(index), owner(index), "NX", "PX", LONG_MS]);
-            let held = bytes_each(kind, |index| args!["LOCK.ACQUIRE", name(index), owner(index), LONG_MS]);
+            let plain = bytes_each(kind, "no", |index| args!["SET", name(index), owner(index), "NX", "PX", LONG_MS]);
+            let held = bytes_each(kind, "no", |index| args!["LOCK.ACQUIRE", name(index), owner(index), LONG_MS]);
             assert!(2 * held <= 3 * plain, "{held} bytes for a lock, {plain} for a plain key");
         }
+    }
+
+    fn the_lease_file_adds_at_most_70_bytes_to_a_held_lock(kind: ServerKind) {
+        let [without, with] = ["no", "yes"]
+            .map(|setting| bytes_each(kind, setting, |index| args!["LOCK.ACQUIRE", index, "me", LONG_MS]));
+        assert!((without + 1..=without + 70).contains(&with), "{with} bytes with the file, {without} without");
     }
 
     fn memory_usage_includes_the_owner(kind: ServerKind) {

@@ -11,7 +11,7 @@ use crate::{ServerKind, ToArg, module};
 /// Describes a server; [`start`](Self::start) starts it.
 ///
 /// Defaults: 127.0.0.1, its own port and folder, nothing saved, the module loaded, DEBUG and MODULE allowed,
-/// replication without delay.
+/// replication without delay. The module under test keeps its lease file, as it does on a stock server.
 #[derive(Clone, Debug)]
 #[must_use = "call start()"]
 pub struct ServerBuilder {
@@ -19,6 +19,7 @@ pub struct ServerBuilder {
     pub(crate) password: Option<String>,
     pub(crate) may_die: bool,
     unix: bool,
+    lease_file: bool,
     module: Module,
     module_args: Vec<Vec<u8>>,
     lines: Vec<String>,
@@ -41,6 +42,7 @@ impl ServerBuilder {
             password: None,
             may_die: false,
             unix: false,
+            lease_file: true,
             module: Module::Normal,
             module_args: Vec::new(),
             lines: Vec::new(),
@@ -68,6 +70,12 @@ impl ServerBuilder {
 
     pub fn module_args<A: ToArg>(mut self, args: impl IntoIterator<Item = A>) -> Self {
         self.module_args.extend(args.into_iter().map(|arg| arg.to_arg()));
+        self
+    }
+
+    /// Leaves `lockfence.lease-file` at its default, so a server that saves nothing restarts as if it had lost its directory.
+    pub fn default_lease_file(mut self) -> Self {
+        self.lease_file = false;
         self
     }
 
@@ -181,6 +189,9 @@ impl ServerBuilder {
             Module::At(path) => path.clone(),
         };
         let mut line = format!("loadmodule {}", quote(path.as_os_str().as_encoded_bytes()));
+        if self.lease_file && matches!(self.module, Module::Normal) {
+            line.push_str(" lease-file yes");
+        }
         for arg in &self.module_args {
             line.push(' ');
             line.push_str(&quote(arg));

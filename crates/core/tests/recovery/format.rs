@@ -1,0 +1,123 @@
+//! Version 1 of the lease file, and files that are damaged or newer. Never change the fixture to make a test pass.
+
+use lockfence_core::clock::{Instant, Now, Ttl, Wall};
+use lockfence_core::event::Lease;
+use lockfence_core::ids::Mode;
+use lockfence_core::lock::{Holder, Lock};
+use lockfence_core::owner::OwnerName;
+use lockfence_core::recovery::{Doubt, Ledger, Memo};
+use lockfence_core::token::Issuer;
+use lockfence_core::transaction::recovered;
+
+use crate::Memory;
+
+const FIXTURE: &[u8] = include_bytes!("version-1.leases");
+const BOOT: u64 = 7;
+/// When the fixture was written: an hour after the host's boot.
+const NOW: Now =
+    Now { mono: Instant::from_micros(3_600_000_000), wall: Wall::from_micros(1_800_000_000_000_000) };
+
+/// The fixture's leases: database, lock, owner, mode (`None` if broken) and TTL.
+const LEASES: [(u32, &[u8], &str, Option<Mode>, u64); 7] = [
+    (0, b"lock:{report}", "web-17:4711/9f3c51d0a72b71e88c04d1f6a0b3c5e7", Some(Mode::Exclusive), 30_000),
+    (9, b"a name that does not fit into one cell", "ann", Some(Mode::Shared), 1000),
+    (9, b"a name that does not fit into one cell", "bob", Some(Mode::Shared), 2000),
+    (0, b"slots", "ann", Some(Mode::Limit(3)), 60_000),
+    (0, b"broken", "ann", None, 5000),
+    (0, b"", "ann", Some(Mode::Exclusive), 5000),
+    (0, &[b'x'; 977], "ann", Some(Mode::Exclusive), 5000),
+];
+
+fn memos() -> impl Iterator<Item = (u32, &'static [u8], Memo)> {
+    (NOW.wall.micros()..).zip(LEASES).map(|(token, (db, lock, owner, mode, ttl_ms))| {
+        let (owner, lease) =
+            (OwnerName::new(owner.as_bytes()), Lease::new(Ttl::from_ms(ttl_ms).unwrap(), NOW.mono));
+        let holder = Holder { owner, token, mode: Mode::Exclusive, since: NOW.mono, lease };
+        (db, lock, Memo { mode, ..Memo::of(&holder) })
+    })
+}
+
+fn open(bytes: &[u8], boot: u64, now: Now) -> (Ledger<Memory>, Option<Doubt>) {
+    Ledger::open(Memory::default(), Some(bytes), boot, now)
+}
+
+/// How many locks are known, why others may be missing, and how long no lock is granted.
+fn outcome(bytes: &[u8], boot: u64, now: Now) -> (usize, Option<Doubt>, u64) {
+    let (ledger, doubt) = open(bytes, boot, now);
+    (ledger.missing_count(), doubt, ledger.unsure_until().left_ms(now.mono))
+}
+
+fn changed(at: usize, byte: u8) -> Vec<u8> {
+    let mut bytes = FIXTURE.to_vec();
+    bytes[at] = byte;
+    bytes
+}
+
+#[test]
+fn version_1_is_written() {
+    let (mut ledger, _) = Ledger::open(Memory::default(), None, BOOT, NOW);
+    ledger.needs_file = true;
+    memos().for_each(|(db, lock, memo)| ledger.record(db, lock, &[memo], NOW));
+    assert!(ledger.storage().bytes() == FIXTURE);
+}
+
+#[test]
+fn version_1_is_read() {
+    assert_eq!(outcome(FIXTURE, BOOT, NOW), (6, None, 0));
+    let (mut ledger, _) = open(FIXTURE, BOOT, NOW);
+    for (db, lock, memo) in memos() {
+        let found = ledger.missing(db, lock).unwrap();
+        assert!(
+            found.iter().any(|found| Memo { since: memo.since, ..*found } == memo),
+            "{memo:?} in {found:?}"
+        );
+    }
+    let names = ledger.sweep(NOW.mono);
+    assert_eq!(names.len(), 5, "all but the longest name");
+    assert!(names.iter().all(|(db, name)| ledger.missing(*db, name).is_some()));
+}
+
+#[test]
+fn a_new_boot_waits_until_the_uptime_exceeds_the_longest_lease() {
+    let booted = Now { mono: Instant::from_micros(10_000_000), ..NOW };
+    assert_eq!(outcome(FIXTURE, BOOT + 1, booted), (6, Some(Doubt::HostCrashed), 50_000));
+    assert_eq!(outcome(FIXTURE, BOOT + 1, NOW), (6, Some(Doubt::HostCrashed), 0));
+    let rewritten = open(FIXTURE, BOOT + 1, booted).0.storage().bytes();
+    assert_eq!(outcome(&rewritten, BOOT + 1, booted), (6, None, 50_000), "the wait survives a restart");
+    for never_written in [&[][..], &[0; 4096]] {
+        assert_eq!(outcome(never_written, BOOT, booted), (0, Some(Doubt::HostCrashed), 80_000));
+        assert_eq!(outcome(never_written, BOOT, NOW).2, 0);
+    }
+}
+
+#[test]
+fn a_damaged_file_keeps_what_can_be_read_and_waits_for_the_rest() {
+    assert_eq!(outcome(&FIXTURE[..200], BOOT, NOW), (1, Some(Doubt::Damaged), 60_000), "truncated");
+    assert_eq!(outcome(&changed(64 + 48, b'L'), BOOT, NOW), (5, Some(Doubt::Damaged), 60_000), "a name");
+    assert_eq!(outcome(&changed(64 + 39, 0xff), BOOT, NOW), (5, Some(Doubt::Damaged), 60_000), "a size");
+    assert_eq!(outcome(&changed(0, b'?'), BOOT, NOW), (0, Some(Doubt::Damaged), 90_000), "the header");
+    assert_eq!(outcome(&changed(7, b'2'), BOOT, NOW), (0, Some(Doubt::UnknownVersion), 90_000));
+}
+
+#[test]
+fn a_damaged_token_does_not_use_up_the_tokens() {
+    let (ledger, _) = open(&changed(64 + 16 + 6, 0x1f), BOOT, NOW);
+    let mut issuer = Issuer::default();
+    issuer.start(NOW);
+    let lock = recovered(&Lock::default(), ledger.missing(0, LEASES[0].1).unwrap(), &issuer, NOW);
+    assert_eq!((lock.holder_count(), lock.counter()), (1, issuer.floor()));
+}
+
+#[test]
+fn expired_leases_make_room_for_new_ones() {
+    let (mut ledger, _) = open(FIXTURE, BOOT, NOW);
+    let (_, _, memo) = memos().next().unwrap();
+    for minute in 1..10 {
+        let mono = NOW.mono.plus_ms(minute * 60_000);
+        let now = Now { mono, wall: NOW.wall_of(mono) };
+        assert_eq!(ledger.sweep(mono), []);
+        let memo = Memo { since: mono, lease: Lease::new(Ttl::from_ms(1000).unwrap(), mono), ..memo };
+        (0..900_u32).for_each(|lock| ledger.record(0, &lock.to_le_bytes(), &[memo], now));
+    }
+    assert_eq!((ledger.missing_count(), ledger.storage().bytes().len()), (0, FIXTURE.len()));
+}

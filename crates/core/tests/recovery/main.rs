@@ -1,0 +1,42 @@
+//! Recovery from crashes and evictions: the lease file's format, and a simulation of one server.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
+
+mod format;
+mod simulation;
+
+use lockfence_core::recovery::Storage;
+
+/// A file in memory.
+#[derive(Debug, Default)]
+struct Memory {
+    words: Vec<u64>,
+    /// The process dies after storing this many more words.
+    stores_left: Option<u64>,
+}
+
+impl Memory {
+    fn bytes(&self) -> Vec<u8> {
+        self.words.iter().map(|word| word.to_le_bytes()).collect::<Vec<_>>().into_flattened()
+    }
+}
+
+impl Storage for Memory {
+    fn grow(&mut self, bytes: usize) -> bool {
+        self.words.extend_from_slice(&vec![0; bytes / 8]);
+        true
+    }
+
+    fn store(&mut self, at: usize, words: impl IntoIterator<Item = u64>) {
+        for (index, word) in words.into_iter().enumerate() {
+            if self.stores_left == Some(0) {
+                return;
+            }
+            self.stores_left = self.stores_left.map(|left| left - 1);
+            self.words[at + index] = word;
+        }
+    }
+
+    fn remove(&mut self) {
+        self.words.clear();
+    }
+}
