@@ -308,11 +308,8 @@ fn safe_sentinel(primary: &Server) -> Sentinel {
     let sentinel = Sentinel::watch(primary);
     let server = sentinel.server();
     server.shutdown_clean();
-    let mut settings = without_places(include_str!("../../packaging/safe-setup/sentinel.conf"))
+    let settings = without_places(include_str!("../../packaging/safe-setup/sentinel.conf"))
         .replace("10.0.0.1 6379", &format!("127.0.0.1 {}", primary.port()));
-    if primary.kind().valkey_at_least(9, 1) {
-        settings = settings.replace("mymaster 8000", "mymaster 3000"); // as the file's comment says
-    }
     let settings = format!("bind 127.0.0.1\nport {}\n{settings}\n", server.port());
     fs::write(server.dir().join("redis.conf"), settings).unwrap();
     server.restart();

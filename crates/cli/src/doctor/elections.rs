@@ -7,7 +7,7 @@ use super::valkey;
 
 /// With fewer primaries, the others are no majority when one fails.
 const VOTERS: usize = 3;
-/// The value in the shipped sentinel.conf.
+/// The longest value that gets no note.
 const FAILOVER_TIMEOUT_MS: i64 = 10_000;
 
 /// A sentinel that was cut off with a replica can promote that replica when it returns, while the primary is healthy.

@@ -225,7 +225,7 @@ fn sentinels(table: &Table, trio: &Trio) {
     assert!(
         fs::read_to_string(last.dir().join("redis.conf"))
             .unwrap()
-            .contains("down-after-milliseconds main 8000")
+            .contains("down-after-milliseconds main 3000")
     );
     send(last, &format!("SENTINEL SET main down-after-milliseconds {}", down_after_ms(last.kind())));
 

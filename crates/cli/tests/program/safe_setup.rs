@@ -35,10 +35,6 @@ impl Steps {
             let variables = self.variables.replace("host=10.0.0.1", &format!("host={}", host.address));
             host.variables = variables.replace("primary=10.0.0.1", &format!("primary={primary}"));
             host.run(&self.configure);
-            if host.kind.valkey_at_least(9, 1) {
-                let ms = down_after_ms_for_valkey();
-                host.run(&format!("sed -i '/^sentinel down-after/s/[0-9]*$/{ms}/' /etc/redis/sentinel.conf"));
-            }
         }
     }
 
@@ -50,12 +46,6 @@ impl Steps {
         hosts.iter().for_each(|host| host.repeat(KNOWS_OTHER_SENTINELS));
         hosts[0].repeat(&format!("{}\n{}", self.doctor, self.lock));
     }
-}
-
-fn down_after_ms_for_valkey() -> u32 {
-    let steps = section("docs/replicas.md", "Set up three hosts");
-    let (_, rest) = steps.split_once("change `down-after-milliseconds` to ").unwrap();
-    rest.split(|letter: char| !letter.is_ascii_digit()).next().unwrap().parse().unwrap()
 }
 
 /// Crashes the first host, which has the primary, and starts it again after the failover.
@@ -91,7 +81,7 @@ pub(crate) fn on_oldest_and_newest(test: fn(ServerKind)) {
 
 /// The shipped file has the short timeout. An installation from 1.6.0 has the default, and needs the manual's command.
 fn shorten_the_failover_timeout(steps: &Steps, hosts: &mut [Host]) {
-    const IS_SAVED: &str = "grep -x 'sentinel failover-timeout mymaster 10000' /etc/redis/sentinel.conf";
+    const IS_SAVED: &str = "grep -x 'sentinel failover-timeout mymaster 7000' /etc/redis/sentinel.conf";
     run_on(hosts, IS_SAVED);
     run_on(hosts, "redis-cli -e -p 26379 SENTINEL SET mymaster failover-timeout 180000");
     hosts[0].repeat(&format!("{{ {}\n}} | sed 's/.*: election: note: .*/noted/' # => noted", steps.doctor));
