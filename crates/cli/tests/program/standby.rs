@@ -11,7 +11,7 @@ const BACK: &str = "lockfence: lock \"lock\" can be reached again: the servers a
 
 #[test]
 fn an_outage_and_its_end_are_each_said_once_unless_quiet() {
-    let server = Server::builder(ServerKind::System).may_die().start();
+    let server = Server::builder(ServerKind::System).default_lease_file().may_die().start();
     take(&server, "build7/secret");
     let [quiet, run] = ["--quiet", ""].map(|options| start(&mut run_sh([&server], options, "echo ran")));
     wait_waiters(&server, 2);

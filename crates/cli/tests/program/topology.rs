@@ -62,7 +62,7 @@ fn a_holder_and_a_waiter_follow_a_failover() {
 
 #[test]
 fn a_wait_lasts_through_a_restart() {
-    let server = Server::builder(ServerKind::System).may_die().start();
+    let server = Server::builder(ServerKind::System).default_lease_file().may_die().start();
     take(&server, "build7/secret");
     let run = start(&mut run_sh([&server], "--wait 10m", "echo ran"));
     wait_waiters(&server, 1);
