@@ -1,7 +1,7 @@
 """With stock settings everywhere, one fault loses no acknowledged grant or write, and locking resumes by itself.
 
 A plain client on each server's host uses that server whenever it can, even a primary that has been replaced.
-With LOCKFENCE_YEAR=full, each fault runs in each setup and on three servers.
+With LOCKFENCE_LENGTH=full, each fault runs in each setup and on three servers.
 """
 
 import itertools
@@ -14,7 +14,6 @@ from dataclasses import dataclass
 
 import pytest
 import redis
-
 from bounds import IS_FULL, Bounds
 from hosts import Network
 from nodes import Server

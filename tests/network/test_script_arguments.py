@@ -6,7 +6,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-
 from fleet import PASSWORD, ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Network
 from setups import observe
