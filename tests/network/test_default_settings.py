@@ -9,15 +9,17 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 
 import pytest
 import redis
 from bounds import IS_FULL, Bounds
+from fleet import ClusterFleet, SentinelFleet
 from hosts import Network
 from nodes import Server
 from setups import WITHOUT_REPLICA_WAIT, Cluster, Replicated, Sentinel, observe
+from terminal import Terminal
 from topologies import installed_server
 
 HOUR_MS = 3_600_000
@@ -139,6 +141,19 @@ def test_one_fault_loses_nothing(
     bounds.at_most(0, "acknowledged grants and writes", {"lost": lost})
     if fault is not cut_off_primary:
         bounds.at_most(LONGEST_PAUSE, "seconds of the longest pause", {"server": pause})
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_the_script_restarts_a_replica_and_keeps_the_default(network: Network, replicas: int) -> None:
+    setting = "lockfence.replica-wait-ms"
+    fleet = ClusterFleet(network, 5, f"{setting} -1") if replicas == 1 else SentinelFleet(network, f"{setting} -1")
+    fleet.await_replicas(replicas)
+    primary = fleet.primary()
+    with closing(Terminal(fleet)) as terminal:
+        terminal.follow("Restart the servers", fleet.replicas()[0])
+    assert fleet.counted() == replicas
+    assert primary.redis.config_get(setting) == {setting: "-1"}
+    assert primary.try_lock("me/1")
 
 
 def test_without_replica_wait_a_planned_failover_loses_writes(network: Network, bounds: Bounds) -> None:
