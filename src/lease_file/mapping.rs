@@ -14,7 +14,8 @@ use std::sync::atomic::Ordering::{Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU64, AtomicUsize};
 use std::{io, mem, ptr, slice};
 
-/// Addresses are reserved for a file of this size, so that it can grow in place.
+/// Addresses are reserved for a file of this size, so that it can grow in place. Those beyond its end stay inaccessible,
+/// because a tool that scans the memory would get SIGBUS there.
 const MAX_BYTES: usize = 1 << 30;
 const READ_WRITE: c_int = libc::PROT_READ | libc::PROT_WRITE;
 
@@ -43,7 +44,7 @@ impl Mapping {
         }
         // SAFETY: the kernel chooses free addresses.
         let start = unsafe {
-            libc::mmap(ptr::null_mut(), MAX_BYTES, READ_WRITE, libc::MAP_SHARED, file.as_raw_fd(), 0)
+            libc::mmap(ptr::null_mut(), MAX_BYTES, libc::PROT_NONE, libc::MAP_SHARED, file.as_raw_fd(), 0)
         };
         if start == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
@@ -58,7 +59,7 @@ impl Mapping {
         Ok(mapping)
     }
 
-    /// Writes real bytes, not a hole, so that most file systems report a full disk here.
+    /// Writes real bytes, not a hole, so that most file systems report a full disk here. `bytes` must be whole pages.
     pub(super) fn append_zeros(&self, bytes: usize) -> io::Result<()> {
         let (len, mut limit) = (LEN.load(SeqCst), libc::rlimit { rlim_cur: 0, rlim_max: 0 });
         // SAFETY: the kernel fills the structure.
@@ -71,9 +72,14 @@ impl Mapping {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.0.write_all_at(&vec![0; bytes], len as u64)?;
+        let added = START.load(SeqCst).wrapping_byte_add(len);
+        // SAFETY: these addresses are reserved, and the file now has bytes for them.
+        if unsafe { libc::mprotect(added, bytes, READ_WRITE) } != 0 {
+            return Err(io::Error::last_os_error());
+        }
         LEN.store(len + bytes, SeqCst);
         // SAFETY: advice changes no data. On kernels that know it, it saves a fault for each page.
-        unsafe { libc::madvise(START.load(SeqCst).byte_add(len), bytes, libc::MADV_POPULATE_WRITE) };
+        unsafe { libc::madvise(added, bytes, libc::MADV_POPULATE_WRITE) };
         Ok(())
     }
 
