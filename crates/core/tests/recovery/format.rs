@@ -17,8 +17,11 @@ const BOOT: u64 = 7;
 const NOW: Now =
     Now { mono: Instant::from_micros(3_600_000_000), wall: Wall::from_micros(1_800_000_000_000_000) };
 
-/// The fixture's leases: database, lock, owner, mode (`None` if broken) and TTL.
-const LEASES: [(u32, &[u8], &str, Option<Mode>, u64); 7] = [
+/// Database, lock, owner, mode (`None` if broken) and TTL.
+type Entry = (u32, &'static [u8], &'static str, Option<Mode>, u64);
+
+/// The fixture's leases.
+const LEASES: [Entry; 7] = [
     (0, b"lock:{report}", "web-17:4711/9f3c51d0a72b71e88c04d1f6a0b3c5e7", Some(Mode::Exclusive), 30_000),
     (9, b"a name that does not fit into one cell", "ann", Some(Mode::Shared), 1000),
     (9, b"a name that does not fit into one cell", "bob", Some(Mode::Shared), 2000),
