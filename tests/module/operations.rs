@@ -370,6 +370,8 @@ server_tests! {
         let mut conn = server.connect();
         assert_eq!(cmd!(conn, "LOCK.EXTEND", LOCK, "today/2", LONG_MS).int(), 0);
         assert_eq!(cmd!(conn, "FENCE.CHECK", "fence", yesterday).token(), yesterday);
+        assert!(cmd!(conn, "LOCK.ACQUIRE", LOCK, "next/3", LONG_MS).is_nil(), "today's lease has a stand-in");
+        cmd!(conn, "LOCK.RELEASE", LOCK, "today/2").int();
         assert!(cmd!(conn, "LOCK.ACQUIRE", LOCK, "next/3", LONG_MS).token() > today);
     }
 
