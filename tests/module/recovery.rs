@@ -4,7 +4,9 @@ use crate::common::{
     LONG_MS, SOON, acquire, assert_one_error, assert_same_data, crash, hold, holders, number, owner, pair,
     release, request, shorten, use_once, waiter,
 };
-use lockfence_testkit::{Cluster, Conn, Server, ServerKind, cmd, server_tests, wait_until};
+use lockfence_testkit::{
+    Cluster, Conn, Server, ServerKind, cmd, key_slot, on_servers_with, server_tests, wait_until,
+};
 
 /// A server that saves snapshots, with the module's default settings.
 pub(crate) fn stock(kind: ServerKind) -> Server {
@@ -40,6 +42,36 @@ fn evict_all(server: &Server) {
     server.config_set("maxmemory", "1");
     wait_until("the evictions", SOON, evicted, |now| *now >= before + keys);
     server.config_set("maxmemory", "0");
+}
+
+/// Moves a slot with one held and one released lock, and then kills its new node.
+fn crash_after_migration(kind: ServerKind, migrate: impl FnOnce(&Cluster, u16, usize, usize)) {
+    let cluster = Cluster::builder(kind).primaries(2).start();
+    let (slot, from) = (key_slot(b"s"), cluster.owner_index("s"));
+    let mut conn = cluster.node(from).connect();
+    hold(&mut conn, "{s}held", "ann");
+    use_once(&mut conn, "{s}free");
+    let to = 1 - from;
+    migrate(&cluster, slot, from, to);
+    // Valkey can otherwise forget the move, and the slot then stays on its old node.
+    wait_until("the new owner", SOON, || cluster.owner_index("s"), |index| *index == to);
+    cmd!(cluster.node(to).connect(), "CLUSTER", "SAVECONFIG").ok();
+    let mut conn = crash(cluster.node(to));
+    wait_until("the stand-in", SOON, || cmd!(conn, "DBSIZE").int(), |keys| *keys == 1);
+    assert_stand_in(&mut conn, "{s}held");
+    hold(&mut conn, "{s}free", "bob");
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_node_records_the_leases_of_an_atomic_slot_migration() {
+    let is_atomic = |kind: ServerKind| kind.valkey_at_least(9, 0) || kind.redis_at_least(8, 4);
+    on_servers_with(is_atomic, |kind| {
+        crash_after_migration(kind, |cluster, slot, from, to| {
+            cluster.begin_atomic_move(slot, from, to);
+            wait_recorded(cluster.node(to), "{s}held");
+        });
+    });
 }
 
 server_tests! {
@@ -153,6 +185,10 @@ server_tests! {
         let listed = || cmd!(conn, "DBSIZE").int();
         wait_until("the stand-in", SOON, listed, |keys| *keys == 1);
         assert_stand_in(&mut conn, "lock");
+    }
+
+    fn a_node_records_the_leases_that_migrate_brings(kind: ServerKind) {
+        crash_after_migration(kind, Cluster::move_slot);
     }
 
     fn a_promoted_replica_records_the_leases_that_it_inherits(kind: ServerKind) {
