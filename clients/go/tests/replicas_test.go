@@ -125,6 +125,18 @@ func TestAWriteThatNoReplicaConfirmsIsInDoubtAndRunsOnce(t *testing.T) {
 	}
 }
 
+func TestAWriteThatTheModuleCallsUnconfirmedKeepsItsConnection(t *testing.T) {
+	primary, replica := startWaitingPrimary(t)
+	client := redis.NewClient(&redis.Options{Addr: primary.address, ReadTimeout: patience, PoolSize: 1})
+	lock := take(t, locksOn(t, client, anHour), "a")
+	connection := client.ClientID(background).Val()
+	replica.pause()
+	isUnconfirmed(t, lock.Call(background, "INCR", "count").Err())
+	equal(t, primary.do(t, "GET", "count"), "1")
+	equal(t, client.ClientID(background).Val(), connection)
+	must(t, lock.Err())
+}
+
 func TestHoldersAndWaitersOutlastAPause(t *testing.T) {
 	long(t)
 	primary, replica := startWaitingPrimary(t)
@@ -154,7 +166,7 @@ func TestATryThatNoReplicaConfirmsLeavesNoLock(t *testing.T) {
 	primary, replica := startWaitingPrimary(t)
 	replica.pause()
 	_, err := primary.locks(t, anHour).TryAcquire(background, "a")
-	failsWith(t, err, lockfence.ErrUnavailable)
+	isUnconfirmed(t, err)
 	equal(t, primary.count("a", "grants"), 1)
 	primary.await(t, "a", "holders", 0)
 }
@@ -182,21 +194,28 @@ func TestAWaitThatEndsInAPauseIsAnOutageAndNamesTheReplica(t *testing.T) {
 
 		shard.replica.kill()
 		awaitState(t, primary, "paused")
-		head := giveUp("{a}free")
-		seen := new(recorder)
-		_, behindHead := locks.Acquire(within(t, 100*time.Millisecond), "{a}free", seen.option())
+		var behindHead, ofGroup error
+		var failures []error
+		var seen *recorder
+		// A waiter that gives up waits only briefly for the reason, so a try with a stall of the machine does not count.
+		eventually(t, "each error names the replica", func() bool {
+			head := giveUp("{a}free")
+			seen = new(recorder)
+			_, behindHead = locks.Acquire(within(t, 100*time.Millisecond), "{a}free", seen.option())
+			cancelled := giveUp("{a}read", lockfence.Shared(), seen.option())()
+			_, ofGroup = locks.AcquireAll(within(t, 100*time.Millisecond), []string{"{a}free", "{a}other"})
+			failures = []error{behindHead, head(), cancelled, ofGroup}
+			primary.await(t, "{a}free", "waiters", 0)
+			primary.await(t, "{a}read", "waiters", 0)
+			return strings.Count(errors.Join(failures...).Error(), "replica "+shard.replica.address) == len(failures)
+		})
+		equal(t, seen.expect(t, "wait [{a}free] failed", "wait [{a}read] cancelled")[0].Err, behindHead)
 		failsWith(t, behindHead, lockfence.ErrUnavailable, context.DeadlineExceeded)
-		equal(t, seen.expect(t, "wait [{a}free] failed")[0].Err, behindHead)
-		cancelled := giveUp("{a}read", lockfence.Shared(), seen.option())()
-		seen.expect(t, "wait [{a}read] cancelled")
-		_, ofGroup := locks.AcquireAll(within(t, 100*time.Millisecond), []string{"{a}free", "{a}other"})
 		failsWith(t, ofGroup, lockfence.ErrUnavailable, context.DeadlineExceeded)
-		for _, err := range []error{behindHead, head(), cancelled, ofGroup} {
+		for _, err := range failures {
 			failsWith(t, err, lockfence.ErrUnavailable)
-			mentions(t, err, "replica "+shard.replica.address)
 			equal(t, strings.Contains(err.Error(), "another client"), false)
 		}
-		primary.await(t, "{a}free", "waiters", 0)
 		equal(t, primary.info("lockfence", "lockfence_fenced_total"), 0)
 	}
 }

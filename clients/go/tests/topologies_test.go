@@ -81,14 +81,16 @@ func followsFailover(t *testing.T, primary, replica *server, connect func() redi
 
 func TestSentinelFailover(t *testing.T) {
 	longOnEachDriver(t)
-	primary := startServer(t, "repl-diskless-sync-delay 0")
+	primary := startServer(t, syncFromDisk)
 	replica := startReplica(t, primary)
+	// Without a replica of its own, the new primary would pause locking.
+	startReplica(t, primary).do(t, "CONFIG", "SET", "replica-priority", 0)
 	sentinel := startBare(t, fmt.Sprintf("sentinel monitor main 127.0.0.1 %d 1", primary.port))
 	connect := func() redis.UniversalClient {
 		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "main", SentinelAddrs: []string{sentinel.address}})
 	}
-	eventually(t, "Sentinel knows the replica", func() bool {
-		return strings.Contains(fmt.Sprint(sentinel.do(t, "SENTINEL", "REPLICAS", "main")), "master-link-status:ok")
+	eventually(t, "Sentinel knows the replicas", func() bool {
+		return strings.Count(fmt.Sprint(sentinel.do(t, "SENTINEL", "REPLICAS", "main")), "master-link-status:ok") == 2
 	})
 	followsFailover(t, primary, replica, connect, func() {
 		eventually(t, "the failover begins", func() bool { return sentinel.admin.Do(background, "SENTINEL", "FAILOVER", "main").Err() == nil })
