@@ -194,6 +194,19 @@ server_tests! {
         assert_eq!(stat(cluster.node(0), "replies_held_total"), 0);
     }
 
+    /// After a failover, the table of nodes can lack the old primary for seconds. It never lists this replica.
+    fn a_shard_waits_for_a_replica_that_its_table_of_nodes_lacks(kind: ServerKind) {
+        let cluster = Cluster::builder(kind).primaries(1).start();
+        let (primary, replica) = (cluster.node(0), Server::start(kind));
+        wait_state(primary, "off");
+        cmd!(replica.connect(), "REPLICAOF", "127.0.0.1", primary.port()).ok();
+        wait_until("the replica to count", SOON, || stat(primary, "replicas_counted"), |count| *count == 1);
+        replica.pause();
+        let reply = primary.connect().cmd(request("lock", "me", ""));
+        replica.resume();
+        assert!(reply.is_err(), "{reply:?}");
+    }
+
     /// On Valkey 9.1, the script would make every later command of the module fail.
     fn a_shard_with_a_replica_waits_even_after_a_script_has_mixed_two_slots(kind: ServerKind) {
         let cluster = Cluster::builder(kind).primaries(1).replicas(1).start();
