@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockfence_client::{Error, Lockfence, Lost, Options, Released};
 use lockfence_testkit::{
-    Direction, Proxy, Received, Sentinel, Server, ServerKind, cmd, server_tests, wait_until,
+    Direction, Proxy, Received, Sentinel, Server, ServerBuilder, ServerKind, cmd, server_tests, wait_until,
 };
 
 use crate::{LONG, client_of, get, info, is_free, ms, renewed, run};
@@ -20,8 +20,8 @@ struct Watched {
 }
 
 /// A primary and a replica with a password, and a sentinel. The client is also given a sentinel that does not exist.
-fn watched(kind: ServerKind) -> Watched {
-    let server = || Server::builder(kind).password("pass/word").arg("masterauth", "pass/word").start();
+fn watched(builder: ServerBuilder) -> Watched {
+    let server = || builder.clone().password("pass/word").arg("masterauth", "pass/word").start();
     let (primary, replica) = (server(), server());
     replica.replicate_from(&primary);
     replica.wait_in_sync(&primary);
@@ -31,6 +31,11 @@ fn watched(kind: ServerKind) -> Watched {
         format!("redis+sentinel://:pass%2Fword@127.0.0.1:1,127.0.0.1:{}/main", sentinel.server().port());
     let locks = client_of([url.as_str()]).ttl(TTL).build().unwrap();
     Watched { primary, replica, sentinel, locks }
+}
+
+/// For tests in which a failover loses data, or the old primary goes on answering.
+fn without_replica_wait(kind: ServerKind) -> ServerBuilder {
+    Server::builder(kind).arg("lockfence.replica-wait-ms", 0)
 }
 
 /// The number of waiters, or `None` if the server closed the connection, as it does when its role changes.
@@ -45,7 +50,7 @@ fn waiters(server: &Server) -> Option<i64> {
 #[test]
 #[ignore = "long: make test-all"]
 fn a_read_through_the_fence_sees_the_writes_at_the_new_primary() {
-    let Watched { primary, replica, sentinel, locks } = watched(ServerKind::System);
+    let Watched { primary, replica, sentinel, locks } = watched(without_replica_wait(ServerKind::System));
     run(async {
         let held = get(&locks, Options::try_once().ttl(10 * LONG)).await;
         let fenced = held.fence_here().unwrap();
@@ -70,14 +75,20 @@ fn a_read_through_the_fence_sees_the_writes_at_the_new_primary() {
     });
 }
 
+/// The new primary has no replica, so it pauses. The TTL is the one that the manual advises for that.
 #[test]
+#[ignore = "long: make test-all"]
 fn a_lock_that_was_replicated_stays_held_after_a_failover() {
-    let Watched { primary, replica, sentinel, locks } = watched(ServerKind::System);
+    let Watched { primary, replica, sentinel, locks } = watched(Server::builder(ServerKind::System));
     run(async {
-        let held = get(&locks, Options::try_once().ttl(ms(15_000))).await;
+        let held = get(&locks, Options::try_once().ttl(ms(60_000))).await;
         replica.wait_in_sync(&primary);
         primary.kill9();
         sentinel.wait_primary(&replica);
+        let state = || replica.info("lockfence")["lockfence_replica_wait_state"].clone();
+        for wanted in ["paused", "ok"] {
+            wait_until("the pause and its end", LONG, state, |state| state == wanted);
+        }
         renewed(&held, 1).await;
         assert!(info(&replica, "holders").contains('1'));
         let here = held.fence_here().unwrap();
@@ -92,7 +103,7 @@ fn a_lock_that_was_replicated_stays_held_after_a_failover() {
 /// refused.
 #[test]
 fn a_lock_that_was_not_replicated_is_lost_in_a_failover() {
-    let Watched { primary, replica, sentinel, locks } = watched(ServerKind::System);
+    let Watched { primary, replica, sentinel, locks } = watched(without_replica_wait(ServerKind::System));
     run(async {
         cmd!(replica.connect(), "CONFIG", "SET", "masterauth", "wrong").ok();
         cmd!(primary.connect(), "CLIENT", "KILL", "TYPE", "replica").int();
@@ -114,7 +125,7 @@ fn a_lock_that_was_not_replicated_is_lost_in_a_failover() {
 
 server_tests! {
     fn a_waiter_queues_again_at_the_new_primary(kind: ServerKind) {
-        let Watched { primary, replica, sentinel, locks } = watched(kind);
+        let Watched { primary, replica, sentinel, locks } = watched(Server::builder(kind));
         run(async {
             let held = get(&locks, Options::try_once()).await;
             let waiting = tokio::spawn({
@@ -136,7 +147,7 @@ server_tests! {
 
     /// The old primary never learns of the failover, and one sentinel goes on naming it.
     fn holders_and_waiters_leave_an_old_primary_that_still_answers(kind: ServerKind) {
-        let (old, new) = (Server::start(kind), Server::start(kind));
+        let (old, new) = (without_replica_wait(kind).start(), without_replica_wait(kind).start());
         // Only the test starts a failover, even if a server stalls.
         let watch = || Sentinel::of(&old).down_after_ms(600_000).start();
         let stale = watch();
