@@ -26,6 +26,10 @@ class FailoverTest extends Scenario {
         // Without SLAVEOF, the sentinel can neither demote this server nor disconnect its clients.
         Server former = server("--rename-command", "SLAVEOF", "", "--repl-diskless-sync-delay", "0");
         Server replica = server("--replicaof", Server.HOST, String.valueOf(former.port()));
+        // By default, the former primary would refuse the writes that must not reach it.
+        for (Server server : List.of(former, replica)) {
+            server.send("CONFIG", "SET", "lockfence.replica-wait-ms", 0);
+        }
         eventually(() -> former.statistic("connected_slaves:") == 1);
         Server sentinel = own(Server.sentinelOf(former));
         HeldLock lock = connect(driver, "sentinel", sentinel.port()).acquire("a", LONG);

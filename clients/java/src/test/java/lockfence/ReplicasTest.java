@@ -73,6 +73,26 @@ class ReplicasTest extends Scenario {
         assertTrue(lock.isHeld());
     }
 
+    @EachDriver
+    void aWriteOrGrantThatTheModuleCallsUnconfirmedMayHaveRun(String driver) throws Exception {
+        start(Duration.ZERO);
+        Lockfence locks = connect(driver, primary);
+        HeldLock lock = locks.acquire("a", LONG);
+        List<Executable> requests = List.of(() -> lock.call("INCR", "n"), () -> locks.tryAcquire("b", LONG));
+        for (Executable request : requests) {
+            awaitState("ok");
+            replica.pause();
+            var unknown = assertThrows(UnavailableException.class, request);
+            assertTrue(unknown.mayHaveRun());
+            assertContains("UNCONFIRMED", unknown);
+            awaitState("paused");
+            replica.resume();
+        }
+        assertEquals("1", primary.send("GET", "n"));
+        assertEquals(1, primary.count("b", "grants"));
+        eventually(() -> primary.count("b", "holders") == 0);
+    }
+
     @Test
     void onlyOkConfirmsATransaction() throws Exception {
         start(Duration.ZERO);
