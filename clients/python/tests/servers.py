@@ -104,6 +104,11 @@ class Server:
         shutil.rmtree(self.folder)
 
 
+def state(server: Server) -> str:
+    """Of its wait for the replicas: off, ok or paused."""
+    return str(server.client().info("lockfence")["lockfence_replica_wait_state"])
+
+
 def free_port() -> int:
     """A port that no other test takes until this process ends. The lease is a lock on a file, as in crates/testkit."""
     folder = Path(tempfile.gettempdir(), f"lockfence-ports-{os.geteuid()}")

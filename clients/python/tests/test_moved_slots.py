@@ -6,9 +6,8 @@ import redis.asyncio
 import valkey
 import valkey.asyncio
 from redis.crc import key_slot
-from servers import eventually, free_port
+from servers import eventually, free_port, state
 from test_custom_clients import add, run
-from test_replicas import state
 
 from lockfence import Fence, Fenced
 from lockfence.transport.coroutines import resolved

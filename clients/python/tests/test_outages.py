@@ -8,7 +8,7 @@ import pytest
 import redis
 import redis.asyncio
 import valkey
-from servers import eventually, free_port, module
+from servers import eventually, free_port, module, state
 from test_threads import info, is_free
 from test_topology import use
 
@@ -82,7 +82,7 @@ def assert_locks_follow(client, old, new, fail_over):
     locks, rival = Lockfence(client), old.client().pipeline(transaction=False)
     with ThreadPoolExecutor(1) as threads, locks.lock("{a}held", 60) as held:
         held.write("{a}k", "old")
-        assert rival.execute_command("LOCK.ACQUIRE", "{a}wanted", "rival", 600_000).wait(1, 0).execute()[1] == 1
+        assert rival.execute_command("LOCK.ACQUIRE", "{a}wanted", "rival", 600_000).wait(1, 0).execute()[1] >= 1
         waiting = threads.submit(locks.lock("{a}wanted", renew=False).acquire, blocking_timeout=100)
         eventually(lambda: info(old, "{a}wanted")["waiters"])
         fail_over()
@@ -101,11 +101,18 @@ def assert_locks_follow(client, old, new, fail_over):
 def test_sentinel(start, old_primary):
     old = start()
     new = start(f"replicaof 127.0.0.1 {old.port}")
+    if old_primary == "answers":
+        for server in (old, new):
+            server.client().config_set("lockfence.replica-wait-ms", 0)  # or it would miss its replica, and refuse
+    else:
+        spare = start(f"replicaof 127.0.0.1 {old.port}", "replica-priority 0")  # or the new primary would pause
+        eventually(lambda: spare.client().info("replication")["master_link_status"] == "up")
     eventually(lambda: replicated(old))
     old.client().execute_command("ACL", "SETUSER", "default", "-slaveof", "-replicaof")  # it never learns
     monitor = (f"sentinel monitor main 127.0.0.1 {old.port} 1", "sentinel down-after-milliseconds main 3000")
     sentinel, hung = start(*monitor, sentinel=True), start(sentinel=True)
     eventually(lambda: any(each["master-link-status"] == "ok" for each in sentinel.client().sentinel_slaves("main")))
+    eventually(lambda: old_primary == "answers" or state(old) == "ok")
     hung.pause()
     addresses = [("127.0.0.1", each.port) for each in (hung, sentinel)]
     settings = {"socket_timeout": 2, "retry": None}

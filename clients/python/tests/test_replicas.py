@@ -9,7 +9,7 @@ import pytest
 import redis
 import redis.asyncio
 from relay import Relay
-from servers import Proxy, Server, eventually
+from servers import Proxy, Server, eventually, state
 from test_custom_clients import add, run
 from test_readers import line_up, release
 from test_threads import info
@@ -17,10 +17,6 @@ from test_threads import info
 import lockfence.asyncio
 from lockfence import Fence, Lockfence, NoQuorum
 from lockfence.transport.coroutines import resolved
-
-
-def state(server):
-    return server.client().info("lockfence")["lockfence_replica_wait_state"]
 
 
 @pytest.fixture
@@ -61,6 +57,28 @@ def test_a_write_is_confirmed_or_in_doubt(primary, kind, is_transaction):
         assert await write(lock) == [4]
 
     run(kind(port=primary.port, decode_responses=True), "a", work)
+
+
+def test_an_unconfirmed_write_keeps_its_connection(primary):
+    client = primary.client()
+    with Lockfence(client).lock("a", 600) as lock:
+        connection = client.client_id()
+        primary.replica.pause()
+        with pytest.raises(redis.ConnectionError, match=r"UNCONFIRMED.*may or may not have run"):
+            lock.call("INCR", "k")
+        assert client.get("k") == b"1" and client.client_id() == connection
+
+
+def test_a_wait_keeps_its_unconfirmed_grant(primary):
+    lock = Lockfence(primary.client()).lock("a", 600)
+    primary.replica.pause()
+    with ThreadPoolExecutor(1) as threads:
+        waiting = threads.submit(lock.acquire, blocking_timeout=60)
+        eventually(lambda: primary.client().info("lockfence")["lockfence_replies_unconfirmed_total"])
+        token = info(primary, "a")["token"]
+        resume(primary)
+        assert waiting.result() and lock.token == token
+    lock.release()
 
 
 def test_a_confirmation_that_joins_the_programs_multi_confirms_nothing(primary):
@@ -154,6 +172,7 @@ def test_with_min_replicas_nobody_asks_together(primary: Server, mode: dict[str,
     assert all(b"WAITED" in request for request in relay.asks())  # a reader's turn at the head of the line
 
 
+@pytest.mark.usefixtures("no_checks")  # for this user each is a renewal, which would block the connection too
 @pytest.mark.parametrize("kind", ["readers", "semaphore", "group", "non-blocking group"])
 def test_a_user_who_may_not_confirm_asks_one_at_a_time(primary: Server, kind: str) -> None:
     """Each reply then blocks the renewals' connection. The first burst finds that out, and must not be sent again."""

@@ -14,7 +14,7 @@ import pytest
 import redis
 import redis.asyncio
 from redis.sentinel import Sentinel
-from servers import SHORT_TTL, Server, eventually, free_port
+from servers import SHORT_TTL, Server, eventually, free_port, state
 from test_threads import data, info
 
 import lockfence.asyncio
@@ -139,14 +139,17 @@ def test_sentinel(start: Start, name: str) -> None:
     """The primary dies. Its replica knew of the lock, which goes on."""
     primary = start()
     replica = start(f"replicaof 127.0.0.1 {primary.port}")
-    eventually(lambda: replica.client().info("replication")["master_link_status"] == "up")
+    spare = start(f"replicaof 127.0.0.1 {primary.port}", "replica-priority 0")  # or the new primary would pause
+    for each in (replica, spare):
+        eventually(lambda each=each: each.client().info("replication")["master_link_status"] == "up")
     sentinel = start(
         f"sentinel monitor main 127.0.0.1 {primary.port} 1",
         "sentinel failover-timeout main 5000",
         sentinel=True,
     )
     address = ("127.0.0.1", sentinel.port)
-    eventually(lambda: sentinel.client().execute_command("SENTINEL", "REPLICAS", "main"))
+    eventually(lambda: len(sentinel.client().execute_command("SENTINEL", "REPLICAS", "main")) == 2)
+    eventually(lambda: state(primary) == "ok")
     manager = Sentinel([address])
     client = manager.master_for("main")
     use(client, name)
@@ -170,6 +173,7 @@ def test_sentinel(start: Start, name: str) -> None:
         down_after(2000)
         eventually(lambda: address_of("main") == replica.port)
         down_after(30_000)
+        eventually(lambda: state(replica) == "ok")
         lock.write(data(name), 5)
     assert replica.client().get(data(name)) == b"5"
     assert info(replica, name)["state"] == "free"
