@@ -80,6 +80,41 @@ describe('a primary that waits for its replicas', { concurrency: true }, () => {
     });
   }
 
+  for (const { name, single } of DRIVERS) {
+    test(`${name}: UNCONFIRMED leaves a write in doubt, and its connection open`, async (t) => {
+      const { primary, replica } = await startReplicated(t);
+      const redis = await single(t, primary);
+      const lock = await new Lockfence(redis).acquire('a', { ttl: 600_000 });
+      const connections = async () => (await primary.run('CLIENT LIST TYPE normal')).match(/^id=\d+/gm);
+      const before = await connections();
+      replica.freeze();
+      const error = await lock.call('INCR', 'count').catch((error) => error);
+      assert.match(error.message, IN_DOUBT);
+      assert.match(error.cause.message, /^UNCONFIRMED/);
+      assert.equal(await primary.run('GET count'), '1');
+      assert.deepEqual((await connections()).slice(0, before.length), before);
+    });
+
+    test(`${name}: an UNCONFIRMED grant is released if the acquire gives up, and kept if it waits`, async (t) => {
+      const { primary, replica, isIn } = await startReplicated(t);
+      const locks = new Lockfence(await single(t, primary), { ttl: 600_000 });
+      const unconfirmed = () => stat(primary, 'lockfence_replies_unconfirmed_total');
+      replica.freeze();
+      await assert.rejects(locks.acquire('a', { wait: 0 }), { name: 'NoQuorum' });
+      await until(async () => (await unconfirmed()) === 1);
+      await until(async () => (await primary.run('LOCK.INFO a'))?.state !== 'held');
+      replica.thaw();
+      await until(() => isIn('ok'));
+
+      replica.freeze();
+      const waiting = locks.acquire('b', { wait: 60_000 });
+      await until(async () => (await unconfirmed()) === 2);
+      const { token } = await primary.run('LOCK.INFO b');
+      replica.thaw();
+      assert.equal(String((await waiting).token), String(token));
+    });
+  }
+
   test("a holder's background checks do not wait for replicas", async (t) => {
     const { primary } = await startReplicated(t);
     const locks = new Lockfence(await ioredis.single(t, primary), { ttl: 3_600_000 });

@@ -2,34 +2,65 @@
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Lockfence } from 'lockfence';
-import { ALL_DRIVERS, host, ioredis, nodeRedis, serve, startProxy, times, until, waitersAt } from '../helpers.js';
+import {
+  ALL_DRIVERS,
+  host,
+  ioredis,
+  nodeRedis,
+  SYNC_FROM_DISK,
+  serve,
+  startProxy,
+  times,
+  until,
+  waitersAt,
+} from '../helpers.js';
 import { meet } from '../servers.js';
 
 const QUICK_SYNC = 'repl-diskless-sync-delay 0';
+const NO_REPLICA_WAIT = 'CONFIG SET lockfence.replica-wait-ms 0';
 // As DRIVERS.md advises, for ioredis and for node-redis.
 const SENTINEL_TIMEOUTS = {
   sentinelCommandTimeout: 1000,
   sentinelClientOptions: { pingInterval: 250, socket: { socketTimeout: 1000 } },
 };
 const isSynced = async (replica) => /master_link_status:up/.test(await replica.run('INFO replication'));
+const isServing = async (server) => /replica_wait_state:ok/.test(await server.run('INFO lockfence'));
 // Sentinel disconnects all clients of the server that it promotes.
 const isPrimary = async (server) => (await server.run('ROLE').catch(() => []))[0] === 'master';
 // A client that moves may reject its open commands.
 const isAt = async (redis, { port }) => (await redis.info().catch(() => '')).includes(`tcp_port:${port}`);
 
 /** The sentinels start no failover by themselves, however busy the machine is. */
-async function startSentinels(t, options) {
-  const primary = await serve(t, { lines: [QUICK_SYNC] });
-  const replica = await serve(t, { lines: [`replicaof ${host} ${primary.port}`] });
-  await until(() => isSynced(replica));
+async function watch(t, primary, replicas, options) {
+  for (const replica of replicas) await until(() => isSynced(replica));
   const lines = [
     `sentinel monitor main ${host} ${primary.port} 2`,
     'sentinel down-after-milliseconds main 600000',
     'sentinel failover-timeout main 6000',
   ];
   const sentinels = await times(3, () => serve(t, { lines, isSentinel: true }));
-  for (const sentinel of sentinels) await until(async () => /slaves=1,sentinels=3/.test(await sentinel.run('INFO')));
-  return { primary, replica, sentinels, connect: (driver) => driver.sentinel(t, sentinels, options) };
+  const complete = `slaves=${replicas.length},sentinels=3`;
+  for (const sentinel of sentinels) await until(async () => (await sentinel.run('INFO')).includes(complete));
+  return { primary, replica: replicas[0], sentinels, connect: (driver) => driver.sentinel(t, sentinels, options) };
+}
+
+/** The second replica is never promoted. Without it, the new primary would pause. */
+async function startSentinels(t) {
+  const primary = await serve(t, { lines: [SYNC_FROM_DISK] });
+  const lines = [SYNC_FROM_DISK, `replicaof ${host} ${primary.port}`];
+  const replicas = await Promise.all([serve(t, { lines }), serve(t, { lines: [...lines, 'replica-priority 0'] })]);
+  const group = await watch(t, primary, replicas);
+  await until(() => isServing(primary));
+  return group;
+}
+
+/** The old primary goes on answering after a failover: it is never demoted, and does not miss its replica. */
+async function startSplitBrain(t, options) {
+  const primary = await serve(t, { lines: [QUICK_SYNC] });
+  const replica = await serve(t, { lines: [`replicaof ${host} ${primary.port}`] });
+  for (const server of [primary, replica]) await server.run(NO_REPLICA_WAIT);
+  await primary.run('ACL SETUSER default -slaveof -replicaof -client|kill');
+  return watch(t, primary, [replica], options);
 }
 
 async function startCluster(t) {
@@ -72,24 +103,21 @@ async function follows({ primary, replica, connect }, failOver) {
   }
 }
 
-/** The old primary goes on answering. */
-async function failOverWithoutFirst({ primary, sentinels }) {
-  await primary.run('ACL SETUSER default -slaveof -replicaof -client|kill');
+async function failOverWithoutFirst({ sentinels }) {
   sentinels[0].freeze();
   await until(() => sentinels[1].run('SENTINEL FAILOVER main').catch(() => false));
 }
 
 describe('failovers', { concurrency: true }, () => {
   test('Sentinel: all views of a client follow', async (t) => {
-    const group = await startSentinels(t);
+    const group = await startSplitBrain(t);
     const redis = await group.connect(nodeRedis);
     await follows({ ...group, connect: () => redis.withCommandOptions({}) }, () => failOverWithoutFirst(group));
   });
 
   test('Sentinel: the old primary goes on answering, and one sentinel hangs', async (t) => {
-    const group = await startSentinels(t);
+    const group = await startSplitBrain(t);
     await follows(group, async () => {
-      await group.primary.run('ACL SETUSER default -slaveof -replicaof -client|kill');
       group.sentinels[2].freeze();
       await until(() => group.sentinels[0].run('SENTINEL FAILOVER main').catch(() => false));
     });
@@ -97,12 +125,12 @@ describe('failovers', { concurrency: true }, () => {
   });
 
   test('Sentinel: the first sentinel hangs, and the clients have timeouts', async (t) => {
-    const group = await startSentinels(t, SENTINEL_TIMEOUTS);
+    const group = await startSplitBrain(t, SENTINEL_TIMEOUTS);
     await follows(group, () => failOverWithoutFirst(group));
   });
 
   test('Sentinel: the first sentinel hangs, and node-redis without timeouts moves all the same', async (t) => {
-    const group = await startSentinels(t);
+    const group = await startSplitBrain(t);
     const clients = await Promise.all(
       ALL_DRIVERS.filter(({ name }) => name.startsWith('node-redis')).map(group.connect),
     );
@@ -121,7 +149,7 @@ describe('failovers', { concurrency: true }, () => {
   });
 
   test('Sentinel: the first sentinel and the old primary have missed the failover, and a fence is made later', async (t) => {
-    const { primary, replica, sentinels } = await startSentinels(t);
+    const { primary, replica, sentinels } = await startSplitBrain(t);
     // This sentinel cannot hear the others, announce itself, or undo their failover.
     const renamed = ['SUBSCRIBE PSUBSCRIBE', 'PUBLISH HGET', 'SLAVEOF HGET', 'REPLICAOF HGET'];
     const lines = [`monitor main ${host} ${primary.port} 2`, ...renamed.map((names) => `rename-command main ${names}`)];
@@ -129,7 +157,6 @@ describe('failovers', { concurrency: true }, () => {
     // node-redis 5 shows only one sentinel, which must know the others.
     const drivers = ALL_DRIVERS.filter(({ name }) => name !== 'node-redis-5');
     const clients = await Promise.all(drivers.map((driver) => driver.sentinel(t, [stale, ...sentinels])));
-    await primary.run('ACL SETUSER default -slaveof -replicaof -client|kill');
     await until(() => sentinels[0].run('SENTINEL FAILOVER main').catch(() => false));
     const namesReplica = async (sentinel) =>
       Number((await sentinel.run('SENTINEL GET-MASTER-ADDR-BY-NAME main'))[1]) === replica.port;
@@ -238,7 +265,8 @@ describe('failovers', { concurrency: true }, () => {
 
 // Alone: replicas have a second, and the other tests block the event loop for longer while node-redis builds its classes.
 test('minReplicas: a grant or renewal counts only if the replica has it', async (t) => {
-  const { replica, connect } = await startCluster(t);
+  const { primary, replica, connect } = await startCluster(t);
+  await primary.run(NO_REPLICA_WAIT); // or the server itself would refuse
   const all = await Promise.all(
     ALL_DRIVERS.map(async (driver) => new Lockfence(await connect(driver), { minReplicas: 1 })),
   );

@@ -5,7 +5,7 @@ import { Socket } from 'node:net';
 import { test } from 'node:test';
 import { Lockfence } from 'lockfence';
 import { driverOf } from '../../dist/transport/clients.js';
-import { ALL_DRIVERS, certificate, host, serve, startProxy, stat, until } from '../helpers.js';
+import { ALL_DRIVERS, certificate, host, SYNC_FROM_DISK, serve, startProxy, stat, until } from '../helpers.js';
 import { freePort } from '../servers.js';
 
 const IOREDIS = ALL_DRIVERS.filter(({ name }) => name.startsWith('ioredis'));
@@ -52,12 +52,15 @@ for (const driver of IOREDIS) {
   });
 
   test(`${driver.name}: the client moves if the old primary disconnects it as a sentinel names the new one`, async (t) => {
-    const primary = await serve(t, { lines: ['repl-diskless-sync-delay 0'] });
+    const primary = await serve(t, { lines: [SYNC_FROM_DISK] });
     const replica = await serve(t, { lines: [`replicaof ${host} ${primary.port}`] });
-    await until(async () => /master_link_status:up/.test(await replica.run('INFO replication')));
+    // Without a second replica, the new primary would pause.
+    await serve(t, { lines: [`replicaof ${host} ${primary.port}`, 'replica-priority 0'] });
+    await until(async () => (await primary.run('INFO replication')).match(/state=online/g)?.length === 2);
     const sentinel = await serve(t, { isSentinel: true, lines: [`sentinel monitor main ${host} ${primary.port} 1`] });
     const proxy = await startProxy(t, sentinel);
     const redis = await driver.sentinel(t, [proxy]);
+    await until(async () => /replica_wait_state:ok/.test(await primary.run('INFO lockfence')));
     const lock = await new Lockfence(redis).acquire('a', { ttl: 600_000 });
     await until(() => replica.run('EXISTS a'));
 
@@ -70,6 +73,7 @@ for (const driver of IOREDIS) {
 
     // An earlier write would fail, and so close the socket.
     await until(() => redis.status === 'ready' && redis.stream.remotePort === replica.port);
+    await until(async () => /replica_wait_state:ok/.test(await replica.run('INFO lockfence')));
     await lock.write('data', 'new');
     assert.equal(await replica.run('GET data'), 'new');
     await lock.release();
