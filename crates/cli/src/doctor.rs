@@ -13,7 +13,6 @@ mod moved;
 mod remark;
 mod replacement;
 mod replicas;
-mod rights;
 mod risk;
 mod setup;
 mod slow;

@@ -7,7 +7,7 @@ use lockfence_client::admin::{AtNode, Inspected, NoAnswer};
 
 use super::remark::{Problem, Remark, Verdict, finding, note, shown};
 use super::setup::{Server, Setup};
-use super::{data, durability, elections, failover, late, moved, replicas, rights, slow, valkey};
+use super::{data, durability, elections, failover, late, moved, replicas, slow, valkey};
 use crate::failure;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -36,7 +36,6 @@ pub(super) const ROLE: &str = "role";
 pub(super) const SENTINEL: &str = "sentinel";
 pub(super) const PAUSE: &str = "pause";
 pub(super) const TOKENS: &str = "tokens";
-const RIGHTS: &str = "rights";
 /// The check that is about an address, not about its server.
 pub(super) const DUPLICATE: &str = "duplicate";
 
@@ -103,8 +102,7 @@ pub(super) fn all<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) ->
         remarks.extend(slow.filter(|one| seen.insert((one.server, one.check, one.problem.remedy.clone()))));
         let checks = checks_for(server);
         let problems = checks.iter().filter_map(|&(check, run)| Some((check, run(server, setup).err()?)));
-        let of_users = rights::problems(server).into_iter().map(|problem| (RIGHTS, problem));
-        for (check, problem) in problems.chain(of_users) {
+        for (check, problem) in problems {
             let subject = server.info("run_id").ok().filter(|_| check != DUPLICATE).unwrap_or(server.address);
             if seen.insert((subject, check, problem.remedy.clone())) {
                 remarks.push(Remark { server: server.address, check, problem });

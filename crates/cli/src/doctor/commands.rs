@@ -34,7 +34,7 @@ fn exact_pattern(name: &str) -> String {
 }
 
 /// As the prompt of redis-cli reads it. It can control neither a shell nor a terminal.
-pub(super) fn argument(bytes: &[u8]) -> String {
+fn argument(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.:@/".contains(byte);
     let spell = |byte: &u8| {
         let needs_no_escape = byte.is_ascii() && !byte.is_ascii_control() && !b"\"\\$`!".contains(byte);

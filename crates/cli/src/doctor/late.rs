@@ -26,10 +26,7 @@ pub(super) fn has_timeout(node: &Node) -> bool {
 }
 
 fn lacks_an_answer(server: &Inspected) -> bool {
-    let rights = server.report.as_ref().ok().and_then(|report| report.excess_rights.as_ref());
-    has_timed_out(server)
-        || matches!(rights, Some(Err(why)) if is_timeout(why))
-        || matches!(&server.cluster, Some(Err(why)) if is_timeout(why))
+    has_timed_out(server) || matches!(&server.cluster, Some(Err(why)) if is_timeout(why))
 }
 
 fn has_timed_out(server: &Inspected) -> bool {

@@ -19,7 +19,7 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
     }
     // This comes first, because it needs no crash or failover.
     if has(Verdict::Finding, &[REPLIES]) {
-        return "While I/O threads damage replies, a client can mistake a rejected lock or write for a successful one.".to_owned();
+        return "While I/O threads can drop replies, a client can mistake a rejected request for a successful one.".to_owned();
     }
     if !setup.is_quorum
         && let Some(loss) = loss_by_design(setup)

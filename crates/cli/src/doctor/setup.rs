@@ -204,6 +204,11 @@ impl<'a> Server<'a> {
         self.number("lockfence_replica_wait_ms").unwrap_or(0)
     }
 
+    /// Whether its module has the lease file and the default wait, and refuses locks while replies can be dropped.
+    pub(super) fn has_safe_defaults(&self) -> bool {
+        self.info("lockfence_replica_wait_auto").is_ok()
+    }
+
     pub(super) fn quarantine_ms(&self) -> Result<i64, Problem> {
         self.numeric_setting("lockfence.quarantine-ms")
     }

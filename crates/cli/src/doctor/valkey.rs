@@ -66,10 +66,13 @@ pub(super) fn io_threads(server: &Server, _: &Setup) -> Result<(), Problem> {
     if !drops_bytes(version) || server.setting("io-threads")? == "1" {
         return Ok(());
     }
+    let effect = if server.has_safe_defaults() {
+        "this server grants no locks"
+    } else {
+        "a client can mistake another reply for a grant"
+    };
     finding(
-        format!(
-            "with io-threads, Valkey {version} can drop replies, so a client can mistake another reply for a grant"
-        ),
+        format!("with io-threads, Valkey {version} can drop replies, so {effect}"),
         "set io-threads 1 with CONFIG SET and in redis.conf; server-faults.md lists the versions that fix this bug",
     )
 }

@@ -266,18 +266,21 @@ fn io_threads_that_damage_replies_are_turned_off() {
     for kind in [ServerKind::Redis88, ServerKind::Valkey90, ServerKind::Valkey91] {
         let threaded = || sound_of(kind).arg("io-threads", "2").arg("repl-diskless-sync", "no");
         let primary = threaded().start();
-        fill(&primary);
+        if kind.is_valkey() {
+            end(lockfence([&primary]).args(["doctor", "--node-timeout", "1m"])).prints("grants no locks");
+        }
         let turn_off = |server: &Server| {
             if kind.is_valkey() {
                 let remedy = "set io-threads 1 with CONFIG SET and in redis.conf";
                 let risk = advises(&primary.url(), "findings", remedy);
-                assert!(risk.contains("mistake a rejected lock"), "{risk}");
+                assert!(risk.contains("mistake a rejected request"), "{risk}");
                 configure(server, "io-threads 1");
             }
         };
         // The summary names this risk even where a crash can lose locks too.
         configure(&primary, "appendfsync everysec");
         turn_off(&primary);
+        fill(&primary);
         configure(&primary, "appendfsync always");
         assert!(passes(&primary.url()).contains(PROMISE));
 

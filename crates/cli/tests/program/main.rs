@@ -16,7 +16,6 @@ mod doctor_conditions;
 mod doctor_failover;
 mod doctor_remedies;
 mod doctor_replicas;
-mod doctor_rights;
 mod doctor_slow;
 mod doctor_stops;
 mod errors;

@@ -10,7 +10,6 @@ use redis::{ConnectionAddr, Value};
 
 use super::ask::{Fields, ask, fields, primaries};
 use super::members::{self, ClusterReport, SentinelReport};
-use super::rights::{self, ExcessRights};
 use super::state::NoAnswer;
 use crate::transport::connect::Endpoint;
 use crate::transport::pool::{Checks, Pool};
@@ -24,7 +23,7 @@ const SECTIONS: &str = "server memory persistence stats replication lockfence";
 const SETTINGS: &str =
     "*append* databases io-threads replica-* cluster-* repl-ping-replica-period tls-replication lockfence.*";
 
-/// `Full` also inspects shards without slots, and ACL permissions on Redis 7.0.
+/// `Full` also inspects shards without slots.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Depth {
     Quick,
@@ -69,13 +68,6 @@ pub struct Report {
     pub renamed: Result<Vec<String>, NoAnswer>,
     /// Whether a sentinel is connected to the server.
     pub has_sentinel: Result<bool, NoAnswer>,
-    /// Always `None`, because listing the users' ACL rules can stall or crash a server.
-    pub users: Option<Result<Vec<Vec<u8>>, NoAnswer>>,
-    /// The module commands that users can run despite a denied ACL category, grouped by user.
-    ///
-    /// Only [`inspect_fully`](super::Admin::inspect_fully) sets this, and only on Redis 7.0 with the module loaded. In that
-    /// version, ACL categories do not cover module commands.
-    pub excess_rights: Option<Result<Vec<ExcessRights>, NoAnswer>>,
 }
 
 impl Report {
@@ -99,12 +91,12 @@ pub(super) async fn all(server: &Server, depth: Depth, within: Duration) -> Resu
         }
         Topology::Single(_) | Topology::Cluster(_) => None,
     };
-    let mut found = with_replicas(&primaries, depth, within).await;
+    let mut found = with_replicas(&primaries, within).await;
     if let Some(first) = found.first_mut() {
         first.sentinels = sentinels;
     }
     if depth == Depth::Full {
-        let empty = with_replicas(&empty_primaries(&primaries, &found), depth, within).await;
+        let empty = with_replicas(&empty_primaries(&primaries, &found), within).await;
         // `CLUSTER NODES` briefly lists a new replica as a primary.
         let empty = empty.into_iter().filter(|server| server.replica || !says_it_is_replica(server));
         found.extend(empty.map(|server| Inspected { in_empty_shard: true, ..server }));
@@ -131,11 +123,11 @@ fn listed_at(known: &Endpoint, address: &str) -> Option<Endpoint> {
     Some(known.at(host, port.parse().ok()?))
 }
 
-async fn with_replicas(primaries: &[Endpoint], depth: Depth, within: Duration) -> Vec<Inspected> {
+async fn with_replicas(primaries: &[Endpoint], within: Duration) -> Vec<Inspected> {
     let mut endpoints = Vec::from_iter(primaries.iter().map(|primary| (primary.clone(), None)));
     let mut found = Vec::new();
     for generation in 0..GENERATIONS {
-        let reports = join_all(endpoints.iter().map(|(endpoint, _)| report(endpoint, depth, within))).await;
+        let reports = join_all(endpoints.iter().map(|(endpoint, _)| report(endpoint, within))).await;
         for ((endpoint, replica_of), report) in std::mem::take(&mut endpoints).into_iter().zip(reports) {
             let address = endpoint.addr().to_string();
             let info = report.as_ref().ok().and_then(|report| report.info.as_ref().ok());
@@ -176,12 +168,12 @@ async fn ask_unconnected(
     let endpoints = running.filter_map(|replica| listed_at(primary, &replica.address));
     let others = endpoints.filter(|one| connected.iter().all(|other| other.addr() != one.addr()));
     let ask = |one: Endpoint| async move {
-        Some((one.addr().to_string(), report(&one, Depth::Quick, within).await.ok()?))
+        Some((one.addr().to_string(), report(&one, within).await.ok()?))
     };
     join_all(others.map(ask)).await.into_iter().flatten().collect()
 }
 
-async fn report(endpoint: &Endpoint, depth: Depth, within: Duration) -> Result<Report, NoAnswer> {
+async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswer> {
     let pool = Pool::new(endpoint.clone(), Checks::default());
     // A server says that it does not know a command before it checks any permission.
     let probe = ask::<Value>(&pool, "LOCK.INFO lockfence", within).await?;
@@ -202,11 +194,7 @@ async fn report(endpoint: &Endpoint, depth: Depth, within: Duration) -> Result<R
     let listeners = ask::<(String, u64)>(&pool, "PUBSUB NUMSUB __sentinel__:hello", within).await?;
     let has_sentinel = listeners.map(|(_, count)| count > 0);
     let info = info.map(|text| fields(&text));
-    let version = info.as_ref().ok().and_then(|info| info.get("redis_version"));
-    let skips_module = has_module && version.is_some_and(|version| version.starts_with("7.0."));
-    let excess_rights =
-        if skips_module && depth == Depth::Full { Some(rights::excess(&pool, within).await) } else { None };
-    Ok(Report { has_module, info, asked, settings, renamed, has_sentinel, users: None, excess_rights })
+    Ok(Report { has_module, info, asked, settings, renamed, has_sentinel })
 }
 
 fn replicas(primary: &Endpoint, info: &Fields) -> Vec<Endpoint> {

@@ -21,7 +21,6 @@ mod ask;
 mod inspect;
 mod log;
 mod members;
-mod rights;
 mod state;
 
 use std::time::Duration;
@@ -37,7 +36,6 @@ use self::inspect::Depth;
 pub use self::inspect::{Inspected, Report};
 pub use self::log::LogEntry;
 pub use self::members::{ClusterReport, Listed, SentinelDetails, SentinelReport};
-pub use self::rights::ExcessRights;
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::client::Lockfence;
 use crate::lock::nudge::sharing_woken_tasks;
@@ -183,10 +181,7 @@ impl Admin {
         self.at_all(|node| inspect::all(node, Depth::Quick, self.within)).await
     }
 
-    /// Returns the servers' state and settings like [`Admin::inspect`], but also covers cluster shards without slots and fills in
-    /// [`Report::excess_rights`].
-    ///
-    /// On Redis 7.0, this sends several requests for each ACL user.
+    /// Returns the servers' state and settings like [`Admin::inspect`], but also covers cluster shards without slots.
     pub async fn inspect_fully(&self) -> Vec<AtNode<Vec<Inspected>>> {
         self.at_all(|node| inspect::all(node, Depth::Full, self.within)).await
     }
