@@ -60,7 +60,8 @@ fn a_password_after_an_address() {
         for list in [
             format!("{a} {password}"),
             format!("{a} ann..1 {password}"),
-            format!("{a},{b},{password}"),
+            format!("{a},{b} {password}"),
+            format!("{a},redis://{b},{password}"),
             format!("{a}?password=x,{password}"),
             format!("redis://{a},{password}"),
             format!("redis+cluster://{a} {password}"),
@@ -81,6 +82,8 @@ fn unknown_hosts_are_shown() {
     // Each name has two dots in a row, so that no name server is asked about it.
     for list in [
         "c..3",
+        "a..1,b..2,c..3",
+        "a..1:7000,b..2,c..3",
         "a..1,b..2:7000,c..3:7000",
         "a..1 redis://b..2 redis://c..3",
         "redis+cluster://a..1,c..3",
