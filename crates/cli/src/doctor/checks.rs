@@ -51,6 +51,7 @@ const CHECKS: &[(&str, Check)] = &[
     (REPLICAS, replicas::others_down),
     (EVICTION, eviction),
     (DURABILITY, durability::restart),
+    (DURABILITY, durability::lease_file),
     (DURABILITY, durability::held_leases),
     (AOF, aof),
     (DUPLICATE, duplicate),

@@ -1,15 +1,15 @@
 //! The checks of what a server forgets in a crash.
 
-use super::remark::{Problem, finding, note, refused, shown};
+use super::remark::{Problem, finding, note, refused, report, shown};
 use super::setup::{Server, Setup};
 use crate::{durations, locks};
 
 /// The TTL of the libraries and of `lockfence run`, unless the user chooses one.
 const DEFAULT_TTL_MS: i64 = 30_000;
 
-/// A server that starts with `appendonly yes` ignores its RDB file, even if it has no AOF.
+/// A server that starts with `appendonly yes` ignores its RDB file, so the module refuses that start if there is no AOF yet.
 const FSYNC: &str = "first send CONFIG SET appendonly yes appendfsync always no-appendfsync-on-rewrite no, and wait for the \
-                     AOF's rewrite; only then put these settings into redis.conf, or the server can restart empty. \
+                     AOF's rewrite; only then put these settings into redis.conf, or the server cannot restart. \
                      See \"Turn the AOF on\" in operations.md";
 const QUARANTINE_OR_FSYNC: &str = "set lockfence.quarantine-ms to your longest TTL, with CONFIG SET and in redis.conf, so that a restarted server waits for old leases to expire; \
                                    or follow \"Turn the AOF on\" in operations.md";
@@ -21,20 +21,33 @@ pub(super) fn restart(server: &Server, setup: &Setup) -> Result<(), Problem> {
     if !matters || !server.report.has_module || server.syncs()? {
         return Ok(());
     }
+    // A primary that is back before the failover stays the primary, and its replicas copy what it has left.
+    if !server.is_replica() && server.has_served_fenced_writes() {
+        return finding("it has served fenced writes, and without fsync a crash can lose them", FSYNC);
+    }
     if setup.is_quorum {
         in_quorum(server, setup)
     } else if waits && (server.is_replica() || server.replica_count() > 0) {
-        before_failover(server)
+        before_failover(server, setup)
     } else {
         alone(server)
     }
 }
 
+/// The module only counts the failures, so this finding outlasts their cause.
+pub(super) fn lease_file(server: &Server, _: &Setup) -> Result<(), Problem> {
+    if !server.has_lease_file() || server.number("lockfence_unrecorded_leases_total")? == 0 {
+        return Ok(());
+    }
+    finding(
+        "its lease file has failed since its start, so a crash can give a lock a second holder",
+        "read the cause in the server's log, and see \"The lease file fails\" in operations.md. This finding stays until the server restarts",
+    )
+}
+
 /// Whether only its quarantine keeps this server of a quorum from voting for a second holder after a crash.
 pub(super) fn vote_depends_on_quarantine(server: &Server, setup: &Setup) -> bool {
-    setup.is_quorum
-        && server.syncs().is_ok_and(|syncs| !syncs)
-        && server.quarantine_ms().is_ok_and(|ms| ms > 0)
+    setup.is_quorum && server.forgets_leases() && server.quarantine_ms().is_ok_and(|ms| ms > 0)
 }
 
 pub(super) fn held_leases(server: &Server, setup: &Setup) -> Result<(), Problem> {
@@ -62,10 +75,13 @@ pub(super) fn held_leases(server: &Server, setup: &Setup) -> Result<(), Problem>
 }
 
 fn in_quorum(server: &Server, setup: &Setup) -> Result<(), Problem> {
+    if server.has_lease_file() {
+        return Ok(());
+    }
     match server.quarantine_ms()? {
         0 => finding(
-            "with neither fsync nor quarantine, a crash lets this server vote for a second holder",
-            QUARANTINE_OR_FSYNC,
+            "with no fsync, lease file or quarantine, a crash lets this server vote for a second holder",
+            to_remember_leases(server),
         ),
         // `held_leases` reports a quarantine that is known to be too short.
         ms if (longest_lease_ms(setup)..DEFAULT_TTL_MS).contains(&ms) => note(
@@ -80,27 +96,54 @@ fn in_quorum(server: &Server, setup: &Setup) -> Result<(), Problem> {
     }
 }
 
-/// A primary that is back before the failover stays the primary, and its replicas copy what it has left.
-fn before_failover(server: &Server) -> Result<(), Problem> {
+fn before_failover(server: &Server, setup: &Setup) -> Result<(), Problem> {
+    const WHEN: &str = "if it restarts as the primary before a failover";
+    if !setup.is_strict(server) && !server.is_replica() {
+        second_holder(server)?;
+    }
     if server.setting("appendonly")? == "yes" {
         // The AOF outlasts a crash of the process, and a machine rarely starts sooner than a failover.
+        return note(format!("without fsync, it can lose confirmed writes {WHEN}"), FSYNC);
+    }
+    let message = format!("without an AOF, it loses confirmed writes, and holders lose their locks, {WHEN}");
+    report(setup.if_strict(server), message, FSYNC)
+}
+
+fn alone(server: &Server) -> Result<(), Problem> {
+    second_holder(server)?;
+    if server.has_lease_file() {
         return note(
-            "without fsync, it can lose confirmed writes if it restarts as the primary before a failover",
+            "without fsync, a crash can lose recent writes, and holders can lose their locks",
             FSYNC,
         );
     }
-    finding(
-        "without an AOF, it loses confirmed locks and writes if it restarts as the primary before a failover",
+    let quarantine = shown(server.quarantine_ms()?);
+    note(
+        format!(
+            "without fsync, it can forget locks in a crash, and its quarantine protects only leases of up to {quarantine}"
+        ),
         FSYNC,
     )
 }
 
-fn alone(server: &Server) -> Result<(), Problem> {
-    let second_holder = match server.quarantine_ms()? {
-        0 => "can grant those locks again at once".to_owned(),
-        ms => format!("its quarantine protects only leases of up to {}", shown(ms)),
-    };
-    note(format!("without fsync, it can forget locks in a crash, and {second_holder}"), FSYNC)
+fn second_holder(server: &Server) -> Result<(), Problem> {
+    if server.has_lease_file() || server.quarantine_ms()? > 0 {
+        return Ok(());
+    }
+    finding(
+        "with no fsync, lease file or quarantine, it can grant held locks again after a crash",
+        to_remember_leases(server),
+    )
+}
+
+fn to_remember_leases(server: &Server) -> String {
+    const LEASE_FILE: &str =
+        "if its directory survives a restart, set lockfence.lease-file yes with CONFIG SET and in redis.conf";
+    if server.has_safe_defaults() {
+        format!("{LEASE_FILE}. Otherwise {QUARANTINE_OR_FSYNC}")
+    } else {
+        QUARANTINE_OR_FSYNC.to_owned()
+    }
 }
 
 /// The servers report only what is left of a lease, so its TTL may be longer.

@@ -1,9 +1,8 @@
 //! The checks of how sentinels and clusters choose a primary: a wrong setup chooses one that lacks writes, or takes minutes.
 
 use super::commands::set_on_sentinels;
-use super::remark::{Problem, finding, not_checked, note, shown};
+use super::remark::{Problem, finding, not_checked, note, report, shown};
 use super::setup::{Server, Setup};
-use super::valkey;
 
 /// With fewer primaries, the others are no majority when one fails.
 const VOTERS: usize = 3;
@@ -41,18 +40,13 @@ pub(super) fn timeout(server: &Server, _: &Setup) -> Result<(), Problem> {
     let can_tie = known.addresses.len() > 1;
     let timeouts =
         known.details.iter().filter_map(|(sentinel, details)| Some((details.failover_timeout_ms?, sentinel)));
-    let remedy = if known.details.iter().any(|(_, details)| valkey::needs_short_election(server, details)) {
-        set_on_sentinels(server, "failover-timeout 7000")
-    } else {
-        set_on_sentinels(server, "failover-timeout 10000")
-    };
     match timeouts.max() {
         Some((ms, sentinel)) if can_tie && ms > FAILOVER_TIMEOUT_MS => note(
             format!(
                 "the sentinel {sentinel} has a failover-timeout of {ms}, so a tied vote can delay a failover by {}",
                 shown(ms.saturating_mul(2))
             ),
-            remedy,
+            set_on_sentinels(server, "failover-timeout 7000"),
         ),
         _ => Ok(()),
     }
@@ -63,7 +57,8 @@ pub(super) fn voters(server: &Server, setup: &Setup) -> Result<(), Problem> {
     if !setup.waits_for_replicas(server) || cluster.replicas.is_empty() || cluster.voters >= VOTERS {
         return Ok(());
     }
-    finding(
+    report(
+        setup.if_strict(server),
         format!(
             "a failover needs a cluster of {VOTERS} primaries with slots, and this one has {}; a failover by force can give a lock a second holder",
             cluster.voters
@@ -76,7 +71,8 @@ pub(super) fn validity(server: &Server, setup: &Setup) -> Result<(), Problem> {
     if !waits_in_cluster(server, setup) || server.numeric_setting("cluster-replica-validity-factor")? != 0 {
         return Ok(());
     }
-    finding(
+    report(
+        setup.if_strict(server),
         "with cluster-replica-validity-factor 0, it can be elected after a restart, before it has the latest writes",
         "set cluster-replica-validity-factor 10 with CONFIG SET and in redis.conf",
     )

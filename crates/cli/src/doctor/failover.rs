@@ -2,32 +2,61 @@
 
 use super::commands::reset_sentinels;
 use super::hosts::is_same_host;
-use super::remark::{Problem, finding, not_checked, note, refused};
+use super::remark::{Problem, Verdict, finding, not_checked, note, refused, report};
 use super::setup::{Server, Setup};
 use super::slow;
 
 /// How long a missing replica must count under Sentinel: it may have been promoted, and the primary learns that late.
 const SENTINEL_WAIT_MS: i64 = 15_000;
+const UNCONFIRMED: &str =
+    "it answers before its replicas have a change, so a failover can lose locks and writes";
 
 pub(super) fn setting(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let remedy = advice(
         setup,
         "set lockfence.replica-wait-ms on every server, with CONFIG SET and in redis.conf. See \"Turn it on\" in replicas.md for the value and the other required settings",
     );
-    if server.replica_wait_ms() > 0 || !server.report.has_module || server.report.info.is_err() {
+    if server.has_explicit_wait() || !server.report.has_module || server.report.info.is_err() {
+        return Ok(());
+    }
+    if setup.is_strict(server) {
+        return finding(
+            "it lacks the explicit lockfence.replica-wait-ms that other servers of its setup have",
+            remedy,
+        );
+    }
+    if server.replica_wait_ms() > 0 {
+        return Ok(());
+    }
+    let primary = setup.primary_of(server).unwrap_or(server);
+    let is_primary = !server.is_replica();
+    if primary.replica_count() == 0 {
         Ok(())
-    } else if setup.waits_for_replicas(server) {
-        finding("it lacks lockfence.replica-wait-ms, which other servers of its setup have", remedy)
-    } else if !server.is_replica() && server.replica_count() > 0 {
-        note("it answers before its replicas have a change, so a failover can lose locks and writes", remedy)
+    } else if !primary.has_sentinel() && !primary.is_in_cluster() {
+        if is_primary { note(UNCONFIRMED, remedy) } else { Ok(()) }
+    } else if !server.has_safe_defaults() {
+        finding(UNCONFIRMED, remedy)
+    } else if !server.has_default_wait() {
+        finding(
+            "with lockfence.replica-wait-ms 0, a failover can lose locks and writes",
+            "set lockfence.replica-wait-ms -1 with CONFIG SET, and remove that setting from redis.conf",
+        )
+    } else if is_primary {
+        finding(
+            UNCONFIRMED,
+            format!(
+                "run doctor again once a replica has caught up. If this finding stays, as it does when PUBSUB is renamed, {remedy}"
+            ),
+        )
     } else {
+        // A replica begins to wait when the sentinels find it, and they cannot promote it before that.
         Ok(())
     }
 }
 
 pub(super) fn time(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let (wait, primary) = (server.replica_wait_ms(), setup.primary_of(server).unwrap_or(server));
-    let (least, reason) = if wait == 0 {
+    let (least, reason) = if !server.has_explicit_wait() {
         return Ok(());
     } else if primary.has_sentinel() {
         (SENTINEL_WAIT_MS, "with Sentinel")
@@ -63,10 +92,9 @@ pub(super) fn three_servers(server: &Server, setup: &Setup) -> Result<(), Proble
     if !waits_under_sentinel(server, setup) || servers == 3 {
         return Ok(());
     }
-    finding(
-        format!(
-            "with Sentinel, lockfence.replica-wait-ms needs exactly three servers, and this setup has {servers}"
-        ),
+    report(
+        if_split_can_lose(server, setup),
+        format!("with Sentinel, the safe setup needs exactly three servers, and this setup has {servers}"),
         format!(
             "run one primary and two replicas. Add only empty servers, because a new replica discards its own data. After you remove a replica, {}",
             reset_sentinels(server)
@@ -81,7 +109,8 @@ pub(super) fn known_replicas(server: &Server, setup: &Setup) -> Result<(), Probl
     if !waits_under_sentinel(server, setup) || server.replicas.len() != 2 || known.replicas >= 2 {
         return Ok(());
     }
-    finding(
+    report(
+        setup.if_strict(server),
         format!("its sentinels know {} of its 2 replicas, and cannot promote any other", known.replicas),
         "wait 10 s for the sentinels to discover new replicas, and run doctor again. If the replicas announce host names, send SENTINEL CONFIG SET resolve-hostnames yes to each sentinel",
     )
@@ -111,9 +140,10 @@ pub(super) fn sentinels(server: &Server, setup: &Setup) -> Result<(), Problem> {
         "run one sentinel on each server's host, and none elsewhere. After you remove a sentinel, {}",
         reset_sentinels(server)
     );
+    let verdict = if_split_can_lose(server, setup);
     for address in server.replicas.iter().chain([&server.address]) {
         let Some(index) = unmatched.iter().position(|sentinel| is_same_host(sentinel, address)) else {
-            return finding(format!("{address} has no sentinel of its own on its host"), remedy);
+            return report(verdict, format!("{address} has no sentinel of its own on its host"), remedy);
         };
         unmatched.swap_remove(index);
     }
@@ -121,7 +151,8 @@ pub(super) fn sentinels(server: &Server, setup: &Setup) -> Result<(), Problem> {
     match server.replica_count() - server.replicas.len() {
         down if unmatched.len() != down => {
             let sentinels = unmatched.len() + server.replicas.len() + 1;
-            finding(
+            report(
+                verdict,
                 format!("there are {sentinels} sentinels for {} servers", server.replica_count() + 1),
                 remedy,
             )
@@ -141,7 +172,8 @@ pub(super) fn priority(server: &Server, setup: &Setup) -> Result<(), Problem> {
     if own == theirs {
         return Ok(());
     }
-    finding(
+    report(
+        setup.if_strict(server),
         format!(
             "its replica-priority is {own} and its primary's {theirs}, so Sentinel may promote a replica that lacks writes"
         ),
@@ -191,7 +223,7 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
     if server.replica_wait_ms() == 0 || server.info("role")? != "master" {
         return Ok(());
     }
-    if server.replica_count() == 0 && !server.is_in_cluster() {
+    if server.has_explicit_wait() && server.replica_count() == 0 && !server.is_in_cluster() {
         return finding(
             "it has lockfence.replica-wait-ms but no replica, and so grants no locks",
             "first check that no other server has become the primary or has newer data; only then connect its replicas, which discard their own data. To run without replicas, make the same check and set lockfence.replica-wait-ms 0 with CONFIG SET and in redis.conf",
@@ -207,6 +239,12 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
         format!("it grants no locks now, because it waits for {cause}"),
         missing.first().map_or(usual, |replica| slow::remedy_or(server, replica, usual)),
     )
+}
+
+/// With several replicas, one partition can leave the primary with one of them while the sentinels promote another.
+/// With only one, the default continues alone only if half of the sentinels stay connected.
+fn if_split_can_lose(primary: &Server, setup: &Setup) -> Verdict {
+    if primary.replica_count() > 1 { Verdict::Finding } else { setup.if_strict(primary) }
 }
 
 fn waits_under_sentinel(server: &Server, setup: &Setup) -> bool {

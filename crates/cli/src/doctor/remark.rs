@@ -28,15 +28,23 @@ pub(super) enum Verdict {
     NotChecked,
 }
 
+pub(super) fn report(
+    verdict: Verdict,
+    message: impl Into<String>,
+    remedy: impl Into<Cow<'static, str>>,
+) -> Result<(), Problem> {
+    Err(Problem { verdict, message: message.into(), remedy: remedy.into() })
+}
+
 pub(super) fn finding(
     message: impl Into<String>,
     remedy: impl Into<Cow<'static, str>>,
 ) -> Result<(), Problem> {
-    Err(Problem { verdict: Verdict::Finding, message: message.into(), remedy: remedy.into() })
+    report(Verdict::Finding, message, remedy)
 }
 
 pub(super) fn note(message: impl Into<String>, remedy: impl Into<Cow<'static, str>>) -> Result<(), Problem> {
-    Err(Problem { verdict: Verdict::Note, message: message.into(), remedy: remedy.into() })
+    report(Verdict::Note, message, remedy)
 }
 
 pub(super) fn not_checked(why: impl ToString, remedy: &'static str) -> Problem {

@@ -26,9 +26,15 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
     {
         return loss;
     }
-    if has(Verdict::Finding, &[AOF, CLOCK, DUPLICATE, DURABILITY, EVICTION, FAILOVER, INCOMPLETE]) {
-        return "Until the findings are fixed, a crash or a failover can give a lock a second holder."
+    if has(Verdict::Finding, &[AOF, CLOCK, DUPLICATE, DURABILITY, FAILOVER, INCOMPLETE]) {
+        return "Until the findings are fixed, a crash or a failover can lose writes or give a lock a second holder."
             .to_owned();
+    }
+    if has(Verdict::Finding, &[SENTINEL]) {
+        return "If a sentinel is cut off and returns, a failover can lose locks and writes, and give a lock a second holder.".to_owned();
+    }
+    if has(Verdict::Finding, &[EVICTION]) {
+        return "Until the findings are fixed, a full server can evict locks, fences and data.".to_owned();
     }
     let is_blind = setup.servers.iter().any(|server| server.report.info.is_err() || server.syncs().is_err());
     if is_blind || has(Verdict::Finding, &[CONNECTION]) {
@@ -44,30 +50,31 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
     if has(Verdict::Note, &[MIGRATION]) {
         return "If the cluster moves a replica by itself, a failover can lose locks and writes.".to_owned();
     }
-    if has(Verdict::Note, &[SENTINEL]) {
-        return "If a sentinel is cut off and returns, a failover can lose locks and writes, and give a lock a second holder.".to_owned();
-    }
     if has(Verdict::NotChecked, &[DATA, MIGRATION, REPLICAS, REPLIES, SENTINEL]) {
         return UNKNOWN.to_owned();
     }
     if setup.is_quorum {
         return of_quorum(setup, has(Verdict::Finding, &[PAUSE, TOKENS]));
     }
-    if setup.primaries().all(|primary| primary.replica_count() == 0) {
-        return "A crash loses no lock and no write, but locks stop until the server is back.".to_owned();
-    }
-    if has(Verdict::NotChecked, &[CONNECTION, FAILOVER]) {
+    let has_replicas = setup.primaries().any(|primary| primary.replica_count() > 0);
+    if has_replicas && has(Verdict::NotChecked, &[CONNECTION, FAILOVER]) {
         return UNKNOWN.to_owned();
+    }
+    if setup.primaries().any(|primary| primary.replica_count() == 0 && lacks_fsync(primary)) {
+        return "A crash gives no lock a second holder, but can lose recent writes.".to_owned();
+    }
+    if !has_replicas {
+        return "A crash loses no lock and no write, but locks stop until the server is back.".to_owned();
     }
     of_confirmed_replicas(setup)
 }
 
-/// What a setup without a quorum can lose even if it has no findings.
+/// What a setup without a quorum can lose because its servers forget leases, or do not wait for their replicas.
 fn loss_by_design(setup: &Setup) -> Option<String> {
     let is_unconfirmed =
         |primary: &&Server| primary.replica_count() == 0 || !setup.waits_for_replicas(primary);
     let forgetful: Vec<&Server> =
-        setup.primaries().filter(is_unconfirmed).filter(|primary| forgets(primary)).collect();
+        setup.primaries().filter(is_unconfirmed).filter(|primary| primary.forgets_leases()).collect();
     let fails_over = setup.primaries().filter(is_unconfirmed).any(|primary| primary.replica_count() > 0);
     let event = match (!forgetful.is_empty(), fails_over) {
         (true, true) => "A crash or a failover",
@@ -90,7 +97,7 @@ fn of_quorum(setup: &Setup, lacks_a_vote: bool) -> String {
         return "A failover to a replica can lose a server's vote, and so give a lock a second holder."
             .to_owned();
     }
-    let condition = shortest_quarantine_ms(setup.servers.iter().filter(|server| forgets(server)))
+    let condition = shortest_quarantine_ms(setup.servers.iter().filter(|server| server.forgets_leases()))
         .map(|ms| format!(" if no TTL is longer than {}", shown(ms)))
         .unwrap_or_default();
     let availability = match setup.votes {
@@ -106,7 +113,10 @@ fn of_confirmed_replicas(setup: &Setup) -> String {
     const NOTHING: &str = "A crash or a failover loses no lock and no fenced write";
     const WITHOUT_FSYNC: &str = "A crash or a failover keeps all locks and fenced writes only if no primary restarts before its failover";
     let is_by_hand = setup.primaries().any(|primary| !primary.is_in_cluster() && !primary.has_sentinel());
-    match (setup.servers.iter().any(forgets), is_by_hand) {
+    match (setup.servers.iter().any(lacks_fsync), is_by_hand) {
+        (false, false) if setup.servers.iter().any(Server::has_default_wait) => {
+            format!("{NOTHING} while all replicas are up to date.")
+        }
         (false, false) => format!("{NOTHING}."),
         (false, true) => format!("{NOTHING}, {BY_HAND}."),
         (true, false) => format!("{WITHOUT_FSYNC}."),
@@ -114,7 +124,7 @@ fn of_confirmed_replicas(setup: &Setup) -> String {
     }
 }
 
-fn forgets(server: &Server) -> bool {
+fn lacks_fsync(server: &Server) -> bool {
     server.syncs().is_ok_and(|syncs| !syncs)
 }
 

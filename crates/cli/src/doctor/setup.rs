@@ -6,7 +6,7 @@ use lockfence_client::admin::{
     AtNode, ClusterReport, Inspected, LockState, NoAnswer, Report, SentinelReport,
 };
 
-use super::remark::{Problem, not_checked, refused};
+use super::remark::{Problem, Verdict, not_checked, refused};
 use crate::durations;
 
 pub(super) struct Setup<'a> {
@@ -85,9 +85,19 @@ impl<'a> Setup<'a> {
         self.beside(server).next().is_some_and(|first| first.address == server.address)
     }
 
-    /// Whether any server of this server's node has `lockfence.replica-wait-ms`. Then all of them need it.
+    /// Whether any server of this server's node waits for its replicas, by default or explicitly.
     pub(super) fn waits_for_replicas(&self, server: &Server) -> bool {
         self.beside(server).any(|other| other.replica_wait_ms() > 0)
+    }
+
+    /// Whether any server of this server's node has an explicit wait time. Then all must meet the safe setup's conditions.
+    pub(super) fn is_strict(&self, server: &Server) -> bool {
+        self.beside(server).any(Server::has_explicit_wait)
+    }
+
+    /// The verdict on a condition that only the safe setup needs: under the default, it takes a second fault to lose data.
+    pub(super) fn if_strict(&self, server: &Server) -> Verdict {
+        if self.is_strict(server) { Verdict::Finding } else { Verdict::Note }
     }
 
     pub(super) fn has_server_without_module(&self) -> bool {
@@ -199,9 +209,18 @@ impl<'a> Server<'a> {
         of_sentinels.into_iter().chain(of_module).fold(self.replicas.len(), usize::max)
     }
 
-    /// 0 also for a server without the module.
+    /// The wait time in force. 0 also for a server without the module.
     pub(super) fn replica_wait_ms(&self) -> i64 {
         self.number("lockfence_replica_wait_ms").unwrap_or(0)
+    }
+
+    /// Whether the module chooses the wait time.
+    pub(super) fn has_default_wait(&self) -> bool {
+        self.info("lockfence_replica_wait_auto").is_ok_and(|flag| flag == "1")
+    }
+
+    pub(super) fn has_explicit_wait(&self) -> bool {
+        self.replica_wait_ms() > 0 && !self.has_default_wait()
     }
 
     /// Whether its module has the lease file and the default wait, and refuses locks while replies can be dropped.
@@ -218,6 +237,26 @@ impl<'a> Server<'a> {
         Ok(self.setting("appendonly")? == "yes"
             && self.setting("appendfsync")? == "always"
             && self.setting("no-appendfsync-on-rewrite")? == "no")
+    }
+
+    pub(super) fn has_lease_file(&self) -> bool {
+        self.info("lockfence_lease_file").is_ok_and(|flag| flag == "1")
+    }
+
+    /// Whether it is known to have neither fsync nor a lease file.
+    pub(super) fn forgets_leases(&self) -> bool {
+        self.syncs().is_ok_and(|syncs| !syncs) && !self.has_lease_file()
+    }
+
+    /// Only the time since its start is known. `FENCE.CHECK` does not count, because holders also use it to watch their locks.
+    pub(super) fn has_served_fenced_writes(&self) -> bool {
+        const WRITES: [&str; 3] = ["cmdstat_fence.write", "cmdstat_fence.call", "cmdstat_fence.advance"];
+        let has_succeeded = |stats: &str| {
+            let count = |name| stats.split(',').find_map(|part| part.strip_prefix(name)?.parse::<u64>().ok());
+            count("calls=") > count("failed_calls=")
+        };
+        let mut fields = self.report.info.iter().flatten();
+        fields.any(|(name, stats)| WRITES.contains(&name.to_lowercase().as_str()) && has_succeeded(stats))
     }
 
     pub(super) fn clock_ms(&self) -> Result<i64, Problem> {

@@ -3,7 +3,7 @@
 use lockfence_client::admin::SentinelDetails;
 
 use super::commands::set_on_sentinels;
-use super::remark::{Problem, finding, not_checked, note};
+use super::remark::{Problem, finding, not_checked};
 use super::setup::{Server, Setup};
 
 /// A sentinel asks for votes this long after it has lost the primary, unless its `failover-timeout` is shorter.
@@ -31,7 +31,7 @@ pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Proble
         match &details.valkey_version {
             _ if needs_short_election(server, details) => {
                 let end = detection.saturating_add(election);
-                return note(
+                return finding(
                     format!(
                         "the sentinel {sentinel} runs Valkey 9.1 or later, and can promote a replica that lacks writes: with TLS, its election can end {end} ms into a partition, but lockfence.replica-wait-ms is {wait}"
                     ),
@@ -39,7 +39,7 @@ pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Proble
                 );
             }
             Ok(Some(version)) if keeps_stale_reports(version) => {
-                return note(
+                return finding(
                     format!(
                         "the sentinel {sentinel} runs Valkey {version}, and can promote a replica that lacks writes: its down-after-milliseconds is {down_after}, and must be at least {election} below lockfence.replica-wait-ms, which is {wait}"
                     ),
@@ -77,8 +77,8 @@ pub(super) fn io_threads(server: &Server, _: &Setup) -> Result<(), Problem> {
     )
 }
 
-/// Whether the shipped `failover-timeout` is too long for this sentinel: see [`stale_reports`].
-pub(super) fn needs_short_election(server: &Server, sentinel: &SentinelDetails) -> bool {
+/// Whether this sentinel also needs a short `failover-timeout`: see [`stale_reports`].
+fn needs_short_election(server: &Server, sentinel: &SentinelDetails) -> bool {
     uses_tls(server) && matches!(&sentinel.valkey_version, Ok(Some(version)) if keeps_stale_reports(version))
 }
 

@@ -18,6 +18,11 @@ pub(crate) fn sound_of(kind: ServerKind) -> ServerBuilder {
     Server::builder(kind).arg("appendonly", "yes").arg("appendfsync", "always")
 }
 
+/// A server that saves nothing, and so has no lease file.
+pub(crate) fn forgetful() -> Server {
+    Server::builder(ServerKind::System).default_lease_file().start()
+}
+
 pub(crate) fn set(server: &Server, name: &str, value: &str) {
     cmd!(server.connect(), "CONFIG", "SET", name, value).ok();
 }
@@ -57,7 +62,7 @@ pub(crate) fn concludes(report: &Value, risk: &str, notes: &[&str]) {
 }
 
 #[test]
-fn a_single_server_that_forgets_gets_a_note_and_no_finding() {
+fn a_single_server_has_a_finding_only_if_a_crash_gives_a_second_holder() {
     let server = sound().start();
     let expected = format!(
         "program {0}, module {0}\n1 server, no findings\n\
@@ -66,7 +71,10 @@ fn a_single_server_that_forgets_gets_a_note_and_no_finding() {
     );
     assert_eq!(end(lockfence([&server]).arg("doctor")).code(0).out, expected);
     set(&server, "appendfsync", "everysec");
-    concludes(&finds(lockfence([&server]), &[]), "and give a lock a second holder.", &["durability"]);
+    concludes(&finds(lockfence([&server]), &[]), "gives no lock a second holder", &["durability"]);
+    set(&server, "lockfence.lease-file", "no");
+    let report = finds(lockfence([&server]), &[("durability", server.port())]);
+    concludes(&report, "and give a lock a second holder.", &[]);
     set(&server, "lockfence.quarantine-ms", "5000");
     concludes(&finds(lockfence([&server]), &[]), "if its TTL is longer than 5s", &["durability"]);
     cmd!(server.connect(), "ACL", "SETUSER", "default", "-config").ok();
@@ -76,7 +84,7 @@ fn a_single_server_that_forgets_gets_a_note_and_no_finding() {
 
 #[test]
 fn a_quarantine_must_outlast_the_leases_of_a_quorum() {
-    let servers = [sound().start(), sound().start(), server()];
+    let servers = [sound().start(), sound().start(), forgetful()];
     let forgetful = &servers[2];
     set(forgetful, "lockfence.quarantine-ms", "30");
     concludes(&finds(lockfence(&servers), &[]), "if no TTL is longer than 30ms", &["durability"]);
@@ -142,6 +150,8 @@ fn a_quorum_needs_distinct_servers_that_forget_no_lease() {
     let servers = [(); 3].map(|()| sound().may_die().start());
     finds(lockfence(&servers), &[]);
     set(&servers[1], "appendfsync", "everysec");
+    concludes(&finds(lockfence(&servers), &[]), "A crash gives no lock a second holder, and", &[]);
+    set(&servers[1], "lockfence.lease-file", "no");
     finds(lockfence(&servers), &[("durability", servers[1].port())]);
     set(&servers[1], "lockfence.quarantine-ms", "30000");
     let proxy = Proxy::to(&servers[0]);

@@ -3,7 +3,7 @@
 use lockfence_testkit::{Sentinel, Server, ServerKind, WallClock, cmd, module, redis_cli, server_tests};
 
 use crate::common::*;
-use crate::doctor::{concludes, finds, sound, sound_of, wait_aof};
+use crate::doctor::{concludes, finds, forgetful, sound, sound_of, wait_aof};
 use crate::doctor_failover::{NOTHING, WAIT, replica_of, through, turn_on};
 use crate::patient::*;
 
@@ -35,7 +35,8 @@ server_tests! {
         add_line(&server, &format!("loadmodule \"{}\"", module().display()));
         server.shutdown_saving();
         server.restart();
-        finds(lockfence([&server]), &[]);
+        // It has the module now, but still saves nothing.
+        finds(lockfence([&server]), &[("durability", server.port())]);
         assert_eq!(cmd!(server.connect(), "GET", "data").text(), "kept");
     }
 }
@@ -55,7 +56,7 @@ fn a_volatile_policy_gets_a_note_only_with_a_memory_limit() {
 
 #[test]
 fn the_remedies_for_a_quorum() {
-    let servers = [server(), server(), sound().start()];
+    let servers = [forgetful(), forgetful(), sound().start()];
     servers[..2].iter().for_each(fill);
     let [one, other, third] = servers.each_ref().map(Server::url);
     let both = format!("{one},{other}");
@@ -133,7 +134,7 @@ fn a_long_failover_timeout_changes_neither_the_exit_code_nor_the_promise() {
     let sentinels = [(); 3].map(|()| Sentinel::of(&primary).quorum(9).down_after_ms(3000).start());
     sentinels.iter().for_each(|sentinel| sentinel.wait_known(2, 2));
     let url = &format!("redis+sentinel://127.0.0.1:{}/main", sentinels[0].server().port());
-    let remedy = "send SENTINEL SET main failover-timeout 10000 to each sentinel";
+    let remedy = "send SENTINEL SET main failover-timeout 7000 to each sentinel";
     send(sentinels[0].server(), "SENTINEL SET main failover-timeout 180000");
     advises(url, "notes", remedy);
 
@@ -143,7 +144,7 @@ fn a_long_failover_timeout_changes_neither_the_exit_code_nor_the_promise() {
         passes(url);
         send(sentinel, "SENTINEL SET main failover-timeout 180000");
         assert_eq!(advises(url, "notes", remedy), NOTHING);
-        send(sentinel, "SENTINEL SET main failover-timeout 10000");
+        send(sentinel, "SENTINEL SET main failover-timeout 7000");
     }
     assert_eq!(passes(url), NOTHING);
     assert_filled(&primary);
@@ -191,20 +192,21 @@ fn a_sentinel_of_valkey_9_1_must_notice_a_failure_early() {
     sentinels.iter().for_each(|sentinel| sentinel.wait_known(2, 2));
     let url = &format!("redis+sentinel://127.0.0.1:{}/main", sentinels[0].server().port());
     let faulty = sentinels[2].server();
-    concludes(&finds(at(url), &[]), "A failover can lose", &["failover"]);
+    // The default wait is too short for such a sentinel as well.
+    advises(url, "findings", REMEDY);
 
     turn_on(&primary, &[&one, &other], "15000");
     for sentinel in &sentinels {
-        let report = finds(through(sentinel), &[]);
-        concludes(&report, "can lose locks", &["sentinel"]);
-        assert!(report["notes"].to_string().contains(&format!(":{} ", faulty.port())), "{report:#}");
+        let report = finds(through(sentinel), &[("sentinel", primary.port())]);
+        concludes(&report, "can lose locks", &[]);
+        assert!(report["findings"].to_string().contains(&format!(":{} ", faulty.port())), "{report:#}");
     }
 
     // The sentinels have their default of 30000. The lowest setting counts, because any server can become the primary.
     turn_on(&primary, &[&one, &other], "42000");
     assert_eq!(passes(url), NOTHING);
     other.config_set(WAIT, "41999");
-    assert!(!advises(url, "notes", REMEDY).contains(PROMISE));
+    assert!(!advises(url, "findings", REMEDY).contains(PROMISE));
     turn_on(&primary, &[&one, &other], "15000");
 
     // With this line, only INFO tells Valkey from Redis.
@@ -215,7 +217,7 @@ fn a_sentinel_of_valkey_9_1_must_notice_a_failure_early() {
     send(faulty, "ACL SETUSER default -info");
     assert!(!advises(url, "not_checked", "allow +info").contains(PROMISE));
     send(faulty, "ACL SETUSER default +info");
-    advises(url, "notes", REMEDY);
+    advises(url, "findings", REMEDY);
 
     for sentinel in sentinels.iter().rev() {
         send(sentinel.server(), "SENTINEL SET main down-after-milliseconds 3000");
@@ -249,7 +251,7 @@ fn with_tls_a_sentinel_of_valkey_9_1_must_also_end_its_election_early() {
     let remedy = "down-after-milliseconds 3000 failover-timeout 7000";
     for too_long in ["failover-timeout 10000", "failover-timeout 7001", "down-after-milliseconds 3001"] {
         set(too_long);
-        assert!(!advises(url, "notes", remedy).contains(PROMISE), "{too_long}");
+        assert!(!advises(url, "findings", remedy).contains(PROMISE), "{too_long}");
         set(remedy);
         assert_eq!(passes(url), NOTHING);
     }

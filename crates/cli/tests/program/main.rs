@@ -13,6 +13,7 @@ mod cron;
 mod dns;
 mod doctor;
 mod doctor_conditions;
+mod doctor_defaults;
 mod doctor_failover;
 mod doctor_remedies;
 mod doctor_replicas;

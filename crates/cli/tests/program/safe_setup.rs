@@ -7,7 +7,7 @@ use lockfence_testkit::{PortLease, ServerKind, client_library};
 
 use crate::common::*;
 use crate::host::Host;
-use crate::pages::{blocks, in_repository, section, turn_the_aof_on};
+use crate::pages::{blocks, in_repository, turn_the_aof_on};
 
 const KNOWS_OTHER_SENTINELS: &str =
     "redis-cli -p 26379 SENTINEL MASTER mymaster | grep -A 1 num-other-sentinels # => 2";

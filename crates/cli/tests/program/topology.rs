@@ -40,12 +40,17 @@ fn the_address_of_one_server_leads_to_its_whole_cluster() {
 #[ignore = "long: make test-all"]
 fn a_holder_and_a_waiter_follow_a_failover() {
     let (primary, replica) = (server(), server());
-    replica.replicate_from(&primary);
-    replica.wait_in_sync(&primary);
+    // With a second replica, the new primary does not pause for 15 s.
+    let spare = Server::builder(ServerKind::System).arg("replica-priority", "0").start();
+    for replica in [&replica, &spare] {
+        replica.replicate_from(&primary);
+        replica.wait_in_sync(&primary);
+    }
     let sentinel = Sentinel::of(&primary).down_after_ms(2_000).start();
-    sentinel.wait_known(1, 0);
+    sentinel.wait_known(2, 0);
     let url = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
-    let doctor = end(at(&url).args(["doctor", "--json"])).code(0).json();
+    // Its finding is the quorum of 1.
+    let doctor = end(at(&url).args(["doctor", "--json"])).code(1).json();
     assert_eq!(doctor["servers"][1], format!("127.0.0.1:{}", replica.port()));
     let holder = start(at(&url).args("run -l lock --ttl 10m sh -c".split(' ')).arg("echo ready; cat"));
     holder.line();

@@ -19,7 +19,7 @@ use crate::transport::server::{Server, Topology};
 const GENERATIONS: usize = 4;
 /// The server's commands that `lockfence.replica-wait-ms` may need.
 const COMMANDS: &str = "ROLE WAIT REPLCONF CLUSTER";
-const SECTIONS: &str = "server memory persistence stats replication lockfence";
+const SECTIONS: &str = "server memory persistence stats commandstats replication lockfence";
 const SETTINGS: &str =
     "*append* databases io-threads replica-* cluster-* repl-ping-replica-period tls-replication lockfence.*";
 
@@ -58,7 +58,7 @@ pub struct Inspected {
 pub struct Report {
     /// Whether the lockfence module is loaded.
     pub has_module: bool,
-    /// The fields of `INFO server memory persistence stats replication lockfence`, or of `INFO` before Redis 7.
+    /// The fields of `INFO server memory persistence stats commandstats replication lockfence`, or of `INFO` before Redis 7.
     pub info: Result<BTreeMap<String, String>, NoAnswer>,
     /// The local time just before and after the `INFO` request, for estimating the server's clock offset.
     pub asked: RangeInclusive<SystemTime>,
@@ -167,9 +167,7 @@ async fn ask_unconnected(
     let running = table.replicas.iter().filter(|replica| !replica.is_down);
     let endpoints = running.filter_map(|replica| listed_at(primary, &replica.address));
     let others = endpoints.filter(|one| connected.iter().all(|other| other.addr() != one.addr()));
-    let ask = |one: Endpoint| async move {
-        Some((one.addr().to_string(), report(&one, within).await.ok()?))
-    };
+    let ask = |one: Endpoint| async move { Some((one.addr().to_string(), report(&one, within).await.ok()?)) };
     join_all(others.map(ask)).await.into_iter().flatten().collect()
 }
 

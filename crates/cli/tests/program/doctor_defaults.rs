@@ -1,0 +1,142 @@
+//! `lockfence doctor` under the module's defaults: a finding wherever one fault can still lose data, and otherwise only notes.
+
+use std::fs;
+
+use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, cmd, server_tests};
+
+use crate::common::*;
+use crate::doctor::{concludes, finds, forgetful, set, sound, wait_aof};
+use crate::doctor_failover::{NOT_YET, WAIT, replica_of, through, wait_state};
+use crate::patient::*;
+use crate::relay;
+
+const UP_TO_DATE: &str = "loses no lock and no fenced write while all replicas are up to date.";
+
+fn stock(kind: ServerKind) -> Server {
+    Server::builder(kind).default_lease_file().arg("save", "3600 1").start()
+}
+
+fn write_fenced(server: &Server) {
+    let mut conn = server.connect();
+    let token = cmd!(conn, "LOCK.ACQUIRE", "{b}writer", "ann", 600_000).token();
+    cmd!(conn, "FENCE.WRITE", "{b}writer", token, "{b}state", "new").ok();
+}
+
+/// Their quorum is out of reach, so that a busy machine causes no failover.
+fn watch(primary: &Server, replicas: &[&Server], count: u64) -> Vec<Sentinel> {
+    let sentinels =
+        Vec::from_iter((0..count).map(|_| Sentinel::of(primary).quorum(9).down_after_ms(9_000).start()));
+    sentinels.iter().for_each(|sentinel| sentinel.wait_known(replicas.len() as u64, count - 1));
+    wait_state(primary, &format!("replicas_counted:{}", replicas.len()));
+    wait_state(primary, "replica_wait_state:ok");
+    replicas.iter().for_each(|replica| wait_aof(replica));
+    sentinels
+}
+
+server_tests! {
+    fn a_stock_server_passes_until_it_serves_a_fenced_write(kind: ServerKind) {
+        let server = stock(kind);
+        fill(&server);
+        cmd!(server.connect(), "FENCE.WRITE", "{b}lock", 1, "{b}data", "stale").assert_err_prefix("FENCED");
+        cmd!(server.connect(), "FENCE.CHECK", "{b}lock", info(&server, "{b}lock").field("token").token()).no_err();
+        concludes(&finds(lockfence([&server]), &[]), "gives no lock a second holder", &["durability"]);
+        write_fenced(&server);
+        concludes(&finds(lockfence([&server]), &[("durability", server.port())]), NOT_YET, &[]);
+        follow_the_steps_for_the_aof(&server);
+        assert!(passes(&server.url()).contains(PROMISE));
+    }
+}
+
+#[test]
+fn a_server_that_saves_nothing_is_advised_a_lease_file() {
+    let server = forgetful();
+    advises(&server.url(), "findings", "set lockfence.lease-file yes with CONFIG SET and in redis.conf");
+    configure(&server, "lockfence.lease-file yes");
+    finds(lockfence([&server]), &[]);
+    fill(&server);
+    server.kill9();
+    server.restart();
+    cmd!(server.connect(), "LOCK.ACQUIRE", "{b}lock", "bob", 1000).nil();
+}
+
+#[test]
+fn a_lease_file_that_fails() {
+    let server = stock(ServerKind::System);
+    let obstacle = server.dir().join(format!("port-{}.lockfence-leases", server.port()));
+    fs::create_dir(&obstacle).unwrap();
+    fill(&server);
+    assert!(advises(&server.url(), "findings", "The lease file fails").contains(NOT_YET));
+    fs::remove_dir(&obstacle).unwrap();
+    server.shutdown_saving();
+    server.restart();
+    finds(lockfence([&server]), &[]);
+}
+
+#[test]
+fn a_module_without_the_fields_of_the_defaults_is_advised_only_what_it_has() {
+    let server = stock(ServerKind::System);
+    // The reply must keep its length.
+    let hide = |_: &str, reply: &str| {
+        let fields = ["lease_file:", "unrecorded_leases_total:", "replica_wait_auto:"];
+        Some(fields.iter().fold(reply.to_owned(), |reply, field| reply.replace(field, &field.to_uppercase())))
+    };
+    let port = relay::to(&server, hide);
+    let report = finds(at(&format!("127.0.0.1:{port}")), &[("durability", port)]);
+    assert!(!report.to_string().contains("lockfence.lease-file"), "{report:#}");
+    assert!(report["not_checked"].as_array().unwrap().is_empty(), "{report:#}");
+}
+
+#[test]
+fn one_replica_under_sentinel() {
+    let primary = sound().start();
+    let replica = replica_of(&primary, sound().arg("replica-priority", "10"));
+    let sentinels = watch(&primary, &[&replica], 3);
+    let doctor = || through(&sentinels[0]);
+    // The number of servers, the number of sentinels, and the priority.
+    concludes(&finds(doctor(), &[]), UP_TO_DATE, &["failover"; 3]);
+
+    send(sentinels[1].server(), "SENTINEL SET main quorum 1");
+    assert!(finds(doctor(), &[("failover", primary.port())]).to_string().contains("a quorum of 1"));
+    send(sentinels[1].server(), "SENTINEL SET main quorum 9");
+
+    for server in [&replica, &primary] {
+        set(server, WAIT, "0");
+        let report = finds(doctor(), &[("failover", server.port())]);
+        assert!(
+            report.to_string().contains("set lockfence.replica-wait-ms -1 with CONFIG SET"),
+            "{report:#}"
+        );
+        set(server, WAIT, "-1");
+        wait_state(server, "replica_wait_ms:15000");
+    }
+    wait_state(&primary, "replicas_counted:1");
+    wait_state(&primary, "replica_wait_state:ok");
+
+    set(&primary, "appendonly", "no");
+    finds(doctor(), &[]);
+    write_fenced(&primary);
+    finds(doctor(), &[("durability", primary.port())]);
+}
+
+#[test]
+fn two_replicas_need_a_sentinel_on_each_host() {
+    let primary = sound().start();
+    let replicas = [(); 2].map(|()| replica_of(&primary, sound()));
+    let sentinels = watch(&primary, &replicas.each_ref(), 2);
+    let report = finds(through(&sentinels[0]), &[("failover", primary.port())]);
+    assert!(report.to_string().contains("has no sentinel of its own"), "{report:#}");
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_cluster_in_which_one_shard_has_no_replica() {
+    let cluster = Cluster::builder(ServerKind::System).replicas(1).start();
+    let (url, lone) = (cluster.node(0).url(), cluster.node(1));
+    send(cluster.node(4), &format!("CLUSTER REPLICATE {}", cluster.id(0)));
+    wait_state(cluster.node(0), "replicas_counted:2");
+    wait_state(lone, "replica_wait_state:off");
+    set(lone, "cluster-replica-validity-factor", "0");
+    advises(&url, "notes", "set cluster-replica-validity-factor 10");
+    set(cluster.node(2), WAIT, "0");
+    advises(&url, "findings", "set lockfence.replica-wait-ms -1");
+}
