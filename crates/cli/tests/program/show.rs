@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockfence_testkit::{Server, cmd, send, wait_until};
+use lockfence_testkit::{Server, ServerKind, cmd, send, wait_until};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -17,6 +17,16 @@ fn cells(line: &str) -> Vec<&str> {
 fn table(servers: &[Server], args: &str) -> Vec<String> {
     let ended = end(lockfence(servers).args(args.split(' ')));
     ended.out.lines().map(str::to_owned).collect()
+}
+
+#[test]
+fn ls_lists_a_stand_in_after_a_crash() {
+    let servers = [Server::builder(ServerKind::System).default_lease_file().arg("save", "3600 1").start()];
+    take(&servers[0], "build7/secret");
+    servers[0].kill9();
+    servers[0].restart();
+    let lines = table(&servers, "ls");
+    assert_eq!(cells(&lines[1])[..4], ["lock", "held", "exclusive", "stand-in"], "{lines:?}");
 }
 
 #[test]
