@@ -1,4 +1,4 @@
-//! Follows "Turn the AOF on" of docs/operations.md, and the commented lines of redis.conf.example, on servers that have data.
+//! Follows "Turn the AOF on" of docs/operations.md, and the lines of redis.conf.example, on servers that have data.
 
 use std::fs;
 use std::thread;
@@ -11,6 +11,7 @@ use crate::common::{SOON, crash, hold, release};
 use crate::operations::{run, scripts};
 use crate::readme::{blocks, run_python};
 
+const EXAMPLE: &str = include_str!("../../redis.conf.example");
 const KEYS: i64 = 100;
 
 server_tests! {
@@ -56,15 +57,15 @@ server_tests! {
     fn the_examples_lines_for_an_aof_are_safe_after_config_set(kind: ServerKind) {
         let server = with_data(kind);
         let [steps] = scripts("Turn the AOF on");
-        assert!(steps.contains(&commented("append").join(" ")));
+        assert!(steps.contains(&aof_lines().join(" ")));
         run(&steps.replace("redis-cli -e CONFIG REWRITE", ""), &server, &server);
-        add_to_settings(&server, &commented("append"));
+        add_to_settings(&server, &aof_lines());
         assert_has_data(&mut crash(&server));
     }
 
     fn a_server_that_has_restarted_empty_gets_its_data_back(kind: ServerKind) {
         let server = with_data(kind);
-        add_to_settings(&server, &commented("append"));
+        add_to_settings(&server, &aof_lines());
         // The module needs CONFIG to refuse such a start.
         let settings = server.dir().join("redis.conf");
         let usual = fs::read_to_string(&settings).unwrap();
@@ -119,7 +120,7 @@ fn assert_has_data(conn: &mut Conn) {
 fn with_users(kind: ServerKind) -> Server {
     let server = with_data(kind);
     turn_aof_on(&server);
-    add_to_settings(&server, &commented("user"));
+    add_to_settings(&server, &commented_users());
     server.restart();
     let loading = || cmd!(server.connect_as("admin", "change-me-too"), "DBSIZE");
     wait_until("the data", SOON, loading, |reply| !reply.is_err());
@@ -133,11 +134,16 @@ fn turn_aof_on(server: &Server) {
     run(&format!("{limit}\n{steps}"), server, server);
 }
 
-/// The example's commented settings that have this part in their name.
-fn commented(part: &str) -> Vec<&'static str> {
-    let comments =
-        include_str!("../../redis.conf.example").lines().filter_map(|line| line.strip_prefix("# "));
-    let lines: Vec<_> = comments.filter(|line| line.split(' ').next().unwrap().contains(part)).collect();
+fn aof_lines() -> Vec<&'static str> {
+    let lines: Vec<_> =
+        EXAMPLE.lines().filter(|line| !line.starts_with('#') && line.contains("append")).collect();
+    assert_eq!(lines.len(), 3);
+    lines
+}
+
+fn commented_users() -> Vec<&'static str> {
+    let comments = EXAMPLE.lines().filter_map(|line| line.strip_prefix("# "));
+    let lines: Vec<_> = comments.filter(|line| line.starts_with("user ")).collect();
     assert_eq!(lines.len(), 3);
     lines
 }
