@@ -219,7 +219,7 @@ def test_the_rules_are_the_shipped_ones_for_this_release_alone():
     shipped = yaml.safe_load((CHART / "monitoring/rules.yml").read_text())
     for rule in shipped["groups"][0]["rules"]:
         if rule["alert"] in QUIET_IN_A_RESTART:
-            rule |= {"expr": ANY, "for": "2m"}
+            rule |= {"expr": ANY, "for": rule.get("for", "2m")}
     assert json.loads(rules.replace(scope, "")) == shipped
 
 
@@ -234,9 +234,10 @@ def test_a_restart_silences_two_alerts_of_its_own_release_for_a_while(tmp_path):
             "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1} for alert in alerts],
         }
 
-    # A value each minute. A pod is away in minutes 5 and 6, and the counters of another rise in minutes 5, 8 and 20.
+    # A value each minute. A pod is away in minutes 5 and 6, and leases on another expire in minutes 5, 8 and 20.
+    # Its replies go unconfirmed from minute 5 on.
     rising = "0x4 1x2 2x11 3x5"
-    fields = {"loaded": "1x25", "expired_total": rising, "replies_unconfirmed_total": rising}
+    fields = {"loaded": "1x25", "expired_total": rising, "replies_unconfirmed_total": "0x4 1+1x20"}
     inputs = [
         *(series("redis_script_values", "locks-0", fields[key], key=f', key="lockfence_{key}"') for key in fields),
         series("redis_uptime_in_seconds", "locks-2", "9000+60x4 stale _ 0+60x18"),
@@ -275,3 +276,9 @@ def test_a_harmful_value_is_refused_by_name(values, name):
     done = helm("template", "locks", **values)
     assert done.returncode != 0
     assert name in done.stderr
+
+
+def test_the_sentinels_get_the_shipped_timeouts_with_any_image() -> None:
+    timeouts = re.compile(r"sentinel (?:down-after-milliseconds|failover-timeout) mymaster \d+")
+    script, shipped = CHART / "scripts/start-sentinel", ROOT / "packaging/safe-setup/sentinel.conf"
+    assert timeouts.findall(script.read_text()) == timeouts.findall(shipped.read_text()) != []

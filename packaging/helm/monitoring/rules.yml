@@ -55,6 +55,14 @@ groups:
           summary: "{{ $labels.instance }} may lose locks and writes at its next start"
           description: 'The user default lacks rights. See "The server skips parts of its AOF" in server-faults.md.'
 
+      - alert: LockfenceLeasesUnrecorded
+        expr: increase(redis_script_values{key="lockfence_unrecorded_leases_total"}[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its lease file, so a crash can give a lock a second holder"
+          description: 'See "The lease file fails".'
+
       - alert: LockfenceTokensAhead
         # Up to 40 s is normal after a start.
         expr: redis_script_values{key="lockfence_tokens_ahead_ms"} > 60000
@@ -114,12 +122,14 @@ groups:
           description: '`lockfence doctor` names the remedy. See "A server is slow" in operations.md.'
 
       - alert: LockfenceRepliesUnconfirmed
-        expr: increase(redis_script_values{key="lockfence_replies_unconfirmed_total"}[5m]) > 0
+        # A planned failover or a replica's failure causes one burst, so this waits for repeated ones.
+        expr: increase(redis_script_values{key="lockfence_replies_unconfirmed_total"}[2m]) > 0
+        for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "The replicas of {{ $labels.instance }} did not confirm replies in time"
-          description: 'A replica has failed or is slow. See "The server answers NOREPLICAS".'
+          summary: "The replicas of {{ $labels.instance }} keep failing to confirm replies in time"
+          description: 'A replica is slow or keeps failing. See "The server answers NOREPLICAS".'
 
       - alert: LockfenceModuleMissing
         expr: redis_script_values{key="lockfence_loaded"} == 0

@@ -40,7 +40,7 @@ spec:
       {{- /* A restart raises these counters. The pod has 2 minutes to return, and the silence outlasts a TTL and the alert's window. */}}
       {{- if has .alert (list "LockfenceLeasesExpired" "LockfenceRepliesUnconfirmed") }}
         {{- $_ := set . "expr" (printf "%s unless on (job) redis_uptime_in_seconds{%s} < 600" .expr $scope) }}
-        {{- $_ := set . "for" "2m" }}
+        {{- $_ := set . "for" (get . "for" | default "2m") }}
       {{- end }}
     {{- end }}
     {{- $rules = toYaml $scoped }}
