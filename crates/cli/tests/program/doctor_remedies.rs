@@ -258,7 +258,7 @@ fn with_tls_a_sentinel_of_valkey_9_1_must_also_end_its_election_early() {
 
     // The note about tied votes must not advise a timeout that undoes this remedy.
     set("failover-timeout 180000");
-    let report = finds(at(url), &[]).to_string();
+    let report = finds(at(url), &[("sentinel", primary.port())]).to_string();
     assert_eq!(report.matches("failover-timeout 7000").count(), 2, "{report}");
 }
 
