@@ -5,6 +5,7 @@ from releases import listed_permissions
 from scenario import EVERYWHERE, HOUR, at_once, libraries_for, on, raises
 from topologies import Quorum, Sentinel, Single, connect
 
+FOR_REPLICAS = ["+replconf"]  # with which they acknowledge changes
 # The sentinels are the default user too. Without this, they report the primary as disconnected after some seconds.
 SENTINELS_CHANNEL = ["+publish", "+subscribe", "resetchannels", "&__sentinel__:hello"]
 
@@ -18,7 +19,7 @@ def test_the_listed_permissions_are_enough(kind, launch):
                 allowed = listed_permissions("sentinels")
             else:
                 allowed = listed_permissions("connecting", "locks", "fenced writes", "FENCE.CALL", "transactions")
-                allowed += ["+incrby", "+get"]
+                allowed += ["+incrby", "+get", *FOR_REPLICAS]
                 allowed += SENTINELS_CHANNEL if kind is Sentinel else []
             connect(server).execute_command("ACL", "SETUSER", "default", "-@all", *allowed)
         workers = {library: launch(library, topology) for library in libraries_for(kind)}

@@ -7,12 +7,13 @@ import os
 import re
 import subprocess
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 import redis
 from safe_setup import PASSWORDS, ShippedServer, safe_setup, shipped
 from servers import Server, eventually, free_port, module
-from topologies import HOST, PATIENCE, Cluster
+from topologies import HOST, PATIENCE, Cluster, succeeds
 from worker import ROOT, TARGET
 
 from lockfence import Fenced, Lockfence
@@ -145,6 +146,7 @@ def test_a_damaged_primary_loses_nothing_after_sentinel_has_given_up_on_its_repl
         write(damaged.login(), "kept")
         setup.wait_until_whole()
         assert not as_admin(force, damaged), "the primary is healthy"
+        watcher.sentinel_set("mymaster", "down-after-milliseconds", 8000)
         setup.kill_the_primary()
         damage(damaged, b"me/1")
         assert not as_admin(set_aside, damaged, *healthy), "no replica has taken over"
@@ -155,7 +157,7 @@ def test_a_damaged_primary_loses_nothing_after_sentinel_has_given_up_on_its_repl
         eventually(lambda: quoted("operations.md", "-failover-abort-no-good") in (sentinel.folder / "log").read_text())
         eventually(lambda: as_admin(force, damaged))
         assert watcher.sentinel_master("mymaster")["down-after-milliseconds"] == 500
-        watcher.sentinel_set("mymaster", "down-after-milliseconds", 8000)
+        watcher.sentinel_set("mymaster", "down-after-milliseconds", 3000)
 
         eventually(lambda: as_admin(look, damaged, *healthy))
         primary, replica = sorted(healthy, key=lambda server: server.login().info()["role"])
@@ -243,7 +245,8 @@ def test_a_damaged_node_of_a_cluster_resyncs_as_a_primary_and_as_a_replica():
         [damaged], healthy = cluster.primaries, cluster.replica
         for name in "{a}primary", "{a}replica":
             eventually(lambda: not any(map(damaged.client().info().get, rewriting)))
-            write(cluster.primaries[0].client(), name)
+            # A replica that has just resynced can be late. The write is idempotent, so it may be repeated.
+            eventually(partial(succeeds, partial(write, cluster.primaries[0].client(), name)))
             cluster.await_replica()
             damaged.client().ping()  # a replica can acknowledge a change before it writes its AOF
             damaged.kill()
