@@ -131,9 +131,9 @@ fn defragmentation_keeps_every_record() {
     on_servers_with(ServerKind::can_defragment, defragment);
 }
 
-/// A server that defragments eagerly once `activedefrag` is on.
+/// A server that defragments eagerly once `activedefrag` is on. It has no lease file, whose index the server cannot move.
 fn defragmenting(kind: ServerKind) -> Server {
-    let server = Server::start(kind);
+    let server = Server::builder(kind).module_args(["lease-file", "no"]).start();
     let settings =
         [("ignore-bytes", "1"), ("threshold-lower", "1"), ("threshold-upper", "2"), ("cycle-min", "50")];
     settings.iter().for_each(|(name, value)| server.config_set(&format!("active-defrag-{name}"), value));
