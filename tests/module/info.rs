@@ -1,10 +1,12 @@
 //! LOCK.INFO, LOCK.BREAK, the INFO section and the log: what an administrator sees and does.
 
+use std::time::Instant;
+
 use crate::common::{
     LONG_MS, SOON, TOKEN_MAX, acquire, hold, info, lock_state, number, queue, release, stat, wait_free,
     waiter, waiter_with,
 };
-use lockfence_testkit::{Reply, Server, ServerKind, args, cmd, server_tests, wait_until};
+use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, server_tests, wait_until};
 
 const FIELDS: [&str; 11] = [
     "state", "mode", "limit", "token", "counter", "grants", "holders", "waiters", "owner", "ttl-ms",
@@ -158,6 +160,24 @@ server_tests! {
         let script = "return redis.call('LOCK.BREAK', KEYS[1])";
         assert_eq!(cmd!(conn, "EVAL", script, 1, "deploy").int(), 1);
         assert!(server.log().contains("LOCK.BREAK \"deploy\" by default in a script"));
+    }
+
+    fn the_info_section_shows_the_oldest_wait(kind: ServerKind) {
+        let server = Server::start(kind);
+        let (mut conn, oldest) = (server.connect(), || stat(&server, "oldest_wait_ms"));
+        hold(&mut conn, "stuck", "a");
+        hold(&mut conn, "busy", "a");
+        let ask = |conn: &mut Conn, lock| cmd!(conn, "LOCK.ACQUIRE", lock, "b", LONG_MS, "KEEP", 60_000).nil();
+        ask(&mut conn, "stuck");
+        wait_until("the wait to age", SOON, oldest, |ms| *ms >= 200);
+        let began = Instant::now();
+        ask(&mut conn, "busy");
+        ask(&mut conn, "stuck");
+        assert!(oldest() >= 200);
+        cmd!(conn, "LOCK.RELEASE", "stuck", "b").int();
+        assert!(u128::from(oldest()) <= began.elapsed().as_millis() + 1);
+        cmd!(conn, "LOCK.RELEASE", "busy", "b").int();
+        assert_eq!(oldest(), 0);
     }
 
     fn the_info_section_counts_what_happens(kind: ServerKind) {

@@ -20,7 +20,8 @@ pub(super) struct Index<H> {
     requests: BTreeMap<H, Location>,
     timeouts: BTreeSet<(Instant, H)>,
     place_ends: BTreeMap<(Instant, WaiterId), DbKey>,
-    len: usize,
+    /// When each waiter began to wait. IDs rise with that time.
+    arrivals: BTreeMap<WaiterId, Instant>,
     load: usize,
     last_id: u64,
 }
@@ -31,7 +32,7 @@ impl<H> Default for Index<H> {
             requests: BTreeMap::new(),
             timeouts: BTreeSet::new(),
             place_ends: BTreeMap::new(),
-            len: 0,
+            arrivals: BTreeMap::new(),
             load: 0,
             last_id: 0,
         }
@@ -40,8 +41,12 @@ impl<H> Default for Index<H> {
 
 impl<H: Copy + Ord> Index<H> {
     /// The number of waiters.
-    pub(super) const fn len(&self) -> usize {
-        self.len
+    pub(super) fn len(&self) -> usize {
+        self.arrivals.len()
+    }
+
+    pub(super) fn first_arrival(&self) -> Option<Instant> {
+        self.arrivals.values().next().copied()
     }
 
     /// The sum of [`Waiter::load`].
@@ -56,7 +61,7 @@ impl<H: Copy + Ord> Index<H> {
 
     /// Indexes a waiter but not its requests, because a waiter with `KEEP` can have thousands.
     pub(super) fn add_waiter(&mut self, id: WaiterId, waiter: &Waiter<H>, key: &DbKey) {
-        self.len += 1;
+        self.arrivals.insert(id, waiter.since);
         self.load += waiter.load();
         if let Some(place) = waiter.place {
             self.place_ends.insert((place.ends, id), key.clone());
@@ -65,7 +70,7 @@ impl<H: Copy + Ord> Index<H> {
 
     /// Removes a waiter without its requests.
     pub(super) fn remove_waiter(&mut self, id: WaiterId, waiter: &Waiter<H>) {
-        self.len -= 1;
+        self.arrivals.remove(&id);
         self.load -= waiter.load();
         if let Some(place) = waiter.place {
             self.place_ends.remove(&(place.ends, id));
@@ -99,7 +104,7 @@ impl<H: Copy + Ord> Index<H> {
 
     /// When the next request times out or the next place ends.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        if self.len == 0 {
+        if self.arrivals.is_empty() {
             return None;
         }
         let place_end = self.place_ends.first_key_value().map(|((at, _), _)| *at);

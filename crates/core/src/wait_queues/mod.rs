@@ -65,14 +65,26 @@ impl<H> Default for WaitQueues<H> {
 impl<H: Copy + Ord> WaitQueues<H> {
     /// How many wait on the whole server.
     #[must_use]
-    pub const fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.index.len()
     }
 
     /// Whether no client waits at all.
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// When the oldest waiter on the whole server began to wait.
+    #[must_use]
+    pub fn first_arrival(&self) -> Option<Instant> {
+        self.index.first_arrival()
+    }
+
+    /// How many locks have a queue.
+    #[must_use]
+    pub fn contended_count(&self) -> usize {
+        self.queues.values().map(BTreeMap::len).sum()
     }
 
     /// The queue of one lock.
