@@ -114,6 +114,14 @@ impl HolderSet {
         }
     }
 
+    /// The ends of the leases that are live at `now`, earliest first.
+    pub(crate) fn ends_after(&self, now: Instant) -> Box<dyn Iterator<Item = Instant> + '_> {
+        match self {
+            Self::List(_) => Box::new(self.ends().map(|(ends, _)| ends).filter(move |ends| *ends > now)),
+            Self::Indexed(index) => Box::new(index.ends_after(now).map(|(ends, _)| ends)),
+        }
+    }
+
     /// Lets queries about live holders skip those that have expired at `now`. Later queries must not use an earlier time.
     pub(crate) fn set_expired_aside(&mut self, now: Instant) {
         if let Self::Indexed(index) = self {

@@ -84,6 +84,14 @@ impl Holders {
         sole.into_iter().chain(self.several().into_iter().flat_map(HolderSet::ends))
     }
 
+    /// The ends of the leases that are live at `now`, earliest first.
+    pub(crate) fn ends_after(&self, now: Instant) -> Box<dyn Iterator<Item = Instant> + '_> {
+        match self {
+            Self::Several(several) => several.ends_after(now),
+            _ => Box::new(self.next_end(now).into_iter()),
+        }
+    }
+
     /// See [`crate::lock::Lock::set_expired_aside`].
     pub(crate) fn set_expired_aside(&mut self, now: Instant) {
         if let Self::Several(several) = self {

@@ -133,13 +133,17 @@ impl Lock {
     }
 
     /// When a request of `mode` fits if no holder releases before its lease ends; `now` if it fits already.
+    /// If some but not all holders must leave, this looks at most [`limits::LEASES_AHEAD`] leases ahead, so it can be too early.
     #[must_use]
     pub fn fits_from(&self, mode: Mode, now: Instant) -> Instant {
-        // The count includes expired holders. That is harmless, because their leases sort first and have already ended.
+        // Most locks are decided without counting which holders are live.
         match mode.must_leave(self.mode(), self.holder_count()) {
             0 => now,
             all if all == self.holder_count() => self.last_end().max(now),
-            some => self.holders.ends(self.counter).nth(some - 1).map_or(now, |(ends, _)| ends.max(now)),
+            _ => {
+                let leaving = mode.must_leave(self.mode(), self.holders.live_count(now));
+                self.holders.ends_after(now).take(leaving.min(limits::LEASES_AHEAD)).last().unwrap_or(now)
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 use lockfence_core::clock::Instant;
 use lockfence_core::event::{Event, Lease};
 use lockfence_core::ids::{Mode, Token};
+use lockfence_core::limits::LEASES_AHEAD;
 use lockfence_core::lock::{Holder, Lock};
 use lockfence_core::owner::OwnerName;
 use proptest::collection::vec;
@@ -68,6 +69,21 @@ fn holders_that_were_set_aside_change_no_answer() {
     assert!(lock.holder_count() > 100, "only {} holders", lock.holder_count());
 }
 
+#[test]
+fn a_low_limit_looks_only_a_few_leases_ahead() {
+    let (mut lock, all) = (Lock::default(), 10 * LEASES_AHEAD as u64);
+    for token in 1..=all {
+        let (name, lease) = (token.to_string(), Lease { ends: NOW.plus_ms(token), length_ms: token });
+        let owner = OwnerName::new(name.as_bytes());
+        lock.apply(&Event::Granted { owner, token, mode: Mode::Limit(1_000_000), at: NOW, lease });
+    }
+    let (mut now, mut checks) = (NOW, 0);
+    while !lock.fits(Mode::Limit(2), now) && checks < 100 {
+        (now, checks) = (lock.fits_from(Mode::Limit(2), now), checks + 1);
+    }
+    assert_eq!((now, checks), (NOW.plus_ms(all - 1), 10));
+}
+
 fn assert_same(lock: &Lock, list: &[Holder<'_>]) {
     assert!(lock.holders().eq(list.iter().copied()));
     for holder in list {
@@ -82,6 +98,8 @@ fn assert_same(lock: &Lock, list: &[Holder<'_>]) {
     for (mode, beside) in
         [(Mode::Exclusive, 0), (Mode::Shared, 0), (Mode::Limit(5), 4), (Mode::Limit(80), 79)]
     {
-        assert_eq!(lock.fits_from(mode, NOW), *ends.iter().nth_back(beside).unwrap_or(&NOW), "{mode:?}");
+        let exact = *ends.iter().nth_back(beside).unwrap_or(&NOW);
+        let horizon = ends.get(LEASES_AHEAD - 1).filter(|_| beside > 0).unwrap_or(&exact);
+        assert_eq!(lock.fits_from(mode, NOW), exact.min(*horizon), "{mode:?}");
     }
 }
