@@ -69,6 +69,19 @@ server_tests! {
         assert!((15..30).contains(&left), "{left} records are left");
     }
 
+    #[ignore = "long: make test-all"]
+    fn a_reader_past_the_limit_gets_an_error(kind: ServerKind) {
+        const READERS: &str = "for n = ARGV[1], ARGV[1] + 49999 do redis.call('LOCK.ACQUIRE', 'doc', n, 3600000, 'SHARED') end";
+        let server = Server::builder(kind).arg("lockfence.lease-file", "no").start();
+        let mut conn = server.connect();
+        (0..20).for_each(|batch| cmd!(conn, "EVAL", READERS, 0, batch * 50_000).nil());
+        for request in ["LOCK.ACQUIRE doc late 1000 SHARED", "LOCK.ACQUIRE doc late 1000 SHARED WAIT 1000"] {
+            conn.cmd(words(request)).assert_err_prefix("ERR lock \"doc\" has reached the limit of 1000000 readers");
+        }
+        cmd!(conn, "LOCK.ACQUIRE", "doc", "writer", LONG_MS).nil();
+        cmd!(conn, "LOCK.ACQUIRE", "doc", 7, LONG_MS, "SHARED").token();
+    }
+
     fn places_end_as_fast_as_new_ones_come(kind: ServerKind) {
         let server = Server::builder(kind).arg("lockfence.max-waiters", 100_000).start();
         let mut conn = server.connect();

@@ -38,6 +38,7 @@ mod locks;
 mod memory;
 mod modes;
 mod monitoring;
+mod new_owner;
 mod operations;
 mod panics;
 mod persistence;

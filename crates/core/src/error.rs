@@ -37,6 +37,10 @@ pub enum Refusal {
     BadOwner,
     /// The owner holds the lock already, in another mode.
     HeldInOtherMode(Mode),
+    /// A holder is to get the name of another holder.
+    NewOwnerHolds,
+    /// The lock has [`limits::HOLDERS_MAX`] readers.
+    TooManyReaders,
     /// `MINTOKEN` is too far ahead of the server's clock.
     MinTokenTooFarAhead {
         /// The token asked for.
@@ -114,6 +118,10 @@ impl Refusal {
             Self::BadOwner => format!("ERR owner must be 1 to {} bytes", limits::OWNER_BYTES_MAX),
             Self::HeldInOtherMode(mode) => {
                 format!("ERR this owner already holds lock {} in mode {}", quoted(key), mode.name())
+            }
+            Self::NewOwnerHolds => format!("ERR the new owner is another holder of lock {}", quoted(key)),
+            Self::TooManyReaders => {
+                format!("ERR lock {} has reached the limit of {} readers", quoted(key), limits::HOLDERS_MAX)
             }
             Self::MinTokenTooFarAhead { min_token, highest } => format!(
                 "ERR MINTOKEN {} is too far ahead: the highest accepted now is {highest}",

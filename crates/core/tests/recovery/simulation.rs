@@ -112,7 +112,7 @@ fn command(server: &mut Server, model: &mut Model, random: &mut Random, dies: bo
     model.retain(|_, (_, ends, _)| *ends > server.now.wall);
     // Each acquisition has an owner of its own.
     let fresh = format!("{name}/{:x}", random.number() as u32);
-    let text = model.get(&(lock, name)).map_or(fresh, |(.., owner)| owner.clone());
+    let text = model.get(&(lock, name)).map_or(fresh.clone(), |(.., owner)| owner.clone());
     let (owner, ttl, now) =
         (Owner::new(text.as_bytes()).unwrap(), Ttl::from_ms(1 + random.below(3000)).unwrap(), server.now);
     let end_after = |ms| now.wall_of(now.mono.plus_ms(ms));
@@ -132,9 +132,14 @@ fn command(server: &mut Server, model: &mut Model, random: &mut Random, dies: bo
             }
         }
         11..15 => {
-            let is_extended = server.transact(lock, |lock| lock.extend(owner, ttl, None)).unwrap();
-            if let Some((_, ends, _)) = model.get_mut(&(lock, name)).filter(|_| is_extended) {
-                *ends = if dies { end_after(ttl.ms()).min(*ends) } else { end_after(ttl.ms()) };
+            // With the same owner, this is a plain renewal.
+            let next = random.pick(&[&text, &fresh]).to_string();
+            let owners = (owner, Owner::new(next.as_bytes()).unwrap());
+            let is_extended = server.transact(lock, |lock| lock.rename(owners, ttl, None)).unwrap();
+            match model.get_mut(&(lock, name)).filter(|_| is_extended) {
+                Some((_, ends, _)) if dies => *ends = end_after(ttl.ms()).min(*ends),
+                Some((_, ends, owner)) => (*ends, *owner) = (end_after(ttl.ms()), next),
+                None => {}
             }
         }
         15..19 => {
