@@ -58,37 +58,6 @@ record Detached(String name, String owner, long token, long servers, LockOptions
         return withChecksum(fields.map(String::valueOf).collect(joining(".")));
     }
 
-    /** Renews the lease, and never acquires. */
-    Renewal resume(Session session) {
-        if (servers != 1) {
-            throw new IllegalArgumentException("lock " + Names.quoted(name) + " was taken on a quorum of " + servers
-                    + " servers, and this library has no quorum");
-        }
-        Deadline sent = session.now();
-        extend(session);
-        // The lease counts from before its request, which may have waited long for the first connection.
-        if (sent.plus(options.ttl.dividedBy(3)).hasPassed()) {
-            sent = session.now();
-            extend(session);
-        }
-        return Renewal.start(session, name, owner, token, options, sent);
-    }
-
-    private void extend(Session session) {
-        Request request = Request.of("LOCK.EXTEND", name, owner, options.ttl.toMillis());
-        try {
-            if (Long.valueOf(1).equals(session.sendPastMigration(request, session.driver::call))) {
-                return;
-            }
-        } catch (LockfenceException failure) {
-            if (!ServerErrors.hasCode(failure, "WRONGTYPE")) {
-                throw failure;
-            }
-        }
-        throw new LockLostException("lock " + Names.quoted(name)
-                + " is lost: it expired, or was released or broken, before it was resumed");
-    }
-
     private static LockOptions optionsOf(Matcher fields) {
         LockOptions options = LockOptions.defaults()
                 .ttl(Duration.ofMillis(atMost(MAX_MS, fields.group("ttl"))))

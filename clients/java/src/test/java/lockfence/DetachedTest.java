@@ -1,20 +1,31 @@
 package lockfence;
 
 import static lockfence.kit.Checks.assertContains;
+import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertThrowsExactly;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
 import com.google.gson.JsonParser;
 import java.nio.file.Files;
+import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CountDownLatch;
+import java.util.stream.Stream;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Programs;
+import lockfence.kit.Proxy;
+import lockfence.kit.Relay;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
+import lockfence.kit.Task;
+import lockfence.kit.Tuned;
 import org.junit.jupiter.api.Test;
 
 class DetachedTest extends Scenario {
@@ -64,6 +75,72 @@ class DetachedTest extends Scenario {
             assertContains("exclusive", assertThrows(IllegalStateException.class, () -> resumed.fence(second)));
         }
         assertTrue(server.count("a", "ttl-ms") > 2 * HOUR.toMillis());
+    }
+
+    @EachDriver
+    void onlyOneResumeOfAStringGetsTheLock(String driver) throws Exception {
+        Server server = server();
+        Lockfence locks = connect(driver, server);
+        HeldLock first = locks.acquire("a", LONG.holder("sender"));
+        String text = first.detach();
+        List<Task<Optional<HeldLock>>> resumes = Stream.generate(() -> Task.start(() -> tryToResume(locks, text)))
+                .limit(8)
+                .toList();
+        List<HeldLock> winners = new ArrayList<>();
+        for (Task<Optional<HeldLock>> resume : resumes) {
+            resume.result().ifPresent(winners::add);
+        }
+        assertEquals(1, winners.size());
+        assertEquals(first.token(), winners.get(0).token());
+        assertFalse(server.send("LOCK.INFO", "a").toString().contains("sender"));
+
+        String again = winners.get(0).detach();
+        assertTrue(tryToResume(locks, text).isEmpty());
+        locks.resume(again).close();
+        assertEquals(0, server.count("a", "holders"));
+    }
+
+    private static Optional<HeldLock> tryToResume(Lockfence locks, String text) {
+        try {
+            return Optional.of(locks.resume(text));
+        } catch (LockLostException loss) {
+            assertContains("already resumed", loss);
+            return Optional.empty();
+        }
+    }
+
+    @Test
+    void aRetryFindsTheOwnerThatHasTheLockAmongSeveralInDoubt() throws Exception {
+        Server server = server();
+        Lockfence locks = connect("jedis", server);
+        String text = locks.acquire("a", LONG.holder("sender")).detach();
+        Proxy early = own(new Proxy(server));
+        Proxy late = own(new Proxy(server));
+        Tuned patient = new Tuned("jedis", "single", Tuned.Option.NO_TIMEOUT);
+        Lockfence throughEarly = own(patient.connect(early.port())).locks();
+        Lockfence throughLate = own(patient.connect(late.port())).locks();
+        CountDownLatch isOnItsWay = early.delay("OWNER");
+        Task<HeldLock> loser = Task.start(() -> throughEarly.resume(text));
+        isOnItsWay.await();
+        late.holdRepliesFrom("OWNER");
+        Task<HeldLock> winner = Task.start(() -> throughLate.resume(text));
+        eventually(() -> !server.send("LOCK.INFO", "a").toString().contains("sender"));
+        early.setDown(true);
+        assertInstanceOf(UnavailableException.class, loser.failure());
+        late.setDown(true);
+        assertInstanceOf(UnavailableException.class, winner.failure());
+
+        assertTrue(tryToResume(locks, text).isPresent());
+        assertTrue(tryToResume(locks, text).isEmpty());
+    }
+
+    @Test
+    void aModuleThatCannotRenameAHolderIsNamed() throws Exception {
+        Relay relay = own(new Relay(server()));
+        Lockfence locks = connect("jedis", "single", relay.port());
+        String text = locks.acquire("a", LONG).detach();
+        relay.replaceSuccess("OWNER", "ERR unexpected argument \"OWNER\"", 1);
+        assertContains("module 2.0.0", assertThrowsExactly(LockfenceException.class, () -> locks.resume(text)));
     }
 
     @Test
