@@ -23,9 +23,9 @@ struct Pair {
 }
 
 impl Pair {
-    /// Repeats a command until a primary answers it.
+    /// Repeats a command, which must be idempotent, until a primary answers it.
     fn ask(&self, command: &[Vec<u8>]) -> Reply {
-        let not_now = ["READONLY ", "UNBLOCKED ", "LOADING ", "NOREPLICAS "];
+        let not_now = ["READONLY ", "UNBLOCKED ", "LOADING ", "NOREPLICAS ", "UNCONFIRMED "];
         let answer = |server: &Server| match server.try_connect().ok()?.try_cmd(command, PATIENCE) {
             Received::Reply(Reply::Error(line)) if not_now.iter().any(|code| line.starts_with(code)) => None,
             Received::Reply(reply) => Some(reply),
