@@ -17,8 +17,8 @@ const PERMITS: u64 = 2;
 const BATCH: (usize, usize) = (250, 1);
 /// As many bytes, for a server on which each command takes a round trip to the replica.
 const HELD_BATCH: (usize, usize) = (20, 1000);
-/// Stands for the replies that a closed connection did not give.
-const CLOSED: &str = "CLOSED ";
+/// A busy machine can stall the replica for a second. The command may or may not have run.
+const UNCONFIRMED: &str = "UNCONFIRMED ";
 const JOBS: i64 = 3;
 const CACHE_ENTRIES: u64 = 500;
 const CACHE_ENTRY_BYTES_MAX: usize = 8000;
@@ -144,17 +144,13 @@ impl<'a> Worker<'a> {
         replies
     }
 
-    /// Sends a pipeline. A server that holds replies closes the connection if a busy machine stalls its replica for a second.
+    /// Sends a pipeline.
     fn send(&mut self, calls: &[Command]) -> Vec<Reply> {
         self.conn.send_raw(&calls.iter().flat_map(|call| encode(call)).collect::<Vec<_>>());
         let mut replies = Vec::new();
         while replies.len() < calls.len() {
             match self.conn.receive(PATIENCE) {
                 Received::Reply(reply) => replies.push(reply),
-                Received::Closed(_) if self.account.holds_replies => {
-                    replies.resize(calls.len(), Reply::Error(CLOSED.to_owned()));
-                    *self = Self::new(self.account, self.coverage, self.random.number());
-                }
                 other => panic!(
                     "{other:?} after {} of {} replies\n{}",
                     replies.len(),
@@ -186,7 +182,7 @@ impl<'a> Worker<'a> {
                 |reply: &Reply| is_unconfirmed(reply) || form.lacked_memory(reply) || reply.int() > 0;
             assert!(replies.iter().all(is_good), "{owner} lost {lock}: {replies:?}");
         }
-        if replies.iter().any(|reply| has_code(reply, CLOSED) || has_code(reply, "OOM ")) {
+        if replies.iter().any(|reply| has_code(reply, UNCONFIRMED) || has_code(reply, "OOM ")) {
             cmd!(self.conn, "LOCK.RELEASE", lock, owner).int();
         }
     }
@@ -215,7 +211,7 @@ impl<'a> Worker<'a> {
         for (reply, error) in replies.iter().zip(errors).filter(|(reply, _)| !is_excused(reply)) {
             assert!(error.map_or(!reply.is_err(), |code| has_code(reply, code)), "{reply:?} in {replies:?}");
         }
-        let has_run = if has_code(&replies[0], CLOSED) {
+        let has_run = if has_code(&replies[0], UNCONFIRMED) {
             cmd!(self.conn, "GET", balance).text() != account.deposits().to_string()
         } else {
             !replies[0].is_err()
@@ -317,5 +313,5 @@ fn is_excused(reply: &Reply) -> bool {
 }
 
 fn is_unconfirmed(reply: &Reply) -> bool {
-    has_code(reply, "NOREPLICAS ") || has_code(reply, CLOSED)
+    has_code(reply, "NOREPLICAS ") || has_code(reply, UNCONFIRMED)
 }
