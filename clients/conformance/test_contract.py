@@ -14,6 +14,7 @@ NOT_SCENARIOS = {
     "test_printed_outages.py",
     "test_quorum_changes.py",
     "test_recipes.py",
+    "test_reference_client.py",
     "test_runbooks.py",
     "test_script.py",
     "test_script_migration.py",
