@@ -1,4 +1,4 @@
-"""The certificates and driver options of docs/kubernetes-tls.md, without Kubernetes. Every host is `localhost`."""
+"""The certificates and driver options of kubernetes-tls.md, without Kubernetes. Every host is `localhost`."""
 
 import os
 import re
@@ -19,7 +19,7 @@ from worker import JAVA_TARGET, ROOT
 
 pytestmark = pytest.mark.xdist_group("chart's TLS")
 
-PAGE = "docs/kubernetes-tls.md"
+PAGE = "packaging/helm/kubernetes-tls.md"
 WRONG_NAME = "Hostname mismatch|IP address mismatch|altnames|x509: cannot validate|No subject alternative"
 
 

@@ -95,7 +95,7 @@ def test_a_quorum_example_survives_a_dead_server(
 
 def test_no_quorum_example_is_left_out() -> None:
     """The workspace builds a copy of the Rust program, because a build here would compile all dependencies again."""
-    program = block("docs/quorum.md", "rust", QUORUM[-1])
+    program = block("crates/client/README.md", "rust,no_run", QUORUM[-1])
     copy = (ROOT / "crates/conformance/src/bin/quorum_program.rs").read_text()
     assert copy.endswith(re.sub(r'"redis://127\.0\.0\.1:(\d+)"', r'std::env::var("AT_\1")?', program))
 

@@ -235,7 +235,7 @@ def test_only_old_fences_are_deleted(postgres):
 
 
 def test_a_fence_that_is_too_high_is_lowered_to_the_tokens_of_the_next_minute(page, postgres):
-    [repair] = blocks("docs/operations.md", "sql")
+    [repair] = blocks("docs/recovery.md", "sql")
     with postgres.connect(autocommit=True) as connection, page.locks.lock("lock:typo") as earlier:
         sound = fences(connection)
         connection.execute("INSERT INTO lockfence_fences VALUES ('lock:typo', %s)", [earlier.token * 10])

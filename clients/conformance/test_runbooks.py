@@ -69,11 +69,11 @@ def write(client, name):
     return token
 
 
-def section(heading, page="operations.md"):
+def section(heading, page="recovery.md"):
     return (ROOT / "docs" / page).read_text().split(f"# {heading}\n")[1].split("\n##")[0]
 
 
-def steps(heading, page="operations.md"):
+def steps(heading, page="recovery.md"):
     return re.findall(r"```sh\n(.*?)```", section(heading, page), re.DOTALL)
 
 
@@ -154,7 +154,7 @@ def test_a_damaged_primary_loses_nothing_after_sentinel_has_given_up_on_its_repl
         # The links broke 8 s before this. With a limit of 5 s, they are too old, as after a long restart loop.
         eventually(lambda: watcher.sentinel_master("mymaster")["is_sdown"])
         watcher.execute_command("SENTINEL SET", "mymaster", "down-after-milliseconds", 500, "quorum", 2)
-        eventually(lambda: quoted("operations.md", "-failover-abort-no-good") in (sentinel.folder / "log").read_text())
+        eventually(lambda: quoted("recovery.md", "-failover-abort-no-good") in (sentinel.folder / "log").read_text())
         eventually(lambda: as_admin(force, damaged))
         assert watcher.sentinel_master("mymaster")["down-after-milliseconds"] == 500
         watcher.sentinel_set("mymaster", "down-after-milliseconds", 3000)
@@ -229,7 +229,8 @@ def test_the_table_has_the_message_for_a_damaged_file(ending, harm):
         start = subprocess.run(server.process.args, capture_output=True, text=True, timeout=PATIENCE, check=False)
 
     log = start.stdout + start.stderr
-    cells = re.findall(r"(?m)^\| (`.*?) \| .*#repair-a-damaged-aof", section("A server does not start"))
+    table = section("A server does not start", "operations.md")
+    cells = re.findall(r"(?m)^\| (`.*?) \| .*#repair-a-damaged-aof", table)
     assert any(message in log for message in re.findall("`(.*?)`", "".join(cells))), log
 
 

@@ -35,9 +35,10 @@ def sh(command, cwd=None, **variables):
     return done.stdout
 
 
-def documented(beginning, page="install.md"):
-    """The block of code on a page that begins with these words."""
-    blocks = re.findall(r"```\w+\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
+def documented(beginning, *pages):
+    """The block of code that begins with these words, by default on the pages about installing."""
+    text = "".join((ROOT / "docs" / page).read_text() for page in pages or ("install.md", "packages.md"))
+    blocks = re.findall(r"```\w+\n(.*?)```", text, re.DOTALL)
     [block] = [block for block in blocks if block.lstrip().startswith(beginning)]
     return textwrap.dedent(block).strip()
 

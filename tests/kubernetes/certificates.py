@@ -1,4 +1,4 @@
-"""A release's certificates, made with the commands of docs/kubernetes-tls.md."""
+"""A release's certificates, made with the commands of packaging/helm/kubernetes-tls.md."""
 
 from pages import TLS_PAGE, blocks
 from release import Release

@@ -7,8 +7,8 @@ from cluster import ROOT, image
 from release import Release
 
 FIRST_PAGE = "docs/kubernetes.md"
-TASKS_PAGE = "docs/kubernetes-tasks.md"
-TLS_PAGE = "docs/kubernetes-tls.md"
+TASKS_PAGE = "packaging/helm/kubernetes-tasks.md"
+TLS_PAGE = "packaging/helm/kubernetes-tls.md"
 
 
 def blocks(heading: str, language: str = "sh", page: str = FIRST_PAGE) -> list[str]:

@@ -1,4 +1,4 @@
-"""Follows "Stop a slow server" in docs/kubernetes-tasks.md. The slow disk affects a pod's sentinel and scripts too."""
+"""Follows "Stop a slow server" in kubernetes-tasks.md. The slow disk affects a pod's sentinel and scripts too."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""The steps of docs/kubernetes-tasks.md. test_faults.py has the lost node, and test_metrics.py has the alerts."""
+"""The steps of kubernetes-tasks.md. test_faults.py has the lost node, and test_metrics.py has the alerts."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""The steps of docs/kubernetes-tls.md. The other files run some of their tasks and faults with TLS too."""
+"""The steps of packaging/helm/kubernetes-tls.md. The other files run some of their tasks and faults with TLS too."""
 
 import random
 from collections.abc import Iterable

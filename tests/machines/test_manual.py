@@ -144,7 +144,7 @@ def test_a_damaged_aof_of_the_primary_and_of_a_replica(setup: SafeSetup) -> None
         damaged.run(start)
         repeat(lambda: damaged.run(check))
 
-    stop, look, set_aside, start, check, force, *_ = blocks("operations.md", "Repair a damaged AOF")
+    stop, look, set_aside, start, check, force, *_ = blocks("recovery.md", "Repair a damaged AOF")
     damaged, *healthy = setup.by_role()
     # As with much data, a load takes 45 s. Two of them last until the sentinels have given up on the replicas.
     setup.run(f"yes INCR n | head -n 45000 | redis-cli -h {damaged} --pipe")
@@ -168,7 +168,7 @@ def test_a_damaged_aof_of_the_primary_and_of_a_replica(setup: SafeSetup) -> None
 
 
 def test_damaged_aofs_on_all_hosts(setup: SafeSetup) -> None:
-    _, _, set_aside, _, check, _, stop, truncate, start, resume, *_ = blocks("operations.md", "Repair a damaged AOF")
+    _, _, set_aside, _, check, _, stop, truncate, start, resume, *_ = blocks("recovery.md", "Repair a damaged AOF")
     primary, *replicas = setup.by_role()
     setup.on_all(damage_aof)
     for guest in [*replicas, primary]:

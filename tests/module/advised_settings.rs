@@ -1,4 +1,4 @@
-//! Follows "Turn the AOF on" of docs/operations.md, and the lines of redis.conf.example, on servers that have data.
+//! Follows "Turn the AOF on" of docs/install.md, and the lines of redis.conf.example, on servers that have data.
 
 use std::fs;
 use std::thread;

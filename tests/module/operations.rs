@@ -1,5 +1,5 @@
-//! Runs the checklists of administration.md, operations.md and server-faults.md as an operator would, on
-//! servers in the state that each one is for. Only addresses and paths are put in. It also runs the tasks of docs/maintenance.md
+//! Runs the checklists of administration.md, operations.md, recovery.md and server-faults.md as an operator would,
+//! on servers in the state that each one is for. Only addresses and paths are put in. It also runs the tasks of docs/maintenance.md
 //! that need no host of their own. tests/network runs the others.
 
 use std::fs;
@@ -23,8 +23,11 @@ use crate::readme::{blocks, output_of, run_shell};
 const PAGE: &str = concat!(
     include_str!("../../docs/administration.md"),
     include_str!("../../docs/operations.md"),
+    include_str!("../../docs/recovery.md"),
     include_str!("../../docs/server-faults.md")
 );
+/// Only its steps for a live server run here. `packaging/tests` follows the rest.
+const INSTALL: &str = include_str!("../../docs/install.md");
 const MAINTENANCE: &str = include_str!("../../docs/maintenance.md");
 const LOCK: &str = "lock:{report}";
 
@@ -302,6 +305,39 @@ server_tests! {
         release(&mut server.connect(), LOCK, "me/1");
     }
 
+    fn a_failover_erases_the_loadmodule_line_of_a_server_that_has_not_restarted(kind: ServerKind) {
+        let (primary, replica) = pair_of(Server::builder(kind).without_module());
+        let sentinel = Sentinel::of(&primary).name("mymaster").down_after_ms(LONG_MS).start();
+        sentinel.wait_known(1, 0);
+        configure(&replica, &format!("loadmodule {}", module().display()));
+        sentinel.failover();
+        let config = || fs::read_to_string(replica.dir().join("redis.conf")).unwrap();
+        wait_until("the line to be erased", SOON, config, |config| !config.contains("loadmodule"));
+    }
+
+    #[ignore = "long: make test-all"]
+    fn a_restart_by_hand_keeps_locks_and_data(kind: ServerKind) {
+        let (primary, replica) = pair(kind);
+        let sentinel = Sentinel::of(&primary).name("mymaster").down_after_ms(LONG_MS).start();
+        wait_state(&primary, "ok");
+        let token = hold(&mut primary.connect(), LOCK, "me/1");
+        cmd!(primary.connect(), "FENCE.WRITE", LOCK, token, "{report}:text", "kept").ok();
+        cmd!(replica.connect(), "CONFIG", "REWRITE").ok(); // a replica has its role in its redis.conf
+        let steps = procedure("Restart the servers by hand");
+        let repeat = format!("bash -c 'until {}; do sleep 0.2; done'", steps.lines().next().unwrap());
+        let restart = |server: &Server| {
+            server.shutdown_clean();
+            server.restart();
+            assert!(maintain(None, &repeat, server, &[]).lines().any(|line| line == "ready"));
+        };
+        restart(&replica);
+        maintain(Some(&sentinel), &procedure("Fail over with Sentinel"), &primary, &[]);
+        restart(&primary);
+        wait_state(&replica, "ok");
+        assert_eq!(cmd!(replica.connect(), "FENCE.CALL", LOCK, token, "GET", "{report}:text").text(), "kept");
+        assert_eq!(owner(&mut primary.connect(), LOCK).as_deref(), Some("me/1"));
+    }
+
     fn sentinel_fails_over(kind: ServerKind) {
         let (primary, replica) = pair(kind);
         let old = cmd!(primary.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
@@ -507,7 +543,9 @@ fn every_checklist_is_run() {
         concat!(include_str!("../machines/test_manual.py"), include_str!("../network/test_slow_servers.py"));
     for section in PAGE.split("\n## ").filter(|section| !blocks(section, "sh").is_empty()) {
         let heading = section.lines().next().unwrap();
-        let is_on_machines = on_machines.contains(&format!("blocks(\"operations.md\", {heading:?})"));
+        let is_on_machines = ["operations.md", "recovery.md"]
+            .iter()
+            .any(|page| on_machines.contains(&format!("blocks({page:?}, {heading:?})")));
         assert!(is_on_machines || tests.contains(&format!("scripts({heading:?})")), "{heading}");
     }
     let on_machines = on_machines.replace(r#""maintenance.md", "#, "");
@@ -520,7 +558,8 @@ fn every_checklist_is_run() {
 
 /// The scripts in a section of the page.
 pub(crate) fn scripts<const N: usize>(heading: &str) -> [String; N] {
-    blocks(section(PAGE, heading), "sh").try_into().expect("the number of scripts in this section")
+    let page = if INSTALL.contains(&format!("\n## {heading}\n")) { INSTALL } else { PAGE };
+    blocks(section(page, heading), "sh").try_into().expect("the number of scripts in this section")
 }
 
 /// The scripts in a section of docs/maintenance.md.

@@ -76,20 +76,6 @@ server_tests! {
         assert!(server.connect().cmd(["LOCK.ACQUIRE", "lock", "me", "1000"]).token() > 0);
     }
 
-    /// A running server loads the module with the README's commands, and still has it after a restart.
-    fn the_module_loads_without_a_restart(kind: ServerKind) {
-        let server = Server::builder(kind).without_module().start();
-        let mut conn = server.connect();
-        for line in block_with(README, "MODULE LOAD").lines() {
-            let words = line.split(' ').map(|word| word.replace(INSTALLED_MODULE, module().to_str().unwrap()));
-            conn.cmd(words.collect::<Vec<_>>()).ok();
-        }
-        let token = conn.cmd(["LOCK.ACQUIRE", "lock", "me", "600000"]).token();
-        conn.cmd(["SAVE"]).ok();
-        server.restart();
-        assert_eq!(server.connect().cmd(["LOCK.INFO", "lock"]).field("token").token(), token);
-    }
-
     /// The README's picture shows the tour of `make run`.
     fn the_picture_shows_the_tour(kind: ServerKind) {
         let folder = tempfile::tempdir().unwrap();
@@ -107,11 +93,11 @@ server_tests! {
     }
 }
 
-/// The script of install.md runs the tests against its server, passes on their status, and stops the server.
+/// The script of packages.md runs the tests against its server, passes on their status, and stops the server.
 #[test]
 fn the_server_for_ci_lasts_as_long_as_the_tests() {
     let (lease, folder) = (PortLease::take(), tempfile::tempdir().unwrap());
-    let script = block_with(include_str!("../../docs/install.md"), "./run-tests.sh")
+    let script = block_with(include_str!("../../docs/packages.md"), "./run-tests.sh")
         .replace("./run-tests.sh", "redis-cli -e -p 7379 LOCK.ACQUIRE lock me 30000; exit 42")
         .replace("7379", &lease.port().to_string())
         .replace("redis-server", "\"$SERVER\"")
@@ -165,6 +151,7 @@ fn pages() -> Vec<PathBuf> {
         "clients/node",
         "clients/python",
         "crates/client",
+        "packaging/helm",
     ]
     .map(|folder| Path::new(ROOT).join(folder));
     let files =

@@ -38,5 +38,5 @@ def unit_command(key: str) -> list[str]:
 
 def pod_command(key: str) -> list[str]:
     """A command of the server's container in the example for Kubernetes."""
-    (spec,) = blocks("kubernetes.md", "Writing your own chart", "yaml")
+    (spec,) = blocks("internals/chart.md", "Writing your own chart", "yaml")
     return json.loads(re.search(rf"{key}:\s+exec: {{ command: (.*) }}", spec)[1])

@@ -173,7 +173,7 @@ def test_a_forced_failover_is_led_by_a_sentinel_with_a_quick_disk(network: Netwo
     first.slow_mark.touch()
     second.slow_mark.touch()
 
-    (force,) = blocks("operations.md", "If Sentinel promotes no replica")
+    (force,) = blocks("recovery.md", "If Sentinel promotes no replica")
     code, printed = fleet.run(second.host, ["bash", "-c", force])
     assert (code, printed) == (1, "STOP: use the sentinel on another host\n")
     assert not fleet.is_failing_over()

@@ -216,7 +216,7 @@ const HINTS: &[(&str, &str)] = &[
     ),
 ];
 const NEEDS_AOF: &str = "--fsync needs Redis 7.2 or Valkey, and an AOF. A server with data needs CONFIG SET appendonly yes \
-     first, or it cannot restart: follow \"Turn the AOF on\" in operations.md";
+     first, or it cannot restart: follow \"Turn the AOF on\" in install.md";
 const LOAD_OR_ALLOW: &str = "load the lockfence module into this server, which must be Redis 7 or later, or Valkey; \
      or allow the key with ACL SETUSER";
 const NO_SENTINEL: &str = "this server is not a sentinel: sentinels usually listen on port 26379";

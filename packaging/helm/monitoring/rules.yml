@@ -138,7 +138,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} runs without the module"
-          description: 'See "Add the module to a live server".'
+          description: 'See "Add the module to a live server" in install.md.'
 
       - alert: LockfenceMetricsMissing
         expr: >-

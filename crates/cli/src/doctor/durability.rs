@@ -10,9 +10,9 @@ const DEFAULT_TTL_MS: i64 = 30_000;
 /// A server that starts with `appendonly yes` ignores its RDB file, so the module refuses that start if there is no AOF yet.
 const FSYNC: &str = "first send CONFIG SET appendonly yes appendfsync always no-appendfsync-on-rewrite no, and wait for the \
                      AOF's rewrite; only then put these settings into redis.conf, or the server cannot restart. \
-                     See \"Turn the AOF on\" in operations.md";
+                     See \"Turn the AOF on\" in install.md";
 const QUARANTINE_OR_FSYNC: &str = "set lockfence.quarantine-ms to your longest TTL, with CONFIG SET and in redis.conf, so that a restarted server waits for old leases to expire; \
-                                   or follow \"Turn the AOF on\" in operations.md";
+                                   or follow \"Turn the AOF on\" in install.md";
 
 pub(super) fn restart(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let waits = setup.waits_for_replicas(server);

@@ -62,7 +62,7 @@ fn the_remedies_for_a_quorum() {
     let both = format!("{one},{other}");
     advises(&both, "findings", "set lockfence.quarantine-ms to your longest TTL, with CONFIG SET");
     configure(&servers[0], "lockfence.quarantine-ms 3600000");
-    advises(&both, "findings", "or follow \"Turn the AOF on\" in operations.md");
+    advises(&both, "findings", "or follow \"Turn the AOF on\" in install.md");
     follow_the_steps_for_the_aof(&servers[1]);
     servers[1].restart();
     advises(&both, "notes", "add a third independent server");

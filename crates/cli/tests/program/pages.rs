@@ -27,6 +27,12 @@ pub(crate) fn scripts<const N: usize>(heading: &str) -> [String; N] {
     blocks("docs/operations.md", heading, "sh").try_into().unwrap()
 }
 
+/// The blocks of a section of docs/recovery.md.
+#[track_caller]
+pub(crate) fn recovery_scripts<const N: usize>(heading: &str) -> [String; N] {
+    blocks("docs/recovery.md", heading, "sh").try_into().unwrap()
+}
+
 /// The blocks of a section of docs/administration.md.
 #[track_caller]
 pub(crate) fn planned_scripts<const N: usize>(heading: &str) -> [String; N] {
@@ -34,5 +40,5 @@ pub(crate) fn planned_scripts<const N: usize>(heading: &str) -> [String; N] {
 }
 
 pub(crate) fn turn_the_aof_on() -> String {
-    blocks("docs/operations.md", "Turn the AOF on", "sh").remove(0)
+    blocks("docs/install.md", "Turn the AOF on", "sh").remove(0)
 }

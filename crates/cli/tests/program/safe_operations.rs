@@ -7,7 +7,7 @@ use lockfence_testkit::{PortLease, ServerKind};
 
 use crate::common::*;
 use crate::host::Host;
-use crate::pages::{planned_scripts, scripts, turn_the_aof_on};
+use crate::pages::{planned_scripts, recovery_scripts, scripts, turn_the_aof_on};
 use crate::safe_setup::{Steps, crash_the_primary, on_oldest_and_newest, restart_all, run_on};
 
 const SENTINELS: &str = "10.0.0.1:26379,10.0.0.2:26379,10.0.0.3:26379";
@@ -127,7 +127,7 @@ fn go_on_with_one_host(kind: ServerKind, survivor: usize) {
     const HAS_LATER_WRITE: &str = "redis-cli GET {report}:text # => alone";
     let (steps, ports) = (Steps::read(), [PortLease::take(), PortLease::take()]);
     let mut hosts = hosts_in_use(kind, &ports);
-    let [promote, wait_for_replicas] = scripts("Only one replica is left");
+    let [promote, wait_for_replicas] = recovery_scripts("Only one replica is left");
     hosts.swap(0, survivor);
     hosts[1..].iter_mut().for_each(Host::crash);
     let address = hosts[0].address.clone();
@@ -166,7 +166,7 @@ fn repairs_outlast_a_restart_and_the_module_is_removed(kind: ServerKind) {
 }
 
 fn replace_a_high_fence(primary: &Host) {
-    let ([address], [replace]) = (scripts("Before you start"), scripts("A fence is too high"));
+    let ([address], [replace]) = (scripts("Before you start"), recovery_scripts("A fence is too high"));
     primary.repeat("redis-cli FENCE.ADVANCE fence:lock:{report} $((2 ** 52)) # => 4503599627370496");
     let advance = "sh -c 'redis-cli -e FENCE.ADVANCE fence:lock:{report} $LOCKFENCE_TOKEN && echo locked'";
     primary.repeat(&[address, replace, as_worker(advance)].join("\n"));

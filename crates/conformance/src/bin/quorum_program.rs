@@ -1,4 +1,4 @@
-//! The program of docs/quorum.md, with its addresses in variables. A test compares the two.
+//! The quorum program of crates/client/README.md, with its addresses in variables. A test compares the two.
 
 use lockfence_client::{DataServer, Lockfence, Options};
 
