@@ -154,10 +154,14 @@ impl Running {
         self.err.recv_timeout(LONG).unwrap()
     }
 
+    pub(crate) fn close_input(&mut self) {
+        drop(self.child.stdin.take());
+    }
+
     /// Closes the input and waits for the end.
     #[track_caller]
     pub(crate) fn end(mut self) -> Ended {
-        drop(self.child.stdin.take());
+        self.close_input();
         let status =
             wait_until("the program to end", LONG, || self.child.try_wait().unwrap(), Option::is_some)
                 .unwrap();

@@ -42,7 +42,8 @@ fn machines_that_start_together_or_later_run_the_job_once() {
 #[test]
 fn a_job_that_fails_or_whose_host_crashes_is_not_repeated() {
     let servers = [server()];
-    for (lock, job) in [("fails", "exit 3"), ("crashes", "kill -KILL $PPID")] {
+    let kill_lockfence = "kill -KILL $(cut -d' ' -f4 /proc/$PPID/stat)";
+    for (lock, job) in [("fails", "exit 3"), ("crashes", kill_lockfence)] {
         assert!(!cron_line(PAGE, &servers, lock, job).status().unwrap().success());
         assert!(info(&servers[0], &format!("lock:{lock}")).field("ttl-ms").int() > 120_000, "{lock}");
     }

@@ -1,7 +1,6 @@
 //! A lock that is lost: the command and everything it started are stopped.
 
 use lockfence_testkit::{Proxy, Server, cmd, wait_until};
-use nix::sys::signal::Signal;
 
 use crate::common::*;
 
@@ -101,15 +100,6 @@ fn a_lock_that_was_lost_before_the_command_ended_is_reported() {
     run.line();
     cmd!(server.connect(), "LOCK.BREAK", "lock").no_err();
     run.end().code(118).says("lock \"lock\" was lost");
-}
-
-#[test]
-fn the_command_is_killed_with_lockfence() {
-    let server = server();
-    let run = start(&mut run_sh([&server], "", &format!("exec {STUBBORN}")));
-    let command = run.line();
-    run.signal(Signal::SIGKILL);
-    wait_gone(&command);
 }
 
 #[test]

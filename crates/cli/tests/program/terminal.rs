@@ -129,6 +129,16 @@ fn after_ctrl_z_the_command_goes_on_only_with_the_lock() {
     shell.keys("echo code=$?\n", "code=118");
 }
 
+/// As under `ssh -t` and `docker run -t`. The kernel ignores Ctrl-Z there, because nobody could resume the command.
+#[test]
+fn ctrl_z_does_not_stop_a_command_without_a_shell() {
+    let server = server();
+    let shell = Shell::open(&server);
+    shell.keys("exec $RUN -- sh -c 'echo re\"\"ady; read x; echo got=$x; read x'\n", "ready");
+    shell.keys(CTRL_Z, "^Z");
+    shell.keys("one\n", "got=one");
+}
+
 #[test]
 fn the_command_reads_from_the_terminal() {
     let server = server();
