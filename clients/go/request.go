@@ -18,8 +18,9 @@ type request struct {
 	lock          string
 	words         []any
 	isScript      bool
-	isRepeatable  bool  // whether it may run twice
-	writesThrough *pool // nil unless it is a write
+	isRepeatable  bool   // whether it may run twice
+	writesThrough *pool  // nil unless it is a write
+	leastModule   string // the first version that has its options; empty for oldestModule
 
 	freeSlots *atomic.Int32 // gets a semaphore's number of free slots; nil unless it is an acquire with WITHINFO
 }

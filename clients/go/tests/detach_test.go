@@ -3,6 +3,7 @@ package lockfence_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -41,6 +42,80 @@ func TestOnlyOneCallDetachesALock(t *testing.T) {
 		}
 	}).Wait()
 	equal(t, texts.Load(), 1)
+}
+
+func TestOnlyOneCallResumesALock(t *testing.T) {
+	s := startServer(t)
+	locks := s.locks(t, anHour)
+	text, err := take(t, locks, "a", lockfence.HoldAtLeast(time.Hour)).Detach(background)
+	must(t, err)
+	winners, failures := make(chan *lockfence.Lock, 10), make(chan error, 10)
+	crowd(10, func(int) {
+		if lock, err := locks.Resume(background, text, lockfence.Holder("next")); err == nil {
+			winners <- lock
+		} else {
+			failures <- err
+		}
+	}).Wait()
+	equal(t, len(winners), 1)
+	for range 9 {
+		err := <-failures
+		failsWith(t, err, lockfence.ErrLost)
+		mentions(t, err, "already resumed")
+	}
+	info, err := locks.Info(background, "a")
+	must(t, err)
+	equal(t, info.Holder, "next")
+
+	// The lease stays for its minimum time.
+	must(t, (<-winners).Release(background))
+	_, err = locks.Resume(background, text)
+	failsWith(t, err, lockfence.ErrLost)
+}
+
+func TestAResumeInDoubtCanBeRepeatedOnce(t *testing.T) {
+	s := startServer(t)
+	text, err := take(t, s.locks(t), "a", anHour).Detach(background)
+	must(t, err)
+
+	// Two calls give up while their replies are on the way. The one that the server has refused does so first.
+	locks, r := relayed(t, s, 20)
+	r.hold("lock.extend")
+	var giveUps []func()
+	for count := range 2 {
+		ctx := stage(t, time.Hour)
+		result := later(func() (*lockfence.Lock, error) { return locks.Resume(ctx, text) })
+		r.await(t, count+1)
+		giveUps = append(giveUps, func() {
+			ctx.expire()
+			_, err := result()
+			failsWith(t, err, lockfence.ErrUnavailable)
+		})
+	}
+	giveUps[1]()
+	giveUps[0]()
+
+	lock, err := s.locks(t).Resume(background, text)
+	must(t, err)
+	_, err = s.locks(t).Resume(background, text)
+	failsWith(t, err, lockfence.ErrLost)
+	must(t, lock.Release(background))
+	equal(t, s.count("a", "holders"), 0)
+}
+
+func TestResumeNamesTheModuleThatItNeeds(t *testing.T) {
+	s := startServer(t)
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if i := slices.Index(command.Args(), any("OWNER")); i >= 0 {
+			command.Args()[i] = "UNKNOWN"
+		}
+		return next(ctx, command)
+	})
+	text, err := take(t, locks, "a").Detach(background)
+	must(t, err)
+	_, err = locks.Resume(background, text)
+	failsWith(t, err, lockfence.ErrModule)
+	mentions(t, err, "2.0.0")
 }
 
 func TestAFailedDetachOrResumeCanBeRepeated(t *testing.T) {
