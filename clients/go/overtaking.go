@@ -71,11 +71,11 @@ func (r *renewal) pass(open context.Context, pool *pool) bool {
 func (r *renewal) timeLeft() time.Duration {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	return time.Until(r.deadline())
+	return r.untilDeadline()
 }
 
 func (r *renewal) lastRenewed() time.Time {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	return r.renewed
+	return r.renewed.at
 }

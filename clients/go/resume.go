@@ -83,7 +83,7 @@ func (l *lease) resume(ctx context.Context, former string) error {
 	if _, err := l.server.prepare(ctx, l.name); err != nil {
 		return err
 	}
-	l.renewed = time.Now()
+	l.renewed = now()
 	reply := l.askToRename(ctx, former)
 	// Only a request shows the prefix that a hook adds. The key has it already.
 	if prefix, ok := strings.CutSuffix(keyAsSent(reply, l.name), l.key); ok && prefix != "" && strings.HasPrefix(l.key, prefix) {
@@ -98,7 +98,7 @@ func (l *lease) resume(ctx context.Context, former string) error {
 		return fmt.Errorf("lockfence: this client cannot resume lock %q, because a hook changes its key to %q", l.key, sent)
 	case !isHeld:
 		return &LostError{Name: l.name, Reason: Broken, detail: errNotResumable}
-	case !time.Now().Before(l.deadline()):
+	case l.untilDeadline() <= 0:
 		return &LostError{Name: l.name, Reason: Expired}
 	}
 	return nil
