@@ -1,4 +1,8 @@
-"""The exporter in the pods, and the alerts in a real Prometheus."""
+"""The exporter in the pods, and the alerts in a real Prometheus.
+
+The test runs Debian's exporter and Prometheus, but no Prometheus Operator: it converts the PodMonitor and the
+PrometheusRule into configuration itself.
+"""
 
 import time
 

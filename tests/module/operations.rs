@@ -543,9 +543,7 @@ fn every_checklist_is_run() {
         concat!(include_str!("../machines/test_manual.py"), include_str!("../network/test_slow_servers.py"));
     for section in PAGE.split("\n## ").filter(|section| !blocks(section, "sh").is_empty()) {
         let heading = section.lines().next().unwrap();
-        let is_on_machines = ["operations.md", "recovery.md"]
-            .iter()
-            .any(|page| on_machines.contains(&format!("blocks({page:?}, {heading:?})")));
+        let is_on_machines = on_machines.contains(&format!("blocks(\"recovery.md\", {heading:?})"));
         assert!(is_on_machines || tests.contains(&format!("scripts({heading:?})")), "{heading}");
     }
     let on_machines = on_machines.replace(r#""maintenance.md", "#, "");

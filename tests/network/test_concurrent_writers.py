@@ -4,6 +4,10 @@ A held request blocks its connection. So the primary is cut off just as a deferr
 arrive: only the library's confirmation then stands between that request's reply and its caller.
 
 With LOCKFENCE_LENGTH=full, each setup also runs with the other server and the other command.
+
+At the end, the servers must have every acknowledged grant and write, and no counter may be above 1. If a library never
+defers, the test fails. In the controls, each library must lose something: the relay skips the confirmations, or the
+setting is off for the libraries that do not defer.
 """
 
 import re

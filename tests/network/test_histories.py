@@ -1,4 +1,20 @@
-"""All libraries share one lock through every fault. What they were told must be possible for a fenced mutex."""
+"""All libraries share one lock through every fault. What they were told must be possible for a fenced mutex.
+
+In `workload.py`, clients take turns: each writes a register, and reads it in transactions that append to a log.
+Porcupine then looks for an order of all requests that fits `checker/model.go`: tokens rise, no client holds the lock
+after a later grant, no stale write is accepted, and each acknowledged write has run exactly once. If there is none,
+`target/network` has a picture. A control whose write has no fence must be refused.
+
+No loss is allowed on one server with fsync, on a quorum, and on Sentinel or a cluster with `lockfence.replica-wait-ms`.
+One of the quorum's servers also restarts without its data, in a quarantine.
+
+With that setting at 0, a failover may undo what the old primary acknowledged. `history.py` then allows losses from 1 s
+before the fault until 2 s after the promotion. For Go and Java, whose driver chooses the server, the time ends when the
+old primary has become a replica. These histories are also the control: without the allowance, Porcupine must refuse
+them.
+
+The seed fixes the order, victims and lengths of the faults, but not the timing of requests.
+"""
 
 import logging
 import time

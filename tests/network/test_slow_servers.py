@@ -1,4 +1,4 @@
-"""Follows "A server is slow" in docs/operations.md beside a bank."""
+"""Follows "Stop a slow server" in docs/recovery.md beside a bank."""
 
 import json
 import re
@@ -24,7 +24,7 @@ from topologies import installed_server
 Start = Callable[[Network], Fleet]
 Fault = Callable[[Fleet, Unit], AbstractContextManager[None]]
 
-DOCTOR, SLOWLOG, STOP, CHECK, START = blocks("operations.md", "A server is slow")
+DOCTOR, SLOWLOG, STOP, CHECK, START = blocks("recovery.md", "Stop a slow server")
 # Runs for ARGV[1] microseconds.
 BUSY_SCRIPT = """
 local function now() local time = redis.call('TIME') return time[1] * 1e6 + time[2] end

@@ -2,6 +2,8 @@
 
 With LOCKFENCE_LENGTH=full, the times are the manual's, and the pauses are asserted. Otherwise the TTL and the syncs are
 shorter, and the pauses are only printed. In both forms, a full sync takes longer than the TTL.
+
+It types the commands into an interactive bash, changes only their addresses, and has fakes for ssh, systemd and apt.
 """
 
 import math

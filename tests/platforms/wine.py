@@ -1,4 +1,8 @@
-"""Runs Windows programs under Debian's Wine, with conda-forge's Windows builds of Python and Node.js."""
+"""Runs Windows programs under Debian's Wine, with conda-forge's Windows builds of Python and Node.js.
+
+Wine 8 lacks TCP keepalive options, so this hides them from redis-py. It also supplies the random number source that Go
+needs.
+"""
 
 import subprocess
 from collections.abc import Iterator

@@ -1,5 +1,17 @@
 //! The module on servers as operators configure them, and with all that those servers offer.
 //!
+//! The production profile runs the module under load with many server features enabled at once: I/O threads, AOF
+//! rewrites, a replica, lazy freeing, keyspace notifications, an ACL user, and active defragmentation if the build
+//! supports it. The servers stay near `maxmemory`, and alternate between evicting keys and rejecting writes.
+//!
+//! 24 clients pipeline every module command in four forms: directly, in `MULTI`, in a script and in a function. They
+//! also send stale tokens and forbidden keys in each form. The load runs on a single primary, with and without
+//! `lockfence.replica-wait-ms`, and on a cluster. Valkey 9.0.3 and 9.1.0 run it without I/O threads, because the module
+//! grants no lock there with them.
+//!
+//! The test fails on a crash, a second holder, a token that does not increase, a lost or stale write, or a partly
+//! applied transaction. At the end, the primary, the replica and the AOF must have the same digest.
+//!
 //! The load runs for 5 s on each server, or 600 s with `LOCKFENCE_LENGTH=full`. With `--nocapture` it prints figures.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
