@@ -1,0 +1,97 @@
+"""Only the first `resume` of a detached lock wins, and the detached object stops writing."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+
+import fakeredis
+import pytest
+from relay import Relay
+from servers import Server, eventually
+from test_threads import data, info, is_free
+
+from lockfence import Fenced, Lockfence, LockLost, NoQuorum, resumes, sql
+from lockfence.protocol.detached import Detached
+from lockfence.testing import FakeLockfence
+
+
+@pytest.fixture(params=["server", "fake"])
+def either(request: pytest.FixtureRequest, locks: Lockfence) -> Lockfence:
+    return locks if request.param == "server" else FakeLockfence(fakeredis.FakeRedis())
+
+
+def detached(locks: Lockfence, name: str) -> str:
+    with locks.lock(name, 600, holder="sender") as lock:
+        return lock.detach()
+
+
+def test_only_the_first_resume_wins(either: Lockfence, name: str) -> None:
+    text = detached(either, name)
+    first = either.resume(text)
+    with pytest.raises(LockLost, match="already resumed"):
+        either.resume(text)
+    assert first.owned() and either.info(name).holder != "sender"
+    with either.resume(first.detach()) as second:
+        assert second.token == first.token == Detached.parse(text).token
+    assert either.info(name) is None
+
+
+def test_a_detached_lock_and_its_fences_refuse_to_write(either: Lockfence, name: str) -> None:
+    group = either.lock_all([name, name + "2"])
+    assert group.acquire()
+    lock = group.locks[0]
+    writers = [lock, group, lock.fence(lock.redis), group.fence(lock.redis)]
+    with either.resume(lock.detach()) as resumed, closing(sqlite3.connect(":memory:")) as connection:
+        sql.create_table(connection)
+        refused = [partial(lock.fence, lock.redis), partial(lock.fence_sql, connection)]
+        for writer in writers:
+            refused += [writer.check, partial(writer.write, data(name), 1), partial(writer.call, "INCR", data(name))]
+            with pytest.raises(Fenced, match="detached"), writer.transaction() as tx:
+                tx.call("INCR", data(name))
+        for operation in refused:
+            with pytest.raises(Fenced, match="detached"):
+                operation()
+        assert resumed.call("INCR", data(name)) == 1
+    group.release()
+
+
+def test_only_the_same_process_can_retry_a_resume_that_has_run(
+    locks: Lockfence, relay: Relay, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = detached(locks, name)
+    relay.unconfirms = lambda request: b"OWNER" in request
+    with pytest.raises(NoQuorum):
+        Lockfence(relay.client()).resume(text)
+    with monkeypatch.context() as child, pytest.raises(LockLost, match="already resumed"):
+        child.setattr(resumes, "os", type("ForkedOs", (), {"getpid": lambda: 0, "urandom": resumes.os.urandom}))
+        locks.resume(text)
+    with locks.resume(text), pytest.raises(LockLost, match="already resumed"):
+        locks.resume(text)
+
+
+def test_few_owners_are_remembered(locks: Lockfence, relay: Relay, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resumes, "MOST_REMEMBERED", 2)
+    relay.unconfirms = lambda request: b"OWNER" in request
+    for number in range(4):
+        with pytest.raises(NoQuorum):
+            Lockfence(relay.client()).resume(detached(locks, f"{name}{number}"))
+    assert len(resumes._in_doubt) == 2
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_quorum_is_left_with_only_the_winners_leases(start: Callable[..., Server]) -> None:
+    servers = [start() for _ in range(3)]
+    locks = Lockfence([server.client() for server in servers])
+    lost, won = detached(locks, "lost"), detached(locks, "won")
+    for server in servers[:2]:
+        server.client().execute_command("LOCK.EXTEND", "lost", Detached.parse(lost).owner, 600_000, "OWNER", "rival")
+    with pytest.raises(LockLost, match="already resumed"):
+        locks.resume(lost)
+    assert is_free(servers[2], "lost") and info(servers[0], "lost")["owner"] == "rival"
+
+    servers[2].client().execute_command("ACL", "SETUSER", "default", "-lock.extend", "-lock.acquire")
+    with locks.resume(won):
+        eventually(lambda: is_free(servers[2], "won"))
