@@ -160,3 +160,64 @@ def test_a_read_adds_nothing_to_the_aof_of_redis_6(start_redis_6):
     size = connect(server).info("persistence")["aof_current_size"]
     assert run(server, ["f"], "fence", "", [5], "GET a") == ["1"]
     assert connect(server).info("persistence")["aof_current_size"] == size
+
+
+TYPED_DATA = [
+    "HSET hash a 1 b 2",
+    "HSET single a 1",
+    "ZADD scores 0.1 ann 2 bob inf cy",
+    "GEOADD places 13.361389 38.115556 here",
+    "XADD stream 1-1 a 1",
+    "XADD stream 2-1 b 2",
+    "XGROUP CREATE stream group 0",
+    "XREADGROUP GROUP group reader STREAMS stream >",
+    "XDEL stream 2-1",
+    "XGROUP CREATE empty group 0 MKSTREAM",
+    "MSET left ohmytext right mynewtext",
+]
+TYPED_COMMANDS = [
+    "hgetall hash",
+    "HRANDFIELD single 1 WITHVALUES",
+    "HRANDFIELD missing",
+    "MGET missing left missing",
+    "ZADD scores INCR 0.2 ann",
+    "ZADD scores NX INCR 1 ann",
+    "ZMSCORE scores missing cy missing",
+    "ZRANGE scores 0 -1",
+    "ZRANGE scores 0 -1 WITHSCORES",
+    "ZRANGE missing 0 -1 WITHSCORES",
+    "ZPOPMIN scores",
+    "ZPOPMAX scores 2",
+    "ZSCAN scores 0",
+    "GEOPOS places missing here missing",
+    "GEOHASH places here missing",
+    "GEOSEARCH places FROMMEMBER here BYRADIUS 1 km WITHDIST WITHHASH WITHCOORD",
+    "GEOSEARCH places FROMMEMBER here BYRADIUS 1 km",
+    "XREAD STREAMS stream empty 0 0",
+    "XREAD STREAMS empty 0",
+    "XREADGROUP GROUP group reader STREAMS stream 0",
+    "XINFO STREAM empty",
+    "XINFO STREAM empty FULL",
+    "XINFO GROUPS stream",
+]
+FROM_REDIS_7_2 = ["LCS left right IDX", "ZMPOP 1 scores MIN COUNT 2", "ZRANK scores bob WITHSCORE"]
+
+
+@pytest.mark.parametrize("name", ["redis-6.2", "redis-8.8", "valkey-9.1"])
+def test_a_call_has_the_reply_of_the_plain_command(start_plain, name):
+    server = start_plain(name)
+    for protocol in (2, 3):
+        client = server.client(protocol=protocol, decode_responses=True)
+        client.response_callbacks.clear()
+
+        def on_new_data(*words, client=client):
+            client.flushall()
+            for command in ["SET f lockfence:5", *TYPED_DATA]:
+                client.execute_command(*command.split())
+            return client.execute_command(*words)
+
+        for command in TYPED_COMMANDS + (FROM_REDIS_7_2 if name != "redis-6.2" else []):
+            words = command.split()
+            [forms] = on_new_data("EVAL", SCRIPT, 1, "f", "fence:call", "", 5, len(words), *words)
+            is_resp3 = len(forms) > 1 and isinstance(forms[2], dict | float)
+            assert forms[is_resp3] == on_new_data(*words), (protocol, command)

@@ -144,14 +144,11 @@ func (f *Fence) Write(ctx context.Context, key string, value any, expiration tim
 
 // Call runs a data command like [Lock.Call], but on the server that you passed to [Lock.Fence]. The result's error is
 // [ErrFenced] if the fence rejects the token.
-//
-// For a [Group], or on a server without the lockfence module, the command runs in a Lua script. The reply then uses
-// RESP2 types, and integers above 2^53 are rounded.
 func (f *Fence) Call(ctx context.Context, command ...any) *redis.Cmd {
 	if !f.usesScript {
 		return f.guard.call(ctx, command)
 	}
-	replies, err := f.Transaction(ctx, command)
+	replies, err := f.run(ctx, scriptCall{mode: callMode, commands: [][]any{command}})
 	if err != nil {
 		return redis.NewCmdResult(nil, err)
 	}
@@ -165,7 +162,12 @@ func (f *Fence) Call(ctx context.Context, command ...any) *redis.Cmd {
 // replies. It returns [ErrFenced] and changes nothing if that server rejects the lock's token, or any token of a
 // [Group]. See [Lock.Transaction] for the other errors.
 func (f *Fence) Transaction(ctx context.Context, commands ...[]any) ([]any, error) {
-	g, call := f.guard, scriptCall{mode: "fence", commands: commands}
+	return f.run(ctx, scriptCall{mode: "fence", commands: commands})
+}
+
+// run sends the script to the shard of the fences.
+func (f *Fence) run(ctx context.Context, call scriptCall) ([]any, error) {
+	g, commands := f.guard, call.commands
 	if g.server.cluster != nil || len(commands) == 0 {
 		return g.commit(ctx, g.hold.renewals, call)
 	}

@@ -6,6 +6,8 @@ import (
 	"crypto/sha1"
 	_ "embed"
 	"fmt"
+	"regexp"
+	"strconv"
 )
 
 //go:embed transaction.lua
@@ -15,6 +17,9 @@ var scriptHash = fmt.Sprintf("%x", sha1.Sum([]byte(script)))
 
 // usualWords is room for a call with a few commands.
 const usualWords = 16
+
+// callMode runs one command under fences, and gives it the reply that FENCE.CALL would.
+const callMode = "fence:call"
 
 // scriptCall is one call of transaction.lua. docs/internals/libraries.md describes its modes.
 type scriptCall struct {
@@ -33,14 +38,51 @@ func (c scriptCall) declaring(dataKeys ...any) scriptCall {
 // commit runs the script, and returns the commands' replies once the replicas have them.
 func (g guard) commit(ctx context.Context, members []*renewal, call scriptCall) ([]any, error) {
 	replies, err := g.runScript(ctx, members, call)
-	count := len(call.commands)
-	if len(replies) <= count {
-		return replies, err
-	}
-	if err := g.confirm(ctx, members[0], replies[count]); err != nil {
+	if err != nil {
 		return nil, err
 	}
-	return replies[:count], nil
+	if count := len(call.commands); len(replies) > count {
+		if err := g.confirm(ctx, members[0], replies[count]); err != nil {
+			return nil, err
+		}
+		replies = replies[:count]
+	}
+	for i, reply := range replies {
+		if call.mode == callMode {
+			reply = ownForm(reply)
+		}
+		replies[i] = exact(call.commands[i], reply)
+	}
+	return replies, nil
+}
+
+// ownForm picks the reply of a call. The one for RESP2 may be followed by that for RESP3, and by a sample that shows the
+// connection's protocol.
+func ownForm(reply any) any {
+	forms, _ := reply.([]any)
+	if len(forms) == 0 {
+		return reply
+	}
+	if len(forms) == 3 {
+		switch forms[2].(type) {
+		case map[any]any, float64:
+			return forms[1]
+		}
+	}
+	return forms[0]
+}
+
+var counter = regexp.MustCompile(`(?i)^((IN|DE)CR(BY)?|HINCRBY)$`)
+
+// exact restores a counter of 2^53 or more, which the script returns as digits.
+func exact(command []any, reply any) any {
+	digits, _ := reply.(string)
+	if len(digits) >= len("9007199254740992") && counter.MatchString(fmt.Sprintf("%s", command[0])) {
+		if number, err := strconv.ParseInt(digits, 10, 64); err == nil {
+			return number
+		}
+	}
+	return reply
 }
 
 // runScript lets the script check the tokens of these members of the hold.

@@ -16,21 +16,29 @@ const {
   KEY_PREFIX: keyPrefix,
   MIN_REPLICAS = 0,
   OBSERVE,
+  RESP2,
   SERVER_PASSWORD: password,
+  STRING_NUMBERS,
 } = process.env;
 const driver = require(library === 'ioredis' ? 'ioredis' : 'redis');
 const ignore = () => {};
 const cache = CLIENT_CACHE && { RESP: 3, clientSideCache: { maxEntries: 100 } };
+const ioredisReplies = { ...(RESP2 && { protocol: 2 }), stringNumbers: Boolean(STRING_NUMBERS) };
+const nodeRedisReplies = {
+  ...(RESP2 && { RESP: 2 }),
+  ...(STRING_NUMBERS &&
+    library === 'node-redis' && { commandOptions: { typeMapping: { [driver.RESP_TYPES.NUMBER]: String } } }),
+};
 
 const factories = {
   ioredis: {
-    single: ([node], db) => new driver.Redis({ ...node, db, keyPrefix }),
+    single: ([node], db) => new driver.Redis({ ...node, db, keyPrefix, ...ioredisReplies }),
     sentinel: (nodes) => new driver.Redis({ name: 'main', sentinels: nodes, password }),
     // With its default of 1 s, ioredis itself never connects to a cluster that is 400 ms away: it needs three round trips.
     cluster: (nodes) => new driver.Cluster(nodes, { slotsRefreshTimeout: 2000, redisOptions: { password } }),
   },
   'node-redis': {
-    single: ([socket], database) => driver.createClient({ socket, database, keyPrefix, ...cache }),
+    single: ([socket], database) => driver.createClient({ socket, database, keyPrefix, ...cache, ...nodeRedisReplies }),
     sentinel: (nodes) => driver.createSentinel({ name: 'main', sentinelRootNodes: nodes }),
     cluster: (nodes) => driver.createCluster({ rootNodes: nodes.map((socket) => ({ socket })) }),
   },

@@ -32,6 +32,7 @@ sleep = asyncio.sleep if is_async else time.sleep
 holder = None if os.environ.get("DEFAULT_HOLDER") else library
 password = os.environ.get("SERVER_PASSWORD")
 settings = {"protocol": 3, "cache_config": CacheConfig()} if os.environ.get("CLIENT_CACHE") else {}
+settings |= {"protocol": 2} if os.environ.get("RESP2") else {}
 observed = SimpleQueue()
 observer = {"observer": observed.put} if os.environ.get("OBSERVE") else {}  # released libraries lack the option
 
@@ -67,6 +68,15 @@ def seconds(ms):
 def describe(error):
     name = "LockLost" if isinstance(error, lockfence.LockLost) else type(error).__name__
     return f"{name}: {error}"
+
+
+def printable(value):
+    """JSON has no bytes, not even as keys."""
+    if isinstance(value, dict):
+        return {printable(key): printable(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [printable(item) for item in value]
+    return value.decode() if isinstance(value, bytes) else value
 
 
 def append(path, line):
@@ -312,7 +322,7 @@ async def converse(locks, requests, replies):
     worker, lines = Worker(locks), asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), requests)
     async for line in lines:
-        reply = json.dumps(await worker.serve(*json.loads(line)), default=bytes.decode)
+        reply = json.dumps(printable(await worker.serve(*json.loads(line))), default=bytes.decode)
         os.write(replies.fileno(), reply.encode() + b"\n")
 
 

@@ -311,6 +311,7 @@ fn as_json(reply: redis::Value) -> Value {
         redis::Value::Nil => Value::Null,
         redis::Value::Int(number) => json!(number),
         redis::Value::BulkString(bytes) => json!(String::from_utf8_lossy(&bytes)),
+        redis::Value::Array(items) => items.into_iter().map(as_json).collect(),
         other => json!(format!("{other:?}")),
     }
 }

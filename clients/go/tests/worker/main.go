@@ -129,6 +129,9 @@ func connect(topology string, servers []string) redis.UniversalClient {
 		if os.Getenv("CLIENT_CACHE") != "" {
 			options.ClientSideCacheConfig = &redis.ClientSideCacheConfig{MaxEntries: 100}
 		}
+		if os.Getenv("RESP2") != "" {
+			options.Protocol = 2
+		}
 		return redis.NewClient(&options)
 	case "sentinel":
 		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "main", SentinelAddrs: servers, Password: password})
@@ -136,6 +139,23 @@ func connect(topology string, servers []string) redis.UniversalClient {
 		return redis.NewClusterClient(&redis.ClusterOptions{Addrs: servers, Password: password})
 	}
 	return nil
+}
+
+// printable gives the maps of a reply the keys that JSON needs.
+func printable(reply any) any {
+	switch reply := reply.(type) {
+	case map[any]any:
+		fields := map[string]any{}
+		for key, value := range reply {
+			fields[fmt.Sprint(key)] = printable(value)
+		}
+		return fields
+	case []any:
+		for i, item := range reply {
+			reply[i] = printable(item)
+		}
+	}
+	return reply
 }
 
 func describe(err error) string {
@@ -252,7 +272,7 @@ func (w *worker) serveHolder(ctx context.Context, request string, given argument
 		if errors.Is(err, redis.Nil) {
 			return nil, nil
 		}
-		return reply, err
+		return printable(reply), err
 	case "transaction":
 		return w.writer.Transaction(ctx, given.Commands...)
 	case "begin":

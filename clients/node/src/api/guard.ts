@@ -4,7 +4,8 @@ import type { Server } from '../transport/server.js';
 import { codeOf, errorOf, explained, isUnknownCommand, notConfirmed } from '../transport/wire.js';
 import { warnOnce } from '../warnings.js';
 import { Fenced, partlyApplied } from './errors.js';
-import { type Claim, checkWords, ScriptRunner } from './script-runner.js';
+import { checkExact, ownForm } from './replies.js';
+import { type Claim, type CommandMode, checkWords, ScriptRunner } from './script-runner.js';
 
 export class Guard {
   readonly #kind: 'lock' | 'fence';
@@ -50,7 +51,12 @@ export class Guard {
 
   async call(given: Words): Promise<unknown> {
     const words = this.#converted(given);
-    return this.#direct ? this.#send('FENCE.CALL', this.#direct, words) : (await this.run([words]))[0];
+    const { driver } = this.server;
+    const reply = this.#direct
+      ? await this.#send('FENCE.CALL', this.#direct, words)
+      : ownForm(driver, words, (await this.#runScript(`${this.#kind}:call`, [words]))[0]);
+    checkExact(driver, [words], [reply]);
+    return reply;
   }
 
   async check(): Promise<void> {
@@ -63,8 +69,14 @@ export class Guard {
   }
 
   /** Runs the commands in one step. */
-  run(commands: readonly Words[]): Promise<unknown[]> {
-    return ScriptRunner.of(this.server).run(this.#kind, this.#claims, commands).then(warnIfDamaged, rethrow);
+  async run(commands: readonly Words[]): Promise<unknown[]> {
+    const replies = await this.#runScript(this.#kind, commands);
+    checkExact(this.server.driver, commands, replies);
+    return replies;
+  }
+
+  #runScript(mode: CommandMode, commands: readonly Words[]): Promise<unknown[]> {
+    return ScriptRunner.of(this.server).run(mode, this.#claims, commands).then(warnIfDamaged, rethrow);
   }
 
   /** Programs rely on their driver's conversions, such as of lists, under one token on a server with the module. */

@@ -26,9 +26,8 @@ final class DataServer {
     }
 
     /** Checks the fences and runs the commands in one step. */
-    List<Object> run(List<Claim> fences, List<List<byte[]>> commands) {
-        Script script = Script.of("fence", fences, commands);
-        if (commands.isEmpty()) {
+    List<Object> run(Script script) {
+        if (script.commands().isEmpty()) {
             return script.run(this::call, this::call);
         }
         return session.driver.isCluster() ? script.run(this::write, this::call) : runAtShard(script);

@@ -9,9 +9,6 @@ import java.util.function.Consumer;
  * Reads and writes data on another Redis server, under the fencing tokens of a {@link HeldLock}. Create one with
  * {@link HeldLock#fence(Lockfence)}. Any thread may use it until the lock is closed or detached. A write is never sent
  * twice.
- *
- * <p>Commands run in a Lua script in three cases: in a transaction, for a group of locks, or if the fence was created
- * on a server without the lockfence module. Replies then use RESP2 types, and integers above 2^53 are rounded.
  */
 public final class Fence {
     private final DataServer server;
@@ -70,7 +67,7 @@ public final class Fence {
      */
     public Object call(String command, Object... arguments) {
         if (needsScript) {
-            return transaction(tx -> tx.call(command, arguments)).get(0);
+            return run(Script.call("fence", fences, command, arguments)).get(0);
         }
         return server.write(withToken("FENCE.CALL").with(command).with(arguments));
     }
@@ -79,16 +76,14 @@ public final class Fence {
      * Runs several commands in one step, provided that each lock's fencing token is still valid.
      *
      * @param commands a function that queues the commands. Nothing is sent if it throws
-     * @return the commands' replies, in order
+     * @return the commands' replies, in order and with the types of RESP2
      * @throws FencedException if the fence has seen a newer token or has expired. Nothing was changed
      * @throws PartlyAppliedException if a command failed after earlier ones had run. Those are not rolled back
      * @throws UnavailableException if the server is unavailable. Check {@link UnavailableException#mayHaveRun} before
      *     you retry
      */
     public List<Object> transaction(Consumer<Transaction> commands) {
-        List<List<byte[]>> collected = Transaction.collect(commands);
-        checkNotReleased.run();
-        return server.run(fences, collected);
+        return run(Script.of("fence", fences, Transaction.collect(commands)));
     }
 
     /**
@@ -104,6 +99,11 @@ public final class Fence {
         } else {
             server.call(withToken("FENCE.CHECK"));
         }
+    }
+
+    private List<Object> run(Script script) {
+        checkNotReleased.run();
+        return server.run(script);
     }
 
     private Request withToken(String command) {
