@@ -6,7 +6,7 @@ import textwrap
 from cluster import ROOT, image
 from release import Release
 
-FIRST_PAGE = "docs/kubernetes.md"
+FIRST_PAGE = "packaging/helm/kubernetes.md"
 TASKS_PAGE = "packaging/helm/kubernetes-tasks.md"
 TLS_PAGE = "packaging/helm/kubernetes-tls.md"
 

@@ -1,4 +1,4 @@
-"""The table of promises in docs/kubernetes.md. The releases go through each row side by side, with the same workers."""
+"""The table of promises in kubernetes.md. The releases go through each row side by side, with the same workers."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor

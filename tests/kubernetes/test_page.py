@@ -1,4 +1,4 @@
-"""The commands of docs/kubernetes.md, what the chart refuses, and a control."""
+"""The commands of packaging/helm/kubernetes.md, what the chart refuses, and a control."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -127,7 +127,7 @@ server_tests! {
         };
         assert_eq!(transaction(&mut source, ["WRITE {s}a 2", "CALL INCR {s}b", "CALL INCR {s}c"]), ["2", "2"]);
 
-        // The two cases of docs/commands.md in which a MULTI applies partly.
+        // The two cases of docs/internals/server-cases.md in which a MULTI applies partly.
         let has_fixed_keys = kind.is_valkey() || kind.redis_at_least(8, 0);
         transaction(&mut source, ["CALL INCR {s}c", &format!("CALL INCR {near}"), "CALL INCR {s}c"]);
         assert_eq!(cmd!(source, "GET", "{s}c").text(), if has_fixed_keys { "3" } else { "1" });

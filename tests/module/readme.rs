@@ -25,8 +25,10 @@ use crate::common::replicas::{FOREVER_MS, Group};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const README: &str = include_str!("../../README.md");
 /// The other pages with `console` blocks.
-const SESSIONS: [&str; 4] = [
+const SESSIONS: [&str; 6] = [
+    include_str!("../../docs/scripts.md"),
     include_str!("../../docs/commands.md"),
+    include_str!("../../docs/internals/server-cases.md"),
     include_str!("../../docs/migrating.md"),
     include_str!("../../docs/permissions.md"),
     include_str!("../../docs/recipes.md"),

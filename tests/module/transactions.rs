@@ -59,7 +59,7 @@ server_tests! {
         assert_eq!(jobs(&mut conn), [0, 1]);
     }
 
-    /// The forms that commands.md names for a mix of plain and fenced writes.
+    /// The forms that server-cases.md names for a mix of plain and fenced writes.
     fn at_the_memory_limit_the_server_refuses_a_mix_that_declares_its_need(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();
