@@ -176,7 +176,13 @@ describe('options', { concurrency: 4 }, () => {
     const start = async (t) => {
       const servers = await times(size, () => serve(t));
       const [here, there] = await Promise.all(DRIVERS.map(({ single }) => times(size, (i) => single(t, servers[i]))));
-      return { servers, here, there, locks: new Lockfence(here, { name: 'web/1' }), others: new Lockfence(there) };
+      return {
+        servers,
+        here,
+        there,
+        locks: new Lockfence(here, { name: 'web/1' }),
+        others: new Lockfence(there, { name: 'worker' }),
+      };
     };
 
     test(`${size} server(s): readers share a lock, and do not overtake a writer`, async (t) => {
@@ -214,7 +220,7 @@ describe('options', { concurrency: 4 }, () => {
       await assert.rejects(old.detach(), LockLost);
       await assert.rejects(new Lockfence([...there, ...there]).resume(detached), /was taken on/);
       const lock = await others.resume(` ${detached}\n`);
-      assert.deepEqual([lock.name, lock.token, (await others.info('zäh')).holder], ['zäh', old.token, 'web/1']);
+      assert.deepEqual([lock.name, lock.token, (await others.info('zäh')).holder], ['zäh', old.token, 'worker']);
       await lock.release();
       await assert.rejects(others.resume(detached), LockLost);
 

@@ -1,7 +1,7 @@
 import type { Redis } from '../transport/server.js';
 import { advance, type FenceOptions } from './advance.js';
 import type { LockLost } from './errors.js';
-import { guardOfLocks, Writer } from './fence.js';
+import { guardOfLocks, unlessDetached, Writer } from './fence.js';
 import type { Guard } from './guard.js';
 import { Lock } from './lock.js';
 import type { Observation } from './observer.js';
@@ -46,7 +46,7 @@ export class LockGroup extends Writer {
   async fence(redis: Redis, options: Omit<FenceOptions, 'name'> = {}): Promise<Writer> {
     warnOfUnknown(options, ['expiry']);
     const guard = await advance(redis, this.#renewals, { expiry: options.expiry });
-    return new Writer(() => guard);
+    return new Writer(unlessDetached(this.#renewals, guard));
   }
 
   /**

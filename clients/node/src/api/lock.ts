@@ -1,7 +1,7 @@
 import { TTL_MIN } from '../protocol/settings.js';
 import type { Redis } from '../transport/server.js';
 import { advance, type FenceOptions, fenceNameOf } from './advance.js';
-import { Fence, guardOfLocks } from './fence.js';
+import { Fence, guardOfLocks, unlessDetached } from './fence.js';
 import type { Observation } from './observer.js';
 import { checkedTime, warnOfUnknown } from './options.js';
 import type { Renewal } from './renewal.js';
@@ -50,9 +50,9 @@ export class Lock extends Fence {
   async fence(redis: Redis, options: string | FenceOptions = {}): Promise<Fence> {
     const named: FenceOptions = typeof options === 'string' ? { name: options } : options;
     warnOfUnknown(named, ['name', 'expiry']);
-    const guard = await advance(redis, [this.#renewal], named);
-    const advanceAgain = () => (this.#renewal.isHeld ? guard.advance() : guard.check());
-    return new Fence(() => guard, fenceNameOf(this.#renewal, named.name), this.token, advanceAgain);
+    const guard = unlessDetached([this.#renewal], await advance(redis, [this.#renewal], named));
+    const advanceAgain = () => (this.#renewal.isHeld ? guard().advance() : guard().check());
+    return new Fence(guard, fenceNameOf(this.#renewal, named.name), this.token, advanceAgain);
   }
 
   /**
@@ -85,8 +85,8 @@ export class Lock extends Fence {
    * Hands the lock over: renews it one last time, and resolves to a string for `Lockfence.resume`.
    *
    * Another process then has one TTL to resume the lock, and this object's `release` does nothing. Keep the string
-   * secret, because anyone who has it can release the lock. Stop writing through this object, even though the server
-   * still accepts its token.
+   * secret, because anyone who has it can release the lock. From now on, the fenced commands of this object and of its
+   * fences reject with `Fenced`.
    *
    * @throws `LockLost` if you no longer hold the lock.
    * @throws `NoQuorum` if the renewal was not confirmed. The lock was not detached, and may have been lost.

@@ -1,6 +1,6 @@
 import { Quorum } from '../transport/quorum.js';
 import type { Redis } from '../transport/server.js';
-import { acquire, acquireAll, resume } from './acquire.js';
+import { acquire, acquireAll } from './acquire.js';
 import { parse } from './detached.js';
 import { quoted } from './errors.js';
 import { LockGroup } from './group.js';
@@ -18,6 +18,7 @@ import {
   termsOf,
   warnOfUnknown,
 } from './options.js';
+import { resume } from './resume.js';
 
 /** The default options for all locks of a `Lockfence`. */
 export interface Defaults extends Options {
@@ -147,10 +148,11 @@ export class Lockfence {
   /**
    * Takes over a lock that another process has detached, keeping its token and TTL. You must release the result.
    *
-   * @param detached - The string from {@link Lock.detach}, in any lockfence library. Give it to only one process,
-   *   because every process that resumes it holds the lock.
-   * @throws `LockLost` if the lock has expired, or was released or broken.
-   * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request.
+   * @param detached - The string from {@link Lock.detach}, in any lockfence library. Only the first `resume` of a
+   *   string gets the lock.
+   * @throws `LockLost` if the lock was already resumed, or has expired, or was released or broken.
+   * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request. Retry in
+   *   the same process, because the request may have taken effect.
    * @throws `TypeError` if the string is invalid, or does not match this instance's number of servers or `keyPrefix`.
    */
   async resume(detached: string, options: ResumeOptions = {}): Promise<Lock> {
@@ -161,8 +163,9 @@ export class Lockfence {
     if (servers !== length) throw new TypeError(`lock ${quoted(key)} was taken on ${servers} server(s), not ${length}`);
     if (!key.startsWith(prefix)) throw new TypeError(`lock ${quoted(key)} lacks this client's keyPrefix`);
 
-    const { renew, minReplicas, maxHold } = merged(this.#defaults, options);
-    const terms = termsOf(key.slice(prefix.length), { ttl, holdAtLeast, renew, minReplicas, maxHold }, servers);
+    const { renew, minReplicas, maxHold, holder } = merged(this.#defaults, options);
+    const name = key.slice(prefix.length);
+    const terms = termsOf(name, { ttl, holdAtLeast, renew, minReplicas, maxHold, holder }, servers);
     const observation = this.#report && new Observation(this.#report, [terms.name]);
     const resuming = resume(this.#quorum, { ...terms, mode }, owner, token);
     return new Lock(await (observation?.wait(resuming) ?? resuming), observation);

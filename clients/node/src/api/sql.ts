@@ -57,7 +57,10 @@ export async function fenceSql(client: SqlClient, renewals: readonly Renewal[]):
   checkClient(client);
   // A pool may give BEGIN and the fence the same connection by chance, and the write another.
   if ('idleCount' in client) throw new TypeError(OUTSIDE);
-  for (const renewal of renewals) renewal.checkExclusive();
+  for (const renewal of renewals) {
+    renewal.checkExclusive();
+    renewal.checkNotDetached();
+  }
   try {
     if (client.getTransactionStatus?.() !== IN_TRANSACTION) await client.query(REQUIRE_TRANSACTION);
     for (const renewal of renewals) {

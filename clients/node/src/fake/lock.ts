@@ -15,7 +15,7 @@ interface Blocked extends Wanted {
 }
 
 interface Holder {
-  readonly owner: string;
+  owner: string;
   readonly mode: Mode;
   token: number;
   endsAt: number;
@@ -69,6 +69,12 @@ export class MemoryLock {
     holder.endsAt = performance.now() + ttl;
     this.#update();
     return holder.token;
+  }
+
+  /** For OWNER. */
+  rename(former: string, owner: string): void {
+    const holder = this.holders.find((each) => each.owner === former);
+    if (holder) holder.owner = owner;
   }
 
   /** For MINTOKEN. The owner's token; undefined if it has no lease. */
