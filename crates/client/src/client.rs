@@ -8,8 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use crate::error::{ConfigError, Error};
-use crate::lock::acquire::{self, Start};
-use crate::lock::acquisition::Acquisition;
+use crate::lock::acquire;
 use crate::lock::client_state::ClientState;
 use crate::lock::data::DataServer;
 use crate::lock::detached::Detached;
@@ -17,10 +16,10 @@ use crate::lock::gather;
 use crate::lock::group::Group;
 use crate::lock::held::Held;
 use crate::lock::observer::Observation;
+use crate::lock::resume;
 use crate::logging;
 use crate::options::Options;
 use crate::stats::Stats;
-use crate::transport::wire::Owners;
 
 /// A client that acquires locks on one server, a primary monitored by Sentinel, a cluster or a quorum.
 ///
@@ -105,24 +104,25 @@ impl Lockfence {
 
     /// Takes over a lock from the string that [`Held::detach`] returned. The lock keeps its token, and renewal starts again.
     ///
-    /// Give the string to only one process. If two processes resume it, both hold the lock.
+    /// Only the first `resume` of a string gets the lock. It needs version 2.0.0 or later of the module.
     ///
     /// # Errors
-    /// * [`Error::Lost`] if the lease has already ended. On a quorum, any remaining leases are then released.
+    /// * [`Error::Lost`] if the lock was already resumed, or has expired, or was released or broken.
     /// * [`Error::Config`] if the string is damaged, or comes from a client with a different number of nodes.
     /// * [`Error::RefusedByNodes`] if the servers reject the request permanently.
-    /// * [`Error::NoQuorum`] or [`Error::Indeterminate`] if the servers are unavailable. You can retry.
+    /// * [`Error::NoQuorum`] or [`Error::Indeterminate`] if the servers are unavailable. Retry in the same process, as
+    ///   you also can after dropping the future: the lock may already belong to this process.
     pub async fn resume(&self, detached: &str) -> Result<Held, Error> {
-        let Detached { name, owner, token, ttl, mode, nodes, hold_at_least } = Detached::parse(detached)?;
-        if nodes != self.0.servers.len() {
-            return Err(
-                ConfigError::DetachedElsewhere { taken_on: nodes, nodes: self.0.servers.len() }.into()
-            );
+        let detached = Detached::parse(detached)?;
+        if detached.nodes != self.0.servers.len() {
+            return Err(ConfigError::DetachedElsewhere {
+                taken_on: detached.nodes,
+                nodes: self.0.servers.len(),
+            }
+            .into());
         }
-        let options = Options { mode, hold_at_least, ..Options::try_once().ttl(ttl) };
-        let acquisition = Acquisition::new(&self.0, &name, Owners::Resumed(owner), options)?;
-        let wait = Observation::of_wait(&self.0.observer, [name]);
-        let held = acquire::start(acquisition, Start::Resume { token }).await;
+        let wait = Observation::of_wait(&self.0.observer, [&detached.name]);
+        let held = acquire::counted(&self.0, resume::take_over(&self.0, detached)).await;
         wait.end_wait(held.map(Held::hand_over), |held| &mut held.observation)
     }
 

@@ -40,7 +40,10 @@ enum News<'r> {
 impl Outages {
     /// Takes the node's reply to `command`, which is `None` for `LOCK.INFO`.
     pub(crate) fn note(&self, node: &str, command: Option<Command>, reply: &Reply) {
-        let asks_for_lease = matches!(command, Some(Command::Acquire { .. } | Command::Extend { .. }));
+        let asks_for_lease = matches!(
+            command,
+            Some(Command::Acquire { .. } | Command::Extend { .. } | Command::Resume { .. })
+        );
         match self.news(asks_for_lease, reply, clock::mono) {
             Some(News::Fails(cause)) => logging::event!(
                 WARN,

@@ -62,7 +62,7 @@ impl<'case> Server<'case> {
         }
         let (request, min_token) = match command {
             Command::Acquire { min_token, .. } => ("acquire", min_token),
-            Command::Extend { min_token, .. } => ("extend", min_token),
+            Command::Extend { min_token, .. } | Command::Resume { min_token, .. } => ("extend", min_token),
             Command::Check { .. } => ("check", None),
             Command::Release { .. } => ("release", None),
         };
@@ -105,7 +105,7 @@ impl<'case> Server<'case> {
                 self.places.remove(&owner);
                 self.leases.remove(&owner)
             }
-            Command::Extend { owner, .. } => self.leases.contains(&owner),
+            Command::Extend { owner, .. } | Command::Resume { owner, .. } => self.leases.contains(&owner),
             Command::Check { .. } => !self.leases.is_empty(),
         };
         (json!(u64::from(is_held)), 0)

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use tracing::Instrument as _;
 
-use super::acquire::{Start, counted, one, spawn};
+use super::acquire::{counted, one, spawn};
 use super::acquisition::{Acquisition, ending_if_dropped};
 use super::client_state::ClientState;
 use super::group::Group;
@@ -170,5 +170,5 @@ async fn ask_in_order(acquisitions: Vec<Arc<Acquisition>>, limit: WaitLimit) -> 
 
 async fn ask_ahead(acquisition: &Arc<Acquisition>) -> Result<Held, Error> {
     acquisition.client.endings.wait(&acquisition.request.lock, acquisition.node_timeout()).await;
-    spawn(acquisition, Start::Acquire(WaitLimit::None)).await
+    spawn(acquisition, WaitLimit::None).await
 }

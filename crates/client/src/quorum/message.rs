@@ -23,6 +23,9 @@ impl fmt::Debug for OwnerId {
 }
 
 impl OwnerId {
+    /// Stands for the owner in a detached lock's string, which another process chose.
+    pub(crate) const DETACHED: Self = Self(0);
+
     /// The digits that `Display` shows, without the cost of formatting.
     #[expect(clippy::expect_used, reason = "both sizes are fixed")]
     pub(crate) fn digits(self) -> [u8; 32] {
@@ -61,6 +64,13 @@ pub enum Command {
     /// `LOCK.EXTEND lock owner ttl [MINTOKEN …]`
     Extend {
         /// The holder.
+        owner: OwnerId,
+        /// The token to raise the lease to.
+        min_token: Option<u64>,
+    },
+    /// `LOCK.EXTEND lock detached-owner ttl [MINTOKEN …] OWNER owner`
+    Resume {
+        /// The holder from now on.
         owner: OwnerId,
         /// The token to raise the lease to.
         min_token: Option<u64>,

@@ -1,13 +1,16 @@
-//! Taking over a lock from another process: one round of renewals. It never acquires or releases, so it can be repeated
-//! after an outage. If the lock is lost, the caller releases the remaining leases.
+//! Taking over a lock from another process: one round of renewals that change the owner. It never acquires, so it can be
+//! repeated with the same owner after an outage. If the lock is lost, the caller releases that owner's leases.
 
 use lockfence_core::clock::Instant;
 
 use super::causes::Causes;
 use super::message::{Effect, Outbox, OwnerId, Reply, SendId};
+use super::nodes::{NodeId, PerNode};
 use super::outcome::Outcome;
-use super::round::{Grant, Round, Verdict};
+use super::round::{Ballot, Grant, Round, Verdict};
 use super::settings::Settings;
+
+const GONE: &str = "it was already resumed, or it expired, or was released or broken";
 
 #[derive(Debug)]
 pub(crate) struct Resume {
@@ -36,6 +39,18 @@ impl Resume {
 
     pub(crate) fn on_time(&mut self, now: Instant) {
         self.round.on_time(now, &mut self.out);
+    }
+
+    /// The reason for each node that has neither the detached owner's lease nor the new owner's.
+    pub(crate) fn refusals(&self) -> PerNode<Option<String>> {
+        let is_gone = |node| matches!(self.round.ballots()[node], Ballot::Taken(_));
+        PerNode::new(self.settings.nodes, |node| is_gone(node).then(|| GONE.to_owned()))
+    }
+
+    /// The nodes at which the detached owner may still have its lease.
+    pub(crate) fn missed(&self) -> Vec<NodeId> {
+        let is_missed = |ballot: &Ballot| matches!(ballot, Ballot::Asked { .. } | Ballot::Failed(_));
+        self.round.ballots().iter().filter(|(_, ballot)| is_missed(ballot)).map(|(node, _)| node).collect()
     }
 
     /// How it ended, if it has. [`Outcome::Held`] means that the lock is lost.

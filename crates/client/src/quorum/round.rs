@@ -153,7 +153,7 @@ impl Round {
         Self { lost_before, waited_ms, ..Self::ask_all(settings, owner, command, Question::Grant, now, out) }
     }
 
-    /// Asks all nodes to renew the leases of a lock that was won with `token`.
+    /// Asks all nodes to renew the leases of a detached lock that was won with `token`, and to give them to `owner`.
     pub(super) fn resume(
         settings: Settings,
         owner: OwnerId,
@@ -161,7 +161,7 @@ impl Round {
         now: Instant,
         out: &mut Outbox,
     ) -> Self {
-        let command = Command::Extend { owner, min_token: (settings.nodes > 1).then_some(token) };
+        let command = Command::Resume { owner, min_token: (settings.nodes > 1).then_some(token) };
         Self { token: Some(token), ..Self::ask_all(settings, owner, command, Question::Resume, now, out) }
     }
 
@@ -239,7 +239,7 @@ impl Round {
                 Ballot::Asked { id, question: Question::GrantAnyToken }
             }
             (Question::Resume, Reply::Failed(failure)) if failure.kind == FailureKind::TooFarAhead => {
-                let command = Command::Extend { owner: self.owner, min_token: None };
+                let command = Command::Resume { owner: self.owner, min_token: None };
                 let id = out.send(node, command, Some(self.settings.node_deadline(now)));
                 Ballot::Asked { id, question: Question::ResumeAnyToken }
             }

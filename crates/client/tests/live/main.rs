@@ -40,6 +40,7 @@ mod refused;
 mod relay;
 mod released;
 mod replica_wait;
+mod resume;
 mod round_trips;
 mod runtimes;
 mod seeds;

@@ -257,6 +257,7 @@ impl Node {
                 self.acquire(now, msg, &request, answers)
             }
             Command::Extend { owner, min_token } => Some(self.extend(now, msg, owner, min_token, answers)),
+            Command::Resume { .. } => panic!("no simulated client resumes a lock"),
             Command::Release { owner } => {
                 let name = owner.to_string();
                 let owner = Owner::new(name.as_bytes())?;
