@@ -142,6 +142,8 @@ impl Lockfence {
     /// The errors of [`Self::acquire`], and [`Error::Lost`] if the lock was lost before it was released. After a loss, the body
     /// may have done some or all of its work, so a SQL transaction in it may or may not have committed.
     ///
+    /// It also returns [`Error::RefusedByNodes`] after the body has run, if the servers refuse [`Options::hold_at_least`].
+    ///
     /// # Examples
     /// ```no_run
     /// # use lockfence_client::{Error, Held, Lockfence, Options};

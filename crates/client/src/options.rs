@@ -100,7 +100,8 @@ impl Options {
     /// [`release`](crate::Held::release) before you exit. This also applies to the leases that remain after the lock is lost.
     ///
     /// The lock expires after its normal TTL instead if your process ends before the release is sent, or if the remaining time
-    /// exceeds the server's `lockfence.max-ttl-ms`.
+    /// exceeds the server's `lockfence.max-ttl-ms`. In that case, `with_lock` returns an error, and `release` logs a warning and
+    /// returns [`Released::Unconfirmed`](crate::Released::Unconfirmed).
     #[must_use]
     pub const fn hold_at_least(self, time: Duration) -> Self {
         Self { hold_at_least: time, ..self }

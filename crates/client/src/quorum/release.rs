@@ -109,6 +109,11 @@ impl Release {
         self.nodes.count(|at| at.was_held.is_some()) >= self.settings.majority()
     }
 
+    /// Whether the owner may still have leases that keep others from a majority.
+    pub(crate) fn may_block_others(&self) -> bool {
+        self.nodes.count(|at| at.was_held.is_some() || at.step == Step::Done) < self.settings.majority()
+    }
+
     /// Whether a program may end now: only nodes that fail or do not answer are left.
     #[must_use]
     pub fn is_settled(&self) -> bool {

@@ -3,11 +3,12 @@
 use std::pin::pin;
 
 use futures_util::FutureExt as _;
-use lockfence_client::{Error, Held, Lost, Options, blocking};
+use lockfence_client::{Error, Held, Lost, Options, Released, blocking};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, wait_until};
 
 use crate::common::runtime;
-use crate::{LONG, client, client_of, get, is_free, ms, run, three};
+use crate::relay::{Fault, relayed};
+use crate::{LONG, client, client_of, get, is_free, ms, patient_client, run, three, until};
 
 fn server() -> [Server; 1] {
     [Server::start(ServerKind::System)]
@@ -185,4 +186,50 @@ fn a_lock_that_is_not_bound_gets_a_warning_and_is_released() {
     #[expect(unused_must_use)]
     in_thread.acquire_all(["lock"], wait).unwrap();
     wait_until("the release", LONG, || is_free(&servers[0]), |free| *free);
+}
+
+#[test]
+fn a_try_is_not_refused_for_a_lease_that_its_client_is_still_releasing() {
+    let (_servers, relays, locks) = relayed(1);
+    run(async {
+        let held = get(&locks, Options::try_once()).await;
+        relays[0].fail("LOCK.RELEASE", 1, Fault::Rejects("LOADING"));
+        assert_eq!(held.release().await, Released::Unconfirmed);
+        assert_eq!(get(&locks, Options::try_once()).await.release().await, Released::Ended);
+    });
+}
+
+#[test]
+fn a_try_is_not_refused_for_the_lease_of_a_try_whose_connection_was_closed() {
+    let servers = server();
+    let proxy = Proxy::to(&servers[0]);
+    let locks = patient_client(&proxy.url());
+    run(async {
+        get(&locks, Options::try_once()).await.release().await;
+        proxy.hold(Direction::ToClient);
+        let close = async {
+            until(|| !is_free(&servers[0])).await;
+            // The first release fails too, as it does while the server is unreachable.
+            servers[0].config_set("min-replicas-to-write", "1");
+            proxy.cut();
+            proxy.pass();
+        };
+        let (result, ()) = tokio::join!(locks.try_acquire("lock"), close);
+        assert!(matches!(result, Err(Error::Indeterminate(_))), "{result:?}");
+        until(|| cmd!(servers[0].connect(), "INFO", "errorstats").text().contains("NOREPLICAS")).await;
+        servers[0].config_set("min-replicas-to-write", "0");
+        assert_eq!(get(&locks, Options::try_once()).await.release().await, Released::Ended);
+    });
+}
+
+#[test]
+fn with_lock_reports_a_minimum_time_that_the_servers_refuse() {
+    let servers = three(ServerKind::System);
+    servers.iter().for_each(|server| server.config_set("lockfence.max-ttl-ms", "60000"));
+    for (name, locks) in [("one", client(&servers[..1])), ("three", client(&servers))] {
+        let options = Options::try_once().hold_at_least(ms(600_000));
+        let error = run(locks.with_lock(name, options, async |_: &Held| ())).unwrap_err();
+        assert!(matches!(error, Error::RefusedByNodes(_)), "{error:?}");
+        assert!(error.to_string().contains("the work has run"), "{error}");
+    }
 }

@@ -133,7 +133,7 @@ impl Node {
                 Command::Extend { owner, min_token } => {
                     Some(self.extend(setup, now, asked.mode, owner, min_token))
                 }
-                Command::Resume { .. } => unreachable!("no client of the model resumes a lock"),
+                Command::Resume { .. } => panic!("no client of the model resumes a lock"),
                 Command::Release { owner } => {
                     let name = owner.to_string();
                     while let Some(at) = self.waiting.iter().position(|waiting| waiting.owner == owner) {
