@@ -232,7 +232,7 @@ pub(crate) struct Run {
     pub(crate) ttl: Duration,
 
     /// Time between SIGTERM and SIGKILL when the command has to be stopped. Defaults to 5s, or less if the lease would
-    /// expire first
+    /// expire first. It can be at most a third of --ttl
     #[arg(long, value_name = "DURATION", value_parser = durations::parse)]
     pub(crate) grace: Option<Duration>,
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::args::Run;
-use crate::{durations, text};
+use crate::durations;
+use crate::failure::{Failure, USAGE};
 
 const DEFAULT: Duration = Duration::from_secs(5);
 /// The time for KILL to take effect is a tenth of what is left of the lease, within these limits.
@@ -32,30 +33,17 @@ pub(super) fn at_loss(args: &Run, left: Duration) -> Duration {
     DEFAULT.min(left.saturating_sub((left / 10).clamp(KILL_MIN, KILL_MAX)))
 }
 
-pub(super) fn warn_if_too_long(args: &Run) {
-    if let Some(excess) = excess(args) {
-        text::say(&format!(
-            "warning: {excess}: if this machine is cut off, the command can run beside the next holder's"
-        ));
-    }
-}
-
-/// For a command that has ended only after its lease.
-pub(super) fn warn_of_overlap(args: &Run) {
-    if let Some(excess) = excess(args) {
-        text::say(&format!(
-            "warning: the command has outlasted its lease, and may have run beside the next holder's; {excess}"
-        ));
-    }
-}
-
-fn excess(args: &Run) -> Option<String> {
-    let grace = durations::exact(args.grace.filter(|_| !fits(args))?);
-    Some(format!("--grace {grace} is longer than a third of --ttl {}", durations::exact(args.ttl)))
-}
-
-fn fits(args: &Run) -> bool {
-    margin(args, args.ttl) == full(args)
+/// Refuses a grace that would end after the lease. In an outage, the command gets TERM only in the last third of the ttl.
+pub(super) fn check(args: &Run) -> Result<(), Failure> {
+    let Some(grace) = args.grace.filter(|grace| *grace > args.ttl / 3) else { return Ok(()) };
+    let longest = Duration::from_millis(durations::ms(args.ttl / 3));
+    let [grace, ttl, needed, longest] = [grace, args.ttl, grace.saturating_mul(3), longest]
+        .map(|time| durations::exact(time).replace(' ', ""));
+    let message = format!(
+        "--grace {grace} is longer than a third of --ttl {ttl}, so the command could run beside the next holder's: \
+         use --ttl {needed}, or --grace {longest}"
+    );
+    Err(Failure::new(USAGE, message))
 }
 
 #[cfg(test)]

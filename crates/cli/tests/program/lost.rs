@@ -105,7 +105,8 @@ fn a_lock_that_was_lost_before_the_command_ended_is_reported() {
 #[test]
 fn max_hold_kills_the_work_before_it_releases_the_lock() {
     let server = server();
-    let run = start(&mut run_sh([&server], "--max-hold 3s --grace 1h", &format!("{STUBBORN} & wait")));
+    let run =
+        start(&mut run_sh([&server], "--max-hold 3s --grace 1h --ttl 3h", &format!("{STUBBORN} & wait")));
     let worker = run.line();
     end(&mut run_sh([&server], "", &format!("test ! -e /proc/{worker}"))).code(0);
     run.end().code(118).says("--max-hold");
@@ -133,29 +134,18 @@ fn the_default_grace_ends_before_a_short_lease() {
 }
 
 #[test]
-fn a_long_grace_is_silent_in_a_cron_job() {
+fn a_grace_that_would_outlast_the_lease_is_refused_with_values_that_fit() {
     let server = server();
-    for options in ["--grace 11s", "--grace 11s --quiet", "--grace 10s", "--ttl 14s"] {
-        assert_eq!(end(&mut run_sh([&server], options, "true")).code(0).err, "", "{options}");
+    for (options, ttl, grace) in [
+        ("--grace 11s", "--grace 11s --ttl 33s", "--grace 10s"),
+        ("--ttl 10s --grace 45s", "--grace 45s --ttl 2m15s", "--ttl 10s --grace 3s333ms"),
+    ] {
+        let refused = end(&mut run_sh([&server], &format!("{options} -q -E 0"), "echo ran"));
+        assert_eq!(refused.code(125).out, "");
+        for fitting in [ttl, grace] {
+            refused.says(&fitting[fitting.rfind("--").unwrap()..]);
+            assert_eq!(end(&mut run_sh([&server], fitting, "true")).code(0).err, "", "{fitting}");
+        }
     }
-}
-
-#[test]
-#[ignore = "long: make test-all"]
-fn a_command_that_outlasts_its_lease_gets_a_warning() {
-    let server = server();
-    let proxy = Proxy::to(&server);
-    let [slow, quick] = ["trap '' TERM; echo ready; read x", "echo ready; read x"].map(|script| {
-        let run = start(
-            at(&proxy.url())
-                .args("run -q -l lock --shared --ttl 6s --grace 1h -- sh -c".split(' '))
-                .arg(script),
-        );
-        run.line();
-        run
-    });
-    proxy.black_hole();
-    end(&mut run_sh([&server], "", "true")).code(0);
-    slow.end().code(118).says("warning: the command has outlasted its lease").says("--grace 1h");
-    assert!(!quick.end().code(118).err.contains("warning"));
+    assert_eq!(end(&mut run_sh([&server], "--ttl 14s", "true")).code(0).err, "");
 }

@@ -51,8 +51,7 @@ fn a_signal_ends_a_standby_and_a_holder() {
 #[test]
 fn a_loss_stops_the_command_and_frees_the_last_lease() {
     let servers = three();
-    // Such a grace gets a warning between the command's end and the release.
-    let (run, _log) = with_full_log(run_sh(&servers, "--ttl 10m --grace 1h", "echo $$; exec sleep 600"));
+    let (run, _log) = with_full_log(run_sh(&servers, "--ttl 10m --verbose", "echo $$; exec sleep 600"));
     let command = run.line();
     crate::lost::take_two_of(&servers);
     wait_gone(&command);

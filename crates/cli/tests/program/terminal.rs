@@ -215,16 +215,15 @@ fn a_command_that_is_killed_leaves_the_terminal_as_it_was() {
 }
 
 #[test]
-fn a_person_is_warned_of_a_long_grace_and_of_an_address_as_a_name() {
+fn a_person_is_warned_of_an_address_as_a_name() {
     let server = server();
     let shell = Shell::open(&server);
     let shown = |line: &str| {
         shell.keys(&format!("{line} true; echo code=$?\n"), "code=0");
         shell.seen.lock().unwrap().clone()
     };
-    assert!(shown("$RUN --grace 11s").contains("--grace 11s is longer than a third of --ttl 30s"));
     assert!(shown(&format!("{PROGRAM} run -l redis://:secret@db")).contains("looks like an address"));
-    for options in ["--grace 11s --quiet", "--grace 10s", "--ttl 14s"] {
+    for options in ["--grace 10s", "--ttl 14s"] {
         assert!(!shown(&format!("$RUN {options}")).contains("warning"), "{options}");
     }
 }

@@ -18,7 +18,8 @@ fn durations_that_may_be_a_mistake_are_named() {
 #[test]
 fn the_longest_durations_do_not_overflow() {
     let server = server();
-    let options = format!("--grace {0}s --max-hold {0}s", u64::MAX);
+    end(&mut run_sh([&server], &format!("--grace {}s", u64::MAX), "true")).code(125).says("a third of --ttl");
+    let options = format!("--max-hold {}s", u64::MAX);
     end(&mut run_sh([&server], &options, &format!("{PROGRAM} break -y lock; exec sleep 600"))).code(118);
 }
 
