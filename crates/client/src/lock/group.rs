@@ -86,6 +86,14 @@ impl Group {
         released
     }
 
+    /// Releases all locks, ignoring [`hold_at_least`](crate::Options::hold_at_least). Use this if the job could not start.
+    pub async fn release_now(self) -> Released {
+        for held in &self.locks {
+            held.lease.set_stays_until(None);
+        }
+        self.release().await
+    }
+
     fn end_hold(&mut self) {
         self.observation.end_hold(|| self.locks.iter().find_map(|held| held.lease.why_not_held()));
     }
