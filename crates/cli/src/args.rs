@@ -208,16 +208,17 @@ pub(crate) struct Man {
 /// command and all of its descendants are stopped.
 ///
 /// The command receives the lock name in LOCKFENCE_LOCK and its fencing token in LOCKFENCE_TOKEN. FENCE.WRITE and FENCE.CALL
-/// reject the token as soon as another client has the lock.
+/// reject the token as soon as another client has the lock. For several locks, use LOCKFENCE_LOCK_1, LOCKFENCE_TOKEN_1 and so
+/// on, in the order of the options.
 #[derive(Args, Debug)]
 #[command(
     override_usage = "lockfence run [OPTIONS] --lock <NAME> -- <COMMAND> [ARGUMENT]...",
     after_long_help = help::ending("run")
 )]
 pub(crate) struct Run {
-    /// Name of the lock
-    #[arg(long, short, value_name = "NAME")]
-    pub(crate) lock: OsString,
+    /// Name of the lock. Repeat it to take several locks, either all or none
+    #[arg(long = "lock", short, value_name = "NAME", required = true)]
+    pub(crate) locks: Vec<OsString>,
 
     /// Wait at most this long for the lock, such as 30s or 5m
     #[arg(long, short, value_name = "DURATION", default_value = "forever", value_parser = durations::parse_wait)]

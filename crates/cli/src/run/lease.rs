@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use lockfence_client::Held;
+use lockfence_client::Group;
 use tokio::time::{Instant, sleep};
 
 /// How often to compare the lease with the clock. Timers stop while the machine is suspended, leases do not.
@@ -12,13 +12,13 @@ pub(super) const CHECK: Duration = Duration::from_secs(1);
 const CHECKS_PER_TTL: u32 = 10;
 
 pub(super) struct Lease<'h> {
-    pub(super) held: &'h Held,
+    pub(super) held: &'h Group,
     check_every: Duration,
     ends_at: Cell<Instant>,
 }
 
 impl<'h> Lease<'h> {
-    pub(super) fn of(held: &'h Held, ttl: Duration) -> Self {
+    pub(super) fn of(held: &'h Group, ttl: Duration) -> Self {
         let ends_at = Cell::new(Instant::now() + held.remaining());
         Self { held, check_every: CHECK.min(ttl / CHECKS_PER_TTL), ends_at }
     }

@@ -40,8 +40,10 @@ pub(super) fn say(args: &Run, what: &str) {
     text::say(&about(args, what));
 }
 
-fn about(args: &Run, what: &str) -> String {
-    format!("lock \"{}\" {what}", misplaced::shown(&args.lock))
+pub(super) fn about(args: &Run, what: &str) -> String {
+    let names = Vec::from_iter(args.locks.iter().map(|lock| format!("\"{}\"", misplaced::shown(lock))));
+    let subject = if names.len() == 1 { "lock" } else { "lock group" };
+    format!("{subject} {} {what}", names.join(", "))
 }
 
 pub(super) fn cannot_run(program: &Path, error: &io::Error) -> Failure {

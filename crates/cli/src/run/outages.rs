@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::os::unix::ffi::OsStrExt as _;
 
 use lockfence_client::admin::Admin;
-use lockfence_client::{Error, Held, NodeError};
+use lockfence_client::{Error, Group, NodeError};
 
 use super::messages::say;
 use crate::args::Run;
@@ -15,7 +15,17 @@ const BACK: &str = "can be reached again: the servers are back";
 
 /// The error of servers that give no answer, if the others are no majority. A refusal that will last is an answer.
 pub(super) async fn outage(admin: &Admin, args: &Run) -> Option<Error> {
-    let silent = admin.look(args.lock.as_bytes(), 1).await.into_iter().filter_map(|at| {
+    // In a cluster, each lock can be on another server.
+    for lock in &args.locks {
+        if let Some(outage) = outage_at(admin, lock.as_bytes()).await {
+            return Some(outage);
+        }
+    }
+    None
+}
+
+async fn outage_at(admin: &Admin, lock: &[u8]) -> Option<Error> {
+    let silent = admin.look(lock, 1).await.into_iter().filter_map(|at| {
         let no = at.answer.err().filter(|no| !no.lasting)?;
         Some(NodeError { node: at.node, cause: no.cause })
     });
@@ -52,11 +62,11 @@ impl Said {
 
 /// Awaits `waiting`, and says when an outage begins and when it ends. The last message was about the error `first`.
 pub(super) async fn reporting(
-    waiting: impl Future<Output = Result<Held, Error>>,
+    waiting: impl Future<Output = Result<Group, Error>>,
     first: &Error,
     admin: &Admin,
     args: &Run,
-) -> Result<Held, Error> {
+) -> Result<Group, Error> {
     let mut said = Said::by(first);
     let decided = tokio::select! {
         biased;

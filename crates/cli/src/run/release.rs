@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockfence_client::{Held, Lockfence, Released};
+use lockfence_client::{Group, Lockfence, Released};
 use tokio::time::{sleep, timeout};
 
 use super::messages::{detail, say};
@@ -21,16 +21,20 @@ const REPEATED: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 pub(super) async fn release(
-    held: Held,
-    how: impl AsyncFnOnce(Held) -> Released,
+    held: Group,
+    how: impl AsyncFnOnce(Group) -> Released,
     client: &Lockfence,
 ) -> Released {
-    let (name, token, left) = (held.name().to_vec(), held.token(), held.remaining());
+    let tokens = Vec::from_iter(held.locks().iter().map(|lock| (lock.name().to_vec(), lock.token())));
+    let left = held.remaining();
+    let all_gone = async {
+        for (name, token) in &tokens {
+            gone(client, name, *token).await;
+        }
+    };
     let released = how(held).await;
     client.settled(if released == Released::NotHeld { WITHDRAWN } else { LAST_SERVERS }).await;
-    if released == Released::Unconfirmed
-        && timeout(left.min(REPEATED), gone(client, &name, token)).await.is_ok()
-    {
+    if released == Released::Unconfirmed && timeout(left.min(REPEATED), all_gone).await.is_ok() {
         return Released::Ended;
     }
     released

@@ -97,6 +97,37 @@ fn the_lease_stays_for_the_rest_of_the_time_with_any_ttl() {
 }
 
 #[test]
+fn a_finished_job_does_not_look_like_a_crashed_one() {
+    let servers = three();
+    for servers in [&servers[..1], &servers] {
+        let lock = format!("job{}", servers.len());
+        let line =
+            format!("run -l {lock}:a -l {lock}:b --name cron1 --hold-at-least 1h -- {PROGRAM} ls {lock}:*");
+        assert!(
+            !end(lockfence(servers).args(line.split(' '))).code(0).prints("cron1").out.contains("finished")
+        );
+        let listed = end(lockfence(servers).args(["ls", "--json", &format!("{lock}:*")])).json();
+        for lock in [0, 1].map(|at| &listed["locks"][at]) {
+            assert!(lock["state"] == "held" && lock["holder"] == "finished:cron1", "{lock}");
+            assert!((3_000_000..3_700_000).contains(&lock["ttl_ms"].as_u64().unwrap()), "{lock}");
+        }
+    }
+}
+
+/// The new name is too long for an owner, so the server refuses it, as a module without `OWNER` does.
+#[test]
+fn the_lease_stays_if_the_server_refuses_to_rename_its_holder() {
+    const LONGEST_NAME: usize = 479;
+    let (server, name) = (server(), "n".repeat(LONGEST_NAME));
+    assert_eq!(
+        end(&mut run_sh([&server], &format!("--name {name} --hold-at-least 1h"), "true")).code(0).err,
+        ""
+    );
+    let lock = info(&server, "lock");
+    assert!(lock.field("owner").text().starts_with(&name) && lock.field("ttl-ms").int() > 3_000_000);
+}
+
+#[test]
 fn a_job_that_cannot_start_is_left_to_the_next_machine() {
     let server = server();
     for (job, code) in [("no-such-command", 127), (server.dir().to_str().unwrap(), 126)] {

@@ -20,6 +20,7 @@ mod doctor_replicas;
 mod doctor_slow;
 mod doctor_stops;
 mod errors;
+mod groups;
 mod host;
 mod interrupted;
 mod killed;

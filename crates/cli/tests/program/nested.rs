@@ -46,3 +46,55 @@ fn the_job_gets_one_term_if_all_locks_are_lost() {
     }
     assert_eq!(run.end().code(118).out, "");
 }
+
+#[test]
+fn a_run_that_would_wait_forever_for_its_own_parent_fails() {
+    let server = server();
+    let lines = [
+        "-l a -- RUN -q -l a",
+        "-l b -- RUN -l between -- RUN -l b",
+        "-l c -l d -- RUN -l free -l d",
+        "-l e --shared -- RUN -l e",
+    ];
+    let runs = lines.map(|line| {
+        let line = format!("run {line} echo ran").replace("RUN", &format!("{PROGRAM} run"));
+        start(lockfence([&server]).args(line.split(' ')))
+    });
+    for run in runs {
+        assert_eq!(run.end().code(125).says("is not reentrant").says("--wait 1h").out, "");
+    }
+    assert_eq!(end(lockfence([&server]).args(["ls", "--json"])).json()["locks"], serde_json::json!([]));
+}
+
+#[test]
+fn a_job_can_queue_its_successor() {
+    let server = server();
+    for wait in ["", "--wait 1h"] {
+        let script = format!("{PROGRAM} run -l lock {wait} echo ran & read x; true");
+        let mut run = start(&mut run_sh([&server], "", &script));
+        assert!(run.message().contains("waiting for its own parent"));
+        run.close_input();
+        assert_eq!(run.line(), "ran");
+        run.end().code(0);
+    }
+}
+
+#[test]
+fn a_reader_that_waits_for_another_lock_does_not_blame_its_parent() {
+    let server = server();
+    take(&server, "build7/secret");
+    let line = format!("run --shared -l a -- {PROGRAM} run --shared -l a -l lock echo ran");
+    let run = start(lockfence([&server]).args(line.split(' ')));
+    assert!(run.message().ends_with("is held by build7: waiting"));
+    cmd!(server.connect(), "LOCK.RELEASE", "lock", "build7/secret").no_err();
+    run.end().code(0).prints("ran");
+}
+
+#[test]
+fn variables_from_a_parent_that_has_ended_mean_nothing() {
+    let server = server();
+    take(&server, "build7/secret");
+    let mut orphan = run_sh([&server], "", "true");
+    let run = start(orphan.env("LOCKFENCE_LOCK", "lock").env("LOCKFENCE_TOKEN", "1"));
+    assert_eq!(run.message(), "lockfence: lock \"lock\" is held by build7: waiting");
+}

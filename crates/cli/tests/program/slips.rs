@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use lockfence_testkit::{Cluster, Proxy, Sentinel, Server, ServerKind, cmd};
-use nix::sys::signal::Signal;
 
 use crate::common::*;
 
@@ -202,22 +201,6 @@ fn the_address_of_a_sentinel_as_a_cluster() {
         let ended = end(at(&url).args(args.split(' ')));
         assert!(!ended.code(125).says("use redis://").err.contains("load"), "{ended:?}");
     }
-}
-
-#[test]
-fn a_run_that_waits_for_its_own_parent() {
-    let server = server();
-    for between in [String::new(), format!("{PROGRAM} run -l other --")] {
-        let run = start(&mut run_sh([&server], "", &format!("{between} {PROGRAM} run -q -l lock echo ran")));
-        assert!(run.message().contains("waiting for its own parent"));
-        wait_waiters(&server, 1);
-        run.signal(Signal::SIGTERM);
-        run.end().code(143);
-    }
-    take(&server, "build7/secret");
-    let mut orphan = run_sh([&server], "", "true");
-    let run = start(orphan.env("LOCKFENCE_LOCK", "lock").env("LOCKFENCE_TOKEN", "1"));
-    assert_eq!(run.message(), "lockfence: lock \"lock\" is held by build7: waiting");
 }
 
 #[test]
