@@ -118,12 +118,13 @@ def test_a_server_that_is_down_starts_the_alert_for_missing_metrics(server, quer
     wait_for(lambda: query(missing) == [1])
 
 
-def test_an_outdated_password_starts_the_alert_for_a_disconnected_replica(usr, server, query, tmp_path):
+@pytest.mark.parametrize("stale_reads", ["yes", "no"])
+def test_an_outdated_password_starts_the_alert_for_a_disconnected_replica(usr, server, query, tmp_path, stale_reads):
     disconnected = 'ALERTS{alertname="LockfenceReplicaDisconnected"}'
     assert query(disconnected) == []
     with redis_server(tmp_path, usr / MODULE) as primary:
         primary.client.config_set("repl-diskless-sync-delay", 0, "requirepass", "new")
-        server.client.config_set("masterauth", "outdated")
+        server.client.config_set("masterauth", "outdated", "replica-serve-stale-data", stale_reads)
         server.client.replicaof("127.0.0.1", primary.port)
         wait_for(lambda: query(disconnected) == [1])
 
