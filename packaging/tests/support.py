@@ -37,7 +37,7 @@ def sh(command, cwd=None, **variables):
 
 def documented(beginning, *pages):
     """The block of code that begins with these words, by default on the pages about installing."""
-    text = "".join((ROOT / "docs" / page).read_text() for page in pages or ("install.md", "packages.md"))
+    text = "".join((ROOT / "docs" / page).read_text() for page in pages or ("install.md", "../packaging/README.md"))
     blocks = re.findall(r"```\w+\n(.*?)```", text, re.DOTALL)
     [block] = [block for block in blocks if block.lstrip().startswith(beginning)]
     return textwrap.dedent(block).strip()

@@ -1,4 +1,4 @@
-//! Runs the checklists of administration.md, operations.md, recovery.md and server-faults.md as an operator would,
+//! Runs the checklists of administration.md, operations.md, recovery.md and server-cases.md as an operator would,
 //! on servers in the state that each one is for. Only addresses and paths are put in. It also runs the tasks of docs/maintenance.md
 //! that need no host of their own. tests/network runs the others.
 
@@ -24,7 +24,7 @@ const PAGE: &str = concat!(
     include_str!("../../docs/administration.md"),
     include_str!("../../docs/operations.md"),
     include_str!("../../docs/recovery.md"),
-    include_str!("../../docs/server-faults.md")
+    include_str!("../../docs/internals/server-cases.md")
 );
 /// Only its steps for a live server run here. `packaging/tests` follows the rest.
 const INSTALL: &str = include_str!("../../docs/install.md");
@@ -246,7 +246,7 @@ server_tests! {
         let server = with_aof(kind).start();
         cmd!(server.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
         server.restart();
-        let [save] = scripts("The server skips parts of its AOF");
+        let [save] = scripts("Recover commands that the server has skipped");
         run(&save, &server, &server);
         let tail = aof_tail(&server);
         let copy = server.dir().join("appendonlydir.saved").join(tail.file_name().unwrap());
@@ -539,12 +539,17 @@ fn every_checklist_is_run() {
         include_str!("backups.rs"),
         include_str!("../../crates/cli/tests/program/safe_operations.rs")
     );
+    let on_hosts = include_str!("../../crates/cli/tests/program/safe_setup.rs");
     let on_machines =
         concat!(include_str!("../machines/test_manual.py"), include_str!("../network/test_slow_servers.py"));
     for section in PAGE.split("\n## ").filter(|section| !blocks(section, "sh").is_empty()) {
         let heading = section.lines().next().unwrap();
         let is_on_machines = on_machines.contains(&format!("blocks(\"recovery.md\", {heading:?})"));
-        assert!(is_on_machines || tests.contains(&format!("scripts({heading:?})")), "{heading}");
+        let is_on_hosts = on_hosts.contains(&format!("{heading:?}, \"sh\")"));
+        assert!(
+            is_on_machines || is_on_hosts || tests.contains(&format!("scripts({heading:?})")),
+            "{heading}"
+        );
     }
     let on_machines = on_machines.replace(r#""maintenance.md", "#, "");
     let tests = [tests, include_str!("../network/test_year.py"), &on_machines].concat();

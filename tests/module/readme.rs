@@ -95,11 +95,11 @@ server_tests! {
     }
 }
 
-/// The script of packages.md runs the tests against its server, passes on their status, and stops the server.
+/// The script of packaging/README.md runs the tests against its server, passes on their status, and stops the server.
 #[test]
 fn the_server_for_ci_lasts_as_long_as_the_tests() {
     let (lease, folder) = (PortLease::take(), tempfile::tempdir().unwrap());
-    let script = block_with(include_str!("../../docs/packages.md"), "./run-tests.sh")
+    let script = block_with(include_str!("../../packaging/README.md"), "./run-tests.sh")
         .replace("./run-tests.sh", "redis-cli -e -p 7379 LOCK.ACQUIRE lock me 30000; exit 42")
         .replace("7379", &lease.port().to_string())
         .replace("redis-server", "\"$SERVER\"")
@@ -153,6 +153,7 @@ fn pages() -> Vec<PathBuf> {
         "clients/node",
         "clients/python",
         "crates/client",
+        "packaging",
         "packaging/helm",
     ]
     .map(|folder| Path::new(ROOT).join(folder));

@@ -8,7 +8,7 @@ from tools import from_conda, run
 from worker import ROOT
 
 LIBRARY_PAGES = [f"clients/{name}/README.md" for name in ("python", "node", "go", "java")]
-PAGES = "README.md", "docs/install.md", "docs/packages.md", *LIBRARY_PAGES
+PAGES = "README.md", "docs/install.md", "packaging/README.md", *LIBRARY_PAGES
 COMMAND = re.compile(r"(?:^|`)((?:pip install|npm install|mvn|go mod|go get|cargo add|docker) [^`\n]+)", re.MULTILINE)
 POWERSHELL = {
     "POWERSHELL_TELEMETRY_OPTOUT": "1",
