@@ -1,10 +1,7 @@
 """Compares what a test has measured with what the manual promises, and keeps the figures for the summary."""
 
-import os
 from collections.abc import Callable, Mapping
 from typing import Any
-
-IS_FULL = os.environ.get("LOCKFENCE_LENGTH") == "full"  # the long form, for a quiet machine
 
 # In seconds.
 FOLLOW_WITHIN = 2  # from a promotion until a library uses only the new primary

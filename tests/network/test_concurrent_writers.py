@@ -15,11 +15,12 @@ import threading
 from contextlib import ExitStack
 
 import pytest
-from bounds import IS_FULL, Bounds
+from bounds import Bounds
 from bursts import MOVING, STAYING, TAGS, Bursts, Tally
 from clients import WRITERS, Client, for_each, meanwhile, one_of_each
 from gate import Gate
 from hosts import Network
+from length import IS_FULL
 from nodes import Server
 from setups import (
     Cluster,

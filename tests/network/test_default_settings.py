@@ -14,9 +14,10 @@ from dataclasses import dataclass
 
 import pytest
 import redis
-from bounds import IS_FULL, Bounds
+from bounds import Bounds
 from fleet import ClusterFleet, SentinelFleet
 from hosts import Network
+from length import IS_FULL
 from nodes import Server
 from setups import WITHOUT_REPLICA_WAIT, Cluster, Replicated, Sentinel, observe
 from terminal import Terminal

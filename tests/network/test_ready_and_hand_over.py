@@ -6,9 +6,10 @@ import time
 from contextlib import nullcontext
 
 import pytest
-from bounds import IS_FULL, Bounds
+from bounds import Bounds
 from fleet import ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Network
+from length import IS_FULL
 from setups import observe
 
 HAND_OVER = ["lockfence-maintain", "hand-over"]

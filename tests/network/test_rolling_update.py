@@ -10,10 +10,11 @@ from collections.abc import Callable
 from contextlib import closing
 
 import pytest
-from bounds import IS_FULL, Bounds
+from bounds import Bounds
 from business import LIBRARIES, Business, longest_gap
 from fleet import ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Network
+from length import IS_FULL
 from manual import pod_command, unit_command
 from setups import observe
 from terminal import Terminal

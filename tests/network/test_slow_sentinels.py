@@ -9,9 +9,9 @@ from contextlib import closing, contextmanager, suppress
 
 import pytest
 import redis
-from bounds import IS_FULL
 from fleet import PASSWORD, SentinelFleet, Unit
 from hosts import Network
+from length import IS_FULL
 from manual import blocks
 from releases import listed_permissions
 from setups import observe

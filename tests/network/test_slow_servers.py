@@ -12,10 +12,11 @@ from pathlib import Path
 
 import pytest
 import redis
-from bounds import IS_FULL, Bounds
+from bounds import Bounds
 from business import LIBRARIES, Business, longest_gap
 from fleet import ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Host, Network
+from length import IS_FULL
 from manual import blocks, procedure
 from setups import observe
 from terminal import Terminal

@@ -6,9 +6,10 @@ from contextlib import suppress
 
 import pytest
 import redis
-from bounds import IS_FULL, Bounds
+from bounds import Bounds
 from fleet import Unit, keeps_old_reports
 from hosts import Network
+from length import IS_FULL
 from setups import Sentinel, observe
 from test_script_arguments import SecuredFleet
 from topologies import installed_server

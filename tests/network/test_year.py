@@ -12,10 +12,11 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 import pytest
-from bounds import IS_FULL, Bounds
+from bounds import Bounds
 from business import LIBRARIES, Business, longest_gap
 from fleet import ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Network
+from length import IS_FULL
 from manual import host_command
 from setups import observe
 from terminal import Stopped, Terminal
