@@ -8,8 +8,8 @@ from worker import ROOT
 PREVIOUS = (ROOT / "tests/released/releases.txt").read_text().split()[-1]
 
 
-def released_module() -> str:
-    return subprocess.check_output([ROOT / "scripts/released"], text=True).strip()
+def released_module(release: str = PREVIOUS) -> str:
+    return subprocess.check_output([ROOT / "scripts/released", release], text=True).strip()
 
 
 def listed_permissions(*purposes: str, release: str | None = None) -> list[str]:

@@ -8,7 +8,7 @@ import pytest
 from scenario import HOUR, at_once, raises
 from servers import eventually, free_port
 from topologies import HOST
-from worker import LIBRARIES
+from worker import LIBRARIES, Failed
 
 FAILURE = "^(?!LockHeld)"
 WARNS_AFTER = 5  # seconds
@@ -80,6 +80,22 @@ def test_each_cause_is_logged_once(single, connected, warnings):
         eventually(lambda: warnings(me, name))
         assert not warnings(me, "held")
         assert [len(warnings(me, cause)) for cause, *_ in REFUSALS] == [1] * len(REFUSALS)
+
+
+@pytest.mark.new_rule
+def test_a_refused_minimum_hold_is_reported(single, connected, tmp_path):
+    """If the server refuses the remainder of `hold_at_least`, the caller gets an error or a warning."""
+    single.ask("CONFIG", "SET", "lockfence.max-ttl-ms", HOUR)
+
+    @at_once(connected, "job")
+    def _(me, name):
+        try:
+            me.acquire(name=name, hold_at_least=2 * HOUR)
+            me.release()
+        except Failed as error:
+            assert str(HOUR) in str(error)
+        else:
+            eventually(lambda: str(HOUR) in (tmp_path / me.library).read_text())
 
 
 def test_a_missing_module_is_logged_without_the_owner(plain, launch_all, warnings):

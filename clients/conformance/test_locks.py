@@ -116,21 +116,6 @@ def test_a_semaphore_admits_its_limit(topology, me, workers, name):
 
 
 @on(*EVERYWHERE, *STAND_INS)
-def test_another_language_resumes_a_lock(topology, me, rival, name):
-    """Any library can resume a lock that another has detached."""
-    token = me.acquire(name=name)
-    assert rival.resume(text=me.detach() + "\n") == token
-    text = rival.detach()
-    with raises("^(?!LockLost)"):
-        me.resume(text=text[:-1])
-    assert me.resume(text=text) == token
-    me.release()
-    eventually(lambda: topology.count(name, "holders") == 0, 20)
-    with raises("^LockLost"):
-        rival.resume(text=text)
-
-
-@on(*EVERYWHERE, *STAND_INS)
 def test_others_see_the_name_of_the_holder(topology, me, rival, name):
     """Other clients see the holder's name, by default `host:pid`."""
     assert me.holder(name=name) is None

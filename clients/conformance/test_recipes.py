@@ -159,6 +159,21 @@ def test_a_finished_task_cannot_be_resumed(page):
         pass
 
 
+def test_a_task_has_a_long_lease_only_in_its_queue_and_is_redelivered_after_a_crash(page, capsys):
+    detached = page.enqueue_export()
+    assert page.locks.info("lock:export").ttl > 300
+    crashed = page.locks.resume(detached, renew=False)
+    assert page.locks.info("lock:export").ttl <= 30
+    with ThreadPoolExecutor(1) as threads:
+        redelivered = threads.submit(page.export, detached, 8)
+        eventually(lambda: page.locks.info("lock:export").waiters == 1)
+        page.client.execute_command("LOCK.BREAK", "lock:export")  # in place of its expiry
+        redelivered.result()
+    assert capsys.readouterr().out == "exporting 8\n"
+    with pytest.raises(Fenced):
+        crashed.write("export:8", "late")
+
+
 def test_the_quorum_works_without_one_server(page, servers):
     servers.redis[7380].process.kill()
     page.restock()

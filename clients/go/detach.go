@@ -78,7 +78,7 @@ func (l *Lock) renewLast(ctx context.Context) error {
 	return errNoAnswer
 }
 
-// detached is a lock as a string. docs/internals/libraries.md has the format.
+// detached is a lock as a string. docs/internals/protocol.md has the format.
 type detached struct {
 	name    string
 	owner   string

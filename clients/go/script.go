@@ -21,7 +21,7 @@ const usualWords = 16
 // callMode runs one command under fences, and gives it the reply that FENCE.CALL would.
 const callMode = "fence:call"
 
-// scriptCall is one call of transaction.lua. docs/internals/libraries.md describes its modes.
+// scriptCall is one call of transaction.lua. docs/internals/protocol.md describes its modes.
 type scriptCall struct {
 	mode         string
 	option       any // nil for none

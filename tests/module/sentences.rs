@@ -1,9 +1,9 @@
-//! The errors whose words the libraries match, as docs/internals/libraries.md lists them.
+//! The errors whose words the libraries match, as docs/internals/protocol.md lists them.
 
 use crate::common::{SOON, words};
 use lockfence_testkit::{Server, ServerKind, server_tests};
 
-const PAGE: &str = include_str!("../../docs/internals/libraries.md");
+const PAGE: &str = include_str!("../../docs/internals/protocol.md");
 
 /// The beginning of each error, and its cause.
 fn rows() -> Vec<(&'static str, &'static str)> {

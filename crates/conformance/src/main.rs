@@ -254,10 +254,12 @@ impl Worker {
     }
 
     fn transaction(&self) -> Result<Transaction> {
-        Ok(match (&self.fence, self.taken()?) {
-            (Some(fence), _) => fence.transaction(),
-            (None, Taken::One(held)) => held.transaction(),
-            (None, Taken::Several(group)) => group.transaction(),
+        if let Some(fence) = &self.fence {
+            return Ok(fence.transaction());
+        }
+        Ok(match self.taken()? {
+            Taken::One(held) => held.transaction(),
+            Taken::Several(group) => group.transaction(),
         })
     }
 }

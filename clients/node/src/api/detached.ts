@@ -1,4 +1,4 @@
-// The string that hands a lock to another process. docs/internals/libraries.md has its format.
+// The string that hands a lock to another process. docs/internals/protocol.md has its format.
 import { createHash, isUtf8 } from '../builtins.js';
 import { type Mode, TIME_MAX } from '../protocol/settings.js';
 

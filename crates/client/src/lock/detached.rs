@@ -1,4 +1,4 @@
-//! The string of a detached lock. It is the same in all libraries: see docs/internals/libraries.md.
+//! The string of a detached lock. It is the same in all libraries: see docs/internals/protocol.md.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -11,7 +11,7 @@ import java.util.regex.Pattern;
 import java.util.stream.Stream;
 
 /**
- * A lock as a string, for another process. docs/internals/libraries.md has the format. No error shows the string or its
+ * A lock as a string, for another process. docs/internals/protocol.md has the format. No error shows the string or its
  * owner, because either is enough to release the lock.
  *
  * @param options the TTL, the mode, and what is left of the minimum time

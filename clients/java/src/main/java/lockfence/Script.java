@@ -10,7 +10,7 @@ import java.util.List;
 import java.util.function.Function;
 import java.util.regex.Pattern;
 
-/** One call of transaction.lua. docs/internals/libraries.md explains its modes, and the option of each. */
+/** One call of transaction.lua. docs/internals/protocol.md explains its modes, and the option of each. */
 record Script(String mode, Object option, List<?> dataKeys, List<Claim> claims, List<List<byte[]>> commands) {
     private static final byte[] SOURCE = readSource();
     private static final String DIGEST = Sha1.hexOf(SOURCE);

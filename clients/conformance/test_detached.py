@@ -1,0 +1,137 @@
+"""Locks that one process detaches and another resumes."""
+
+import re
+
+import pytest
+from linked import LinkedSingle
+from releases import released_module
+from scenario import EVERYWHERE, HOUR, at_once, on, raises
+from servers import eventually
+from stand_ins import STAND_INS
+from topologies import Quorum, Single, connect
+from worker import LIBRARIES, Failed
+
+ALREADY_RESUMED = "^LockLost.*already resumed"
+UNKNOWN = "^NoQuorum|outcome is unknown"
+LAST_WITHOUT_OWNER = "70df4076"
+
+
+@on(*EVERYWHERE, *STAND_INS)
+def test_another_language_resumes_a_lock(topology, me, rival, name):
+    """Any library can resume a lock that another has detached."""
+    token = me.acquire(name=name)
+    assert rival.resume(text=me.detach() + "\n") == token
+    text = rival.detach()
+    with raises("^(?!LockLost)"):
+        me.resume(text=text[:-1])
+    assert me.resume(text=text) == token
+    me.release()
+    eventually(lambda: topology.count(name, "holders") == 0, 20)
+    with raises("^LockLost"):
+        rival.resume(text=text)
+
+
+def is_named(worker, holder):
+    """Java's `resume` takes no options, so it uses the default name."""
+    if worker.library in ("lettuce", "jedis"):
+        return holder.endswith(f":{worker.process.pid}")
+    return holder == worker.library
+
+
+def token_or_error(worker, expected):
+    """The token from the worker's open request, or None after the expected error."""
+    try:
+        return worker.result()
+    except Failed as error:
+        assert re.search(expected, str(error))
+
+
+@pytest.mark.new_rule
+@on(*EVERYWHERE, *STAND_INS)
+def test_a_second_resume_finds_the_lock_lost(topology, me, rival, name):
+    """Only the first `resume` of a string gets the lock, and its process becomes the named holder."""
+    token = rival.acquire(name=name, ttl=HOUR)
+    text = rival.detach()
+    assert me.resume(text=text) == token
+    for late in (rival, me):
+        with raises(ALREADY_RESUMED):
+            late.resume(text=text)
+    assert is_named(me, rival.holder(name=name))
+    me.release()
+
+
+@pytest.mark.new_rule
+@on(Single, Quorum)
+def test_racing_resumes_have_at_most_one_winner(topology, workers, name):
+    """Only the first `resume` of a string gets the lock, and its process becomes the named holder."""
+    for library, first in workers.items():
+        first.acquire(name=name + library, ttl=HOUR)
+        eventually(lambda library=library: topology.count(name + library, "holders") == len(topology.primaries))
+        text = first.detach()
+        for worker in workers.values():
+            worker.send("resume", text=text)
+        winners = [worker for worker in workers.values() if token_or_error(worker, ALREADY_RESUMED)]
+        # On a quorum, each server can go to another process.
+        assert len(winners) == 1 or (isinstance(topology, Quorum) and not winners)
+        for winner in winners:
+            assert is_named(winner, first.holder(name=name + library))
+            winner.release()
+
+
+@pytest.mark.new_rule
+@on(LinkedSingle)
+def test_a_resume_whose_reply_is_lost_can_be_retried(topology, workers, name):
+    """After a `resume` with an unknown outcome, a retry in the same process gets the lock."""
+    tokens = {me: me.acquire(name=f"{name} {library}", ttl=HOUR) for library, me in workers.items()}
+    texts = {me: me.detach() for me in workers.values()}
+    with topology.link.stopping("replies", "OWNER"):
+
+        @at_once(workers, name)
+        def _(me, _):
+            with raises(UNKNOWN):
+                me.resume(text=texts[me])
+
+    for me, text in texts.items():
+        _, _, owner, *_ = text.split(".")
+        assert topology.ask("LOCK.EXTEND", f"{name} {me}", bytes.fromhex(owner), HOUR) == [0], "the resume has run"
+
+        def retry(me=me, text=text):
+            me.send("resume", text=text)
+            return token_or_error(me, UNKNOWN)  # until its client has connected again
+
+        assert eventually(retry) == tokens[me]
+        me.release()
+
+
+@pytest.mark.new_rule
+@on(Single)
+@pytest.mark.parametrize("has_fence", [False, True])
+def test_a_detached_lock_cannot_write(topology, me, rival, name, plain, has_fence):
+    """A detached lock object and its fences refuse fenced commands."""
+    key, data = name + "data", connect(plain) if has_fence else topology.clients[topology.primaries[0]]
+    me.acquire(name=name)
+    if has_fence:
+        me.fence(port=plain.port)
+    me.write(key=key, value="1")
+    rival.resume(text=me.detach())
+    with raises("(?i)detach"):
+        me.write(key=key, value="2")
+    with raises("(?i)detach"):
+        me.call(words=["INCR", key])
+    with raises("(?i)detach"):
+        me.transaction(commands=[["INCR", key]])
+    assert data.get(key) == "1"
+    rival.release()
+
+
+@pytest.mark.new_rule
+def test_resume_names_the_module_that_it_needs(monkeypatch, launch):
+    """If the module is too old for `resume`, the error names the version that it needs."""
+    monkeypatch.setenv("LOCKFENCE_MODULE", released_module(LAST_WITHOUT_OWNER))
+    with Single() as topology:
+
+        @at_once({library: launch(library, topology) for library in LIBRARIES}, "lock")
+        def _(me, name):
+            me.acquire(name=name, ttl=HOUR)
+            with raises(r"^(?!LockLost).*2\.0\.0"):
+                me.resume(text=me.detach())
