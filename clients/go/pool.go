@@ -2,6 +2,7 @@ package lockfence
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,7 +19,13 @@ const (
 	minPollPause   = 20 * time.Millisecond
 	maxPollPause   = time.Second
 	pausePerPoller = 2 * time.Millisecond
+
+	// admittedPerConnection is how many round trips a burst of acquires can delay a renewal. go-redis serves requests in order.
+	admittedPerConnection = 4
 )
+
+var errCrowded = notRun(fmt.Errorf("%w: earlier acquires of this process still wait for a connection: "+
+	"if the server is healthy, raise PoolSize or acquire fewer locks at once", redis.ErrPoolTimeout))
 
 // pool rations the connections of one go-redis pool. Blocked waiters get a quarter of them, and polls and checks another
 // quarter. The rest is for renewals, releases, the application and batches, whose requests never block.
@@ -29,7 +36,9 @@ type pool struct {
 	blocking  semaphore
 	polling   semaphore
 	batching  semaphore // keeps batches that begin together from taking half each; nil allows no batches
+	admitted  semaphore // of the requests of acquires that neither block nor poll
 	pollers   atomic.Int64
+	refused   atomic.Pointer[time.Time] // when the server last refused a waiter
 	waitSlice time.Duration
 
 	firstLock     sync.Once   // resets the connections from before New
@@ -65,7 +74,7 @@ func newPool(client *redis.Client) *pool {
 		size = min(size, settings.MaxActiveConns)
 	}
 	p := &pool{client: client, sentinels: sentinelsOf(client), size: size, polling: make(semaphore, max(size/4, 1)), waitSlice: maxWaitSlice}
-	p.passing = make(semaphore, 1)
+	p.passing, p.admitted = make(semaphore, 1), make(semaphore, admittedPerConnection*size)
 	// At a lower MaxActiveConns, the application's commands would fail instead of waiting for a batch.
 	if size == settings.PoolSize {
 		p.batching = make(semaphore, max(size/2-1, 0))
@@ -93,14 +102,38 @@ func (*pool) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPi
 	return next
 }
 
-// reserve returns the semaphore of which it has acquired a unit, or nil: for the first request of a wait, which does not
-// stand in line, and if ctx ends. A later request waits until it may block, or until it is time to poll.
-func (p *pool) reserve(ctx context.Context, isFirst bool) semaphore {
+// admit acquires a unit of p.admitted. It waits no longer than go-redis would for a connection.
+func (p *pool) admit(ctx context.Context) error {
+	if p.admitted.tryAcquire() {
+		return nil
+	}
+	select {
+	case p.admitted <- struct{}{}:
+		return nil
+	case <-time.After(p.client.Options().PoolTimeout):
+	case <-ctx.Done():
+	}
+	return errCrowded
+}
+
+func (p *pool) noteRefusal() {
+	at := time.Now()
+	p.refused.Store(&at)
+}
+
+func (p *pool) hasRefusedLately() bool {
+	at := p.refused.Load()
+	return at != nil && time.Since(*at) < keep
+}
+
+// reserve returns the semaphore of which it has acquired a unit. The first request of a wait does not stand in line with the
+// pollers. A later request waits until it may block, or until it is time to poll.
+func (p *pool) reserve(ctx context.Context, isFirst bool) (semaphore, error) {
 	if p.blocking.tryAcquire() {
-		return p.blocking
+		return p.blocking, nil
 	}
 	if isFirst {
-		return nil
+		return p.admitted, p.admit(ctx)
 	}
 	pause := time.Duration(p.pollers.Add(1)) * pausePerPoller
 	defer p.pollers.Add(-1)
@@ -111,11 +144,11 @@ func (p *pool) reserve(ctx context.Context, isFirst bool) semaphore {
 		case <-due:
 			polling = p.polling
 		case p.blocking <- struct{}{}:
-			return p.blocking
+			return p.blocking, nil
 		case polling <- struct{}{}:
-			return polling
+			return polling, nil
 		case <-ctx.Done():
-			return nil
+			return nil, ctx.Err()
 		}
 	}
 }

@@ -10,6 +10,9 @@ import (
 const (
 	minBackoff = 10 * time.Millisecond
 	maxBackoff = 500 * time.Millisecond
+
+	leastLag      = 20 * time.Millisecond
+	mostLagRounds = 8
 )
 
 // task is work that its caller can stop waiting for. go-redis does not end a read when a context is cancelled.
@@ -74,6 +77,34 @@ func (t *task) awaitFor(limit time.Duration) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	return t.await(ctx)
+}
+
+// awaitReply reports whether done is closed within the limit. While this process is far behind with its goroutines, as in a
+// burst of waiters, a reply can lie unread, so such time does not count.
+func awaitReply(done <-chan struct{}, limit time.Duration) bool {
+	for range mostLagRounds {
+		select {
+		case <-done:
+			return true
+		case <-time.After(limit):
+		}
+		if !isLagging() {
+			break
+		}
+	}
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
+}
+
+// isLagging lets the goroutines run that are ready.
+func isLagging() bool {
+	began := time.Now()
+	runtime.Gosched()
+	return time.Since(began) >= leastLag
 }
 
 // backoff gives the pauses between retries. Its zero value begins with the shortest.

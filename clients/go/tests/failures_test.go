@@ -346,6 +346,71 @@ func TestALateGrantAfterAWaitIsCalledHeld(t *testing.T) {
 	}
 }
 
+func TestALateGrantOfAFreeLockIsNotCalledHeld(t *testing.T) {
+	s := startServer(t)
+	for _, options := range [][]lockfence.Option{nil, {lockfence.Shared()}} {
+		for _, names := range [][]string{{"000"}, numbered(2), numbered(7)} {
+			ctx, last := stage(t, time.Hour), names[len(names)-1]
+			locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", distant(ctx, "lock.acquire", last))
+			// After a stall of the machine, the call may see the grant before the end of its context.
+			if group, err := locks.AcquireAll(opaque{ctx}, names, options...); err == nil {
+				must(t, group.Release(background))
+			} else {
+				failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
+			}
+			for _, name := range names {
+				s.await(t, name, "holders", 0)
+			}
+		}
+	}
+}
+
+func TestALeaseThatEndsBeforeItsGrantIsReadIsNotCalledHeld(t *testing.T) {
+	s := startServer(t)
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		err := next(ctx, command)
+		if command.Name() == "lock.acquire" {
+			becomes(func() bool { return s.count("a", "holders") == 0 })
+		}
+		return err
+	})
+	_, err := locks.TryAcquire(background, "a", lockfence.TTL(20*time.Millisecond))
+	failsWith(t, err, lockfence.ErrUnavailable)
+}
+
+func TestAGroupThatLosesAFreeLockIsNotCalledHeld(t *testing.T) {
+	s := startServer(t)
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if command.Name() == "lock.acquire" && command.Args()[1] == "001" {
+			s.admin.Do(background, "LOCK.BREAK", "000")
+		}
+		return next(ctx, command)
+	})
+	_, err := locks.TryAcquireAll(background, numbered(2))
+	failsWith(t, err, lockfence.ErrUnavailable)
+}
+
+func TestAWaitThatEndsInAQuarantineIsAnOutage(t *testing.T) {
+	s := startServer(t, "lockfence.quarantine-ms 3600000")
+	locks := s.locks(t)
+	// A waiter that gives up waits only briefly for the reason, so a try with a stall of the machine does not count.
+	eventually(t, "each error names the quarantine", func() bool {
+		ctx := stage(t, time.Hour)
+		head := later(func() (*lockfence.Lock, error) { return locks.Acquire(ctx, "a") })
+		s.await(t, "a", "waiters", 1)
+		behindHead := timeOutWhen(t, locks, "a", atOnce)
+		ctx.expire()
+		_, ofHead := head()
+		s.await(t, "a", "waiters", 0)
+		if strings.Count(errors.Join(behindHead, ofHead).Error(), "QUARANTINE") < 2 {
+			return false
+		}
+		failsWith(t, behindHead, lockfence.ErrUnavailable, context.DeadlineExceeded)
+		failsWith(t, ofHead, lockfence.ErrUnavailable, context.DeadlineExceeded)
+		return true
+	})
+}
+
 func TestAGroupThatRunsOutOfTimeWarnsOnlyOfASilentServer(t *testing.T) {
 	warnings := failureWarnings(t)
 	// With one connection, the release of these locks takes longer than a silence that is logged.

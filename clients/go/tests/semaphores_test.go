@@ -80,7 +80,7 @@ func TestAFullSemaphoreSendsOnlyWaitsAndReleases(t *testing.T) {
 		t.Cleanup(func() { lock.Release(background) })
 		holders = append(holders, lock)
 	}
-	equal(t, others.Load(), 0)
+	equal(t, others.Load(), 1) // the first request of the first head
 	equal(t, s.calls("lock.release"), count)
 }
 

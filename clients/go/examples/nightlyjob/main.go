@@ -48,11 +48,8 @@ func run(ctx context.Context, locks *lockfence.Lockfence, key string) error {
 	defer cancel()
 	lock, err := locks.Acquire(waiting, "lock:"+key, lockfence.TTL(ttl), lockfence.HoldAtLeast(hold))
 	if errors.Is(err, lockfence.ErrHeld) {
-		// A wait also ends like this during a quarantine (lockfence.quarantine-ms), and then no host has run the job.
-		if info, _ := locks.Info(ctx, "lock:"+key); info != nil {
-			fmt.Println("skipped:", err)
-			return nil
-		}
+		fmt.Println("skipped:", err)
+		return nil
 	}
 	if err != nil {
 		return err

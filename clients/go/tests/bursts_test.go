@@ -1,0 +1,115 @@
+package lockfence_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"lockfence.invalid/lockfence"
+)
+
+// burstSize leaves the largest burst to the long tests.
+func burstSize() int {
+	if os.Getenv("LOCKFENCE_LENGTH") == "full" {
+		return 100_000
+	}
+	return 3000
+}
+
+// countInFlight returns the largest number of acquires and releases that the client has had under way at once.
+func countInFlight(client *redis.Client) *atomic.Int64 {
+	var open atomic.Int64
+	most := new(atomic.Int64)
+	client.AddHook(hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if name := command.Name(); name == "lock.acquire" || name == "lock.release" {
+			count := open.Add(1)
+			defer open.Add(-1)
+			for seen := most.Load(); count > seen && !most.CompareAndSwap(seen, count); {
+				seen = most.Load()
+			}
+		}
+		return next(ctx, command)
+	}))
+	return most
+}
+
+// These tests are not parallel, because a burst would slow down the others.
+func TestABurstForOneLockCostsFewRequests(t *testing.T) {
+	for _, options := range [][]lockfence.Option{nil, {lockfence.Shared()}} {
+		s := startBare(t, withModule())
+		take(t, s.locks(t), "a", anHour)
+		client := redis.NewClient(&redis.Options{Addr: s.address, PoolSize: 8})
+		inFlight, queueing := countInFlight(client), countQueueing(client)
+		locks := locksOn(t, client)
+		other := take(t, locks, "other")
+
+		// After a stall of the machine, waiters rightly report a silent server, so that try does not count.
+		eventually(t, "each waiter learns that the lock is held", func() bool {
+			ctx, cancel := context.WithCancel(background)
+			defer cancel()
+			var begun, refused atomic.Int64
+			all := crowd(burstSize(), func(int) {
+				begun.Add(1)
+				if _, err := locks.Acquire(ctx, "a", options...); errors.Is(err, lockfence.ErrHeld) {
+					refused.Add(1)
+				}
+			})
+			eventually(t, "all have begun", func() bool { return begun.Load() == int64(burstSize()) })
+			sent := queueing.Load()
+			eventually(t, "the head is refused again", func() bool { return queueing.Load() > sent+1 })
+			cancel()
+			all.Wait()
+			return refused.Load() == int64(burstSize())
+		})
+		equal(t, inFlight.Load() < 100, true)
+		must(t, other.Renew(background))
+		s.await(t, "a", "waiters", 0)
+	}
+}
+
+func TestABurstForManyLocksLeavesRoomForRenewals(t *testing.T) {
+	s, count := startBare(t, withModule()), burstSize()
+	rivals := s.admin.Pipeline()
+	for i := range count {
+		rivals.Do(background, "LOCK.ACQUIRE", i, "rival", 3_600_000)
+	}
+	_, err := rivals.Exec(background)
+	must(t, err)
+	client := redis.NewClient(&redis.Options{Addr: s.address, PoolSize: 8})
+	inFlight := countInFlight(client)
+	locks := locksOn(t, client)
+	other := take(t, locks, "other")
+
+	ctx, cancel := context.WithCancel(background)
+	defer cancel()
+	all := crowd(count, func(i int) { locks.Acquire(ctx, fmt.Sprint(i)) })
+	eventually(t, "the waiters ask", func() bool { return s.calls("lock.acquire") > 2*count })
+	must(t, other.Renew(background))
+	cancel()
+	all.Wait()
+	must(t, other.Renew(background))
+	if most := inFlight.Load(); most > 200 {
+		t.Errorf("%d requests competed with the renewals", most)
+	}
+}
+
+func TestARequestThatFindsNoRoomDidNotRun(t *testing.T) {
+	s := startServer(t)
+	locks, r := relayedWith(t, &redis.Options{Addr: s.address, PoolSize: 1, PoolTimeout: time.Second}, 1)
+	r.hold("lock.acquire")
+	for i := range 4 {
+		later(func() (*lockfence.Lock, error) {
+			return locks.TryAcquire(background, fmt.Sprint(i), lockfence.MaxHold(time.Millisecond))
+		})
+		r.await(t, i+1)
+	}
+	_, err := locks.TryAcquire(within(t, 10*time.Second), "a")
+	failsWith(t, err, lockfence.ErrUnavailable, lockfence.ErrNotRun)
+	mentions(t, err, "PoolSize")
+}
