@@ -1,6 +1,7 @@
 """Many waiters and many locks in one process."""
 
 import asyncio
+import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -8,7 +9,8 @@ import pytest
 from servers import eventually
 from test_asyncio import connect
 
-from lockfence import Lockfence
+from lockfence import Lockfence, NoQuorum
+from lockfence.transport.locks.pacer import PER_TURN
 
 LONG = pytest.mark.long
 MOST_CONNECTIONS = 64
@@ -65,6 +67,70 @@ def test_threads(start, waiters, count):
         release_when_waited_for(admin, names)
         assert len(set(served)) == waiters
     assert admin.info()["connected_clients"] <= MOST_CONNECTIONS + 1
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("wait", [0, 0.5])
+def test_a_burst_of_tasks_leaves_the_event_loop_to_the_renewals(start, wait, monkeypatch):
+    server = start()
+    (name,) = taken(server.client(), 1)
+    waiters = 100_000
+    if os.environ.get("LOCKFENCE_LENGTH") != "full":
+        waiters = 2000
+        monkeypatch.setattr("lockfence.protocol.deadline.SHORT_TIMEOUT", 60)  # the machine may be busy
+
+    async def main():
+        async with connect(server) as (_, locks), locks.lock("held meanwhile", 600) as held:
+            router, requests_by_turn = locks._drivers.current().background, [0]
+            route = router.route
+
+            def count(call):
+                requests_by_turn[-1] += 1
+                route(call)
+
+            router.route = count
+            outcomes = asyncio.gather(*(locks.lock(name).acquire(blocking_timeout=wait) for _ in range(waiters)))
+            while not outcomes.done():
+                requests_by_turn.append(0)
+                await asyncio.sleep(0)
+            assert await outcomes == [False] * waiters and await held.owned()
+            assert max(requests_by_turn) < 3 * PER_TURN
+
+    asyncio.run(main())
+
+
+def test_a_crowd_that_stalls_the_event_loop_does_not_blame_the_server(relay, name, monkeypatch):
+    """The first requests time out, and one turn of the loop is long meanwhile."""
+    monkeypatch.setattr("lockfence.transport.locks.pacer.STALL", 0)
+    relay.server.client().execute_command("LOCK.ACQUIRE", name, "other", 600_000)
+    relay.holds = lambda latest: latest[0] == b"LOCK.ACQUIRE" and relay.count(b"LOCK.ACQUIRE") <= PER_TURN + 1
+
+    async def main():
+        async with connect(relay) as (_, locks):
+            tries = [locks.lock(name).acquire(blocking=False) for _ in range(PER_TURN + 1)]
+            assert (await asyncio.gather(*tries, return_exceptions=True))[:PER_TURN] == [False] * PER_TURN
+
+    asyncio.run(main())
+
+
+def test_too_many_waiters_are_refused_at_once(start, monkeypatch):
+    monkeypatch.setattr("lockfence.transport.locks.driver.MOST_WAITERS", 3)
+    server = start()
+    (name,) = taken(server.client(), 1)
+
+    async def main():
+        async with connect(server) as (_, locks):
+            waiters = [asyncio.create_task(locks.lock(name).acquire()) for _ in range(3)]
+            await asyncio.sleep(0)
+            with pytest.raises(NoQuorum, match="acquires under way"):
+                await locks.lock(name).acquire()
+            for waiter in waiters:
+                waiter.cancel()
+            await asyncio.wait(waiters)
+            async with locks.lock("another"):
+                pass
+
+    asyncio.run(main())
 
 
 def test_a_full_queue(start, name):

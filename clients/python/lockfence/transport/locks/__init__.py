@@ -6,7 +6,7 @@ client were chosen for other commands.
     driver                     what the API calls
     readers                    the local queue of a lock, in which readers or a semaphore's waiters ask together
     blocking, loop             the driver for threads and greenlets
-    aio                        the driver for asyncio
+    aio, pacer                 the driver for asyncio, and how it spreads out a crowd of waiters
     router                     which connection a request takes
     together                   the procedures of a group's members, run as one
     link, exchange             one pipelined connection

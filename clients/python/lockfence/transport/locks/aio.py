@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Hashable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -16,6 +16,7 @@ from .. import clock, host, tcp
 from ..local_queue import LocalQueues
 from .driver import Driver, Drivers
 from .link import DISCONNECTED, Link, State, Timer
+from .pacer import Pacer
 from .quorum import Servers
 from .router import Job, Router, reporting
 from .voter import Endpoint
@@ -161,7 +162,13 @@ class StreamLink(Link, asyncio.Protocol):
 class AsyncDriver(Driver):
     def __init__(self, router: Router, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(router, WAITING_CONNECTIONS)
-        self._loop = loop
+        self._loop, self._pacer = loop, Pacer(loop)
+
+    def _pace(self) -> Awaitable[None] | None:
+        return self._pacer.turn()
+
+    def _was_stalled_since(self, time: float) -> bool:
+        return self._pacer.stalled_at > time
 
     async def run(self, procedure: Procedure[T], may_block: bool = False) -> T:
         result: asyncio.Future[T] = self._loop.create_future()
