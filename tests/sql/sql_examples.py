@@ -45,7 +45,7 @@ REUSED_STRUCT = {"var current Account": "current := account"}
 
 EXAMPLES = [
     Example("psycopg", python, without("lock.fence_sql")),
-    Example("SQLAlchemy", python, without("lock.fence_sql") | NO_ROW_LOCK, without("session.refresh")),
+    Example("SQLAlchemy", python, without("lock.fence_sql") | NO_ROW_LOCK),
     Example("Django", python, without("lock.fence_sql"), without("account = Account.objects"), ("django",)),
     Example("pg", node, without("await lock.fenceSql")),
     Example("Prisma", node, without("await lock.fenceSql")),
