@@ -14,6 +14,7 @@ from lockfence.protocol.memory import Memory
 from lockfence.protocol.messages import NO_ANSWER, Failure, Request
 from lockfence.protocol.order import rank
 from lockfence.protocol.place import Place
+from lockfence.protocol.release import release_later
 from lockfence.protocol.terms import Grant, Terms
 from lockfence.transport.resp import Parser
 
@@ -255,9 +256,10 @@ def test_renewals_and_the_checks_between_them(ttl, may_check):
     port = Port(answer)
     hold = Hold(Terms(b"lock", round(1000 * ttl), NAMES[:1]), Grant(b"me/1", 7, 1000.0, {0: 7}, {0}), renews=True)
     port.run(hold.keep(port, lambda: len(renewed) < 4, [hold]))
-    assert len(renewed) == 4 and all(later - earlier < 1 for earlier, later in pairwise(asked))
+    assert len(renewed) == 4
+    assert all(later - earlier < 1 for earlier, later in pairwise(asked)) if may_check else len(asked) <= 5
     gaps = [later - earlier for earlier, later in pairwise(renewed)]
-    assert all(0.14 * ttl < gap < 0.34 * ttl if may_check else gap < 2 for gap in gaps)
+    assert all(0.14 * ttl < gap < 0.34 * ttl for gap in gaps)
 
 
 @pytest.mark.parametrize(("second_loss", "survives"), [(2, False), (3, False), (4, True)])
@@ -364,3 +366,10 @@ def test_replies_in_pieces_of_any_size():
 
 def test_the_order_of_servers_stays_that_of_the_other_libraries():
     assert [rank(b"lock", name) for name in NAMES[:2]] == [0x7B9C1016A2C4C6B6, 0xCB5E039A93F2E030]
+
+
+def test_a_release_that_overtakes_its_acquire_at_a_stalled_server_is_repeated():
+    replies = iter([0, 1])
+    port = Port(lambda server, words: next(replies))
+    port.run(release_later(port, THREE, b"me/1", [2]))
+    assert port.sent == [(2, b"LOCK.RELEASE")] * 2
