@@ -18,11 +18,17 @@ RENEWED = "a lock is renewed for as long as it is held, so its time does not run
 NO_POLLING = "the test counts the pauses between polls; here the server has a queue"
 OWN_OWNER = "the owner is always drawn at random: a caller that chose it could use it twice"
 RAISES = "`raise_on_release_error=False` does not exist: catch `LockLost`"
+OWNER_FORMAT = "the owner is the holder's name and 16 random bytes, not a UUID"
+RETRIES = "there is no `do_release`: a release that fails is retried in the background"
+NO_EFFECT = "`extend` refuses a time of 0 or less, where redis-py reports success and does nothing"
 DIFFERENT = {
     "test_lock": HAS_END,
     "test_extending_lock_with_no_timeout_raises_error": HAS_END,
     "test_reacquiring_lock_with_no_timeout_raises_error": HAS_END,
     "test_context_manager_reacquiring_lock_with_no_timeout_raises_error": HAS_END,
+    "test_extend_lock_zero_additional_time_replace_ttl_raises_error": HAS_END,
+    "test_extend_lock_zero_timeout_without_replace_raises_error": HAS_END,
+    "test_reacquire_lock_zero_timeout_keeps_lock": HAS_END,
     "test_reacquire_lock": RENEWED,
     "test_context_manager_not_raise_on_release_lock_not_owned_error": RENEWED,
     "test_blocking_timeout": NO_POLLING,
@@ -30,6 +36,12 @@ DIFFERENT = {
     "test_lock_token": OWN_OWNER,
     "test_lock_token_thread_local_false": OWN_OWNER,
     "test_context_manager_not_raise_on_release_lock_error": RAISES,
+    "test_default_token_is_random_uuid4": OWNER_FORMAT,
+    "test_release_connection_error_preserves_lock_state": RETRIES,
+    "test_release_does_not_clear_another_acquirers_token": RETRIES,
+    "test_extend_lock_zero_timeout_replace_ttl_keeps_existing_ttl": NO_EFFECT,
+    "test_extend_lock_negative_timeout_replace_ttl_keeps_existing_ttl": NO_EFFECT,
+    "test_extend_lock_negative_additional_time_without_replace_keeps_existing_ttl": NO_EFFECT,
 }
 
 
@@ -70,6 +82,12 @@ def lease(client: redis.Redis, name: str) -> dict[str, Any] | None:
 class Redis(redis.Redis):
     def get(self, name: str) -> Any:
         return super().get(name) if self.type(name) == b"string" else (lease(self, name) or {}).get(b"owner")
+
+    def set(self, name: str, value: str) -> Any:
+        """The tests set a free key to play another holder."""
+        if self.exists(name):
+            return super().set(name, value)
+        return self.execute_command("LOCK.ACQUIRE", name, value, 600_000)
 
     def pttl(self, name: str) -> int:
         found = lease(self, name)

@@ -1,4 +1,4 @@
-"""Downloads the source package of the redis-py that is installed, and runs its tests of locks: run.py FOLDER."""
+"""Downloads the source package of redis-py, and runs its tests of locks: run.py FOLDER."""
 
 from __future__ import annotations
 
@@ -14,11 +14,15 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 from servers import Server  # noqa: E402
 
-name = f"redis-{redis.__version__}"
+VERSION = "8.2.1"  # adapter.py lists the differences from this version's tests
+if redis.__version__ != VERSION:
+    sys.exit(f"this needs redis-py {VERSION}, not {redis.__version__}")
+
+name = f"redis-{VERSION}"
 folder = Path(sys.argv[1])
 if not (folder / name).exists():
     options = ["--quiet", "--no-deps", "--no-binary", "redis", "--dest", str(folder)]
-    subprocess.run([sys.executable, "-m", "pip", "download", *options, f"redis=={redis.__version__}"], check=True)
+    subprocess.run([sys.executable, "-m", "pip", "download", *options, f"redis=={VERSION}"], check=True)
     with tarfile.open(folder / f"{name}.tar.gz") as package:
         package.extractall(folder, [member for member in package if "/redis/" not in member.name], filter="data")
 
