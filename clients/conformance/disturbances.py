@@ -39,7 +39,7 @@ def _cancel_waiter(batch: Batch, number: int) -> Outcome:
 
 
 def lock_is_taken_again(batch: Batch) -> Outcome:
-    """Another holder has written in between. Only Python can use the same lock object for the next hold."""
+    """Another holder has written in between."""
     worker, send = batch.worker, batch.primary.execute_command
     with batch.kept_open("requests"):
         batch.topology.take_away(batch.lock)

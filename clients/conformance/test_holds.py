@@ -26,7 +26,6 @@ def test_writes_under_way_keep_their_tokens(topology, me):
         me.release()
 
 
-# In the other libraries, each hold has an object of its own.
 @on(Single, *STAND_INS, only=PYTHON)
 @pytest.mark.parametrize("is_group", [False, True])
 def test_an_open_transaction_keeps_its_tokens(topology, me, name, is_group):

@@ -211,7 +211,7 @@ def postgres(page, servers):
 
 
 def test_the_fence_in_mysql_orders_holders_and_rejects_the_old_one(page, servers, fence_mysql):
-    old, new, other = [page.locks.lock(name, renew=False) for name in ("lock:a", "lock:a", "lock:A")]
+    old, new, other = [page.locks.lock(name, 30, renew=False) for name in ("lock:a", "lock:a", "lock:A")]
     assert old.acquire() and page.client.execute_command("LOCK.BREAK", "lock:a") and new.acquire() and other.acquire()
     with servers.mariadb.connect() as first, servers.mariadb.connect() as second:
         fence_mysql(first.cursor(), old)

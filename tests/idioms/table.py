@@ -97,7 +97,7 @@ REUSE = told(
 #   many        hundreds of resources in one call
 ROWS = [
     Row("redis-py", "skip", "renewed", QUIET_RELEASE),
-    Row("redis-py", "guard", "renewed"),
+    Row("redis-py", "guard", "renewed", QUIET_RELEASE),
     Row("redis-py", "forget", "renewed", RENEWED + QUIET_RELEASE),
     Row("redis-py", "forget", "expiring", QUIET_RELEASE),
     Row("redis-py", "forget", "optional", QUIET_RELEASE),

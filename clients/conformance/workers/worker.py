@@ -13,7 +13,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from queue import SimpleQueue
 
 import redis
@@ -95,12 +95,16 @@ async def concurrently(action, values):
 class Worker:
     def __init__(self, locks):
         self.locks = locks
-        self.lock = self.writer = self.sql = None
+        self.lock = self.writer = self.sql = self.make = None
         self.tasks, self.replies = {}, SimpleQueue()  # of the operations in the background
 
     async def take(self, make, name, ttl=30_000, wait=None, **options):
         times = {option: seconds(options[option]) for option in ("hold_at_least", "max_hold") if option in options}
-        lock = make(name, seconds(ttl), blocking_timeout=seconds(wait), **options | times)
+        self.make = partial(make, name, seconds(ttl), blocking_timeout=seconds(wait), **options | times)
+        await self.take_new()
+
+    async def take_new(self):
+        lock = self.make()
         if not await done(lock.acquire()):
             raise lockfence.LockHeld("acquire() returned False")
         self.lock = self.writer = lock
@@ -115,8 +119,7 @@ class Worker:
     async def acquire_again(self):
         with suppress(lockfence.LockLost):
             await done(self.lock.release())
-        await done(self.lock.acquire())
-        self.writer = self.lock
+        await self.take_new()
 
     async def turn(self, name, words, **options):
         user = Worker(self.locks)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import pickle
 import subprocess
 import sys
 import threading
@@ -210,3 +211,11 @@ def test_a_stalled_log_does_not_block_the_event_loop(
 
     asyncio.run(main())
     assert len(lines()) == 1
+
+
+def test_an_outage_is_not_a_lock_error(start: Callable[..., Server]) -> None:
+    with pytest.raises(NoQuorum) as raised, Lockfence(start(plain=True).client()).lock("a"):
+        pass
+    copied = pickle.loads(pickle.dumps(raised.value))
+    assert isinstance(copied, redis.ConnectionError) and not isinstance(copied, redis.exceptions.LockError)
+    assert (str(copied), copied.lock_name) == (str(raised.value), "a")

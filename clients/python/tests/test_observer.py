@@ -76,7 +76,7 @@ def test_mistakes_report_nothing(locks: Lockfence, events: Events, name: str) ->
             locks.lock(name, blocking_timeout="soon").acquire,
             partial(locks.resume, "nonsense"),
         ):
-            with pytest.raises((LockError, TypeError)):
+            with pytest.raises((LockError, NoQuorum, TypeError)):
                 mistake()
     assert events.outcomes() == ["wait granted", "hold released"]
 
@@ -265,7 +265,7 @@ def test_a_loss_behind_a_guard(events: Events, names: list[str]) -> None:
 
 @pytest.mark.usefixtures("no_checks")
 def test_a_release_that_a_guard_skipped_in_an_outage(locks: Lockfence, relay: Relay, events: Events, name: str) -> None:
-    lock = locks.lock(name, 600)
+    lock = locks.lock(name, 600, renew=False)
     assert lock.acquire()
     relay.cuts = lambda latest: True
     with pytest.raises(NoQuorum):

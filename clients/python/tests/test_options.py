@@ -14,7 +14,6 @@ from test_asyncio import connect
 from test_threads import data, is_free
 
 from lockfence import Lockfence, LockLost, NoQuorum
-from lockfence.options import warn_once
 from lockfence.protocol.detached import Detached
 
 DETACHED = json.loads((ROOT / "clients/conformance/shared/detached.json").read_text())
@@ -74,13 +73,12 @@ def test_loose_values_keep_their_meaning(locks, name, mistakes):
     assert mistakes.messages == ["lockfence: timeout is a time, and True counts as 1 second"]
 
 
-def test_one_warning_for_no_timeout_without_renewal(locks, name, mistakes):
-    warn_once.cache_clear()
-    assert locks.lock(name).timeout == locks.lock(name, 30, renew=False).timeout and not mistakes.messages
-    assert locks.lock(name, timeout=None, renew=False).timeout == 30
-    locks.lock_all([name, f"{name}2"], renew=False)
-    (message,) = mistakes.messages
-    assert "renew=False" in message and "expires after 30 seconds" in message
+def test_a_lock_without_renewal_needs_a_timeout(locks, name):
+    assert locks.lock(name).timeout == locks.lock(name, 30, renew=False).timeout
+    with pytest.raises(ValueError, match="needs a timeout"):
+        locks.lock(name, timeout=None, renew=False)
+    with pytest.raises(ValueError, match="needs a timeout"):
+        locks.lock_all([name, f"{name}2"], renew=False)
 
 
 @pytest.mark.parametrize("option", ["limit", "min_replicas"])

@@ -83,7 +83,7 @@ def assert_locks_follow(client, old, new, fail_over):
     with ThreadPoolExecutor(1) as threads, locks.lock("{a}held", 60) as held:
         held.write("{a}k", "old")
         assert rival.execute_command("LOCK.ACQUIRE", "{a}wanted", "rival", 600_000).wait(1, 0).execute()[1] >= 1
-        waiting = threads.submit(locks.lock("{a}wanted", renew=False).acquire, blocking_timeout=100)
+        waiting = threads.submit(locks.lock("{a}wanted", 30, renew=False).acquire, blocking_timeout=100)
         eventually(lambda: info(old, "{a}wanted")["waiters"])
         fail_over()
         eventually(lambda: "cmdstat_fence.check" in new.client().info("commandstats"))

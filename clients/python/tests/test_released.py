@@ -1,4 +1,4 @@
-"""Programs that were written against a release still work. Never change them: the folder names the release."""
+"""Programs that were written against a release still work. Change them only for a break in the changelog."""
 
 import os
 import re

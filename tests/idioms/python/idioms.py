@@ -21,7 +21,7 @@ from lockfence import Lockfence
 
 LIBRARY, SIDE, IDIOM, FORM, PORT, TTL = *sys.argv[1:6], int(sys.argv[6])
 URL = f"redis://127.0.0.1:{PORT}"
-TIMEOUT = None if IDIOM == "no_timeout" else TTL
+TIMEOUT = None if IDIOM == "no_timeout" and FORM != "expiring" else TTL
 FORMS: dict[str, dict[str, Any]] = {
     "renewed": {},
     "expiring": {"renew": False},

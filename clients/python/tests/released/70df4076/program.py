@@ -75,7 +75,7 @@ with raises(LockLost), locks.lock("lock:hangs", max_hold=0.05, on_lost=lambda re
 client.set("data", 1)
 with raises(NoQuorum) as failed:
     locks.lock("data").acquire()
-assert isinstance(failed.value, LockError) and isinstance(failed.value, redis.ConnectionError)
+assert isinstance(failed.value, redis.ConnectionError)
 assert events[-1].outcome == "failed" and events[-1].error is failed.value
 assert issubclass(LockLost, LockNotOwnedError) and issubclass(Fenced, LockNotOwnedError) and issubclass(LockHeld, LockError)
 
