@@ -271,8 +271,8 @@ def test_a_lock_has_one_holder(server: Server, name: str) -> None:
             eventually(lambda: info(server, name)["waiters"] == 1)
             with pytest.raises(redis.exceptions.LockError, match="in use"):
                 lock.acquire()
-        assert waiting.result()
-        lock.release()
+        assert waiting.result() and not lock.owned()
+        threads.submit(lock.release).result()
 
 
 def test_a_restart_while_waiting(start, name: str) -> None:
