@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Lockfence, LockHeld, LockLost, NoQuorum } from 'lockfence';
+import { Lockfence, LockHeld, NoQuorum } from 'lockfence';
 import { orderOf } from '../dist/protocol/order.js';
 import {
   DRIVERS,
@@ -182,26 +182,30 @@ describe('waiting', { concurrency: 4 }, () => {
     await until(async () => (await server.run('LOCK.INFO a')).state === 'free');
   });
 
-  test('a release that ioredis repeats after a reconnect reports no loss if its token is still valid', async (t) => {
-    const server = await serve(t);
-    const proxy = await startProxy(t, server);
-    const locks = new Lockfence(await ioredis.single(t, proxy, { retryStrategy: () => 1 }), { ttl: 600_000 });
-    const cutRelease = (lock) => {
-      proxy.cutAfter = /LOCK.RELEASE/;
-      return lock.release();
-    };
-    await cutRelease(await locks.acquire('a'));
-    assert.equal(await stat(server, 'cmdstat_lock.release'), 2);
-
-    for (const commands of [['LOCK.BREAK a'], ['DEL a'], ['LOCK.BREAK a', 'LOCK.ACQUIRE a other 600000']]) {
-      const lock = await locks.acquire('a');
-      for (const command of commands) await server.run(command);
-      await assert.rejects(cutRelease(lock), LockLost);
+  test('a release that the client repeats after a reconnect reports no loss, even if a waiter has the lock', async (t) => {
+    const servers = await times(3, () => serve(t));
+    const proxies = await times(3, (at) => startProxy(t, servers[at]));
+    const sentinel = await serve(t, {
+      lines: [`sentinel monitor main ${host} ${proxies[0].port} 1`],
+      isSentinel: true,
+    });
+    const clients = await times(3, (at) => ioredis.single(t, proxies[at], { retryStrategy: () => 1 }));
+    for (const [name, redis] of Object.entries({
+      one: [clients[0]],
+      three: clients,
+      sentinel: [await nodeRedis.sentinel(t, [sentinel])],
+    })) {
+      const lock = await new Lockfence(redis).acquire(name, { ttl: 600_000 });
+      for (const [at, server] of servers.slice(0, redis.length).entries()) {
+        await until(() => server.run(`LOCK.INFO ${name}`));
+        await server.run(`LOCK.ACQUIRE ${name} waiter 600000 KEEP 60000`);
+        proxies[at].cutAfter = /LOCK.RELEASE/;
+      }
+      await lock.release();
+      assert.equal(lock.signal.aborted, false);
+      await until(() => proxies.every(({ cutAfter }) => !cutAfter));
+      await until(() => servers[0].run(`LOCK.ACQUIRE ${name} waiter 600000`));
     }
-
-    const unverified = await locks.acquire('b');
-    await server.run('ACL SETUSER default -fence.check');
-    await assert.rejects(cutRelease(unverified), LockLost);
   });
 
   const quorumOf = async (t, servers) => new Lockfence(await Promise.all(servers.map((at) => ioredis.single(t, at))));
