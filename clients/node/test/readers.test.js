@@ -6,6 +6,7 @@ import { Lockfence, LockHeld } from 'lockfence';
 import { FakeLockfence } from 'lockfence/testing';
 import { MemoryServer } from '../dist/fake/server.js';
 import { Server } from '../dist/transport/server.js';
+import { startFaultyProxy } from './faulty-proxy.js';
 import { DRIVERS, defer, ioredis, serve, stat, times, until, waitersAt } from './helpers.js';
 import { startRelay } from './relay.js';
 
@@ -82,6 +83,38 @@ describe('readers', () => {
       });
     }
   }
+
+  for (const [kind, size, options] of [
+    ['reader', 1, SHARED],
+    ['reader', 3, SHARED],
+    ['semaphore waiter', 1, { limit: 8 }],
+  ]) {
+    test(`${size} server(s): a ${kind} keeps no grant while an earlier one has to wait`, async (t) => {
+      const servers = await times(size, () => serve(t));
+      const proxies = await times(size, (at) => startFaultyProxy(t, servers[at]));
+      for (const proxy of proxies) proxy.refuse = (line) => /^LOCK.ACQUIRE a slow/.test(line) && 'LOADING the data';
+      const locks = new Lockfence(await times(size, (at) => ioredis.single(t, proxies[at])), options);
+      const order = [];
+      const holders = ['first', 'slow', 'third', 'fourth'];
+      const all = holders.map((holder) => locks.acquire('a', { holder }).finally(() => order.push(holder)));
+      await until(() => proxies[0].commands.filter((line) => line.startsWith('LOCK.ACQUIRE a slow')).length > 2);
+      assert.deepEqual(order, ['first']);
+      for (const server of servers) await until(async () => (await holdersAt(server)) === 1);
+      for (const proxy of proxies) proxy.refuse = undefined;
+      await Promise.all((await Promise.all(all)).map((lock) => lock.release()));
+      assert.deepEqual(order, holders);
+    });
+  }
+
+  test('on a quorum, readers of a free lock ask side by side', async (t) => {
+    const relays = await times(3, async () => startRelay(t, await serve(t)));
+    const locks = new Lockfence(await times(3, (at) => ioredis.single(t, relays[at])));
+    for (const relay of relays) relay.hold();
+    const all = times(20, () => locks.using('a', SHARED, () => {}));
+    await until(() => new Set(relays[0].sent.match(/\/\w{32}/g)).size >= 20);
+    for (const relay of relays) relay.open();
+    await all;
+  });
 
   test('readers do not pass a writer of their own process', async (t) => {
     const { server, granted, enqueue } = await behindWriter(t);

@@ -38,7 +38,7 @@ describe('resume', { concurrency: 3 }, () => {
       const { proxies, worker, token, detached } = await start(t, size, driver);
       // The first one does not run, so a retry must find the owner of the second.
       for (const proxy of proxies) {
-        proxy.refuse = (line) => isRename(line) && proxy.commands.filter(isRename).length === 1 && 'LOADING';
+        proxy.refuse = (line) => isRename(line) && proxy.commands.filter(isRename).length === 1 && 'LOADING the data';
         proxy.unconfirm = isRename;
       }
       await times(2, () => assert.rejects(worker.resume(detached), NoQuorum));
@@ -67,7 +67,7 @@ describe('resume', { concurrency: 3 }, () => {
 
   test('the winner frees a server that it has missed', async (t) => {
     const { servers, proxies, worker, holderAt, detached } = await start(t, 3);
-    proxies[2].refuse = (line) => isRename(line) && 'LOADING';
+    proxies[2].refuse = (line) => isRename(line) && 'LOADING the data';
     const lock = await worker.resume(detached);
     await until(async () => (await holderAt(servers[2])) !== 'web');
     await until(async () => (await lock.extend()) && (await holderAt(servers[2])) === 'worker');

@@ -24,6 +24,10 @@ export interface Settings {
   readonly mode: Mode;
 }
 
+export function isSameMode(one: Mode, other: Mode): boolean {
+  return typeof one === 'object' && typeof other === 'object' ? one.limit === other.limit : one === other;
+}
+
 export function majorityOf(servers: number): number {
   return Math.floor(servers / 2) + 1;
 }
