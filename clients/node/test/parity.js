@@ -194,12 +194,12 @@ async function assertOrder({ plain }, writer, prefix) {
   }
 }
 
-/** Runs all pairs on a driver that `supports` them. `name` is "ioredis" or "node-redis", and `library` is that package. */
-export async function assertParity(t, name, library, major, supports = () => true) {
+/** Runs all pairs on a driver. `name` is "ioredis" or "node-redis", and `library` is that package. */
+export async function assertParity(t, name, library, major) {
   const { options, isPossible, open } = name === 'ioredis' ? IOREDIS : NODE_REDIS;
   const [server, warnings] = [await serve(t), warningsOf(t)];
   const connections = async () => (await server.run('CLIENT LIST')).trim().split('\n').length;
-  for (const row of allPairs(options, (each) => isPossible(each, major) && supports(each))) {
+  for (const row of allPairs(options, (each) => isPossible(each, major))) {
     await t.test(JSON.stringify(row), async (t) => {
       const client = await open(t, library, server, row);
       await new Lockfence(client.redis).using('lock', async (lock) => {

@@ -27,8 +27,7 @@ async function request(redis, number) {
   const ending = new AbortController();
   const view = VIEWS[number % VIEWS.length](redis, ending.signal);
   await new Lockfence(view, LONG).using(`{${number}}`, (lock) => burst(lock, `{${number}}:count`, WRITES));
-  // The pool of node-redis 5.0 turns an aborted command, such as a late check, into an unhandled rejection.
-  if (!redis.execute) ending.abort();
+  ending.abort();
 }
 
 const serveMany = (redis) => times(REQUESTS, (number) => request(redis, number));

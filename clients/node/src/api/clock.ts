@@ -4,7 +4,7 @@ import { TIMER_MAX_MS } from '../protocol/timeout.js';
 
 const BATCH_MS = 100;
 
-/** Milliseconds on a monotonic clock. */
+/** Milliseconds on a monotonic clock, which includes the time for which the machine was suspended. */
 export function now(): number {
   return performance.now();
 }

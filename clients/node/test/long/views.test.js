@@ -11,7 +11,6 @@ import { testViews } from '../views.js';
 
 test('a view for each request', (t) => testViews(t, nodeRedis));
 test('abort signals', (t) => testAborts(t, nodeRedis));
-// Not with node-redis 5.0.0, whose pool makes an unhandled rejection of each command that fails.
 test('the pool of an aborted view still closes in an outage', (t) => assertClosesInOutage(t, nodeRedis.pool));
 
 test('so does a pool whose Unix socket is gone', (t) => {

@@ -47,7 +47,6 @@ export class SelectedDatabase {
   /** Asks the server, unless this connection has done so. */
   ask(): Promise<void> {
     const epoch = this.#redis.socketEpoch;
-    // node-redis 5.0 has no epoch.
     if (this.#question !== undefined && this.#question.epoch === epoch) return this.#question.answer;
     const answer = this.#ask();
     this.#question = { epoch, answer };

@@ -2,7 +2,7 @@
 //
 // The client believes the first sentinel on its list, even one that is cut off from the others, and has no option to
 // change that. So this wraps two methods of the client's inner object: `observe` asks a sentinel, and `transform` then
-// connects. Both create their connections before their first `await`. This is tested with node-redis 5.0 to 6.4. If a
+// connects. Both create their connections before their first `await`. This is tested with node-redis 5.12 to 6.4. If a
 // later version differs, it warns. The client stays where it is, and the watch still keeps locks and writes from the old primary.
 import { EventEmitter } from '../../builtins.js';
 import { warnOfDriver } from '../../warnings.js';

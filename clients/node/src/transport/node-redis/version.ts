@@ -1,0 +1,33 @@
+// Refuses the releases of node-redis whose command queue breaks when a command is aborted, as the library does in an
+// outage. The application's own commands then hang.
+//
+// A client does not tell its version, so it is looked up among the loaded modules. A bundle has none, and is not checked.
+import { createRequire } from '../../builtins.js';
+
+/** By major version, the first release that works. */
+const OLDEST: Readonly<Record<number, string>> = { 5: '5.12.5', 6: '6.2.1' };
+/** The modules with the classes of clients, pools, clusters and Sentinel clients. */
+const CLASS_FILE = /(?<=@redis[\\/]client[\\/]dist[\\/])lib[\\/](client|cluster|sentinel)[\\/](index|pool)\.js$/;
+
+/** A program may make a view of its client for each request. */
+const checkedClasses = new WeakSet<object>();
+
+export function checkVersion(redis: object): void {
+  if (checkedClasses.has(redis.constructor)) return;
+  const version = versionOf(redis);
+  const oldest = OLDEST[Number.parseInt(version, 10)];
+  if (oldest && version.localeCompare(oldest, 'en', { numeric: true }) < 0)
+    throw new TypeError(`node-redis ${version} can hang after an outage: upgrade it to ${oldest} or later`);
+  checkedClasses.add(redis.constructor);
+}
+
+/** Empty if it is not known. */
+function versionOf(redis: object): string {
+  const { cache } = createRequire(process.execPath);
+  const isItsClass = (value: unknown) => Object.prototype.isPrototypeOf.call(Object(Object(value).prototype), redis);
+  for (const path in cache) {
+    if (CLASS_FILE.test(path) && Object.values(cache[path]?.exports ?? {}).some(isItsClass))
+      return cache[path.replace(CLASS_FILE, 'package.json')]?.exports.version ?? '';
+  }
+  return '';
+}
