@@ -5,9 +5,15 @@ import { readFileSync } from 'node:fs';
 import { describe, test } from 'node:test';
 import { Fenced, Lockfence, LockHeld, LockLost } from 'lockfence';
 import Redlock, { ExecutionError, Lock } from 'lockfence/redlock';
-import { RESP_TYPES } from 'redis';
+import {
+  createMultiDbClient,
+  createMultiDbClientPool,
+  createMultiDbCluster,
+  createMultiDbSentinel,
+  RESP_TYPES,
+} from 'redis';
 import { format, parse } from '../dist/api/detached.js';
-import { DRIVERS, ioredis, nodeRedis, serve, stat, times, until, waitersAt, warningsOf } from './helpers.js';
+import { DRIVERS, host, ioredis, nodeRedis, serve, stat, times, until, waitersAt, warningsOf } from './helpers.js';
 
 describe('options', { concurrency: 4 }, () => {
   test('the drop-in takes its default for a setting that is undefined', async (t) => {
@@ -273,7 +279,7 @@ describe('options', { concurrency: 4 }, () => {
     await (await next).check();
   });
 
-  test('wrong options are refused, and unknown ones give a warning', async (t) => {
+  test('wrong options are refused', async (t) => {
     const redis = await ioredis.single(t, await serve(t));
     const locks = new Lockfence(redis);
     const wrong = {
@@ -295,8 +301,64 @@ describe('options', { concurrency: 4 }, () => {
     for (const clients of ['redis://host', [], Promise.resolve(redis)])
       assert.throws(() => new Lockfence(clients), /client/);
     assert.equal(await redis.dbsize(), 0);
+  });
+
+  test('an unknown option is refused, unless it is undefined', async (t) => {
+    const redis = await ioredis.single(t, await serve(t));
+    const locks = new Lockfence(redis);
+    const unknown = { blocking: false };
+    const refusal = { name: 'TypeError', message: /unknown option "blocking": the options are \w+/ };
+    assert.throws(() => new Lockfence(redis, unknown), refusal);
+    await assert.rejects(locks.using('a', unknown, assert.fail), refusal);
+    await assert.rejects(locks.acquireAll(['a'], unknown), refusal);
+    await assert.rejects(locks.resume('', unknown), refusal);
+    await assert.rejects(locks.acquire('a', 5000), /unknown option "5000"/);
+    assert.equal(await redis.dbsize(), 0);
+    await locks.usingAll(['a'], { blocking: undefined }, async (group) => {
+      for (const held of [group, ...group.locks]) await assert.rejects(held.fence(redis, unknown), refusal);
+    });
     const warnings = warningsOf(t);
-    await locks.using('a', { timeout: 5 }, () => {});
-    assert.match(warnings.join(), /unknown option "timeout"/);
+    await new Redlock([redis], { lockScript: '' }).using(['b'], 60_000, () => {});
+    assert.match(warnings.join(), /ignores the unknown option "lockScript"/);
+  });
+
+  test('a holdAtLeast that the server refuses is an error', async (t) => {
+    const server = await serve(t, { lines: ['lockfence.max-ttl-ms 60000'] });
+    const locks = new Lockfence(await ioredis.single(t, server), { ttl: 60_000, holdAtLeast: 600_000 });
+    const refusal = { name: 'NoQuorum', message: /could not be kept for holdAtLeast.*max-ttl-ms/ };
+    const work = () => {};
+    await assert.rejects(locks.using('a', work), refusal);
+    await assert.rejects(locks.usingAll(['b', 'c'], work), refusal);
+    assert(await locks.info('a'));
+  });
+
+  test('an unconfirmed holdAtLeast is no error if the lease covers it', async (t) => {
+    const server = await serve(t);
+    const lock = await new Lockfence(await ioredis.single(t, server)).acquire('a', {
+      ttl: 900_000,
+      holdAtLeast: 600_000,
+    });
+    await server.run('ACL SETUSER default -lock.extend');
+    await lock.release();
+    assert((await server.run('LOCK.INFO a'))['ttl-ms'] > 600_000);
+  });
+
+  test("node-redis's multi-database clients are refused, also for a fence", async (t) => {
+    const server = await serve(t);
+    const lock = await new Lockfence(await ioredis.single(t, server)).acquire('a');
+    const { url, port } = server;
+    for (const [create, options] of [
+      [createMultiDbClient, { url }],
+      [createMultiDbClientPool, { url }],
+      [createMultiDbCluster, { rootNodes: [{ url }] }],
+      [createMultiDbSentinel, { name: 'main', sentinelRootNodes: [{ host, port }] }],
+    ]) {
+      const { client } = create({ databases: [{ options }, { options }] });
+      for (const redis of [client, client.withTypeMapping({})]) {
+        assert.throws(() => new Lockfence(redis), /multi-database client/);
+        assert.throws(() => new Redlock([redis]), /multi-database client/);
+        await assert.rejects(lock.fence(redis), /multi-database client/);
+      }
+    }
   });
 });

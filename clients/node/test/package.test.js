@@ -46,6 +46,23 @@ test('require gives the same classes as import', async () => {
   }
 });
 
+test('instanceof matches the errors of a second copy of the library', () => {
+  const require = createRequire(import.meta.url);
+  const load = () => {
+    for (const path in require.cache) if (path.startsWith(join(import.meta.dirname, '../dist'))) delete require.cache[path];
+    return { ...require('lockfence'), ...require('lockfence/redlock') };
+  };
+  const [first, second] = [load(), load()];
+  const names = ['LockHeld', 'NoQuorum', 'LockLost', 'Fenced', 'ExecutionError', 'ResourceLockedError'];
+  for (const name of names) {
+    const error = new first[name]([]);
+    assert.notEqual(first[name], second[name]);
+    assert.deepEqual(names.filter((other) => error instanceof second[other]), [name]);
+    class Own extends second[name] {}
+    assert.deepEqual([error instanceof Own, new Own([]) instanceof Own, null instanceof second[name]], [false, true, false]);
+  }
+});
+
 test('the package.json for installing from git describes the same package', () => {
   const [top, own] = ['../../../package.json', '../package.json'].map((file) => {
     const text = readFileSync(join(import.meta.dirname, file), 'utf8').replaceAll('clients/node/', '');

@@ -5,7 +5,7 @@ import { guardOfLocks, unlessDetached, Writer } from './fence.js';
 import type { Guard } from './guard.js';
 import { Lock } from './lock.js';
 import type { Observation } from './observer.js';
-import { warnOfUnknown } from './options.js';
+import { checkOptions } from './options.js';
 import type { Renewal } from './renewal.js';
 import { fenceSql, type SqlClient } from './sql.js';
 
@@ -44,7 +44,7 @@ export class LockGroup extends Writer {
    * {@link Lock.fence} for the errors.
    */
   async fence(redis: Redis, options: Omit<FenceOptions, 'name'> = {}): Promise<Writer> {
-    warnOfUnknown(options, ['expiry']);
+    checkOptions(options, ['expiry']);
     const guard = await advance(redis, this.#renewals, { expiry: options.expiry });
     return new Writer(unlessDetached(this.#renewals, guard));
   }
@@ -71,6 +71,7 @@ export class LockGroup extends Writer {
    * Releases all of the locks.
    *
    * @throws `LockLost` if any of them had already been lost. Your work may still have taken effect.
+   * @throws `NoQuorum` if `holdAtLeast` is longer than the TTL, and the servers did not confirm it.
    */
   release(): Promise<void> {
     return this.#observation?.giveUp(() => this.#release()) ?? this.#release();
@@ -82,8 +83,9 @@ export class LockGroup extends Writer {
   }
 
   async #release(): Promise<void> {
-    await Promise.allSettled(this.#renewals.map((renewal) => renewal.release()));
+    const releases = await Promise.allSettled(this.#renewals.map((renewal) => renewal.release()));
     this.signal.throwIfAborted();
+    for (const release of releases) if (release.status === 'rejected') throw release.reason;
   }
 
   #unlessLost(guard: Guard): Guard {

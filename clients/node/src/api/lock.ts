@@ -3,7 +3,7 @@ import type { Redis } from '../transport/server.js';
 import { advance, type FenceOptions, fenceNameOf } from './advance.js';
 import { Fence, guardOfLocks, unlessDetached } from './fence.js';
 import type { Observation } from './observer.js';
-import { checkedTime, warnOfUnknown } from './options.js';
+import { checkedTime, checkOptions } from './options.js';
 import type { Renewal } from './renewal.js';
 import { fenceSql, type SqlClient } from './sql.js';
 
@@ -49,7 +49,7 @@ export class Lock extends Fence {
    */
   async fence(redis: Redis, options: string | FenceOptions = {}): Promise<Fence> {
     const named: FenceOptions = typeof options === 'string' ? { name: options } : options;
-    warnOfUnknown(named, ['name', 'expiry']);
+    checkOptions(named, ['name', 'expiry']);
     const guard = unlessDetached([this.#renewal], await advance(redis, [this.#renewal], named));
     const advanceAgain = () => (this.#renewal.isHeld ? guard().advance() : guard().check());
     return new Fence(guard, fenceNameOf(this.#renewal, named.name), this.token, advanceAgain);
@@ -98,9 +98,10 @@ export class Lock extends Fence {
   /**
    * Releases the lock. Calling this again gives the same result.
    *
-   * If the server is unreachable, the promise still resolves, and the release is retried in the background.
+   * If the server is unreachable, the release is retried in the background, and that alone is no error.
    *
    * @throws `LockLost` if the lock had already been lost. Your work may still have taken effect.
+   * @throws `NoQuorum` if `holdAtLeast` is longer than the TTL, and the servers did not confirm it.
    */
   release(): Promise<void> {
     this.#released ??= this.#observation?.giveUp(() => this.#renewal.release());

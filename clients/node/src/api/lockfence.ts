@@ -9,6 +9,7 @@ import { Lock } from './lock.js';
 import { Observation, type Observer, type Report, reportTo } from './observer.js';
 import {
   checkName,
+  checkOptions,
   merged,
   OPTIONS,
   type Options,
@@ -16,7 +17,6 @@ import {
   type ResumeOptions,
   type Terms,
   termsOf,
-  warnOfUnknown,
 } from './options.js';
 import { resume } from './resume.js';
 
@@ -53,10 +53,10 @@ export class Lockfence {
    * @param redis - A node-redis or ioredis client for a single server, Sentinel or a cluster. For a quorum, pass an
    *   array with one client for each independent server.
    * @param defaults - Options for all locks, which each call can override, and the `observer`.
-   * @throws `TypeError` if the client is not supported, or the observer is not a function.
+   * @throws `TypeError` if the client is not supported, an option is unknown, or the observer is not a function.
    */
   constructor(redis: Redis | Redis[], defaults: Defaults = {}) {
-    warnOfUnknown(defaults, [...OPTIONS, 'name', 'observer']);
+    checkOptions(defaults, [...OPTIONS, 'name', 'observer']);
     this.#report = reportTo(defaults?.observer);
     this.#quorum = Quorum.of([redis].flat());
     this.#defaults = merged<Options>({ holder: defaults?.name }, defaults);
@@ -156,7 +156,7 @@ export class Lockfence {
    * @throws `TypeError` if the string is invalid, or does not match this instance's number of servers or `keyPrefix`.
    */
   async resume(detached: string, options: ResumeOptions = {}): Promise<Lock> {
-    warnOfUnknown(options, RESUME_OPTIONS);
+    checkOptions(options, RESUME_OPTIONS);
     const { key, owner, token, servers, ttl, mode, holdAtLeast } = parse(detached);
     const { length } = this.#quorum.servers;
     const { prefix } = this.#quorum.first.driver;
@@ -184,7 +184,7 @@ export class Lockfence {
   #termsOf(name: string, options: Options): Terms {
     const { length } = this.#quorum.servers;
     if (options === NO_OPTIONS) return termsOf(name, this.#defaults, length);
-    warnOfUnknown(options, OPTIONS);
+    checkOptions(options, OPTIONS);
     return termsOf(name, merged(this.#defaults, options), length);
   }
 }

@@ -62,12 +62,16 @@ const HOLDER_BYTES_MAX = 479;
 /** White space at an end, or a control character. */
 const ODD_NAME = /^\s|\s$|\p{Cc}/u;
 
-export function warnOfUnknown(options: object, known: readonly string[]): void {
-  const given = typeof options === 'object' ? Object.keys(options ?? {}) : [String(options)];
-  for (const option of given) {
-    if (!known.includes(option))
-      warnOnce(`lockfence ignores the unknown option ${quoted(option)}. It knows ${known.join(', ')}`);
-  }
+export function checkOptions(options: object, known: readonly string[]): void {
+  const unknown = unknownOption(options, known);
+  if (unknown) throw new TypeError(unknown);
+}
+
+/** A message about the first option that is not known. */
+export function unknownOption(options: object, known: readonly string[]): string | undefined {
+  const isUnknown = (option: string) => !known.includes(option) && Reflect.get(options, option) !== undefined;
+  const option = typeof options === 'object' ? Object.keys(options ?? {}).find(isUnknown) : String(options);
+  return option === undefined ? undefined : `unknown option ${quoted(option)}: the options are ${known.join(', ')}`;
 }
 
 /** An option that is undefined counts as not given. */

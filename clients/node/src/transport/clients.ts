@@ -9,6 +9,8 @@ export type Redis =
   { call(command: string, ...args: any[]): Promise<unknown> } | { sendCommand(...args: any[]): Promise<unknown> };
 
 const EXPECTED = 'expected a client of node-redis 5 or later, or of ioredis 5 or later';
+const MULTI_DB =
+  'a multi-database client, with which two processes can hold one lock on different servers. Use a client of one server, Sentinel group or cluster';
 
 export function driverOf(redis: Redis): Driver {
   const unsupported = describeUnsupported(redis);
@@ -23,6 +25,7 @@ export function describeUnsupported(redis: unknown): string | undefined {
   const has = (...methods: string[]) => methods.every((method) => typeof Reflect.get(redis, method) === 'function');
   if (has('then')) return 'a promise of it';
   if ('customCommands' in redis) return "ioredis-mock: test with FakeLockfence from 'lockfence/testing'";
+  if ('_mgr' in redis) return MULTI_DB;
   if (has('call') && 'options' in redis) return undefined;
   if (has('sendCommand', 'destroy')) return undefined;
   if (has('sendCommand', 'executeIsolated') || has('sendCommand', 'getSlotMaster')) return 'node-redis 4';
