@@ -1,4 +1,4 @@
-"""The READMEs' advice for FastAPI, valkey-py and Next.js, and what goes wrong without it."""
+"""The READMEs' advice for FastAPI and valkey-py, what goes wrong without it, and the library under Next.js."""
 
 import re
 import shutil
@@ -12,7 +12,6 @@ import redis
 import valkey
 from servers import eventually, free_port
 from tools import PROGRAMS, npm_install, run, running
-from worker import ROOT
 
 from lockfence import Lockfence
 
@@ -83,12 +82,10 @@ def next_project(tmp_path_factory, npm_package):
     return project
 
 
-@pytest.mark.parametrize(("as_advised", "expected"), [(True, ["true", "true"]), (False, ["true", "false"])])
-def test_instanceof_in_a_next_page_and_route(server, next_project, as_advised, expected):
-    advice = re.search("`(serverExternalPackages.*?)`", (ROOT / "clients/node/README.md").read_text())[1]
-    (next_project / "next.config.js").write_text(f"module.exports = {{ {advice if as_advised else ''} }};")
+def test_instanceof_in_a_next_page_and_route(server, next_project):
+    """Next.js bundles the library twice."""
     options = {"cwd": next_project, "REDIS_URL": f"redis://127.0.0.1:{server.port}", **OFFLINE}
     run("node_modules/.bin/next", "build", **options)
     with web_server("node_modules/.bin/next", "start", "--hostname=127.0.0.1", **options) as request:
         pages = [request(path).getresponse().read().decode() for path in ("/", "/api")]
-    assert [re.search(r"Fenced: (\w+)", page)[1] for page in pages] == expected
+    assert [re.search(r"Fenced: (\w+)", page)[1] for page in pages] == ["true", "true"]
