@@ -294,7 +294,7 @@ test('many waits share a signal: no warning, and nothing stays on it', async (t)
   const lock = await locks.acquire('busy');
   const { signal } = new AbortController();
   const waits = Array.from({ length: 12 }, () => locks.using('busy', { signal }, () => {}));
-  await until(() => getEventListeners(signal, 'abort').length === 12);
+  await until(() => getEventListeners(signal, 'abort').length === 1);
   await lock.release();
   await Promise.all(waits);
   assert.equal(getEventListeners(signal, 'abort').length, 0);
