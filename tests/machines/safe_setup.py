@@ -10,7 +10,7 @@ from guests import Guest, Lan, repeat
 from hosts import kill
 from manual import blocks, procedure
 
-STEPS = "replicas.md", "Set up three hosts"
+STEPS = "../packaging/safe-setup/README.md", "Set up three hosts"
 INSTALL, VARIABLES, CONFIGURE, START_SERVER, COUNT, START_SENTINEL, DOCTOR, LOCK = blocks(*STEPS)
 SHELL = VARIABLES + "export SENTINEL_AUTH=$admin\n" + blocks("maintenance.md", "Prepare your shell")[0]
 

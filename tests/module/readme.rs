@@ -155,6 +155,7 @@ fn pages() -> Vec<PathBuf> {
         "crates/client",
         "packaging",
         "packaging/helm",
+        "packaging/safe-setup",
     ]
     .map(|folder| Path::new(ROOT).join(folder));
     let files =

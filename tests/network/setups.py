@@ -34,7 +34,7 @@ class Setup:
     kind: str  # as workers call it
     servers: list[Server]
     replica_wait = 0  # seconds: an explicit `lockfence.replica-wait-ms`
-    uses_names = False  # as docs/replicas.md advises for servers whose IP address can change
+    uses_names = False  # as the manual advises for servers whose IP address can change
 
     def hosts(self) -> list[Host]:
         return [server.host for server in self.servers]

@@ -1,4 +1,4 @@
-"""The advice of docs/replicas.md on servers that restart with a new IP address, as containers do."""
+"""The advice of packaging/safe-setup/README.md on servers that restart with a new IP address, as containers do."""
 
 import time
 

@@ -21,7 +21,7 @@ const CHART: &str = "performance.svg";
 const SUMMARY_PAGE: &str = "performance.md";
 const TABLES_PAGE: &str = "internals/benchmark.md";
 /// The sections of the summary page.
-const SUMMARY: [&str; 4] = ["lock", "overview", "batch", "readers"];
+const SUMMARY: [&str; 2] = ["lock", "overview"];
 
 /// A page has each of its sections between `<!-- its name -->` and this line.
 const END: &str = "<!-- end -->";

@@ -1,4 +1,4 @@
-//! Follows docs/replicas.md with the files of packaging/safe-setup. Only addresses and paths are put in.
+//! Follows packaging/safe-setup/README.md with the files beside it. Only addresses and paths are put in.
 
 use std::process::Command;
 use std::{env, thread};
@@ -26,7 +26,7 @@ pub(crate) struct Steps {
 impl Steps {
     pub(crate) fn read() -> Self {
         let [_apt, variables, configure, start_server, count, start_sentinel, doctor, lock] =
-            blocks("docs/replicas.md", "Set up three hosts", "sh").try_into().unwrap();
+            blocks("packaging/safe-setup/README.md", "Set up three hosts", "sh").try_into().unwrap();
         Self { variables, configure, start_server, count, start_sentinel, doctor, lock }
     }
 
@@ -93,7 +93,8 @@ fn shorten_the_failover_timeout(steps: &Steps, hosts: &mut [Host]) {
 fn run_the_readmes_program(host: &Host) {
     let program = blocks("README.md", "Lock from your application", "python").remove(0);
     let alone = program.lines().find(|line| line.starts_with("locks = ")).unwrap();
-    let program = program.replace(alone, &blocks("docs/replicas.md", "Set up three hosts", "python")[0]);
+    let program =
+        program.replace(alone, &blocks("packaging/safe-setup/README.md", "Set up three hosts", "python")[0]);
     let libraries = env::join_paths([in_repository("clients/python"), client_library("python")]).unwrap();
     end(Command::new("python3").args(["-Bc", &host.localize(&program)]).env("PYTHONPATH", libraries)).code(0);
 }
