@@ -23,7 +23,7 @@ from releases import listed_permissions
 from safe_setup import PASSWORDS, safe_setup
 from servers import Server, eventually
 from topologies import PATIENCE
-from worker import TARGET
+from worker import ROOT, TARGET
 
 from lockfence import Fenced, LockHeld, LockLost, NoQuorum
 
@@ -196,7 +196,7 @@ def fence_mysql(servers):
             connection.query(statement)
         connection.commit()
     names = {}
-    exec(servers.addressed(sql_block("python", "def fence_mysql")), names)
+    exec(servers.addressed((ROOT / "docs/sql/with_pymysql.py").read_text()), names)
     names["locks"].close()
     return names["fence_mysql"]
 

@@ -10,7 +10,7 @@ from functools import cache
 from pathlib import Path
 
 from servers import ROOT
-from sql_page import block
+from sql_page import listing
 
 HERE = Path(__file__).parent
 TOOLS = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "sql"
@@ -51,7 +51,7 @@ def node(code: str, directory: Path) -> Command:
     (directory / "node_modules").symlink_to(node_modules())
     (directory / "example.ts").write_text(code)
     if "PrismaClient" in code:
-        (directory / "schema.prisma").write_text(block("Prisma", "prisma"))
+        (directory / "schema.prisma").write_text(listing("schema.prisma"))
         # Otherwise Prisma checks for updates, and downloads an engine that only migrations use.
         offline = {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": "/bin/false"}
         run(["node_modules/.bin/prisma", "generate", "--no-hints"], directory, **offline)
@@ -60,7 +60,7 @@ def node(code: str, directory: Path) -> Command:
 
 
 def go(code: str, directory: Path) -> Command:
-    (directory / "example.go").write_text(f"package main\n\n{code}")
+    (directory / "example.go").write_text(code)
     sources = [directory / "example.go", shutil.copy(HERE / "go/worker.go", directory)]
     run(["go", "vet", *sources], HERE / "go")
     run(["go", "build", "-o", directory / "worker", *sources], HERE / "go")
@@ -91,5 +91,5 @@ def java(code: str, directory: Path, worker: str = "JdbcWorker") -> Command:
 
 
 def spring(code: str, directory: Path) -> Command:
-    (directory / "LockConfiguration.java").write_text(f"package bank;\n\n{block('Spring Boot setup', 'java')}")
+    (directory / "LockConfiguration.java").write_text(f"package bank;\n\n{listing('LockConfiguration.java')}")
     return java(code, directory, "SpringWorker")

@@ -6,9 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from builds import Command, go, java, node, python, spring
-from sql_page import block, blocks
-
-COMMON_LINES = {python: block("Python", "python"), node: block("Node.js", "ts")}
+from sql_page import FILES, listing
 
 # Regular expressions that must each match once in an example, and their replacements.
 Edits = dict[str, str]
@@ -31,9 +29,7 @@ class Example:
         return re.sub(r"\W", "-", " ".join([self.heading, *self.arguments]))
 
     def code(self, edits: Edits) -> str:
-        code = blocks(self.heading)[-1]
-        if "Lockfence(" not in code:
-            code = COMMON_LINES.get(self.build, "") + code
+        code = listing(FILES[self.heading])
         for pattern, replacement in edits.items():
             code, count = re.subn(pattern, replacement, code, flags=re.M)
             assert count == 1, pattern

@@ -15,7 +15,7 @@ from mysql_server import MySql
 from pymysql import Connection
 from pymysql.cursors import Cursor
 from servers import Server, eventually
-from sql_page import block, blocks, idle_timeout, statements
+from sql_page import FILES, blocks, idle_timeout, listing, statements
 
 from lockfence import Fenced, Lockfence
 
@@ -70,7 +70,7 @@ def database(request: pytest.FixtureRequest) -> Iterator[Database]:
 @pytest.fixture(params=TABLES)
 def page(request: pytest.FixtureRequest, database: Database, server: Server) -> Iterator[Any]:
     """Runs the page's program, resets the balance to 0, and gives the program's names."""
-    program = block("PyMySQL", "python").replace("7379", str(server.port))
+    program = listing(FILES["PyMySQL"]).replace("7379", str(server.port))
     _, accounts = blocks("Create the table")
     names = {}
     with database.connect() as connection:
@@ -96,7 +96,7 @@ def bob(database: Database) -> Iterator[Connection]:
 
 
 def test_the_plain_statements_are_those_of_the_program() -> None:
-    in_program = re.findall(r'execute\("(.*lockfence_fences.*?)"', block("PyMySQL", "python"))
+    in_program = re.findall(r'execute\("(.*lockfence_fences.*?)"', listing(FILES["PyMySQL"]))
     assert in_program == statements(re.sub(":name|:token", "%s", FENCE))
 
 

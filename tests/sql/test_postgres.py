@@ -1,4 +1,4 @@
-"""Runs each PostgreSQL example in docs/sql.md, changing only the lock server's port. A control omits a precaution."""
+"""Runs each PostgreSQL example in docs/sql, changing only the lock server's port. A control omits a precaution."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -9,7 +9,7 @@ from builds import Build, Command
 from postgres_bank import Bank, Worker
 from servers import ROOT, eventually
 from sql_examples import EXAMPLES, RETRY, REUSED_STRUCT, Example, named
-from sql_page import SECTIONS, block, idle_timeout
+from sql_page import FILES, idle_timeout
 
 from lockfence import Lockfence
 
@@ -150,9 +150,6 @@ def test_the_idle_timeout_ends_a_frozen_holders_transaction(bank: Bank, locks: L
 
 
 def test_the_table_has_every_example() -> None:
-    on_page = {heading for heading, text in SECTIONS.items() if " deposit(" in text}
-    assert on_page == {example.heading for example in [*EXAMPLES, RETRY]} | {"Rust", "PyMySQL"}
-
-
-def test_the_rust_example_is_the_one_that_the_crate_tests() -> None:
-    assert block("Rust", "rust") in (ROOT / "crates/client/examples/sql.rs").read_text()
+    deposits = {file.name for file in (ROOT / "docs/sql").iterdir() if " deposit(" in file.read_text()}
+    assert deposits == set(FILES.values())
+    assert set(FILES) == {example.heading for example in [*EXAMPLES, RETRY]} | {"PyMySQL"}
