@@ -12,7 +12,8 @@ from servers import ROOT, Server
 from situations import TTL, WARNING, Seen, Situations
 from table import LIBRARIES, ROWS, Row
 
-GUIDE = " ".join((ROOT / "docs/migrating.md").read_text().split())
+PAGES = [ROOT / "docs/migrating.md", *ROOT.glob("clients/*/MIGRATING.md"), ROOT / "crates/client/MIGRATING.md"]
+GUIDE = " ".join(word for page in PAGES for word in page.read_text().split())
 
 
 @contextmanager
