@@ -113,3 +113,19 @@ func TestARequestThatFindsNoRoomDidNotRun(t *testing.T) {
 	failsWith(t, err, lockfence.ErrUnavailable, lockfence.ErrNotRun)
 	mentions(t, err, "PoolSize")
 }
+
+// outrun ends before the call that waits for it gets any further, as in a process that is far behind.
+type outrun struct{ *staged }
+
+func (o outrun) Done() <-chan struct{} {
+	time.Sleep(300 * time.Millisecond)
+	o.expire()
+	return o.staged.Done()
+}
+
+func TestAWaitThatNeverHadItsTurnDoesNotBlameTheServer(t *testing.T) {
+	locks := startServer(t).locks(t)
+	must(t, take(t, locks, "first use").Release(background))
+	_, err := locks.Acquire(outrun{stage(t, time.Hour)}, "a")
+	failsWith(t, err, lockfence.ErrUnavailable, lockfence.ErrNotRun, context.DeadlineExceeded)
+}
