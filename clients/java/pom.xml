@@ -91,6 +91,13 @@
       <version>${shedlock.version}</version>
       <scope>test</scope>
     </dependency>
+    <!-- For Jedis's multi-database client. -->
+    <dependency>
+      <groupId>io.github.resilience4j</groupId>
+      <artifactId>resilience4j-all</artifactId>
+      <version>1.7.1</version>
+      <scope>test</scope>
+    </dependency>
     <dependency>
       <groupId>org.postgresql</groupId>
       <artifactId>postgresql</artifactId>

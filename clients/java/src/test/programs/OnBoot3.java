@@ -4,7 +4,7 @@ import java.util.concurrent.TimeUnit;
 import lockfence.*;
 import org.springframework.beans.factory.InitializingBean;
 import org.springframework.data.redis.connection.*;
-import org.springframework.data.redis.connection.jedis.JedisConnectionFactory;
+import org.springframework.data.redis.connection.jedis.*;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 
 /**
@@ -19,6 +19,7 @@ public class OnBoot3 {
                 new LettuceConnectionFactory(single),
                 new LettuceConnectionFactory(cluster),
                 new JedisConnectionFactory(single),
+                new JedisConnectionFactory(single, JedisClientConfiguration.builder().usePooling().build()),
                 new JedisConnectionFactory(cluster))) {
             ((InitializingBean) factory).afterPropertiesSet();
             use(SpringLockfence.create(factory));
@@ -27,9 +28,6 @@ public class OnBoot3 {
         failOneWrite(LettuceLockfence.create(io.lettuce.core.RedisClient.create("redis://127.0.0.1:" + arguments[2])));
         var jedis = new redis.clients.jedis.JedisPooled("127.0.0.1", Integer.parseInt(arguments[3]));
         failOneWrite(JedisLockfence.create(jedis));
-        if (jedis.getPool().getDestroyedCount() == 0) {
-            throw new AssertionError("the failed write has kept its connection");
-        }
         System.exit(0);
     }
 

@@ -77,11 +77,6 @@ interface Driver {
         return false;
     }
 
-    /** Positive if this request's pool can lend a connection, 0 if none is spare, and negative if threads must wait. */
-    default int poolHeadroom(Request request) {
-        return 1;
-    }
-
     /** Whether the client is known to be a cluster's. The first request shows that. */
     default boolean isCluster() {
         return false;

@@ -6,50 +6,24 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import redis.clients.jedis.CommandArguments;
-import redis.clients.jedis.Protocol;
-import redis.clients.jedis.args.Rawable;
-import redis.clients.jedis.exceptions.JedisConnectionException;
+import redis.clients.jedis.Connection;
 import redis.clients.jedis.exceptions.JedisDataException;
 
-/** A request in Jedis's terms. Jedis reads an argument's bytes when it writes them, which shows whether it was sent. */
+/** A request in Jedis's terms, which knows whether it was sent. */
 final class JedisCommand {
-    private static final StackWalker STACK = StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE);
-
-    final CommandArguments arguments;
-
     private final Request request;
-    private volatile boolean isSent;
-    private int releasesSent;
+    private boolean isSent;
 
     JedisCommand(Request request) {
-        byte[] command = request.command().getBytes(UTF_8);
         this.request = request;
-        arguments = JedisInternals.newArguments(() -> command);
-        for (int index = 0; index < request.arguments().size(); index++) {
-            if (index == request.keyIndex()) {
-                arguments.key(request.key());
-            } else {
-                arguments.addObjects(new Argument(request.arguments().get(index)));
-            }
-        }
     }
 
-    private final class Argument implements Rawable {
-        private final byte[] bytes;
-
-        Argument(byte[] bytes) {
-            this.bytes = bytes;
-        }
-
-        @Override
-        public byte[] getRaw() {
-            isSent = true;
-            // A tracer reads arguments too. A release has only one beside its key.
-            if (request.isRelease() && STACK.getCallerClass() == Protocol.class) {
-                releasesSent++;
-            }
-            return bytes;
-        }
+    Object runOn(Connection connection) {
+        byte[] command = request.command().getBytes(UTF_8);
+        CommandArguments arguments = new CommandArguments(() -> command)
+                .addObjects(request.arguments().toArray());
+        isSent = true;
+        return connection.executeCommand(arguments);
     }
 
     /** A node that redirects a command has not run it. */
@@ -58,10 +32,6 @@ final class JedisCommand {
     }
 
     Object toReply(Object raw) {
-        if (releasesSent > 1 && Long.valueOf(0).equals(raw)) {
-            // This shows no loss: the first one may have released the lock.
-            throw new JedisConnectionException("the client sent the release twice");
-        }
         return decode(raw);
     }
 

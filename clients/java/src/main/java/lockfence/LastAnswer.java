@@ -1,7 +1,6 @@
 package lockfence;
 
 import java.time.Duration;
-import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 
 /**
@@ -14,45 +13,32 @@ final class LastAnswer {
 
     private Deadline freshUntil = Deadline.now();
     private Deadline heldUntil = Deadline.now();
-    private Optional<LockfenceException> failure = Optional.empty();
     private CompletableFuture<Void> next = new CompletableFuture<>();
 
     /** Both a grant and a refused try show that the lock has a holder. */
     synchronized void recordHolder() {
         heldUntil = Deadline.after(FRESH_FOR);
-        record(Optional.empty());
+        record();
     }
 
     /** A place in the queue shows only that the server answers, because it also queues waiters in a pause. */
     synchronized void recordQueueing() {
-        record(Optional.empty());
+        record();
     }
 
-    synchronized void recordFailure(LockfenceException error) {
-        if (Causes.find(error, InterruptedException.class).isPresent()) {
-            return; // Jedis fails a thread that is interrupted in its pool, which says nothing about the server
-        }
+    synchronized void recordFailure() {
         heldUntil = Deadline.now();
-        record(Optional.of(error));
+        record();
     }
 
-    private void record(Optional<LockfenceException> failure) {
-        this.failure = failure;
+    private void record() {
         freshUntil = Deadline.after(FRESH_FOR);
         next.complete(null);
         next = new CompletableFuture<>();
     }
 
-    synchronized Optional<LockfenceException> failure() {
-        return failure;
-    }
-
     synchronized boolean showsHolder() {
         return !heldUntil.hasPassed();
-    }
-
-    synchronized boolean showsWorkingServer() {
-        return failure.isEmpty() && !freshUntil.hasPassed();
     }
 
     /** Completes when there is a fresh outcome. */

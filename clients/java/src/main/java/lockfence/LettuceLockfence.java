@@ -47,6 +47,11 @@ public final class LettuceLockfence {
 
     private static Lockfence on(AbstractRedisClient client, Observer observer) {
         Objects.requireNonNull(client, "client");
+        if (client.getClass().getName().startsWith("io.lettuce.core.failover.")) {
+            throw new IllegalArgumentException(
+                    "a multi-database client cannot be used for locks or fences, because each"
+                            + " process switches servers on its own, which allows two holders. Give lockfence a plain RedisClient");
+        }
         return new Lockfence(new LettuceDriver(() -> client), observer);
     }
 }

@@ -98,11 +98,6 @@ final class SpringDriver implements Driver {
     }
 
     @Override
-    public int poolHeadroom(Request request) {
-        return driver.poolHeadroom(request);
-    }
-
-    @Override
     public boolean isCluster() {
         return driver.isCluster();
     }

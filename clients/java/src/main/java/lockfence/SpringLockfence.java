@@ -1,7 +1,7 @@
 package lockfence;
 
 import java.util.function.Consumer;
-import org.springframework.data.redis.connection.RedisConnection;
+import java.util.function.Supplier;
 import org.springframework.data.redis.connection.RedisConnectionFactory;
 import org.springframework.data.redis.connection.jedis.JedisConnectionFactory;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
@@ -61,13 +61,12 @@ public final class SpringLockfence {
             SpringRestart restart = new SpringRestart(factory);
             JedisDriver.checkVersion();
             var pool = factory.getPoolConfig();
-            int poolSize = pool == null ? JedisDriver.DEFAULT_POOL_SIZE : pool.getMaxTotal();
-            JedisDriver driver = new JedisDriver(factory, poolSize, work -> {
+            SpringJedis clients = new SpringJedis(factory);
+            Supplier<Object> running = () -> {
                 restart.ensureRunning();
-                try (RedisConnection connection = factory.getConnection()) {
-                    return work.apply(connection.getNativeConnection());
-                }
-            });
+                return clients.current();
+            };
+            JedisDriver driver = new JedisDriver(running, new JedisPools(), pool == null ? 0 : pool.getMaxTotal());
             return new SpringBean(new SpringDriver(driver, restart, () -> {}), factory, observer);
         }
     }

@@ -33,11 +33,6 @@ public final class UnavailableException extends LockfenceException {
                 "the server did not answer, so the request may or may not have run: " + cause, cause, true);
     }
 
-    static UnavailableException withoutFreeConnection(LockfenceException latest) {
-        String reason = " (this was the latest request for the lock, and the pool has no connection for another)";
-        return new UnavailableException(latest.getMessage() + reason, latest.getCause(), false);
-    }
-
     /** The cause can be a {@code NOREPLICAS}, which alone would say that nothing has changed. */
     static UnavailableException unconfirmed(String what, Throwable cause) {
         return new UnavailableException(

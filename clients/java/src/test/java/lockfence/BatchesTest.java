@@ -76,12 +76,15 @@ class BatchesTest extends Scenario {
         Lockfence locks = connect(driver, "single", proxy.port());
         HeldLock held = locks.acquireAll(List.of("a", "b", "c"), LONG);
 
-        // These requests use up Lettuce's turns for batches, and the half of a Jedis pool that acquires may use.
+        // These requests use up Lettuce's turns for batches, and Jedis's turns for acquires.
         CountDownLatch replies = proxy.holdRepliesFrom("item043");
         List<Task<HeldLock>> pending = new ArrayList<>();
         pending.add(Task.start(() -> locks.acquireAll(items(0, 171), LONG)));
         eventually(() -> server.count(driver.equals("lettuce") ? "item170" : "item043", "holders") == 1);
-        List<String> singles = List.of("item043a", "item043b", "item043c");
+        int singleCount = driver.equals("lettuce") ? 3 : JedisDriver.MIN_WIDTH - 1;
+        List<String> singles = IntStream.range(0, singleCount)
+                .mapToObj("item043-%02d"::formatted)
+                .toList();
         singles.forEach(name -> pending.add(Task.start(() -> locks.acquire(name, LONG))));
         eventually(() -> heldOf(server, singles).equals(singles));
         long token = server.count("item043", "token");
@@ -91,7 +94,7 @@ class BatchesTest extends Scenario {
         long acquires = server.statistic("cmdstat_lock.acquire:calls=");
         replies.countDown();
         closing.result();
-        assertEquals(1 + 3 + (driver.equals("lettuce") ? 171 : 44) + 3, acquires, "an acquire has timed out");
+        assertEquals(1 + 3 + (driver.equals("lettuce") ? 171 : 44) + singleCount, acquires, "an acquire has timed out");
         assertEquals(token, pending.get(0).result().token("item043"));
     }
 

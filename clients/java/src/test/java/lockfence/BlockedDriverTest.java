@@ -40,15 +40,14 @@ class BlockedDriverTest extends Scenario {
             @Override
             public int getMaxTotal() {
                 passGate();
-                return JedisDriver.DEFAULT_POOL_SIZE;
+                return DEFAULT_MAX_TOTAL;
             }
         };
         Task<Server> starting = Task.start(this::clusterOfOne);
         var seeds = Set.of(new HostAndPort(Server.HOST, clusterOfOne().port()));
         var defaults = DefaultJedisClientConfig.builder().build();
         UnifiedJedis client = own(JedisClients.create("cluster", seeds, defaults, config));
-        var provider =
-                (ClusterConnectionProvider) JedisInternals.providerOf(client).orElseThrow();
+        var provider = (ClusterConnectionProvider) JedisInternals.sourceOf(client);
         Connection newNode = own(new Connection(Server.HOST, starting.result().port()));
         assertLeasesEnd(own(JedisLockfence.create(client)), () -> provider.renewSlotCache(newNode));
     }

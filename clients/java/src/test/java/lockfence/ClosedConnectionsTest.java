@@ -1,47 +1,40 @@
 package lockfence;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertFalse;
-import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.util.Set;
-import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.Callable;
 import lockfence.conformance.JedisClients;
 import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import org.junit.jupiter.api.Test;
-import redis.clients.jedis.CommandObject;
+import redis.clients.jedis.ConnectionPoolConfig;
+import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
-import redis.clients.jedis.UnifiedJedis;
-import redis.clients.jedis.exceptions.JedisConnectionException;
-import redis.clients.jedis.executors.CommandExecutor;
 
-/** Jedis lends idle connections without testing them. */
+/** The library uses its idle Jedis connections without testing them. */
 class ClosedConnectionsTest extends Scenario {
     @Test
     void requestsGoPastClosedIdleConnections() throws Exception {
         Server server = server();
-        UnifiedJedis client = own(JedisClients.single(server.port()));
-        Lockfence locks = own(JedisLockfence.create(client));
-        var pool = JedisInternals.poolsOf(client).get(0);
-        Runnable closeIdle = () -> {
-            pool.clear();
-            pool.addObjects(JedisDriver.DEFAULT_POOL_SIZE);
-            assertTrue((Long) server.send("CLIENT", "KILL", "TYPE", "normal") > 2);
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = connect("jedis", "single", proxy.port());
+        Callable<Object> closeIdle = () -> {
+            openIdleConnections(locks, server, proxy, 12);
+            return server.send("CLIENT", "KILL", "TYPE", "normal");
         };
 
-        closeIdle.run();
+        closeIdle.call();
         HeldLock lock = locks.tryAcquire("a", LONG).orElseThrow();
-        closeIdle.run();
+        closeIdle.call();
         assertTrue(lock.extend(LONG));
-        closeIdle.run();
+        closeIdle.call();
         lock.check();
-        closeIdle.run();
+        closeIdle.call();
         assertTrue(locks.info("a").isPresent());
-        closeIdle.run();
+        closeIdle.call();
         lock.close();
         assertEquals(0, server.count("a", "holders"));
     }
@@ -71,25 +64,15 @@ class ClosedConnectionsTest extends Scenario {
     }
 
     @Test
-    void aRequestThatABreakerRefusesHasNotRunAndIsNotRepeated() throws Exception {
-        assumeTrue(JedisClients.HAS_BUILDERS);
-        AtomicInteger refused = new AtomicInteger();
-        CommandExecutor breaker = new CommandExecutor() {
-            @Override
-            public <T> T executeCommand(CommandObject<T> command) {
-                refused.incrementAndGet();
-                throw new JedisConnectionException("the circuit breaker is open");
-            }
-
-            @Override
-            public void close() {}
-        };
-        var builder = JedisClients.Builders.of("single", Set.of(new HostAndPort(Server.HOST, server().port())));
-        builder.commandExecutor(breaker);
-        Lockfence locks = JedisLockfence.create(own(builder.build()));
-        assertFalse(assertThrows(UnavailableException.class, () -> locks.tryAcquire("a"))
-                .mayHaveRun());
-        locks.close();
-        assertEquals(1, refused.get());
+    void withTestOnBorrowAWriteGoesPastThemToo() throws Exception {
+        Server server = server();
+        var pool = new ConnectionPoolConfig();
+        pool.setTestOnBorrow(true);
+        var address = Set.of(new HostAndPort(Server.HOST, server.port()));
+        var config = DefaultJedisClientConfig.builder().build();
+        Lockfence data = own(JedisLockfence.create(own(JedisClients.create("single", address, config, pool))));
+        Fence fence = connect("jedis", server()).acquire("a", LONG).fence(data);
+        server.send("CLIENT", "KILL", "TYPE", "normal");
+        assertEquals(1L, fence.call("INCR", "n"));
     }
 }

@@ -12,9 +12,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.util.HashSet;
 import java.util.List;
-import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.Executors;
-import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Scenario;
@@ -23,10 +21,6 @@ import lockfence.kit.Task;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
-import redis.clients.jedis.Jedis;
-import redis.clients.jedis.JedisPool;
-import redis.clients.jedis.JedisPoolConfig;
-import redis.clients.jedis.exceptions.JedisException;
 
 class FencedLockTest extends Scenario {
     @EachDriver
@@ -109,97 +103,6 @@ class FencedLockTest extends Scenario {
                 () -> server.statistic("blocked_clients:") > 0 || first.future().isDone());
         assertThrows(UnavailableException.class, lock::tryLock);
         assertInstanceOf(UnavailableException.class, first.failure());
-    }
-
-    @Test
-    @SuppressWarnings("deprecation") // many programs still have a JedisPool
-    void aTryDoesNotWaitBehindAThreadThatNeedsItsConnection() throws Exception {
-        JedisPool pool = poolOf(server(), 2);
-        Lockfence locks = own(JedisLockfence.create(pool));
-        takeAndRelease(locks, "first use");
-        FencedLock lock = locks.getLock("a", LONG);
-        List<Jedis> borrowed = List.of(pool.getResource(), pool.getResource());
-        Task<Boolean> first = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
-        eventually(() -> pool.getNumWaiters() > 0);
-        assertFalse(Task.start(lock::tryLock).result());
-        borrowed.forEach(Jedis::close);
-        assertTrue(first.result());
-    }
-
-    @Test
-    @SuppressWarnings("deprecation") // many programs still have a JedisPool
-    void aConnectionOnItsWayToAWaitingThreadIsNoRoomForATry() throws Exception {
-        JedisPool pool = poolOf(server(), 1);
-        Lockfence locks = own(JedisLockfence.create(pool));
-        takeAndRelease(locks, "first use");
-        Jedis borrowed = pool.getResource();
-        BlockingQueue<Jedis> handedOver = new LinkedBlockingQueue<>();
-        int threads = 100;
-        for (int thread = 0; thread < threads; thread++) {
-            var unused = Task.start(() -> handedOver.add(pool.getResource()));
-        }
-        eventually(() -> pool.getNumWaiters() == threads);
-        for (int waiting = threads; waiting > 0; waiting--) {
-            borrowed.close();
-            assertTrue(locks.poolHeadroom("a") < 0 || waiting <= 2, waiting + " threads were waiting");
-            borrowed = handedOver.take();
-        }
-        borrowed.close();
-    }
-
-    @Test
-    @SuppressWarnings("deprecation") // many programs still have a JedisPool
-    void aPoolThatLostItsConnectionsHasRoomEvenIfThreadsWait() throws Exception {
-        Server server = server();
-        JedisPool pool = poolOf(server, 1);
-        Lockfence locks = own(JedisLockfence.create(pool));
-        takeAndRelease(locks, "first use");
-        Jedis borrowed = pool.getResource();
-        var unused = Task.start(pool::getResource);
-        eventually(() -> locks.poolHeadroom("a") < 0);
-        server.kill();
-        assertThrows(JedisException.class, () -> pool.returnBrokenResource(borrowed));
-        assertEquals(1, pool.getNumWaiters());
-        assertTrue(locks.poolHeadroom("a") > 0);
-    }
-
-    @Test
-    @SuppressWarnings("deprecation") // many programs still have a JedisPool
-    void afterAFailureATryDoesNotWaitForAFullPool() throws Exception {
-        Server server = server();
-        JedisPool pool = poolOf(server, 2);
-        FencedLock lock = own(JedisLockfence.create(pool)).getLock("a", LONG);
-        server.send("CONFIG", "SET", "maxmemory", 1);
-        Task<Boolean> first = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
-        eventually(() -> server.statistic("errorstat_OOM:count=") > 1);
-        List<Jedis> borrowed = List.of(pool.getResource(), pool.getResource());
-        server.send("CONFIG", "SET", "maxmemory", 0);
-        Task<Boolean> timed = Task.start(() -> lock.tryLock(50, TimeUnit.MILLISECONDS));
-        for (Task<Boolean> later : List.of(Task.start(lock::tryLock), timed)) {
-            assertContains("OOM", assertInstanceOf(UnavailableException.class, later.failure()));
-        }
-        borrowed.forEach(Jedis::close);
-        assertTrue(first.result());
-    }
-
-    @Test
-    @SuppressWarnings("deprecation") // many programs still have a JedisPool
-    void anInterruptInAFullPoolIsNoFailureForTheOtherThreads() throws Exception {
-        Server server = server();
-        JedisPool pool = poolOf(server, 1);
-        FencedLock lock = own(JedisLockfence.create(pool)).getLock("a", LONG);
-        assertFalse(lock.isLocked()); // the first request shows the pool
-        Jedis borrowed = pool.getResource();
-        Task<Boolean> cancelled = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
-        eventually(() -> pool.getNumWaiters() == 1);
-        Task<Boolean> next = Task.start(() -> lock.tryLock(1, TimeUnit.HOURS));
-        eventually(next::isWaitingOrDone);
-        cancelled.thread().interrupt();
-        assertInstanceOf(InterruptedException.class, cancelled.failure());
-        eventually(() -> pool.getNumWaiters() == 1);
-        assertFalse(Task.start(lock::tryLock).result());
-        borrowed.close();
-        assertTrue(next.result());
     }
 
     @Test
@@ -354,12 +257,5 @@ class FencedLockTest extends Scenario {
         assertFalse(lock.isHeldByCurrentThread());
         assertTrue(lock.tryLock());
         assertTrue(lock.token() > first);
-    }
-
-    @SuppressWarnings("deprecation") // many programs still have a JedisPool
-    private JedisPool poolOf(Server server, int size) {
-        JedisPoolConfig config = new JedisPoolConfig();
-        config.setMaxTotal(size);
-        return own(new JedisPool(config, Server.HOST, server.port()));
     }
 }

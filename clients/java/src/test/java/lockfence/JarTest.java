@@ -179,7 +179,7 @@ class JarTest extends Scenario {
         }
         Programs.run(folder, command);
         assertEquals("2", single.send("GET", "unanswered"));
-        assertEquals("6", single.send("GET", "{a}n"));
+        assertEquals("8", single.send("GET", "{a}n"));
         assertEquals("4", cluster.send("GET", "{a}n"));
         Programs.run(
                 folder, Programs.java(path, PROGRAMS + "/AwaitedJobs.java", "" + single.port(), "" + cluster.port()));

@@ -65,7 +65,10 @@ class OptionsTest extends Scenario {
         server.send("LOCK.BREAK", "{a}held");
         eventually(() -> !held.isHeld());
         assertThrows(FencedException.class, () -> held.write("{a}n", 0));
-        assertEquals(client.options().contains(Option.TRACING), client.traced().get() > 0);
+        // On Jedis the hook is in the client's executor, which the library's own connections bypass.
+        assertEquals(
+                client.has(Option.TRACING) && client.driver().equals("lettuce"),
+                client.traced().get() > 0);
     }
 
     private static List<String> connections(Server server, String pattern) {

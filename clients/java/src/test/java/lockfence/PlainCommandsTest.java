@@ -55,12 +55,9 @@ class PlainCommandsTest extends Scenario {
         options.removeAll(
                 driver.equals("lettuce")
                         ? Set.of(Option.CACHE, Option.POOL_OF_1)
-                        : Set.of(Option.COMPRESSING_CODEC, Option.MANUAL_FLUSHING));
+                        : Set.of(Option.COMPRESSING_CODEC, Option.MANUAL_FLUSHING, Option.REFUSING_HOOK));
         if (!topology.equals("single")) {
             options.remove(Option.MOCKITO_SPY); // each class that Mockito extends costs seconds
-            if (driver.equals("jedis")) {
-                options.remove(Option.REFUSING_HOOK);
-            }
         }
         options.removeIf(option -> !Tuned.supports(driver, option));
         return options;

@@ -105,7 +105,7 @@ class RecoveryTest extends Scenario {
 
     @ParameterizedTest
     @CsvSource({"5, LOCK.ACQUIRE", "5, LOCK.INFO", "5, FENCE.CHECK", "6, LOCK.INFO"})
-    void jedisRepeatsARequestInAStallOnlyIfItsAttemptsWereRaised(int attempts, String command) throws Exception {
+    void theAttemptsOfJedisDoNotRepeatARequestInAStall(int attempts, String command) throws Exception {
         assumeTrue(JedisClients.HAS_BUILDERS);
         Server server = clusterOfOne();
         Proxy proxy = own(new Proxy(server));
@@ -117,7 +117,7 @@ class RecoveryTest extends Scenario {
         var unused = proxy.swallow(command.equals("FENCE.CHECK") ? "*3\r\n$11\r\nFENCE.CHECK" : command);
         switch (command) {
             case "LOCK.ACQUIRE" -> assertFalse(succeeds(() -> locks.tryAcquire("b")));
-            case "LOCK.INFO" -> assertEquals(attempts > 5, succeeds(() -> locks.info("a")));
+            case "LOCK.INFO" -> assertFalse(succeeds(() -> locks.info("a")));
             case "FENCE.CHECK" -> assertFalse(succeeds(lock::check));
             default -> throw new IllegalArgumentException(command);
         }
@@ -151,14 +151,15 @@ class RecoveryTest extends Scenario {
             var config = DefaultJedisClientConfig.builder().build();
             var client = own(
                     JedisClients.create("single", Set.of(new HostAndPort(Server.HOST, address.port())), config, size));
-            JedisInternals.poolsOf(client).get(0).addObjects(8);
             locks = own(JedisLockfence.create(client));
         } else if (driver.equals("jedis pool")) {
             JedisPool pool = own(new JedisPool(new JedisPoolConfig(), Server.HOST, address.port()));
-            pool.addObjects(8);
             locks = own(JedisLockfence.create(pool));
         } else {
             locks = connect(driver, "single", address.port());
+        }
+        if (driver.startsWith("jedis")) {
+            openIdleConnections(locks, former, address, 12);
         }
         former.send("REPLICAOF", Server.HOST, next.port());
         address.moveTo(next);

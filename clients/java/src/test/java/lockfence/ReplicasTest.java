@@ -12,9 +12,9 @@ import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
-import lockfence.conformance.JedisClients;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Proxy;
+import lockfence.kit.Relay;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
@@ -26,7 +26,6 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
-import redis.clients.jedis.UnifiedJedis;
 
 /** A primary with {@code lockfence.replica-wait-ms}. With its only replica stopped, it pauses until that is back. */
 class ReplicasTest extends Scenario {
@@ -96,12 +95,9 @@ class ReplicasTest extends Scenario {
     @Test
     void onlyOkConfirmsATransaction() throws Exception {
         start(Duration.ZERO);
-        UnifiedJedis client = own(JedisClients.single(primary.port()));
-        Driver queueing = new JedisDriver(client, JedisDriver.DEFAULT_POOL_SIZE, work -> {
-            Object reply = work.apply(client);
-            return reply instanceof byte[] text && Replies.decode(text).equals("OK") ? "QUEUED" : reply;
-        });
-        HeldLock lock = own(new Lockfence(new Session(queueing, new Clock()))).acquire("a", LONG);
+        Relay relay = own(new Relay(primary));
+        HeldLock lock = connect("jedis", "single", relay.port()).acquire("a", LONG);
+        relay.replaceSuccessWithStatus("\r\nCONFIRM\r\n", "QUEUED");
         var unknown = assertThrows(UnavailableException.class, () -> lock.transaction(tx -> tx.call("INCR", "n")));
         assertTrue(unknown.mayHaveRun());
     }

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertThrowsExactly;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.resource.ClientResources;
@@ -15,6 +16,7 @@ import java.util.List;
 import lockfence.conformance.Clients;
 import lockfence.conformance.JedisClients;
 import lockfence.kit.EachDriver;
+import lockfence.kit.MultiDatabase;
 import lockfence.kit.Programs;
 import lockfence.kit.Relay;
 import lockfence.kit.Scenario;
@@ -101,6 +103,16 @@ class SetupTest extends Scenario {
     void aClientForOneServerOnACluster(String driver) throws Exception {
         Lockfence locks = connect(driver, cluster().get(0));
         assertContains("client for clusters", assertThrows(UnavailableException.class, () -> locks.tryAcquire("{b}")));
+    }
+
+    @EachDriver
+    void aMultiDatabaseClient(String driver) throws Exception {
+        assumeTrue(JedisClients.HAS_BUILDERS, "the oldest drivers have no such client");
+        Server server = server();
+        Executable creation = driver.equals("lettuce")
+                ? () -> LettuceLockfence.create(own(MultiDatabase.lettuce(server)))
+                : () -> JedisLockfence.create(own(MultiDatabase.jedis(server)));
+        assertContains("multi-database", assertThrows(IllegalArgumentException.class, creation));
     }
 
     @Test

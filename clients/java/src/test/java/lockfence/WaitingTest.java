@@ -136,18 +136,19 @@ class WaitingTest extends Scenario {
 
     @Test
     void aTryThatIsInterruptedBehindAnotherGetsTheLockAndKeepsTheFlag() throws Exception {
-        Proxy proxy = own(new Proxy(server()));
-        CountDownLatch asking = proxy.delay("LOCK.ACQUIRE");
-        Lockfence locks = own(new Tuned("jedis", "single", Tuned.Option.POOL_OF_2, Tuned.Option.NO_TIMEOUT)
-                        .connect(proxy.port()))
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        CountDownLatch replies = proxy.holdRepliesFrom("ahead");
+        Lockfence locks = own(new Tuned("jedis", "single", Tuned.Option.NO_TIMEOUT).connect(proxy.port()))
                 .locks();
-        Task.start(() -> locks.tryAcquire("ahead"));
-        asking.await();
+        IntStream.range(0, JedisDriver.MIN_WIDTH)
+                .forEach(number -> Task.start(() -> locks.tryAcquire("ahead" + number)));
+        eventually(() -> server.statistic("cmdstat_lock.acquire:calls=") == JedisDriver.MIN_WIDTH);
         Task<Boolean> attempt = Task.start(() -> locks.getLock("a").tryLock() && Thread.interrupted());
         eventually(() -> attempt.thread().getState() == Thread.State.TIMED_WAITING);
         attempt.thread().interrupt();
         eventually(() -> attempt.future().isDone() || !attempt.thread().isInterrupted());
-        proxy.endDelay();
+        replies.countDown();
         assertTrue(attempt.result());
     }
 
@@ -196,7 +197,7 @@ class WaitingTest extends Scenario {
     @Test
     void aGroupDoesNotCheckAllItsLeasesForEachFreeLock() throws Exception {
         UnifiedJedis client = own(JedisClients.single(server().port()));
-        Driver driver = new JedisDriver(client, JedisDriver.DEFAULT_POOL_SIZE, work -> work.apply(client));
+        Driver driver = JedisDriver.of(client);
         Thread caller = Thread.currentThread();
         AtomicLong readings = new AtomicLong();
         Lockfence locks = own(new Lockfence(new Session(driver, new Clock() {

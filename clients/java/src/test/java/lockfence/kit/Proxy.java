@@ -63,6 +63,11 @@ public final class Proxy implements AutoCloseable {
         return listener.getLocalPort();
     }
 
+    /** Both ends of each connection that is open now. */
+    public List<Socket> openSockets() {
+        return sockets.stream().filter(socket -> !socket.isClosed()).toList();
+    }
+
     /** New connections lead to this server. */
     public void moveTo(Server next) {
         serverPort = next.port();

@@ -20,7 +20,7 @@ public final class Relay implements AutoCloseable {
     private final ServerSocket listener = new ServerSocket(0, 50, InetAddress.getLoopbackAddress());
     private final List<Socket> clients = new CopyOnWriteArrayList<>();
     private String text = "";
-    private String error = "";
+    private String replacement = "";
     private int remaining;
 
     public Relay(Server server) throws IOException {
@@ -41,8 +41,15 @@ public final class Relay implements AutoCloseable {
     /** The next requests with this text that succeed on the server get the error, up to this many. */
     public synchronized void replaceSuccess(String text, String error, int times) {
         this.text = text;
-        this.error = error;
+        this.replacement = "-" + error;
         this.remaining = times;
+    }
+
+    /** The next request with this text that succeeds on the server gets this status instead. */
+    public synchronized void replaceSuccessWithStatus(String text, String status) {
+        this.text = text;
+        this.replacement = "+" + status;
+        this.remaining = 1;
     }
 
     public synchronized boolean hasReplacedAll() {
@@ -76,7 +83,7 @@ public final class Relay implements AutoCloseable {
             return reply;
         }
         remaining--;
-        return "-" + error + "\r\n";
+        return replacement + "\r\n";
     }
 
     /** One value of RESP2 or RESP3, with a character for each byte. */

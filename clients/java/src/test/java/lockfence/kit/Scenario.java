@@ -9,7 +9,10 @@ import io.lettuce.core.resource.Delay;
 import java.time.Duration;
 import java.util.Deque;
 import java.util.List;
+import java.util.UUID;
 import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.concurrent.CountDownLatch;
+import java.util.stream.Stream;
 import lockfence.HeldLock;
 import lockfence.LockOptions;
 import lockfence.Lockfence;
@@ -91,6 +94,22 @@ public abstract class Scenario {
                 ClientResources.builder().reconnectDelay(Delay.constant(HOUR)).build();
         own(() -> resources.shutdown().get());
         return own(RedisClusterClient.create(resources, RedisURI.create(Server.HOST, port)));
+    }
+
+    /** Makes Jedis open this many connections, with requests that are open at the same time. */
+    protected static void openIdleConnections(Lockfence locks, Server server, Proxy proxy, int count) throws Exception {
+        String name = UUID.randomUUID().toString();
+        long before = server.statistic("cmdstat_lock.info:calls=");
+        CountDownLatch replies = proxy.holdRepliesFrom(name);
+        List<Task<Boolean>> requests = Stream.generate(() -> Task.start(() -> succeeds(() -> locks.info(name))))
+                .limit(count)
+                .toList();
+        eventually(() -> server.statistic("cmdstat_lock.info:calls=") >= before + count
+                || requests.stream().anyMatch(request -> request.future().isDone()));
+        replies.countDown();
+        for (Task<Boolean> request : requests) {
+            request.result();
+        }
     }
 
     protected static long takeAndRelease(Lockfence locks, String name) throws InterruptedException {

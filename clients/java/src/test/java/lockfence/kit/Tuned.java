@@ -28,7 +28,7 @@ public record Tuned(String driver, String topology, Set<Option> options, AtomicI
         POOL_OF_2,
         TRACING,
         DELAYING_HOOK,
-        /** It refuses while {@link #REFUSED} is set. On Jedis, for one server only. */
+        /** It refuses while {@link #REFUSED} is set. Lettuce only. */
         REFUSING_HOOK,
         MOCKITO_SPY
     }

@@ -10,10 +10,8 @@ import lockfence.conformance.JedisClients;
 import lockfence.kit.Tuned.Option;
 import lockfence.kit.Tuned.Plain;
 import lockfence.kit.Tuned.Program;
-import redis.clients.jedis.CommandArguments;
 import redis.clients.jedis.CommandKeyArgumentPreProcessor;
 import redis.clients.jedis.CommandObject;
-import redis.clients.jedis.Connection;
 import redis.clients.jedis.ConnectionPoolConfig;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
@@ -25,13 +23,12 @@ import redis.clients.jedis.csc.Cache;
 import redis.clients.jedis.csc.DefaultCache;
 import redis.clients.jedis.executors.CommandExecutor;
 import redis.clients.jedis.providers.ConnectionProvider;
-import redis.clients.jedis.providers.PooledConnectionProvider;
 import redis.clients.jedis.util.PrefixedKeyArgumentPreProcessor;
 
 /** Builds the Jedis client that a {@link Tuned} describes. */
 record TunedJedis(Tuned tuned) {
     private static final Set<Option> NEED_A_BUILDER =
-            Set.of(Option.CACHE, Option.KEY_PREFIX, Option.TRACING, Option.DELAYING_HOOK, Option.REFUSING_HOOK);
+            Set.of(Option.CACHE, Option.KEY_PREFIX, Option.TRACING, Option.DELAYING_HOOK);
 
     static boolean supports(Option option) {
         return JedisClients.HAS_BUILDERS || !NEED_A_BUILDER.contains(option);
@@ -71,9 +68,6 @@ record TunedJedis(Tuned tuned) {
         if (tuned.has(Option.CACHE)) {
             builder.cache(NewerParts.cache());
         }
-        if (tuned.has(Option.REFUSING_HOOK)) {
-            builder.connectionProvider(guardedProvider(address));
-        }
         return builder;
     }
 
@@ -108,21 +102,6 @@ record TunedJedis(Tuned tuned) {
             config.socketTimeoutMillis(500);
         }
         return config.build();
-    }
-
-    private ConnectionProvider guardedProvider(HostAndPort address) {
-        return new PooledConnectionProvider(address, config()) {
-            @Override
-            public Connection getConnection() {
-                tuned.intercept();
-                return super.getConnection();
-            }
-
-            @Override
-            public Connection getConnection(CommandArguments arguments) {
-                return getConnection();
-            }
-        };
     }
 
     private static Plain plainOf(UnifiedJedis client) {
