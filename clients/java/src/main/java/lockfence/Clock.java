@@ -5,12 +5,14 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 
-/** The monotonic clock. Tests of a lock's life override it with a simulated one. */
+/** The monotonic clock, which also counts the time that the machine was suspended. Tests of a lock's life override it with a simulated one. */
 class Clock {
     static final Clock SYSTEM = new Clock();
 
+    private static final Suspends SUSPENDS = Suspends.ofThisMachine();
+
     long nanoTime() {
-        return System.nanoTime();
+        return SUSPENDS.nanoTime();
     }
 
     /** Waits until the future is done or the time has passed, and says whether it is done. */
