@@ -48,6 +48,22 @@ class FencedLockTest extends Scenario {
     }
 
     @Test
+    void aThreadDoesNotWaitForItsOwnLock() throws Exception {
+        Server server = server();
+        Lockfence locks = connect("jedis", server);
+        FencedLock lock = locks.getLock("b", LONG);
+        assertTrue(lock.tryLock());
+        assertContains("getLock", assertThrows(IllegalStateException.class, () -> locks.acquire("b")));
+        assertThrows(IllegalStateException.class, () -> locks.acquireAll(List.of("a", "b")));
+        assertEquals(0L, server.send("EXISTS", "a"));
+        assertTrue(locks.tryAcquire("b").isEmpty());
+
+        server.send("LOCK.BREAK", "b");
+        assertThrows(FencedException.class, lock.held()::check);
+        locks.acquireAll(List.of("a", "b")).close();
+    }
+
+    @Test
     void workKeepsTheTokenOfTheHoldInWhichItBegan() throws Exception {
         Server server = server();
         FencedLock lock = connect("jedis", server).getLock("a");
