@@ -13,16 +13,26 @@ final class LastAnswer {
 
     private Deadline freshUntil = Deadline.now();
     private Deadline heldUntil = Deadline.now();
+    private boolean isHolderOurs;
     private CompletableFuture<Void> next = new CompletableFuture<>();
 
-    /** Both a grant and a refused try show that the lock has a holder. */
+    synchronized void recordGrant() {
+        recordHolder();
+        isHolderOurs = true;
+    }
+
+    /** For a refused try. */
     synchronized void recordHolder() {
         heldUntil = Deadline.after(FRESH_FOR);
+        isHolderOurs = false;
         record();
     }
 
     /** A place in the queue shows only that the server answers, because it also queues waiters in a pause. */
     synchronized void recordQueueing() {
+        if (isHolderOurs) {
+            heldUntil = Deadline.now(); // the thread that had the grant has unlocked, or this one would not ask
+        }
         record();
     }
 

@@ -1,5 +1,6 @@
 package lockfence;
 
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import java.time.Duration;
@@ -72,6 +73,16 @@ class LocalQueuesTest {
         join(NO_LIMIT, NO_LIMIT, NO_LIMIT, NO_LIMIT);
         waiting.remove(1).leave(false);
         assertEquals(List.of(0, 2, 3), serveAll());
+    }
+
+    /** In a pause, the next thread is queued although the lock is free. */
+    @Test
+    void aGrantThatWasReleasedDoesNotShowThatTheLockIsBusy() {
+        join(NO_LIMIT, NO_LIMIT, NO_LIMIT);
+        queues.recordAnswer("a", LastAnswer::recordGrant);
+        waiting.remove(0).leave(true);
+        queues.recordAnswer("a", LastAnswer::recordQueueing);
+        assertFalse(waiting.get(2).isLockKnownToBeBusy());
     }
 
     /** One waiter comes each second. */

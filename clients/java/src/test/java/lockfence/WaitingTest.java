@@ -193,6 +193,20 @@ class WaitingTest extends Scenario {
         assertEquals(2, server.count("a", "grants"));
     }
 
+    @Test
+    void aGroupThatLosesAMemberAtItsDeadlineDoesNotCallFreeLocksHeld() throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = own(new Tuned("jedis", "single", Tuned.Option.NO_TIMEOUT).connect(proxy.port()))
+                .locks();
+        CountDownLatch confirming = proxy.delay("LOCK.EXTEND");
+        Task<HeldLock> group = Task.start(() -> locks.acquireAll(List.of("a", "b"), LONG.maxWait(Duration.ZERO)));
+        confirming.await();
+        server.send("LOCK.BREAK", "a");
+        proxy.endDelay();
+        assertEquals(group.result().token("a"), server.count("a", "token"));
+    }
+
     /** Each check of a lease reads the clock. */
     @Test
     void aGroupDoesNotCheckAllItsLeasesForEachFreeLock() throws Exception {
