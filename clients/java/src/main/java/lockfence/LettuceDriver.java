@@ -23,9 +23,15 @@ import lockfence.LettuceSlots.Node;
 /** Requests through Lettuce. They have their own timeout: Lettuce's minute would outlast most leases. */
 final class LettuceDriver implements Driver {
     private static final Duration TIMEOUT = Duration.ofSeconds(2);
+    private static final Duration HALF_TIMEOUT = TIMEOUT.dividedBy(2);
     private static final Duration BLOCKING_TIMEOUT = TIMEOUT.plusSeconds(1);
     /** The first connection also starts Netty, which is slow on a small machine. */
     private static final Duration FIRST_CONNECT_TIMEOUT = Duration.ofSeconds(15);
+
+    /** A longer request gets a connection of its own, and the client's timeout. The kernel hides an upload's progress. */
+    private static final int MAX_SHARED_BYTES = 64 << 10;
+
+    private static final int MAX_UPLOADING = 16;
 
     // A server that waits for replicas answers a connection's requests one by one, unless they are deferred. These
     // limits keep the rest of a crowd in the library, where it delays no request of another kind.
@@ -42,6 +48,7 @@ final class LettuceDriver implements Driver {
     private final Turnstile asking = new Turnstile(MAX_ASKING);
     private final Turnstile writing = new Turnstile(MAX_WRITING);
     private final Turnstile renewing = new Turnstile(MAX_RENEWING);
+    private final Turnstile uploading = new Turnstile(MAX_UPLOADING);
     private final Turnstile takingBatches = new Turnstile(Batch.MAX_SIZE);
     private final Turnstile releasingBatches = new Turnstile(Batch.MAX_SIZE);
     private final SpareKeys spareKeys = new SpareKeys(this::routeAndDeliver, SlotHash::getSlot);
@@ -78,7 +85,7 @@ final class LettuceDriver implements Driver {
 
     @Override
     public Object write(Request request) {
-        return writing.passUninterruptibly(nodeOf(request), () -> deliver(request, awaitRoute(request), false));
+        return (isLarge(request) ? uploading : writing).passUninterruptibly(nodeOf(request), () -> deliver(request, awaitRoute(request), false));
     }
 
     @Override
@@ -267,7 +274,47 @@ final class LettuceDriver implements Driver {
         if (route.link.isCompletedExceptionally() || request.isConfirmation() || request.equals(SpareKeys.READ_SLOTS)) {
             return Background.join(transmit.apply(Form.PLAIN));
         }
-        return Background.join(primaryOf(route).deferral.send(request, transmit));
+        return isLarge(request)
+                ? upload(request, route)
+                : Background.join(primaryOf(route).deferral.send(request, transmit));
+    }
+
+    private static boolean isLarge(Request request) {
+        long bytes = 0;
+        for (byte[] argument : request.arguments()) {
+            bytes += argument.length;
+        }
+        return bytes > MAX_SHARED_BYTES;
+    }
+
+    /** On the shared connection, renewals would time out behind this request, and reset its socket. */
+    private Object upload(Request request, Route route) {
+        LettuceCommand command = new LettuceCommand(request);
+        CompletableFuture<Link> link = pool.borrowOrOpen(TIMEOUT);
+        Deadline.after(Deadline.FOREVER).awaitUninterruptibly(link);
+        CompletableFuture<Object> reply = dispatch(link, command, request);
+        if (link.isCompletedExceptionally()) {
+            return Background.join(reply);
+        }
+        Deadline clientGivesUp = Deadline.after(patienceOf(link.join(), request));
+        if (!Deadline.after(TIMEOUT).awaitUninterruptibly(reply)
+                && (command.sentAt().isEmpty() || !clientGivesUp.awaitUninterruptibly(reply))) {
+            abandon(link.join(), command);
+        }
+        Deadline.after(Deadline.FOREVER).awaitUninterruptibly(reply);
+        Throwable failure = Background.failureOf(reply);
+        pool.giveBack(link.join(), !UnavailableException.isOfConnection(failure));
+        if (ServerErrors.hasCode(failure, "READONLY")) {
+            pool.discardShared(route.link.join());
+        }
+        return Background.join(reply);
+    }
+
+    /** As long as the application's own command would wait. */
+    private static Duration patienceOf(Link link, Request request) {
+        long timeoutMs = clientTimeoutMs(link, request);
+        Duration timeout = timeoutMs > 0 ? Duration.ofMillis(timeoutMs) : link.connection().getTimeout();
+        return timeout.isZero() ? Deadline.FOREVER : timeout;
     }
 
     private CompletableFuture<Object> start(Request request) {
@@ -291,7 +338,10 @@ final class LettuceDriver implements Driver {
         LettucePrimary primary = primaryOf(route);
         primary.watch(command);
         CompletableFuture<Object> reply = dispatch(route.link, command, request);
-        Duration timeLeft = TIMEOUT;
+        if (!Deadline.after(HALF_TIMEOUT).awaitUninterruptibly(reply)) {
+            LettuceInternals.watchReplyOf(command, route.link.join().client(), () -> primary.noteProgress(command));
+        }
+        Duration timeLeft = HALF_TIMEOUT;
         while (!timeLeft.isZero() && !Deadline.after(timeLeft).awaitUninterruptibly(reply)) {
             timeLeft = primary.timeLeft(command, TIMEOUT);
         }

@@ -23,8 +23,8 @@ import java.util.function.Function;
 import java.util.function.Supplier;
 
 /**
- * The library's own connections: one that all short requests share, and a few for requests that block. A broken one is
- * replaced, which asks the sentinels again. Lettuce's own reconnect would back off for up to 30 seconds.
+ * The library's own connections: one that all short requests share, and a few for requests that block or are large.
+ * A broken one is replaced, which asks the sentinels again. Lettuce's own reconnect would back off for up to 30 seconds.
  */
 final class LettucePool {
     private static final int MAX_BLOCKING = 16;
@@ -142,17 +142,41 @@ final class LettucePool {
 
     /** Never waits. If no connection is idle, it opens one for the next time. */
     synchronized Optional<Link> borrow() {
+        Optional<Link> link = takeIdle();
+        if (link.isEmpty() && !isClosed && blocking < MAX_BLOCKING && openBlockingAt.hasPassed()) {
+            blocking++;
+            openBlockingAt = Deadline.after(REDIAL);
+            var unused = dial().whenComplete((fresh, failure) -> opened(fresh));
+        }
+        return link;
+    }
+
+    /** For a request that cannot do without a connection of its own. The caller limits how many it borrows. */
+    synchronized CompletableFuture<Link> borrowOrOpen(Duration timeout) {
+        Optional<Link> link = takeIdle();
+        if (link.isPresent() || isClosed) {
+            return link.map(CompletableFuture::completedFuture).orElseGet(this::shared);
+        }
+        blocking++;
+        CompletableFuture<Link> result = new CompletableFuture<>();
+        var unused = dial().whenComplete((fresh, failure) -> {
+            if (failure != null) {
+                result.completeExceptionally(Background.unwrap(failure));
+                opened(null);
+            } else if (!result.complete(fresh)) {
+                opened(fresh);
+            }
+        });
+        return Background.orTimeout(result, timeout);
+    }
+
+    private Optional<Link> takeIdle() {
         for (Link link = idle.poll(); link != null; link = idle.poll()) {
             unneeded = Math.min(unneeded, idle.size());
             if (link.isUsable() && link.generation == generation) {
                 return Optional.of(link);
             }
             giveBack(link, false);
-        }
-        if (!isClosed && blocking < MAX_BLOCKING && openBlockingAt.hasPassed()) {
-            blocking++;
-            openBlockingAt = Deadline.after(REDIAL);
-            var unused = dial().whenComplete((link, failure) -> opened(link));
         }
         return Optional.empty();
     }

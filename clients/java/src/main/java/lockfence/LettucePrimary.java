@@ -40,9 +40,14 @@ final class LettucePrimary {
     void watch(LettuceCommand command) {
         var unused = command.reply.whenComplete((reply, failure) -> {
             if (!UnavailableException.isOfConnection(failure)) {
-                command.sentAt().ifPresent(sent -> latest = new Reply(sent, Deadline.now()));
+                noteProgress(command);
             }
         });
+    }
+
+    /** A part of a large reply gives its own command more time too. */
+    void noteProgress(LettuceCommand command) {
+        command.sentAt().ifPresent(sent -> latest = new Reply(sent, Deadline.now()));
     }
 
     /**

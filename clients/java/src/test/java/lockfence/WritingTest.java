@@ -1,5 +1,6 @@
 package lockfence;
 
+import java.time.Duration;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static lockfence.kit.Checks.assertContains;
 import static lockfence.kit.Checks.eventually;
@@ -146,6 +147,34 @@ class WritingTest extends Scenario {
             eventually(() -> succeeds(lock::check));
         }
         assertEquals("2", lock.call("GET", "{a}n"));
+    }
+
+    /** Each direction takes at least 3 s, which is longer than a short request may. */
+    @ParameterizedTest
+    @CsvSource({"single", "cluster"})
+    void aLargeValueCrossesASlowLinkWithLettuce(String topology) throws Exception {
+        Server server = topology.equals("cluster") ? clusterOfOne() : server();
+        Proxy proxy = own(new Proxy(server));
+        server.send("CONFIG", "SET", "cluster-announce-port", proxy.port());
+        Lockfence locks = own(new Tuned("lettuce", topology).connect(proxy.port())).locks();
+        String report = "x".repeat(150 * 16_384);
+        try (HeldLock lock = locks.acquire("{a}", LONG)) {
+            proxy.limitSpeed(Duration.ofMillis(20));
+            assertTrue(lock.write("{a}report", report));
+            assertTrue(report.equals(lock.call("GET", "{a}report")));
+        }
+        assertEquals(0, server.count("{a}", "holders"));
+    }
+
+    @Test
+    void aLargeWriteIsResetAfterTheTimeoutOfLettucesClient() throws Exception {
+        Proxy proxy = own(new Proxy(server()));
+        Tuned client = new Tuned("lettuce", "single", Tuned.Option.TIMEOUT_500_MS);
+        HeldLock lock = own(client.connect(proxy.port())).locks().acquire("a", LONG);
+        Future<Boolean> wasReset = proxy.swallow("APPEND");
+        assertTrue(assertThrows(UnavailableException.class, () -> lock.call("APPEND", "report", new byte[100_000]))
+                .mayHaveRun());
+        assertTrue(wasReset.get());
     }
 
     @EachDriver

@@ -32,6 +32,7 @@ public final class Proxy implements AutoCloseable {
     private volatile int serverPort;
     private volatile List<Socket> silenced = List.of();
     private volatile boolean isDown;
+    private volatile Duration timePerChunk = Duration.ZERO;
 
     private record Hold(String text, CountDownLatch end) {}
 
@@ -66,6 +67,11 @@ public final class Proxy implements AutoCloseable {
     /** Both ends of each connection that is open now. */
     public List<Socket> openSockets() {
         return sockets.stream().filter(socket -> !socket.isClosed()).toList();
+    }
+
+    /** In each direction, a connection then carries at most 16 KiB in this time. */
+    public void limitSpeed(Duration timePerChunk) {
+        this.timePerChunk = timePerChunk;
     }
 
     /** New connections lead to this server. */
@@ -137,6 +143,7 @@ public final class Proxy implements AutoCloseable {
                     upstream) {
                 for (byte[] data = read(upstream); data.length > 0 && !losesReply.get(); data = read(upstream)) {
                     repliesFlow.get().await();
+                    Thread.sleep(timePerChunk.toMillis());
                     client.getOutputStream().write(data);
                 }
             }
@@ -149,7 +156,7 @@ public final class Proxy implements AutoCloseable {
             throws IOException, InterruptedException {
         Thread.sleep(roundTrip.toMillis());
         for (byte[] data = read(client); data.length > 0; data = read(client)) {
-            Thread.sleep(roundTrip.toMillis());
+            Thread.sleep(roundTrip.plus(timePerChunk).toMillis());
             if (silenced.contains(client)) {
                 continue;
             }
