@@ -1,5 +1,6 @@
 package lockfence;
 
+import static lockfence.kit.Checks.eventually;
 import static lockfence.kit.Checks.assertContains;
 import static org.junit.jupiter.api.Assertions.assertArrayEquals;
 import static org.junit.jupiter.api.Assertions.assertEquals;
@@ -85,6 +86,7 @@ class FenceTest extends Scenario {
         proxy.loseReplyOf("INCR");
         assertTrue(assertThrows(UnavailableException.class, () -> fence.call("INCR", "n"))
                 .mayHaveRun());
+        eventually(() -> succeeds(fence::check)); // Lettuce can report the failure before it has replaced the connection
         assertThrows(
                 PartlyAppliedException.class,
                 () -> fence.transaction(tx -> tx.call("INCR", "n").call("LPOP", "n")));
