@@ -85,7 +85,8 @@ final class LettuceDriver implements Driver {
 
     @Override
     public Object write(Request request) {
-        return (isLarge(request) ? uploading : writing).passUninterruptibly(nodeOf(request), () -> deliver(request, awaitRoute(request), false));
+        return (isLarge(request) ? uploading : writing)
+                .passUninterruptibly(nodeOf(request), () -> deliver(request, awaitRoute(request), false));
     }
 
     @Override
@@ -313,7 +314,8 @@ final class LettuceDriver implements Driver {
     /** As long as the application's own command would wait. */
     private static Duration patienceOf(Link link, Request request) {
         long timeoutMs = clientTimeoutMs(link, request);
-        Duration timeout = timeoutMs > 0 ? Duration.ofMillis(timeoutMs) : link.connection().getTimeout();
+        Duration timeout =
+                timeoutMs > 0 ? Duration.ofMillis(timeoutMs) : link.connection().getTimeout();
         return timeout.isZero() ? Deadline.FOREVER : timeout;
     }
 

@@ -1,27 +1,29 @@
 package lockfence;
 
-import java.util.stream.Stream;
-import java.util.function.Consumer;
-import io.netty.channel.ChannelInboundHandlerAdapter;
-import io.netty.channel.ChannelHandlerContext;
-import io.lettuce.core.protocol.RedisCommand;
 import io.lettuce.core.AbstractRedisClient;
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.protocol.CommandHandler;
 import io.lettuce.core.protocol.CommandWrapper;
+import io.lettuce.core.protocol.RedisCommand;
 import io.netty.channel.Channel;
+import io.netty.channel.ChannelHandlerContext;
+import io.netty.channel.ChannelInboundHandlerAdapter;
 import io.netty.channel.ChannelOption;
 import io.netty.channel.group.ChannelGroup;
 import java.lang.System.Logger.Level;
 import java.lang.reflect.Field;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
+import java.util.stream.Stream;
 
 /** What Lettuce's client shows only to reflection: its sockets and its URI. Without them, locks still work. */
 final class LettuceInternals {
-    private static final Optional<Field> CHANNELS =
-            find(AbstractRedisClient.class, "channels", "a large reply can time out, and a request that timed out may still run later");
+    private static final Optional<Field> CHANNELS = find(
+            AbstractRedisClient.class,
+            "channels",
+            "a large reply can time out, and a request that timed out may still run later");
     private static final Optional<Field> URI =
             find(RedisClient.class, "redisURI", "a Sentinel failover is noticed only when a connection breaks");
 

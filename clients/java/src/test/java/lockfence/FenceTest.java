@@ -1,7 +1,7 @@
 package lockfence;
 
-import static lockfence.kit.Checks.eventually;
 import static lockfence.kit.Checks.assertContains;
+import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertArrayEquals;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
@@ -86,7 +86,8 @@ class FenceTest extends Scenario {
         proxy.loseReplyOf("INCR");
         assertTrue(assertThrows(UnavailableException.class, () -> fence.call("INCR", "n"))
                 .mayHaveRun());
-        eventually(() -> succeeds(fence::check)); // Lettuce can report the failure before it has replaced the connection
+        eventually(
+                () -> succeeds(fence::check)); // Lettuce can report the failure before it has replaced the connection
         assertThrows(
                 PartlyAppliedException.class,
                 () -> fence.transaction(tx -> tx.call("INCR", "n").call("LPOP", "n")));

@@ -1,6 +1,5 @@
 package lockfence;
 
-import java.time.Duration;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static lockfence.kit.Checks.assertContains;
 import static lockfence.kit.Checks.eventually;
@@ -12,6 +11,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Set;
@@ -156,7 +156,8 @@ class WritingTest extends Scenario {
         Server server = topology.equals("cluster") ? clusterOfOne() : server();
         Proxy proxy = own(new Proxy(server));
         server.send("CONFIG", "SET", "cluster-announce-port", proxy.port());
-        Lockfence locks = own(new Tuned("lettuce", topology).connect(proxy.port())).locks();
+        Lockfence locks =
+                own(new Tuned("lettuce", topology).connect(proxy.port())).locks();
         String report = "x".repeat(150 * 16_384);
         try (HeldLock lock = locks.acquire("{a}", LONG)) {
             proxy.limitSpeed(Duration.ofMillis(20));
