@@ -1,5 +1,6 @@
 package lockfence;
 
+import java.util.List;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 
@@ -14,17 +15,20 @@ final class LastAnswer {
     private Deadline freshUntil = Deadline.now();
     private Deadline heldUntil = Deadline.now();
     private boolean isHolderOurs;
+    private List<Object> refusedMode = List.of();
     private CompletableFuture<Void> next = new CompletableFuture<>();
 
     synchronized void recordGrant() {
-        recordHolder();
+        heldUntil = Deadline.after(FRESH_FOR);
         isHolderOurs = true;
+        record();
     }
 
-    /** For a refused try. */
-    synchronized void recordHolder() {
+    /** For a try in this mode of {@link LockOptions}. */
+    synchronized void recordRefusal(List<Object> mode) {
         heldUntil = Deadline.after(FRESH_FOR);
         isHolderOurs = false;
+        refusedMode = mode;
         record();
     }
 
@@ -49,6 +53,10 @@ final class LastAnswer {
 
     synchronized boolean showsHolder() {
         return !heldUntil.hasPassed();
+    }
+
+    synchronized boolean showsRefusalOf(List<Object> mode) {
+        return showsHolder() && !isHolderOurs && refusedMode.equals(mode);
     }
 
     /** Completes when there is a fresh outcome. */

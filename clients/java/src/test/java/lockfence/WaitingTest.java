@@ -207,6 +207,25 @@ class WaitingTest extends Scenario {
         assertEquals(group.result().token("a"), server.count("a", "token"));
     }
 
+    @Test
+    void waitersThatGiveUpBehindAnotherShareARefusalOfTheirMode() throws Exception {
+        Server server = server();
+        Lockfence locks = connect("jedis", server);
+        server.occupy("a");
+        Task.start(() -> locks.acquire("a", LONG));
+        eventually(() -> server.count("a", "waiters") == 1);
+        long before = server.statistic("cmdstat_lock.acquire:calls=");
+        int waiters = 100;
+        LockOptions briefly = LONG.maxWait(Duration.ofMillis(5));
+        for (int number = 0; number < waiters; number++) {
+            assertThrows(LockHeldException.class, () -> locks.acquire("a", briefly));
+        }
+        assertTrue(server.statistic("cmdstat_lock.acquire:calls=") - before < waiters / 2);
+
+        server.send("CONFIG", "SET", "maxmemory", 1);
+        assertThrows(UnavailableException.class, () -> locks.acquire("a", briefly.limit(5)));
+    }
+
     /** Each check of a lease reads the clock. */
     @Test
     void aGroupDoesNotCheckAllItsLeasesForEachFreeLock() throws Exception {
