@@ -1,7 +1,7 @@
 package lockfence;
 
-import java.util.List;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 
 /**

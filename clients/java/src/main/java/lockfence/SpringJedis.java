@@ -23,6 +23,7 @@ final class SpringJedis extends BasePooledObjectFactory<Jedis> {
     }
 
     /** The factory must be running. */
+    @SuppressWarnings("deprecation") // a factory can still be without a pool
     Object current() {
         Object known = isUnpooled ? this : pool();
         if (known != null) {

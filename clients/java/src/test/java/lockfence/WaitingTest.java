@@ -66,7 +66,8 @@ class WaitingTest extends Scenario {
                     .toList();
             eventually(() -> server.count("busy" + (lockCount - 1), "waiters") == 1);
             Thread.sleep(ttl.toMillis());
-            assertTrue(server.statistic("connected_clients:") < 25);
+            // With Jedis, each open request has a connection.
+            assertTrue(server.statistic("connected_clients:") < (driver.equals("jedis") ? 80 : 25));
             IntStream.range(0, lockCount).forEach(number -> server.vacate("busy" + number));
             for (Task<Long> waiter : waiters) {
                 assertTrue(waiter.result() > 0);
