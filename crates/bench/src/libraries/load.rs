@@ -26,9 +26,8 @@ const BUSY: Load = Load { requests: 200, reads: 0, writes: 1 };
 const ROUND: Duration = Duration::from_millis(800);
 /// In each direction. With the proxy's own time, a round trip takes 1.5 to 2 ms.
 const DELAY: Duration = Duration::from_micros(750);
-/// With the setting, the delay caps Jedis's default pool of 8 at about 1,800 cycles per second. The baseline has no such
-/// cap, so a faster machine lowers the ratio.
-const JEDIS_LIMIT: Goal = Goal::AtLeast(0.12);
+/// With Jedis's default pool, which must not limit the library's own connections.
+const JEDIS_GOAL: f64 = 0.4;
 
 const DRIVERS: [(Language, &str); 11] = [
     (Python, "threads"),
@@ -91,8 +90,8 @@ impl Arena {
             let row = |side: usize| {
                 Row::of_rounds(&format!("{language:?}, {driver}"), "/s", &rates[side], &rates[2])
             };
-            let limit = (driver == "jedis").then_some(JEDIS_LIMIT);
-            alone.rows.push(Row { limit, ..row(0).goal(Goal::AtLeast(0.33)) });
+            let least = if driver == "jedis" { JEDIS_GOAL } else { 0.33 };
+            alone.rows.push(row(0).goal(Goal::AtLeast(least)));
             with_fsync.rows.push(row(1));
         }
         Ok(vec![alone, with_fsync])
