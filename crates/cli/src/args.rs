@@ -48,8 +48,7 @@ pub(crate) struct Servers {
 
     /// Trust the CA certificates in this PEM file instead of the system trust store
     ///
-    /// Unless you pass --tls-name, a certificate from these CAs that has no hostname, such as CN=redis, is accepted for any
-    /// host.
+    /// The server's certificate must name its host. For one with another name, such as CN=redis, add --tls-name.
     #[arg(long, alias = "cacert", value_name = "FILE", global = true)]
     pub(crate) tls_ca: Option<PathBuf>,
 

@@ -1,7 +1,7 @@
 //! Exit codes, and what to do about errors.
 
-use std::fmt;
 use std::io::{self, ErrorKind};
+use std::{env, fmt};
 
 use lockfence_client::admin::AtNode;
 use lockfence_client::{CauseKind, ConfigError, Error, NodeError};
@@ -146,7 +146,13 @@ pub(crate) fn hint(kind: CauseKind, error: &str) -> Option<&'static str> {
 }
 
 fn hint_for_text(error: &str) -> Option<&'static str> {
-    HINTS.iter().find(|(part, _)| error.contains(part)).map(|(_, hint)| *hint)
+    let (_, hint) = HINTS.iter().find(|(part, _)| error.contains(part))?;
+    Some(if *hint == CHECK_LOGIN && has_stray_bytes_in_password() { TRIM_PASSWORD } else { hint })
+}
+
+/// They come from `echo secret | base64`, or from a file that was saved on Windows.
+fn has_stray_bytes_in_password() -> bool {
+    env::var("REDISCLI_AUTH").is_ok_and(|text| text.ends_with(['\n', '\r']) || text.starts_with('\u{feff}'))
 }
 
 pub(crate) fn refuses_for_now(error: &str) -> bool {
@@ -170,7 +176,7 @@ const HINTS: &[(&str, &str)] = &[
     ),
     (
         "unknown command",
-        "load the lockfence module into this server, which must be Redis 7 or later, or Valkey",
+        "load the lockfence module into this server, which must be Redis 7.0.5 or later, or Valkey",
     ),
     ("NOAUTH", "put user and password into the URL: redis://user:password@host; or set REDISCLI_AUTH"),
     ("uthentication", CHECK_LOGIN),
@@ -217,7 +223,7 @@ const HINTS: &[(&str, &str)] = &[
 ];
 const NEEDS_AOF: &str = "--fsync needs Redis 7.2 or Valkey, and an AOF. A server with data needs CONFIG SET appendonly yes \
      first, or it cannot restart: follow \"Turn the AOF on\" in install.md";
-const LOAD_OR_ALLOW: &str = "load the lockfence module into this server, which must be Redis 7 or later, or Valkey; \
+const LOAD_OR_ALLOW: &str = "load the lockfence module into this server, which must be Redis 7.0.5 or later, or Valkey; \
      or allow the key with ACL SETUSER";
 const NO_SENTINEL: &str = "this server is not a sentinel: sentinels usually listen on port 26379";
 pub(crate) const ONE_CLUSTER: &str = "a cluster counts as one server: write redis+cluster://host,host";
@@ -228,6 +234,8 @@ pub(crate) const RENAMED: &str =
     "the command is renamed or disabled: check this in the server's configuration";
 pub(crate) const CHECK_ADDRESS: &str = "check the address; rediss:// uses TLS, redis:// does not";
 const CHECK_LOGIN: &str = "check user and password, and percent-encode the password";
+const TRIM_PASSWORD: &str = "REDISCLI_AUTH has a line ending or a byte order mark, which counts as part of the \
+     password: remove it, and check user and password";
 const SENTINEL_LOGIN: &str = "the sentinels have a login of their own: end the address with \
      ?sentinel_password=password, or ?sentinel_user=user&sentinel_password=password; \
      percent-encode the password: + is %2B";

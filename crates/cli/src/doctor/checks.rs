@@ -176,7 +176,7 @@ fn sentinel(_: &Server, _: &Setup) -> Result<(), Problem> {
 fn too_old(server: &Server, _: &Setup) -> Result<(), Problem> {
     finding(
         format!("Redis {} is too old for the lockfence module", server.info("redis_version")?),
-        "upgrade the server to Redis 7 or later, or Valkey, before you load the module. Older servers fail to start with the module",
+        "upgrade the server to Redis 7.0.5 or later, or Valkey, before you load the module. Older servers fail to start with the module",
     )
 }
 
@@ -188,7 +188,7 @@ fn module(server: &Server, _: &Setup) -> Result<(), Problem> {
     let remedy = if server.info("redis_version").is_ok() {
         LOAD.into()
     } else {
-        format!("check that the server is Redis 7 or later, or Valkey; only then {LOAD}").into()
+        format!("check that the server is Redis 7.0.5 or later, or Valkey; only then {LOAD}").into()
     };
     Err(Problem {
         verdict: Verdict::Finding,

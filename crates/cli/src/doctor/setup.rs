@@ -160,11 +160,11 @@ impl<'a> Server<'a> {
         self.report.mode() == Some("sentinel")
     }
 
-    /// Whether it is older than Redis 7, and so cannot load the module. Valkey reports itself as Redis 7.2.
+    /// Whether it is older than Redis 7.0.5, and so cannot load the module. Valkey reports itself as Redis 7.2.
     pub(super) fn is_too_old(&self) -> bool {
-        let major =
-            self.info("redis_version").ok().and_then(|version| version.split('.').next()?.parse().ok());
-        major.is_some_and(|major: u32| major < 7)
+        let Ok(version) = self.info("redis_version") else { return false };
+        let numbers: Result<Vec<u32>, _> = version.split('.').map(str::parse).collect();
+        numbers.is_ok_and(|numbers| numbers < vec![7, 0, 5])
     }
 
     /// Whether it is a replica that does not follow its primary now, as during a full sync.
@@ -280,7 +280,7 @@ impl<'a> Server<'a> {
     }
 
     pub(super) fn setting(&self, name: &str) -> Result<&str, Problem> {
-        // Such a server refuses a CONFIG GET with several patterns, whatever the user's permissions.
+        // Redis 6 refuses a CONFIG GET with several patterns, whatever the user's permissions.
         if self.is_too_old() {
             let why = format!("{} is too old to report {name}", self.address);
             return Err(not_checked(why, "upgrade that server"));

@@ -144,3 +144,15 @@ fn each_manual_page_has_examples_and_exit_codes() {
         assert!(codes.contains("125") && examples.contains(&command) && !page.contains("EXTRA"), "{page}");
     }
 }
+
+#[test]
+fn a_password_with_a_line_ending_is_named_but_not_shown() {
+    let server = server();
+    cmd!(server.connect(), "ACL", "SETUSER", "default", "resetpass", ">tiger", ">lily\n").ok();
+    let ls = |password: &str| end(lockfence([&server]).arg("ls").env("REDISCLI_AUTH", password));
+    for password in ["tiger\n", "tiger\r", "\u{feff}tiger"] {
+        assert!(!ls(password).code(125).says("line ending or a byte order mark").err.contains("tiger"));
+    }
+    assert!(!ls("wrong").code(125).err.contains("line ending"));
+    ls("lily\n").code(0);
+}

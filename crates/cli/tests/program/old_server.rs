@@ -8,8 +8,9 @@ use crate::common::*;
 use crate::doctor::{finds, sound};
 use crate::doctor_failover::{WAIT, replica_of, through};
 use crate::patient::{advises, send};
+use crate::relay;
 
-const UPGRADE: &str = "upgrade the server to Redis 7 or later";
+const UPGRADE: &str = "upgrade the server to Redis 7.0.5 or later";
 
 fn redis_6() -> Server {
     Server::builder(ServerKind::Redis62).without_module().start()
@@ -54,12 +55,24 @@ fn doctor_blames_no_permission_halfway_through_an_upgrade() {
 fn advice_that_does_not_know_the_version_names_the_oldest_one() {
     let old = redis_6();
     send(&old, "ACL SETUSER default -info");
-    advises(&old.url(), "findings", "Redis 7 or later");
+    advises(&old.url(), "findings", "Redis 7.0.5 or later");
     for args in ["ls", "info lock", "log", "run -l lock true"] {
         let ended = end(lockfence([&old]).args(args.split(' ')));
-        ended.code(125).says("Redis 7 or later");
+        ended.code(125).says("Redis 7.0.5 or later");
         assert_eq!(ended.err.matches("load the lockfence module").count(), 1, "{}", ended.err);
     }
     let as_sentinel = format!("redis+sentinel://127.0.0.1:{}/main", old.port());
     advises(&as_sentinel, "findings", "this server is not a sentinel");
+}
+
+#[test]
+fn doctor_asks_for_an_upgrade_of_redis_7_0_4() {
+    let server = Server::builder(ServerKind::System).without_module().start();
+    let port = relay::to(&server, |_, reply| {
+        let Some((before, rest)) = reply.split_once("redis_version:") else { return Some(reply.to_owned()) };
+        let (version, after) = rest.split_once('\r')?;
+        // Leading zeros keep the length of the reply.
+        Some(format!("{before}redis_version:7.0.{:0>width$}\r{after}", 4, width = version.len() - 4))
+    });
+    advises(&format!("redis://127.0.0.1:{port}"), "findings", UPGRADE);
 }

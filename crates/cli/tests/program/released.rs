@@ -127,8 +127,8 @@ fn addresses() {
         (0, "socket_timeout", "lockfence --node \"$LOCKFENCE_NODES?socket_timeout=5\" ls"),
         (125, "rediss://", "lockfence --node \"$LOCKFENCE_NODES?ssl=true\" ls"),
         (
-            0,
-            "warning",
+            125,
+            "rediss://",
             "lockfence ls --tls-ca cert.pem --tls-cert cert.pem --tls-key key.pem --tls-name localhost",
         ),
     ]);

@@ -213,9 +213,7 @@ fn quiet_silences_options_without_effect() {
     for options in ["ssl_cert_reqs=none", "ssl=false&ssl_cert_reqs=required"] {
         assert_eq!(run(options, "run").code(0).err, "");
     }
-    for (options, args) in
-        [("socket_timeout=5", "run"), ("username=ann", "run"), ("db=0", "run --tls-name a")]
-    {
+    for (options, args) in [("socket_timeout=5", "run"), ("username=ann", "run")] {
         run(options, args).code(0).says("no effect");
         assert_eq!(run(options, &format!("{args} -q")).code(0).err, "");
     }
