@@ -10,11 +10,17 @@ use crate::failure::{Failure, NOT_HELD, USAGE, need_majority};
 use crate::locks::{self, LISTED, State};
 use crate::{durations, json, misplaced, text};
 
+const ONE_NAME: &str = "break takes the name of one lock, not a pattern. To break all locks that match, run: \
+    lockfence ls 'PATTERN' | awk -F '  ' 'NR > 1 { print $1 }' | xargs -r -d '\\n' -n 1 lockfence break --yes --";
+
 pub(crate) async fn run(admin: &Admin, args: &Break) -> Result<u8, Failure> {
     let name = misplaced::shown(&args.lock);
     let seen = admin.look(args.lock.as_bytes(), LISTED).await;
     let lock = locks::one(args.lock.as_bytes(), &seen);
     let Some(holder) = lock.held_by().filter(|_| lock.state != State::Unknown).map(text::one_line) else {
+        if lock.state == State::Free && is_pattern_of_held_locks(admin, lock.name).await {
+            return Err(Failure::new(USAGE, ONE_NAME));
+        }
         misplaced::warn(&args.lock);
         let untouched = seen.into_iter().map(|at| AtNode { node: at.node, answer: at.answer.map(|_| 0) });
         report(args, &untouched.collect::<Vec<_>>())?;
@@ -47,6 +53,20 @@ pub(crate) async fn run(admin: &Admin, args: &Break) -> Result<u8, Failure> {
         ))?;
     }
     Ok(0)
+}
+
+/// A name may have these characters too, so it counts as a pattern only if it matches a lock that somebody holds.
+async fn is_pattern_of_held_locks(admin: &Admin, name: &[u8]) -> bool {
+    if !name.iter().any(|byte| b"*?[".contains(byte)) {
+        return false;
+    }
+    let mut listing = admin.scan(name, 1).await;
+    while let Some(page) = listing.next_page().await {
+        if locks::answered(&page).flatten().any(|lock| lock.holders > 0) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Prints the JSON and the servers' errors, and returns how many holders have lost the lock.

@@ -1,7 +1,4 @@
 //! Locks as JSON. Scripts read these fields: add new ones, and change none.
-//!
-//! In the fields `name` and `holders` of `ls` and `info`, a byte that is not UTF-8 becomes U+FFFD. The other `name` and `owner`
-//! fields escape it.
 
 use std::io;
 use std::time::SystemTime;
@@ -11,15 +8,65 @@ use serde_json::{Value, json};
 
 use crate::durations::{ms, since_1970};
 use crate::locks::{Lease, Lock, State};
-use crate::text::{self, lossy};
+use crate::text::{self, from_bytes};
 
 pub(crate) fn print(value: &Value) -> io::Result<()> {
-    text::print(&format!("{value:#}\n"))
+    text::print(&harmless(&format!("{value:#}\n")))
 }
 
-/// `ls`, and each line of `watch`.
-pub(crate) fn list<T>(locks: Value, answers: &[AtNode<T>]) -> Value {
-    json!({ "at_ms": since_1970(SystemTime::now()), "locks": locks, "nodes": each(answers, node) })
+/// A value without line breaks.
+pub(crate) fn compact(value: &Value) -> String {
+    harmless(&value.to_string())
+}
+
+/// A value that is indented to stand `depth` levels deep.
+fn pretty(value: &Value, depth: usize) -> String {
+    harmless(&format!("{value:#}")).replace('\n', &format!("\n{}", "  ".repeat(depth)))
+}
+
+/// JSON that cannot control a terminal. serde_json escapes only the characters below a space.
+fn harmless(json: &str) -> String {
+    let mut harmless = String::with_capacity(json.len());
+    for c in json.chars() {
+        if c > ' ' && text::is_hidden(c) {
+            harmless.extend(c.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
+        } else {
+            harmless.push(c);
+        }
+    }
+    harmless
+}
+
+/// The object of `ls`. It is printed while the locks are read, because all of them may not fit in memory.
+pub(crate) struct ListPrinter {
+    is_empty: bool,
+}
+
+impl ListPrinter {
+    pub(crate) fn begin() -> io::Result<Self> {
+        text::print(&format!("{{\n  \"at_ms\": {},\n  \"locks\": [", since_1970(SystemTime::now())))?;
+        Ok(Self { is_empty: true })
+    }
+
+    pub(crate) fn add(&mut self, locks: &[Lock]) -> io::Result<()> {
+        text::print_all(locks.iter().map(|lock| {
+            let comma = if std::mem::take(&mut self.is_empty) { "" } else { "," };
+            format!("{comma}\n    {}", pretty(&details(lock), 2))
+        }))
+    }
+
+    pub(crate) fn end(self, nodes: &[AtNode<()>]) -> io::Result<()> {
+        let line_break = if self.is_empty { "" } else { "\n  " };
+        text::print(&format!("{line_break}],\n  \"nodes\": {}\n}}\n", pretty(&each(nodes, node), 1)))
+    }
+}
+
+/// Prints one line of `watch`, from the [`compact`] form of each lock.
+pub(crate) fn print_update(locks: impl Iterator<Item = String>, nodes: &[AtNode<()>]) -> io::Result<()> {
+    let start = format!("{{\"at_ms\":{},\"locks\":[", since_1970(SystemTime::now()));
+    let locks = locks.enumerate().map(|(index, lock)| if index == 0 { lock } else { format!(",{lock}") });
+    let end = format!("],\"nodes\":{}}}\n", compact(&each(nodes, node)));
+    text::print_all([start].into_iter().chain(locks).chain([end]))
 }
 
 pub(crate) fn info(lock: &Lock, answers: &[AtNode<Option<LockState>>]) -> Value {
@@ -56,9 +103,9 @@ pub(crate) fn summary(lock: &Lock) -> Value {
 }
 
 /// A lock and all its holders, as `ls` and `info` print it.
-pub(crate) fn details(lock: &Lock) -> Value {
+fn details(lock: &Lock) -> Value {
     let differences = json!({
-        "name": lossy(lock.name),
+        "name": from_bytes(lock.name),
         "mode": lock.mode.map(text::mode),
         "holders": each(&lock.leases, lease),
     });
@@ -77,7 +124,7 @@ pub(crate) fn each<T>(items: &[T], shape: impl Fn(&T) -> Value) -> Value {
 fn lease(lease: &Lease) -> Value {
     json!({
         "holder": text::holder(lease.owner),
-        "owner": lossy(lease.owner.bytes()),
+        "owner": from_bytes(lease.owner.bytes()),
         "token": lease.token,
         "held_ms": ms(lease.held),
         "ttl_ms": ms(lease.left),

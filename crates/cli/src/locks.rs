@@ -83,7 +83,8 @@ impl<'a> Lock<'a> {
         let with_majority = leases.iter().filter(|lease| lease.servers >= majority).count();
         leases.retain(|lease| with_majority == 0 || lease.servers >= majority);
         leases.sort_by_key(|lease| Reverse((lease.servers.min(majority), lease.held)));
-        let state = if with_majority > 0 {
+        let holders = (with_majority as u64).max(holders_beyond_lists(states, majority));
+        let state = if holders > 0 {
             State::Held
         } else if answered(answers).count() < majority {
             State::Unknown
@@ -97,14 +98,19 @@ impl<'a> Lock<'a> {
             state,
             mode: states.iter().find_map(|state| state.mode),
             leases,
-            holders: match states {
-                // A single server also counts those that it does not list.
-                [only] if majority == 1 => only.holders,
-                _ => with_majority as u64,
-            },
+            holders,
             waiter_list: states.iter().flat_map(|state| &state.waiter_list).collect(),
             waiters: states.iter().map(|state| state.waiters).sum(),
         }
+    }
+
+    /// How many holders the servers have counted but not listed.
+    pub(crate) fn unlisted_holders(&self) -> u64 {
+        self.holders.saturating_sub(self.leases.len() as u64)
+    }
+
+    pub(crate) fn unlisted_waiters(&self) -> u64 {
+        self.waiters.saturating_sub(self.waiter_list.len() as u64)
     }
 
     pub(crate) fn is_in_use(&self) -> bool {
@@ -124,6 +130,16 @@ impl<'a> Lock<'a> {
             others => format!("{first} +{others}"),
         })
     }
+}
+
+/// How many holders a majority of the servers counts, if their lists are too short to be compared. Otherwise 0.
+fn holders_beyond_lists(states: &[&LockState], majority: usize) -> u64 {
+    if states.iter().all(|state| state.holders <= state.holder_list.len() as u64) {
+        return 0;
+    }
+    let mut counts: Vec<u64> = states.iter().map(|state| state.holders).collect();
+    counts.sort_unstable_by_key(|count| Reverse(*count));
+    counts.get(majority.saturating_sub(1)).copied().unwrap_or(0)
 }
 
 impl<'a> Lease<'a> {

@@ -1,9 +1,10 @@
 //! `lockfence ls`, `watch` and `info`
 
 use std::cmp::Reverse;
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 
-use lockfence_client::admin::{Admin, AtNode, LockState, Mode};
+use lockfence_client::admin::{Admin, AtNode, Mode};
 
 use crate::args::{Info, List, Watch};
 use crate::durations::shown;
@@ -11,7 +12,7 @@ use crate::failure::{Failure, NOT_HELD, need_majority};
 use crate::keyboard::Keyboard;
 use crate::locks::{self, LISTED, Lock, State};
 use crate::table::Narrow::{Goes, IsCut, Stays};
-use crate::table::Table;
+use crate::table::{Row, Table};
 use crate::terminal::{Terminal, Tone};
 use crate::text::{self, or_dash, print};
 use crate::{json, misplaced};
@@ -22,15 +23,34 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 const LINES_OF_ERROR: usize = 3;
 
 pub(crate) async fn ls(admin: &Admin, args: &List) -> Result<u8, Failure> {
-    let answers = admin.list(args.pattern.as_bytes(), LISTED).await;
-    let locks = chosen(&answers, args);
-    if args.json {
-        json::print(&json::list(json::each(&locks, json::details), &answers))?;
+    let listed = if args.json {
+        let (mut printer, mut is_cut) = (json::ListPrinter::begin()?, false);
+        let listed = list(admin, args, |locks| {
+            is_cut |= locks.iter().any(|lock| lock.unlisted_holders() > 0);
+            printer.add(locks)
+        })
+        .await?;
+        printer.end(&listed.nodes)?;
+        if is_cut {
+            text::say(&format!(
+                "only {LISTED} holders of a lock are listed; for all, use: lockfence info --count 0 LOCK"
+            ));
+        }
+        listed
     } else {
-        print(&as_table(&locks, &answers, room(&answers)))?;
-    }
-    warn_of_address(&answers, args);
-    need_majority(&answers)?;
+        let (mut overview, mut rows) = (Overview::new(admin), Vec::new());
+        let listed = list(admin, args, |locks| {
+            rows.extend(locks.iter().map(|lock| overview.row(lock)));
+            Ok(())
+        })
+        .await?;
+        if let Some(table) = overview.table(rows, &listed.nodes) {
+            table.print(room(&listed.nodes))?;
+        }
+        listed
+    };
+    listed.warn_of_address(args);
+    need_majority(&listed.nodes)?;
     Ok(0)
 }
 
@@ -47,22 +67,27 @@ pub(crate) async fn watch(admin: &Admin, args: &Watch) -> Result<u8, Failure> {
 async fn update_repeatedly(admin: &Admin, args: &Watch) -> Result<u8, Failure> {
     let mut updates = 0;
     loop {
-        let answers = admin.list(args.list.pattern.as_bytes(), LISTED).await;
-        let mut locks = chosen(&answers, &args.list);
-        locks.sort_by_cached_key(|lock| Reverse(lock.contention()));
-        if args.list.json {
-            print(&format!("{}\n", json::list(json::each(&locks, json::summary), &answers)))?;
+        let listed = if args.list.json {
+            let summary = |lock: &Lock| json::compact(&json::summary(lock));
+            let (locks, listed) = by_contention(admin, &args.list, summary).await?;
+            json::print_update(locks.into_iter(), &listed.nodes)?;
+            listed
         } else {
-            let terminal = room(&answers);
-            let clear = if terminal.is_some() { CLEAR } else { "" };
-            print(&format!("{clear}{}", as_table(&locks, &answers, terminal)))?;
-        }
+            let mut overview = Overview::new(admin);
+            let (rows, listed) = by_contention(admin, &args.list, |lock| overview.row(lock)).await?;
+            let terminal = room(&listed.nodes);
+            print(if terminal.is_some() { CLEAR } else { "" })?;
+            if let Some(table) = overview.table(rows, &listed.nodes) {
+                table.print(terminal)?;
+            }
+            listed
+        };
         // A terminal is cleared for each update.
         if updates == 0 || Terminal::of_output().is_some() {
-            warn_of_address(&answers, &args.list);
+            listed.warn_of_address(&args.list);
         }
         // Servers may come back.
-        let answered = need_majority(&answers).map(|()| 0);
+        let answered = need_majority(&listed.nodes).map(|()| 0);
         let code = misplaced::explain_sentinels(answered, admin).await.unwrap_or_else(Failure::report);
         updates += 1;
         if args.count == Some(updates) {
@@ -83,22 +108,69 @@ pub(crate) async fn info(admin: &Admin, args: &Info) -> Result<u8, Failure> {
         json::print(&json::info(&lock, &answers))?;
     } else {
         let terminal = room(&answers).map(|room| if args.count.is_some() { room.scrolling() } else { room });
-        let summary = as_table([&lock], &answers, terminal);
+        let mut overview = Overview::new(admin);
+        let rows = vec![overview.row(&lock)];
+        let summary = overview.table(rows, &answers).map(|table| table.render(terminal)).unwrap_or_default();
         let terminal = terminal.map(|room| room.without_lines(summary.lines().count()));
         print(&(summary + &holders_and_waiters(&lock, terminal)))?;
+    }
+    // On a terminal, each table has its own note.
+    if args.json || Terminal::of_output().is_none() {
+        for (count, what) in [(lock.unlisted_holders(), "holders"), (lock.unlisted_waiters(), "waiters")] {
+            if count > 0 {
+                text::say(&format!("{count} of the {what} are not listed; use --count 0 for all"));
+            }
+        }
     }
     need_majority(&answers)?;
     Ok(if lock.state == State::Free { NOT_HELD } else { 0 })
 }
 
-fn warn_of_address(answers: &[AtNode<Vec<LockState>>], args: &List) {
-    if locks::answered(answers).all(Vec::is_empty) {
-        misplaced::warn(&args.pattern);
+/// How a listing has ended.
+struct Listed {
+    nodes: Vec<AtNode<()>>,
+    /// Whether any lock matches the pattern, even a free one.
+    has_matches: bool,
+}
+
+impl Listed {
+    fn warn_of_address(&self, args: &List) {
+        if !self.has_matches {
+            misplaced::warn(&args.pattern);
+        }
     }
 }
 
-fn chosen<'a>(answers: &'a [AtNode<Vec<LockState>>], args: &List) -> Vec<Lock<'a>> {
-    locks::all(answers).into_iter().filter(|lock| args.all || lock.is_in_use()).collect()
+/// Passes the chosen locks to `take`, a page at a time and in the order of their names.
+async fn list(
+    admin: &Admin,
+    args: &List,
+    mut take: impl FnMut(&[Lock]) -> io::Result<()>,
+) -> io::Result<Listed> {
+    let (mut listing, mut has_matches) = (admin.scan(args.pattern.as_bytes(), LISTED).await, false);
+    while let Some(page) = listing.next_page().await {
+        let mut locks = locks::all(&page);
+        has_matches |= !locks.is_empty();
+        locks.retain(|lock| args.all || lock.is_in_use());
+        take(&locks)?;
+    }
+    Ok(Listed { nodes: listing.nodes().to_vec(), has_matches })
+}
+
+/// The chosen locks in the form that `shape` gives them, the most contended first.
+async fn by_contention<T>(
+    admin: &Admin,
+    args: &List,
+    mut shape: impl FnMut(&Lock) -> T,
+) -> io::Result<(Vec<T>, Listed)> {
+    let mut shaped = Vec::new();
+    let listed = list(admin, args, |locks| {
+        shaped.extend(locks.iter().map(|lock| (Reverse(lock.contention()), shape(lock))));
+        Ok(())
+    })
+    .await?;
+    shaped.sort_by_key(|(contention, _)| *contention);
+    Ok((shaped.into_iter().map(|(_, lock)| lock).collect(), listed))
 }
 
 /// The terminal, less the lines for messages about servers.
@@ -110,7 +182,8 @@ fn room<T>(answers: &[AtNode<T>]) -> Option<Terminal> {
 fn holders_and_waiters(lock: &Lock, terminal: Option<Terminal>) -> String {
     let mut tables = String::new();
     if !lock.leases.is_empty() {
-        let mut table = Table::new([("HOLDER", IsCut), ("TOKEN", Stays), ("HELD", Goes(1)), ("LEFT", Stays)]);
+        let mut table = Table::new([("HOLDER", IsCut), ("TOKEN", Stays), ("HELD", Goes(1)), ("LEFT", Stays)])
+            .with_unlisted(lock.unlisted_holders());
         for lease in &lock.leases {
             let cells =
                 [text::holder(lease.owner), lease.token.to_string(), shown(lease.held), shown(lease.left)];
@@ -121,7 +194,8 @@ fn holders_and_waiters(lock: &Lock, terminal: Option<Terminal>) -> String {
             &format!("\n{}", table.render(terminal.map(|room| room.without_lines(1 + for_waiters(room)))));
     }
     if lock.waiters > 0 {
-        let mut table = Table::new([("WAITER", IsCut), ("MODE", Goes(1)), ("WAITED", Stays)]);
+        let mut table = Table::new([("WAITER", IsCut), ("MODE", Goes(1)), ("WAITED", Stays)])
+            .with_unlisted(lock.unlisted_waiters());
         for waiter in &lock.waiter_list {
             table.add_row(
                 Tone::Plain,
@@ -134,45 +208,52 @@ fn holders_and_waiters(lock: &Lock, terminal: Option<Terminal>) -> String {
     tables
 }
 
-/// Empty if no server has answered: a heading alone would say that there are no locks.
-fn as_table<'a, T>(
-    locks: impl IntoIterator<Item = &'a Lock<'a>>,
-    answers: &[AtNode<T>],
-    terminal: Option<Terminal>,
-) -> String {
-    if locks::answered(answers).next().is_none() {
-        return String::new();
-    }
-    let (servers, locks) = (answers.len(), Vec::from_iter(locks));
+/// Makes the table that has a row for each lock.
+struct Overview {
+    servers: usize,
     // A column may go only if it says the usual for every lock.
-    let goes_if =
-        |is_usual: fn(&&Lock) -> bool, rank| if locks.iter().all(is_usual) { Goes(rank) } else { Stays };
-    let columns = [
-        ("LOCK", IsCut),
-        ("STATE", goes_if(|lock| lock.state == State::Held, 3)),
-        ("MODE", goes_if(|lock| lock.mode.is_none_or(|mode| mode == Mode::Exclusive), 1)),
-        ("HOLDER", IsCut),
-        ("HELD", Stays),
-        ("LEFT", Stays),
-        ("WAITERS", Stays),
-    ];
-    // Only on a quorum it matters how many servers have the lock.
-    let mut table = Table::new(columns.into_iter().chain((servers > 1).then_some(("SERVERS", Goes(2)))));
-    for lock in locks {
+    are_all_held: bool,
+    are_all_exclusive: bool,
+}
+
+impl Overview {
+    fn new(admin: &Admin) -> Self {
+        Self { servers: admin.nodes().len(), are_all_held: true, are_all_exclusive: true }
+    }
+
+    fn row(&mut self, lock: &Lock) -> Row {
+        self.are_all_held &= lock.state == State::Held;
+        self.are_all_exclusive &= lock.mode.is_none_or(|mode| mode == Mode::Exclusive);
         let lease = lock.leases.first();
         let cells = [
-            text::lossy(lock.name),
+            text::lock(lock.name),
             lock.state.name().to_owned(),
             or_dash(lock.mode.map(text::mode)),
             or_dash(lock.held_by()),
             or_dash(lease.map(|lease| shown(lease.held))),
             or_dash(lease.map(|lease| shown(lease.left))),
             lock.waiters.to_string(),
-            or_dash(lease.map(|lease| format!("{}/{servers}", lease.servers))),
+            or_dash(lease.map(|lease| format!("{}/{}", lease.servers, self.servers))),
         ];
-        table.add_row(tone(lock), cells);
+        Row::new(tone(lock), cells)
     }
-    table.render(terminal)
+
+    /// `None` if no server has answered: a heading alone would say that there are no locks.
+    fn table<T>(&self, rows: Vec<Row>, answers: &[AtNode<T>]) -> Option<Table> {
+        locks::answered(answers).next()?;
+        let columns = [
+            ("LOCK", IsCut),
+            ("STATE", if self.are_all_held { Goes(3) } else { Stays }),
+            ("MODE", if self.are_all_exclusive { Goes(1) } else { Stays }),
+            ("HOLDER", IsCut),
+            ("HELD", Stays),
+            ("LEFT", Stays),
+            ("WAITERS", Stays),
+        ];
+        // Only on a quorum it matters how many servers have the lock.
+        let servers = (self.servers > 1).then_some(("SERVERS", Goes(2)));
+        Some(Table::of_rows(columns.into_iter().chain(servers), rows))
+    }
 }
 
 const fn tone(lock: &Lock) -> Tone {

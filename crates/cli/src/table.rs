@@ -1,14 +1,19 @@
 //! Tables. A pipe gets all of a table, in columns that awk can cut; a terminal gets as much as fits.
 
-use comfy_table::presets;
+use std::{io, iter};
+
 use unicode_width::UnicodeWidthStr as _;
 
 use crate::shorten::{self, without_end};
 use crate::terminal::{Terminal, Tone};
-use crate::text::one_line;
+use crate::text::{self, one_line};
 
 /// Spaces between two columns.
-const GAP: u16 = 2;
+const GAP: usize = 2;
+/// In a pipe, a longer name shifts the rest of its own row, instead of widening every row.
+const PADDED_MAX: usize = 80;
+/// Separates the cells of a [`Row`], in which tabs are escaped.
+const SEPARATOR: char = '\t';
 /// Names are cut to this width before a column is left out.
 const LONG_NAME: usize = 26;
 /// They are never cut to less than this.
@@ -27,8 +32,21 @@ pub(crate) enum Narrow {
 }
 
 pub(crate) struct Table {
+    columns: Vec<(&'static str, Narrow)>,
+    rows: Vec<Row>,
+    /// How many further rows exist, but were not asked for.
+    unlisted: u64,
+}
+
+/// Its cells share one string, because a table may have a million rows.
+pub(crate) struct Row {
+    tone: Tone,
+    cells: Box<str>,
+}
+
+/// The rows that a terminal has room for, by column.
+struct Screen {
     columns: Vec<Column>,
-    tones: Vec<Tone>,
 }
 
 struct Column {
@@ -37,42 +55,82 @@ struct Column {
     cells: Vec<String>,
 }
 
+impl Row {
+    pub(crate) fn new(tone: Tone, cells: impl IntoIterator<Item = String>) -> Self {
+        let cells = Vec::from_iter(cells.into_iter().map(one_line));
+        Self { tone, cells: cells.join(&SEPARATOR.to_string()).into() }
+    }
+
+    fn cells(&self) -> impl Iterator<Item = &str> {
+        self.cells.split(SEPARATOR)
+    }
+}
+
 impl Table {
     pub(crate) fn new(columns: impl IntoIterator<Item = (&'static str, Narrow)>) -> Self {
-        let columns =
-            columns.into_iter().map(|(heading, narrow)| Column { heading, narrow, cells: Vec::new() });
-        Self { columns: columns.collect(), tones: Vec::new() }
+        Self::of_rows(columns, Vec::new())
     }
 
     /// Cells beyond the last column are ignored.
+    pub(crate) fn of_rows(columns: impl IntoIterator<Item = (&'static str, Narrow)>, rows: Vec<Row>) -> Self {
+        Self { columns: columns.into_iter().collect(), rows, unlisted: 0 }
+    }
+
     pub(crate) fn add_row(&mut self, tone: Tone, cells: impl IntoIterator<Item = String>) {
-        self.tones.push(tone);
-        for (column, cell) in self.columns.iter_mut().zip(cells) {
-            column.cells.push(one_line(cell));
+        self.rows.push(Row::new(tone, cells));
+    }
+
+    /// Counts further rows in the note on a terminal.
+    pub(crate) fn with_unlisted(self, unlisted: u64) -> Self {
+        Self { unlisted, ..self }
+    }
+
+    pub(crate) fn print(&self, terminal: Option<Terminal>) -> io::Result<()> {
+        match terminal {
+            Some(terminal) => text::print(&self.fitted(terminal)),
+            None => text::print_all(self.all_lines()),
         }
     }
 
-    pub(crate) fn render(mut self, terminal: Option<Terminal>) -> String {
-        let Some(terminal) = terminal else {
-            return self.lines().into_iter().map(|line| line + "\n").collect();
+    pub(crate) fn render(&self, terminal: Option<Terminal>) -> String {
+        terminal.map_or_else(|| self.all_lines().collect(), |terminal| self.fitted(terminal))
+    }
+
+    fn all_lines(&self) -> impl Iterator<Item = String> {
+        let headings = || self.columns.iter().map(|(heading, _)| *heading);
+        let mut widths: Vec<usize> = headings().map(str::len).collect();
+        for row in &self.rows {
+            for (width, cell) in
+                widths.iter_mut().zip(row.cells()).filter(|(_, cell)| cell.width() <= PADDED_MAX)
+            {
+                *width = cell.width().max(*width);
+            }
+        }
+        let heading = line(headings(), &widths);
+        iter::once(heading)
+            .chain(self.rows.iter().map(move |row| line(row.cells(), &widths)))
+            .map(|line| line + "\n")
+    }
+
+    fn fitted(&self, terminal: Terminal) -> String {
+        let rows = Vec::from_iter(self.rows.iter().take(terminal.height.saturating_sub(OTHER_LINES).max(1)));
+        let column = |(index, &(heading, narrow))| {
+            let cells = rows.iter().map(|row| row.cells().nth(index).unwrap_or_default().to_owned());
+            Column { heading, narrow, cells: cells.collect() }
         };
-        let more_rows = self.keep_rows(terminal.height.saturating_sub(OTHER_LINES).max(1));
-        let more_columns = self.drop_columns(terminal.width);
-        let has_cut_names = self.cut_names(terminal.width);
-        let tones = std::iter::once(Tone::Heading).chain(self.tones.iter().copied());
-        let note = note(more_rows, &more_columns, has_cut_names).map(|note| (note, Tone::Aside));
-        let lines = self.lines().into_iter().zip(tones).chain(note);
+        let mut screen = Screen { columns: self.columns.iter().enumerate().map(column).collect() };
+        let more_rows = (self.rows.len() - rows.len()) as u64 + self.unlisted;
+        let more_columns = screen.drop_columns(terminal.width);
+        let has_cut_names = screen.cut_names(terminal.width);
+        let remedy = if self.unlisted > 0 { "--count 0" } else { "pipe" };
+        let note = note(more_rows, &more_columns, has_cut_names, remedy).map(|note| (note, Tone::Aside));
+        let tones = iter::once(Tone::Heading).chain(rows.iter().map(|row| row.tone));
+        let lines = screen.lines(rows.len()).into_iter().zip(tones).chain(note);
         lines.map(|(line, tone)| terminal.paint(&without_end(&line, terminal.width), tone) + "\n").collect()
     }
+}
 
-    /// Returns how many rows were dropped.
-    fn keep_rows(&mut self, rows: usize) -> usize {
-        self.columns.iter_mut().for_each(|column| column.cells.truncate(rows));
-        let dropped = self.tones.len().saturating_sub(rows);
-        self.tones.truncate(rows);
-        dropped
-    }
-
+impl Screen {
     /// Returns the headings of the columns that were left out.
     fn drop_columns(&mut self, width: usize) -> Vec<&'static str> {
         let mut left_out = Vec::new();
@@ -111,20 +169,15 @@ impl Table {
             Narrow::IsCut => column.width().min(names),
             Narrow::Stays | Narrow::Goes(_) => column.width(),
         };
-        self.columns.iter().map(width).sum::<usize>()
-            + usize::from(GAP) * self.columns.len().saturating_sub(1)
+        self.columns.iter().map(width).sum::<usize>() + GAP * self.columns.len().saturating_sub(1)
     }
 
-    fn lines(&self) -> Vec<String> {
-        let mut table = comfy_table::Table::new();
-        table.load_style(presets::NOTHING).set_header(self.columns.iter().map(|column| column.heading));
-        for row in 0..self.tones.len() {
-            table.add_row(self.columns.iter().filter_map(|column| column.cells.get(row)));
-        }
-        for column in table.column_iter_mut() {
-            column.set_padding((0, GAP));
-        }
-        table.lines().map(|line| line.trim_end().to_owned()).collect()
+    fn lines(&self, rows: usize) -> Vec<String> {
+        let widths: Vec<usize> = self.columns.iter().map(Column::width).collect();
+        let cells =
+            |row: usize| self.columns.iter().filter_map(move |column| Some(column.cells.get(row)?.as_str()));
+        let heading = line(self.columns.iter().map(|column| column.heading), &widths);
+        iter::once(heading).chain((0..rows).map(|row| line(cells(row), &widths))).collect()
     }
 }
 
@@ -134,8 +187,17 @@ impl Column {
     }
 }
 
+fn line<'c>(cells: impl Iterator<Item = &'c str>, widths: &[usize]) -> String {
+    let mut line = String::new();
+    for (cell, width) in cells.zip(widths) {
+        line += cell;
+        line.extend(iter::repeat_n(' ', width.saturating_sub(cell.width()) + GAP));
+    }
+    line.trim_end().to_owned()
+}
+
 /// Says what is not shown.
-fn note(more_rows: usize, more_columns: &[&str], has_cut_names: bool) -> Option<String> {
+fn note(more_rows: u64, more_columns: &[&str], has_cut_names: bool, remedy: &str) -> Option<String> {
     let mut parts = Vec::new();
     if more_rows > 0 {
         parts.push(format!("and {more_rows} more"));
@@ -146,5 +208,5 @@ fn note(more_rows: usize, more_columns: &[&str], has_cut_names: bool) -> Option<
     if has_cut_names {
         parts.push("names shortened".to_owned());
     }
-    (!parts.is_empty()).then(|| format!("({}; pipe for all)", parts.join("; ")))
+    (!parts.is_empty()).then(|| format!("({}; {remedy} for all)", parts.join("; ")))
 }

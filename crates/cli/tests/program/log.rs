@@ -24,7 +24,7 @@ fn the_log_names_the_worker_that_was_fenced() {
     let log = |args: &str| end(lockfence([&server]).args(args.split(' '))).code(0).clone();
     let table = log("log").out;
     let rows: Vec<Vec<&str>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
-    assert_eq!(rows[1][1..7], ["fenced", "2", "0", r"a\nb", &token.to_string(), "web3:4711"]);
+    assert_eq!(rows[1][1..7], ["fenced", "2", "0", r"a\x0ab", &token.to_string(), "web3:4711"]);
     assert!(rows[1][7].starts_with("127.0.0.1:") && !table.contains("secret"), "{table}");
     assert_eq!((rows[1][8], rows[2][1], rows.len()), ("default", "broken", 3));
     let entries = &log("log --json --count 1").json()["entries"];

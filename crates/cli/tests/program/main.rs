@@ -24,6 +24,7 @@ mod groups;
 mod host;
 mod interrupted;
 mod killed;
+mod listings;
 mod log;
 mod lost;
 mod manual;

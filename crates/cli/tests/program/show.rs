@@ -62,7 +62,7 @@ fn names_cannot_control_the_terminal() {
     cmd!(servers[0].connect(), "LOCK.ACQUIRE", b"a\x1b[2J\n\xff", b"b\x1b[2J/secret", 600_000).no_err();
     let lines = table(&servers, "ls");
     let row = cells(&lines[1]);
-    assert_eq!((row[0], row[3]), (r"a\u{1b}[2J\n�", r"b\u{1b}[2J"));
+    assert_eq!((row[0], row[3]), (r"a\x1b[2J\x0a\xff", r"b\u{1b}[2J"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use redis::{FromRedisValue, Value};
 
 use super::state::{Holder, LockState, NoAnswer, Waiter};
+use crate::mutex::Mutex;
 use crate::transport::pool::Pool;
 use crate::transport::request::Request;
 use crate::transport::server::Server;
@@ -18,19 +19,19 @@ const SCAN_COUNT: u64 = 1000;
 
 pub(super) type Fields = BTreeMap<String, String>;
 
-/// The names of all matching locks on the node's primaries.
-pub(super) async fn names(
+/// Adds the names of all matching locks on the node's primaries to those of the other nodes.
+pub(super) async fn add_names(
     server: &Server,
     pattern: &[u8],
     within: Duration,
-) -> Result<Vec<Vec<u8>>, NoAnswer> {
+    names: &Mutex<BTreeSet<Vec<u8>>>,
+) -> Result<(), NoAnswer> {
     // Without the module, SCAN would return an empty list instead of an error.
     check_module(server, pattern, within).await?;
-    let mut names = BTreeSet::new(); // SCAN may return a name twice
     for pool in primaries(server, within).await? {
-        scan(&pool, pattern, within, &mut names).await?;
+        scan(&pool, pattern, within, names).await?;
     }
-    Ok(names.into_iter().collect())
+    Ok(())
 }
 
 /// The node's primaries. Fails if a cluster denies `CLUSTER SLOTS`, because results would otherwise be silently incomplete.
@@ -60,7 +61,7 @@ async fn scan(
     pool: &Pool,
     pattern: &[u8],
     within: Duration,
-    names: &mut BTreeSet<Vec<u8>>,
+    names: &Mutex<BTreeSet<Vec<u8>>>,
 ) -> Result<(), NoAnswer> {
     let count = SCAN_COUNT.to_string();
     let mut cursor = b"0".to_vec();
@@ -70,7 +71,7 @@ async fn scan(
         let page = answered(pool.send(&Request::plain(words, within)).await)?;
         let (next, found) = <(Vec<u8>, Vec<Vec<u8>>)>::from_redis_value_ref(&page)
             .map_err(|_| wire::not_understood(&page))?;
-        names.extend(found);
+        names.lock().extend(found);
         if next == b"0" {
             return Ok(());
         }

@@ -19,6 +19,7 @@
 
 mod ask;
 mod inspect;
+mod listing;
 mod log;
 mod members;
 mod state;
@@ -31,9 +32,10 @@ use lockfence_core::ids::Token;
 use lockfence_core::request::Break;
 use redis::Value;
 
-use self::ask::{is_of_that_key, names, states};
+use self::ask::states;
 use self::inspect::Depth;
 pub use self::inspect::{Inspected, Report};
+pub use self::listing::Listing;
 pub use self::log::LogEntry;
 pub use self::members::{ClusterReport, Listed, SentinelDetails, SentinelReport};
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
@@ -45,8 +47,6 @@ use crate::transport::wire::{self, Answer, not_understood, number};
 
 /// How long a node may take to answer, by default.
 const WITHIN: Duration = Duration::from_secs(5);
-/// How many locks a node is asked about at once.
-const AT_ONCE: usize = 256;
 
 /// A handle for inspecting and forcibly releasing locks on all of a client's nodes. It is cheap to clone.
 ///
@@ -101,22 +101,26 @@ impl Admin {
     /// `count` limits the holders and waiters listed per lock, and 0 means no limit. The result includes free locks that the node
     /// still remembers, and omits locks that the ACL user cannot read.
     pub async fn list(&self, pattern: impl AsRef<[u8]>, count: u64) -> Vec<AtNode<Vec<LockState>>> {
-        let (pattern, within) = (pattern.as_ref(), self.within);
-        let list = |node| async move {
-            let names = names(node, pattern, within).await?;
-            let mut found = Vec::new();
-            for names in names.chunks(AT_ONCE) {
-                for answer in states(node, names, count, within).await {
-                    match answer {
-                        Ok(state) => found.extend(state),
-                        Err(no) if is_of_that_key(&no) => {}
-                        Err(no) => return Err(no),
-                    }
+        let mut listing = self.scan(pattern, count).await;
+        let empty = |at: &AtNode<()>| AtNode {
+            node: at.node.clone(),
+            answer: at.answer.clone().map(|()| Vec::new()),
+        };
+        let mut all: Vec<_> = listing.nodes().iter().map(empty).collect();
+        while let Some(page) = listing.next_page().await {
+            for (at, more) in all.iter_mut().zip(page) {
+                match (&mut at.answer, more.answer) {
+                    (Ok(locks), Ok(more)) => locks.extend(more),
+                    (answer, failure) => *answer = failure,
                 }
             }
-            Ok(found)
-        };
-        self.at_all(list).await
+        }
+        all
+    }
+
+    /// Lists the same locks as [`Admin::list`], but a page at a time. Use it for servers with very many locks.
+    pub async fn scan(&self, pattern: impl AsRef<[u8]>, count: u64) -> Listing {
+        Listing::start(self, pattern.as_ref(), count).await
     }
 
     /// Returns the state of `lock` on each node. `None` means that the node has no record of the lock, so it is free there.

@@ -1,0 +1,70 @@
+//! Lists locks a page at a time, so that only their names have to fit in memory.
+
+use std::collections::{BTreeSet, btree_set};
+
+use futures_util::future::join_all;
+
+use super::ask::{add_names, is_of_that_key, states};
+use super::state::{LockState, NoAnswer};
+use super::{Admin, AtNode};
+use crate::lock::nudge::sharing_woken_tasks;
+use crate::mutex::Mutex;
+use crate::transport::server::Server;
+
+/// How many locks a node is asked about at once.
+const PAGE: usize = 256;
+
+/// A list of locks that is read in pages, returned by [`Admin::scan`].
+#[derive(Debug)]
+pub struct Listing {
+    admin: Admin,
+    count: u64,
+    /// The names that any node has, and that no page has covered yet.
+    names: btree_set::IntoIter<Vec<u8>>,
+    nodes: Vec<AtNode<()>>,
+}
+
+impl Listing {
+    pub(super) async fn start(admin: &Admin, pattern: &[u8], count: u64) -> Self {
+        let names = Mutex::new(BTreeSet::new());
+        let nodes = admin.at_all(|node| add_names(node, pattern, admin.within, &names)).await;
+        let names = std::mem::take(&mut *names.lock()).into_iter();
+        Self { admin: admin.clone(), count, names, nodes }
+    }
+
+    /// Returns each node's state of the next locks in the order of their names, or `None` after the last page.
+    ///
+    /// A node that fails is not asked again, and has the same error on all later pages.
+    pub async fn next_page(&mut self) -> Option<Vec<AtNode<Vec<LockState>>>> {
+        let names: Vec<Vec<u8>> = self.names.by_ref().take(PAGE).collect();
+        if names.is_empty() {
+            return None;
+        }
+        let nodes = self.admin.client.0.servers.iter().zip(&self.nodes);
+        let page =
+            sharing_woken_tasks(join_all(nodes.map(|(server, at)| self.page_of(server, at, &names)))).await;
+        for (at, found) in self.nodes.iter_mut().zip(&page) {
+            at.answer = found.answer.as_ref().map(drop).map_err(Clone::clone);
+        }
+        Some(page)
+    }
+
+    /// Returns whether each node has answered so far.
+    #[must_use]
+    pub fn nodes(&self) -> &[AtNode<()>] {
+        &self.nodes
+    }
+
+    async fn page_of(&self, server: &Server, at: &AtNode<()>, names: &[Vec<u8>]) -> AtNode<Vec<LockState>> {
+        let answer = match &at.answer {
+            Ok(()) => locks(states(server, names, self.count, self.admin.within).await),
+            Err(no) => Err(no.clone()),
+        };
+        AtNode { node: at.node.clone(), answer }
+    }
+}
+
+fn locks(answers: Vec<Result<Option<LockState>, NoAnswer>>) -> Result<Vec<LockState>, NoAnswer> {
+    let answers = answers.into_iter().filter(|answer| !answer.as_ref().is_err_and(is_of_that_key));
+    answers.filter_map(Result::transpose).collect()
+}
