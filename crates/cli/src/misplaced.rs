@@ -37,7 +37,7 @@ pub(crate) fn has_login(name: &OsStr) -> bool {
 
 /// A name as messages show it.
 pub(crate) fn shown(name: &OsStr) -> String {
-    if has_login(name) { "…".to_owned() } else { text::lock(name.as_bytes()) }
+    if has_login(name) { "…".to_owned() } else { text::one_line(text::from_bytes(name.as_bytes())) }
 }
 
 /// A name as tables and JSON show it: in full if a lock really has that name.

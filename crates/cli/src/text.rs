@@ -58,7 +58,7 @@ pub(crate) fn holder(owner: &Owner) -> String {
     owner.name().map_or_else(|| owner.to_string(), from_bytes)
 }
 
-/// A lock's name as tables and messages show it. Different names stay different.
+/// A lock's name as tables show it. Different names stay different.
 pub(crate) fn lock(name: &[u8]) -> String {
     let shown = escaped(name, is_hidden).replace("  ", r" \x20");
     // Two spaces end a table's cell, and nobody can see one at the end.
