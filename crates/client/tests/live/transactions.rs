@@ -162,3 +162,32 @@ server_tests! {
         assert_eq!(both.release(), Released::Ended);
     }
 }
+
+#[test]
+fn a_call_has_the_same_reply_through_the_script_and_counters_stay_exact() {
+    const LARGE: i64 = (1 << 53) + 1;
+    let server = Server::start(ServerKind::System);
+    cmd!(server.connect(), "HSET", "hash", "field", "value").int();
+    cmd!(server.connect(), "ZADD", "set", "1.5", "member").int();
+    cmd!(server.connect(), "SET", "count", LARGE).ok();
+    let add = redis::cmd("incrby").arg("count").arg(0).take();
+    let reads =
+        [redis::cmd("HGETALL").arg("hash").take(), redis::cmd("ZSCORE").arg("set").arg("member").take()];
+    for protocol in ["resp2", "resp3"] {
+        let locks = client(&format!("{}?protocol={protocol}", server.url()));
+        run(async {
+            let group = locks.acquire_all(["a", "b"], Options::try_once()).await.unwrap();
+            let (direct, scripted) =
+                (group.locks()[0].fence_here().unwrap(), group.fence(&locks).await.unwrap());
+            for command in reads.iter().chain([&add]) {
+                assert_eq!(
+                    scripted.call(command).await.unwrap(),
+                    direct.call(command).await.unwrap(),
+                    "{protocol}"
+                );
+            }
+            assert_eq!(group.transaction().call(&add).commit().await.unwrap(), [Value::Int(LARGE)]);
+            group.release().await;
+        });
+    }
+}
