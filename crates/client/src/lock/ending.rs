@@ -3,16 +3,20 @@
 //! Dropping a guard or future only notifies the lock's task. A non-blocking acquire that follows must wait for the release, or it
 //! would find the lock taken by this client's old lease.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use crate::mutex::Mutex;
 
-/// For each lock, channels that close when its releases have ended.
-type ByLock = HashMap<Vec<u8>, Vec<watch::Receiver<()>>>;
+/// For each lock, channels that close when its releases have ended, by number.
+type ByLock = HashMap<Vec<u8>, BTreeMap<u64, watch::Receiver<()>>>;
+
+/// Numbers the releases in the order in which they begin.
+static BEGUN: AtomicU64 = AtomicU64::new(0);
 
 /// The pending releases of one client.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +26,8 @@ pub(crate) struct Endings(Arc<Mutex<ByLock>>);
 pub(super) struct Ending {
     all: Endings,
     lock: Vec<u8>,
-    channel: watch::Sender<()>,
+    number: u64,
+    _channel: watch::Sender<()>,
     /// Runs if this is dropped before [`Self::finish`].
     fallback: Option<Box<dyn FnOnce() + Send>>,
 }
@@ -30,8 +35,9 @@ pub(super) struct Ending {
 impl Endings {
     pub(super) fn begin(&self, lock: &[u8]) -> Ending {
         let (channel, closed) = watch::channel(());
-        self.0.lock().entry(lock.to_vec()).or_default().push(closed);
-        Ending { all: self.clone(), lock: lock.to_vec(), channel, fallback: None }
+        let number = BEGUN.fetch_add(1, Ordering::Relaxed);
+        self.0.lock().entry(lock.to_vec()).or_default().insert(number, closed);
+        Ending { all: self.clone(), lock: lock.to_vec(), number, _channel: channel, fallback: None }
     }
 
     /// Whether a release of `lock` is under way.
@@ -42,9 +48,13 @@ impl Endings {
     /// Waits for the releases of `lock` that have begun by now, and returns whether they have ended. It waits at most `within`:
     /// their runtime may not be running.
     pub(crate) async fn wait(&self, lock: &[u8], within: Duration) -> bool {
-        let Some(endings) = self.0.lock().get(lock).cloned() else { return true };
+        let newest_up_to = |limit: u64| {
+            let by_lock = self.0.lock();
+            by_lock.get(lock)?.range(..=limit).next_back().map(|(number, ending)| (*number, ending.clone()))
+        };
+        let Some((limit, _)) = newest_up_to(u64::MAX) else { return true };
         let ended = async {
-            for mut ending in endings {
+            while let Some((_, mut ending)) = newest_up_to(limit) {
                 // Nothing is ever sent: this returns when the channel closes.
                 let _ = ending.changed().await;
             }
@@ -70,9 +80,9 @@ impl Drop for Ending {
         if let Some(fallback) = self.fallback.take() {
             fallback();
         }
-        let (own, mut by_lock) = (self.channel.subscribe(), self.all.0.lock());
+        let mut by_lock = self.all.0.lock();
         let Some(endings) = by_lock.get_mut(&self.lock) else { return };
-        endings.retain(|ending| !ending.same_channel(&own));
+        endings.remove(&self.number);
         if endings.is_empty() {
             by_lock.remove(&self.lock);
         }

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use lockfence_client::{Builder, Error, Options, Released};
-use lockfence_testkit::{Server, ServerKind, cmd, server_tests, wait_until};
+use lockfence_client::{Builder, Error, Lockfence, Options, Released};
+use lockfence_testkit::{Server, ServerKind, by_length, cmd, server_tests, wait_until};
 
 use crate::{LONG, client_of, get, info, ms, renewed, run, run_in_order, three, wait_released};
 
@@ -258,4 +258,39 @@ server_tests! {
             assert!(won >= 15, "{won} of 20 rounds had a winner");
         });
     }
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_burst_of_waiters_that_time_out_blames_no_server_and_loses_no_lock() {
+    time_out_in_a_burst(by_length(30_000, 30_000, 100_000), 1);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn a_burst_of_waiters_for_different_locks_blames_no_server_either() {
+    let count = by_length(5_000, 5_000, 20_000);
+    time_out_in_a_burst(count, count);
+}
+
+fn time_out_in_a_burst(count: usize, names: usize) {
+    let server = Server::start(ServerKind::System);
+    let mut conn = server.connect();
+    for name in 0..names {
+        cmd!(conn, "LOCK.ACQUIRE", name, "other/1", 3_600_000).token();
+    }
+    let locks = Lockfence::builder().node(server.url()).build().unwrap();
+    run_in_order(async {
+        let leader = locks.try_acquire("leader").await.unwrap();
+        let wait = |n: usize| {
+            let (locks, name) = (locks.clone(), (n % names).to_string());
+            tokio::spawn(async move { locks.acquire(name, Options::wait_up_to(ms(2_000))).await })
+        };
+        let waiting: Vec<_> = (0..count).map(wait).collect();
+        for waiter in waiting {
+            let result = waiter.await.unwrap();
+            assert!(matches!(result, Err(Error::TimedOut { .. })), "{result:?}");
+        }
+        assert_eq!(leader.release().await, Released::Ended);
+    });
 }
