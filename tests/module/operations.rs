@@ -237,7 +237,7 @@ server_tests! {
 
     fn an_incomplete_primary_resumes(kind: ServerKind) {
         let (server, _) = with_unknown_change(kind);
-        let [resume] = scripts("The server answers INCOMPLETE");
+        let [resume] = scripts("Clear the INCOMPLETE state");
         run(&resume, &server, &server);
         cmd!(server.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
     }
