@@ -24,6 +24,8 @@ from .voter import Endpoint
 T = TypeVar("T")
 
 WAITING_CONNECTIONS = 48
+STALLING_CROWD = 5000
+"""So many waiters can stall the loop as they start or time out, before any of them has reached the pacer."""
 
 _reactors: dict[asyncio.AbstractEventLoop, AsyncReactor] = {}
 
@@ -168,7 +170,7 @@ class AsyncDriver(Driver):
         return self._pacer.turn()
 
     def _was_stalled_since(self, time: float) -> bool:
-        return self._pacer.stalled_at > time
+        return len(self._waiters) > STALLING_CROWD or self._pacer.stalled_at > time
 
     async def run(self, procedure: Procedure[T], may_block: bool = False) -> T:
         result: asyncio.Future[T] = self._loop.create_future()
