@@ -59,4 +59,23 @@ server_tests! {
         assert_eq!(cmd!(conn, "LOCK.EXTEND", "job", "web", LONG_MS, "OWNER", "second").int(), 0);
         assert_stand_in(&mut conn, "job");
     }
+
+    fn a_snapshot_does_not_bring_the_old_owner_of_a_slot_back(kind: ServerKind) {
+        let server = stock(kind);
+        let mut conn = server.connect();
+        cmd!(conn, "LOCK.ACQUIRE", "kept", "web", LONG_MS, "LIMIT", 2).token();
+        let token = cmd!(conn, "LOCK.ACQUIRE", "raised", "web", LONG_MS, "LIMIT", 2).token();
+        cmd!(conn, "SAVE").ok();
+        for (lock, min) in [("kept", 1), ("raised", token + 1)] {
+            assert_eq!(cmd!(conn, "LOCK.EXTEND", lock, "web", LONG_MS, "OWNER", "first", "MINTOKEN", min).int(), 1);
+        }
+        for crashes in 1..=2 {
+            let mut conn = crash(&server);
+            for lock in ["kept", "raised"] {
+                let reply = cmd!(conn, "LOCK.EXTEND", lock, "web", LONG_MS, "OWNER", "second");
+                assert_eq!(reply.int(), 0, "{lock} after {crashes} crash(es)");
+                assert_eq!(cmd!(conn, "LOCK.ACQUIRE", lock, "other", LONG_MS, "LIMIT", 1, "WITHINFO").field("granted").int(), 0);
+            }
+        }
+    }
 }
