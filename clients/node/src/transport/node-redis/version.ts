@@ -7,7 +7,7 @@ import { createRequire } from '../../builtins.js';
 /** By major version, the first release that works. */
 const OLDEST: Readonly<Record<number, string>> = { 5: '5.12.5', 6: '6.2.1' };
 /** The modules with the classes of clients, pools, clusters and Sentinel clients. */
-const CLASS_FILE = /(?<=@redis[\\/]client[\\/]dist[\\/])lib[\\/](client|cluster|sentinel)[\\/](index|pool)\.js$/;
+const CLASS_FILE = /(?<=@redis[\\/]client[\\/])dist[\\/]lib[\\/](client|cluster|sentinel)[\\/](index|pool)\.js$/;
 
 /** A program may make a view of its client for each request. */
 const checkedClasses = new WeakSet<object>();
@@ -23,11 +23,14 @@ export function checkVersion(redis: object): void {
 
 /** Empty if it is not known. */
 function versionOf(redis: object): string {
-  const { cache } = createRequire(process.execPath);
+  const load = createRequire(process.execPath);
   const isItsClass = (value: unknown) => Object.prototype.isPrototypeOf.call(Object(Object(value).prototype), redis);
-  for (const path in cache) {
-    if (CLASS_FILE.test(path) && Object.values(cache[path]?.exports ?? {}).some(isItsClass))
-      return cache[path.replace(CLASS_FILE, 'package.json')]?.exports.version ?? '';
+  const hasItsClass = (path: string) => Object.values(load.cache[path]?.exports ?? {}).some(isItsClass);
+  try {
+    const path = Object.keys(load.cache).find((each) => CLASS_FILE.test(each) && hasItsClass(each));
+    return path ? load(path.replace(CLASS_FILE, 'package.json')).version : '';
+  } catch {
+    // A deployment may have left the file out, or have a module loader of its own.
+    return '';
   }
-  return '';
 }
