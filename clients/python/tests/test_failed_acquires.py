@@ -1,4 +1,4 @@
-"""Programs take any `LockError` for a held lock, so an acquire that fails because of the server is logged."""
+"""An acquire that fails because of the server is logged, and does not look like a held lock."""
 
 from __future__ import annotations
 
