@@ -87,7 +87,7 @@ impl Lockfence {
     /// before it waits. On a quorum, or if `options` allows no wait, it asks for one at a time.
     ///
     /// # Errors
-    /// The errors of [`Self::acquire`], and [`Error::Lost`] if a lock is lost and `options` allows no wait.
+    /// The errors of [`Self::acquire`], and [`Error::Lost`] if a lock is lost and no time is left to start again.
     pub async fn acquire_all(
         &self,
         names: impl IntoIterator<Item = impl AsRef<[u8]>>,

@@ -56,7 +56,6 @@ async fn fill_until_held(
         let has_time = limit.left_us(clock::mono()) > 0;
         match error {
             Error::Lost(_) if has_time => {}
-            Error::Lost(_) if limit != WaitLimit::None => return Err(Error::TimedOut { by: None }),
             // The nodes failed to confirm the earlier locks.
             Error::NoQuorum(_) if is_full && has_time => {
                 note_retry(&error);

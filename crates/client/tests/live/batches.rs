@@ -1,5 +1,7 @@
 //! A group asks for its free locks in batches.
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use lockfence_client::{Error, Options, Released, Stats};
@@ -188,6 +190,26 @@ fn the_last_lock_of_a_batch_is_confirmed_too() {
         let (group, ()) = tokio::join!(locks.acquire_all(names(4), WAIT), break_last);
         assert_eq!(held(&server), [0, 1, 2, 3]);
         assert_eq!(group.unwrap().release().await, Released::Ended);
+    });
+}
+
+#[test]
+fn a_lock_that_is_lost_when_the_wait_is_over_does_not_look_busy() {
+    let server = Server::start(ServerKind::System);
+    let proxy = Proxy::to(&server);
+    let locks = patient_client(&proxy.url());
+    run_in_order(async {
+        locks.acquire("connect", WAIT).await.unwrap().release().await;
+        // Only the first lock gets its reply.
+        proxy.hold_after(Direction::ToClient, 1);
+        let break_first = async {
+            until(|| held(&server) == [0, 1]).await;
+            cmd!(server.connect(), "LOCK.BREAK", "00").int();
+            proxy.pass();
+        };
+        let group = locks.acquire_all(names(2), Options::wait_up_to(Duration::from_nanos(1)));
+        let (group, ()) = tokio::join!(group, break_first);
+        assert!(matches!(group, Err(Error::Lost(_))), "{group:?}");
     });
 }
 
