@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::quorum::{FailureKind, Reply};
+use crate::quorum::{Failure, FailureKind, Reply};
 
 const IN_FLIGHT_MAX: usize = 512;
 
@@ -16,10 +16,12 @@ pub(super) struct Gate {
     stalls: AtomicU64,
 }
 
-/// The right to send one request.
+/// The right to send one request to each node.
 pub(super) struct Pass<'g> {
     gate: &'g Gate,
     _permit: SemaphorePermit<'g>,
+    /// How many nodes have not answered.
+    silent: usize,
 }
 
 impl Gate {
@@ -36,16 +38,24 @@ impl Gate {
             Ok(permit) => permit,
             Err(_) => self.permits.acquire().await.ok()?,
         };
-        (self.stalls.load(Ordering::Relaxed) == stalls).then_some(Pass { gate: self, _permit: permit })
+        let pass = Pass { gate: self, _permit: permit, silent: 0 };
+        (self.stalls.load(Ordering::Relaxed) == stalls).then_some(pass)
     }
 }
 
 impl Pass<'_> {
-    /// Gives the turn to the next request.
-    pub(super) fn end(self, reply: &Reply) {
-        if matches!(reply, Reply::Failed(failure) if failure.kind == FailureKind::Unknown) {
-            self.gate.stalls.fetch_add(1, Ordering::Relaxed);
+    /// Gives the turn to the next request once a node has answered, or a `majority` has not. Until then it returns the pass.
+    pub(super) fn after(mut self, reply: &Reply, majority: usize) -> Option<Self> {
+        // Connecting to a stalled server takes as long as a request.
+        let Reply::Failed(Failure { kind: FailureKind::Unknown | FailureKind::NotSent, .. }) = reply else {
+            return None;
+        };
+        self.silent += 1;
+        if self.silent < majority {
+            return Some(self);
         }
+        self.gate.stalls.fetch_add(1, Ordering::Relaxed);
+        None
     }
 }
 
@@ -54,19 +64,23 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::quorum::Failure;
 
     #[test]
     fn an_answer_admits_one_request_and_a_stall_admits_all() {
-        let gate = Gate::new();
-        let mut passes: Vec<_> = (0..IN_FLIGHT_MAX).filter_map(|_| gate.enter().now_or_never()?).collect();
-        let mut waiting = [(); 4].map(|()| Box::pin(gate.enter()));
-        assert!(waiting.iter_mut().all(|entering| entering.now_or_never().is_none()));
-        let [first, others @ ..] = &mut waiting;
-        passes.pop().unwrap().end(&Reply::Done(true));
-        let first = first.now_or_never().unwrap().unwrap();
-        assert!(others.iter_mut().all(|entering| entering.now_or_never().is_none()));
-        first.end(&Reply::Failed(Failure::new(FailureKind::Unknown, "no answer")));
-        assert!(others.iter_mut().all(|entering| entering.now_or_never().is_some()));
+        for kind in [FailureKind::Unknown, FailureKind::NotSent] {
+            let (gate, silence) = (Gate::new(), Reply::Failed(Failure::new(kind, "no answer")));
+            let mut passes: Vec<_> =
+                (0..IN_FLIGHT_MAX).filter_map(|_| gate.enter().now_or_never()?).collect();
+            let mut waiting = [(); 4].map(|()| Box::pin(gate.enter()));
+            // One silent node of three is no stall.
+            let pass = passes.pop().unwrap().after(&silence, 2).unwrap();
+            assert!(waiting.iter_mut().all(|entering| entering.now_or_never().is_none()));
+            let [first, others @ ..] = &mut waiting;
+            assert!(pass.after(&Reply::Done(true), 2).is_none());
+            let first = first.now_or_never().unwrap().unwrap();
+            assert!(others.iter_mut().all(|entering| entering.now_or_never().is_none()));
+            assert!(first.after(&silence, 2).unwrap().after(&silence, 2).is_none());
+            assert!(others.iter_mut().all(|entering| entering.now_or_never().is_some()));
+        }
     }
 }
