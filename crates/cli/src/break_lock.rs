@@ -10,7 +10,8 @@ use crate::failure::{Failure, NOT_HELD, USAGE, need_majority};
 use crate::locks::{self, LISTED, State};
 use crate::{durations, json, misplaced, text};
 
-const ONE_NAME: &str = "break takes the name of one lock, not a pattern. To break all locks that match, run: \
+const ONE_NAME: &str = "break takes the name of one lock, not a pattern. To break all locks that match, \
+    add any options such as --node to both lockfence commands, and run: \
     lockfence ls 'PATTERN' | awk -F '  ' 'NR > 1 { print $1 }' | xargs -r -d '\\n' -n 1 lockfence break --yes --";
 
 pub(crate) async fn run(admin: &Admin, args: &Break) -> Result<u8, Failure> {

@@ -101,7 +101,8 @@ fn break_with_a_pattern_gives_a_command_that_breaks_all_matches() {
     ["job:1", "job:2 b", "job:2", "other"].iter().for_each(|name| hold(&server, name));
     end(lockfence([&server]).args(["break", "--yes", "free:*"])).code(1).says("nobody holds");
     let refused = end(lockfence([&server]).args(["break", "--yes", "job:*"]));
-    let (_, command) = refused.code(125).says("not a pattern").err.split_once("run: ").unwrap();
+    let (_, command) =
+        refused.code(125).says("not a pattern").says("--node").err.split_once("run: ").unwrap();
     let folder = Path::new(PROGRAM).parent().unwrap().display();
     let script = format!("PATH={folder}:$PATH; {}", command.replace("PATTERN", "job:*"));
     end(with_usual_signals("sh").env("LOCKFENCE_NODES", server.url()).args(["-c", &script])).code(0);
