@@ -41,11 +41,11 @@ type pool struct {
 	refused   atomic.Pointer[time.Time] // when the server last refused a waiter
 	waitSlice time.Duration
 
-	firstLock     sync.Once   // resets the connections from before New
-	resetsAll     atomic.Bool // no connection from before New is left to look for
-	nodeHookOnce  sync.Once   // adds the nodeHook if the client is a node of a cluster
-	pauseQuestion sharedQuestion
-	failedDial    atomic.Pointer[failedDial] // nil unless the latest dial failed
+	firstLock    sync.Once                  // resets the connections from before New
+	resetsAll    atomic.Bool                // no connection from before New is left to look for
+	nodeHookOnce sync.Once                  // adds the nodeHook if the client is a node of a cluster
+	questions    sharedQuestions            // of waiters that give up
+	failedDial   atomic.Pointer[failedDial] // nil unless the latest dial failed
 
 	passing  semaphore // of one renewal that passes a hanging request
 	dropping sync.Mutex
@@ -75,6 +75,7 @@ func newPool(client *redis.Client) *pool {
 	}
 	p := &pool{client: client, sentinels: sentinelsOf(client), size: size, polling: make(semaphore, max(size/4, 1)), waitSlice: maxWaitSlice}
 	p.passing, p.admitted = make(semaphore, 1), make(semaphore, admittedPerConnection*size)
+	p.questions.open = map[subject]*task{}
 	// At a lower MaxActiveConns, the application's commands would fail instead of waiting for a batch.
 	if size == settings.PoolSize {
 		p.batching = make(semaphore, max(size/2-1, 0))

@@ -411,6 +411,61 @@ func TestAWaitThatEndsInAQuarantineIsAnOutage(t *testing.T) {
 	})
 }
 
+// quarantineWith returns a server in a quarantine, on which a lease from before its restart goes on.
+func quarantineWith(t *testing.T, name string, options ...any) *server {
+	s := startServer(t, "appendonly yes", "appendfsync always")
+	s.do(t, append([]any{"LOCK.ACQUIRE", name, "rival", 3_600_000}, options...)...)
+	s.kill()
+	s.config = append(s.config, "lockfence.quarantine-ms 3600000")
+	must(t, s.start())
+	s.await(t, name, "holders", 1)
+	return s
+}
+
+func TestAFreeSlotInAQuarantineIsNotCalledHeld(t *testing.T) {
+	s := quarantineWith(t, "a", "LIMIT", 2)
+	locks := s.locks(t, lockfence.Limit(2))
+	eventually(t, "the error names the quarantine", func() bool {
+		s.await(t, "a", "waiters", 0)
+		err := timeOutWhen(t, locks, "a", func() bool { return s.count("a", "waiters") == 1 })
+		return strings.Contains(err.Error(), "QUARANTINE")
+	})
+}
+
+func TestAHeldLockDoesNotHideAQuarantineFromOtherWaiters(t *testing.T) {
+	s := quarantineWith(t, "held")
+	var isAsking atomic.Bool
+	// The question about the held lock is still open when the other waiter gives up.
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if words := command.Args(); command.Name() == "lock.acquire" && words[1] == "held" && !slices.Contains(words, any("KEEP")) {
+			isAsking.Store(true)
+			becomes(func() bool { return s.count("free", "waiters") == 0 })
+			time.Sleep(100 * time.Millisecond)
+		}
+		return next(ctx, command)
+	})
+	eventually(t, "the free lock's error names the quarantine", func() bool {
+		isAsking.Store(false)
+		first, second := stage(t, time.Hour), stage(t, time.Hour)
+		ofHeld := later(func() (*lockfence.Lock, error) { return locks.Acquire(first, "held") })
+		ofFree := later(func() (*lockfence.Lock, error) { return locks.Acquire(second, "free") })
+		s.await(t, "held", "waiters", 1)
+		s.await(t, "free", "waiters", 1)
+		first.expire()
+		go func() {
+			ofHeld()
+			second.expire() // after a stall of the machine, there may be no question
+		}()
+		eventually(t, "the first waiter asks", func() bool { return isAsking.Load() || second.Err() != nil })
+		second.expire()
+		_, err := ofFree()
+		ofHeld()
+		s.await(t, "held", "waiters", 0)
+		s.await(t, "free", "waiters", 0)
+		return strings.Contains(err.Error(), "QUARANTINE")
+	})
+}
+
 func TestAGroupThatRunsOutOfTimeWarnsOnlyOfASilentServer(t *testing.T) {
 	warnings := failureWarnings(t)
 	// With one connection, the release of these locks takes longer than a silence that is logged.

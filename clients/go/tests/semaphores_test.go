@@ -200,13 +200,18 @@ func TestALaterWaiterGivesItsSlotBackIfAnEarlierRequestFails(t *testing.T) {
 func TestALaterWaiterKeepsItsSlotIfAnEarlierOneLeaves(t *testing.T) {
 	s := startServer(t)
 	batch := overtake(t, s)
+	lastToken := s.count("a", "counter")
 	batch.cancels[0]()
 	batch.send(nil)
 	_, err := batch.waiters[2]()
 	failsWith(t, err, lockfence.ErrHeld, context.Canceled)
+	for _, waiter := range batch.waiters[3:] {
+		lock, err := waiter()
+		must(t, err)
+		equal(t, lock.Token() <= lastToken, true)
+	}
 	releaseEach(t, slices.Delete(batch.waiters, 2, 3))
 	s.await(t, "a", "holders", 0)
-	equal(t, s.count("a", "grants"), 1+4)
 }
 
 func TestAWaiterThatIsCancelledBehindAnEarlierOneLeavesNoLease(t *testing.T) {
