@@ -9,7 +9,7 @@ use crate::common::*;
 
 /// Prints the name of each signal, and exits at USR1.
 const JOB: &str = "for name in TERM HUP INT; do trap \"echo $name\" $name; done; trap 'exit 7' USR1
-    echo ready; for _ in $(seq 3000); do sleep 0.02; done 2>/dev/null";
+    turns=$(seq 3000); echo ready; for _ in $turns; do sleep 0.02; done 2>/dev/null";
 
 /// The job under the locks `a`, `b` and `c`.
 fn three_deep(server: &Server) -> Command {
@@ -72,11 +72,22 @@ fn a_job_can_queue_its_successor() {
     for wait in ["", "--wait 1h"] {
         let script = format!("{PROGRAM} run -l lock {wait} echo ran & read x; true");
         let mut run = start(&mut run_sh([&server], "", &script));
-        assert!(run.message().contains("waiting for its own parent"));
+        // If the server is slow, the usual message about the wait comes first.
+        assert!((0..2).any(|_| run.message().contains("waiting for its own parent")));
         run.close_input();
         assert_eq!(run.line(), "ran");
         run.end().code(0);
     }
+}
+
+#[test]
+fn a_successor_waits_for_the_minimum_hold_of_a_parent_that_has_ended() {
+    let server = server();
+    let parent = end(&mut run_sh([&server], "--hold-at-least 1h", "echo $LOCKFENCE_TOKEN"));
+    let mut successor = run_sh([&server], "", "true");
+    successor.env("LOCKFENCE_LOCK", "lock").env("LOCKFENCE_TOKEN", parent.code(0).out.trim());
+    let message = start(&mut successor).message();
+    assert!(message.contains("is held by finished:"), "{message}");
 }
 
 #[test]
