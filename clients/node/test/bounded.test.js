@@ -7,6 +7,8 @@ import { startRelay } from './relay.js';
 import { startServer } from './servers.js';
 
 const COUNT = 7;
+/** More than may ask at once. */
+const CROWD = 600;
 const CLIENTS = {
   'a bounded command queue': (t, relay) => nodeRedis.single(t, relay, { commandsQueueMaxLength: 100 }),
   'a pool': (t, relay) => nodeRedis.pool(t, relay, { minimum: 1, maximum: 2 }),
@@ -44,3 +46,11 @@ for (const [client, connect] of Object.entries(CLIENTS)) {
     await group.release();
   });
 }
+
+test('until one is refused, a crowd of waiters asks side by side even with such a client', async (t) => {
+  const relay = await startRelay(t, server);
+  const redis = await nodeRedis.single(t, relay, { commandsQueueMaxLength: 100 * CROWD });
+  const locks = new Lockfence(redis, { limit: CROWD, ttl: 600_000 });
+  await times(CROWD, () => locks.using('free', () => {}));
+  assert.equal(relay.count('KEEP'), 0, 'none may ask from the queue of the server');
+});
