@@ -16,13 +16,16 @@ export function ownForm(driver: Driver, [name]: Words, forms: unknown): unknown 
 
 /** From 2^53 on, the client rounds a counter, and the script returns its digits. Only a client that expects digits gets them. */
 export function checkExact(driver: Driver, commands: readonly Words[], replies: readonly unknown[]): void {
-  const index = commands.findIndex(([name], at) => COUNTER.test(name) && isLarge(replies[at]));
-  if (index < 0 || driver.hasStringNumbers) return;
+  const index = commands.findIndex(([name], at) => COUNTER.test(name) && isTooLarge(driver, replies[at]));
+  if (index < 0) return;
   const why = `the reply to command ${index + 1} has an integer of 2^53 or more (all commands have run)`;
   const remedy = "set ioredis's stringNumbers, or node-redis's typeMapping for RESP_TYPES.NUMBER";
   throw partlyApplied(new Error(`PARTIAL ${commands.length + 1} ${why}: ${remedy}`));
 }
 
-function isLarge(reply: unknown): boolean {
-  return Array.isArray(reply) ? reply.some(isLarge) : Math.abs(Number(reply)) > Number.MAX_SAFE_INTEGER;
+function isTooLarge(driver: Driver, reply: unknown): boolean {
+  if (Array.isArray(reply)) return reply.some((each) => isTooLarge(driver, each));
+  // A view of node-redis 5 has a type mapping, but does not apply it to a raw command.
+  if (driver.hasStringNumbers && typeof reply !== 'number') return false;
+  return Math.abs(Number(reply)) > Number.MAX_SAFE_INTEGER;
 }
