@@ -71,7 +71,7 @@ export class LockGroup extends Writer {
    * Releases all of the locks.
    *
    * @throws `LockLost` if any of them had already been lost. Your work may still have taken effect.
-   * @throws `NoQuorum` if `holdAtLeast` is longer than the TTL, and the servers did not confirm it.
+   * @throws `NoQuorum` if `holdAtLeast` reaches past the lease, and the servers did not confirm it.
    */
   release(): Promise<void> {
     return this.#observation?.giveUp(() => this.#release()) ?? this.#release();

@@ -101,7 +101,7 @@ export class Lock extends Fence {
    * If the server is unreachable, the release is retried in the background, and that alone is no error.
    *
    * @throws `LockLost` if the lock had already been lost. Your work may still have taken effect.
-   * @throws `NoQuorum` if `holdAtLeast` is longer than the TTL, and the servers did not confirm it.
+   * @throws `NoQuorum` if `holdAtLeast` reaches past the lease, and the servers did not confirm it.
    */
   release(): Promise<void> {
     this.#released ??= this.#observation?.giveUp(() => this.#renewal.release());
