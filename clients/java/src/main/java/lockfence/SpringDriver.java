@@ -23,7 +23,7 @@ final class SpringDriver implements Driver {
         T run() throws E;
     }
 
-    /** {@code disconnect} closes the driver's own connections, on which the shutdown of its client could hang. */
+    /** {@code disconnect} closes the driver's own connections, which would outlive the stop, or make it hang. */
     SpringDriver(Driver driver, SpringRestart restart, Runnable disconnect) {
         this.driver = driver;
         this.restart = restart;

@@ -66,8 +66,9 @@ public final class SpringLockfence {
                 restart.ensureRunning();
                 return clients.current();
             };
-            JedisDriver driver = new JedisDriver(running, new JedisPools(), pool == null ? 0 : pool.getMaxTotal());
-            return new SpringBean(new SpringDriver(driver, restart, () -> {}), factory, observer);
+            JedisPools pools = new JedisPools();
+            JedisDriver driver = new JedisDriver(running, pools, pool == null ? 0 : pool.getMaxTotal());
+            return new SpringBean(new SpringDriver(driver, restart, pools::disconnect), factory, observer);
         }
     }
 }

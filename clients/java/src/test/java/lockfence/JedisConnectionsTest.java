@@ -17,7 +17,9 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.data.redis.connection.RedisStandaloneConfiguration;
+import org.springframework.data.redis.connection.jedis.JedisClientConfiguration;
 import org.springframework.data.redis.connection.jedis.JedisConnectionFactory;
 import redis.clients.jedis.ConnectionPoolConfig;
 import redis.clients.jedis.DefaultJedisClientConfig;
@@ -79,6 +81,30 @@ class JedisConnectionsTest extends Scenario {
         }
         eventually(() -> server.statistic("blocked_clients:") == DEFAULT_POOL_SIZE);
         assertLocksWork(SpringLockfence.create(factory), server);
+    }
+
+    @Test
+    void theConnectionsCloseWhenSpringStopsAFactoryWithoutAPool() throws Exception {
+        Server server = server();
+        var factory = new JedisConnectionFactory(
+                new RedisStandaloneConfiguration(Server.HOST, server.port()),
+                JedisClientConfiguration.builder().clientName("billing").build());
+        factory.setUseUnifiedJedis(false);
+        var context = own(new AnnotationConfigApplicationContext());
+        context.registerBean(JedisConnectionFactory.class, () -> factory);
+        context.registerBean(
+                Lockfence.class, () -> SpringLockfence.create(context.getBean(JedisConnectionFactory.class)));
+        context.refresh();
+        Lockfence locks = context.getBean(Lockfence.class);
+        takeAndRelease(locks, "a");
+        long opened = server.statistic("cmdstat_client|setname:calls=");
+
+        context.stop();
+        context.start();
+        takeAndRelease(locks, "a");
+        assertTrue(server.statistic("cmdstat_client|setname:calls=") > opened, "a connection has outlived the stop");
+        context.stop();
+        eventually(() -> !server.send("CLIENT", "LIST").toString().contains("name=billing"));
     }
 
     @Test
