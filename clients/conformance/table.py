@@ -9,7 +9,7 @@ from worker import LARGE, LIBRARIES, NODE, PYTHON, SMALL
 
 ALL = tuple(LIBRARIES)
 NO_THREADS = ("asyncio", *NODE, "rust", *SMALL)  # Python cannot cancel a thread
-ON_USERS_CLIENT = (*PYTHON, *NODE, "go", "jedis")  # Rust and Lettuce write on connections of their own
+SENDS_OWN_COMMANDS = (*PYTHON, *NODE, "go", "jedis")  # the workers of Rust and Lettuce send none
 
 
 @dataclass
@@ -33,7 +33,7 @@ TABLE = [
     Row(when.server_stalls, "writes", ALL, in_ci=["threads"]),
     Row(when.server_stalls_for_long, "writes", NODE),  # the writes of the others have a time limit
     Row(when.server_stalls_for_long, "grants", ALL),
-    Row(when.program_sends_blpop, "writes", ON_USERS_CLIENT, in_ci=["node-redis"]),
+    Row(when.program_sends_blpop, "writes", SENDS_OWN_COMMANDS, in_ci=["node-redis"]),
     Row(when.program_sends_multi, "writes", NODE, in_ci=["ioredis"]),
     Row(when.program_subscribes, "writes", NODE, in_ci=["ioredis"]),
     Row(when.slot_moves_before_requests, "writes", ALL, on_cluster=True),
