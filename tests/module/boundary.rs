@@ -202,7 +202,7 @@ fn the_module_refuses_to_load_into_redis_6_2() {
     assert_eq!(lines.len(), 1, "{failure}");
     assert!(
         lines[0].contains(&format!(
-            "needs Redis 7.0 or later, or Valkey 7.2 or later; this is {}",
+            "needs Redis 7.0.5 or later, or Valkey 7.2 or later; this is {}",
             kind.version()
         )),
         "{failure}"
