@@ -332,6 +332,18 @@ describe('options', { concurrency: 4 }, () => {
     assert(await locks.info('a'));
   });
 
+  test('a holdAtLeast that a retry confirms is no error', async (t) => {
+    const server = await serve(t);
+    const lock = await new Lockfence(await ioredis.single(t, server)).acquire('a', { holdAtLeast: 600_000 });
+    await server.run('CONFIG SET min-replicas-to-write 1');
+    const recover = async () => {
+      await until(async () => (await server.run('INFO errorstats')).includes('NOREPLICAS'));
+      await server.run('CONFIG SET min-replicas-to-write 0');
+    };
+    await Promise.all([lock.release(), recover()]);
+    assert((await server.run('LOCK.INFO a'))['ttl-ms'] > 500_000);
+  });
+
   test('an unconfirmed holdAtLeast is no error if the lease covers it', async (t) => {
     const server = await serve(t);
     const lock = await new Lockfence(await ioredis.single(t, server)).acquire('a', {
