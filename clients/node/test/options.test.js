@@ -344,6 +344,18 @@ describe('options', { concurrency: 4 }, () => {
     assert((await server.run('LOCK.INFO a'))['ttl-ms'] > 500_000);
   });
 
+  test('a lease that ends while its holdAtLeast is retried is no lost lock', async (t) => {
+    const server = await serve(t);
+    const redis = await ioredis.single(t, server);
+    const lock = await new Lockfence(redis).acquire('a', { holdAtLeast: 600_000 });
+    await server.run('CONFIG SET min-replicas-to-write 1');
+    const endLease = async () => {
+      await until(async () => (await server.run('INFO errorstats')).includes('NOREPLICAS'));
+      await redis.pipeline().config('SET', 'min-replicas-to-write', 0).del('a').exec();
+    };
+    await Promise.all([assert.rejects(lock.release(), { name: 'NoQuorum' }), endLease()]);
+  });
+
   test('an unconfirmed holdAtLeast is no error if the lease covers it', async (t) => {
     const server = await serve(t);
     const lock = await new Lockfence(await ioredis.single(t, server)).acquire('a', {
