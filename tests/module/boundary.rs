@@ -1,8 +1,8 @@
 //! Unusual and damaged input.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::common::{LONG_MS, SOON, TOKEN_MAX, acquire, hold, stat, wire};
+use crate::common::{LONG_MS, SOON, TOKEN_MAX, acquire, hold, ms, stat, wire};
 use lockfence_testkit::{Conn, Random, Received, Reply, Server, ServerKind, cmd, server_tests};
 
 /// Names that are not plain text.
@@ -122,7 +122,7 @@ server_tests! {
         const HEADER: usize = 13;
         let (server, unmeasured) = (Server::start(kind), Server::start(kind));
         let (mut conn, mut other) = (server.connect(), unmeasured.connect());
-        let token = stat(&server, "token_floor");
+        let (began, token) = (Instant::now(), stat(&server, "token_floor"));
         let whole = wire::lock_payload(&wire::Lock::held(token, b"the owner of the dumped lock", token, LONG_MS, LONG_MS));
         let fence = wire::payload(wire::type_id(wire::FENCE, 1), &wire::fence(1 << 40));
         let mut random = Random::new(1);
@@ -166,7 +166,9 @@ server_tests! {
         let peak: u64 = server.info("memory")["used_memory_peak"].parse().unwrap();
         assert!(peak < before + 64_000_000, "{peak} bytes, {before} before");
         for conn in [&mut conn, &mut other] {
-            assert!(hold(conn, "other", "me") < token + 120_000_000, "other locks' numbers are not used up");
+            // Tokens follow the clock.
+            let next = hold(conn, "other", "me");
+            assert!(next < token + 1000 * ms(began.elapsed()) + 120_000_000, "other locks' numbers are not used up");
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Work and memory do not outgrow the job: the timer keeps up with commands, and expired holders slow no command.
 
+use std::time::Duration;
+
 use crate::clock::Shifted;
 use crate::common::{LONG_MS, number, owner, words};
-use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, server_tests};
+use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, encode, server_tests};
 
 /// Far more than one run of the timer does by its own limits.
 const BATCH: u64 = 6000;
@@ -18,6 +20,14 @@ fn acquire_many(first: u64, count: u64, rest: &str) -> Vec<Vec<u8>> {
     [args!["EVAL", ACQUIRE_MANY, 0, first, first + count - 1], words(rest)].concat()
 }
 
+/// A pipeline whose scripts need seconds of processor time in a debug build, and so far longer on a busy machine.
+#[track_caller]
+fn heavy_pipeline(conn: &mut Conn, commands: &[Vec<Vec<u8>>]) -> Vec<Reply> {
+    const PATIENCE: Duration = Duration::from_secs(300);
+    conn.send_raw(&commands.iter().flat_map(|command| encode(command)).collect::<Vec<_>>());
+    commands.iter().map(|_| conn.recv(PATIENCE).no_err()).collect()
+}
+
 /// Makes a backlog for the timer, and then more such work in each turn of the server's loop. Returns the field of INFO before
 /// each batch. All is sent at once, so the server is never idle.
 fn progress_under_load(conn: &mut Conn, request: &str, field: &str) -> Vec<u64> {
@@ -29,7 +39,7 @@ fn progress_under_load(conn: &mut Conn, request: &str, field: &str) -> Vec<u64> 
             acquire_many(batch * BATCH, BATCH, request),
         ]);
     }
-    let replies = conn.pipeline(&commands).into_iter().map(Reply::no_err);
+    let replies = heavy_pipeline(conn, &commands).into_iter();
     let infos = replies.zip(&commands).filter(|(_, command)| command[0] == b"INFO");
     let number = |info: &str| info.lines().find_map(|line| line.strip_prefix(field)?.parse().ok()).unwrap();
     infos.map(|(info, _)| number(&info.text())).collect()
@@ -60,12 +70,12 @@ server_tests! {
     }
 
     fn one_run_drops_only_a_few_records_with_many_holders(kind: ServerKind) {
-        const READERS: &str = "for lock = 1, 30 do for n = 1, 500 do redis.call('LOCK.ACQUIRE', lock, n, 60000, 'SHARED') end end
+        const READERS: &str = "for lock = 1, 30 do for n = 1, 500 do redis.call('LOCK.ACQUIRE', lock, n, 600000, 'SHARED') end end
             for lock = 1, 30 do for n = 1, 500 do redis.call('LOCK.EXTEND', lock, n, 1) end end";
         let shifted = Shifted::start(Server::builder(kind).arg("lockfence.idle-ttl-ms", 100));
         shifted.step(60); // past the restart floor
         let commands = [args!["EVAL", READERS, 0], args!["DEBUG", "SLEEP", "0.4"], words(NEXT_TURN), args!["DBSIZE"]];
-        let left = shifted.server.connect().pipeline(&commands)[3].int();
+        let left = heavy_pipeline(&mut shifted.server.connect(), &commands)[3].int();
         assert!((15..30).contains(&left), "{left} records are left");
     }
 
@@ -85,7 +95,7 @@ server_tests! {
     fn places_end_as_fast_as_new_ones_come(kind: ServerKind) {
         let server = Server::builder(kind).arg("lockfence.max-waiters", 100_000).start();
         let mut conn = server.connect();
-        conn.cmd(acquire_many(0, 2 * BATCHES * BATCH, &format!("holder {LONG_MS}"))).nil();
+        heavy_pipeline(&mut conn, &[acquire_many(0, 2 * BATCHES * BATCH, &format!("holder {LONG_MS}"))])[0].nil();
         let ended = progress_under_load(&mut conn, "me 1000 KEEP 1", "lockfence_wait_timeouts_total:");
         assert!(ended.last() >= Some(&((BATCHES - 1) * BATCH)), "{ended:?}");
     }
@@ -97,7 +107,7 @@ server_tests! {
         let mut conn = server.connect();
         let for_readers = |conn: &mut Conn, command: &str| {
             let script = format!("for n = 1, {EXPIRED} do redis.call({command}) end");
-            cmd!(conn, "EVAL", script, 0).nil();
+            heavy_pipeline(conn, &[args!["EVAL", script, 0]])[0].nil();
         };
         for_readers(&mut conn, &format!("'LOCK.ACQUIRE', 'lock', n, {LONG_MS}, 'SHARED'"));
         cmd!(conn, "LOCK.ACQUIRE", "lock", "survivor", LONG_MS, "SHARED").token();
