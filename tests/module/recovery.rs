@@ -26,6 +26,8 @@ pub(crate) fn wait_recorded(server: &Server, lock: &str) {
     let file = server.dir().join(format!("port-{}.lockfence-leases", server.port()));
     let has_name = || String::from_utf8_lossy(&std::fs::read(&file).unwrap_or_default()).contains(lock);
     wait_until("the lock to be in the file", SOON, has_name, |has| *has);
+    // The server may be in the middle of that entry, but it finishes before it replies.
+    cmd!(server.connect(), "PING").no_err();
 }
 
 #[track_caller]

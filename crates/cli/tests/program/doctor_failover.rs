@@ -27,6 +27,9 @@ pub(crate) fn wait_state(primary: &Server, line: &str) {
 
 #[track_caller]
 pub(crate) fn turn_on(primary: &Server, replicas: &[&Server], ms: &str) {
+    // After a full sync, the stream can take another second to begin. The replica would count at once, and then lag.
+    cmd!(primary.connect(), "DEBUG", "REPLICATE", "PING").ok();
+    replicas.iter().for_each(|replica| replica.wait_in_sync(primary));
     replicas.iter().chain([&primary]).for_each(|server| set(server, WAIT, ms));
     wait_state(primary, &format!("replicas_counted:{}", replicas.len()));
     wait_state(primary, "replica_wait_state:ok");
