@@ -108,8 +108,9 @@ public final class LockfenceLockProvider implements ExtensibleLockProvider {
             isSpent = true;
             try {
                 held.close();
-            } catch (LockLostException lost) {
-                // The loss is in the log. Thrown from ShedLock's finally block, it would hide the job's own error.
+            } catch (LockfenceException logged) {
+                // Thrown from ShedLock's finally block, it would hide the job's own error. If the server has refused
+                // lockAtLeastFor, the lease still lasts for lockAtMostFor, which ShedLock requires to be no shorter.
             }
         }
 
