@@ -223,6 +223,11 @@ class SentinelFleet(Fleet):
         self.sentinels.append(sentinel)
         return server
 
+    def tolerate_pauses(self) -> None:
+        """Sentinels take a paused primary for down, and must not start a failover of their own on a busy machine."""
+        for sentinel in self.sentinels:
+            sentinel.ask("SENTINEL", "SET", self.master, "down-after-milliseconds", 60_000)
+
     def crash_and_return(self) -> None:
         """The primary crashes, and starts again after the failover."""
         old = self.primary()

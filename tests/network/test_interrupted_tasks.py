@@ -26,6 +26,7 @@ def setting_of(server: Unit, name: str) -> str:
 @pytest.mark.parametrize("wait_ms", [0, 15_000])
 def test_a_failover_ends_its_pause(network: Network, wait_ms: int) -> None:
     fleet = SentinelFleet(network, f"lockfence.replica-wait-ms {wait_ms}", sentinel_password="other")
+    fleet.tolerate_pauses()
     with closing(Terminal(fleet)) as terminal:
         old = fleet.primary()
         terminal.after("CLIENT PAUSE", LOST_REPLY)

@@ -53,6 +53,7 @@ def test_a_reply_that_ends_too_late_is_reported_as_a_timeout(network: Network) -
 
 def test_a_replica_is_ready_when_the_data_is_on_its_disk(network: Network, bounds: Bounds) -> None:
     fleet = SentinelFleet(network)
+    fleet.tolerate_pauses()
     await_ready(fleet, *fleet.servers)
     primary, replica = fleet.primary(), fleet.replicas()[0]
     for hanging in (replica, primary):

@@ -33,9 +33,7 @@ class ShippedFleet(SentinelFleet):
     def __init__(self, network: Network, *settings: str) -> None:
         super().__init__(network, *settings, sentinel_password=PASSWORD)
         self.await_replicas()
-        # Sentinels take a paused primary for down, and must not start a failover of their own on a busy machine.
-        for sentinel in self.sentinels:
-            sentinel.ask("SENTINEL", "SET", self.master, "down-after-milliseconds", 60_000)
+        self.tolerate_pauses()
 
     def run_chart_script(self, name: str) -> tuple[int, str]:
         """Runs it as in the first pod. The network's folder stands in for the volume, and the script is process 1."""
