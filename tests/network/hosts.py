@@ -19,6 +19,7 @@ from typing import Any
 from servers import eventually
 
 Process = subprocess.Popen[bytes]
+PREFERRED = ["nice", "--adjustment=-5"]
 
 
 def send_signal(process: Process, number: signal.Signals) -> None:
@@ -73,6 +74,10 @@ class Host(Namespace):
     def __repr__(self) -> str:
         return self.address
 
+    def prefer(self) -> None:
+        """The processes that it starts from now on get a larger share of busy cores."""
+        self._enter = [*PREFERRED, *self._enter]
+
     def vanish(self) -> None:
         """As after a power cut, its peers are not told that its connections have ended."""
         logging.info("%s vanishes", self)
@@ -115,15 +120,19 @@ class Network:
         return host
 
     def add_far_host(self, round_trip: float, far_from: Iterable[Host]) -> Host:
-        """Its round trips to those hosts take that many seconds."""
+        """Its round trips to those hosts take that many seconds.
+
+        That leaves little of a client's timeouts, so neither the host nor its cable must wait for other tests.
+        """
         host = self.add_host()
+        host.prefer()
         number = self.hosts.index(host) + 1
         self._switch.ip(
             f"link set port{number} nomaster",
             f"link add name far{number} master switch up type veth peer name cable{number}",
             f"link set cable{number} up",
         )
-        cable = [sys.executable, Path(__file__).with_name("delay.py"), f"port{number}", f"cable{number}"]
+        cable = [*PREFERRED, sys.executable, Path(__file__).with_name("delay.py"), f"port{number}", f"cable{number}"]
         addresses = [each.address for each in far_from]
         process = self._switch.spawn([*cable, str(round_trip / 2), *addresses], stdout=subprocess.PIPE)
         assert process.stdout.readline(), "cannot delay packets"
