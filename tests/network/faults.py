@@ -90,13 +90,13 @@ class Faults:
 
     def stop_holder(self, harm: Callable[[Client], Harm]) -> float:
         """The next fault must hit neither the stale write of this holder nor the start of its successor."""
-        seconds = self._harm_holder(harm)
+        seconds = self._harm_holder(harm, insists=True)
         self.workload.await_trapped_client()
         return seconds
 
-    def _harm_holder(self, harm: Callable[[Client], Harm]) -> float:
+    def _harm_holder(self, harm: Callable[[Client], Harm], insists: bool = False) -> float:
         """Counts from the start of the fault, which lasts until another holder has written."""
-        client, go_on = self.workload.catch_holder(self.choices.choice(self.workload.libraries))
+        client, go_on = self.workload.catch_holder(self.choices.choice(self.workload.libraries), insists)
         with harm(client):
             began = time.monotonic()
             go_on.set()

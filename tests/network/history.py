@@ -31,6 +31,9 @@ class Operation:
     value: int | None = None
     length: int = 0
 
+    def is_rejected(self) -> bool:
+        return self.error is not None and self.error.startswith(("Fenced", "LockLost"))
+
 
 @dataclass
 class Failover:
@@ -64,8 +67,7 @@ class History:
         return max([0, *delays])
 
     def rejected_writes(self) -> int:
-        errors = (op.error for op in self.operations if op.kind == "write" and op.error)
-        return sum(error.startswith(("Fenced", "LockLost")) for error in errors)
+        return sum(op.is_rejected() for op in self.operations if op.kind == "write")
 
     def check(self, name: str, excused: Sequence[Failover] = ()) -> tuple[str, Path]:
         """Returns Porcupine's verdict, and where its picture is if the verdict is not Ok.

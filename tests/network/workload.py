@@ -26,6 +26,7 @@ PACE = 0.15  # seconds of work in a turn, and of rest after it
 class Trap:
     """Stops a client in the middle of its turn."""
 
+    insists: bool  # whether the client then repeats its write until that is accepted or rejected
     caught: threading.Event = field(default_factory=threading.Event)
     opened: threading.Event = field(default_factory=threading.Event)
 
@@ -57,9 +58,9 @@ class Workload:
         for run in self._runs:
             run.result()
 
-    def catch_holder(self, library: str) -> tuple[Client, threading.Event]:
+    def catch_holder(self, library: str, insists: bool = False) -> tuple[Client, threading.Event]:
         """Returns the client when it has the lock, and is about to write. It goes on when the event is set."""
-        self._traps[library] = trap = Trap()
+        self._traps[library] = trap = Trap(insists)
         observe(lambda: self._raise_errors() or trap.caught.is_set())
         return self._clients[library], trap.opened
 
@@ -130,10 +131,27 @@ class Workload:
             claim.error = "LockLost" if client.lost() else None
 
         # The client writes even after a loss, like a holder that stalls right after its check.
-        with self._recording(replace(grant, kind="write")) as write:
+        if trap and trap.insists:
+            observe(lambda: self._try_to_write(client, grant))
+        else:
+            self._record_write(client, replace(grant, kind="write"))
+        self._append(client, grant)
+
+    def _try_to_write(self, client: Client, grant: Operation) -> bool:
+        """Returns false if the outcome is unknown, and raises a rejection."""
+        write = replace(grant, kind="write")
+        try:
+            self._record_write(client, write)
+        except Failed:
+            if write.is_rejected():
+                raise
+            return False
+        return True
+
+    def _record_write(self, client: Client, write: Operation) -> None:
+        with self._recording(write):
             write.value = write.id
             self.write(client, write.id)
-        self._append(client, grant)
 
     def _append(self, client: Client, grant: Operation) -> None:
         with self._recording(replace(grant, kind="append")) as op:
