@@ -5,6 +5,7 @@ What only redis-py has is added here: `reacquire`, and a key whose value is the 
 
 from __future__ import annotations
 
+from math import ceil
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,6 +13,9 @@ import pytest
 import redis.lock
 
 import lockfence
+
+SCALE = 100
+"""Leases are this many times longer than the tests think. Otherwise a stall of 0.1 to 0.5 s would decide some."""
 
 HAS_END = "a lock without `timeout` also has an end: 30 s, and it is renewed"
 RENEWED = "a lock is renewed for as long as it is held, so its time does not run out"
@@ -63,11 +67,15 @@ class Lock(lockfence.Lock):
         thread_local: bool = True,
         raise_on_release_error: bool = True,
     ) -> None:
+        timeout = timeout and timeout * SCALE
         self.__dict__ = lockfence.Lockfence(client).lock(name, timeout, blocking, blocking_timeout).__dict__
 
     @property
     def local(self) -> SimpleNamespace:
         return SimpleNamespace(token=held.hold.owner if (held := self._acquisition) and held.is_held else None)
+
+    def extend(self, additional_time: float | None = None, replace_ttl: bool = False) -> bool:
+        return super().extend(additional_time and additional_time * SCALE, replace_ttl)
 
     def reacquire(self) -> bool:
         return self.extend()
@@ -91,7 +99,7 @@ class Redis(redis.Redis):
 
     def pttl(self, name: str) -> int:
         found = lease(self, name)
-        return found[b"ttl-ms"] if found else super().pttl(name)
+        return ceil(found[b"ttl-ms"] / SCALE) if found else super().pttl(name)
 
     def ttl(self, name: str) -> int:
         return round(self.pttl(name) / 1000)
