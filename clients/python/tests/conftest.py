@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -80,9 +81,16 @@ def no_checks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests of a wait that ends. Otherwise its last request and its release have only a second."""
+    for module in ("deadline", "attempt"):
+        monkeypatch.setattr(f"lockfence.protocol.{module}.SHORT_TIMEOUT", 20)
+
+
+@pytest.fixture
+def patient(monkeypatch: pytest.MonkeyPatch, unhurried: None) -> None:
     """For tests that need every server of a quorum in each step. Otherwise a slow one is left out."""
-    for constant in ("round.GRACE", "messages.CONNECT_GRACE", "terms.SHORT_TIMEOUT"):
+    for constant in ("round.GRACE", "messages.CONNECT_GRACE", "terms.SHORT_TIMEOUT", "place.LONGEST_SILENCE"):
         monkeypatch.setattr(f"lockfence.protocol.{constant}", 20)
     monkeypatch.setitem(gather.__kwdefaults__, "grace", 20)
     monkeypatch.setattr("lockfence.transport.locks.voter.REFRESH_TIMEOUT", 20)
@@ -90,6 +98,12 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", action="store_true", help="also run the long tests")
+
+
+def pytest_collection_finish() -> None:
+    """Otherwise each full collection goes through all modules and tests, and stalls the proxies and renewals."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -2,14 +2,18 @@
 
 import asyncio
 import os
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from itertools import pairwise
 
 import pytest
 from servers import eventually
 from test_asyncio import connect
 
 from lockfence import Lockfence, NoQuorum
+from lockfence.testing import AsyncFakeLockfence
+from lockfence.transport.locks.aio import ARRIVALS_AT_ONCE
 from lockfence.transport.locks.pacer import PER_TURN
 
 LONG = pytest.mark.long
@@ -99,6 +103,51 @@ def test_a_burst_of_tasks_leaves_the_event_loop_to_the_renewals(start, wait, mon
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("is_block", [False, True])
+def test_a_burst_for_different_locks_is_set_up_over_many_turns(is_block):
+    """To set all waiters up in one turn would take longer than other locks last."""
+    locks, count = AsyncFakeLockfence(), ARRIVALS_AT_ONCE + 3 * PER_TURN
+    burst = [locks.lock(f"lock:{number}", 600) for number in range(count)]
+
+    async def main():
+        granted = asyncio.gather(*(lock.__aenter__() if is_block else lock.acquire() for lock in burst))
+        await asyncio.sleep(0)
+        begun = [0]
+        while begun[-1] < count:
+            begun.append(sum(lock._acquisition is not None for lock in burst))
+            await asyncio.sleep(0)
+        first, *later = (after - before for before, after in pairwise(begun))
+        assert first == ARRIVALS_AT_ONCE and max(later) == PER_TURN and all(await granted)
+
+    asyncio.run(main())
+
+
+def test_a_task_that_waits_to_begin_counts_as_a_waiter(monkeypatch):
+    """For its time limit, for the observer, and for the limit on waiters. A resumed lock does not wait."""
+    monkeypatch.setattr("lockfence.transport.locks.aio.ARRIVALS_AT_ONCE", 0)
+    monkeypatch.setattr("lockfence.transport.locks.driver.MOST_WAITERS", 2)
+    events = []
+    locks = AsyncFakeLockfence(observer=events.append)
+
+    async def main():
+        async with locks.lock("a", 600) as lock:
+            resumed = await locks.resume(await lock.detach())
+        events.clear()
+        late, cancelled = (asyncio.create_task(locks.lock("a").acquire(blocking_timeout=0.05)) for _ in range(2))
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        time.sleep(0.1)  # this stalls the event loop
+        with pytest.raises(StopIteration):
+            resumed.__aenter__().send(None)
+        with pytest.raises(NoQuorum, match="acquires under way"):
+            await locks.lock("b").acquire()
+        assert not await late and cancelled.cancelled()
+        durations = {event.outcome: event.duration for event in events}
+        assert len(events) == 3 and min(durations["held"], durations["cancelled"]) >= 0.1
+
+    asyncio.run(main())
+
+
 def test_a_crowd_that_stalls_the_event_loop_does_not_blame_the_server(relay, name, monkeypatch):
     """The first requests time out, and one turn of the loop is long meanwhile."""
     monkeypatch.setattr("lockfence.transport.locks.pacer.STALL", 0)
@@ -133,6 +182,7 @@ def test_too_many_waiters_are_refused_at_once(start, monkeypatch):
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("unhurried")
 def test_a_full_queue(start, name):
     server = start()
     admin = server.client()

@@ -26,6 +26,8 @@ T = TypeVar("T")
 WAITING_CONNECTIONS = 48
 STALLING_CROWD = 5000
 """So many waiters can stall the loop as they start or time out, before any of them has reached the pacer."""
+ARRIVALS_AT_ONCE = 1000
+"""Further acquires begin in later turns. To set up a waiter costs ten times as much as to start its task."""
 
 _reactors: dict[asyncio.AbstractEventLoop, AsyncReactor] = {}
 
@@ -164,13 +166,20 @@ class StreamLink(Link, asyncio.Protocol):
 class AsyncDriver(Driver):
     def __init__(self, router: Router, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(router, WAITING_CONNECTIONS)
-        self._loop, self._pacer = loop, Pacer(loop)
+        self._loop, self._pacer, self._arrivals = loop, Pacer(loop), Pacer(loop, ARRIVALS_AT_ONCE)
+
+    @property
+    def _crowd(self) -> int:
+        return len(self._waiters) + self._arrivals.waiting
+
+    def arrive(self) -> Awaitable[None] | None:
+        return None if self._is_full else self._arrivals.turn()  # a refusal does not wait
 
     def _pace(self) -> Awaitable[None] | None:
         return self._pacer.turn()
 
     def _was_stalled_since(self, time: float) -> bool:
-        return len(self._waiters) > STALLING_CROWD or self._pacer.stalled_at > time
+        return self._crowd > STALLING_CROWD or max(self._pacer.stalled_at, self._arrivals.stalled_at) > time
 
     async def run(self, procedure: Procedure[T], may_block: bool = False) -> T:
         result: asyncio.Future[T] = self._loop.create_future()

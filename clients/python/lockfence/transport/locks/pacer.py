@@ -17,12 +17,16 @@ PER_TURN = 200
 
 
 class Pacer:
-    """First come, first served. Without a crowd, one in `PER_TURN` callers loses a turn of the loop."""
+    """First come, first served. Without a crowd, one in `at_once` callers loses a turn of the loop."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop, self._room = loop, PER_TURN
+    def __init__(self, loop: asyncio.AbstractEventLoop, at_once: int = PER_TURN) -> None:
+        self._loop, self._room, self._at_once = loop, at_once, at_once
         self.stalled_at = -inf  # the end of the latest turn that a crowd has made too long
         self._line: deque[asyncio.Future[None]] = deque()
+
+    @property
+    def waiting(self) -> int:
+        return len(self._line)
 
     def turn(self) -> asyncio.Future[None] | None:
         """None if the caller may go on at once."""
@@ -47,4 +51,4 @@ class Pacer:
 
     def _open(self) -> None:
         if not self._line:
-            self._room = PER_TURN
+            self._room = self._at_once
