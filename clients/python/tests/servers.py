@@ -132,8 +132,8 @@ class Proxy:
         self.server = server
         self.harm: dict[bytes, float] = {}  # by word in the request: how long the reply takes; for ever if infinite
         self.delay = 0.0  # of every request
-        self.socket = socket.create_server(("127.0.0.1", 0))
-        self.port: int = self.socket.getsockname()[1]
+        self.port = free_port()  # not port 0: an earlier test's locks may still be retrying at a port that was freed
+        self.socket = socket.create_server(("127.0.0.1", self.port))
         self._accepting = threading.Thread(target=self._accept, daemon=True)
         self._accepting.start()
 

@@ -27,6 +27,7 @@ async def connect(server: Server) -> AsyncIterator[tuple[Redis, Lockfence]]:
         await locks.aclose()
 
 
+@pytest.mark.usefixtures("unhurried")
 def test_a_block_holds_the_lock(server: Server, name: str) -> None:
     async def main() -> None:
         async with connect(server) as (_, locks):

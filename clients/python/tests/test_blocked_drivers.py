@@ -103,6 +103,7 @@ def test_asyncio(start: Callable[..., Server], monkeypatch: pytest.MonkeyPatch) 
 
     async def work(number: int, gate: Gate, **settings: Any) -> None:
         pool = redis.asyncio.BlockingConnectionPool(port=server.port, client_name=f"c{number}", **settings)
+        pool.connection_kwargs |= {"socket_connect_timeout": 600, "socket_timeout": 600}  # only the loss ends the write
         client, told = redis.asyncio.Redis(connection_pool=pool), []
         lock = lockfence.asyncio.Lockfence(client).lock(
             f"lock{number}", SHORT_TTL, on_lost=lambda _: told.append(clock.now())

@@ -201,7 +201,7 @@ def test_a_pool_whose_lock_belongs_to_an_earlier_loop(start: Start) -> None:
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize("elsewhere", ["thread", "child"])
 def test_a_write_leaves_the_connections_of_a_running_loop_alone(start: Start, elsewhere: str) -> None:
-    client = redis.asyncio.Redis(port=start().port)
+    client = redis.asyncio.Redis(host="127.0.0.1", port=start().port)  # a thread may be in the resolver at the fork
     locks = lockfence.asyncio.Lockfence(client)
 
     def in_a_child() -> None:

@@ -49,6 +49,7 @@ async def call(method: Callable[..., Any], *arguments: object, **options: object
 
 
 @Kinds
+@pytest.mark.usefixtures("unhurried")
 def test_each_cause_is_logged_once_before_the_call_returns(
     start: Callable[..., Server], name: str, kind: str, lines: Lines
 ) -> None:
@@ -112,6 +113,7 @@ def refusals(server: Server) -> int:
     return int(server.client().info("errorstats").get("errorstat_OOM", {"count": 0})["count"])
 
 
+@pytest.mark.usefixtures("unhurried")
 def test_a_cancellation_is_logged_only_while_the_server_fails(
     start: Callable[..., Server], name: str, lines: Lines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -143,6 +145,7 @@ def test_a_cancellation_is_logged_only_while_the_server_fails(
 
 
 @Kinds
+@pytest.mark.usefixtures("unhurried")
 def test_a_timeout_behind_a_local_waiter_tells_the_failure(
     start: Callable[..., Server], name: str, kind: str, lines: Lines
 ) -> None:

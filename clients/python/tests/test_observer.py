@@ -44,6 +44,7 @@ def locks(relay: Relay, events: Events) -> Lockfence:
 
 
 @pytest.mark.parametrize("is_fake", [False, True])
+@pytest.mark.usefixtures("unhurried")
 def test_granted_held_and_released(locks: Lockfence, events: Events, name: str, is_fake: bool) -> None:
     locks = FakeLockfence(observer=events.append) if is_fake else locks
     with pytest.raises(ZeroDivisionError), locks.lock(name) as lock:
@@ -81,6 +82,7 @@ def test_mistakes_report_nothing(locks: Lockfence, events: Events, name: str) ->
     assert events.outcomes() == ["wait granted", "hold released"]
 
 
+@pytest.mark.usefixtures("unhurried")
 def test_a_group_reports_once(locks: Lockfence, client: redis.Redis, events: Events, name: str) -> None:
     names = [f"{name}{number}" for number in range(4)]
     with locks.lock_all(reversed(names)) as group:

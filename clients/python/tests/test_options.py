@@ -7,14 +7,18 @@ from datetime import timedelta
 from math import inf, nan
 
 import pytest
+import redis.asyncio
 from redis import Sentinel
 from redis.exceptions import LockError
 from servers import ROOT, eventually
 from test_asyncio import connect
+from test_failed_acquires import Kinds
 from test_threads import data, is_free
 
+import lockfence.asyncio
 from lockfence import Lockfence, LockLost, NoQuorum
 from lockfence.protocol.detached import Detached
+from lockfence.transport.coroutines import resolved
 
 DETACHED = json.loads((ROOT / "clients/conformance/shared/detached.json").read_text())
 
@@ -25,6 +29,7 @@ def anywhere(request, server, patient):
     return Lockfence([server.client(db=db) for db in range(request.param)], holder="web")
 
 
+@pytest.mark.usefixtures("unhurried")
 def test_readers_and_semaphores(locks, name):
     with locks.lock(name, shared=True), locks.lock(name, shared=True):
         assert (locks.info(name).mode, locks.info(name).holders) == ("shared", 2)
@@ -120,6 +125,25 @@ def test_a_minimum_time_outside_of_the_servers_limits(start):
     assert 50 < locks.info("short").ttl <= 100
     with pytest.raises(NoQuorum, match="minimum time"), locks.lock("long", 200, hold_at_least=600):
         pass
+
+
+@Kinds
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_refused_minimum_time_raises(start, kind, count):
+    server = start()
+    server.client().config_set("lockfence.max-ttl-ms", 300_000)
+    api, driver = (lockfence.asyncio, redis.asyncio) if kind == "asyncio" else (lockfence, redis)
+    locks = api.Lockfence([driver.Redis(port=server.port, db=db) for db in range(count)])
+
+    async def main():
+        for names in ("a", "bc", "def"):  # the last group releases in a batch
+            group = locks.lock_all(list(names), 200, hold_at_least=600)
+            assert await resolved(group.acquire())
+            with pytest.raises(NoQuorum, match=r"minimum time.*ttl-ms"):
+                await resolved(group.release())
+
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize("hold_at_least", [100, 900])

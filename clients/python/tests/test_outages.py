@@ -29,6 +29,7 @@ def test_a_wait_and_a_release_outlast_an_outage(start, name):
         assert waiting.result()
 
 
+@pytest.mark.usefixtures("unhurried")
 def test_a_wait_that_ends_during_a_quarantine_names_it(start, name):
     server = start(f"loadmodule {module()}", "lockfence.quarantine-ms 600000", plain=True)
     with pytest.raises(NoQuorum, match="QUARANTINE"):

@@ -19,18 +19,28 @@ from lockfence import Fence, Lockfence, NoQuorum
 from lockfence.transport.coroutines import resolved
 
 
-@pytest.fixture
-def primary(start):
-    """`link` leads from its replica to it. While the only replica is silent, locks pause."""
-    primary = start()
-    primary.link = Proxy(primary)
-    primary.replica = start(f"replicaof 127.0.0.1 {primary.link.port}")
+def with_replica(primary, replica):
+    """While the only replica is silent, locks pause."""
+    primary.replica = replica
     primary.client().set("warm", 1)
-    eventually(lambda: primary.client().wait(1, 100) and primary.replica.client().get("warm"))
+    eventually(lambda: primary.client().wait(1, 100) and replica.client().get("warm"))
     primary.client().config_set("lockfence.replica-wait-ms", 60_000)
     eventually(lambda: state(primary) == "ok")
-    yield primary
-    primary.link.close()
+    return primary
+
+
+@pytest.fixture
+def primary(start):
+    primary = start()
+    return with_replica(primary, start(f"replicaof 127.0.0.1 {primary.port}"))
+
+
+@pytest.fixture
+def far_primary(start):
+    """`link` leads from its replica to it. Only for tests that delay it: a stall of this process silences it too."""
+    primary = start()
+    with closing(Proxy(primary)) as primary.link:
+        yield with_replica(primary, start(f"replicaof 127.0.0.1 {primary.link.port}"))
 
 
 def resume(primary):
@@ -133,15 +143,15 @@ def test_the_checks_between_renewals_are_not_held(primary):
 
 
 @pytest.mark.long
-def test_many_locks_stay_renewed(primary, monkeypatch):
+def test_many_locks_stay_renewed(far_primary, monkeypatch):
     """The server answers one renewal for each round trip to its replica."""
-    admin = primary.client()
+    admin = far_primary.client()
     locks = Lockfence(admin)
     admin.config_set("lockfence.replica-wait-ms", 0)  # only so that the test gets its locks sooner
     with ExitStack() as stack:
         held = [stack.enter_context(locks.lock(f"lock:{number}", 600)) for number in range(1500)]
         ends = [lock._acquisition.hold.valid_until for lock in held]
-        primary.link.delay = 0.001
+        far_primary.link.delay = 0.001
         admin.config_set("lockfence.replica-wait-ms", 60_000)
         monkeypatch.setattr("lockfence.protocol.hold.EARLIEST_RENEWAL", 0)  # without waiting for a sixth of the TTL
         for lock, end in zip(held, ends, strict=True):

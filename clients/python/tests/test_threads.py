@@ -103,6 +103,7 @@ def test_waiting(server: Server, name: str) -> None:
 
 
 @pytest.mark.parametrize("settings", [{"blocking": False}, {"blocking_timeout": 0}, {"blocking_timeout": 0.3}])
+@pytest.mark.usefixtures("unhurried")
 def test_an_end_to_waiting(server: Server, name: str, settings: dict[str, float]) -> None:
     locks = Lockfence(server.client())
     with locks.lock(name):
@@ -332,7 +333,7 @@ def test_an_interrupt_while_the_lock_is_granted(server: Server, proxy: Proxy, na
 
 
 def test_a_forked_process(server: Server, name: str) -> None:
-    locks = Lockfence(server.client())
+    locks = Lockfence(server.client(host="127.0.0.1"))  # another thread may be in the resolver at the fork
     with locks.lock(name):
         pass
     if (child := os.fork()) == 0:

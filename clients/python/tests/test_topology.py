@@ -104,6 +104,7 @@ def cluster(start: Start) -> list[Server]:
     for server in servers:
         eventually(lambda server=server: b"cluster_state:ok" in server.client().execute_command("CLUSTER", "INFO"))
         eventually(lambda server=server: len(server.client().execute_command("CLUSTER", "SLOTS")) == 2)
+        server.client().config_set("cluster-node-timeout", 60_000)  # a stalled node must not count as failed
     return servers
 
 

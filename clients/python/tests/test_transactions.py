@@ -59,6 +59,7 @@ def test_opposite_orders_do_not_deadlock(server, client, names):
     assert client.mget(map(data, names)) == [b"0", b"0"]
 
 
+@pytest.mark.usefixtures("unhurried")
 def test_all_or_none(server, locks, names):
     group = locks.lock_all(names, blocking_timeout=0.05, hold_at_least=600)
     with locks.lock(names[1]), pytest.raises(LockHeld) as error, group:

@@ -94,6 +94,7 @@ def test_a_write_on_a_connection_of_the_library(relay: Relay, name: str, monkeyp
 
 @Kinds
 @pytest.mark.parametrize(("wait", "times"), [(0, 1), (60, 5)])
+@pytest.mark.usefixtures("no_checks")
 def test_an_acquire_asks_again_as_the_same_owner(relay: Relay, name: str, kind: str, wait: int, times: int) -> None:
     async def main() -> None:
         unconfirmed = unconfirm(relay, ACQUIRE, times)
@@ -145,6 +146,7 @@ def test_a_quorum_releases_an_unconfirmed_lease(relays: list[Relay]) -> None:
 
 
 @pytest.mark.parametrize("times", [1, inf])
+@pytest.mark.usefixtures("no_checks")
 def test_a_member_of_a_batch(relay: Relay, name: str, times: float) -> None:
     names = [f"{name}{number:02}" for number in range(31)]
     unconfirmed = unconfirm(relay, ACQUIRE, times, key=names[-2])
