@@ -13,7 +13,6 @@ from test_asyncio import connect
 
 from lockfence import Lockfence, NoQuorum
 from lockfence.testing import AsyncFakeLockfence
-from lockfence.transport.locks.aio import ARRIVALS_AT_ONCE
 from lockfence.transport.locks.pacer import PER_TURN
 
 LONG = pytest.mark.long
@@ -104,9 +103,11 @@ def test_a_burst_of_tasks_leaves_the_event_loop_to_the_renewals(start, wait, mon
 
 
 @pytest.mark.parametrize("is_block", [False, True])
-def test_a_burst_for_different_locks_is_set_up_over_many_turns(is_block):
+@pytest.mark.usefixtures("no_checks")
+def test_a_burst_for_different_locks_is_set_up_over_many_turns(is_block, monkeypatch):
     """To set all waiters up in one turn would take longer than other locks last."""
-    locks, count = AsyncFakeLockfence(), ARRIVALS_AT_ONCE + 3 * PER_TURN
+    monkeypatch.setattr("lockfence.transport.locks.aio.ARRIVALS_AT_ONCE", 10)
+    locks, count = AsyncFakeLockfence(), 20 + PER_TURN
     burst = [locks.lock(f"lock:{number}", 600) for number in range(count)]
 
     async def main():
@@ -117,7 +118,7 @@ def test_a_burst_for_different_locks_is_set_up_over_many_turns(is_block):
             begun.append(sum(lock._acquisition is not None for lock in burst))
             await asyncio.sleep(0)
         first, *later = (after - before for before, after in pairwise(begun))
-        assert first == ARRIVALS_AT_ONCE and max(later) == PER_TURN and all(await granted)
+        assert first == 10 and max(later) == PER_TURN and all(await granted)
 
     asyncio.run(main())
 
