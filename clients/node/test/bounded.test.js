@@ -54,3 +54,14 @@ test('until one is refused, a crowd of waiters asks side by side even with such 
   await times(CROWD, () => locks.using('free', () => {}));
   assert.equal(relay.count('KEEP'), 0, 'none may ask from the queue of the server');
 });
+
+for (const [crowd, nameOf, options] of [
+  ['readers', () => 'crowded', { shared: true }],
+  ['waiters for different locks', (at) => `crowded ${at}`, {}],
+]) {
+  test(`a crowd of ${crowd} leaves room in a small command queue`, async (t) => {
+    const redis = await nodeRedis.single(t, server, { commandsQueueMaxLength: 100 });
+    const locks = new Lockfence(redis, { ...options, ttl: 600_000 });
+    await Promise.all([times(CROWD, (at) => locks.using(nameOf(at), () => redis.ping())), redis.ping()]);
+  });
+}

@@ -1,12 +1,15 @@
-// Many waiters of one process, for one lock.
+// Many waiters of one process.
 import assert from 'node:assert/strict';
 import { getEventListeners } from 'node:events';
 import { test } from 'node:test';
 import { Lockfence, LockHeld } from 'lockfence';
-import { ioredis, serve, startReplicated, stat, times, until, waitersAt } from './helpers.js';
+import { DRIVERS, ioredis, nodeRedis, serve, startReplicated, stat, times, until, waitersAt } from './helpers.js';
+import { startRelay } from './relay.js';
 
 const CROWD = 3000;
 const MOST = 100_000;
+/** How many waiters may have open requests. */
+const OPEN_MAX = 1024;
 
 for (const [kind, options] of Object.entries({ writers: {}, readers: { shared: true }, slots: { limit: 5 } })) {
   test(`${kind} that time out together learn that the lock is held, from few requests`, async (t) => {
@@ -46,12 +49,63 @@ test('waiters share one listener on their signal, and one past the limit is refu
   const waits = [wait(), wait()];
   assert.equal(getEventListeners(signal, 'abort').length, 1);
   await until(() => waitersAt(server, 'a'));
-  while (waits.length <= MOST) waits.push(wait());
-  await assert.rejects(locks.acquire('a'), { name: 'NoQuorum', message: /already has 100000 waiters/ });
+  while (waits.length < MOST) waits.push(wait());
+  for (const name of ['a', 'free'])
+    await assert.rejects(locks.acquire(name), { name: 'NoQuorum', message: /already has 100000 waiters/ });
   controller.abort();
   assert((await Promise.all(waits)).every((error) => error === signal.reason));
   assert.deepEqual(getEventListeners(signal, 'abort'), []);
 
   await server.run('LOCK.RELEASE a other');
   await times(2, () => locks.using('a', () => {}));
+});
+
+for (const { name, single } of DRIVERS) {
+  test(`${name}: a renewal and a release overtake a crowd that waits for different locks`, async (t) => {
+    const relay = await startRelay(t, await serve(t));
+    const locks = new Lockfence(await single(t, relay), { ttl: 600_000 });
+    const [renewed, released] = [await locks.acquire('renewed'), await locks.acquire('released')];
+    relay.sent = '';
+    await Promise.all([times(CROWD, (at) => locks.using(`n${at}`, () => {})), renewed.extend(), released.release()]);
+    for (const command of ['LOCK.EXTEND', 'LOCK.RELEASE\r\n$8\r\nreleased']) {
+      const ahead = relay.sent.slice(0, relay.sent.indexOf(command)).split('LOCK.ACQUIRE').length - 1;
+      assert(ahead <= OPEN_MAX, `${ahead} requests were ahead`);
+    }
+  });
+}
+
+test('a waiter that is cancelled before its turn sends nothing', async (t) => {
+  const relay = await startRelay(t, await serve(t));
+  const locks = new Lockfence(await ioredis.single(t, relay), { ttl: 600_000 });
+  const controller = new AbortController();
+  const crowd = times(OPEN_MAX, (at) => locks.using(`n${at}`, () => {}));
+  const cancelled = [false, true].map((shared) =>
+    assert.rejects(locks.acquire(`cancelled ${shared}`, { shared, signal: controller.signal }), { name: 'AbortError' }),
+  );
+  controller.abort();
+  await Promise.all([crowd, ...cancelled, locks.using('last', () => {})]);
+  assert.equal(relay.count('cancelled'), 0);
+});
+
+test('waiters for held locks leave room for others, and learn that their locks are held', async (t) => {
+  const server = await serve(t);
+  await times(100, (at) => server.run(`LOCK.ACQUIRE n${at} other 600000`));
+  const locks = new Lockfence(await nodeRedis.single(t, server, { commandsQueueMaxLength: 100 }), { ttl: 600_000 });
+  const patient = times(100, (at) => locks.using(`n${at}`, () => {}));
+  await times(100, (at) => until(() => waitersAt(server, `n${at}`)));
+  await locks.using('free', () => {});
+  await times(100, (at) => assert.rejects(locks.acquire(`n${at}`, { wait: 200 }), LockHeld));
+  await times(100, (at) => server.run(`LOCK.RELEASE n${at} other`));
+  await patient;
+});
+
+test('waiters do not take turns at a server that hangs', async (t) => {
+  const server = await serve(t);
+  const locks = new Lockfence(await nodeRedis.single(t, server, { commandsQueueMaxLength: 8 }), { wait: 0 });
+  server.freeze();
+  const errors = [];
+  for (let at = 0; at < 400; at++) locks.acquire(`n${at}`).catch(({ name }) => errors.push(name));
+  // This queue lets two waiters ask at a time, and each pair would take two seconds.
+  await until(() => errors.length === 400);
+  assert.deepEqual(new Set(errors), new Set(['NoQuorum']));
 });

@@ -14,7 +14,7 @@ export function allowsBursts(quorum: Quorum): boolean {
   if (!quorum.only) return false;
   // A burst, and the work of its holders, would leave such a client no room for the application's other commands.
   const { driver } = quorum.only;
-  return !driver.isPool && !driver.hasBoundedQueue?.();
+  return !driver.isPool && (!driver.queueMax || driver.queueMax() === Number.POSITIVE_INFINITY);
 }
 
 /** How many more of these requests may be sent now. */

@@ -6,6 +6,7 @@ import type { Outcome } from '../protocol/attempt.js';
 import type { Quorum } from '../transport/quorum.js';
 import { spareRequests } from './bursts.js';
 import type { Terms } from './options.js';
+import { Pacer } from './pacer.js';
 
 interface Overdue {
   /** Makes a non-blocking acquire, and ends the wait with its outcome. */
@@ -13,6 +14,9 @@ interface Overdue {
   /** Ends the wait, unless it was cancelled. */
   refuse(refusal: Outcome): void;
 }
+
+/** The errors of more waiters take turns, because making them would stall the event loop. */
+const REFUSED_AT_ONCE = 1024;
 
 /** Those that have not tried, by what they ask for. An entry exists while a try is under way. */
 const allOverdue = new WeakMap<Quorum, Map<string, Overdue[]>>();
@@ -25,10 +29,10 @@ export function makeLastTry(quorum: Quorum, { name, mode, ttl }: Terms, waiter: 
   waiters.push(waiter);
   if (byRequest.has(request)) return;
   byRequest.set(request, waiters);
-  void tryUntilRefused(waiters, () => byRequest.delete(request));
+  void tryUntilRefused(waiters, Pacer.of(quorum), () => byRequest.delete(request));
 }
 
-async function tryUntilRefused(waiters: Overdue[], onEnd: () => void): Promise<void> {
+async function tryUntilRefused(waiters: Overdue[], pacer: Pacer, onEnd: () => void): Promise<void> {
   let refusal: Outcome | undefined;
   while (!refusal && waiters.length > 0) {
     const trying = waiters.splice(0, Math.max(spareRequests(), 1));
@@ -36,5 +40,7 @@ async function tryUntilRefused(waiters: Overdue[], onEnd: () => void): Promise<v
     refusal = outcomes.find(({ kind }) => kind === 'held' || kind === 'noQuorum');
   }
   onEnd();
-  if (refusal) for (const waiter of waiters) waiter.refuse(refusal);
+  if (!refusal) return;
+  for (const waiter of waiters.splice(0, REFUSED_AT_ONCE)) waiter.refuse(refusal);
+  for (const waiter of waiters) pacer.enqueue(() => waiter.refuse(refusal));
 }

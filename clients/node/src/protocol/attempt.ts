@@ -41,6 +41,8 @@ export interface Plan {
   readonly isContended: boolean;
   /** For a reader on one server: how many ms it has stood in the local queue. */
   readonly waited?: number;
+  /** Whether it begins only at the first `onTime`. Its lease and its timeouts count from then. */
+  readonly isDelayed?: boolean;
   /** Only on a quorum. */
   readonly hints?: Hints | undefined;
 }
@@ -71,8 +73,7 @@ export class Attempt extends Procedure<Outcome> {
     super(settings, effects, now);
     this.limit = plan.limit;
     this.#plan = plan;
-    const server = this.#knownQueue();
-    this.run(this.#follow(server === undefined ? this.#contend() : this.#queue(server)));
+    this.run(plan.isDelayed ? this.#beginLater() : this.#begin());
   }
 
   /** A new one after each release. */
@@ -129,6 +130,16 @@ export class Attempt extends Procedure<Outcome> {
     const { limit, isContended, hints } = this.#plan;
     if (this.settings.servers === 1) return isContended && !isTimeUp(limit, this.now) ? 0 : undefined;
     return isTimeUp(limit, this.now + SKIP_ROUND_MS) ? undefined : hints?.queueServer(this.now);
+  }
+
+  #begin(): Steps<Outcome> {
+    const server = this.#knownQueue();
+    return this.#follow(server === undefined ? this.#contend() : this.#queue(server));
+  }
+
+  *#beginLater(): Steps<Outcome> {
+    yield undefined;
+    return yield* this.#begin();
   }
 
   *#follow(first: Steps<Next>): Steps<Outcome> {
