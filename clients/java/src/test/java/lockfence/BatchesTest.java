@@ -73,7 +73,9 @@ class BatchesTest extends Scenario {
     void aReleaseDoesNotWaitBehindPendingAcquires(String driver) throws Exception {
         Server server = server();
         Proxy proxy = own(new Proxy(server));
-        Lockfence locks = connect(driver, "single", proxy.port());
+        Lockfence locks = own(new Tuned(driver, "single", Option.NO_TIMEOUT).connect(proxy.port()))
+                .locks();
+        takeAndRelease(locks, "connect");
         HeldLock held = locks.acquireAll(List.of("a", "b", "c"), LONG);
 
         // These requests use up Lettuce's turns for batches, and Jedis's turns for acquires.

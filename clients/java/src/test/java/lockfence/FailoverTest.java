@@ -30,7 +30,7 @@ class FailoverTest extends Scenario {
         for (Server server : List.of(former, replica)) {
             server.send("CONFIG", "SET", "lockfence.replica-wait-ms", 0);
         }
-        eventually(() -> former.statistic("connected_slaves:") == 1);
+        eventually(() -> replica.send("INFO", "replication").toString().contains("master_link_status:up"));
         Server sentinel = own(Server.sentinelOf(former));
         HeldLock lock = connect(driver, "sentinel", sentinel.port()).acquire("a", LONG);
         eventually(() -> replica.count("a", "holders") == 1);

@@ -62,15 +62,16 @@ class JedisFailoverTest extends Scenario {
         Server former = server("--repl-diskless-sync", "no");
         Server next = server("--replicaof", Server.HOST, String.valueOf(former.port()));
         eventually(() -> next.send("INFO", "replication").toString().contains("master_link_status:up"));
-        // Without a replica of its own, the new primary would pause locking for longer than these leases last.
-        next.send("CONFIG", "SET", "repl-diskless-sync", "no");
-        Server last = server("--replicaof", Server.HOST, String.valueOf(next.port()));
+        // A pause for a slow or missing replica would refuse these tries, or last longer than their leases.
+        for (Server server : List.of(former, next)) {
+            server.send("CONFIG", "SET", "lockfence.replica-wait-ms", 0);
+        }
         Server sentinel = own(Server.sentinelOf(former));
         Lockfence locks = own(JedisLockfence.create(client("sentinel", sentinel.port(), NO_TIMEOUT)));
         List<HeldLock> held = Stream.of("a", "b", "c", "d")
                 .map(name -> locks.tryAcquire(name, SHORT).orElseThrow())
                 .toList();
-        eventually(() -> last.count("d", "holders") == 1);
+        eventually(() -> next.count("d", "holders") == 1);
         next.send("REPLICAOF", "NO", "ONE");
         former.send("CLIENT", "PAUSE", HOUR.toMillis(), "WRITE");
         eventually(() -> held.get(3).remaining().toSeconds() < 7);

@@ -11,6 +11,7 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import lockfence.kit.EachDriver;
 import lockfence.kit.Proxy;
@@ -31,10 +32,12 @@ import org.junit.jupiter.params.provider.CsvSource;
 class ReplicasTest extends Scenario {
     private Server primary;
     private Server replica;
+    private Proxy link;
 
     private void start(Duration distance) throws Exception {
         primary = server();
-        replica = replicate(primary, distance);
+        link = own(new Proxy(primary, distance));
+        replica = replicate(primary, link);
     }
 
     private void awaitState(String state) throws Exception {
@@ -59,16 +62,19 @@ class ReplicasTest extends Scenario {
         start(Duration.ZERO);
         Tuned client = isImpatient ? new Tuned(driver, "single", Option.TIMEOUT_500_MS) : new Tuned(driver, "single");
         HeldLock lock = own(client.connect(primary.port())).locks().acquire("a", LONG);
-        lock.transaction(tx -> {});
-        replica.pause();
+        eventually(() -> succeeds(() -> lock.transaction(tx -> {})));
+        awaitState("ok");
+        // A replica that stopped before the write could begin the pause first, and the write would be refused.
+        CountDownLatch replication = link.holdServerFrom("visits");
         var unknown = assertThrows(UnavailableException.class, () -> {
-            var unused = isTransaction ? lock.transaction(tx -> tx.call("INCR", "n")) : lock.call("INCR", "n");
+            var unused =
+                    isTransaction ? lock.transaction(tx -> tx.call("INCR", "visits")) : lock.call("INCR", "visits");
         });
         assertTrue(unknown.mayHaveRun());
         assertContains("may or may not have run", unknown);
-        replica.resume();
+        replication.countDown();
         eventually(() -> succeeds(lock::check));
-        assertEquals("1", primary.send("GET", "n"));
+        assertEquals("1", primary.send("GET", "visits"));
         assertTrue(lock.isHeld());
     }
 
@@ -77,19 +83,19 @@ class ReplicasTest extends Scenario {
         start(Duration.ZERO);
         Lockfence locks = connect(driver, primary);
         HeldLock lock = locks.acquire("a", LONG);
-        List<Executable> requests = List.of(() -> lock.call("INCR", "n"), () -> locks.tryAcquire("b", LONG));
+        List<Executable> requests = List.of(() -> lock.call("INCR", "late:n"), () -> locks.tryAcquire("late:b", LONG));
         for (Executable request : requests) {
             awaitState("ok");
-            replica.pause();
+            CountDownLatch replication = link.holdServerFrom("late:");
             var unknown = assertThrows(UnavailableException.class, request);
             assertTrue(unknown.mayHaveRun());
             assertContains("UNCONFIRMED", unknown);
             awaitState("paused");
-            replica.resume();
+            replication.countDown();
         }
-        assertEquals("1", primary.send("GET", "n"));
-        assertEquals(1, primary.count("b", "grants"));
-        eventually(() -> primary.count("b", "holders") == 0);
+        assertEquals("1", primary.send("GET", "late:n"));
+        assertEquals(1, primary.count("late:b", "grants"));
+        eventually(() -> primary.count("late:b", "holders") == 0);
     }
 
     @Test

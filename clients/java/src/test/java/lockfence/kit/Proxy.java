@@ -10,12 +10,14 @@ import java.net.SocketException;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.stream.Stream;
 
 /** Stands between clients and a server, and breaks or silences their connections. */
 public final class Proxy implements AutoCloseable {
@@ -29,6 +31,7 @@ public final class Proxy implements AutoCloseable {
     private final CompletableFuture<Boolean> swallowedWasReset = new CompletableFuture<>();
     private final Duration roundTrip;
     private volatile Hold hold;
+    private volatile Hold holdOfServer;
     private volatile int serverPort;
     private volatile List<Socket> silenced = List.of();
     private volatile boolean isDown;
@@ -107,6 +110,13 @@ public final class Proxy implements AutoCloseable {
         return end;
     }
 
+    /** What the server sends is held from this text on, until the result is opened. */
+    public CountDownLatch holdServerFrom(String text) {
+        CountDownLatch end = new CountDownLatch(1);
+        holdOfServer = new Hold(text, end);
+        return end;
+    }
+
     /** All further requests vanish on the connections that are open now. New connections work. */
     public void silenceOpenConnections() {
         silenced = List.copyOf(sockets);
@@ -142,6 +152,10 @@ public final class Proxy implements AutoCloseable {
             try (client;
                     upstream) {
                 for (byte[] data = read(upstream); data.length > 0 && !losesReply.get(); data = read(upstream)) {
+                    Hold current = holdOfServer;
+                    if (current != null && new String(data, UTF_8).contains(current.text)) {
+                        current.end.await();
+                    }
                     repliesFlow.get().await();
                     Thread.sleep(timePerChunk.toMillis());
                     client.getOutputStream().write(data);
@@ -200,9 +214,7 @@ public final class Proxy implements AutoCloseable {
     public void close() throws IOException {
         listener.close();
         endDelay();
-        if (hold != null) {
-            hold.end.countDown();
-        }
+        Stream.of(hold, holdOfServer).filter(Objects::nonNull).forEach(each -> each.end.countDown());
         setDown(true);
     }
 }

@@ -40,9 +40,12 @@ public abstract class Scenario {
 
     /** Starts a replica at this distance, and makes the primary wait for it. */
     protected Server replicate(Server primary, Duration distance) throws Exception {
+        return replicate(primary, own(new Proxy(primary, distance)));
+    }
+
+    protected Server replicate(Server primary, Proxy link) throws Exception {
         // After a diskless sync, a replica can get no changes for a second, which would begin a pause.
         primary.send("CONFIG", "SET", "repl-diskless-sync", "no");
-        Proxy link = own(new Proxy(primary, distance));
         Server replica = server("--replicaof", Server.HOST, String.valueOf(link.port()));
         waitForReplicas(primary);
         return replica;
