@@ -28,6 +28,10 @@ record Deadline(Clock clock, long nanoTime) {
         return other.isBefore(this) ? other : this;
     }
 
+    Deadline orLater(Deadline other) {
+        return isBefore(other) ? other : this;
+    }
+
     boolean hasPassed() {
         return nanosLeft() == 0;
     }

@@ -21,8 +21,9 @@ interface Driver {
      * As {@link #call}, for a request that takes a lock. These must not crowd out renewals.
      *
      * @param waitEnds empty for a single try. A waiter repeats its request, so the driver need not
+     * @param onTurn runs on this thread, after any wait behind other requests and before this one is sent
      */
-    Object ask(Request request, Optional<Deadline> waitEnds) throws InterruptedException;
+    Object ask(Request request, Optional<Deadline> waitEnds, Runnable onTurn) throws InterruptedException;
 
     /** As {@link #call}, but does not wait for the reply. It can wait for a lock of the client: see {@link #dispatch}. */
     CompletableFuture<Object> send(Request request);

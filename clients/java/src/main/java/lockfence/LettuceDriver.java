@@ -25,8 +25,8 @@ final class LettuceDriver implements Driver {
     private static final Duration TIMEOUT = Duration.ofSeconds(2);
     private static final Duration HALF_TIMEOUT = TIMEOUT.dividedBy(2);
     private static final Duration BLOCKING_TIMEOUT = TIMEOUT.plusSeconds(1);
-    /** The first connection also starts Netty, which is slow on a small machine. */
-    private static final Duration FIRST_CONNECT_TIMEOUT = Duration.ofSeconds(15);
+    /** Lettuce's own default, because the first connection also loads Lettuce and Netty. A shorter one on the URI applies too. */
+    private static final Duration FIRST_CONNECT_TIMEOUT = Duration.ofMinutes(1);
 
     /** A longer request gets a connection of its own, and the client's timeout. The kernel hides an upload's progress. */
     private static final int MAX_SHARED_BYTES = 64 << 10;
@@ -38,6 +38,7 @@ final class LettuceDriver implements Driver {
     private static final int MAX_ASKING = 128;
     private static final int MAX_WRITING = 256;
     private static final int MAX_RENEWING = 128;
+    private static final int MAX_RELEASING = 128;
     /** A shorter {@code requestQueueSize} may not have room for batches beside all other requests. */
     private static final int MIN_QUEUE_FOR_BATCHES = 1000;
     /** Behind a longer line, a group could miss its deadline, or its leases could end before their release. */
@@ -48,6 +49,7 @@ final class LettuceDriver implements Driver {
     private final Turnstile asking = new Turnstile(MAX_ASKING);
     private final Turnstile writing = new Turnstile(MAX_WRITING);
     private final Turnstile renewing = new Turnstile(MAX_RENEWING);
+    private final Turnstile releasing = new Turnstile(MAX_RELEASING);
     private final Turnstile uploading = new Turnstile(MAX_UPLOADING);
     private final Turnstile takingBatches = new Turnstile(Batch.MAX_SIZE);
     private final Turnstile releasingBatches = new Turnstile(Batch.MAX_SIZE);
@@ -90,16 +92,23 @@ final class LettuceDriver implements Driver {
     }
 
     @Override
-    public Object ask(Request request, Optional<Deadline> waitEnds) throws InterruptedException {
+    public Object ask(Request request, Optional<Deadline> waitEnds, Runnable onTurn) throws InterruptedException {
         Route route = route(request);
-        return connectDeadline().await(route.link) && !route.link.isCompletedExceptionally()
-                ? asking.pass(route.node.join(), waitEnds, () -> routeAndDeliver(request))
-                : deliver(request, route, true);
+        if (!connectDeadline().await(route.link) || route.link.isCompletedExceptionally()) {
+            onTurn.run();
+            return deliver(request, route, true);
+        }
+        return asking.pass(route.node.join(), waitEnds, () -> {
+            onTurn.run();
+            return routeAndDeliver(request);
+        });
     }
 
     @Override
     public CompletableFuture<Object> send(Request request) {
-        return request.isCheck() ? start(request) : renewing.passLater(nodeOf(request), () -> start(request));
+        return request.isCheck()
+                ? start(request)
+                : (request.isRelease() ? releasing : renewing).passLater(nodeOf(request), () -> start(request));
     }
 
     /** If requests cannot be deferred, a renewal behind a batch waits for the replicas once for each lock of that batch. */

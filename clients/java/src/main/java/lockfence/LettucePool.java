@@ -50,7 +50,8 @@ final class LettucePool {
     /** The latest is first, so that those which are not needed stay unused. */
     private final Deque<Link> idle = new ArrayDeque<>();
 
-    private CompletableFuture<Link> shared = CompletableFuture.failedFuture(new IllegalStateException("not yet open"));
+    private volatile CompletableFuture<Link> shared =
+            CompletableFuture.failedFuture(new IllegalStateException("not yet open"));
     private CompletableFuture<Link> successor = shared;
     private Deadline redialAt = Deadline.now();
     private Deadline openBlockingAt = Deadline.now();
@@ -67,7 +68,7 @@ final class LettucePool {
     private Future<?> nextSweep;
 
     private int blocking;
-    private boolean isClosed;
+    private volatile boolean isClosed;
 
     LettucePool(Supplier<AbstractRedisClient> clients, Consumer<Link> onOpen) {
         this(clients, onOpen, task -> Background.after(IDLE_TIME, task));
@@ -92,7 +93,14 @@ final class LettucePool {
         return connection instanceof RedisChannelHandler<?, ?> handler && handler.isClosed();
     }
 
-    synchronized CompletableFuture<Link> shared() {
+    /** An open connection needs no monitor, for which a renewal would queue behind a burst of virtual threads. */
+    CompletableFuture<Link> shared() {
+        CompletableFuture<Link> current = shared;
+        Link link = linkOf(current);
+        return link != null && !isClosed && link.isUsable() ? current : openShared();
+    }
+
+    private synchronized CompletableFuture<Link> openShared() {
         if (isClosed) {
             return CompletableFuture.failedFuture(new IllegalStateException("this Lockfence is closed"));
         }
@@ -247,8 +255,18 @@ final class LettucePool {
     }
 
     /** Null while none is open. */
-    synchronized Link sharedLink() {
-        return shared.isCompletedExceptionally() ? null : shared.getNow(null);
+    Link sharedLink() {
+        Link link = linkOf(shared);
+        if (link != null) {
+            return link;
+        }
+        synchronized (this) { // settle may be replacing it
+            return linkOf(shared);
+        }
+    }
+
+    private static Link linkOf(CompletableFuture<Link> dialed) {
+        return dialed.isDone() && !dialed.isCompletedExceptionally() ? dialed.join() : null;
     }
 
     private synchronized void opened(Link link) {

@@ -53,8 +53,8 @@ final class SpringDriver implements Driver {
     }
 
     @Override
-    public Object ask(Request request, Optional<Deadline> waitEnds) throws InterruptedException {
-        return betweenStops(() -> driver.ask(request, waitEnds));
+    public Object ask(Request request, Optional<Deadline> waitEnds, Runnable onTurn) throws InterruptedException {
+        return betweenStops(() -> driver.ask(request, waitEnds, onTurn));
     }
 
     @Override

@@ -9,6 +9,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentMap;
 import java.util.concurrent.TimeoutException;
+import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
 
 /**
@@ -20,10 +21,17 @@ final class Turnstile {
     private static final Duration PATIENCE_AFTER_A_WAIT = Duration.ofSeconds(3);
 
     private final int width;
+    private final BooleanSupplier timesOutSoon;
     private final ConcurrentMap<Object, Line> lines = new ConcurrentHashMap<>();
 
     Turnstile(int width) {
+        this(width, () -> true);
+    }
+
+    /** {@code timesOutSoon} says whether the driver's timeouts end a request to a node that hangs within seconds. */
+    Turnstile(int width, BooleanSupplier timesOutSoon) {
         this.width = Math.max(1, width);
+        this.timesOutSoon = timesOutSoon;
     }
 
     /** Runs the request on this thread. */
@@ -31,9 +39,7 @@ final class Turnstile {
         Line line = lineOf(node);
         CompletableFuture<Long> turn = line.enter();
         if (!turn.isDone()) {
-            line.await(
-                    turn,
-                    waitEnds.map(end -> end.plus(PATIENCE_AFTER_A_WAIT)).orElse(Deadline.after(Deadline.FOREVER)));
+            line.await(turn, waitEnds.orElse(Deadline.after(Deadline.FOREVER)));
         }
         return run(line, turn, request);
     }
@@ -94,12 +100,12 @@ final class Turnstile {
             return turns.getLast();
         }
 
-        /** The patience lasts for as long as the requests ahead get answers. */
-        void await(CompletableFuture<Long> turn, Deadline latest) throws InterruptedException {
+        void await(CompletableFuture<Long> turn, Deadline waitEnds) throws InterruptedException {
             try {
-                Deadline end = Deadline.after(PATIENCE).orEarlier(latest);
+                Deadline entered = Deadline.now();
+                Deadline end = endOfPatience(entered, waitEnds);
                 while (!end.hasPassed() && !end.await(turn)) {
-                    end = answeredAt.plus(PATIENCE).orEarlier(latest);
+                    end = endOfPatience(entered, waitEnds);
                 }
                 if (!turn.isDone() && withdraw(turn)) {
                     throw UnavailableException.unsent(
@@ -111,6 +117,18 @@ final class Turnstile {
                 }
                 throw interrupt;
             }
+        }
+
+        /**
+         * The patience lasts for as long as the requests ahead get answers, because only the server knows whether a lock
+         * is held. A driver's timeouts are the better judge: in a burst, a thread can wait long to run and see its reply.
+         */
+        private Deadline endOfPatience(Deadline entered, Deadline waitEnds) {
+            if (timesOutSoon.getAsBoolean()) {
+                return Deadline.after(Deadline.FOREVER);
+            }
+            Deadline moved = answeredAt.orLater(entered);
+            return moved.plus(PATIENCE).orEarlier(moved.orLater(waitEnds).plus(PATIENCE_AFTER_A_WAIT));
         }
 
         void leave(long answersBefore, Throwable failure) {

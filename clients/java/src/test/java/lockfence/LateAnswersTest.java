@@ -144,7 +144,8 @@ class LateAnswersTest {
         }
 
         @Override
-        public Object ask(Request request, Optional<Deadline> waitEnds) {
+        public Object ask(Request request, Optional<Deadline> waitEnds, Runnable onTurn) {
+            onTurn.run();
             throw new AssertionError("a lease does not acquire");
         }
 

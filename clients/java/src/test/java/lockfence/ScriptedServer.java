@@ -52,7 +52,8 @@ final class ScriptedServer implements Driver {
     }
 
     @Override
-    public Object ask(Request request, Optional<Deadline> waitEnds) {
+    public Object ask(Request request, Optional<Deadline> waitEnds, Runnable onTurn) {
+        onTurn.run();
         return call(request);
     }
 

@@ -135,6 +135,20 @@ class WaitingTest extends Scenario {
         assertTrue(attempt.result());
     }
 
+    /** A cold JVM on a busy machine can need this long to load Lettuce and connect. */
+    @Test
+    void aFirstTryOutlastsASlowStartOfLettuce() throws Exception {
+        Proxy proxy = own(new Proxy(server()));
+        CountDownLatch connecting = proxy.delay("HELLO");
+        Lockfence locks =
+                own(new Tuned("lettuce", "single").connect(proxy.port())).locks();
+        Task<Boolean> attempt = Task.start(() -> locks.tryAcquire("a", LONG).isPresent());
+        connecting.await();
+        Thread.sleep(16_000);
+        proxy.endDelay();
+        assertTrue(attempt.result());
+    }
+
     @Test
     void aTryThatIsInterruptedBehindAnotherGetsTheLockAndKeepsTheFlag() throws Exception {
         Server server = server();
