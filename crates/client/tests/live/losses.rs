@@ -87,6 +87,8 @@ fn a_resume_that_finds_the_lock_lost_releases_the_remaining_leases() {
     let servers = three(ServerKind::System);
     run(async {
         let held = get(&client(&servers), options().hold_at_least(2 * LONG)).await;
+        // After `detach`, nothing sends the acquire to a server that is still connecting.
+        wait_everywhere(&servers);
         let detached = held.detach().await.unwrap();
         break_at_two(&servers);
         let resumed = client(&servers).resume(&detached).await;
