@@ -53,6 +53,7 @@ impl Lockfence {
     /// * [`Error::Held`] if the lock is taken and `options` allows no wait, or [`Error::TimedOut`] if the wait times out.
     /// * [`Error::NoQuorum`] or [`Error::Indeterminate`] if the servers are unavailable. You can retry.
     /// * [`Error::RefusedByNodes`] or [`Error::Config`] if the configuration is wrong. Retrying does not help.
+    /// * [`Error::Refused`] at once, if the client already has 100,000 acquires under way.
     /// * [`Error::NotDurable`], [`Error::Refused`] or [`Error::Lost`] if the grant could not be confirmed as
     ///   [`min_replicas`](crate::Builder::min_replicas) or [`fsync`](crate::Builder::fsync) requires.
     ///
@@ -142,7 +143,8 @@ impl Lockfence {
     /// The errors of [`Self::acquire`], and [`Error::Lost`] if the lock was lost before it was released. After a loss, the body
     /// may have done some or all of its work, so a SQL transaction in it may or may not have committed.
     ///
-    /// It also returns [`Error::RefusedByNodes`] after the body has run, if the servers refuse [`Options::hold_at_least`].
+    /// It also returns [`Error::RefusedByNodes`] after the body has run, if the servers refuse [`Options::hold_at_least`] at
+    /// the release.
     ///
     /// # Examples
     /// ```no_run

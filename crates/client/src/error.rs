@@ -70,7 +70,8 @@ pub enum Error {
     /// background or expires. On a quorum, `acquire` returns [`Self::NoQuorum`] instead.
     #[error("the request was sent, but its outcome is unknown: {0}")]
     Indeterminate(String),
-    /// The server is unreachable, or rejected the command for a reason other than the token. The command had no effect.
+    /// The server is unreachable, or rejected the command for a reason other than the token, or the client has too many acquires
+    /// under way. The command had no effect.
     #[error("the request was not carried out: {0}")]
     Refused(String),
     /// A command in a [`Transaction`](crate::Transaction) failed. The commands before it have run, and those after it have not.

@@ -99,9 +99,12 @@ impl Options {
     /// If you release the lock earlier, the call does not wait, but sets the lease to expire at the end of that time. Await
     /// [`release`](crate::Held::release) before you exit. This also applies to the leases that remain after the lock is lost.
     ///
-    /// The lock expires after its normal TTL instead if your process ends before the release is sent, or if the remaining time
-    /// exceeds the server's `lockfence.max-ttl-ms`. In that case, `with_lock` returns an error, and `release` logs a warning and
-    /// returns [`Released::Unconfirmed`](crate::Released::Unconfirmed).
+    /// The lock expires after its normal TTL instead if your process ends before the release is sent.
+    ///
+    /// If `time` exceeds the server's `lockfence.max-ttl-ms`, the acquire returns
+    /// [`Error::RefusedByNodes`](crate::Error::RefusedByNodes). This check costs a round trip if `time` is longer than the TTL.
+    /// If a server refuses only later, `with_lock` returns that error, and `release` logs a warning and returns
+    /// [`Released::Unconfirmed`](crate::Released::Unconfirmed).
     #[must_use]
     pub const fn hold_at_least(self, time: Duration) -> Self {
         Self { hold_at_least: time, ..self }

@@ -139,9 +139,10 @@ fn a_job_that_cannot_start_is_left_to_the_next_machine() {
 }
 
 #[test]
-#[ignore = "long: make test-all"]
 fn a_time_that_the_server_does_not_allow_is_reported() {
     let server = server();
     cmd!(server.connect(), "CONFIG", "SET", "lockfence.max-ttl-ms", 60_000).ok();
-    end(&mut run_sh([&server], "-q --hold-at-least 1h", "true")).code(0).says("lockfence.max-ttl-ms");
+    let ended = end(&mut run_sh([&server], "-q -E 0 --hold-at-least 1h", "echo ran"));
+    ended.code(125).says("minimum hold time: ERR ttl-ms must be");
+    assert_eq!(ended.out, "");
 }

@@ -29,6 +29,10 @@ impl Gate {
         Self { permits: Semaphore::const_new(IN_FLIGHT_MAX), stalls: AtomicU64::new(0) }
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.permits.available_permits() == 0
+    }
+
     /// Waits for a turn. If a server has stalled meanwhile, all who waited go on without a pass: otherwise they would learn of
     /// the outage one timeout after another.
     pub(super) async fn enter(&self) -> Option<Pass<'_>> {
@@ -54,8 +58,13 @@ impl Pass<'_> {
         if self.silent < majority {
             return Some(self);
         }
-        self.gate.stalls.fetch_add(1, Ordering::Relaxed);
+        self.stall();
         None
+    }
+
+    /// Admits all who wait, because this request got no answer.
+    pub(super) fn stall(self) {
+        self.gate.stalls.fetch_add(1, Ordering::Relaxed);
     }
 }
 

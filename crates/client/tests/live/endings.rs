@@ -223,12 +223,33 @@ fn a_try_is_not_refused_for_the_lease_of_a_try_whose_connection_was_closed() {
 }
 
 #[test]
-fn with_lock_reports_a_minimum_time_that_the_servers_refuse() {
+fn a_minimum_time_that_the_servers_refuse_fails_the_acquire() {
     let servers = three(ServerKind::System);
-    servers.iter().for_each(|server| server.config_set("lockfence.max-ttl-ms", "60000"));
+    let options = Options::wait_up_to(LONG).hold_at_least(ms(600_000));
+    let is_refused =
+        |error: Error| matches!(error, Error::RefusedByNodes(_)) && error.to_string().contains("60000");
+    servers[0].config_set("lockfence.max-ttl-ms", "60000");
+    run(async {
+        // A majority keeps the lock.
+        drop(client(&servers).acquire("kept", options).await.unwrap());
+        servers[1].config_set("lockfence.max-ttl-ms", "60000");
+        for locks in [client(&servers[..1]), client(&servers)] {
+            assert!(is_refused(locks.acquire("lock", options).await.unwrap_err()));
+            assert!(is_refused(locks.acquire_all(["lock", "other"], options).await.unwrap_err()));
+            until(|| servers.iter().all(is_free)).await;
+            assert_eq!(locks.stats().granted, 0);
+        }
+    });
+}
+
+#[test]
+fn with_lock_reports_a_minimum_time_that_the_servers_refuse_after_the_work() {
+    let servers = three(ServerKind::System);
+    let limit = |ms: &str| servers.iter().for_each(|server| server.config_set("lockfence.max-ttl-ms", ms));
     for (name, locks) in [("one", client(&servers[..1])), ("three", client(&servers))] {
+        limit("600000");
         let options = Options::try_once().hold_at_least(ms(600_000));
-        let error = run(locks.with_lock(name, options, async |_: &Held| ())).unwrap_err();
+        let error = run(locks.with_lock(name, options, async |_: &Held| limit("60000"))).unwrap_err();
         assert!(matches!(error, Error::RefusedByNodes(_)), "{error:?}");
         assert!(error.to_string().contains("the work has run"), "{error}");
     }

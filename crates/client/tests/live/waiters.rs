@@ -4,11 +4,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use lockfence_client::{Builder, Error, Lockfence, Options, Released};
-use lockfence_testkit::{Server, ServerKind, by_length, cmd, server_tests, wait_until};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, by_length, cmd, server_tests, wait_until};
 
-use crate::{LONG, client_of, get, info, ms, renewed, run, run_in_order, three, wait_released};
+use crate::{
+    LONG, answer_once, calls, client_of, get, info, ms, patient_client, renewed, run, run_in_order, three,
+    until, wait_released,
+};
 
 const CONNECTIONS_MAX: u64 = 64;
 
@@ -271,6 +275,53 @@ fn a_burst_of_waiters_that_time_out_blames_no_server_and_loses_no_lock() {
 fn a_burst_of_waiters_for_different_locks_blames_no_server_either() {
     let count = by_length(5_000, 5_000, 20_000);
     time_out_in_a_burst(count, count);
+}
+
+/// An attempt that its deadline interrupts needs releases. In a burst, those would crowd out all other requests.
+#[test]
+fn waits_that_end_behind_a_burst_get_their_free_locks_with_one_request_each() {
+    let (burst, late) = (600, 100);
+    let server = Server::start(ServerKind::System);
+    let proxy = Proxy::to(&server);
+    let locks = patient_client(&proxy.url());
+    run_in_order(async {
+        locks.try_acquire("connect").await.unwrap().release().await;
+        proxy.hold(Direction::ToClient);
+        let tries = join_all((0..burst).map(|n| locks.try_acquire(format!("try:{n}"))));
+        let waits = async {
+            until(|| calls(&server, "lock.acquire") > 512).await;
+            let options = Options::wait_up_to(ms(900)).without_renewal();
+            let waits = join_all((0..late).map(|n| locks.acquire(format!("wait:{n}"), options)));
+            // Their turn comes before their deadline, but the replies come after it.
+            let answer = async {
+                tokio::time::sleep(ms(100)).await;
+                answer_once(&proxy);
+                tokio::time::sleep(ms(900)).await;
+                proxy.pass();
+            };
+            tokio::join!(waits, answer).0
+        };
+        let (tries, waits) = tokio::join!(tries, waits);
+        assert!(tries.iter().chain(&waits).all(Result::is_ok));
+        assert_eq!([calls(&server, "lock.acquire"), calls(&server, "lock.release")], [1 + burst + late, 1]);
+    });
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn an_acquire_past_the_limit_is_refused_at_once() {
+    let server = Server::start(ServerKind::System);
+    let locks = patient(&server).build().unwrap();
+    run_in_order(async {
+        // No lock's task runs until this one yields.
+        let mut waiting: Vec<_> =
+            (0..100_000).map(|_| Box::pin(get(&locks, Options::wait_forever()))).collect();
+        assert!(waiting.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+        let error = locks.acquire("other", Options::wait_forever()).await.unwrap_err();
+        assert!(matches!(&error, Error::Refused(cause) if cause.contains("100000")), "{error:?}");
+        drop(waiting);
+        assert_eq!(locks.try_acquire("other").await.unwrap().release().await, Released::Ended);
+    });
 }
 
 fn time_out_in_a_burst(count: usize, names: usize) {
