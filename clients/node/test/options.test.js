@@ -13,6 +13,7 @@ import {
   RESP_TYPES,
 } from 'redis';
 import { format, parse } from '../dist/api/detached.js';
+import { startFaultyProxy } from './faulty-proxy.js';
 import { DRIVERS, host, ioredis, nodeRedis, serve, stat, times, until, waitersAt, warningsOf } from './helpers.js';
 
 describe('options', { concurrency: 4 }, () => {
@@ -334,13 +335,12 @@ describe('options', { concurrency: 4 }, () => {
 
   test('a holdAtLeast that a retry confirms is no error', async (t) => {
     const server = await serve(t);
-    const lock = await new Lockfence(await ioredis.single(t, server)).acquire('a', { holdAtLeast: 600_000 });
-    await server.run('CONFIG SET min-replicas-to-write 1');
-    const recover = async () => {
-      await until(async () => (await server.run('INFO errorstats')).includes('NOREPLICAS'));
-      await server.run('CONFIG SET min-replicas-to-write 0');
-    };
-    await Promise.all([lock.release(), recover()]);
+    const proxy = await startFaultyProxy(t, server);
+    const lock = await new Lockfence(await ioredis.single(t, proxy)).acquire('a', { holdAtLeast: 600_000 });
+    let extensions = 0;
+    proxy.refuse = (line) => line.startsWith('LOCK.EXTEND') && extensions++ === 0 && 'NOREPLICAS one is missing';
+    await lock.release();
+    assert.equal(extensions, 2);
     assert((await server.run('LOCK.INFO a'))['ttl-ms'] > 500_000);
   });
 

@@ -122,7 +122,9 @@ test('one server that hangs causes no delay, and two leave no majority', async (
 });
 
 test('a lock is kept while a majority has it, and lost after that', async () => {
-  const lock = await locks.acquire('shrinking');
+  // A renewal would take the lease back at the first server.
+  const lock = await locks.acquire('shrinking', { ttl: 3_600_000 });
+  for (const server of servers) await until(() => server.run('LOCK.INFO shrinking'));
   await assert.rejects(locks.acquire('shrinking', { wait: 0 }), LockHeld);
   await servers[0].run('LOCK.BREAK shrinking');
   await sleep(1000);
