@@ -19,9 +19,6 @@ const (
 	minPollPause   = 20 * time.Millisecond
 	maxPollPause   = time.Second
 	pausePerPoller = 2 * time.Millisecond
-
-	// admittedPerConnection is how many round trips a burst of acquires can delay a renewal. go-redis serves requests in order.
-	admittedPerConnection = 4
 )
 
 var errCrowded = notRun(fmt.Errorf("%w: earlier acquires of this process still wait for a connection: "+
@@ -74,7 +71,8 @@ func newPool(client *redis.Client) *pool {
 		size = min(size, settings.MaxActiveConns)
 	}
 	p := &pool{client: client, sentinels: sentinelsOf(client), size: size, polling: make(semaphore, max(size/4, 1)), waitSlice: maxWaitSlice}
-	p.passing, p.admitted = make(semaphore, 1), make(semaphore, admittedPerConnection*size)
+	// go-redis serves requests in order, so each further acquire per connection would delay a renewal by a round trip.
+	p.passing, p.admitted = make(semaphore, 1), make(semaphore, size)
 	p.questions.open = map[subject]*task{}
 	// At a lower MaxActiveConns, the application's commands would fail instead of waiting for a batch.
 	if size == settings.PoolSize {
@@ -127,14 +125,27 @@ func (p *pool) hasRefusedLately() bool {
 	return at != nil && time.Since(*at) < keep
 }
 
-// reserve returns the semaphore of which it has acquired a unit. The first request of a wait does not stand in line with the
-// pollers. A later request waits until it may block, or until it is time to poll.
-func (p *pool) reserve(ctx context.Context, isFirst bool) (semaphore, error) {
+// reserveFirst returns the semaphore of which it has acquired a unit, or nil if ctx ends first. The first request of a wait
+// does not stand in line with the pollers.
+func (p *pool) reserveFirst(ctx context.Context) semaphore {
+	if p.blocking.tryAcquire() {
+		return p.blocking
+	}
+	if p.admitted.tryAcquire() {
+		return p.admitted
+	}
+	select {
+	case p.admitted <- struct{}{}:
+		return p.admitted
+	case <-ctx.Done():
+		return nil
+	}
+}
+
+// reserve is for a later request, which waits until it may block, or until it is time to poll.
+func (p *pool) reserve(ctx context.Context) (semaphore, error) {
 	if p.blocking.tryAcquire() {
 		return p.blocking, nil
-	}
-	if isFirst {
-		return p.admitted, p.admit(ctx)
 	}
 	pause := time.Duration(p.pollers.Add(1)) * pausePerPoller
 	defer p.pollers.Add(-1)

@@ -40,6 +40,13 @@ func spawn(work func() error) *task {
 	return t
 }
 
+// spawnSmall is for work that mostly waits for its turn. A burst has 100,000 such goroutines, and few of them call go-redis.
+func spawnSmall(work func() error) *task {
+	t := &task{done: make(chan struct{})}
+	go t.run(work)
+	return t
+}
+
 // growStack makes room for a call of go-redis while the stack is still empty. Growing it in the middle of that call copies
 // every frame, which takes a tenth of a lock's time.
 //

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -89,7 +90,9 @@ func TestABurstForManyLocksLeavesRoomForRenewals(t *testing.T) {
 	ctx, cancel := context.WithCancel(background)
 	defer cancel()
 	all := crowd(count, func(i int) { locks.Acquire(ctx, fmt.Sprint(i)) })
-	eventually(t, "the waiters ask", func() bool { return s.calls("lock.acquire") > 2*count })
+	for asked := 1000; asked <= count; asked += 1000 {
+		eventually(t, "the waiters ask", func() bool { return s.calls("lock.acquire") > count+asked })
+	}
 	must(t, other.Renew(background))
 	cancel()
 	all.Wait()
@@ -99,16 +102,57 @@ func TestABurstForManyLocksLeavesRoomForRenewals(t *testing.T) {
 	}
 }
 
-func TestARequestThatFindsNoRoomDidNotRun(t *testing.T) {
-	s := startServer(t)
-	locks, r := relayedWith(t, &redis.Options{Addr: s.address, PoolSize: 1, PoolTimeout: time.Second}, 1)
+// withoutRoom returns locks that admit no further acquire until the relay passes its replies on.
+func withoutRoom(t *testing.T, s *server, poolTimeout time.Duration) (*lockfence.Lockfence, *relay) {
+	locks, r := relayedWith(t, &redis.Options{Addr: s.address, PoolSize: 1, PoolTimeout: poolTimeout}, 1)
 	r.hold("lock.acquire")
-	for i := range 4 {
-		later(func() (*lockfence.Lock, error) {
-			return locks.TryAcquire(background, fmt.Sprint(i), lockfence.MaxHold(time.Millisecond))
-		})
-		r.await(t, i+1)
+	go locks.TryAcquire(background, "earlier", lockfence.MaxHold(time.Millisecond))
+	r.await(t, 1)
+	return locks, r
+}
+
+// When a burst ends, each of its goroutines is ahead of the renewals in Go's scheduler.
+func TestAWaiterCostsNoGoroutineBeforeItsTurn(t *testing.T) {
+	const count = 200
+	locks, r := withoutRoom(t, startBare(t, withModule()), patience)
+	before := runtime.NumGoroutine()
+	var waiters []pending
+	for i := range count {
+		ctx := stage(t, time.Hour)
+		waiters = append(waiters, later(func() (*lockfence.Lock, error) { return locks.Acquire(ctx, fmt.Sprint("a", i)) }))
+		<-ctx.isAwaited
 	}
+	if added := runtime.NumGoroutine() - before; added > count*3/2 {
+		t.Errorf("%d waiters have %d goroutines", count, added)
+	}
+	r.hold()
+	releaseEach(t, waiters)
+}
+
+func TestAWaitWhoseTurnCameTooLateForAConnectionDidNotRun(t *testing.T) {
+	client := redis.NewClient(&redis.Options{Addr: startServer(t).address, PoolSize: 1, PoolTimeout: patience})
+	requests := countQueueing(client)
+	locks := locksOn(t, client)
+	must(t, take(t, locks, "first use").Release(background))
+	only := client.Conn()
+	defer only.Close()
+	must(t, only.Ping(background).Err())
+	requests.Store(0)
+	earlier, late := stage(t, time.Hour), stage(t, time.Hour)
+	go locks.Acquire(earlier, "earlier")
+	eventually(t, "the earlier wait has the only turn", func() bool { return requests.Load() == 1 })
+	result := later(func() (*lockfence.Lock, error) { return locks.Acquire(late, "a") })
+	<-late.isAwaited
+	time.Sleep(300 * time.Millisecond) // longer than a healthy server may take
+	earlier.expire()
+	eventually(t, "the late wait asks", func() bool { return requests.Load() == 2 })
+	late.expire()
+	_, err := result()
+	failsWith(t, err, lockfence.ErrUnavailable, lockfence.ErrNotRun, context.DeadlineExceeded)
+}
+
+func TestARequestThatFindsNoRoomDidNotRun(t *testing.T) {
+	locks, _ := withoutRoom(t, startServer(t), time.Second)
 	_, err := locks.TryAcquire(within(t, 10*time.Second), "a")
 	failsWith(t, err, lockfence.ErrUnavailable, lockfence.ErrNotRun)
 	mentions(t, err, "PoolSize")
