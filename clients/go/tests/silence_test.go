@@ -326,6 +326,19 @@ func TestTheMinimumTimeHoldsBeforeAndAfterALateRenewal(t *testing.T) {
 	equal(t, staysLong(), true)
 }
 
+func TestAMinimumTimeThatIsRefusedAfterALateRenewalIsAnError(t *testing.T) {
+	s := startServer(t)
+	hanging := newHangingRenewal(t, s, passOn)
+	lock := take(t, hanging.locks, "a", anHour, lockfence.HoldAtLeast(3*time.Hour))
+	go lock.Renew(background)
+	eventually(t, "the renewal hangs", hanging.began.Load)
+	go lock.Release(background)
+	eventually(t, "the minimum time is set", func() bool { return s.count("a", "ttl-ms") > (2 * time.Hour).Milliseconds() })
+	s.do(t, "CONFIG", "SET", "lockfence.max-ttl-ms", time.Hour.Milliseconds())
+	hanging.end()
+	mentions(t, lock.Release(background), "ERR ttl-ms")
+}
+
 // From a login that a failover interrupts, go-redis 9.24 returns the error of a closed client.
 func TestAClosedConnectionIsNoClosedClient(t *testing.T) {
 	former, primary := startServer(t), startBare(t, withModule())
