@@ -76,10 +76,10 @@ func isOneLineWith(t *testing.T, lines []string, texts ...string) {
 }
 
 // timeOutWhen returns the error of a wait whose deadline passes once it has begun and isDue holds.
-func timeOutWhen(t *testing.T, locks *lockfence.Lockfence, name string, isDue func() bool) error {
+func timeOutWhen(t *testing.T, locks *lockfence.Lockfence, name string, isDue func() bool, options ...lockfence.Option) error {
 	t.Helper()
 	ctx := stage(t, time.Hour)
-	result := later(func() (*lockfence.Lock, error) { return locks.Acquire(ctx, name) })
+	result := later(func() (*lockfence.Lock, error) { return locks.Acquire(ctx, name, options...) })
 	<-ctx.isAwaited
 	eventually(t, "the deadline is due", isDue)
 	ctx.expire()
@@ -100,6 +100,13 @@ func countQueueing(client *redis.Client) *atomic.Int64 {
 		return next(ctx, command)
 	}))
 	return requests
+}
+
+// countedLocks is locks with countQueueing.
+func (s *server) countedLocks(t *testing.T, options ...lockfence.Option) (*lockfence.Lockfence, *atomic.Int64) {
+	client := redis.NewClient(&redis.Options{Addr: s.address})
+	requests := countQueueing(client)
+	return locksOn(t, client, options...), requests
 }
 
 func TestAFailedAcquireWarnsOnceForEachCause(t *testing.T) {
@@ -317,16 +324,26 @@ type opaque struct{ *staged }
 
 func (opaque) Value(any) any { return nil }
 
-// distant delays each reply by 30 ms, and ends the context while the reply to this command for this lock is on its way.
-func distant(ctx *staged, name, lock string) hook {
+// tooLate ends the context while the reply to this command for this lock is on its way. The reply arrives once the caller
+// has given up, which its release shows.
+func tooLate(ctx *staged, name, lock string) hook {
+	var hasGivenUp atomic.Bool
 	return func(values context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if command.Name() == "lock.release" && command.Args()[1] == lock {
+			hasGivenUp.Store(true)
+		}
 		err := next(values, command)
 		if command.Name() == name && command.Args()[1] == lock && err == nil {
 			ctx.expire()
+			becomes(hasGivenUp.Load)
 		}
-		time.Sleep(30 * time.Millisecond)
 		return err
 	}
+}
+
+func distant(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+	defer time.Sleep(30 * time.Millisecond)
+	return next(ctx, command)
 }
 
 func TestALateGrantAfterAWaitIsCalledHeld(t *testing.T) {
@@ -337,7 +354,7 @@ func TestALateGrantAfterAWaitIsCalledHeld(t *testing.T) {
 	}{{[]string{"000"}, 20}, {[]string{"000"}, 1}, {numbered(2), 20}} {
 		holder, ctx := take(t, s.locks(t), "000"), stage(t, time.Hour)
 		settings := redis.Options{Addr: s.address, PoolSize: c.poolSize}
-		locks := hookedLocks(t, settings, "before New", distant(ctx, "lock.acquire", c.names[len(c.names)-1]))
+		locks := hookedLocks(t, settings, "before New", tooLate(ctx, "lock.acquire", c.names[len(c.names)-1]))
 		gathering := gather(opaque{ctx}, locks, c.names)
 		s.await(t, "000", "waiters", 1)
 		must(t, holder.Release(background))
@@ -351,13 +368,9 @@ func TestALateGrantOfAFreeLockIsNotCalledHeld(t *testing.T) {
 	for _, options := range [][]lockfence.Option{nil, {lockfence.Shared()}} {
 		for _, names := range [][]string{{"000"}, numbered(2), numbered(7)} {
 			ctx, last := stage(t, time.Hour), names[len(names)-1]
-			locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", distant(ctx, "lock.acquire", last))
-			// After a stall of the machine, the call may see the grant before the end of its context.
-			if group, err := locks.AcquireAll(opaque{ctx}, names, options...); err == nil {
-				must(t, group.Release(background))
-			} else {
-				failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
-			}
+			locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", tooLate(ctx, "lock.acquire", last))
+			_, err := locks.AcquireAll(opaque{ctx}, names, options...)
+			failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
 			for _, name := range names {
 				s.await(t, name, "holders", 0)
 			}
@@ -478,7 +491,7 @@ func TestAGroupThatRunsOutOfTimeWarnsOnlyOfASilentServer(t *testing.T) {
 		// After a stall of the machine the warning is right, so that try does not count.
 		eventually(t, "nothing is logged", func() bool {
 			s, ctx := startBare(t, withModule()), stage(t, time.Hour)
-			giveUp(s, ctx, distant(ctx, command, "012"))
+			giveUp(s, ctx, tooLate(ctx, command, "012"), distant)
 			return len(warnings(s, 0)) == 0
 		})
 	}

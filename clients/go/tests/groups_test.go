@@ -18,11 +18,15 @@ import (
 
 func TestAGroupIsAllOrNone(t *testing.T) {
 	s := startServer(t)
-	locks := s.locks(t, anHour, lockfence.HoldAtLeast(time.Hour))
+	locks, requests := s.countedLocks(t, anHour, lockfence.HoldAtLeast(time.Hour))
 	take(t, s.locks(t), "b")
 	_, err := locks.TryAcquireAll(background, []string{"b", "a"})
 	failsWith(t, err, lockfence.ErrHeld)
-	_, err = locks.AcquireAll(within(t, time.Second), []string{"b", "a"})
+	ctx := stage(t, time.Hour)
+	gathering := gather(opaque{ctx}, locks, []string{"b", "a"})
+	eventually(t, "the group has one lock, and has read the refusal of the other", func() bool { return requests.Load() > 2 })
+	ctx.expire()
+	_, err = gathering()
 	failsWith(t, err, lockfence.ErrHeld)
 	s.await(t, "a", "holders", 0)
 	equal(t, s.count("a", "grants"), 2)

@@ -59,11 +59,11 @@ func TestALockOutlivesTheContextOfItsWait(t *testing.T) {
 
 func TestReadersAndSemaphores(t *testing.T) {
 	s := startServer(t)
-	locks := s.locks(t)
+	locks, requests := s.countedLocks(t)
 	readers := []*lockfence.Lock{take(t, locks, "a", lockfence.Shared()), take(t, locks, "a", lockfence.Shared())}
 	writer := queueFor(t, locks, "a")
 	s.await(t, "a", "waiters", 1)
-	_, err := locks.Acquire(within(t, time.Second), "a", lockfence.Shared())
+	err := timeOutWhen(t, locks, "a", func() bool { return requests.Load() > 1 }, lockfence.Shared())
 	failsWith(t, err, lockfence.ErrHeld)
 	for _, reader := range readers {
 		must(t, reader.Release(background))
@@ -114,6 +114,18 @@ func TestHoldAtLeast(t *testing.T) {
 	time.Sleep(2 * time.Millisecond)
 	must(t, past.Release(background))
 	equal(t, s.count("past", "holders"), 0)
+}
+
+func TestARefusedMinimumTimeIsAnErrorOfTheRelease(t *testing.T) {
+	s := startServer(t, "lockfence.max-ttl-ms 3600000")
+	locks := s.locks(t, anHour, lockfence.HoldAtLeast(3*time.Hour))
+	group, err := locks.AcquireAll(background, []string{"b", "c"})
+	must(t, err)
+	for _, err := range []error{take(t, locks, "a").Release(background), group.Release(background)} {
+		failsWith(t, err)
+		mentions(t, err, "HoldAtLeast: ERR ttl-ms")
+	}
+	equal(t, s.count("a", "holders"), 1)
 }
 
 func TestBadInputIsRefusedWithoutAServer(t *testing.T) {

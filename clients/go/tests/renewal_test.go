@@ -12,8 +12,8 @@ import (
 
 func TestALeaseIsRenewed(t *testing.T) {
 	s := startServer(t)
-	lock := take(t, s.locks(t), "a", lockfence.TTL(2*time.Second))
-	eventually(t, "the lock outlives its TTL", func() bool { return s.count("a", "held-ms") > 2200 })
+	lock := take(t, s.locks(t), "a", lockfence.TTL(4*time.Second))
+	eventually(t, "the lock outlives its TTL", func() bool { return s.count("a", "held-ms") > 4200 })
 	must(t, lock.Release(background))
 }
 

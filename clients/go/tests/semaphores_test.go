@@ -161,7 +161,8 @@ func overtake(t *testing.T, s *server, options ...lockfence.Option) overtaken {
 	fast, cancelFast := lineUp(t, locks, 2, append(options, limit, seen.option())...)
 	granted := s.count("a", "grants")
 	must(t, writer.Release(background))
-	s.await(t, "a", "grants", granted+4)
+	// A short lease that ends before its grant is read is granted again.
+	eventually(t, "the other waiters are granted", func() bool { return s.count("a", "grants") >= granted+4 })
 	return overtaken{
 		waiters: slices.Concat(head, second, slow, fast),
 		cancels: slices.Concat(cancelSlow, cancelFast),

@@ -48,19 +48,24 @@ func TestAnEndedContextEndsTheWaitAndLeavesNothing(t *testing.T) {
 	s := startServer(t)
 	for name, settings := range map[string]*redis.Options{"blocks": {}, "polls": {PoolSize: 1}, "closes": {ContextTimeoutEnabled: true}} {
 		settings.Addr = s.address
-		locks := locksOn(t, redis.NewClient(settings), anHour)
+		client := redis.NewClient(settings)
+		requests := countQueueing(client)
+		hasReadRefusal := func() bool { return requests.Load() > 1 }
+		locks := locksOn(t, client, anHour)
 		holder := take(t, s.locks(t), name)
 
 		ctx, cancel := context.WithCancelCause(background)
 		waiter := later(func() (*lockfence.Lock, error) { return locks.Acquire(ctx, name) })
 		s.await(t, name, "waiters", 1)
-		_, err := locks.Acquire(within(t, 50*time.Millisecond), name)
+		err := timeOutWhen(t, locks, name, hasReadRefusal)
 		failsWith(t, err, lockfence.ErrHeld, context.DeadlineExceeded)
 		shutdown := errors.New("shutdown")
 		cancel(shutdown)
 		_, err = waiter()
 		failsWith(t, err, lockfence.ErrHeld, context.Canceled, shutdown)
-		_, err = locks.Acquire(within(t, 300*time.Millisecond), name)
+		s.await(t, name, "waiters", 0)
+		requests.Store(0)
+		err = timeOutWhen(t, locks, name, hasReadRefusal)
 		failsWith(t, err, lockfence.ErrHeld, context.DeadlineExceeded)
 
 		s.await(t, name, "waiters", 0)
@@ -122,7 +127,7 @@ func TestAWaitOutlastsAFullQueueAndADeletedLock(t *testing.T) {
 	s.do(t, "LOCK.ACQUIRE", "a", "holder", 3_600_000)
 	waiter := queueFor(t, s.locks(t), "a")
 	s.await(t, "a", "waiters", 1)
-	_, err := s.locks(t).Acquire(within(t, time.Second), "a")
+	err := timeOutWhen(t, s.locks(t), "a", func() bool { return s.refusals("QUEUEFULL") > 1 })
 	failsWith(t, err, lockfence.ErrHeld)
 	s.do(t, "DEL", "a")
 	waiter()
@@ -171,7 +176,7 @@ func TestAThousandWaitersCostNoHolderItsLock(t *testing.T) {
 func TestAfterATimeoutAWaiterWithEnoughTimeGoesNext(t *testing.T) {
 	s := startServer(t)
 	holder := take(t, s.locks(t), "a")
-	busy := s.locks(t, anHour)
+	busy, requests := s.countedLocks(t, anHour)
 	// These deadlines pass when the test says so.
 	join := func(name string, deadline time.Duration) (*staged, func() (*lockfence.Lock, error)) {
 		ctx := stage(t, deadline)
@@ -180,7 +185,7 @@ func TestAfterATimeoutAWaiterWithEnoughTimeGoesNext(t *testing.T) {
 		return ctx, result
 	}
 	head, headResult := join("head", time.Hour)
-	s.await(t, "a", "waiters", 1)
+	eventually(t, "the head has read a refusal", func() bool { return requests.Load() > 1 })
 	_, hurried := join("hurried", 0)
 	_, patient := join("patient", time.Hour)
 	_, last := join("last", 2*time.Hour)
@@ -281,11 +286,15 @@ func TestAWaitThatTimesOutCostsNoConnection(t *testing.T) {
 	locks := locksOn(t, client)
 	must(t, take(t, locks, "first use").Release(background))
 	longest.Store(0)
-	for range 5 {
+	// Only a wait that has read a refusal in time blocks.
+	waits := 0
+	eventually(t, "a wait blocks", func() bool {
 		_, err := locks.Acquire(within(t, 100*time.Millisecond), "a")
 		equal(t, errors.Is(err, context.DeadlineExceeded), true)
-	}
-	equal(t, longest.Load() > 0 && longest.Load() <= 100, true)
+		waits++
+		return waits >= 5 && longest.Load() > 0
+	})
+	equal(t, longest.Load() <= 100, true)
 	eventually(t, "all connections are kept", func() bool { stats := client.PoolStats(); return stats.IdleConns == stats.Misses })
 }
 
