@@ -3,6 +3,7 @@
 use lockfence_client::{Error, Lockfence, Options, Released};
 use lockfence_testkit::{Cluster, Server, ServerKind, cmd, key_slot, server_tests, wait_until};
 
+use crate::replica_wait::{field, wait_for_state};
 use crate::{LONG, client_of, get, info, is_free, ms, renewed, run};
 
 /// A client that is given one server of the cluster and one that does not exist.
@@ -137,7 +138,7 @@ fn a_lock_stays_held_when_a_replica_takes_over() {
     let locks = client(&cluster);
     run(async {
         let owner = cluster.owner_index("lock");
-        let held = get(&locks, Options::try_once().ttl(ms(20_000))).await;
+        let held = get(&locks, Options::wait_up_to(LONG).ttl(ms(20_000))).await;
         let replica = cluster.replicas_of(owner)[0];
         replica.wait_in_sync(cluster.node(owner));
         cluster.kill(owner);
@@ -159,7 +160,7 @@ fn holders_and_waiters_leave_a_primary_that_hangs() {
     run(async {
         let owner = cluster.owner_index("lock");
         let (primary, replica) = (cluster.node(owner), cluster.replicas_of(owner)[0]);
-        let held = get(&locks, Options::try_once().ttl(10 * LONG)).await;
+        let held = get(&locks, Options::wait_up_to(LONG).ttl(10 * LONG)).await;
         let second = waiting(&locks, primary).await;
         replica.wait_in_sync(primary);
         cluster.nodes().iter().for_each(|node| node.config_set("cluster-node-timeout", "2000"));
@@ -183,6 +184,7 @@ fn writes_leave_a_primary_that_hangs_without_waiting_for_their_timeout() {
         let owner = cluster.owner_index("lock");
         let (primary, replica) = (cluster.node(owner), cluster.replicas_of(owner)[0]);
         let held = get(&locks, Options::try_once()).await;
+        wait_for_state(primary, "ok");
         let fenced = held.fence_at(&data, "fence:{lock}").await.unwrap();
         replica.wait_in_sync(primary);
         cluster.nodes().iter().for_each(|node| node.config_set("cluster-node-timeout", "2000"));
@@ -190,6 +192,7 @@ fn writes_leave_a_primary_that_hangs_without_waiting_for_their_timeout() {
         assert!(matches!(fenced.write("{lock}:data", "unknown").await, Err(Error::Indeterminate(_))));
         let is_up = || cmd!(replica.connect(), "CLUSTER", "INFO").text().contains("cluster_state:ok");
         wait_until("the new primary", LONG, is_up, |up| *up);
+        wait_until("no pause", LONG, || field(replica, "replica_wait_state"), |state| state != "paused");
         fenced.write("{lock}:data", "new").await.unwrap();
         assert_eq!(cmd!(replica.connect(), "GET", "{lock}:data").text(), "new");
         primary.resume();

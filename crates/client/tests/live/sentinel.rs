@@ -7,7 +7,7 @@ use lockfence_testkit::{
     Direction, Proxy, Received, Sentinel, Server, ServerBuilder, ServerKind, cmd, server_tests, wait_until,
 };
 
-use crate::{LONG, client_of, get, info, is_free, ms, renewed, run};
+use crate::{LONG, add_replica, client_of, get, info, is_free, ms, renewed, run};
 
 /// Long enough for a failover on a busy machine.
 const TTL: Duration = Duration::from_secs(30);
@@ -23,8 +23,7 @@ struct Watched {
 fn watched(builder: ServerBuilder) -> Watched {
     let server = || builder.clone().password("pass/word").arg("masterauth", "pass/word").start();
     let (primary, replica) = (server(), server());
-    replica.replicate_from(&primary);
-    replica.wait_in_sync(&primary);
+    add_replica(&primary, &replica);
     let sentinel = Sentinel::of(&primary).down_after_ms(1000).start();
     sentinel.wait_known(1, 0);
     let url =
@@ -127,7 +126,9 @@ server_tests! {
     fn a_waiter_queues_again_at_the_new_primary(kind: ServerKind) {
         let Watched { primary, replica, sentinel, locks } = watched(Server::builder(kind));
         run(async {
-            let held = get(&locks, Options::try_once()).await;
+            // Only the test starts a failover, even if a server stalls.
+            cmd!(sentinel.connect(), "SENTINEL", "SET", "main", "down-after-milliseconds", 600_000).ok();
+            let held = get(&locks, Options::wait_up_to(LONG).ttl(10 * LONG)).await;
             let waiting = tokio::spawn({
                 let locks = locks.clone();
                 async move { get(&locks, Options::wait_up_to(2 * LONG)).await }
