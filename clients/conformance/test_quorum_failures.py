@@ -133,15 +133,17 @@ def test_two_queues_merge(quorum, workers):
     hung = quorum.primaries[0]
     names = {me: last_at(quorum, hung, library) for library, me in workers.items()}
     for me, name in names.items():
-        second = quorum.in_order(name)[1]
+        first, second, _ = quorum.in_order(name)
         quorum.occupy(name)
-        quorum.at(second, "LOCK.ACQUIRE", name, "earlier", HOUR, "KEEP", 60_000)
+        # While the first server fails, the waiter must queue on the second, whichever server is slow.
+        quorum.at(first, "SET", name, "no lock")
         me.send("acquire", name=name, ttl=HOUR)
-        eventually(lambda second=second, name=name: quorum.state(second, name)["waiters"] == 2)
+        eventually(lambda second=second, name=name: quorum.state(second, name)["waiters"] == 1)
+        with quorum.clients[first].pipeline() as at_one_time:
+            at_one_time.delete(name).execute_command("LOCK.ACQUIRE", name, "occupant", HOUR).execute()
     hung.pause()
     for me, name in names.items():
         first, second, _ = quorum.in_order(name)
-        quorum.at(second, "LOCK.RELEASE", name, "earlier")
         quorum.at(second, "LOCK.RELEASE", name, "occupant")
         eventually(lambda first=first, name=name: quorum.state(first, name)["waiters"] == 1)
         quorum.at(first, "LOCK.RELEASE", name, "occupant")
