@@ -51,6 +51,25 @@ def test_a_reply_that_ends_too_late_is_reported_as_a_timeout(network: Network) -
     assert "does not answer in time" in output
 
 
+def test_a_replica_is_not_ready_if_its_sentinels_cannot_be_counted_in_time(network: Network) -> None:
+    fleet = SentinelFleet(network)
+    replica = fleet.replicas()[0]
+    await_ready(fleet, replica)
+    slow, asked = network.folder / "redis-cli", network.folder / "asked"
+    slow.write_text(
+        f'#!/bin/sh\ncase "$*" in *NUMSUB*) touch {asked}; exec sleep 60 ;; esac\nPATH=${{PATH#*:}} exec redis-cli "$@"\n'
+    )
+    slow.chmod(0o755)
+    path = f"PATH={network.folder}:{fleet.environment()['PATH']}"
+
+    def is_asked() -> bool:
+        code, output = fleet.run(replica.host, ["env", path, "lockfence-maintain", "ready"])
+        assert code == 1 and output.startswith("not ready")
+        return asked.exists()
+
+    observe(is_asked)
+
+
 def test_a_replica_is_ready_when_the_data_is_on_its_disk(network: Network, bounds: Bounds) -> None:
     fleet = SentinelFleet(network)
     fleet.tolerate_pauses()
