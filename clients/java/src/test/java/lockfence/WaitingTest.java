@@ -2,10 +2,14 @@ package lockfence;
 
 import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.lettuce.core.RedisClient;
+import io.lettuce.core.RedisConnectionException;
+import io.lettuce.core.RedisURI;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -135,18 +139,16 @@ class WaitingTest extends Scenario {
         assertTrue(attempt.result());
     }
 
-    /** A cold JVM on a busy machine can need this long to load Lettuce and connect. */
     @Test
-    void aFirstTryOutlastsASlowStartOfLettuce() throws Exception {
+    void aTimeoutOnLettucesUriEndsAFirstConnectionThatHangs() throws Exception {
         Proxy proxy = own(new Proxy(server()));
-        CountDownLatch connecting = proxy.delay("HELLO");
-        Lockfence locks =
-                own(new Tuned("lettuce", "single").connect(proxy.port())).locks();
-        Task<Boolean> attempt = Task.start(() -> locks.tryAcquire("a", LONG).isPresent());
-        connecting.await();
-        Thread.sleep(16_000);
-        proxy.endDelay();
-        assertTrue(attempt.result());
+        proxy.delay("HELLO");
+        RedisURI uri = RedisURI.create(Server.HOST, proxy.port());
+        uri.setTimeout(Duration.ofMillis(200));
+        Lockfence locks = own(LettuceLockfence.create(own(RedisClient.create(uri))));
+        UnavailableException failure = assertThrows(UnavailableException.class, () -> locks.tryAcquire("a", LONG));
+        assertTrue(Causes.find(failure, RedisConnectionException.class).isPresent(), "Lettuce gives up first");
+        assertFalse(failure.mayHaveRun());
     }
 
     @Test
