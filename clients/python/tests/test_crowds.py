@@ -13,6 +13,7 @@ from test_asyncio import connect
 
 from lockfence import Lockfence, NoQuorum
 from lockfence.testing import AsyncFakeLockfence
+from lockfence.transport import clock
 from lockfence.transport.locks.pacer import PER_TURN
 
 LONG = pytest.mark.long
@@ -145,6 +146,26 @@ def test_a_task_that_waits_to_begin_counts_as_a_waiter(monkeypatch):
         assert not await late and cancelled.cancelled()
         durations = {event.outcome: event.duration for event in events}
         assert len(events) == 3 and min(durations["held"], durations["cancelled"]) >= 0.1
+
+    asyncio.run(main())
+
+
+def test_the_wait_does_not_include_the_time_in_a_wrapper_of_acquire(monkeypatch):
+    """Even without a crowd, some acquires lose a turn."""
+    monkeypatch.setattr("lockfence.transport.locks.aio.ARRIVALS_AT_ONCE", 0)
+    events = []
+
+    async def main():
+        lock = AsyncFakeLockfence(observer=events.append).lock("a", 600)
+        acquire, began = lock.acquire, clock.now()
+
+        async def wrapper():
+            time.sleep(0.2)
+            return await acquire()
+
+        lock.acquire = wrapper
+        async with lock:
+            assert events[0].duration < clock.now() - began - 0.2
 
     asyncio.run(main())
 
