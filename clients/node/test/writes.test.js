@@ -310,3 +310,19 @@ describe('writes', { concurrency: 4 }, () => {
     });
   }
 });
+
+for (const { name, single } of DRIVERS) {
+  test(`${name}: QUEUED in the program's open MULTI does not pass for a valid token`, async (t) => {
+    const server = await serve(t);
+    const redis = await single(t, server);
+    const send = (word) => (redis.call ? redis.call(word) : redis.sendCommand([word]));
+    const locks = new Lockfence(redis, { ttl: 600_000 });
+    const [lock, group] = [await locks.acquire('a'), await locks.acquireAll(['b', 'c'])];
+    const fence = await lock.fence(redis, 'fence');
+    await send('MULTI');
+    for (const ask of [() => lock.check(), () => group.check(), () => fence.advance()])
+      await assert.rejects(ask, /has a MULTI open/);
+    await send('DISCARD');
+    await Promise.all([lock.check(), group.check()]);
+  });
+}

@@ -1,7 +1,7 @@
 // Sends commands that a server runs only if tokens are valid: by the module's commands, or by the script.
 import type { Value, Words } from '../transport/driver.js';
 import type { Server } from '../transport/server.js';
-import { codeOf, errorOf, explained, isUnknownCommand, notConfirmed } from '../transport/wire.js';
+import { codeOf, errorOf, explained, isUnknownCommand, notConfirmed, unlessQueued } from '../transport/wire.js';
 import { warnOnce } from '../warnings.js';
 import { Fenced, partlyApplied } from './errors.js';
 import { checkExact, ownForm } from './replies.js';
@@ -92,7 +92,8 @@ export class Guard {
     const kind = command === 'FENCE.WRITE' || command === 'FENCE.CALL' ? 'write' : 'fence';
     try {
       const words: Words = [command, key, token, ...args];
-      return warnIfDamaged(await this.server.sendDeferrable(kind, key, words, undefined, this.#kind === 'lock'));
+      const reply = await this.server.sendDeferrable(kind, key, words, undefined, this.#kind === 'lock');
+      return kind === 'write' ? warnIfDamaged(reply) : unlessQueued(reply);
     } catch (error) {
       // WRONGTYPE: the lock's key was overwritten. Writes can also get it because of their data.
       if (command === 'FENCE.CHECK' && codeOf(error) === 'WRONGTYPE') throw fenced(error);
