@@ -99,6 +99,28 @@ test('waiters for held locks leave room for others, and learn that their locks a
   await patient;
 });
 
+test('a renewal overtakes a crowd that one signal cancels, and all their places are given up', async (t) => {
+  const crowd = 300;
+  const server = await serve(t);
+  const relay = await startRelay(t, server);
+  await times(crowd, (at) => server.run(`LOCK.ACQUIRE n${at} other 600000`));
+  // This queue lets 100 waiters ask at a time.
+  const locks = new Lockfence(await nodeRedis.single(t, relay, { commandsQueueMaxLength: 400 }), { ttl: 600_000 });
+  const renewed = await locks.acquire('renewed');
+  const controller = new AbortController();
+  const { signal } = controller;
+  const cancelled = times(crowd, (at) => assert.rejects(locks.acquire(`n${at}`, { signal }), { name: 'AbortError' }));
+  // Once all have asked for a place, another lock's round trip shows that they have their answers.
+  await until(() => new Set(relay.sent.match(/(?<=\n)n\d+(?=(\r\n.*){5}\r\n(KEEP|WAIT))/g)).size === crowd);
+  await locks.using('last', () => {});
+  relay.sent = '';
+  controller.abort();
+  await Promise.all([cancelled, renewed.extend()]);
+  await until(() => relay.count('LOCK.RELEASE') >= crowd && relay.count('LOCK.EXTEND') > 0);
+  const ahead = relay.sent.slice(0, relay.sent.indexOf('LOCK.EXTEND')).split('LOCK.RELEASE').length - 1;
+  assert(ahead < crowd, `${ahead} releases were ahead`);
+});
+
 test('waiters do not take turns at a server that hangs', async (t) => {
   const server = await serve(t);
   const locks = new Lockfence(await nodeRedis.single(t, server, { commandsQueueMaxLength: 8 }), { wait: 0 });

@@ -1,7 +1,7 @@
 // Lets the waiters of one client take turns, when too many of them have open requests.
 //
 // If thousands sent their requests at once, the event loop would be too busy to read replies and renew locks. Renewals
-// and releases never wait here.
+// and the releases of leases never wait here.
 import { setImmediate } from '../builtins.js';
 import { background } from '../context.js';
 import type { Quorum } from '../transport/quorum.js';

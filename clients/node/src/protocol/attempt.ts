@@ -116,8 +116,8 @@ export class Attempt extends Procedure<Outcome> {
   }
 
   cancel(): void {
-    this.#withdraw();
     this.outcome ??= { kind: 'cancelled' };
+    this.#withdraw();
   }
 
   /** When the attempt ends even if servers do not answer. */
