@@ -56,9 +56,8 @@ def test_a_replica_is_not_ready_if_its_sentinels_cannot_be_counted_in_time(netwo
     replica = fleet.replicas()[0]
     await_ready(fleet, replica)
     slow, asked = network.folder / "redis-cli", network.folder / "asked"
-    slow.write_text(
-        f'#!/bin/sh\ncase "$*" in *NUMSUB*) touch {asked}; exec sleep 60 ;; esac\nPATH=${{PATH#*:}} exec redis-cli "$@"\n'
-    )
+    hang = f'case "$*" in *NUMSUB*) touch {asked}; exec sleep 60 ;; esac'
+    slow.write_text(f'#!/bin/sh\n{hang}\nPATH=${{PATH#*:}} exec redis-cli "$@"\n')
     slow.chmod(0o755)
     path = f"PATH={network.folder}:{fleet.environment()['PATH']}"
 
