@@ -18,6 +18,7 @@ NOT_SCENARIOS = {
     "test_runbooks.py",
     "test_script.py",
     "test_script_migration.py",
+    "test_upgrade.py",
 }
 
 
