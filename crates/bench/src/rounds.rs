@@ -23,6 +23,14 @@ impl Effort {
         const TRIAL: Duration = Duration::from_millis(100);
         if self.rounds() == 1 { TRIAL } else { usual }
     }
+
+    /// Runs each side for `usual` in all, in turns. Node workers that idle through another side's whole warm-up are a
+    /// quarter slower for several seconds afterwards.
+    pub(crate) fn warm_up<T>(self, sides: &mut [T], usual: Duration, mut run: impl FnMut(&mut T, Duration)) {
+        const TURNS: u32 = 6;
+        let turn = self.length(usual / TURNS);
+        in_turns(sides.len(), self.times(TURNS as usize), |side| run(&mut sides[side], turn));
+    }
 }
 
 /// Runs each of `sides` once in each round, and returns the results of each side. The sides take turns at being first.
@@ -62,7 +70,9 @@ pub(crate) fn quartiles(pairs: impl IntoIterator<Item = (f64, f64)>) -> (f64, f6
 
 #[cfg(test)]
 mod tests {
-    use super::{in_turns, median, median_pair, quartiles};
+    use std::time::Duration;
+
+    use super::{DEFAULT_ROUNDS, Effort, in_turns, median, median_pair, quartiles};
 
     #[test]
     fn a_machine_that_slows_down_does_not_change_the_ratio() {
@@ -80,6 +90,17 @@ mod tests {
     fn each_side_is_first_in_turn() {
         let mut clock = 0..;
         assert_eq!(in_turns(3, 3, |_| clock.next().unwrap()), [[0, 5, 7], [1, 3, 8], [2, 4, 6]]);
+    }
+
+    #[test]
+    fn no_side_idles_through_the_warm_up_of_another() {
+        let mut sides = [Duration::ZERO; 2];
+        let mut totals = Vec::new();
+        Effort(DEFAULT_ROUNDS).warm_up(&mut sides, Duration::from_secs(6), |total, turn| {
+            *total += turn;
+            totals.push(total.as_secs());
+        });
+        assert_eq!(totals, [1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6]);
     }
 
     #[test]

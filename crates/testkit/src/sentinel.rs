@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{Conn, Server, ServerBuilder, ServerKind, cmd, wait_for};
+use crate::{Conn, Proxy, Server, ServerBuilder, ServerKind, cmd, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -21,6 +21,12 @@ impl SentinelBuilder {
     /// The name of the primary that it watches (`main`).
     pub fn name(mut self, name: &str) -> Self {
         name.clone_into(&mut self.name);
+        self
+    }
+
+    /// Watches the primary through this proxy.
+    pub fn through(mut self, proxy: &Proxy) -> Self {
+        self.port = proxy.port();
         self
     }
 

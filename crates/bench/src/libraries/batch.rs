@@ -118,12 +118,12 @@ impl Arena {
         let server = Server::start(self.kind);
         let proxy = Proxy::to(&server);
         let program = self.programs.batch_worker(language, None)?;
-        let mut runners = Vec::new();
-        for entrant in entrants {
-            let mut runner = Runner::start(&program, entrant.name, proxy.port())?;
-            runner.warm_up(entrant.kinds, self.effort.length(warm_up(language) / 2));
-            runners.push(runner);
-        }
+        let runners = entrants.iter().map(|entrant| Runner::start(&program, entrant.name, proxy.port()));
+        let mut runners = runners.collect::<io::Result<Vec<_>>>()?;
+        let mut sides: Vec<_> = runners.iter_mut().zip(entrants).collect();
+        self.effort.warm_up(&mut sides, warm_up(language) / 2, |(runner, entrant), turn| {
+            runner.warm_up(entrant.kinds, turn);
+        });
 
         set_delay(&proxy, DELAY);
         let round_trip = round_trip(&proxy);

@@ -1,5 +1,6 @@
 //! Which libraries race, with which settings, on which servers.
 
+use std::iter;
 use std::time::Duration;
 
 use Language::{Go, Java, Node, Python, Rust};
@@ -64,8 +65,14 @@ impl Setting {
 pub(crate) struct Library {
     pub(crate) language: Language,
     pub(crate) name: &'static str,
-    /// The best of these races beside the default.
-    pub(crate) tunings: &'static [Setting],
+    /// All of these race beside the default, and the table shows the one with the shortest wait.
+    tunings: &'static [Setting],
+}
+
+impl Library {
+    pub(crate) fn settings(&self) -> impl Iterator<Item = Setting> {
+        iter::once(Setting::Default).chain(self.tunings.iter().copied())
+    }
 }
 
 const RETRIES: &[Setting] = &[Setting::RetryMs(1), Setting::RetryMs(4), Setting::RetryMs(16)];

@@ -1,23 +1,23 @@
-//! What the safe setup costs a busy process: its rate with `lockfence.replica-wait-ms`, and with that setting and fsync,
-//! beside its rate with neither.
+//! What replicas cost a busy process: its rate under Sentinel with stock settings, and in the safe setup, beside its rate on
+//! a stock primary that has no sentinels and therefore does not wait.
 //!
 //! A worker's arguments are the name of a driver or a peer, and the server's port. It reads a line for each round:
 //! `<lock> <requests> <round ms> <reads> <writes>`. That many requests run concurrently. Each repeats one cycle until the
 //! round ends: it acquires its own lock, reads and writes one key, and releases the lock. The worker then prints the
 //! number of cycles, and the seconds that they took. The parts without contention use the same workers.
 
-use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{array, io};
 
-use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
+use lockfence_testkit::{Direction, Proxy, Sentinel, Server, ServerKind, cmd};
 
 use super::lineup::Language::{self, Go, Java, Node, Python, Rust};
 use super::team::{Worker, await_rest};
 use super::{Arena, FEW_ROUNDS};
 use crate::results::{Column, Goal, Row};
 use crate::rounds::in_turns;
-use crate::server::replicated::{REPLICAS, hold_replies};
+use crate::server::replicated::{REPLICAS, await_counted_replicas, hold_replies};
 use crate::server::title;
 
 pub(super) const LOCK_ONLY: Load = Load { requests: 1, reads: 0, writes: 0 };
@@ -76,25 +76,25 @@ impl Tally {
 
 impl Arena {
     pub(crate) fn load(&mut self) -> io::Result<Vec<Column>> {
-        let [confirmed, durable, plain] =
-            [false, true, false].map(|fsync| FarReplicas::start(self.kind, fsync));
-        hold_replies(&confirmed.primary);
-        hold_replies(&durable.primary);
+        let [watched, safe, plain] = [false, true, false].map(|fsync| FarReplicas::start(self.kind, fsync));
+        let _sentinels = watched.start_sentinels();
+        await_counted_replicas(&watched.primary);
+        hold_replies(&safe.primary);
         let column = |setup| Column::new(format!("{}, {setup}", title(self.kind)));
-        let (mut alone, mut with_fsync) = (column("the setting"), column("the setting and fsync"));
+        let (mut stock, mut with_fsync) = (column("stock Sentinel"), column("the safe setup"));
         for (language, driver) in DRIVERS {
             if !self.includes(language) {
                 continue;
             }
-            let rates = self.rates(language, driver, &[&confirmed, &durable, &plain])?;
+            let rates = self.rates(language, driver, &[&watched, &safe, &plain])?;
             let row = |side: usize| {
                 Row::of_rounds(&format!("{language:?}, {driver}"), "/s", &rates[side], &rates[2])
             };
             let least = if driver == "jedis" { JEDIS_GOAL } else { 0.33 };
-            alone.rows.push(row(0).goal(Goal::AtLeast(least)));
+            stock.rows.push(row(0).goal(Goal::AtLeast(least)));
             with_fsync.rows.push(row(1));
         }
-        Ok(vec![alone, with_fsync])
+        Ok(vec![stock, with_fsync])
     }
 
     /// For each side, the rate in each round.
@@ -105,28 +105,21 @@ impl Arena {
         sides: &[&FarReplicas],
     ) -> io::Result<Vec<Vec<f64>>> {
         let program = self.programs.load_worker(language, None)?;
-        let workers = sides
-            .iter()
-            .map(|side| self.warm_worker(&program, language, driver, &[side.primary.port()], BUSY));
+        let workers = sides.iter().map(|side| connected(&program, driver, &[side.primary.port()]));
         let mut workers = workers.collect::<io::Result<Vec<_>>>()?;
+        self.effort.warm_up(&mut workers, warm_up(language), |worker, turn| {
+            run(worker, BUSY, turn);
+        });
         Ok(in_turns(workers.len(), self.effort.times(FEW_ROUNDS), |side| {
             run(&mut workers[side], BUSY, self.effort.length(ROUND)).per_second()
         }))
     }
+}
 
-    pub(super) fn warm_worker(
-        &self,
-        program: &[PathBuf],
-        language: Language,
-        driver: &str,
-        ports: &[u16],
-        load: Load,
-    ) -> io::Result<Worker> {
-        let mut worker = Worker::start(program, driver, ports)?;
-        run(&mut worker, load.times(1), Duration::from_millis(10)); // connects
-        run(&mut worker, load, self.effort.length(warm_up(language)));
-        Ok(worker)
-    }
+pub(super) fn connected(program: &[PathBuf], driver: &str, ports: &[u16]) -> io::Result<Worker> {
+    let mut worker = Worker::start(program, driver, ports)?;
+    run(&mut worker, LOCK_ONLY, Duration::from_millis(10));
+    Ok(worker)
 }
 
 /// Shorter than a team's, since only one JIT compiler runs at a time.
@@ -162,7 +155,7 @@ pub(super) fn set_delay(proxy: &Proxy, each_way: Duration) {
 struct FarReplicas {
     primary: Server,
     _replicas: Vec<Server>,
-    _cable: Proxy,
+    cable: Proxy,
 }
 
 impl FarReplicas {
@@ -176,6 +169,13 @@ impl FarReplicas {
             cmd!(replica.connect(), "REPLICAOF", "127.0.0.1", cable.port()).ok();
         }
         replicas.iter().for_each(|replica| replica.wait_in_sync(&primary));
-        Self { primary, _replicas: replicas, _cable: cable }
+        Self { primary, _replicas: replicas, cable }
+    }
+
+    /// They reach the primary at the address that the replicas use, or they would reconfigure the replicas.
+    fn start_sentinels(&self) -> [Sentinel; 3] {
+        const STOCK_DOWN_AFTER_MS: u64 = 30_000;
+        let sentinel = || Sentinel::of(&self.primary).through(&self.cable).quorum(2);
+        array::from_fn(|_| sentinel().down_after_ms(STOCK_DOWN_AFTER_MS).start())
     }
 }

@@ -24,7 +24,7 @@ use self::lineup::{ETCD, Language, Library, Lineup, QUORUM, Setting, ours};
 use self::programs::Programs;
 use self::team::{Team, Workload};
 use crate::results::{Column, Entry, Goal, HOLD_MS, OURS, Race, Row, Series, WORKERS};
-use crate::rounds::{Effort, in_turns};
+use crate::rounds::{Effort, in_turns, median};
 use crate::server;
 
 const ALONE: Workload = Workload { workers: 1, hold_ms: 0, length: Duration::from_millis(50) };
@@ -77,11 +77,13 @@ impl Arena {
                 ETCD => etcd.insert(Etcd::start(&self.programs.etcd()?, lineup)?).ports(),
                 _ => servers.iter().map(Server::port).collect(),
             };
-            let mut team = self.team(&program, library, &ports, WORKERS)?;
-            entrants.push((index, Setting::Default));
-            entrants.extend(self.best(&mut team, library.tunings).map(|setting| (index, setting)));
-            teams.push(team);
+            teams.push(Team::start(&program, library.name, &ports, WORKERS)?);
+            entrants.extend(library.settings().map(|setting| (index, setting)));
         }
+        self.effort.warm_up(&mut entrants, libraries[0].language.warm_up(), |&mut (index, setting), turn| {
+            // A team's settings share its time.
+            teams[index].warm_up(turn / libraries[index].settings().count() as u32, setting);
+        });
 
         let run = |teams: &mut [Team], workload, rounds| {
             in_turns(entrants.len(), self.effort.times(rounds), |side| {
@@ -95,7 +97,9 @@ impl Arena {
         let holding = run(&mut teams, HOLDING, FEW_ROUNDS);
         let alone = run(&mut teams, ALONE, MANY_ROUNDS);
 
-        let entries = entrants.iter().enumerate().map(|(side, &(index, setting))| Entry {
+        let waits = holding.iter().map(|rounds| median(rounds.iter().map(|score| score.longest_wait_ms)));
+        let shown = shown(&entrants, &waits.collect::<Vec<_>>());
+        let entries = shown.into_iter().map(|(side, (index, setting))| Entry {
             language: format!("{:?}", libraries[index].language),
             library: libraries[index].name.to_owned(),
             version: teams[index].version.clone(),
@@ -114,10 +118,11 @@ impl Arena {
         let program = self.programs.worker(&library)?;
         let servers = self.servers(&QUORUM);
         let ports: Vec<u16> = servers.iter().map(Server::port).collect();
-        let mut teams = [
-            self.team(&program, &library, &ports, MOST_WORKERS)?,
-            self.team(&program, &library, &ports[..1], MOST_WORKERS)?,
-        ];
+        let start = |ports| Team::start(&program, library.name, ports, MOST_WORKERS);
+        let mut teams = [start(&ports)?, start(&ports[..1])?];
+        self.effort.warm_up(&mut teams, library.language.warm_up(), |team, turn| {
+            team.warm_up(turn, Setting::Default);
+        });
         let column = |workers| {
             let row = self.duel("compared with one server", &mut teams, workers, self.effort.rounds());
             let row = if workers > 1 { row.goal(Goal::AtLeast(0.3)) } else { row };
@@ -143,25 +148,37 @@ impl Arena {
         (0..lineup.servers).map(start).collect()
     }
 
-    fn team(&self, program: &[PathBuf], library: &Library, ports: &[u16], size: usize) -> io::Result<Team> {
-        let mut team = Team::start(program, library.name, ports, size)?;
-        let settings = [&[Setting::Default], library.tunings].concat();
-        let length = library.language.warm_up() / settings.len() as u32;
-        for setting in settings {
-            team.warm_up(self.effort.length(length), setting);
-        }
-        Ok(team)
-    }
-
-    /// The setting whose longest wait is the shortest in a trial round.
-    fn best(&self, team: &mut Team, settings: &[Setting]) -> Option<Setting> {
-        let trial = self.scaled(Workload { length: HOLDING.length / 2, ..HOLDING });
-        let waits =
-            settings.iter().map(|&setting| (setting, team.round(trial, setting, &[]).longest_wait_ms));
-        waits.min_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(setting, _)| setting)
-    }
-
     fn scaled(&self, workload: Workload) -> Workload {
         Workload { length: self.effort.length(workload.length), ..workload }
+    }
+}
+
+/// A library's index in its heat, and one of its settings.
+type Entrant = (usize, Setting);
+
+/// The entrants that the table shows, with their positions: each library's default, and its tuning with the shortest wait.
+fn shown(entrants: &[Entrant], waits: &[f64]) -> Vec<(usize, Entrant)> {
+    let fairest_tuning = |library: usize| {
+        let is_tuning = |&side: &usize| entrants[side].0 == library && entrants[side].1 != Setting::Default;
+        (0..entrants.len()).filter(is_tuning).min_by(|&one, &other| waits[one].total_cmp(&waits[other]))
+    };
+    let is_shown = |&(side, (library, setting)): &(usize, Entrant)| {
+        setting == Setting::Default || fairest_tuning(library) == Some(side)
+    };
+    entrants.iter().copied().enumerate().filter(is_shown).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Setting::{Default, RetryMs};
+    use super::shown;
+
+    #[test]
+    fn a_peer_is_shown_with_its_default_and_its_fairest_retry_interval() {
+        let entrants =
+            [(0, Default), (1, Default), (1, RetryMs(1)), (1, RetryMs(4)), (2, Default), (2, RetryMs(1))];
+        let waits = [20.0, 100.0, 394.0, 218.0, 1000.0, 1000.0];
+        let sides: Vec<usize> = shown(&entrants, &waits).into_iter().map(|(side, _)| side).collect();
+        assert_eq!(sides, [0, 1, 3, 4, 5]);
     }
 }

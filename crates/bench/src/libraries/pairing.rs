@@ -1,7 +1,6 @@
 //! Each library with the peer that it is compared with when there is no contention.
 
 use std::io;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use lockfence_testkit::Server;
@@ -9,7 +8,7 @@ use lockfence_testkit::Server;
 use super::Arena;
 use super::lineup::Language::{self, Go, Java, Node, Python, Rust};
 use super::lineup::{Lineup, SINGLE};
-use super::load::{Load, Tally, run, warm_up};
+use super::load::{Load, Tally, connected, run, warm_up};
 use super::team::Worker;
 use crate::rounds::in_turns;
 
@@ -57,25 +56,21 @@ impl Arena {
         self.servers(&Lineup { servers: pairing.servers, ..SINGLE })
     }
 
-    /// Starts our worker and the peer's.
+    /// Starts our worker and the peer's, and warms them up.
     pub(super) fn pair(&mut self, pairing: &Pairing, ports: &[u16], load: Load) -> io::Result<[Worker; 2]> {
         let program = self.programs.load_worker(pairing.language, None)?;
-        let start = |name| self.contestant(&program, pairing.language, name, ports, load);
-        Ok([start(pairing.driver)?, start(pairing.peer)?])
+        let start = |name| connected(&program, name, ports);
+        let mut workers = [start(pairing.driver)?, start(pairing.peer)?];
+        self.warm_up_pair(&mut workers, pairing.language, load);
+        Ok(workers)
     }
 
-    /// Starts a worker, and warms it up with both concurrent and serial requests.
-    pub(super) fn contestant(
-        &self,
-        program: &[PathBuf],
-        language: Language,
-        name: &str,
-        ports: &[u16],
-        load: Load,
-    ) -> io::Result<Worker> {
-        let mut worker = self.warm_worker(program, language, name, ports, load.times(CONCURRENT))?;
-        run(&mut worker, load.times(1), self.effort.length(warm_up(language) / 2));
-        Ok(worker)
+    /// With both concurrent and serial requests.
+    pub(super) fn warm_up_pair(&self, workers: &mut [Worker; 2], language: Language, load: Load) {
+        self.effort.warm_up(workers, warm_up(language), |worker, turn| {
+            run(worker, load.times(CONCURRENT), turn);
+            run(worker, load.times(1), turn / 2);
+        });
     }
 
     /// The rounds of each of the two workers.

@@ -140,13 +140,15 @@ impl Arena {
 
     /// Warm workers with the library of this checkout, and with that of `commit`.
     fn runners(&mut self, entrant: &Entrant, commit: &str, port: u16) -> io::Result<[Runner; 2]> {
-        let mut start = |commit| -> io::Result<Runner> {
+        let mut start = |commit| {
             let program = self.programs.batch_worker(entrant.language, commit)?;
-            let mut runner = Runner::start(&program, entrant.reader, port)?;
-            runner.warm_up(&[Kind::Readers], self.effort.length(warm_up(entrant.language) / 2));
-            Ok(runner)
+            Runner::start(&program, entrant.reader, port)
         };
-        Ok([start(None)?, start(Some(commit))?])
+        let mut runners = [start(None)?, start(Some(commit))?];
+        self.effort.warm_up(&mut runners, warm_up(entrant.language) / 2, |runner, turn| {
+            runner.warm_up(&[Kind::Readers], turn);
+        });
+        Ok(runners)
     }
 }
 

@@ -7,7 +7,7 @@ use lockfence_testkit::Server;
 
 use super::lineup::Language::{Go, Node, Python, Rust};
 use super::lineup::{Library, Lineup, ON_JEDIS, ON_LETTUCE, SINGLE, Setting, ours};
-use super::load::{LOCK_ONLY, REQUEST, Tally, warm_up};
+use super::load::{LOCK_ONLY, REQUEST, Tally, connected, warm_up};
 use super::pairing::{CONCURRENT, Pairing};
 use super::team::{Team, Workload};
 use super::{Arena, FEW_ROUNDS, HOLDING, NO_HOLD};
@@ -32,10 +32,6 @@ const CONTENDERS: [(Library, usize); 9] = [
 const BRIEF: Workload = Workload { length: Duration::from_millis(150), ..NO_HOLD };
 const BRIEF_ROUNDS: usize = 13;
 
-/// The sides warm up in turns. A team of Node workers that idles through the other's whole warm-up is a quarter slower
-/// for several seconds afterwards.
-const WARM_UP_TURNS: usize = 6;
-
 impl Arena {
     /// Throughput without contention.
     pub(crate) fn released(&mut self, commit: &str) -> io::Result<Vec<Column>> {
@@ -52,9 +48,10 @@ impl Arena {
         let ports: Vec<u16> = servers.iter().map(Server::port).collect();
         let mut start = |commit| {
             let program = self.programs.load_worker(pairing.language, commit)?;
-            self.contestant(&program, pairing.language, pairing.driver, &ports, REQUEST)
+            connected(&program, pairing.driver, &ports)
         };
         let mut workers = [start(None)?, start(Some(commit))?];
+        self.warm_up_pair(&mut workers, pairing.language, REQUEST);
         let mut row = |what: &str, load| {
             let rounds = self.compare(&mut workers, load);
             Row::of_sides(&format!("{what}, to {commit}"), "/s", &rounds, Tally::per_second)
@@ -84,9 +81,8 @@ impl Arena {
         };
         let mut teams = [start(None)?, start(Some(commit))?];
         // Both sides run nearly the same code, so a short warm-up favours neither.
-        let turn = self.effort.length(warm_up(library.language) / WARM_UP_TURNS as u32);
-        in_turns(teams.len(), WARM_UP_TURNS, |side| {
-            teams[side].warm_up(turn, Setting::Default);
+        self.effort.warm_up(&mut teams, warm_up(library.language), |team, turn| {
+            team.warm_up(turn, Setting::Default);
         });
         let mut run = |workload, rounds| {
             in_turns(teams.len(), self.effort.times(rounds), |side| {

@@ -75,6 +75,10 @@ impl Replicated {
 
 pub(crate) fn hold_replies(primary: &Server) {
     cmd!(primary.connect(), "CONFIG", "SET", "lockfence.replica-wait-ms", 15_000).ok();
+    await_counted_replicas(primary);
+}
+
+pub(crate) fn await_counted_replicas(primary: &Server) {
     wait_for("the replicas to count", START, || {
         let info = primary.info("lockfence");
         let are_counted = info["lockfence_replicas_counted"] == REPLICAS.to_string();
