@@ -173,3 +173,21 @@ func TestAWaitThatNeverHadItsTurnDoesNotBlameTheServer(t *testing.T) {
 	_, err := locks.Acquire(outrun{stage(t, time.Hour)}, "a")
 	failsWith(t, err, lockfence.ErrUnavailable, lockfence.ErrNotRun, context.DeadlineExceeded)
 }
+
+func TestAWaitWithoutATurnEndsIfTheServerHasNeverAnswered(t *testing.T) {
+	var isHanging atomic.Bool
+	settings := redis.Options{Addr: startServer(t).address, PoolSize: 1}
+	locks := hookedLocks(t, settings, "before New", func(context.Context, redis.Cmder, redis.ProcessHook) error {
+		isHanging.Store(true)
+		<-t.Context().Done()
+		return redis.ErrClosed
+	})
+	go locks.TryAcquire(background, "earlier")
+	eventually(t, "the earlier request has the only turn", isHanging.Load)
+	ctx, cancel := context.WithCancel(background)
+	defer cancel()
+	defer time.AfterFunc(patience, cancel).Stop()
+	_, err := locks.Acquire(ctx, "a", lockfence.TTL(time.Second))
+	must(t, ctx.Err())
+	failsWith(t, err, lockfence.ErrUnavailable, lockfence.ErrNotRun)
+}
