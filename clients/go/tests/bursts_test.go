@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -100,6 +102,36 @@ func TestABurstForManyLocksLeavesRoomForRenewals(t *testing.T) {
 	if most := inFlight.Load(); most > 200 {
 		t.Errorf("%d requests competed with the renewals", most)
 	}
+}
+
+// The pause after a full queue must not use up a turn, or these first requests would take minutes.
+func TestAFullQueueAtTheServerHoldsUpNoOtherWaiter(t *testing.T) {
+	const count = 2000
+	s := startServer(t, "lockfence.max-waiters 1")
+	rivals := s.admin.Pipeline()
+	for i := range count {
+		rivals.Do(background, "LOCK.ACQUIRE", i, "rival", 3_600_000)
+	}
+	_, err := rivals.Exec(background)
+	must(t, err)
+	var names sync.Map
+	var asked atomic.Int64
+	client := redis.NewClient(&redis.Options{Addr: s.address, PoolSize: 4})
+	client.AddHook(hook(func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		if words := command.Args(); slices.Contains(words, "KEEP") {
+			if _, isRepeat := names.LoadOrStore(words[1], true); !isRepeat {
+				asked.Add(1)
+			}
+		}
+		return next(ctx, command)
+	}))
+	locks := locksOn(t, client)
+
+	ctx, cancel := context.WithCancel(background)
+	all := crowd(count, func(i int) { locks.Acquire(ctx, fmt.Sprint(i)) })
+	defer all.Wait()
+	defer cancel()
+	eventually(t, "each waiter has asked", func() bool { return asked.Load() >= count })
 }
 
 // withoutRoom returns locks that admit no further acquire until the relay passes its replies on.
