@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { getEventListeners } from 'node:events';
 import { test } from 'node:test';
 import { Lockfence, LockHeld } from 'lockfence';
+import { failure, NO_ANSWER, Owner } from '../dist/protocol/message.js';
 import { DRIVERS, ioredis, nodeRedis, serve, startReplicated, stat, times, until, waitersAt } from './helpers.js';
 import { startRelay } from './relay.js';
 
@@ -116,9 +117,22 @@ test('a renewal overtakes a crowd that one signal cancels, and all their places 
   relay.sent = '';
   controller.abort();
   await Promise.all([cancelled, renewed.extend()]);
-  await until(() => relay.count('LOCK.RELEASE') >= crowd && relay.count('LOCK.EXTEND') > 0);
+  const released = () => new Set(relay.sent.match(/(?<=LOCK\.RELEASE\r\n.*\r\n)n\d+/g)).size;
+  await until(() => released() === crowd && relay.count('LOCK.EXTEND') > 0);
   const ahead = relay.sent.slice(0, relay.sent.indexOf('LOCK.EXTEND')).split('LOCK.RELEASE').length - 1;
   assert(ahead < crowd, `${ahead} releases were ahead`);
+});
+
+test('a waiter that found the queue full has no lease, so its release can wait for a turn', () => {
+  const mayWaitAfter = (reply) => {
+    const owner = new Owner('me', 1);
+    const request = { id: 1, server: 0, owner, command: { kind: 'poll', ttl: 1000, keeps: true }, sentAt: 0 };
+    owner.onSent(request);
+    owner.onReply(request, reply);
+    return owner.hasOnlyPlaces;
+  };
+  assert.equal(mayWaitAfter(failure('queueFull', 'QUEUEFULL')), true);
+  assert.equal(mayWaitAfter(NO_ANSWER), false);
 });
 
 test('waiters do not take turns at a server that hangs', async (t) => {
