@@ -53,6 +53,8 @@ def test_a_stalled_log_holds_up_nothing(launch):
     with Quorum() as quorum, ExitStack() as stack:
         workers = {library: launch(library, quorum, stderr=full_pipe(stack)) for library in LARGE}
         hold_everywhere(quorum, workers)
+        # In Python, a server that was slow at the grant counts only after a renewal.
+        eventually(lambda: all(quorum.state(at, name)["held-ms"] > 1000 for at in quorum.primaries for name in LARGE))
         down, broken, kept = quorum.primaries
         down.kill()
         time.sleep(WARNS_AFTER + 2 + SHORT_TTL)  # a whole lease after the warning
