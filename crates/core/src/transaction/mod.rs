@@ -3,9 +3,11 @@
 //! Every change of a lock on a primary goes through here. A request for the lock is decided after the queue has been served,
 //! so that it does not overtake waiting clients.
 
-use alloc::collections::BTreeSet;
+mod stand_ins;
+
 use alloc::vec::Vec;
-use core::cmp::Reverse;
+
+pub use stand_ins::recovered;
 
 use crate::clock::{Instant, Now, Ttl, sooner};
 use crate::codec::Changes;
@@ -17,7 +19,7 @@ use crate::lock::{Holder, Lock};
 use crate::notice::Notice;
 use crate::owner::OwnerName;
 use crate::queue::{Answer, Contention, Grant, Outcome, Queue, Waiter, WaiterId};
-use crate::recovery::{Memo, StandInName, is_stand_in, owner_id, stand_in};
+use crate::recovery::Memo;
 use crate::request::{Acquire, Break};
 use crate::token::Issuer;
 
@@ -95,112 +97,6 @@ impl<H> Transaction<'_, H> {
         Ok(Some(grant))
     }
 
-    /// Brings the leases from before a start or an eviction into the lock, where it lacks them, and reports the memos that still
-    /// matter anew. See [`crate::recovery`].
-    #[cold]
-    pub fn recover(&mut self, mut memos: Vec<Memo>) {
-        let (at, stored_counter) = (self.now.mono, self.lock.counter());
-        memos.retain(|memo| memo.lease.is_live(at));
-        memos.sort_by_key(|memo| (memo.token, Reverse(memo.lease.ends)));
-        memos.dedup_by_key(|memo| (memo.token, memo.owner, memo.mode));
-        // A grant has ended all earlier leases with which it cannot share the lock.
-        if let Some((token, latest)) = memos.iter().rev().find_map(|memo| Some((memo.token, memo.mode?))) {
-            let shares = |mode: Mode| mode != Mode::Exclusive && mode.same_kind(latest);
-            memos.retain(|memo| memo.token == token || memo.mode.is_none_or(shares));
-        }
-        let known: BTreeSet<(u64, u64)> = memos.iter().map(|memo| (memo.token, memo.owner)).collect();
-        for memo in memos {
-            let holder = Token::new(memo.token).and_then(|token| self.lock.holder_of(token));
-            let lacks_memo = |holder: &Holder<'_>| !known.contains(&(memo.token, owner_id(holder.owner)));
-            if let Some(former) = holder.filter(lacks_memo).filter(|_| memo.token <= stored_counter) {
-                let (name, stored) = (former.owner.bytes().to_vec(), Memo::of(&former));
-                self.recover_renamed(OwnerName::new(&name), stored, memo);
-                continue;
-            }
-            // Two crashes in quick succession can repeat a token.
-            let holder = holder.filter(|holder| owner_id(holder.owner) == memo.owner);
-            let holder = holder.map(|holder| (holder.owner.bytes().to_vec(), holder.lease));
-            match (memo.mode, holder) {
-                (None, holder) => {
-                    if let Some((name, _)) = holder {
-                        self.apply(&Event::Ended { owner: OwnerName::new(&name), at });
-                    }
-                    self.changes.memos.push(memo);
-                }
-                (Some(_), Some((name, stored))) if stored.is_live(at) => {
-                    let lease = if stored.ends > memo.lease.ends { stored } else { memo.lease };
-                    self.apply(&Event::Extended { owner: OwnerName::new(&name), token: memo.token, lease });
-                }
-                // The record is newer than the memo, so it knows that the lease has ended.
-                (Some(_), None) if memo.token <= stored_counter => {}
-                (Some(mode), _) => self.add_stand_in(&memo, mode),
-            }
-        }
-    }
-
-    /// The record and the memo have different owners for one lease, so one of them has missed a change of owner.
-    fn recover_renamed(&mut self, former: OwnerName<'_>, stored: Memo, memo: Memo) {
-        self.apply(&Event::Ended { owner: former, at: self.now.mono });
-        let lease = if stored.lease.ends > memo.lease.ends { stored.lease } else { memo.lease };
-        match memo.mode {
-            Some(mode) => self.add_stand_in(&Memo { lease, ..memo }, mode),
-            None => self.changes.memos.push(memo),
-        }
-        // The stand-in has another token, so only this memo ends the former owner if the same snapshot is loaded again.
-        self.changes.memos.push(Memo { mode: None, ..stored });
-    }
-
-    fn add_stand_in(&mut self, memo: &Memo, mode: Mode) {
-        // A damaged file must not use up the tokens.
-        let lost = if self.issuer.accepts_restored(memo.token, self.now) { memo.token } else { 0 };
-        // Not the clock's token, because `LOCK.INFO` shows the stand-in before a transaction has stored it.
-        let token = self.issuer.floor().max(self.lock.counter().max(lost) + 1).min(limits::TOKEN_MAX);
-        let name = stand_in(memo.owner);
-        let (owner, at) = (OwnerName::new(&name), self.now.mono);
-        // An owner has two leases if a snapshot has brought it back beside its stand-in.
-        let other = self.lock.holder(owner).map(|holder| holder.lease);
-        let lease = other.filter(|other| other.ends > memo.lease.ends).unwrap_or(memo.lease);
-        self.apply(&Event::Granted { owner, token, mode, at, lease });
-    }
-
-    /// An owner that asks again takes over from its stand-in, with a new token. `None` if it has none that it could replace.
-    fn replace_stand_in(
-        &mut self,
-        owner: OwnerName<'_>,
-        request: &Acquire<'_>,
-    ) -> Result<Option<Grant>, Refusal> {
-        let Some((name, left)) = self.stand_in_for(owner) else { return Ok(None) };
-        let at = self.now.mono;
-        if at < self.quarantine_ends || !self.lock.mode().same_kind(request.mode) {
-            return Ok(None);
-        }
-        // The stand-in must stay if the grant would fail.
-        self.issuer.next(self.lock.counter(), request.min_token, self.now)?;
-        self.apply(&Event::Ended { owner: OwnerName::new(&name), at });
-        // The file gets the new lease first, in case the server dies in between.
-        let ended = self.changes.memos.pop();
-        let granted = self.grant(owner, request.ttl.max(left), request.mode, request.min_token);
-        self.changes.memos.extend(ended);
-        granted.map(Some)
-    }
-
-    /// Whether this owner holds the lock, in person or through a stand-in.
-    #[must_use]
-    pub fn is_held_by(&self, owner: OwnerName<'_>) -> bool {
-        self.lock.live_holder(owner, self.now.mono).is_some() || self.stand_in_for(owner).is_some()
-    }
-
-    /// The name of this owner's stand-in, and what is left of its lease.
-    fn stand_in_for(&self, owner: OwnerName<'_>) -> Option<(StandInName, Ttl)> {
-        // Spares an exclusive lock the hash.
-        if self.lock.holder_count() <= 1 && !self.lock.holders().any(|holder| is_stand_in(holder.owner)) {
-            return None;
-        }
-        let name = stand_in(owner_id(owner));
-        let lease = self.lock.holder(OwnerName::new(&name))?.lease;
-        Some((name, Ttl::from_ms(lease.ends.left_ms(self.now.mono))?))
-    }
-
     /// Whether a request of this mode fits beside the holders and the reservations.
     fn has_room(&self, mode: Mode) -> bool {
         let left = self.queue.as_deref().map_or(Some(mode), |queue| queue.beside_reservations(mode));
@@ -273,10 +169,8 @@ impl<H> Transaction<'_, H> {
         self.issuer.check_min_token(min, self.lock.counter(), self.now)?;
         let token = self.raised(former.token, min)?;
         self.note_lost_by(owner);
-        self.replace(
-            old_name,
-            &Event::Granted { owner, token, mode, at: since, lease: Lease::new(ttl, now) },
-        );
+        let granted = Event::Granted { owner, token, mode, at: since, lease: Lease::new(ttl, now) };
+        self.replace(old_name, |this| this.apply(&granted));
         if token != former.token {
             // Recovery matches leases by their tokens, so it would keep the former owner beside the new one.
             self.changes.memos.push(Memo { mode: None, ..former });
@@ -285,12 +179,13 @@ impl<H> Transaction<'_, H> {
     }
 
     /// Ends a lease, and grants the one that takes its place.
-    fn replace(&mut self, old: OwnerName<'_>, granted: &Event<'_>) {
+    fn replace<R>(&mut self, old: OwnerName<'_>, grant: impl FnOnce(&mut Self) -> R) -> R {
         self.apply(&Event::Ended { owner: old, at: self.now.mono });
         // The file gets the new lease first, in case the server dies in between.
         let ended = self.changes.memos.pop();
-        self.apply(granted);
+        let granted = grant(self);
         self.changes.memos.extend(ended);
+        granted
     }
 
     /// LOCK.BREAK: how many holders lost the lock. Then serves the queue.
@@ -483,17 +378,6 @@ impl<H> Transaction<'_, H> {
     pub fn contention(&self) -> Contention {
         contention(Some(self.lock), self.queue.as_deref(), self.now.mono)
     }
-}
-
-/// A copy of the lock as [`Transaction::recover`] would leave it.
-#[must_use]
-pub fn recovered(stored: &Lock, memos: Vec<Memo>, issuer: &Issuer, now: Now) -> Lock {
-    let mut copy = stored.clone();
-    let (lock, issuer) = (&mut copy, &mut issuer.clone());
-    let (changes, answers) = (&mut Changes::default(), &mut Vec::new());
-    Transaction::<()> { lock, queue: None, issuer, now, quarantine_ends: now.mono, changes, answers }
-        .recover(memos);
-    copy
 }
 
 /// Who holds a lock, and how many wait for it.
