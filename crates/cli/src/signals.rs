@@ -1,5 +1,6 @@
 //! Signals to lockfence.
 
+use std::fmt::Display;
 use std::{fs, io};
 
 use nix::libc;
@@ -33,9 +34,7 @@ pub(crate) struct Signals {
 
 impl Signals {
     pub(crate) fn listen() -> io::Result<Self> {
-        // nohup and shells ignore signals for the programs that they start, and that must stay so.
-        let ignored = ignored();
-        let wanted = PASSED_ON.into_iter().map(|signal| signal as i32).filter(|n| ignored >> n & 1 == 0);
+        let wanted = passed_on_by("self").map(|signal| signal as i32);
         let (read, write) = UnixStream::pair()?;
         let delivery = SignalDelivery::with_pipe(read, write.into_std()?, WithRawSiginfo, wanted)?;
         Ok(Self { delivery, was_interrupted: false })
@@ -69,11 +68,13 @@ impl Signals {
     }
 }
 
-/// The signals that this process ignores: bit n for signal n.
-fn ignored() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:\t"));
-    ignored.and_then(|bits| u64::from_str_radix(bits, 16).ok()).unwrap_or_default() << 1
+/// The signals that a lockfence process passes on, by its name in /proc. nohup and shells ignore signals for the programs that
+/// they start, and that must stay so.
+pub(crate) fn passed_on_by(process: impl Display) -> impl Iterator<Item = Signal> {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    let bits = status.lines().find_map(|line| line.strip_prefix("SigIgn:\t"));
+    let ignored = bits.and_then(|bits| u64::from_str_radix(bits, 16).ok()).unwrap_or_default() << 1;
+    PASSED_ON.into_iter().filter(move |signal| ignored >> *signal as i32 & 1 == 0)
 }
 
 /// As shells report the end by a signal.

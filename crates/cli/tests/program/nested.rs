@@ -35,6 +35,20 @@ fn the_job_gets_each_signal_once() {
 }
 
 #[test]
+fn the_job_gets_a_signal_that_only_the_inner_run_ignores() {
+    let server = server();
+    let line = format!("run -l a -- nohup {PROGRAM} run -l b -- env --default-signal=HUP sh -c");
+    let run = start(lockfence([&server]).args(line.split(' ')).arg(JOB));
+    run.line();
+    for (signal, name) in [(Signal::SIGHUP, "HUP"), (Signal::SIGTERM, "TERM")] {
+        run.signal(signal);
+        assert_eq!(run.line(), name);
+    }
+    run.signal(Signal::SIGUSR1);
+    assert_eq!(run.end().code(7).out, "");
+}
+
+#[test]
 fn the_job_gets_one_term_if_all_locks_are_lost() {
     let server = server();
     let run = start(&mut three_deep(&server));
