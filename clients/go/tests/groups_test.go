@@ -270,3 +270,38 @@ func TestOverlappingGroupsAllFinish(t *testing.T) {
 		equal(t, s.count(name, "holders"), 0)
 	}
 }
+
+func TestAGroupThatHasWaitedIsCalledHeldOnlyIfItsLastNodeAnswers(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, 2)
+	endMigration := migrate(t, "b", nodes[0], nodes[1])
+	endMigration()
+	rival := nodes[0].locks(t, anHour)
+	// timeOut lets the group wait for "a", and ends its context as it asks the other node for "b".
+	timeOut := func(beforeEnd func()) error {
+		ctx, holder := stage(t, time.Hour), take(t, rival, "a")
+		var requests atomic.Int64
+		client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[0].address}})
+		client.AddHook(hook(func(values context.Context, command redis.Cmder, next redis.ProcessHook) error {
+			if command.Name() != "lock.acquire" {
+				return next(values, command)
+			}
+			requests.Add(1)
+			if command.Args()[1] == "b" {
+				beforeEnd()
+				ctx.expire()
+				<-values.Done()
+				return values.Err()
+			}
+			return next(values, command)
+		}))
+		gathering := gather(opaque{ctx}, locksOn(t, client, anHour), []string{"a", "b"})
+		eventually(t, "the group has read a refusal", func() bool { return requests.Load() > 1 })
+		must(t, holder.Release(background))
+		_, err := gathering()
+		return err
+	}
+	// After a stall of the machine, the answers come too late, so that try does not count.
+	eventually(t, "a healthy node is not blamed", func() bool { return errors.Is(timeOut(func() {}), lockfence.ErrHeld) })
+	failsWith(t, timeOut(nodes[1].pause), lockfence.ErrUnavailable, context.DeadlineExceeded)
+}
