@@ -73,7 +73,7 @@ func newPool(client *redis.Client) *pool {
 	p := &pool{client: client, sentinels: sentinelsOf(client), size: size, polling: make(semaphore, max(size/4, 1)), waitSlice: maxWaitSlice}
 	// go-redis serves requests in order, so each further acquire per connection would delay a renewal by a round trip.
 	p.passing, p.admitted = make(semaphore, 1), make(semaphore, size)
-	p.questions.open = map[subject]*task{}
+	p.questions.open = map[subject]*question{}
 	// At a lower MaxActiveConns, the application's commands would fail instead of waiting for a batch.
 	if size == settings.PoolSize {
 		p.batching = make(semaphore, max(size/2-1, 0))

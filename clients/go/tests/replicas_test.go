@@ -220,6 +220,29 @@ func TestAWaitThatEndsInAPauseIsAnOutageAndNamesTheReplica(t *testing.T) {
 	}
 }
 
+func TestAWaitThatEndsJustBeforeAPauseIsAnOutage(t *testing.T) {
+	primary, replica := startWaitingPrimary(t)
+	rival := primary.locks(t, anHour)
+	// After a stall of the machine, the reason comes too late, so that try does not count.
+	var err error
+	for try := 0; try < 5 && !errors.Is(err, lockfence.ErrUnavailable); try++ {
+		awaitState(t, primary, "ok")
+		name := fmt.Sprint("a", try)
+		locks, requests := primary.countedLocks(t, anHour)
+		replica.pause()
+		var hasFailed atomic.Bool
+		go func() {
+			rival.TryAcquire(background, name)
+			hasFailed.Store(true)
+		}()
+		eventually(t, "the rival has asked", func() bool { return primary.count(name, "grants") > 0 || hasFailed.Load() })
+		err = timeOutWhen(t, locks, name, func() bool { return requests.Load() > 1 })
+		eventually(t, "the rival's grant is not confirmed", hasFailed.Load)
+		replica.resume()
+	}
+	failsWith(t, err, lockfence.ErrUnavailable, context.DeadlineExceeded)
+}
+
 // distantPort leads to a server, and delays the bytes of each direction.
 func distantPort(t *testing.T, s *server, delay time.Duration) int {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
