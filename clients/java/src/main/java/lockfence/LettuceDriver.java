@@ -284,8 +284,9 @@ final class LettuceDriver implements Driver {
         if (route.link.isCompletedExceptionally() || request.isConfirmation() || request.equals(SpareKeys.READ_SLOTS)) {
             return Background.join(transmit.apply(Form.PLAIN));
         }
-        return isLarge(request)
-                ? upload(request, route)
+        Optional<Link> own = isLarge(request) ? borrowForUpload() : Optional.empty();
+        return own.isPresent()
+                ? upload(request, own.get(), route)
                 : Background.join(primaryOf(route).deferral.send(request, transmit));
     }
 
@@ -297,23 +298,25 @@ final class LettuceDriver implements Driver {
         return bytes > MAX_SHARED_BYTES;
     }
 
-    /** On the shared connection, renewals would time out behind this request, and reset its socket. */
-    private Object upload(Request request, Route route) {
-        LettuceCommand command = new LettuceCommand(request);
+    /** Empty if none opens. Lettuce connects through a sentinel or any node, which can hang while the primary is healthy. */
+    private Optional<Link> borrowForUpload() {
         CompletableFuture<Link> link = pool.borrowOrOpen(TIMEOUT);
         Deadline.after(Deadline.FOREVER).awaitUninterruptibly(link);
-        CompletableFuture<Object> reply = dispatch(link, command, request);
-        if (link.isCompletedExceptionally()) {
-            return Background.join(reply);
-        }
-        Deadline clientGivesUp = Deadline.after(patienceOf(link.join(), request));
+        return link.isCompletedExceptionally() ? Optional.empty() : Optional.of(link.join());
+    }
+
+    /** On the shared connection, renewals would time out behind this request, and reset its socket. */
+    private Object upload(Request request, Link link, Route route) {
+        LettuceCommand command = new LettuceCommand(request);
+        CompletableFuture<Object> reply = dispatch(CompletableFuture.completedFuture(link), command, request);
+        Deadline clientGivesUp = Deadline.after(patienceOf(link, request));
         if (!Deadline.after(TIMEOUT).awaitUninterruptibly(reply)
                 && (command.sentAt().isEmpty() || !clientGivesUp.awaitUninterruptibly(reply))) {
-            abandon(link.join(), command);
+            abandon(link, command);
         }
         Deadline.after(Deadline.FOREVER).awaitUninterruptibly(reply);
         Throwable failure = Background.failureOf(reply);
-        pool.giveBack(link.join(), !UnavailableException.isOfConnection(failure));
+        pool.giveBack(link, !UnavailableException.isOfConnection(failure));
         if (ServerErrors.hasCode(failure, "READONLY")) {
             pool.discardShared(route.link.join());
         }

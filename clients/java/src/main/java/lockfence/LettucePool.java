@@ -159,7 +159,7 @@ final class LettucePool {
         return link;
     }
 
-    /** For a request that cannot do without a connection of its own. The caller limits how many it borrows. */
+    /** For a request that waits for a connection of its own. The caller limits how many it borrows. */
     synchronized CompletableFuture<Link> borrowOrOpen(Duration timeout) {
         Optional<Link> link = takeIdle();
         if (link.isPresent() || isClosed) {
