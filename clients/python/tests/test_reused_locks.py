@@ -128,48 +128,8 @@ def test_a_block_gives_a_handle_for_its_own_hold(either, name, make):
         with pytest.raises(LockError, match="not held"):
             first.release()
         assert not first.owned() and second.owned() and second.call("INCR", data(name)) == 2
-
-
-def test_a_handle_that_is_acquired_again_is_a_plain_mutex(either, name, make):
-    lock = make(either)
-    for _ in range(2):  # the second block begins with the handle of the first
-        outer = lock
-        with outer as lock:
-            lock.write(data(name), 1)
-            lock.release()
-            assert lock.acquire() and lock.owned()
-            for each in (outer, lock):
-                with pytest.raises(RuntimeError, match="acquired again"):
-                    each.write(data(name), 0)
-        assert either.info(name) is None
-
-
-def test_a_handle_is_refused_while_its_object_is_in_use(either, name, make):
-    lock = make(either)
-    with lock as first:
-        pass
-    with lock as second:
-        for handle in (first, second):
-            with pytest.raises(LockError, match="in use"):
-                handle.acquire(blocking=False)
-        assert not first.owned() and second.call("INCR", data(name)) == 1
-
-
-def test_a_block_is_cancelled_if_its_handle_loses_a_later_hold(name, make):
-    async def main():
-        locks = FakeLockfence(fakeredis.FakeAsyncRedis())
-        lock = make(locks)
-        for _ in range(2):
-            outer = lock
-            with pytest.raises(LockLost):
-                async with outer as lock:
-                    await lock.release()
-                    assert await lock.acquire()
-                    locks.break_lock(name)
-                    await asyncio.sleep(30)
-                    pytest.fail("the block has outlived its lock")
-
-    asyncio.run(main())
+    with pytest.raises(RuntimeError, match="belongs to one hold"):
+        second.acquire()
 
 
 def test_a_handle_can_end_its_block(either, name, make):
