@@ -221,6 +221,12 @@ func TestAWaitThatEndsInAPauseIsAnOutageAndNamesTheReplica(t *testing.T) {
 }
 
 func TestAWaitThatEndsJustBeforeAPauseIsAnOutage(t *testing.T) {
+	for _, poolSize := range []int{20, 1} {
+		t.Run(fmt.Sprint("pool of ", poolSize), func(t *testing.T) { endWaitJustBeforeAPause(t, poolSize) })
+	}
+}
+
+func endWaitJustBeforeAPause(t *testing.T, poolSize int) {
 	primary, replica := startWaitingPrimary(t)
 	rival := primary.locks(t, anHour)
 	// After a stall of the machine, the reason comes too late, so that try does not count.
@@ -228,7 +234,9 @@ func TestAWaitThatEndsJustBeforeAPauseIsAnOutage(t *testing.T) {
 	for try := 0; try < 5 && !errors.Is(err, lockfence.ErrUnavailable); try++ {
 		awaitState(t, primary, "ok")
 		name := fmt.Sprint("a", try)
-		locks, requests := primary.countedLocks(t, anHour)
+		client := redis.NewClient(&redis.Options{Addr: primary.address, PoolSize: poolSize})
+		requests := countQueueing(client)
+		locks := locksOn(t, client, anHour)
 		replica.pause()
 		var hasFailed atomic.Bool
 		go func() {
