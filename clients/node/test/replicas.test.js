@@ -103,6 +103,8 @@ describe('a primary that waits for its replicas', { concurrency: true }, () => {
       await assert.rejects(locks.acquire('a', { wait: 0 }), { name: 'NoQuorum' });
       await until(async () => (await unconfirmed()) === 1);
       await until(async () => (await primary.run('LOCK.INFO a'))?.state !== 'held');
+      // INFO shows the pause a moment after the error. An 'ok' from before it does not mean that the replica has caught up.
+      await until(() => isIn('paused'));
       replica.thaw();
       await until(() => isIn('ok'));
 
