@@ -303,5 +303,6 @@ func TestAGroupThatHasWaitedIsCalledHeldOnlyIfItsLastNodeAnswers(t *testing.T) {
 	}
 	// After a stall of the machine, the answers come too late, so that try does not count.
 	eventually(t, "a healthy node is not blamed", func() bool { return errors.Is(timeOut(func() {}), lockfence.ErrHeld) })
+	defer nodes[1].kill() // in go-redis 9.19, Close hangs while a request to a frozen server is pending
 	failsWith(t, timeOut(nodes[1].pause), lockfence.ErrUnavailable, context.DeadlineExceeded)
 }
