@@ -44,6 +44,7 @@ def far_primary(start):
 
 
 def resume(primary):
+    eventually(lambda: state(primary) == "paused")  # or "ok" could be from before the pause
     primary.replica.resume()
     eventually(lambda: state(primary) == "ok")
 
