@@ -84,7 +84,7 @@ class JedisConnectionsTest extends Scenario {
     }
 
     @Test
-    void theConnectionsCloseWhenSpringStopsAFactoryWithoutAPool() throws Exception {
+    void springClosesTheConnectionsWhenItStopsAFactoryWithoutAPool() throws Exception {
         Server server = server();
         var factory = new JedisConnectionFactory(
                 new RedisStandaloneConfiguration(Server.HOST, server.port()),
