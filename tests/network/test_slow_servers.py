@@ -43,6 +43,14 @@ def under_sentinel(network: Network) -> Fleet:
     return fleet
 
 
+def under_patient_sentinels(network: Network) -> Fleet:
+    """With the manual's longer timeout, two slow syncs in a row start no failover."""
+    fleet = under_sentinel(network)
+    for sentinel in fleet.sentinels:
+        sentinel.ask("SENTINEL", "SET", "main", "down-after-milliseconds", 8000)
+    return fleet
+
+
 def in_a_cluster(network: Network) -> Fleet:
     fleet = ClusterFleet(network, node_timeout=15)
     with closing(Terminal(fleet)) as terminal:
@@ -97,10 +105,14 @@ def run(fleet: Fleet, host: Host, block: str) -> tuple[int, str]:
     return fleet.run(host, ["env", f"LOCKFENCE_NODES={nodes}", "sh", "-c", block])
 
 
+def remarks(fleet: Fleet, host: Host, *kinds: str) -> list[dict[str, str]]:
+    report = json.loads(run(fleet, host, f"{DOCTOR.splitlines()[0]} --json")[1])
+    return [remark for kind in kinds for remark in report[kind]]
+
+
 def remedies(fleet: Fleet, host: Host) -> dict[str, str]:
     """What `doctor` advises for each slow server."""
-    report = json.loads(run(fleet, host, f"{DOCTOR.splitlines()[0]} --json")[1])
-    return {each["server"]: each["remedy"] for each in report["findings"] if each["check"] == "slow"}
+    return {each["server"]: each["remedy"] for each in remarks(fleet, host, "findings") if each["check"] == "slow"}
 
 
 def alerts(server: Unit) -> int:
@@ -163,7 +175,7 @@ def test_a_slow_replica_is_named_and_not_promoted(network: Network) -> None:
 @pytest.mark.parametrize(
     ("start", "kind", "fault", "role"),
     [
-        (under_sentinel, "system", slow_disk, "primary"),
+        (under_patient_sentinels, "system", slow_disk, "primary"),
         (under_sentinel, "valkey-9.1", slow_disk, "replica"),
         (under_sentinel, "valkey-9.1", flapping_link, "replica"),
         (under_sentinel, "system", packet_loss, "replica"),
@@ -197,6 +209,29 @@ def test_stopping_the_slow_server_restores_locking(
             bounds.at_most(35, "seconds without locks", {role: longest_gap(business.grants, stopped)})
             assert remedies(fleet, desk) == {}
         assert fleet.ssh(slow.host.address, START.split()) == 0
+        observe(lambda: fleet.counted() == 2)
+        observe(lambda: "loses no lock" in run(fleet, desk, DOCTOR)[1])
+    business.check_books()
+
+
+@long
+def test_a_slow_primary_that_the_sentinels_have_replaced_is_still_named(network: Network) -> None:
+    def named_as_slow() -> set[str]:
+        """A replica gets a finding only if it has caught up, and so pauses locking. Until then, it gets a note."""
+        found = remarks(fleet, desk, "findings", "notes")
+        return {each["server"] for each in found if "A server is slow" in each["remedy"]}
+
+    fleet, desk = under_sentinel(network), network.add_host()
+    slow = fleet.primary()
+    business = Business(fleet, LIBRARIES[:1], 60)
+    with business.running():
+        business.await_transfers()
+        with slow_disk(fleet, slow):
+            with slow.paused():
+                observe(lambda: fleet.primary() is not slow)
+            observe(lambda: slow.ask("ROLE")[0] == "slave")
+            observe(lambda: named_as_slow() == {slow.address})
+            business.await_transfers()
         observe(lambda: fleet.counted() == 2)
         observe(lambda: "loses no lock" in run(fleet, desk, DOCTOR)[1])
     business.check_books()
