@@ -76,8 +76,16 @@ class Release:
     def exec(self, n: int, command: str, container: str = "server") -> str:
         return self.cluster.sh(f"kubectl exec {self.name}-{n} -c {container} -- bash -ec {shlex.quote(command)}")
 
+    def _cli(self, command: str) -> str:
+        return f"{self.server.partition('-')[0]}-cli {self.tls_option} -e {command}"
+
     def ask(self, n: int, command: str) -> str:
-        return self.exec(n, f"{self.server.partition('-')[0]}-cli {self.tls_option} -e {command}")
+        return self.exec(n, self._cli(command))
+
+    def set_on_sentinels(self, setting: str) -> None:
+        """This also works while a pod's server is down."""
+        for n in PODS:
+            self.exec(n, self._cli(f"-p 26379 SENTINEL SET mymaster {setting}"), "sentinel")
 
     def printed_env(self) -> list[dict[str, Any]]:
         return yaml.safe_load(self.cluster.sh(f"helm get notes {self.name}").split("\n\n")[1])["env"]

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from cluster import ROOT, image, until
 from pages import follow, task
-from release import PODS, Release, is_ready
+from release import Release, is_ready
 from workload import Workload
 
 
@@ -47,8 +47,7 @@ def test_a_slow_server_stays_down_until_it_is_repaired(own: Release, is_primary:
     install_with_disks_that_can_turn_slow(own)
     own.make_primary(1 if is_primary else 0)
     if is_primary:  # two slow syncs in a row can start a failover, a case that tests/network covers
-        for n in PODS:
-            own.exec(n, "redis-cli -e -p 26379 SENTINEL SET mymaster down-after-milliseconds 8000", "sentinel")
+        own.set_on_sentinels("down-after-milliseconds 8000")
     address = own.ask(1, "CONFIG GET replica-announce-ip").split()[1]
     workload = Workload(own)
 

@@ -198,10 +198,6 @@ def test_a_primary_in_a_crash_loop_is_replaced(own, is_slow):
         logs = f"kubectl logs {own.selector} -c sentinel --tail -1"
         until(f"a sentinel logs {text}", lambda: text in own.cluster.sh(logs))
 
-    def set_quorum(votes):
-        for n in PODS:
-            own.exec(n, f"redis-cli -e -p 26379 SENTINEL SET mymaster quorum {votes}", "sentinel")
-
     save, replace_volume, promote = task("One pod is damaged")
     delete, wait = replace_volume.splitlines()
     own.install(options="--set config.key-load-delay=1000")
@@ -211,7 +207,7 @@ def test_a_primary_in_a_crash_loop_is_replaced(own, is_slow):
         follow(own, promote)
     if is_slow:  # each command takes 1 ms to load, and the sentinels give up on the replicas after 30 s
         own.exec(1, "yes INCR n | head -n 80000 | redis-cli --pipe")
-        set_quorum(4)  # the container's first restart can take long enough for a failover
+        own.set_on_sentinels("quorum 4")  # the container's first restart can take long enough for a failover
     workload = Workload(own)
     with workload.promises(leaders_stay=False):
         damage(own, 1)
@@ -219,7 +215,7 @@ def test_a_primary_in_a_crash_loop_is_replaced(own, is_slow):
         own.cluster.attempt("kubectl exec lockfence-1 -- redis-cli SHUTDOWN NOW")  # this ends the exec too
         own.wait_for_log(1, "Bad file format reading the append only file")
         if is_slow:
-            set_quorum(2)
+            own.set_on_sentinels("quorum 2")
             sentinels_log("no-good-slave")
         else:
             workload.wait_for_work()
