@@ -1,4 +1,4 @@
-//! What the queues of a server tell its timer and its limits.
+//! What the queues of a server tell its timer, its limits and its statistics.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use lockfence_core::clock::{Instant, Ttl};
@@ -45,6 +45,28 @@ fn contended_locks_are_listed_by_database() {
     let databases = |db| queues.contended(db).iter().map(|key| key.db).collect::<Vec<_>>();
     assert_eq!(databases(Some(5)), [5]);
     assert_eq!(databases(None), [0, 5]);
+}
+
+#[test]
+fn a_contended_lock_counts_once_however_many_wait_for_it() {
+    let mut queues = WaitQueues::default();
+    for (handle, db, name) in [(1, 0, b"a"), (2, 0, b"a"), (3, 0, b"b"), (4, 5, b"a")] {
+        queues.enqueue(db, name, blocked(handle, None), |_| NOW);
+    }
+    assert_eq!(queues.contended_count(), 3);
+}
+
+#[test]
+fn the_first_arrival_is_that_of_the_oldest_remaining_waiter() {
+    let mut queues = WaitQueues::default();
+    let later = NOW.plus_ms(10);
+    queues.enqueue(5, b"lock", blocked(1, None), |_| NOW);
+    queues.enqueue(0, b"lock", Waiter { since: later, ..blocked(2, None) }, |_| later);
+    assert_eq!(queues.first_arrival(), Some(NOW));
+    queues.withdraw(1, later).unwrap();
+    assert_eq!(queues.first_arrival(), Some(later));
+    queues.withdraw(2, later).unwrap();
+    assert_eq!(queues.first_arrival(), None);
 }
 
 #[test]
