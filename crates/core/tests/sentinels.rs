@@ -46,6 +46,22 @@ fn sentinels_are_found_among_many_clients_and_one_is_not_taken_for_all() {
 }
 
 #[test]
+fn subscribers_that_a_whole_search_has_not_found_are_not_taken_for_sentinels() {
+    let mut sentinels = Sentinels::new(Some(Deployment { sentinels: 1, replicas: 1 }));
+    for _ in 0..2 {
+        list(&mut sentinels, 10, &[("a", 1, 0)]);
+    }
+    assert!(sentinels.has_witnesses());
+}
+
+#[test]
+fn a_file_that_counts_no_sentinels_does_not_replace_a_witness() {
+    let mut sentinels = Sentinels::new(Some(Deployment { sentinels: 0, replicas: 1 }));
+    list(&mut sentinels, 10, &[]);
+    assert!(!sentinels.has_witnesses());
+}
+
+#[test]
 fn each_new_client_is_searched_twice_and_old_ones_only_while_a_sentinel_is_not_in_contact() {
     let mut sentinels = Sentinels::new(None);
     for highest_id in [10, 20] {
