@@ -46,7 +46,7 @@ def test_a_slow_server_stays_down_until_it_is_repaired(own: Release, is_primary:
         restart = restart.replace("delete", "delete pvc/data-lockfence-1")
     install_with_disks_that_can_turn_slow(own)
     own.make_primary(1 if is_primary else 0)
-    if is_primary:  # two slow syncs in a row can start a failover, a case that tests/network covers
+    if is_primary:  # or two slow syncs in a row can start a failover before doctor advises the stop
         own.set_on_sentinels("down-after-milliseconds 8000")
     address = own.ask(1, "CONFIG GET replica-announce-ip").split()[1]
     workload = Workload(own)

@@ -218,8 +218,8 @@ def test_stopping_the_slow_server_restores_locking(
 def test_a_slow_primary_that_the_sentinels_have_replaced_is_still_named(network: Network) -> None:
     def named_as_slow() -> set[str]:
         """A replica gets a finding only if it has caught up, and so pauses locking. Until then, it gets a note."""
-        found = remarks(fleet, desk, "findings", "notes")
-        return {each["server"] for each in found if "A server is slow" in each["remedy"]}
+        late = {each["server"] for each in remarks(fleet, desk, "notes") if "this server is slow" in each["message"]}
+        return late | remedies(fleet, desk).keys()
 
     fleet, desk = under_sentinel(network), network.add_host()
     slow = fleet.primary()
@@ -231,6 +231,7 @@ def test_a_slow_primary_that_the_sentinels_have_replaced_is_still_named(network:
                 observe(lambda: fleet.primary() is not slow)
             observe(lambda: slow.ask("ROLE")[0] == "slave")
             observe(lambda: named_as_slow() == {slow.address})
+            assert run(fleet, desk, CHECK)[0] == 0
             business.await_transfers()
         observe(lambda: fleet.counted() == 2)
         observe(lambda: "loses no lock" in run(fleet, desk, DOCTOR)[1])
