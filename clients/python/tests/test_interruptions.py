@@ -133,7 +133,9 @@ def test_a_bug_in_the_renewal_is_told(locks, name, monkeypatch):
 def test_nothing_leaks(server, client, name):
     def connections():
         gc.collect()
-        return sum(each["name"] == "leaks" for each in client.client_list())
+        found = [(each["id"], each["cmd"]) for each in client.client_list() if each["name"] == "leaks"]
+        print(found)  # pytest shows it after a failure
+        return len(found)
 
     def use(locks):
         with locks.lock(name) as lock:
