@@ -130,7 +130,7 @@ def test_a_bug_in_the_renewal_is_told(locks, name, monkeypatch):
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")  # asyncio warns of the sockets of a loop that is closed by hand
-def test_nothing_leaks(server, client, name):
+def test_nothing_leaks(server, client, name, monkeypatch):
     def connections():
         gc.collect()
         found = [(each["id"], each["cmd"]) for each in client.client_list() if each["name"] == "leaks"]
@@ -146,6 +146,8 @@ def test_nothing_leaks(server, client, name):
         async with locks.lock(name):
             pass
 
+    # pytest keeps the errors from finalizing earlier tests' garbage, and their frames keep the running loop alive.
+    monkeypatch.setattr(sys, "unraisablehook", lambda error: None)
     shared, loops = Lockfence(server.client(client_name="leaks")), []
     for_tasks = lockfence.asyncio.Lockfence(redis.asyncio.Redis(port=server.port, client_name="leaks"))
     for _ in range(10):
