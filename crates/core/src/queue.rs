@@ -28,6 +28,8 @@ pub struct Request<H> {
     pub min_token: Option<Token>,
     /// Whether it has `WITHINFO`, which makes the reply a map.
     pub with_info: bool,
+    /// Whether it has `KEEP`, so that its client expects to ask again.
+    pub keeps: bool,
     /// When it times out; `None` if it waits without limit.
     pub until: Option<Instant>,
     /// The server's id of the client.

@@ -45,7 +45,15 @@ fn blocked_in_place(handle: Handle) -> Waiter<Handle> {
         mode: Mode::Exclusive,
         since: NOW,
         place: Some(Place { ends: NOW.plus_ms(1), client_id: 0 }),
-        requests: vec![Request { ttl, min_token: None, with_info: false, until: None, client_id: 0, handle }],
+        requests: vec![Request {
+            ttl,
+            min_token: None,
+            with_info: false,
+            keeps: false,
+            until: None,
+            client_id: 0,
+            handle,
+        }],
     }
 }
 

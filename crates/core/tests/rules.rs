@@ -163,6 +163,7 @@ impl Core {
             ttl: request.ttl,
             min_token: None,
             with_info: false,
+            keeps: request.keep_ms.is_some(),
             until: if let Wait::Ms(ms) = wait { Some(now.plus_ms(ms)) } else { None },
             client_id: 0,
             handle: id,

@@ -17,7 +17,15 @@ fn blocked(handle: u32, until: Option<Instant>) -> Waiter<u32> {
         mode: Mode::Exclusive,
         since: NOW,
         place: None,
-        requests: vec![Request { ttl, min_token: None, with_info: false, until, client_id: 0, handle }],
+        requests: vec![Request {
+            ttl,
+            min_token: None,
+            with_info: false,
+            keeps: false,
+            until,
+            client_id: 0,
+            handle,
+        }],
     }
 }
 

@@ -304,6 +304,7 @@ impl Node {
             ttl: request.ttl,
             min_token: request.min_token,
             with_info: true,
+            keeps: request.keep_ms.is_some(),
             until: if let Wait::Ms(ms) = wait { Some(now.mono.plus_ms(ms)) } else { None },
             client_id: 0,
             handle: (msg, self.memory.last_arrival),

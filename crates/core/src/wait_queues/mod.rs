@@ -289,6 +289,13 @@ impl<H: Copy + Ord> WaitQueues<H> {
         }
     }
 
+    /// Makes every queue due for a check, so that no request times out on a lock that can now be granted.
+    pub fn check_all(&mut self, now: Instant) {
+        for key in self.contended(None) {
+            self.schedule_check(key.db, &key.name, Some(now));
+        }
+    }
+
     fn drop_if_empty(&mut self, db: u32, name: &[u8]) {
         if self.queue(db, name).is_none_or(|queue| !queue.is_empty()) {
             return;
