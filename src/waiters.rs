@@ -8,6 +8,7 @@ use std::ffi::{c_int, c_void};
 use std::rc::Rc;
 
 use lockfence_core::clock::Instant;
+use lockfence_core::error::Refusal;
 use lockfence_core::queue::{Answer, Contention, Outcome, Place, Queue, Request, Waiter};
 use lockfence_core::request::{Acquire, Wait};
 use lockfence_core::transaction::{contention, next_check};
@@ -79,6 +80,7 @@ fn block(ctx: Ctx, request: &Acquire<'_>, wait: Wait, now: Instant) -> Option<Re
         ttl: request.ttl,
         min_token: request.min_token,
         with_info: request.with_info,
+        keeps: request.keep_ms.is_some(),
         until: match wait {
             Wait::Ms(ms) => Some(now.plus_ms(ms)),
             Wait::Forever => None,
@@ -197,6 +199,12 @@ pub(crate) fn time_out_next(ctx: Ctx, now: Instant) -> bool {
 
 /// The answer to a request that timed out. Only WITHINFO needs to know who holds the lock.
 fn not_granted(ctx: Ctx, at: &DbKey, request: &Request<BlockedClient>, now: Instant) -> Outcome {
+    // Null would say that the lock is busy. With `KEEP`, it only tells the client to ask again.
+    if !request.keeps
+        && let Some((pause, _)) = state::with(|state| state.replica_wait.pause.clone())
+    {
+        return Outcome::Refused(Refusal::Paused(pause));
+    }
     if !request.with_info {
         return Outcome::NotGranted(Contention::default());
     }

@@ -49,6 +49,7 @@ mod renamed;
 mod replica_wait;
 mod replica_wait_cluster;
 mod replica_wait_default;
+mod replica_wait_timeouts;
 mod replication;
 mod scripts;
 mod sentences;
