@@ -56,9 +56,13 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         key_checks::of_call(call.ctx, call.key(), inner, flags)?;
     }
     let limit = if flags.read_only { MemoryLimit::Applies } else { MemoryLimit::of_write(call.ctx)? };
-    let admitted = replicas::admit_deferrable(call.ctx, has_deferring_token(call.args))?;
+    let defers = has_deferring_token(call.args);
+    let admitted = replicas::admit_deferrable(call.ctx, defers)?;
     let mut key = Key::to_write(call.ctx, call.key());
     check_token(&mut key, token)?;
+    if !flags.read_only {
+        admitted.require_receipt(call.ctx, defers)?;
+    }
     advance::raise(&mut key, token, None);
     drop(key);
     let reply = if flags.of_module && call.ctx.flags() & IN_TRANSACTION == 0 {

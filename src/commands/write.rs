@@ -61,9 +61,11 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         return Err(Failure::WrongType);
     }
     let limit = MemoryLimit::of_write(call.ctx)?;
-    let admitted = replicas::admit_deferrable(call.ctx, has_deferring_token(call.args))?;
+    let defers = has_deferring_token(call.args);
+    let admitted = replicas::admit_deferrable(call.ctx, defers)?;
     let mut key = Key::to_write(call.ctx, call.key());
     check_token(&mut key, token)?;
+    admitted.require_receipt(call.ctx, defers)?;
     advance::raise(&mut key, token, None);
     drop(key);
     limit.note_write(call.ctx);

@@ -43,6 +43,7 @@ mod operations;
 mod panics;
 mod persistence;
 mod readme;
+mod receipts;
 mod recovery;
 mod refused;
 mod renamed;

@@ -10,6 +10,8 @@ use lockfence_testkit::{
 use crate::form::{Command, Form, load_function};
 use crate::{LONG_MS, PATIENCE, profile};
 
+/// Gives transactions and scripts their receipts.
+const FENCE: &str = "{s}fence-at-2";
 const LOCK: &str = "{s}lock";
 
 /// The commands that turn on the features of this server. Those of a connection apply to the one that holds the lock.
@@ -55,7 +57,7 @@ fn words(command: &str) -> Command {
 }
 
 fn ask(conn: &mut Conn, form: Form, command: &str) -> Reply {
-    let reply = form.ask(&[LOCK.to_owned()], &[words(command)], |pipeline| conn.pipeline(pipeline)).remove(0);
+    let reply = form.ask(Some(FENCE), &[words(command)], |pipeline| conn.pipeline(pipeline)).remove(0);
     assert!(!reply.is_err(), "{form:?}: {command}: {reply:?}");
     reply
 }
@@ -76,8 +78,9 @@ fn use_lock(server: &Server, conn: &mut Conn, form: Form) {
     let write = format!("FENCE.WRITE {LOCK} {token} {{s}}text v GET");
     // These two ask for keys while a write waits for its replication.
     let (getkeys, dry_run) = (format!("COMMAND GETKEYS {write}"), format!("ACL DRYRUN default {write}"));
-    let replies = conn.pipeline(&["MULTI", &write, &getkeys, &dry_run, "EXEC"].map(words));
-    assert!(!replies[4].items().iter().any(Reply::is_err), "{replies:?}");
+    let receipt = format!("FENCE.CHECK {LOCK} {token} RECEIPT");
+    let replies = conn.pipeline(&["MULTI", &receipt, &write, &getkeys, &dry_run, "EXEC"].map(words));
+    assert!(!replies[5].items().iter().any(Reply::is_err), "{replies:?}");
     for command in [
         &write,
         &format!("FENCE.CALL {LOCK} {token} INCR {{s}}count"),
@@ -106,6 +109,7 @@ fn run(primary: &Server, replica: &Server) {
         observer
     });
     let mut conn = primary.connect_resp3();
+    ask(&mut conn, Form::Plain, &format!("FENCE.ADVANCE {FENCE} 2"));
     let features = features(primary.kind());
     for feature in &features {
         conn.cmd(words(feature)).ok();

@@ -4,6 +4,7 @@ use lockfence_testkit::{Reply, Server, args, cmd};
 
 /// Returns only the length of a list, because Valkey's I/O threads can drop a list that a script returns (valkey#4060).
 const SCRIPT: &str = "
+    if KEYS[1] then redis.pcall('FENCE.CHECK', KEYS[1], 2, 'RECEIPT') end
     local reply = redis.call(unpack(ARGV))
     if type(reply) == 'table' and not reply.ok then return #reply end
     return reply";
@@ -26,14 +27,16 @@ impl Form {
 
     /// Gives `send` a pipeline with each command in this form, and returns each command's own reply.
     ///
-    /// The commands' keys must be in the slot of `keys`. On Valkey 9.1, a script with two slots makes other clients fail.
+    /// A transaction or script first gets a receipt from `fence`, which must be at token 2. The commands' keys must be in
+    /// that fence's slot: on Valkey 9.1, a script with two slots makes other clients fail.
     pub(crate) fn ask(
         self,
-        keys: &[String],
+        fence: Option<&str>,
         commands: &[Command],
         send: impl FnOnce(&[Command]) -> Vec<Reply>,
     ) -> Vec<Reply> {
-        let pipeline: Vec<_> = commands.iter().flat_map(|command| self.wrap(keys, command.clone())).collect();
+        let pipeline: Vec<_> =
+            commands.iter().flat_map(|command| self.wrap(fence, command.clone())).collect();
         send(&pipeline).chunks(pipeline.len() / commands.len()).map(own_reply).collect()
     }
 
@@ -42,11 +45,12 @@ impl Form {
         matches!(self, Self::Multi | Self::Function) && reply.is_err() && reply.err().starts_with("OOM ")
     }
 
-    fn wrap(self, keys: &[String], command: Command) -> Vec<Command> {
-        let keys: Command = keys.iter().map(|key| key.clone().into_bytes()).collect();
+    fn wrap(self, fence: Option<&str>, command: Command) -> Vec<Command> {
+        let keys: Command = fence.iter().map(|key| key.as_bytes().to_vec()).collect();
+        let receipt = Vec::from_iter(fence.map(|fence| args!["FENCE.CHECK", fence, 2, "RECEIPT"]));
         match self {
             Self::Plain => vec![command],
-            Self::Multi => vec![args!["MULTI"], command, args!["EXEC"]],
+            Self::Multi => [vec![args!["MULTI"]], receipt, vec![command, args!["EXEC"]]].concat(),
             Self::Script => vec![[args!["EVAL", SCRIPT, keys.len()], keys, command].concat()],
             Self::Function => vec![[args!["FCALL", "run", keys.len()], keys, command].concat()],
         }
@@ -55,7 +59,7 @@ impl Form {
 
 pub(crate) fn load_function(server: &Server) {
     let library =
-        format!("#!lua name=production\nredis.register_function('run', function(_, ARGV) {SCRIPT} end)");
+        format!("#!lua name=production\nredis.register_function('run', function(KEYS, ARGV) {SCRIPT} end)");
     cmd!(server.connect(), "FUNCTION", "LOAD", library).no_err();
 }
 
@@ -66,9 +70,9 @@ fn own_reply(replies: &[Reply]) -> Reply {
             Reply::Error(format!("NOPERM {line}"))
         }
         [reply] => reply.clone(),
-        [_, not_queued @ Reply::Error(_), _] => not_queued.clone(),
-        [_, _, Reply::Error(line)] => Reply::Error(line.trim_start_matches(ABORTED).to_owned()),
-        [_, _, executed] => executed.items()[0].clone(),
-        _ => panic!("no form has these replies: {replies:?}"),
+        [.., not_queued @ Reply::Error(_), _] | [_, not_queued @ Reply::Error(_), _, _] => not_queued.clone(),
+        [.., Reply::Error(line)] => Reply::Error(line.trim_start_matches(ABORTED).to_owned()),
+        [.., executed] => executed.items().last().unwrap().clone(),
+        [] => panic!("no form has these replies: {replies:?}"),
     }
 }

@@ -113,7 +113,7 @@ fn operate(shard: &Shard<'_>, coverage: &Coverage, ended: &AtomicBool) {
             reply.no_err();
         }
         for form in Form::ALL {
-            let replies = form.ask(&[], &queries, |pipeline| conns[0].pipeline(pipeline));
+            let replies = form.ask(None, &queries, |pipeline| conns[0].pipeline(pipeline));
             assert!(
                 replies.iter().all(|reply| !reply.is_err() || form.lacked_memory(reply)),
                 "{form:?}: {replies:?}"

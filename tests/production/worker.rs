@@ -23,6 +23,7 @@ const JOBS: i64 = 3;
 const CACHE_ENTRIES: u64 = 500;
 const CACHE_ENTRY_BYTES_MAX: usize = 8000;
 const REQUEUE: &str = "
+    redis.call('FENCE.CHECK', KEYS[1], ARGV[1], 'RECEIPT')
     local job = redis.call('FENCE.CALL', KEYS[1], ARGV[1], 'LPOP', KEYS[2])
     return redis.call('FENCE.CALL', KEYS[1], ARGV[1], 'RPUSH', KEYS[2], job)";
 
@@ -139,7 +140,7 @@ impl<'a> Worker<'a> {
     }
 
     fn ask_in(&mut self, form: Form, calls: &[Command]) -> Vec<Reply> {
-        let replies = form.ask(&[self.account.key("lock")], calls, |pipeline| self.send(pipeline));
+        let replies = form.ask(Some(&self.account.key("fence-at-2")), calls, |pipeline| self.send(pipeline));
         self.coverage.note(form, calls, &replies);
         replies
     }
@@ -230,6 +231,7 @@ impl<'a> Worker<'a> {
             args!["FENCE.CALL", lock, token, "LSET", jobs, 0, token],
             args!["EVAL", REQUEUE, 2, lock, jobs, token],
             args!["MULTI"],
+            args!["FENCE.CHECK", lock, token, "RECEIPT"],
             args!["FENCE.CALL", lock, token, "LPOP", jobs],
             args!["FENCE.CALL", lock, token, "RPUSH", jobs, token],
             args!["EXEC"],
