@@ -63,7 +63,7 @@ class Lock:
         request = ("LOCK.ACQUIRE", self.name, self.owner, round(self.ttl * 1000))
         while self.token is None and time.monotonic() < deadline:
             self.token = send_until(deadline, self.client, *request, "WAIT", 500, "KEEP", 3000)
-        # Only a non-blocking request tells a busy lock from a paused server.
+        # Only a request without KEEP tells a busy lock from a paused server.
         self.token = self.token or send_until(deadline, self.client, *request)
         if self.token is None:
             raise LockBusy(self.name)

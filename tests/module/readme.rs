@@ -36,6 +36,24 @@ const SESSIONS: [&str; 6] = [
 /// Begins the digits in which the tokens of the tour differ.
 const MARK: &str = r##"<tspan fill="#ffd33d" font-weight="bold">"##;
 const INSTALLED_MODULE: &str = "/usr/lib/redis/modules/liblockfence.so";
+/// Uses the recipe for redis-py, and the `transaction=False` that the page offers instead.
+const TRANSFERS: &str = r#"
+import redis
+for protocol in 2, 3:
+    client, copy = redis.Redis(port=PRIMARY, protocol=protocol), redis.Redis(port=COPY)
+    client.delete("a", "b")
+    token = client.execute_command("LOCK.ACQUIRE", "lock", "me", 600000)
+    assert transfer(client, "lock", token, "a", "b", 30) == [-30, 30]
+    assert copy.get("b") == b"30"
+    try:
+        transfer(client, "lock", token - 1, "a", "b", 30)
+        raise AssertionError("a stale token passed")
+    except redis.ResponseError as error:
+        assert "FENCED" in str(error), error
+    pipeline = client.pipeline(transaction=False)
+    assert pipeline.execute_command("FENCE.CALL", "lock", token, "INCR", "b").execute() == [31]
+    assert copy.get("b") == b"31"
+"#;
 const SOON: Duration = Duration::from_secs(20);
 
 server_tests! {
@@ -53,6 +71,25 @@ server_tests! {
         let example = block_with(SESSIONS[0], "DECRBY");
         follow(&format!("```console\n{example}\n```"), &group.primary, &["console"]);
         assert_eq!(group.replicas[0].connect().cmd(["GET", "{bank}:b"]).text(), "30");
+    }
+
+    fn the_script_that_converts_a_token_returns_a_receipt_where_replies_wait(kind: ServerKind) {
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let (mut conn, example) = (group.primary.connect(), block_with(SESSIONS[0], "from Lua"));
+        let reply = conn.cmd(words_of(steps(&example)[0].command.unwrap(), &Tokens::new()));
+        conn.cmd(["FENCE.CHECK", "lock:{lua}", "1", "CONFIRM", &reply.items()[0].text()]).ok();
+        assert_eq!(group.replicas[0].connect().cmd(["GET", "{lua}:data"]).text(), "from Lua");
+    }
+
+    /// The recipe for `pipeline()` works on a lone server, and elsewhere it ends only when the replica has its writes.
+    #[ignore = "long: make test-all"]
+    fn the_pipeline_of_redis_py_is_confirmed(kind: ServerKind) {
+        let (group, alone) = (Group::start(kind, 1, FOREVER_MS), Server::start(kind));
+        group.links[0].delay(Direction::ToClient, Duration::from_millis(100));
+        for (primary, copy) in [(&group.primary, &group.replicas[0]), (&alone, &alone)] {
+            let ports = format!("PRIMARY, COPY = {}, {}", primary.port(), copy.port());
+            run_python(&[&ports, &block_with(SESSIONS[0], "def transfer"), TRANSFERS].join("\n"));
+        }
     }
 
     /// The README's commands run one after the other on one server, as on that of `make run`.

@@ -231,6 +231,26 @@ class JarTest extends Scenario {
         assertTrue(Programs.run(folder, command).contains("all as in 1.10.0"));
     }
 
+    /** The recipes use no library. The replica is distant, so it has a result in time only if that was confirmed. */
+    @Test
+    void theManualsScriptsForSpringAndRedissonAreConfirmed() throws Exception {
+        String recipes = String.join("\n", blocksOf(Programs.ROOT.resolve("docs/scripts.md"), "java"));
+        String program = Files.readString(PROGRAMS.resolve("Receipts.java"));
+        Files.writeString(folder.resolve("Receipts.java"), program.replace("// the manual's recipes", recipes));
+        String redisson = classPathOf("""
+                <dependencies>
+                  <dependency>
+                    <groupId>org.redisson</groupId><artifactId>redisson</artifactId><version>4.8.0</version>
+                  </dependency>
+                </dependencies>
+                """);
+        String path = System.getProperty("java.class.path") + File.pathSeparator + redisson;
+        String alone = "" + server().port();
+        Server primary = server();
+        Server replica = replicate(primary, Duration.ofMillis(50));
+        Programs.run(folder, Programs.java(path, "Receipts.java", alone, "" + primary.port(), "" + replica.port()));
+    }
+
     private static String exampleWith(String text) throws Exception {
         List<String> found = blocksOfReadme("java").stream()
                 .filter(block -> block.contains(text))
@@ -240,8 +260,12 @@ class JarTest extends Scenario {
     }
 
     private static List<String> blocksOfReadme(String language) throws Exception {
+        return blocksOf(Path.of("README.md"), language);
+    }
+
+    private static List<String> blocksOf(Path page, String language) throws Exception {
         return Pattern.compile("```" + language + "\n(.*?)```", Pattern.DOTALL)
-                .matcher(Files.readString(Path.of("README.md")))
+                .matcher(Files.readString(page))
                 .results()
                 .map(block -> block.group(1))
                 .toList();
