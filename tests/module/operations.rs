@@ -266,13 +266,15 @@ server_tests! {
         assert!(stat(&server, "tokens_ahead_ms") <= 30_000);
     }
 
+    /// On a primary that waits for its replica, where a script needs a receipt.
     fn a_fence_that_is_too_high_is_reset(kind: ServerKind) {
-        let server = Server::start(kind);
+        let group = Group::start(kind, 1, FOREVER_MS);
+        let server = &group.primary;
         let mut conn = server.connect();
         let stale = cmd!(conn, "LOCK.ACQUIRE", LOCK, "stale/1", 1).token();
         cmd!(conn, "FENCE.ADVANCE", "fence:lock:{report}", 2 * stale).token();
         let [reset] = scripts("A fence is too high");
-        run(&reset, &server, &server);
+        run(&reset, server, server);
         cmd!(conn, "FENCE.ADVANCE", "fence:lock:{report}", stale).assert_err_prefix("FENCED ");
         let next = cmd!(conn, "LOCK.ACQUIRE", LOCK, "next/2", LONG_MS).token();
         cmd!(conn, "FENCE.ADVANCE", "fence:lock:{report}", next).token();
