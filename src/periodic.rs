@@ -16,7 +16,7 @@ use crate::commands::run_handover;
 use crate::compat::{first_release, outbox};
 use crate::ffi::{Ctx, Key, REPLAYS, guard, must_not_write};
 use crate::records::{Value, value};
-use crate::{clock, incomplete, monitor, state, timer, waiters};
+use crate::{clock, incomplete, monitor, recovery, state, timer, waiters};
 
 /// Delay before the next try while nothing may be written.
 const PAUSED_MS: u64 = 10;
@@ -101,7 +101,7 @@ fn serve_queue(ctx: Ctx, key: &DbKey, now: Instant) {
 
 /// Runs a transaction on locks that have missing leases, so that `SCAN`, the replicas and the AOF get their stand-ins.
 fn recover(ctx: Ctx, locks: &[(u32, Box<[u8]>)]) {
-    for (db, name) in locks {
+    for (db, name) in locks.iter().filter(|(_, name)| recovery::has_room_for_stand_in(name)) {
         ctx.select_db(*db);
         match run_handover(ctx, name, None) {
             Ok(()) => {}

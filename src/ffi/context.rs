@@ -212,6 +212,10 @@ pub(crate) fn must_not_write() -> bool {
     unsafe { api!(RedisModule_AvoidReplicaTraffic()) != 0 }
 }
 
+pub(crate) fn has_aof() -> bool {
+    server_flags() & raw::REDISMODULE_CTX_FLAGS_AOF != 0
+}
+
 /// The server's flags, outside of any command: loading, replica …
 pub(crate) fn server_flags() -> u32 {
     // SAFETY: without a context the server leaves out what concerns a client.

@@ -14,6 +14,12 @@ pub(crate) fn server_version() -> [u8; 3] {
     version
 }
 
+/// Which share of `maxmemory` is in use, or 0 without a limit.
+pub(crate) fn used_memory_ratio() -> f32 {
+    // SAFETY: takes nothing, reads the server's state on its own thread.
+    unsafe { api!(RedisModule_GetUsedMemoryRatio()) }
+}
+
 pub(crate) fn random_hex(digits: usize) -> Vec<u8> {
     let mut text = vec![0_u8; digits];
     // SAFETY: the server fills that many bytes.

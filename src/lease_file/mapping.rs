@@ -1,4 +1,4 @@
-//! The one file that the module maps into memory. A store reaches the kernel's cache without a system call, and outlives the
+//! Maps the lease file into memory. A store reaches the kernel's cache without a system call, and outlives the
 //! process.
 //!
 //! A store raises SIGBUS if the file was truncated, or its disk is broken, or is full and copies on write. The handler then
@@ -7,10 +7,8 @@
 use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
 use std::sync::Once;
-use std::sync::atomic::Ordering::{Release, SeqCst};
+use std::sync::atomic::Ordering::{Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU64, AtomicUsize};
 use std::{io, mem, ptr, slice};
 
@@ -19,7 +17,7 @@ use std::{io, mem, ptr, slice};
 const MAX_BYTES: usize = 1 << 30;
 const READ_WRITE: c_int = libc::PROT_READ | libc::PROT_WRITE;
 
-// The handlers need these, so they are not fields. `START` is null, and `LEN` is 0, unless a `Mapping` exists.
+// The handlers need these. They describe the mapping that is guarded, and `LEN` is 0 if there is none.
 static START: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 static LEN: AtomicUsize = AtomicUsize::new(0);
 static IS_DETACHED: AtomicBool = AtomicBool::new(false);
@@ -27,74 +25,78 @@ static SERVERS_HANDLER: AtomicUsize = AtomicUsize::new(libc::SIG_DFL);
 static SERVERS_FLAGS: AtomicI32 = AtomicI32::new(0);
 
 #[derive(Debug)]
-pub(super) struct Mapping(File);
+pub(super) struct Mapping {
+    start: *mut c_void,
+    len: usize,
+}
 
 impl Mapping {
-    /// Opens or creates the file, which keeps its contents until the first append. `WouldBlock` if another process has it.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
-        if !START.load(SeqCst).is_null() {
-            return Err(io::ErrorKind::ResourceBusy.into());
-        }
-        let mut options = File::options();
-        let file = options.read(true).write(true).create(true).custom_flags(libc::O_NOFOLLOW).open(path)?;
-        // Not `flock`: a saving child would inherit that lock, and can outlive its server.
-        // SAFETY: the descriptor is open.
-        if unsafe { libc::lockf(file.as_raw_fd(), libc::F_TLOCK, 0) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
+    /// Maps none of the file yet.
+    pub(super) fn new(file: &File) -> io::Result<Self> {
         // SAFETY: the kernel chooses free addresses.
         let start = unsafe {
             libc::mmap(ptr::null_mut(), MAX_BYTES, libc::PROT_NONE, libc::MAP_SHARED, file.as_raw_fd(), 0)
         };
-        if start == libc::MAP_FAILED {
-            return Err(io::Error::last_os_error());
-        }
-        START.store(start, SeqCst);
+        if start == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(Self { start, len: 0 }) }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Makes this the mapping that the handlers detach. This must precede its first load or store.
+    pub(super) fn guard(&self) {
+        LEN.store(0, SeqCst);
+        START.store(self.start, SeqCst);
+        LEN.store(self.len, SeqCst);
         IS_DETACHED.store(false, SeqCst);
         static DETACH_IN_CHILDREN: Once = Once::new();
         // SAFETY: `detach` makes only a system call, and the module is never unloaded.
         DETACH_IN_CHILDREN.call_once(|| _ = unsafe { libc::pthread_atfork(None, None, Some(detach)) });
-        let mapping = Self(file);
-        mapping.catch_faults();
-        Ok(mapping)
+        self.catch_faults();
     }
 
-    /// Writes real bytes, not a hole, so that most file systems report a full disk here. `bytes` must be whole pages.
-    pub(super) fn append_zeros(&self, bytes: usize) -> io::Result<()> {
-        let (len, mut limit) = (LEN.load(SeqCst), libc::rlimit { rlim_cur: 0, rlim_max: 0 });
-        // SAFETY: the kernel fills the structure.
-        unsafe { libc::getrlimit(libc::RLIMIT_FSIZE, &raw mut limit) };
-        if len == 0 {
-            self.0.set_len(0)?;
-        }
-        // A write beyond the limit would kill the process.
-        if self.is_detached() || (len + bytes) as u64 > limit.rlim_cur.min(MAX_BYTES as u64) {
+    fn is_guarded(&self) -> bool {
+        START.load(SeqCst) == self.start
+    }
+
+    /// Maps `bytes` more, which the file must already have. They must be whole pages.
+    pub(super) fn extend(&mut self, bytes: usize) -> io::Result<()> {
+        if self.len + bytes > MAX_BYTES {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        self.0.write_all_at(&vec![0; bytes], len as u64)?;
-        let added = START.load(SeqCst).wrapping_byte_add(len);
-        // SAFETY: these addresses are reserved, and the file now has bytes for them.
+        let added = self.start.wrapping_byte_add(self.len);
+        // SAFETY: these addresses are reserved.
         if unsafe { libc::mprotect(added, bytes, READ_WRITE) } != 0 {
             return Err(io::Error::last_os_error());
         }
-        LEN.store(len + bytes, SeqCst);
+        self.len += bytes;
+        if self.is_guarded() {
+            LEN.store(self.len, SeqCst);
+        }
         // SAFETY: advice changes no data. On kernels that know it, it saves a fault for each page.
         unsafe { libc::madvise(added, bytes, libc::MADV_POPULATE_WRITE) };
         Ok(())
     }
 
+    const fn words(&self) -> &[AtomicU64] {
+        // SAFETY: that many bytes are mapped while `self` lives, and a page is aligned.
+        unsafe { slice::from_raw_parts(self.start.cast(), self.len / 8) }
+    }
+
     /// Stores the words in order, beginning at the word `at`.
     pub(super) fn store(&self, at: usize, words: impl IntoIterator<Item = u64>) {
-        // SAFETY: that many bytes are mapped while `self` lives, and a page is aligned.
-        let all: &[AtomicU64] =
-            unsafe { slice::from_raw_parts(START.load(SeqCst).cast(), LEN.load(SeqCst) / 8) };
-        for (to, word) in all.get(at..).unwrap_or_default().iter().zip(words) {
+        for (to, word) in self.words().get(at..).unwrap_or_default().iter().zip(words) {
             to.store(word.to_le(), Release);
         }
     }
 
+    pub(super) fn load(&self, at: usize) -> u64 {
+        self.words().get(at).map_or(0, |word| u64::from_le(word.load(Relaxed)))
+    }
+
     pub(super) fn is_detached(&self) -> bool {
-        IS_DETACHED.load(SeqCst)
+        self.is_guarded() && IS_DETACHED.load(SeqCst)
     }
 
     /// Installs the handler of SIGBUS in front of the server's.
@@ -110,9 +112,12 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        LEN.store(0, SeqCst);
-        // SAFETY: `open` mapped these addresses, and no reference to them is left.
-        unsafe { libc::munmap(START.swap(ptr::null_mut(), SeqCst), MAX_BYTES) };
+        if self.is_guarded() {
+            LEN.store(0, SeqCst);
+            START.store(ptr::null_mut(), SeqCst);
+        }
+        // SAFETY: `new` mapped these addresses, and no reference to them is left.
+        unsafe { libc::munmap(self.start, MAX_BYTES) };
     }
 }
 
@@ -131,7 +136,7 @@ fn set_handler(handler: libc::sighandler_t, flags: c_int) -> libc::sigaction {
 extern "C" fn detach() {
     let (start, len) = (START.load(SeqCst), LEN.load(SeqCst));
     let flags = libc::MAP_FIXED | libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
-    // SAFETY: the addresses are the file's, and nothing reads them.
+    // SAFETY: the addresses are the file's, and zeros are valid words.
     if len > 0 && unsafe { libc::mmap(start, len, READ_WRITE, flags, -1, 0) } != libc::MAP_FAILED {
         IS_DETACHED.store(true, SeqCst);
     }

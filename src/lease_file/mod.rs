@@ -1,96 +1,185 @@
 //! The lease file on the server's disk. [`lockfence_core::recovery`] decides what it contains.
 //!
-//! It is mapped into memory, because a system call for each change would double the cost of pipelined commands. It is never
-//! synced, because a slow disk would stall the server.
+//! It is mapped into memory, because a system call for each change would double the cost of pipelined commands. A new file is
+//! written under another name and then renamed, so a crash finds either the old one or the new one.
 
 #[allow(unsafe_code, reason = "mmap and a signal handler")]
 mod mapping;
+#[allow(unsafe_code, reason = "lockf and getrlimit")]
+mod open_file;
+mod writeback;
 
-use std::io::ErrorKind::{PermissionDenied, WouldBlock};
-use std::path::PathBuf;
-use std::{fs, io, process};
+use std::io::ErrorKind::{IsADirectory, NotFound, QuotaExceeded, StorageFull};
+use std::path::{self, Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io, process, thread};
 
-use lockfence_core::recovery::Storage;
+use lockfence_core::recovery::{Storage, hash};
 
-use self::mapping::Mapping;
+use self::open_file::{OpenFile, require_free};
+use self::writeback::Writeback;
+use crate::ffi::Ctx;
+
+/// How long a process that has closed its port may still need to exit. After that, the file belongs to another server.
+const EXIT_WITHIN: Duration = Duration::from_secs(5);
+
+/// The path of a file in the server's `dir`. Servers may share that and the names of their data files, but not an address.
+pub(crate) fn file_of_server(ctx: Ctx, suffix: &str) -> PathBuf {
+    let address = match ctx.server_info(c"server", c"tcp_port").filter(|port| port != "0") {
+        Some(port) => format!("port-{port}"),
+        None => format!("socket-{:x}", hash(0, ctx.setting("unixsocket").unwrap_or_default().as_bytes())),
+    };
+    let name = format!("{address}.{suffix}");
+    path::absolute(&name).unwrap_or_else(|_| name.into())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Sound,
+    /// It is intact, but was deleted or replaced, or the server's `port` or `dir` has changed.
+    Misplaced,
+    /// It has lost some of its contents.
+    Broken,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct LeaseFile {
+    /// Where the next start will look.
     path: PathBuf,
     /// The server's PID. A forked child must leave the file alone, because the Lua debugger runs commands in one.
     server: u32,
-    mapping: Option<Mapping>,
-    /// Until this has been taken, the disk is not tried again.
+    open: Option<OpenFile>,
+    writeback: Writeback,
     error: Option<io::Error>,
 }
 
 impl LeaseFile {
-    /// Also returns what the file contains, unless it does not exist or belongs to a server that is still running.
-    pub(crate) fn open(path: PathBuf) -> (Self, Option<Vec<u8>>) {
-        let mut file = Self { path, server: process::id(), mapping: None, error: None };
-        // Read first: closing any descriptor of the file would release the lock on it.
-        let Ok(found) = fs::read(&file.path) else { return (file, None) };
-        match Mapping::open(&file.path) {
-            Err(error) if error.kind() == WouldBlock => return (file, None),
-            opened => file.mapping = opened.ok(),
+    pub(crate) fn new(path: PathBuf) -> Self {
+        Self { path, server: process::id(), ..Self::default() }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn set_path(&mut self, path: PathBuf) {
+        self.path = path;
+    }
+
+    /// What the last process left, once that process has ended.
+    pub(crate) fn read_when_free(&self) -> io::Result<Option<Vec<u8>>> {
+        let deadline = Instant::now() + EXIT_WITHIN;
+        while require_free(&self.path).is_err() && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(5));
         }
-        (file, Some(found))
+        require_free(&self.path)?;
+        match fs::read(&self.path) {
+            Err(error) if matches!(error.kind(), NotFound | IsADirectory) => Ok(None),
+            read => read.map(Some),
+        }
     }
 
-    /// Why the file could not be created or made longer since the last call.
-    pub(crate) const fn take_error(&mut self) -> Option<io::Error> {
-        self.error.take()
+    /// Lets the next process have the file at once. A server with much memory takes seconds to exit.
+    pub(crate) fn hand_over(&mut self) {
+        self.open.take().inspect(OpenFile::unlock);
+        self.server = 0;
     }
 
-    /// Whether stores no longer reach the file.
+    /// Why the file could not be written since the last call.
+    pub(crate) fn take_error(&mut self) -> Option<io::Error> {
+        self.error.take().or_else(|| self.writeback.take_error())
+    }
+
+    /// Whether stores no longer reach the file. This makes no system call.
     pub(crate) fn is_detached(&self) -> bool {
-        self.mapping.as_ref().is_some_and(Mapping::is_detached)
+        self.open.as_ref().is_some_and(|open| open.mapping.is_detached())
+    }
+
+    pub(crate) fn condition(&self) -> Condition {
+        match &self.open {
+            Some(open) if !open.is_whole() => Condition::Broken,
+            Some(open) if !open.is_at(&self.path) => Condition::Misplaced,
+            _ => Condition::Sound,
+        }
     }
 
     /// Must follow each `CONFIG SET`, because `crash-log-enabled` replaces the handler of SIGBUS.
     pub(crate) fn catch_faults(&self) {
-        self.mapping.iter().for_each(Mapping::catch_faults);
+        self.open.iter().for_each(|open| open.mapping.catch_faults());
     }
 
-    fn try_to_grow(&mut self, bytes: usize) -> io::Result<()> {
-        let mapping = match self.mapping.take() {
-            Some(mapping) => mapping,
-            None => self.create()?,
-        };
-        self.mapping.insert(mapping).append_zeros(bytes)
+    pub(crate) fn is_syncing(&self) -> bool {
+        self.writeback.is_busy()
     }
 
-    fn create(&self) -> io::Result<Mapping> {
-        match Mapping::open(&self.path) {
-            // A file that another user has left cannot be written, but perhaps replaced.
-            Err(error) if error.kind() == PermissionDenied && fs::remove_file(&self.path).is_ok() => {
-                Mapping::open(&self.path)
-            }
-            opened => opened,
+    /// Begins to write the file to the disk. Nothing waits for that.
+    pub(crate) fn sync(&mut self) {
+        if let Some(open) = &self.open {
+            self.error = self.writeback.sync(open.file.clone(), &open.path).err().or(self.error.take());
         }
+    }
+
+    fn is_server(&self) -> bool {
+        process::id() == self.server
+    }
+
+    fn try_to_replace(&mut self, words: &[u64]) -> io::Result<()> {
+        // The words were copied from the current file, which must not have lost any meanwhile.
+        if self.condition() == Condition::Broken {
+            return Err(io::Error::other("it was truncated"));
+        }
+        // Closing any descriptor of its own file would release this server's lock on it.
+        if !self.open.as_ref().is_some_and(|open| open.is_at(&self.path)) {
+            require_free(&self.path)?;
+        }
+        let new = match OpenFile::create(&self.path, words) {
+            // A full disk may have room for only one file, and the last process's gets no more changes.
+            Err(error)
+                if matches!(error.kind(), StorageFull | QuotaExceeded)
+                    && self.open.is_none()
+                    && fs::remove_file(&self.path).is_ok() =>
+            {
+                OpenFile::create(&self.path, words)
+            }
+            created => created,
+        }?;
+        if let Some(old) = self.open.replace(new) {
+            old.unlink();
+            self.writeback.close(old.file);
+        }
+        Ok(())
+    }
+
+    fn succeeds(&mut self, work: impl FnOnce(&mut Self) -> io::Result<()>) -> bool {
+        self.is_server() && work(self).map_err(|error| self.error = Some(error)).is_ok()
     }
 }
 
 impl Storage for LeaseFile {
+    fn replace(&mut self, words: &[u64]) -> bool {
+        self.succeeds(|this| this.try_to_replace(words))
+    }
+
     fn grow(&mut self, bytes: usize) -> bool {
-        if self.error.is_some() || process::id() != self.server {
-            return false;
-        }
-        self.error = self.try_to_grow(bytes).err();
-        self.error.is_none()
+        self.succeeds(|this| this.open.as_mut().ok_or(NotFound)?.append(&vec![0; bytes / 8]))
     }
 
     fn store(&mut self, at: usize, words: impl IntoIterator<Item = u64>) {
-        if let Some(mapping) = &self.mapping {
-            mapping.store(at, words);
+        if let Some(open) = &self.open {
+            open.mapping.store(at, words);
         }
     }
 
+    fn load(&self, at: usize) -> u64 {
+        self.open.as_ref().map_or(0, |open| open.mapping.load(at))
+    }
+
     fn remove(&mut self) {
-        if let Some(_still_locked) = self.mapping.take()
-            && process::id() == self.server
-        {
-            let _ = fs::remove_file(&self.path);
+        match self.open.take() {
+            _ if !self.is_server() => {}
+            Some(open) => open.unlink(),
+            // The last process's file, if this one could not replace it or wants none.
+            None => _ = require_free(&self.path).and_then(|()| fs::remove_file(&self.path)),
         }
     }
 }

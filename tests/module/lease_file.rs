@@ -1,16 +1,17 @@
 //! When a server has a lease file, and what happens if the file or its disk fails.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::common::{LONG_MS, SOON, acquire, crash, hold, release, stat, with_aof};
-use crate::recovery::{assert_stand_in, stock, wait_recorded};
+use crate::recovery::{assert_stand_in, stock, wait_for_cron, wait_recorded};
 use lockfence_testkit::{Server, ServerKind, args, cmd, server_tests, wait_until};
 
 const WARNING: &str = "cannot write the lease file";
 
-fn path(server: &Server) -> PathBuf {
+pub(crate) fn path(server: &Server) -> PathBuf {
     server.dir().join(format!("port-{}.lockfence-leases", server.port()))
 }
 
@@ -21,6 +22,13 @@ fn crash_and_change(server: &Server, change: impl FnOnce(&mut Vec<u8>)) {
     change(&mut bytes);
     fs::write(path(server), bytes).unwrap();
     server.restart();
+}
+
+fn limit_file_size(server: &Server, bytes: &str) {
+    let limit = Command::new("prlimit")
+        .args([&format!("--fsize={bytes}:"), "--pid", &server.pid().to_string()])
+        .status();
+    assert!(limit.expect("prlimit").success());
 }
 
 /// The server must grant more locks than the file has room for, and report that it could not record them.
@@ -99,7 +107,7 @@ server_tests! {
     fn a_newer_file_stops_grants_until_it_is_deleted(kind: ServerKind) {
         let server = stock(kind);
         hold(&mut server.connect(), "lock", "ann");
-        crash_and_change(&server, |bytes| bytes[7] = b'2');
+        crash_and_change(&server, |bytes| bytes[7] = b'3');
         assert!(server.log().contains("a newer lockfence wrote it: quarantine 90000 ms"), "{}", server.log());
         cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "bob", LONG_MS).assert_err_prefix("QUARANTINE ");
         server.shutdown_clean();
@@ -119,10 +127,78 @@ server_tests! {
     fn a_file_that_cannot_grow_keeps_its_leases(kind: ServerKind) {
         let server = stock(kind);
         hold(&mut server.connect(), "recorded", "ann");
-        let limit = Command::new("prlimit").args(["--fsize=70000", "--pid", &server.pid().to_string()]).status();
-        assert!(limit.expect("prlimit").success());
+        limit_file_size(&server, "70000");
         assert_locks_without_the_file(&server);
         assert_stand_in(&mut crash(&server), "recorded");
+    }
+
+    fn a_file_that_can_grow_again_gets_the_leases_that_it_missed(kind: ServerKind) {
+        let server = stock(kind);
+        hold(&mut server.connect(), "recorded", "ann");
+        limit_file_size(&server, "70000");
+        assert_locks_without_the_file(&server);
+        hold(&mut server.connect(), "missed", "ann");
+        assert_eq!(stat(&server, "lease_file_failing"), 1);
+        limit_file_size(&server, "unlimited");
+        wait_recorded(&server, "missed");
+        assert_eq!(stat(&server, "lease_file_failing"), 0);
+        assert_stand_in(&mut crash(&server), "missed");
+    }
+
+    fn a_file_that_is_deleted_or_truncated_comes_back(kind: ServerKind) {
+        for harm in [|path| fs::remove_file(path), |path| fs::write(path, "")] {
+            let server = stock(kind);
+            hold(&mut server.connect(), "earlier", "ann");
+            harm(path(&server)).unwrap();
+            wait_recorded(&server, "earlier");
+            hold(&mut server.connect(), "later", "ann");
+            let mut conn = crash(&server);
+            assert_stand_in(&mut conn, "earlier");
+            assert_stand_in(&mut conn, "later");
+        }
+    }
+
+    fn the_file_follows_the_directory_and_the_port(kind: ServerKind) {
+        let server = Server::builder(kind).unix().arg("enable-protected-configs", "yes").start();
+        let (mut conn, larger) = (server.connect(), server.dir().join("larger"));
+        hold(&mut conn, "earlier", "ann");
+        fs::create_dir(&larger).unwrap();
+        cmd!(conn, "CONFIG", "SET", "dir", larger.to_str().unwrap(), "port", 0).ok();
+        let names: Vec<_> = fs::read_dir(&larger).unwrap().map(|file| file.unwrap().file_name()).collect();
+        assert!(matches!(&names[..], [name] if name.to_str().unwrap().starts_with("socket-")), "{names:?}");
+        assert!(!path(&server).exists());
+        cmd!(conn, "CONFIG", "SET", "port", server.port()).ok();
+        cmd!(conn, "CONFIG", "REWRITE").ok();
+        hold(&mut conn, "later", "ann");
+        let mut conn = crash(&server);
+        assert_stand_in(&mut conn, "earlier");
+        assert_stand_in(&mut conn, "later");
+    }
+
+    fn the_file_shrinks_after_a_burst(kind: ServerKind) {
+        let server = stock(kind);
+        let (mut conn, size) = (server.connect(), || fs::metadata(path(&server)).unwrap().len());
+        let name = |n| format!("{n:0900}");
+        (0..2000).for_each(|n| _ = hold(&mut conn, name(n), "ann"));
+        assert!(size() > 1_900_000);
+        (1..1999).for_each(|n| release(&mut conn, name(n), "ann"));
+        wait_until("the file to shrink", SOON, size, |size| *size == 1 << 16);
+        release(&mut conn, name(0), "ann");
+        let mut conn = crash(&server);
+        hold(&mut conn, name(0), "bob");
+        assert_stand_in(&mut conn, &name(1999));
+    }
+
+    /// The server undoes the change, and installs its own handler again, without an event.
+    fn a_failed_config_set_leaves_the_handler_of_sigbus_in_place(kind: ServerKind) {
+        let (server, busy) = (stock(kind), TcpListener::bind("127.0.0.1:0").unwrap());
+        let mut conn = server.connect();
+        hold(&mut conn, "lock", "ann");
+        let port = busy.local_addr().unwrap().port();
+        cmd!(conn, "CONFIG", "SET", "crash-log-enabled", "no", "port", port).assert_err_prefix("ERR ");
+        wait_for_cron(&server);
+        fs::write(path(&server), "").unwrap();
+        release(&mut conn, "lock", "ann");
     }
 
     fn a_store_into_a_truncated_file_does_not_crash_the_server(kind: ServerKind) {

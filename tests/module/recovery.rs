@@ -30,6 +30,14 @@ pub(crate) fn wait_recorded(server: &Server, lock: &str) {
     cmd!(server.connect(), "PING").no_err();
 }
 
+/// Waits until the server's cron has set its clock to the next second. The module's cron runs with it.
+#[track_caller]
+pub(crate) fn wait_for_cron(server: &Server) {
+    let clock = || server.info("server")["lru_clock"].clone();
+    let before = clock();
+    wait_until("the cron", SOON, clock, |now| *now != before);
+}
+
 #[track_caller]
 fn wait_for_key(conn: &mut Conn, lock: &str) {
     wait_until("the lock's key", SOON, || cmd!(conn, "TYPE", lock).text(), |kind| kind == "lockfence");
@@ -119,6 +127,30 @@ server_tests! {
         hold(&mut conn, "broken", "bob");
         cmd!(conn, "FLUSHALL").ok();
         hold(&mut crash(&server), "flushed", "bob");
+    }
+
+    /// The libraries end a lock with a minimum hold time in this way, and resume a detached one with `OWNER`.
+    fn the_real_holder_still_decides_when_its_stand_in_ends(kind: ServerKind) {
+        let server = stock(kind);
+        for lock in ["longer", "shorter", "resumed"] {
+            hold(&mut server.connect(), lock, "ann");
+        }
+        let mut conn = crash(&server);
+        assert_eq!(cmd!(conn, "LOCK.EXTEND", "longer", "ann", LONG_MS * 4).int(), 0, "she has lost it");
+        assert_eq!(cmd!(conn, "LOCK.EXTEND", "longer", "bob", 1).int(), 0);
+        assert_eq!(cmd!(conn, "LOCK.EXTEND", "shorter", "ann", 1).int(), 0);
+        for worker in ["first", "second"] {
+            assert_eq!(cmd!(conn, "LOCK.EXTEND", "resumed", "ann", LONG_MS, "OWNER", worker).int(), 0);
+        }
+        let mut conn = crash(&server);
+        assert!(number(&mut conn, "longer", "ttl-ms") > LONG_MS * 3);
+        cmd!(conn, "LOCK.ACQUIRE", "shorter", "bob", LONG_MS, "WAIT", 20_000).token();
+        for other in ["ann", "second"] {
+            cmd!(conn, "LOCK.RELEASE", "resumed", other).int();
+            assert_stand_in(&mut conn, "resumed");
+        }
+        cmd!(conn, "LOCK.RELEASE", "resumed", "first").int();
+        hold(&mut conn, "resumed", "bob");
     }
 
     fn readers_and_semaphores_keep_only_the_room_that_they_took(kind: ServerKind) {

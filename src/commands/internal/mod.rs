@@ -1,7 +1,9 @@
 //! The commands `LF.*`, which the module, replicas and the AOF use. Only `LF.RESUME` is for people.
 
+mod down;
 mod handover;
 mod incomplete;
+mod loading;
 mod log;
 mod probe;
 mod resume;
@@ -13,7 +15,9 @@ pub(super) use run::without_blocking;
 
 use crate::ffi::Command;
 
-pub(super) const COMMANDS: [&Command; 6] = [
+pub(super) const COMMANDS: [&Command; 8] = [
+    &down::COMMAND,
+    &loading::COMMAND,
     &incomplete::COMMAND,
     &probe::COMMAND,
     &resume::COMMAND,

@@ -9,16 +9,22 @@ use crate::event::Lease;
 use crate::ids::{Mode, Token};
 use crate::limits;
 use crate::owner::padded;
+use crate::step_aside::{Position, Unsaved};
 
-/// The file consists of cells. The first has the header, and each entry takes one or more of the others.
+/// The file consists of cells. The first ones have the header, and each entry takes one or more of the others.
 pub(super) const CELL_BYTES: usize = 64;
+pub(super) const HEADER_CELLS: usize = 2;
+/// The header has five fields, and then what a crash could lose.
+pub(super) const UNSAVED_WORD: usize = 5;
 pub(super) const CELLS_PER_ENTRY_MAX: usize = 16;
 /// An entry has five fields, the lease's end, and then the lock's name.
 pub(super) const END_WORD: usize = 5;
 pub(super) const NAME_WORD: usize = 6;
 const NAME_BYTES_MAX: usize = CELLS_PER_ENTRY_MAX * CELL_BYTES - NAME_WORD * 8;
 
-const MAGIC: [u8; 8] = *b"LFLEASE1";
+const MAGIC: [u8; 8] = *b"LFLEASE2";
+/// Its header has one cell, with only the five fields.
+const MAGIC_OF_VERSION_1: [u8; 8] = *b"LFLEASE1";
 /// The length of the name shares a word with the lease's length, which has these bits.
 const LENGTH_BITS: u32 = 48;
 /// Other modes are the `n` of `LIMIT n`.
@@ -26,7 +32,7 @@ const EXCLUSIVE: u32 = 0;
 const SHARED: u32 = u32::MAX;
 const BROKEN: u32 = u32::MAX - 1;
 
-/// Bounds the wait for leases that a file may lack. The kernel writes a longer lease's entry to disk within about 35 s.
+/// Bounds the wait for leases that a file may lack. A longer lease is synced instead.
 pub(super) const WAIT_MS_MAX: u64 = 90_000;
 
 /// Why a file may lack leases.
@@ -60,13 +66,28 @@ pub(super) struct Header {
     pub(super) boot: u64,
     /// The size of the file.
     pub(super) cells: usize,
+    pub(super) unsaved: Option<Unsaved>,
 }
 
 impl Header {
-    pub(super) fn words(self) -> [u64; 5] {
+    pub(super) fn fields(self) -> [u64; UNSAVED_WORD] {
         let unsure_until_ms = self.unsure_until.left_ms(Instant::default());
         [u64::from_le_bytes(MAGIC), self.longest_ms, unsure_until_ms, self.boot, self.cells as u64]
     }
+
+    /// If the process dies between two of these words, they still ask for no less than clients were told.
+    pub(super) fn unsaved_words(self) -> [u64; 4] {
+        let Some(Unsaved { confirmed, written, waiting_since }) = self.unsaved else { return [0; 4] };
+        let since_ms = waiting_since.map_or(0, |since| since.left_ms(Instant::default()));
+        [confirmed.history, confirmed.offset, written, since_ms]
+    }
+}
+
+fn read_unsaved(header: &[u8]) -> Option<Unsaved> {
+    let [.., history, offset, written, since_ms] = words::<{ UNSAVED_WORD + 4 }>(header);
+    let waiting_since = (since_ms > 0).then(|| Instant::default().plus_ms(since_ms));
+    let unsaved = Unsaved { confirmed: Position { history, offset }, written, waiting_since };
+    (1..=offset).contains(&written).then_some(unsaved)
 }
 
 /// A lock, as the file knows it.
@@ -94,14 +115,27 @@ impl<'a> LockId<'a> {
 
     /// The words of an entry before the lease's end.
     pub(super) fn fields(self, memo: &Memo) -> [u64; END_WORD] {
-        let mode = match memo.mode {
-            Some(Mode::Exclusive) => EXCLUSIVE,
-            Some(Mode::Shared) => SHARED,
-            Some(Mode::Limit(n)) => n,
-            None => BROKEN,
-        };
+        let mode = mode_number(memo.mode);
         let lengths = (self.name.unwrap_or_default().len() as u64) << LENGTH_BITS | memo.lease.length_ms;
         [self.hash, memo.owner, memo.token, u64::from(self.db) << 32 | u64::from(mode), lengths]
+    }
+}
+
+pub(super) const fn mode_number(mode: Option<Mode>) -> u32 {
+    match mode {
+        Some(Mode::Exclusive) => EXCLUSIVE,
+        Some(Mode::Shared) => SHARED,
+        Some(Mode::Limit(n)) => n,
+        None => BROKEN,
+    }
+}
+
+pub(super) const fn mode_of(number: u32) -> Option<Mode> {
+    match number {
+        EXCLUSIVE => Some(Mode::Exclusive),
+        SHARED => Some(Mode::Shared),
+        BROKEN => None,
+        n => Some(Mode::Limit(n)),
     }
 }
 
@@ -122,8 +156,9 @@ pub(super) fn read(bytes: &[u8], boot: u64, now: Now) -> Contents<'_> {
     let [magic, longest_ms, unsure_until_ms, written_in, cells] = words(bytes);
     let (host_start, longest_ms) = (Instant::default(), longest_ms.min(WAIT_MS_MAX));
     let mut header = Header { boot, ..Header::default() };
-    if magic != u64::from_le_bytes(MAGIC) {
-        let (doubt, from) = match magic.to_le_bytes() {
+    let magic = magic.to_le_bytes();
+    if magic != MAGIC && magic != MAGIC_OF_VERSION_1 {
+        let (doubt, from) = match magic {
             // The header never reached the disk.
             [0, 0, 0, 0, 0, 0, 0, 0] => (Doubt::HostCrashed, host_start),
             [name @ .., _] if MAGIC.starts_with(&name) => (Doubt::UnknownVersion, now.mono),
@@ -132,7 +167,8 @@ pub(super) fn read(bytes: &[u8], boot: u64, now: Now) -> Contents<'_> {
         header.unsure_until = from.plus_ms(WAIT_MS_MAX);
         return Contents { header, leases: Vec::new(), doubt: Some(doubt) };
     }
-    let (leases, is_intact) = read_entries(bytes.get(CELL_BYTES..).unwrap_or_default(), now);
+    let header_cells = if magic == MAGIC { HEADER_CELLS } else { 1 };
+    let (leases, is_intact) = read_entries(bytes.get(header_cells * CELL_BYTES..).unwrap_or_default(), now);
     let (doubt, unsure_until) = if written_in != boot {
         (Some(Doubt::HostCrashed), host_start.plus_ms(longest_ms))
     } else if !is_intact || ((bytes.len() / CELL_BYTES) as u64) < cells.max(1) {
@@ -141,6 +177,8 @@ pub(super) fn read(bytes: &[u8], boot: u64, now: Now) -> Contents<'_> {
         (None, host_start.plus_ms(unsure_until_ms))
     };
     header.longest_ms = longest_ms;
+    // After a crash of the host it is outdated, so a replica could pass for complete although it lacks leases.
+    header.unsaved = read_unsaved(bytes).filter(|_| magic == MAGIC && written_in == boot);
     header.unsure_until = unsure_until.min(now.mono.plus_ms(WAIT_MS_MAX));
     Contents { header, leases, doubt }
 }
@@ -158,7 +196,7 @@ fn read_entries(mut rest: &[u8], now: Now) -> (Vec<(LockId<'_>, Memo)>, bool) {
             continue;
         };
         if ends > now.wall.micros() {
-            let lease = read_entry(entry, name_bytes, now);
+            let lease = read_entry(entry, now);
             is_intact &= lease.is_some();
             leases.extend(lease);
         }
@@ -167,26 +205,25 @@ fn read_entries(mut rest: &[u8], now: Now) -> (Vec<(LockId<'_>, Memo)>, bool) {
     (leases, is_intact)
 }
 
-fn read_entry(entry: &[u8], name_bytes: usize, now: Now) -> Option<(LockId<'_>, Memo)> {
-    let [hash, owner, token, db_and_mode, lengths, ends] = words(entry);
-    let db = (db_and_mode >> 32) as u32;
-    let lock = match LockId::new(db, entry.get(NAME_WORD * 8..)?.get(..name_bytes)?) {
-        named if named.hash == hash => named,
-        _ if name_bytes == 0 => LockId { hash, db, name: None },
-        _ => return None,
-    };
-    let mode = match db_and_mode as u32 {
-        EXCLUSIVE => Some(Mode::Exclusive),
-        SHARED => Some(Mode::Shared),
-        BROKEN => None,
-        n if n <= limits::HOLDERS_MAX => Some(Mode::Limit(n)),
-        _ => return None,
-    };
+fn read_entry(entry: &[u8], now: Now) -> Option<(LockId<'_>, Memo)> {
+    let [_, owner, token, db_and_mode, lengths, ends] = words(entry);
+    let mode = mode_of(db_and_mode as u32);
+    if matches!(mode, Some(Mode::Limit(n)) if n > limits::HOLDERS_MAX) {
+        return None;
+    }
     let length_ms = Some(lengths % (1 << LENGTH_BITS)).filter(|ms| (1..=limits::TTL_MS_MAX).contains(ms))?;
     let lease = Lease { ends: now.lease_end(Wall::from_micros(ends), length_ms), length_ms };
-    // The time of the grant is not stored. This value is in the past, and differs between a lock's leases.
-    let since = now.mono.minus_us(token);
-    Some((lock, Memo { owner, token: Token::new(token)?.get(), since, lease, mode }))
+    Some((lock_of(entry)?, Memo::stored(owner, Token::new(token)?.get(), lease, mode)))
+}
+
+/// The lock that an entry names. `None` if the entry is damaged.
+pub(super) fn lock_of(entry: &[u8]) -> Option<LockId<'_>> {
+    let [hash, _, _, db_and_mode, lengths] = words(entry);
+    let (db, name_bytes) = ((db_and_mode >> 32) as u32, (lengths >> LENGTH_BITS) as usize);
+    match LockId::new(db, entry.get(NAME_WORD * 8..)?.get(..name_bytes)?) {
+        named if named.hash == hash => Some(named),
+        _ => (name_bytes == 0).then_some(LockId { hash, db, name: None }),
+    }
 }
 
 /// The first words of `bytes`, with zeros for those that are missing.

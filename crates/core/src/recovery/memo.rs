@@ -34,6 +34,11 @@ impl Memo {
         Self { owner: owner_id(owner), token, since, lease, mode: Some(mode) }
     }
 
+    /// A memo whose time of grant was not stored. It gets one that is in the past, and differs between a lock's leases.
+    pub(super) fn stored(owner: u64, token: u64, lease: Lease, mode: Option<Mode>) -> Self {
+        Self { owner, token, since: Instant::default().minus_us(token), lease, mode }
+    }
+
     /// The same memo after its holder has left.
     pub(crate) const fn ended(self) -> Self {
         Self { lease: Lease { ends: self.since, length_ms: 0 }, ..self }

@@ -7,10 +7,13 @@
 mod format;
 mod ledger;
 mod memo;
+mod missing;
+mod storage;
+mod sweep;
 mod table;
 
 pub use format::Doubt;
 pub use ledger::Ledger;
 pub use memo::{Memo, hash};
 pub(crate) use memo::{StandInName, is_stand_in, owner_id, stand_in};
-pub use table::Storage;
+pub use storage::Storage;

@@ -141,7 +141,10 @@ impl<H> Transaction<'_, H> {
         self.serve_queue();
         self.issuer.check_min_token(min, self.lock.counter(), self.now)?;
         let owner = OwnerName::new(owner.bytes());
-        let Some(holder) = self.lock.live_holder(owner, self.now.mono) else { return Ok(false) };
+        let Some(holder) = self.lock.live_holder(owner, self.now.mono) else {
+            self.extend_stand_in(owner, ttl);
+            return Ok(false);
+        };
         let token = self.raised(holder.token, min)?;
         self.apply(&Event::Extended { owner, token, lease: Lease::new(ttl, self.now.mono) });
         Ok(true)
@@ -161,7 +164,11 @@ impl<H> Transaction<'_, H> {
         let (old_name, owner, now) =
             (OwnerName::new(old.bytes()), OwnerName::new(new.bytes()), self.now.mono);
         let holder = self.lock.live_holder(old_name, now).filter(|_| old != new);
-        let Some(holder @ Holder { mode, since, .. }) = holder else { return self.extend(new, ttl, min) };
+        let Some(holder @ Holder { mode, since, .. }) = holder else {
+            self.issuer.check_min_token(min, self.lock.counter(), self.now)?;
+            self.rename_stand_in(old_name, owner);
+            return self.extend(new, ttl, min);
+        };
         let former = Memo::of(&holder);
         if self.is_held_by(owner) {
             return Err(Refusal::NewOwnerHolds);

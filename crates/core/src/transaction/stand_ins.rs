@@ -8,7 +8,7 @@ use super::Transaction;
 use crate::clock::{Now, Ttl};
 use crate::codec::Changes;
 use crate::error::Refusal;
-use crate::event::Event;
+use crate::event::{Event, Lease};
 use crate::ids::{Mode, Token};
 use crate::limits;
 use crate::lock::{Holder, Lock};
@@ -25,7 +25,8 @@ impl<H> Transaction<'_, H> {
     pub fn recover(&mut self, mut memos: Vec<Memo>) {
         let (at, stored_counter) = (self.now.mono, self.lock.counter());
         memos.retain(|memo| memo.lease.is_live(at));
-        memos.sort_by_key(|memo| (memo.token, Reverse(memo.lease.ends)));
+        // A broken lease comes last, because a later one may have repeated its token.
+        memos.sort_by_key(|memo| (memo.token, memo.mode.is_none(), Reverse(memo.lease.ends)));
         memos.dedup_by_key(|memo| (memo.token, memo.owner, memo.mode));
         // A grant has ended all earlier leases with which it cannot share the lock.
         if let Some((token, latest)) = memos.iter().rev().find_map(|memo| Some((memo.token, memo.mode?))) {
@@ -102,6 +103,28 @@ impl<H> Transaction<'_, H> {
         let ttl = request.ttl.max(left);
         self.replace(OwnerName::new(&name), |this| this.grant(owner, ttl, request.mode, request.min_token))
             .map(Some)
+    }
+
+    /// The owner has lost its lock, but still decides when the lease ends. A minimum hold time relies on that.
+    #[cold]
+    pub(super) fn extend_stand_in(&mut self, owner: OwnerName<'_>, ttl: Ttl) {
+        let Some((name, _)) = self.stand_in_for(owner) else { return };
+        let owner = OwnerName::new(&name);
+        if let Some(Holder { token, .. }) = self.lock.holder(owner) {
+            self.apply(&Event::Extended { owner, token, lease: Lease::new(ttl, self.now.mono) });
+        }
+    }
+
+    /// Makes the stand-in of `old` stand in for `new`, which can then release it.
+    #[cold]
+    pub(super) fn rename_stand_in(&mut self, old: OwnerName<'_>, new: OwnerName<'_>) {
+        let Some((name, _)) = self.stand_in_for(old).filter(|_| !self.is_held_by(new)) else { return };
+        let (former, next) = (OwnerName::new(&name), stand_in(owner_id(new)));
+        if let Some(Holder { token, mode, since, lease, .. }) = self.lock.holder(former) {
+            let owner = OwnerName::new(&next);
+            self.note_lost_by(owner);
+            self.replace(former, |this| this.apply(&Event::Granted { owner, token, mode, at: since, lease }));
+        }
     }
 
     /// Whether this owner holds the lock, in person or through a stand-in.

@@ -1,4 +1,4 @@
-//! Version 1 of the lease file, and files that are damaged or newer. Never change the fixture to make a test pass.
+//! Each version of the lease file, and files that are damaged or newer. Never change a fixture to make a test pass.
 
 use lockfence_core::clock::{Instant, Now, Ttl, Wall};
 use lockfence_core::event::Lease;
@@ -6,15 +6,17 @@ use lockfence_core::ids::Mode;
 use lockfence_core::lock::{Holder, Lock};
 use lockfence_core::owner::OwnerName;
 use lockfence_core::recovery::{Doubt, Ledger, Memo};
+use lockfence_core::step_aside::{Position, Unsaved};
 use lockfence_core::token::Issuer;
 use lockfence_core::transaction::recovered;
 
 use crate::Memory;
 
 const FIXTURE: &[u8] = include_bytes!("version-1.leases");
+const VERSION_2: &[u8] = include_bytes!("version-2.leases");
 const BOOT: u64 = 7;
 /// When the fixture was written: an hour after the host's boot.
-const NOW: Now =
+pub(crate) const NOW: Now =
     Now { mono: Instant::from_micros(3_600_000_000), wall: Wall::from_micros(1_800_000_000_000_000) };
 
 /// Database, lock, owner, mode (`None` if broken) and TTL.
@@ -56,18 +58,41 @@ fn changed(at: usize, byte: u8) -> Vec<u8> {
     bytes
 }
 
-#[test]
-fn version_1_is_written() {
-    let (mut ledger, _) = Ledger::open(Memory::default(), None, BOOT, NOW);
-    ledger.needs_file = true;
-    memos().for_each(|(db, lock, memo)| ledger.record(db, lock, &[memo], NOW));
-    assert!(ledger.storage().bytes() == FIXTURE);
+fn unsaved() -> Unsaved {
+    let confirmed = Position::new(b"8f0c1e7a4b2d9c3e5f6a7b8c9d0e1f2a3b4c5d6e", 5000);
+    Unsaved { confirmed, written: 4000, waiting_since: Some(Instant::from_micros(3_590_000_000)) }
 }
 
 #[test]
-fn version_1_is_read() {
-    assert_eq!(outcome(FIXTURE, BOOT, NOW), (6, None, 0));
+fn version_2_is_written() {
+    let (mut ledger, _) = Ledger::open(Memory::default(), None, BOOT, NOW);
+    ledger.needs_file = true;
+    memos().for_each(|(db, lock, memo)| ledger.record(db, lock, &[memo], NOW));
+    ledger.store_unsaved(Some(unsaved()));
+    assert!(ledger.storage().bytes() == VERSION_2);
+}
+
+#[test]
+fn version_1_is_read_and_becomes_version_2() {
+    assert_has_the_leases(FIXTURE);
     let (mut ledger, _) = open(FIXTURE, BOOT, NOW);
+    assert_eq!(ledger.unsaved(), None);
+    assert!(ledger.storage().bytes().starts_with(b"LFLEASE2"));
+    assert_has_the_leases(&ledger.storage().bytes());
+}
+
+#[test]
+fn version_2_is_read_and_its_offsets_count_only_in_the_same_boot() {
+    assert_has_the_leases(VERSION_2);
+    let (mut ledger, _) = open(VERSION_2, BOOT, NOW);
+    assert_eq!(open(&ledger.storage().bytes(), BOOT, NOW).0.unsaved(), Some(unsaved()));
+    assert_eq!(open(VERSION_2, BOOT + 1, NOW).0.unsaved(), None);
+}
+
+#[track_caller]
+fn assert_has_the_leases(file: &[u8]) {
+    assert_eq!(outcome(file, BOOT, NOW), (6, None, 0));
+    let (mut ledger, _) = open(file, BOOT, NOW);
     for (db, lock, memo) in memos() {
         let found = ledger.missing(db, lock).unwrap();
         assert!(
@@ -99,7 +124,7 @@ fn a_damaged_file_keeps_what_can_be_read_and_waits_for_the_rest() {
     assert_eq!(outcome(&changed(64 + 48, b'L'), BOOT, NOW), (5, Some(Doubt::Damaged), 60_000), "a name");
     assert_eq!(outcome(&changed(64 + 39, 0xff), BOOT, NOW), (5, Some(Doubt::Damaged), 60_000), "a size");
     assert_eq!(outcome(&changed(0, b'?'), BOOT, NOW), (0, Some(Doubt::Damaged), 90_000), "the header");
-    assert_eq!(outcome(&changed(7, b'2'), BOOT, NOW), (0, Some(Doubt::UnknownVersion), 90_000));
+    assert_eq!(outcome(&changed(7, b'3'), BOOT, NOW), (0, Some(Doubt::UnknownVersion), 90_000));
 }
 
 #[test]

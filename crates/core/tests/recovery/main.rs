@@ -1,7 +1,8 @@
-//! Recovery from crashes and evictions: the lease file's format, and a simulation of one server.
+//! Recovery from crashes and evictions: the lease file's format and life cycle, and a simulation of one server.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod format;
+mod life_cycle;
 mod simulation;
 
 use lockfence_core::recovery::Storage;
@@ -12,6 +13,8 @@ struct Memory {
     words: Vec<u64>,
     /// The process dies after storing this many more words.
     stores_left: Option<u64>,
+    /// Whether the disk has no room for a longer or a new file.
+    is_full: bool,
 }
 
 impl Memory {
@@ -21,9 +24,17 @@ impl Memory {
 }
 
 impl Storage for Memory {
+    fn replace(&mut self, words: &[u64]) -> bool {
+        // A process that has died changes nothing more.
+        !self.is_full && self.stores_left != Some(0) && self.words.replace(words)
+    }
+
     fn grow(&mut self, bytes: usize) -> bool {
-        self.words.extend_from_slice(&vec![0; bytes / 8]);
-        true
+        !self.is_full && self.words.grow(bytes)
+    }
+
+    fn load(&self, at: usize) -> u64 {
+        self.words[at]
     }
 
     fn store(&mut self, at: usize, words: impl IntoIterator<Item = u64>) {

@@ -6,6 +6,7 @@ use lockfence_core::clock::{Instant, Now, Ttl, Wall};
 use lockfence_core::codec::{Changes, read_lock, write_lock};
 use lockfence_core::ids::{Mode, Owner};
 use lockfence_core::lock::Lock;
+use lockfence_core::owner::OwnerName;
 use lockfence_core::recovery::{Doubt, Ledger};
 use lockfence_core::request::{Acquire, Break};
 use lockfence_core::token::Issuer;
@@ -82,10 +83,10 @@ impl Server {
         assert_eq!(self.start(&file), None, "a crash leaves the file intact");
     }
 
-    /// Only the header is up to date: a new longest lease is rare, so the manual lists its loss as a limit.
+    /// Only the header is up to date: it is synced at once, and a new longest lease is rare.
     fn lose_power(&mut self) {
-        let header = &self.ledger.storage().bytes()[..64];
-        let file = [header, self.on_disk.get(64..).unwrap_or_default()].concat();
+        let header = &self.ledger.storage().bytes()[..128];
+        let file = [header, self.on_disk.get(128..).unwrap_or_default()].concat();
         (self.boot, self.now.mono) = (self.boot + 1, Instant::default());
         self.start(&file);
     }
@@ -136,6 +137,9 @@ fn command(server: &mut Server, model: &mut Model, random: &mut Random, dies: bo
             let next = random.pick(&[&text, &fresh]).to_string();
             let owners = (owner, Owner::new(next.as_bytes()).unwrap());
             let is_extended = server.transact(lock, |lock| lock.rename(owners, ttl, None)).unwrap();
+            let next_name = OwnerName::new(next.as_bytes());
+            // A stand-in follows its owner's renewals too.
+            let is_extended = is_extended || server.transact(lock, |lock| lock.is_held_by(next_name));
             match model.get_mut(&(lock, name)).filter(|_| is_extended) {
                 Some((_, ends, _)) if dies => *ends = end_after(ttl.ms()).min(*ends),
                 Some((_, ends, owner)) => (*ends, *owner) = (end_after(ttl.ms()), next),
@@ -187,6 +191,7 @@ fn no_crash_power_cut_or_eviction_gives_a_second_holder() {
                         server.transact(LOCKS.iter().find(|lock| ***lock == *name).unwrap(), |_| ());
                     }
                 }
+                22..25 => assert!(server.ledger.rewrite(server.now)),
                 _ => _ = command(&mut server, &mut model, &mut random, false),
             }
         }
@@ -207,6 +212,7 @@ fn no_crash_or_eviction_withholds_a_free_lock() {
             match random.below(20) {
                 0 => server.crash(),
                 1 => server.evict(LOCKS[random.index(LOCKS.len())]),
+                2 => assert!(server.ledger.rewrite(server.now)),
                 _ => assert!(!command(&mut server, &mut model, &mut random, false) || is_close_call),
             }
         }

@@ -1,33 +1,59 @@
-//! Connects [`lockfence_core::recovery`] to the server: its start and shutdown, its settings, its roles, evictions and slots.
+//! Connects [`lockfence_core::recovery`] to the server: its start and shutdown, its settings, its roles and slots.
+
+mod eviction;
+mod upkeep;
 
 use std::ffi::{CStr, c_char, c_int};
-use std::path::{self, PathBuf};
-use std::{fs, io, mem};
+use std::{fs, mem};
 
 use lockfence_core::lock::Lock;
 use lockfence_core::recovery::{Ledger, Memo, hash};
 use lockfence_core::transaction;
 use redis_module::raw;
 
-use crate::ffi::{Ctx, Key, Level, REPLAYS, ServerStr, api, guard, is_in_foreign_slot, log, server_flags};
-use crate::lease_file::LeaseFile;
+pub(crate) use self::eviction::{admit_acquire, has_room_for_stand_in};
+use crate::clock;
+use crate::ffi::{
+    Ctx, Key, Level, REPLAYS, ServerStr, api, guard, has_aof, is_in_foreign_slot, log, server_flags,
+};
+use crate::lease_file::{LeaseFile, file_of_server};
 use crate::records::{Value, value};
 use crate::state::{self, LeaseFileUse, State};
-use crate::{clock, warnings};
+
+const SUFFIX: &str = "lockfence-leases";
 
 /// How many locks one run of the cron adds to a file that lacks them.
 const CAUGHT_UP_AT_ONCE: usize = 2000;
 
 /// Called at module load.
 pub(crate) fn prepare(ctx: Ctx) {
-    let (path, now) = (file_of_server(ctx, "lockfence-leases"), clock::now());
-    let name = path.display().to_string();
-    let (file, found) = LeaseFile::open(path);
-    let found = found.filter(|_| state::with(|state| state.config.lease_file != LeaseFileUse::No));
+    eviction::check_settings(ctx);
+    // Any subscription slows down all commands a little, and only a cluster moves locks as a matter of routine.
+    if server_flags() & raw::REDISMODULE_CTX_FLAGS_CLUSTER != 0 {
+        let class = raw::REDISMODULE_NOTIFY_GENERIC as c_int;
+        // SAFETY: the handler has the signature that the server calls it with.
+        unsafe { api!(RedisModule_SubscribeToKeyspaceEvents(ctx.raw(), class, Some(key_changed))) };
+    }
+}
+
+/// Reads the file that the last process left. Returns `false` if that has been done before.
+pub(crate) fn take_over_file(ctx: Ctx) -> bool {
+    if state::with(|state| mem::replace(&mut state.recovery.has_taken_over, true)) {
+        return false;
+    }
+    let file = LeaseFile::new(file_of_server(ctx, SUFFIX));
+    let name = file.path().display().to_string();
+    let is_wanted = state::with(|state| state.config.lease_file != LeaseFileUse::No);
+    let found = if is_wanted { file.read_when_free() } else { Ok(None) };
+    let found = found.unwrap_or_else(|error| {
+        log(Level::Warning, &format!("WARNING: cannot read {name} ({error}), so its leases are ignored"));
+        None
+    });
+    let now = clock::now();
     // Without a boot ID, each start must assume that the host has crashed.
     let boot = fs::read("/proc/sys/kernel/random/boot_id").map_or(now.wall.micros(), |id| hash(0, &id));
     let (ledger, doubt) = Ledger::open(file, found.as_deref(), boot, now);
-    if ledger.missing_count() > 0 {
+    if ledger.missing_leases() > 0 {
         log(Level::Notice, &format!("{name} has leases of {} lock(s)", ledger.missing_count()));
     }
     let wait_ms = ledger.unsure_until().left_ms(now.mono);
@@ -42,75 +68,37 @@ pub(crate) fn prepare(ctx: Ctx) {
     check_settings(ctx);
     // The data that the server is about to load needs no protection.
     state::with(|state| state.recovery.is_file_behind = false);
-    // Any subscription slows down all commands a little, and only a cluster moves locks as a matter of routine.
-    if server_flags() & raw::REDISMODULE_CTX_FLAGS_CLUSTER != 0 {
-        let class = raw::REDISMODULE_NOTIFY_GENERIC as c_int;
-        // SAFETY: the handler has the signature that the server calls it with.
-        unsafe { api!(RedisModule_SubscribeToKeyspaceEvents(ctx.raw(), class, Some(key_changed))) };
-    }
+    true
 }
 
-/// The path of a file in the server's `dir`. Servers may share that and the names of their data files, but not an address.
-pub(crate) fn file_of_server(ctx: Ctx, suffix: &str) -> PathBuf {
-    let address = match ctx.server_info(c"server", c"tcp_port").filter(|port| port != "0") {
-        Some(port) => format!("port-{port}"),
-        None => format!("socket-{:x}", hash(0, ctx.setting("unixsocket").unwrap_or_default().as_bytes())),
-    };
-    let name = format!("{address}.{suffix}");
-    path::absolute(&name).unwrap_or_else(|_| name.into())
-}
-
-/// Must follow [`warnings::check_eviction`].
+/// After `CONFIG SET`.
 pub(crate) fn check_settings(ctx: Ctx) {
+    eviction::check_settings(ctx);
     let is = |name, value| ctx.setting(name).as_deref() == Some(value);
     let syncs_aof = is("appendfsync", "always") && is("no-appendfsync-on-rewrite", "no");
-    let saves_snapshots = !is("save", "");
+    let (saves_snapshots, path) = (!is("save", ""), file_of_server(ctx, SUFFIX));
     state::with(|state| {
         (state.recovery.syncs_aof, state.recovery.saves_snapshots) = (syncs_aof, saves_snapshots);
         decide_on_file(state);
-        state.ledger.storage().catch_faults();
         if state.config.lease_file == LeaseFileUse::No {
             state.ledger.remove_file();
         }
-        // Any subscription slows down all commands a little, so only a server that can evict locks gets one.
-        if state.warned.evictable && !mem::replace(&mut state.recovery.watches_evictions, true) {
-            let class = raw::REDISMODULE_NOTIFY_EVICTED as c_int;
-            // SAFETY: the handler has the signature that the server calls it with.
-            unsafe { api!(RedisModule_SubscribeToKeyspaceEvents(ctx.raw(), class, Some(evicted))) };
-        }
+        state.ledger.storage().set_path(path);
     });
+    upkeep::run();
 }
 
-/// A server that syncs its AOF before each reply needs no file. One that saves nothing is meant to start empty.
-/// The cron repeats this, because an AOF counts as enabled only once it has been written.
+/// A server that syncs its AOF before each reply needs no file. One that saves nothing is meant to start empty, unless a
+/// replica has its data. The cron repeats this, because an AOF counts as enabled only once it has been written.
 fn decide_on_file(state: &mut State) {
     let needs_file = match state.config.lease_file {
         LeaseFileUse::No => false,
         _ if has_aof() => !state.recovery.syncs_aof,
-        LeaseFileUse::Auto => state.recovery.saves_snapshots,
+        LeaseFileUse::Auto => state.recovery.saves_snapshots || state.replica_wait.ms > 0,
         LeaseFileUse::Yes => true,
     };
     state.recovery.is_file_behind |= needs_file && !state.ledger.needs_file;
     state.ledger.needs_file = needs_file;
-}
-
-fn has_aof() -> bool {
-    server_flags() & raw::REDISMODULE_CTX_FLAGS_AOF != 0
-}
-
-/// Called for each evicted key, after [`crate::execute::unlinked`] if it was a lock.
-unsafe extern "C" fn evicted(
-    ctx: *mut raw::RedisModuleCtx,
-    _class: c_int,
-    _event: *const c_char,
-    name: *mut raw::RedisModuleString,
-) -> c_int {
-    guard(|| {
-        // SAFETY: the server passes a context and a live string.
-        let (ctx, name) = unsafe { (Ctx::new(ctx), ServerStr::new(name)) };
-        state::with(|state| state.ledger.evicted(ctx.db(), name.bytes(), clock::now()));
-    });
-    raw::REDISMODULE_OK as c_int
 }
 
 /// Records a lock that `MIGRATE` brings, before its old node deletes it. An atomic migration waits for [`slots_arrived`].
@@ -154,18 +142,8 @@ pub(crate) fn swapped(first: u32, second: u32) {
 }
 
 pub(crate) fn cron(ctx: Ctx) {
-    let error = state::with(|state| {
-        decide_on_file(state);
-        let error = state.ledger.storage().take_error();
-        if !state.ledger.storage().is_detached() {
-            return error;
-        }
-        state.ledger.abandon_file();
-        Some(io::Error::other("it was truncated, or its disk is full or broken"))
-    });
-    if let Some(error) = error {
-        warnings::lease_file_failed(&error);
-    }
+    state::with(decide_on_file);
+    upkeep::cron();
     if server_flags() & REPLAYS == 0 {
         catch_up(ctx);
     }
@@ -175,6 +153,7 @@ pub(crate) fn cron(ctx: Ctx) {
 fn catch_up(ctx: Ctx) {
     let keys = state::with(|State { recovery, ledger, idle_schedule, .. }| {
         if mem::take(&mut recovery.is_file_behind) && ledger.needs_file {
+            ledger.store_missing(clock::now());
             recovery.unrecorded_keys = idle_schedule.keys().collect();
         }
         match recovery.unrecorded_keys.len().checked_sub(CAUGHT_UP_AT_ONCE) {
@@ -198,7 +177,7 @@ fn record_holders(ctx: Ctx, name: ServerStr<'_>) {
 /// For commands that may not write: the lock as its next transaction will find it, if it has leases to recover.
 pub(crate) fn recovered(ctx: Ctx, name: ServerStr<'_>, stored: &Lock) -> Option<Lock> {
     state::with(|state| {
-        if state.ledger.missing_count() == 0 {
+        if state.ledger.missing_leases() == 0 {
             return None;
         }
         let memos = state.ledger.missing(ctx.db(), name.bytes())?;
@@ -211,5 +190,8 @@ pub(crate) fn recovered(ctx: Ctx, name: ServerStr<'_>, stored: &Lock) -> Option<
 pub(crate) fn shut_down(ctx: Ctx) {
     let unsaved = ctx.server_info(c"persistence", c"rdb_changes_since_last_save");
     let is_saved = has_aof() || unsaved.as_deref() == Some("0");
-    state::with(|state| state.ledger.close(is_saved, clock::now().mono));
+    state::with(|state| {
+        state.ledger.close(is_saved, clock::now().mono);
+        state.ledger.storage().hand_over();
+    });
 }

@@ -1,0 +1,179 @@
+//! A primary without an AOF that crashes and restarts at once does not overwrite replicas that have its fenced writes.
+
+use std::fs;
+use std::thread;
+
+use crate::common::replicas::{SETTING, wait_state};
+use crate::common::{SOON, crash, hold, rewrite_aof, stat};
+use crate::recovery::assert_stand_in;
+use lockfence_testkit::{
+    Cluster, Conn, Received, Reply, Sentinel, Server, ServerKind, cmd, server_tests, wait_until,
+};
+
+const STEPS_ASIDE: &str = "this server steps aside for a failover";
+const NEVER_MS: u64 = 600_000;
+
+/// A primary with the module's defaults, a replica and a sentinel. It holds the lock `{j}`.
+struct Watched {
+    primary: Server,
+    replica: Server,
+    sentinel: Sentinel,
+    token: u64,
+}
+
+impl Watched {
+    fn start(kind: ServerKind) -> Self {
+        let [primary, replica] = [(); 2].map(|()| Server::builder(kind).default_lease_file().start());
+        replica.replicate_from(&primary);
+        replica.wait_in_sync(&primary);
+        let sentinel = Sentinel::of(&primary).down_after_ms(NEVER_MS).start();
+        sentinel.wait_known(1, 0);
+        wait_state(&primary, "ok");
+        let token = confirmed(&primary, &["LOCK.ACQUIRE", "{j}", "ann", "600000"]).token();
+        Self { primary, replica, sentinel, token }
+    }
+
+    fn write(&self, value: &str) {
+        confirmed(&self.primary, &["FENCE.WRITE", "{j}", &self.token.to_string(), "{j}data", value]).ok();
+    }
+
+    /// Kills and restarts the primary, and waits until it has the replica's proof.
+    fn crash(&self) -> Conn {
+        let mut conn = crash(&self.primary);
+        wait_until("the primary to look down", SOON, || cmd!(conn, "PING"), Reply::is_err);
+        conn
+    }
+}
+
+/// Repeats an idempotent command until the replicas confirm it, which a loaded machine can delay.
+fn confirmed(server: &Server, command: &[&str]) -> Reply {
+    wait_until("a confirmation", SOON, || server.connect().cmd(command), |reply| !reply.is_err())
+}
+
+fn data(server: &Server) -> Option<String> {
+    let read = || {
+        let mut conn = server.connect();
+        conn.try_cmd(["GET", "{j}data"], SOON)
+    };
+    let seen =
+        wait_until("the data", SOON, read, |seen| matches!(seen, Received::Reply(reply) if !reply.is_err()));
+    let Received::Reply(reply) = seen else { unreachable!() };
+    (!reply.is_nil()).then(|| reply.text())
+}
+
+fn wait_logged(server: &Server, text: &str) {
+    wait_until("the log", SOON, || server.log(), |log| log.contains(text));
+}
+
+server_tests! {
+    fn the_sentinels_replace_it_and_no_write_or_lease_is_lost(kind: ServerKind) {
+        let group = Watched::start(kind);
+        group.write("saved");
+        cmd!(group.primary.connect(), "SAVE").ok();
+        group.write("unsaved");
+        let mut conn = group.crash();
+        cmd!(conn, "GET", "{j}data").assert_err_prefix("LOADING this server has lost fenced writes");
+        assert!(stat(&group.primary, "stepping_aside_ms") > 0);
+        cmd!(group.sentinel.connect(), "SENTINEL", "SET", "main", "down-after-milliseconds", 1000).ok();
+        group.sentinel.wait_primary(&group.replica);
+        // The sentinel would take ten seconds for this.
+        group.primary.replicate_from(&group.replica);
+        wait_logged(&group.primary, "a failover has replaced this server");
+        group.primary.wait_in_sync(&group.replica);
+        assert_eq!([data(&group.replica), data(&group.primary)], [(); 2].map(|()| Some("unsaved".to_owned())));
+        confirmed(&group.replica, &["FENCE.WRITE", "{j}", &group.token.to_string(), "{j}data", "later"]).ok();
+    }
+
+    fn a_cluster_replica_takes_over_with_the_writes_of_a_script(kind: ServerKind) {
+        let cluster = Cluster::builder(kind).replicas(1).nodes(|node| node.arg("cluster-node-timeout", 15_000)).start();
+        let index = cluster.owner_index("{j}");
+        let (primary, replica) = (cluster.node(index), cluster.replicas_of(index)[0]);
+        wait_until("the replica to count", SOON, || stat(primary, "replicas_counted"), |count| *count == 1);
+        let token = confirmed(primary, &["LOCK.ACQUIRE", "{j}", "ann", "600000"]).token().to_string();
+        let script = "local r = redis.call('FENCE.CHECK', KEYS[1], ARGV[1], 'RECEIPT') redis.call('SET', KEYS[2], 'unsaved') return r[2]";
+        let receipt = confirmed(primary, &["EVAL", script, "2", "{j}", "{j}data", &token]).text();
+        confirmed(primary, &["FENCE.CHECK", "{j}", &token, "CONFIRM", &receipt]).ok();
+        primary.kill9();
+        primary.restart();
+        wait_logged(primary, "a failover has replaced this server");
+        assert_eq!(data(replica).as_deref(), Some("unsaved"));
+        assert!(confirmed(replica, &["LOCK.ACQUIRE", "{j}", "bob", "600000"]).is_nil());
+    }
+
+    fn a_server_that_has_lost_no_fenced_write_does_not_wait(kind: ServerKind) {
+        let cases: [fn(&Watched); 4] = [
+            |group| group.primary.kill9(),
+            |group| {
+                group.write("saved");
+                cmd!(group.primary.connect(), "SAVE").ok();
+                confirmed(&group.primary, &["LOCK.ACQUIRE", "later", "ann", "600000"]);
+                group.primary.kill9();
+            },
+            |group| {
+                group.write("given up");
+                group.primary.shutdown_clean();
+            },
+            |group| {
+                group.write("in the AOF");
+                group.primary.config_set("appendonly", "yes");
+                let is_written = || group.primary.info("persistence")["aof_rewrite_in_progress"] == "0";
+                wait_until("the AOF", SOON, is_written, |is_written| *is_written);
+                rewrite_aof(&group.primary);
+                cmd!(group.primary.connect(), "CONFIG", "REWRITE").ok();
+                group.primary.kill9();
+            },
+        ];
+        thread::scope(|scope| {
+            for end in cases {
+                scope.spawn(move || {
+                    let group = Watched::start(kind);
+                    end(&group);
+                    group.primary.restart();
+                    cmd!(group.primary.connect(), "SET", "key", 1).ok();
+                    assert!(!group.primary.log().contains(STEPS_ASIDE));
+                });
+            }
+        });
+    }
+
+    /// This is also what a restore does, which stops all servers and gives each one the backup.
+    fn it_keeps_its_snapshot_and_leases_if_the_replica_lacks_the_writes_too(kind: ServerKind) {
+        let group = Watched::start(kind);
+        let Watched { primary, replica, .. } = &group;
+        cmd!(replica.connect(), "CONFIG", "REWRITE").ok();
+        group.write("saved");
+        cmd!(primary.connect(), "SAVE").ok();
+        group.write("unsaved");
+        [primary, replica].into_iter().for_each(Server::kill9);
+        fs::copy(primary.dir().join("dump.rdb"), replica.dir().join("dump.rdb")).unwrap();
+        [replica, primary].into_iter().for_each(Server::restart);
+        wait_logged(primary, "continues without its lost fenced writes");
+        assert_eq!(data(primary).as_deref(), Some("saved"));
+        assert!(confirmed(primary, &["LOCK.ACQUIRE", "{j}", "bob", "600000"]).is_nil());
+    }
+
+    fn the_setting_ends_the_wait_and_no_transaction_runs_in_part(kind: ServerKind) {
+        let group = Watched::start(kind);
+        group.write("unsaved");
+        let mut conn = group.crash();
+        cmd!(conn, "MULTI").ok();
+        cmd!(conn, "INCR", "first").no_err();
+        group.primary.config_set(SETTING, "0");
+        wait_logged(&group.primary, "its settings have changed");
+        assert_eq!(data(&group.primary), None);
+        assert!(!matches!(conn.try_cmd(["INCR", "second"], SOON), Received::Reply(_)));
+        assert_stand_in(&mut group.primary.connect(), "{j}");
+        hold(&mut group.primary.connect(), "free", "bob");
+    }
+
+    fn a_restart_does_not_end_the_wait(kind: ServerKind) {
+        let group = Watched::start(kind);
+        group.write("unsaved");
+        group.crash();
+        group.primary.shutdown_saving();
+        group.primary.restart();
+        cmd!(group.primary.connect(), "PING").assert_err_prefix("ERR operation not permitted");
+        cmd!(group.crash(), "GET", "{j}data").assert_err_prefix("LOADING ");
+        assert_eq!(data(&group.replica).as_deref(), Some("unsaved"));
+    }
+}
