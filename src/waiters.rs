@@ -8,7 +8,6 @@ use std::ffi::{c_int, c_void};
 use std::rc::Rc;
 
 use lockfence_core::clock::Instant;
-use lockfence_core::error::Refusal;
 use lockfence_core::queue::{Answer, Contention, Outcome, Place, Queue, Request, Waiter};
 use lockfence_core::request::{Acquire, Wait};
 use lockfence_core::transaction::{contention, next_check};
@@ -201,9 +200,9 @@ pub(crate) fn time_out_next(ctx: Ctx, now: Instant) -> bool {
 fn not_granted(ctx: Ctx, at: &DbKey, request: &Request<BlockedClient>, now: Instant) -> Outcome {
     // Null would say that the lock is busy. With `KEEP`, it only tells the client to ask again.
     if !request.keeps
-        && let Some((pause, _)) = state::with(|state| state.replica_wait.pause.clone())
+        && let Some(refusal) = state::with(|state| state.why_no_grants(now))
     {
-        return Outcome::Refused(Refusal::Paused(pause));
+        return Outcome::Refused(refusal);
     }
     if !request.with_info {
         return Outcome::NotGranted(Contention::default());

@@ -144,7 +144,7 @@ server_tests! {
         assert!(stat(&server, "quarantine_left_ms") > 0 && stat(&server, "waiters") == 2);
         server.config_set("lockfence.quarantine-ms", "0"); // only for the next start
         cmd!(conn, "LOCK.ACQUIRE", "other", "x", LONG_MS).assert_err_prefix("QUARANTINE ");
-        cmd!(conn, "LOCK.ACQUIRE", "other", "x", LONG_MS, "WAIT", 30).nil();
+        cmd!(conn, "LOCK.ACQUIRE", "other", "x", LONG_MS, "WAIT", 30).assert_err_prefix("QUARANTINE ");
         assert_eq!(hold(&mut conn, "held", "me"), token);
         cmd!(conn, "FENCE.WRITE", "held", token, "data", "x").ok();
         assert_eq!(cmd!(conn, "FENCE.ADVANCE", "fence", 5).int(), 5);
