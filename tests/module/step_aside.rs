@@ -159,7 +159,7 @@ server_tests! {
         cmd!(conn, "MULTI").ok();
         cmd!(conn, "INCR", "first").no_err();
         group.primary.config_set(SETTING, "0");
-        wait_logged(&group.primary, "its settings have changed");
+        wait_logged(&group.primary, "its replies no longer wait for the replicas");
         assert_eq!(data(&group.primary), None);
         assert!(!matches!(conn.try_cmd(["INCR", "second"], SOON), Received::Reply(_)));
         assert_stand_in(&mut group.primary.connect(), "{j}");

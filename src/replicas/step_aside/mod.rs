@@ -112,10 +112,10 @@ fn keeps_waiting(ctx: Ctx) -> bool {
         log(Level::Notice, "a failover has replaced this server, so it no longer steps aside");
         return false;
     }
-    let cause = if state::with(|state| applies(state)) {
+    let cause = if state::with(|state| state.replica_wait.is_on) {
         wait.gives_up(server::subscribed_sentinels(ctx) > 0, now).map(|cause| cause.to_string())
     } else {
-        Some("its settings have changed".to_owned())
+        Some("its replies no longer wait for the replicas".to_owned())
     };
     if let Some(cause) = cause {
         log(

@@ -85,6 +85,8 @@ const CHECKS: &[(&str, Check)] = &[
 const OF_SENTINEL: &[(&str, Check)] = &[(MODULE, sentinel)];
 /// So does a server that is too old for the module.
 const OF_OLD_SERVER: &[(&str, Check)] = &[(MODULE, too_old)];
+/// And so does a primary that is about to be replaced.
+const OF_CRASHED_PRIMARY: &[(&str, Check)] = &[(ROLE, durability::stepping_aside)];
 
 pub(super) fn all<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) -> Vec<Remark<'a>> {
     let mut remarks = of_addresses(nodes, setup);
@@ -134,6 +136,8 @@ fn checks_for(server: &Server) -> &'static [(&'static str, Check)] {
         OF_SENTINEL
     } else if server.is_too_old() {
         OF_OLD_SERVER
+    } else if server.number(durability::STEPPING_ASIDE).is_ok_and(|ms| ms > 0) {
+        OF_CRASHED_PRIMARY
     } else {
         CHECKS
     }

@@ -4,6 +4,8 @@ use super::remark::{Problem, finding, note, refused, report, shown};
 use super::setup::{Server, Setup};
 use crate::{durations, locks};
 
+pub(super) const STEPPING_ASIDE: &str = "lockfence_stepping_aside_ms";
+
 /// The TTL of the libraries and of `lockfence run`, unless the user chooses one.
 const DEFAULT_TTL_MS: i64 = 30_000;
 
@@ -34,14 +36,27 @@ pub(super) fn restart(server: &Server, setup: &Setup) -> Result<(), Problem> {
     }
 }
 
-/// The module only counts the failures, so this finding outlasts their cause.
 pub(super) fn lease_file(server: &Server, _: &Setup) -> Result<(), Problem> {
-    if !server.has_lease_file() || server.number("lockfence_unrecorded_leases_total")? == 0 {
+    // Version 2.0.0 does not repair the file, and only counts the failures.
+    let failures = || {
+        server
+            .number("lockfence_lease_file_failing")
+            .or_else(|_| server.number("lockfence_unrecorded_leases_total"))
+    };
+    if !server.has_lease_file() || failures()? == 0 {
         return Ok(());
     }
     finding(
-        "its lease file has failed since its start, so a crash can give a lock a second holder",
-        "read the cause in the server's log, and see \"The lease file fails\" in operations.md. This finding stays until the server restarts",
+        "its lease file has failed, so a crash can give a lock a second holder",
+        "read the cause in the server's log, and see \"The lease file fails\" in operations.md",
+    )
+}
+
+pub(super) fn stepping_aside(server: &Server, _: &Setup) -> Result<(), Problem> {
+    let waited = shown(server.number(STEPPING_ASIDE)?);
+    finding(
+        format!("it has lost fenced writes in a crash, and has waited {waited} for a replica to replace it"),
+        "let the failover finish, and see \"A primary steps aside\" in operations.md",
     )
 }
 

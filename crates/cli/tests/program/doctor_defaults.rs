@@ -65,11 +65,31 @@ fn a_lease_file_that_fails() {
     let obstacle = server.dir().join(format!("port-{}.lockfence-leases", server.port()));
     fs::create_dir(&obstacle).unwrap();
     fill(&server);
+    wait_state(&server, "lease_file_failing:1");
     assert!(advises(&server.url(), "findings", "The lease file fails").contains(NOT_YET));
     fs::remove_dir(&obstacle).unwrap();
-    server.shutdown_saving();
-    server.restart();
+    wait_state(&server, "lease_file_failing:0");
     finds(lockfence([&server]), &[]);
+}
+
+#[test]
+fn a_primary_that_steps_aside() {
+    let primary = stock(ServerKind::System);
+    let replica = replica_of(&primary, sound());
+    let sentinel = Sentinel::of(&primary).down_after_ms(600_000).start();
+    wait_state(&primary, "replicas_counted:1");
+    wait_state(&primary, "replica_wait_state:ok");
+    write_fenced(&primary);
+    primary.kill9();
+    primary.restart();
+    let output = through(&sentinel).arg("doctor").output().unwrap();
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{report}");
+    assert!(
+        report.contains("for a replica to replace it") && report.contains("A primary steps aside"),
+        "{report}"
+    );
+    assert_eq!(cmd!(replica.connect(), "GET", "{b}state").text(), "new");
 }
 
 #[test]
