@@ -1,4 +1,4 @@
-//! `lockfence.lease-file auto | yes | no`, the one setting that is not a number.
+//! `lockfence.lease-file auto | yes | no`.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 

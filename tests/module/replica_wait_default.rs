@@ -12,6 +12,8 @@ use lockfence_testkit::{
     wait_until,
 };
 
+const IGNORED: &str = "lockfence.ignored-replicas";
+
 /// A primary, one replica and three sentinels. The servers have the module's defaults, and nothing is promoted unasked.
 struct Watched {
     primary: Server,
@@ -175,6 +177,45 @@ server_tests! {
             assert_eq!(stat(&primary, "replies_held_total") - held, u64::from(wait_ms > 0));
             assert_eq!((stat(&primary, "replica_wait_ms"), file_of(&primary).exists()), (wait_ms, value == "-1"));
         }
+    }
+
+    fn the_error_names_a_link_and_the_setting_that_leaves_it_out(kind: ServerKind) {
+        let (primary, _replica) = pair(kind);
+        let backup = Server::builder(kind).arg("replica-priority", "0").start();
+        backup.replicate_from(&primary);
+        let _sentinel = Sentinel::of(&primary).quorum(9).down_after_ms(30_000).start();
+        let counted = |count| wait_until("the replicas", SOON, || stat(&primary, "replicas_counted"), |seen| *seen == count);
+        counted(2);
+        // So that no pause ends by itself on a slow machine.
+        primary.config_set(SETTING, "600000");
+        backup.pause();
+        let mut conn = primary.connect();
+        let address = format!("127.0.0.1:{}", backup.port());
+        let refusal = || format!("{:?}", conn.cmd(request("lock", "me", "")));
+        let error = wait_until("the link's name", SOON, refusal, |error| error.contains(&address));
+        assert!(error.contains("NOREPLICAS") && error.contains(IGNORED), "{error}");
+        primary.config_set(IGNORED, &address);
+        for wait_ms in ["600000", "-1"] {
+            primary.config_set(SETTING, wait_ms);
+            wait_until("a grant", SOON, || try_acquire(&primary, wait_ms, "me"), is_granted);
+            assert_eq!([stat(&primary, "replicas_counted"), stat(&primary, "replicas_ignored")], [1, 1]);
+        }
+        backup.resume();
+        primary.config_set(IGNORED, "");
+        counted(2);
+    }
+
+    fn a_shard_whose_only_replica_is_ignored_does_not_wait(kind: ServerKind) {
+        let cluster = Cluster::builder(kind).primaries(1).replicas(1).start();
+        let (primary, replica) = (cluster.node(0), cluster.node(1));
+        wait_until("the replica to count", SOON, || stat(primary, "replicas_counted"), |count| *count == 1);
+        primary.config_set(IGNORED, &format!("127.0.0.1:{}", replica.port()));
+        wait_state(primary, "off");
+        replica.pause();
+        hold(&mut primary.connect(), "lock", "me");
+        replica.resume();
+        primary.config_set(IGNORED, "");
+        wait_until("the replica to count", SOON, || stat(primary, "replicas_counted"), |count| *count == 1);
     }
 
     /// Each part takes the wait time, so they run at once.
