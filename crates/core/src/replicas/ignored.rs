@@ -44,6 +44,12 @@ impl Ignored {
         &self.text
     }
 
+    /// Whether the list names nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.patterns.is_empty()
+    }
+
     /// Whether the list names this address.
     #[must_use]
     pub fn contains(&self, host: &str, port: u16) -> bool {
