@@ -8,6 +8,7 @@ mod elections;
 mod empty_shards;
 mod failover;
 mod hosts;
+mod ignored;
 mod late;
 mod moved;
 mod remark;
@@ -34,7 +35,8 @@ use crate::text::{self, one_line};
 pub(crate) async fn run(options: &Servers, as_json: bool) -> Result<u8, Failure> {
     let mut admin = options.admin()?;
     let first_attempt = admin.inspect_fully().await;
-    let all_nodes = if options.node_timeout.is_none() && first_attempt.iter().any(late::has_timeout) {
+    let has_timeout = ignored::left_out(&first_attempt).iter().any(late::has_timeout);
+    let all_nodes = if options.node_timeout.is_none() && has_timeout {
         if !as_json {
             text::say(
                 "a request timed out; trying again with a longer timeout, which can take a minute or two",
@@ -45,7 +47,7 @@ pub(crate) async fn run(options: &Servers, as_json: bool) -> Result<u8, Failure>
     } else {
         first_attempt.clone()
     };
-    let nodes = empty_shards::left_out(&all_nodes);
+    let nodes = ignored::left_out(&empty_shards::left_out(&all_nodes));
     let (whole, mut setup) = (Setup::of(&all_nodes), Setup::of(&nodes));
     // Several nodes may lead to one server.
     let mut seen = BTreeSet::new();
@@ -57,6 +59,7 @@ pub(crate) async fn run(options: &Servers, as_json: bool) -> Result<u8, Failure>
         setup.locks = admin.list("*", 0).await;
     }
     let mut remarks = checks::all(&nodes, &setup);
+    remarks.extend(ignored::remarks(&whole));
     let of_empty_shards = empty_shards::remarks(&all_nodes, &whole).into_iter();
     let (grave, harmless): (Vec<_>, Vec<_>) =
         of_empty_shards.partition(|remark| remark.problem.verdict == Verdict::Finding);

@@ -65,6 +65,7 @@ const CHECKS: &[(&str, Check)] = &[
     (FAILOVER, failover::three_servers),
     (FAILOVER, failover::known_replicas),
     (FAILOVER, failover::sentinels),
+    (FAILOVER, failover::unrecognised_sentinels),
     (FAILOVER, failover::priority),
     (FAILOVER, failover::promotable),
     (FAILOVER, data::memory_limit),

@@ -1,6 +1,7 @@
 //! Commands in remedies, which must work when they are pasted at the prompt of redis-cli.
 
-use super::setup::Server;
+use super::setup::{IGNORED, Server};
+use crate::text::one_line;
 
 const UNKNOWN_NAME: &str = "<master-name>";
 
@@ -14,6 +15,17 @@ pub(super) fn set_on_sentinels(primary: &Server, settings: &str) -> String {
 pub(super) fn reset_sentinels(primary: &Server) -> String {
     let pattern = master_name(primary).map_or_else(|| UNKNOWN_NAME.to_owned(), exact_pattern);
     format!("send SENTINEL RESET {pattern} to each running sentinel, 30 s apart")
+}
+
+/// Adds the advice to leave a link out, unless the primary's module is too old for that.
+pub(super) fn or_ignore(remedy: &str, primary: &Server, link: &str) -> String {
+    if primary.setting(IGNORED).is_err() {
+        return remedy.to_owned();
+    }
+    format!(
+        "{remedy}. If nothing can ever promote {}, add it to {IGNORED} on every server instead, with CONFIG SET and in redis.conf",
+        one_line(link)
+    )
 }
 
 fn master_name<'a>(primary: &Server<'a>) -> Option<&'a str> {

@@ -9,17 +9,20 @@ const VOTERS: usize = 3;
 /// The longest value that gets no note.
 const FAILOVER_TIMEOUT_MS: i64 = 10_000;
 
-/// A sentinel that was cut off with a replica can promote that replica when it returns, while the primary is healthy.
+/// A minority of the sentinels that has lost the primary can promote a replica, while the primary is healthy and goes on.
 pub(super) fn quorum(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let Some(Ok(known)) = server.sentinels.filter(|_| setup.waits_for_replicas(server)) else {
         return Ok(());
     };
-    if let Some((sentinel, _)) = known.quorums.iter().find(|(_, quorum)| *quorum == Ok(1)) {
+    let least = (known.addresses.len() / 2 + 1).max(2);
+    let mut quorums =
+        known.quorums.iter().filter_map(|(sentinel, quorum)| Some((sentinel, *quorum.as_ref().ok()?)));
+    if let Some((sentinel, quorum)) = quorums.find(|(_, quorum)| (*quorum as usize) < least) {
         return finding(
             format!(
-                "the sentinel {sentinel} has a quorum of 1, so it can promote a replica that lacks writes"
+                "the sentinel {sentinel} has a quorum of {quorum}, so it can promote a replica that lacks writes. The quorum must be a majority of the sentinels, and at least 2"
             ),
-            set_on_sentinels(server, "quorum 2"),
+            set_on_sentinels(server, &format!("quorum {least}")),
         );
     }
     // A sentinel that is down has its own note.

@@ -1,7 +1,7 @@
 //! The checks of `lockfence.replica-wait-ms`: the conditions under which a failover loses nothing, and what stops locks.
 
-use super::commands::reset_sentinels;
-use super::hosts::is_same_host;
+use super::commands::{or_ignore, reset_sentinels};
+use super::hosts::{is_same_host, link_of};
 use super::remark::{Problem, Verdict, finding, not_checked, note, refused, report};
 use super::setup::{Server, Setup};
 use super::slow;
@@ -162,6 +162,31 @@ pub(super) fn sentinels(server: &Server, setup: &Setup) -> Result<(), Problem> {
     }
 }
 
+/// By default, a primary relies on the sentinels that it recognises to tell it that it has not been replaced.
+pub(super) fn unrecognised_sentinels(server: &Server, setup: &Setup) -> Result<(), Problem> {
+    let count = server.number("lockfence_sentinels_unrecognised").unwrap_or(0);
+    if count == 0 {
+        return Ok(());
+    }
+    let primary = setup.primary_of(server).unwrap_or(server);
+    // A client other than a sentinel can subscribe to their channel, too.
+    if let Some(Ok(known)) = primary.sentinels
+        && usize::try_from(server.number("lockfence_sentinels_in_contact")?)
+            .is_ok_and(|in_contact| in_contact + known.down.len() >= known.addresses.len())
+    {
+        return Ok(());
+    }
+    finding(
+        format!(
+            "its module cannot recognise {count} of its sentinels, so a pause may not end, and a partition can lose writes"
+        ),
+        format!(
+            "allow +client|setname for the sentinels' user on this server, and do not rename CLIENT. Then {}",
+            reset_sentinels(primary)
+        ),
+    )
+}
+
 /// Sentinel prefers a replica with a lower number even if that replica lacks writes.
 pub(super) fn priority(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let Some(primary) = setup.primary_of(server).filter(|primary| waits_under_sentinel(primary, setup))
@@ -182,14 +207,18 @@ pub(super) fn priority(server: &Server, setup: &Setup) -> Result<(), Problem> {
 }
 
 pub(super) fn promotable(server: &Server, setup: &Setup) -> Result<(), Problem> {
-    let is_watched = setup.primary_of(server).is_some_and(|primary| waits_under_sentinel(primary, setup));
-    if !is_watched || !server.setting("replica-priority").is_ok_and(|priority| priority == "0") {
+    let Some(primary) = setup.primary_of(server).filter(|primary| waits_under_sentinel(primary, setup))
+    else {
+        return Ok(());
+    };
+    if !server.setting("replica-priority").is_ok_and(|priority| priority == "0") {
         return Ok(());
     }
-    note(
-        "its replica-priority is 0, so Sentinel never promotes it",
-        "give all three servers the same replica-priority, such as 100, with CONFIG SET and in redis.conf",
-    )
+    let remedy =
+        "give all three servers the same replica-priority, such as 100, with CONFIG SET and in redis.conf";
+    let links = primary.links();
+    let link = link_of(server.address, &links).unwrap_or(server.address);
+    note("its replica-priority is 0, so Sentinel never promotes it", or_ignore(remedy, primary, link))
 }
 
 pub(super) fn commands(server: &Server, setup: &Setup) -> Result<(), Problem> {
@@ -235,16 +264,19 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
     let missing: Vec<&str> = server.replicas_in_state("missing").collect();
     let cause = if missing.is_empty() { "its replicas".to_owned() } else { missing.join(" and ") };
     let usual = "start the replica if it is down. If it is running, it may be lagging or may have been promoted: see \"The server answers NOREPLICAS\" in operations.md";
+    let remedy = |replica: &&str| or_ignore(slow::remedy_or(server, replica, usual), server, replica);
     finding(
         format!("it grants no locks now, because it waits for {cause}"),
-        missing.first().map_or(usual, |replica| slow::remedy_or(server, replica, usual)),
+        missing.first().map_or_else(|| usual.to_owned(), remedy),
     )
 }
 
-/// With several replicas, one partition can leave the primary with one of them while the sentinels promote another.
-/// With only one, the default continues alone only if half of the sentinels stay connected.
+/// One partition can leave the primary with a replica while the sentinels promote another. The default is safe in any
+/// layout, because it also needs half of the sentinels. An explicit wait time is not.
 fn if_split_can_lose(primary: &Server, setup: &Setup) -> Verdict {
-    if primary.replica_count() > 1 { Verdict::Finding } else { setup.if_strict(primary) }
+    let trusts_a_replica =
+        setup.beside(primary).any(|server| server.has_safe_defaults() && !server.needs_witnesses());
+    if trusts_a_replica && primary.replica_count() > 1 { Verdict::Finding } else { setup.if_strict(primary) }
 }
 
 fn waits_under_sentinel(server: &Server, setup: &Setup) -> bool {

@@ -3,7 +3,21 @@
 use std::net::{IpAddr, ToSocketAddrs as _};
 
 pub(super) fn is_same_server(one: &str, other: &str) -> bool {
-    one.rsplit(':').next() == other.rsplit(':').next() && is_same_host(one, other)
+    is_same_port(one, other) && is_same_host(one, other)
+}
+
+/// The link of a primary through which `doctor` has found the replica at `address`. A loopback link is on the primary's host.
+pub(super) fn link_of<'l>(address: &str, links: &'l [String]) -> Option<&'l str> {
+    let local = || links.iter().find(|link| is_loopback(link) && is_same_port(link, address));
+    links.iter().find(|link| is_same_server(link, address)).or_else(local).map(String::as_str)
+}
+
+fn is_same_port(one: &str, other: &str) -> bool {
+    one.rsplit(':').next() == other.rsplit(':').next()
+}
+
+fn is_loopback(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, _)| host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
 }
 
 pub(super) fn is_same_host(one: &str, other: &str) -> bool {

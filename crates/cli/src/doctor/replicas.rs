@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use lockfence_client::admin::Listed;
 
-use super::commands::reset_sentinels;
+use super::commands::{or_ignore, reset_sentinels};
 use super::hosts::is_same_server;
 use super::remark::{Problem, note, refused};
 use super::setup::{Server, Setup};
@@ -24,12 +24,12 @@ pub(super) fn absent(server: &Server, _: &Setup) -> Result<(), Problem> {
     if let Some(Ok(sentinels)) = server.sentinels {
         let remedy = format!("{START}. If you have removed it permanently, {}", reset_sentinels(server));
         for (sentinel, listed) in &sentinels.lists {
-            compare(&format!("the sentinel {sentinel}"), listed, &links, &remedy)?;
+            compare(server, &format!("the sentinel {sentinel}"), listed, &remedy)?;
         }
     }
     if let Some(cluster) = server.cluster {
         let cluster = cluster.as_ref().map_err(|why| refused(why, "allow +cluster|nodes for this user"))?;
-        compare("the cluster", &cluster.replicas, &links, IN_CLUSTER)?;
+        compare(server, "the cluster", &cluster.replicas, IN_CLUSTER)?;
     }
     match server.replicas_in_state("missing").find(|missing| !links.iter().any(|link| link == missing)) {
         Some(missing) => note(
@@ -40,11 +40,14 @@ pub(super) fn absent(server: &Server, _: &Setup) -> Result<(), Problem> {
     }
 }
 
-fn compare(source: &str, listed: &[Listed], links: &[String], remedy: &str) -> Result<(), Problem> {
+fn compare(primary: &Server, source: &str, listed: &[Listed], remedy: &str) -> Result<(), Problem> {
+    let links = primary.links();
     if let Some(down) = listed.iter().find(|replica| replica.is_down) {
+        // A migration tool is connected, but answers no sentinel.
+        let link = links.iter().find(|link| is_same_server(link, &down.address));
         return note(
             format!("{source} lists the replica {}, which is down", down.address),
-            remedy.to_owned(),
+            link.map_or_else(|| remedy.to_owned(), |link| or_ignore(remedy, primary, link)),
         );
     }
     // Behind a NAT, no address matches its link. Then only the numbers show that one of them is absent.

@@ -5,9 +5,12 @@ use std::ops::RangeInclusive;
 use lockfence_client::admin::{
     AtNode, ClusterReport, Inspected, LockState, NoAnswer, Report, SentinelReport,
 };
+use lockfence_core::replicas::Ignored;
 
 use super::remark::{Problem, Verdict, not_checked, refused};
 use crate::durations;
+
+pub(super) const IGNORED: &str = "lockfence.ignored-replicas";
 
 pub(super) struct Setup<'a> {
     pub(super) servers: Vec<Server<'a>>,
@@ -116,7 +119,7 @@ impl<'a> Setup<'a> {
     }
 
     /// All servers of this server's node.
-    fn beside(&self, server: &Server) -> impl Iterator<Item = &Server<'a>> + use<'_, 'a> {
+    pub(super) fn beside(&self, server: &Server) -> impl Iterator<Item = &Server<'a>> + use<'_, 'a> {
         let node = server.node;
         self.servers.iter().filter(move |other| other.node == node)
     }
@@ -133,7 +136,7 @@ fn is_same_cluster(one: &AtNode<Vec<Inspected>>, other: &AtNode<Vec<Inspected>>)
 }
 
 impl<'a> Server<'a> {
-    fn new(node: usize, address: &'a str, report: &'a Report) -> Self {
+    pub(super) fn new(node: usize, address: &'a str, report: &'a Report) -> Self {
         let (replicas, unconnected) = (Vec::new(), Vec::new());
         Self {
             node,
@@ -177,8 +180,19 @@ impl<'a> Server<'a> {
         self.info("lockfence_stalling").is_ok_and(|flag| flag == "1")
     }
 
-    /// The address of each connected replica, as `INFO replication` has it. Backup tools have port 0, and are left out.
+    /// Its `lockfence.ignored-replicas`. Empty if it does not report that setting.
+    pub(super) fn ignored(&self) -> Ignored {
+        self.setting(IGNORED).ok().and_then(|list| Ignored::parse(list.as_bytes()).ok()).unwrap_or_default()
+    }
+
+    /// The address of each connected replica that it does not ignore.
     pub(super) fn links(&self) -> Vec<String> {
+        let ignored = self.ignored();
+        self.all_links().into_iter().filter(|link| !names(&ignored, link)).collect()
+    }
+
+    /// The address of each connected replica, as `INFO replication` has it. Backup tools have port 0, and are left out.
+    pub(super) fn all_links(&self) -> Vec<String> {
         let address = |line: &str| {
             let part = |name| line.split(',').find_map(|part| part.strip_prefix(name));
             Some(format!("{}:{}", part("ip=")?, part("port=").filter(|port| *port != "0")?))
@@ -226,6 +240,11 @@ impl<'a> Server<'a> {
     /// Whether its module has the lease file and the default wait, and refuses locks while replies can be dropped.
     pub(super) fn has_safe_defaults(&self) -> bool {
         self.info("lockfence_replica_wait_auto").is_ok()
+    }
+
+    /// Whether its module gives up a replica only while the sentinels stay in contact. Version 2.0.0 trusted another replica.
+    pub(super) fn needs_witnesses(&self) -> bool {
+        self.info("lockfence_sentinels_in_contact").is_ok()
     }
 
     pub(super) fn quarantine_ms(&self) -> Result<i64, Problem> {
@@ -293,6 +312,13 @@ impl<'a> Server<'a> {
     pub(super) fn numeric_setting(&self, name: &str) -> Result<i64, Problem> {
         self.setting(name)?.parse().map_err(|_| not_reported(name))
     }
+}
+
+/// Whether the list names this `host:port`.
+pub(super) fn names(list: &Ignored, address: &str) -> bool {
+    address
+        .rsplit_once(':')
+        .is_some_and(|(host, port)| port.parse().is_ok_and(|port| list.contains(host, port)))
 }
 
 fn not_reported(name: &str) -> Problem {

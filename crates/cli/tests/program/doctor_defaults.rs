@@ -10,7 +10,7 @@ use crate::doctor_failover::{NOT_YET, WAIT, replica_of, through, wait_state};
 use crate::patient::*;
 use crate::relay;
 
-const UP_TO_DATE: &str = "loses no lock and no fenced write while all replicas are up to date.";
+pub(crate) const UP_TO_DATE: &str = "loses no lock and no fenced write while all replicas are up to date.";
 
 fn stock(kind: ServerKind) -> Server {
     Server::builder(kind).default_lease_file().arg("save", "3600 1").start()
@@ -23,7 +23,7 @@ fn write_fenced(server: &Server) {
 }
 
 /// Their quorum is out of reach, so that a busy machine causes no failover.
-fn watch(primary: &Server, replicas: &[&Server], count: u64) -> Vec<Sentinel> {
+pub(crate) fn watch(primary: &Server, replicas: &[&Server], count: u64) -> Vec<Sentinel> {
     let sentinels =
         Vec::from_iter((0..count).map(|_| Sentinel::of(primary).quorum(9).down_after_ms(9_000).start()));
     sentinels.iter().for_each(|sentinel| sentinel.wait_known(replicas.len() as u64, count - 1));
@@ -139,12 +139,54 @@ fn one_replica_under_sentinel() {
 }
 
 #[test]
-fn two_replicas_need_a_sentinel_on_each_host() {
+fn any_layout_passes_if_the_quorum_is_a_majority() {
     let primary = sound().start();
-    let replicas = [(); 2].map(|()| replica_of(&primary, sound()));
-    let sentinels = watch(&primary, &replicas.each_ref(), 2);
+    let replicas = [(); 3].map(|()| replica_of(&primary, sound()));
+    let sentinels = watch(&primary, &replicas.each_ref(), 5);
+    // The number of servers, and the number of sentinels.
+    concludes(&finds(through(&sentinels[0]), &[]), UP_TO_DATE, &["failover"; 2]);
+    send(sentinels[1].server(), "SENTINEL SET main quorum 2");
+    let report = finds(through(&sentinels[0]), &[("failover", primary.port())]);
+    assert!(report.to_string().contains("send SENTINEL SET main quorum 3 to each sentinel"), "{report:#}");
+    send(sentinels[1].server(), "SENTINEL SET main quorum 3");
+    finds(through(&sentinels[0]), &[]);
+}
+
+#[test]
+fn a_module_that_needs_no_witnesses_needs_a_sentinel_on_each_host() {
+    let primary = sound().start();
+    let replica = replica_of(&primary, sound());
+    // The reply must keep its length.
+    let hide = |_: &str, reply: &str| Some(reply.replace("sentinels_in_contact:", "SENTINELS_IN_CONTACT:"));
+    let old = sound().start();
+    set(&old, "replica-announce-port", &relay::to(&old, hide).to_string());
+    old.replicate_from(&primary);
+    let sentinels = watch(&primary, &[&replica, &old], 2);
     let report = finds(through(&sentinels[0]), &[("failover", primary.port())]);
     assert!(report.to_string().contains("has no sentinel of its own"), "{report:#}");
+}
+
+#[test]
+fn sentinels_that_may_not_name_their_connections() {
+    let primary = sound().start();
+    let replica = replica_of(&primary, sound());
+    send(&primary, "ACL SETUSER default -client|setname");
+    let sentinels = watch(&primary, &[&replica], 3);
+    wait_state(&primary, "sentinels_unrecognised:3");
+    for doctor in [through(&sentinels[0]), lockfence([&primary])] {
+        let report = finds(doctor, &[("failover", primary.port())]);
+        assert!(report.to_string().contains("allow +client|setname"), "{report:#}");
+    }
+    send(&primary, "ACL SETUSER default +client|setname");
+    sentinels.iter().for_each(|sentinel| send(sentinel.server(), "SENTINEL RESET main"));
+    sentinels.iter().for_each(|sentinel| sentinel.wait_known(1, 2));
+    wait_state(&primary, "sentinels_in_contact:3");
+    finds(through(&sentinels[0]), &[]);
+
+    let mut listener = primary.connect();
+    cmd!(listener, "SUBSCRIBE", "__sentinel__:hello").no_err();
+    wait_state(&primary, "sentinels_unrecognised:1");
+    finds(through(&sentinels[0]), &[]);
 }
 
 #[test]

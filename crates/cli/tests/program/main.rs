@@ -15,6 +15,7 @@ mod doctor;
 mod doctor_conditions;
 mod doctor_defaults;
 mod doctor_failover;
+mod doctor_ignored;
 mod doctor_remedies;
 mod doctor_replicas;
 mod doctor_slow;
