@@ -77,9 +77,9 @@ class Server(Node):
     PORT = 6379
     DURABLE = ('save ""', "appendonly yes", "appendfsync always", "repl-diskless-sync-delay 0")
 
-    def __init__(self, host: Host, parent: Path, *settings: str, is_stock: bool = False) -> None:
+    def __init__(self, host: Host, parent: Path, *settings: str, is_stock: bool = False, port: int = PORT) -> None:
         durable = () if is_stock else self.DURABLE
-        super().__init__(host, parent, self.PORT, [f"loadmodule {module()}", *durable, *settings])
+        super().__init__(host, parent, port, [f"loadmodule {module()}", *durable, *settings])
 
     def restart_empty(self, quarantine: int) -> None:
         """As after a crash without persistence. For that many seconds it grants no locks."""

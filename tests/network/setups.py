@@ -198,7 +198,7 @@ class Sentinel(Replicated):
         return (
             (view["ip"], view["flags"]) == (self._name_of(primary.host), "master")
             and roles == [("slave", "slave")] * self.replica_count
-            and [peer["flags"] for peer in peers] == ["sentinel"] * 2
+            and [peer["flags"] for peer in peers] == ["sentinel"] * (len(self.sentinels) - 1)
         )
 
 

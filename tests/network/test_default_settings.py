@@ -1,31 +1,21 @@
 """With stock settings everywhere, one fault loses no acknowledged grant or write, and locking resumes by itself.
 
-A plain client on each server's host uses that server whenever it can, even a primary that has been replaced.
 With LOCKFENCE_LENGTH=full, each fault runs in each setup and on three servers.
 """
 
 import itertools
-import threading
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
+from contextlib import closing
 
 import pytest
-import redis
 from bounds import Bounds
 from fleet import ClusterFleet, SentinelFleet
 from hosts import Network
 from length import IS_FULL
-from nodes import Server
+from plain_writers import LONGEST_PAUSE, WAIT, Acknowledged, Fault, await_write, go_through
 from setups import WITHOUT_REPLICA_WAIT, Cluster, Replicated, Sentinel, observe
 from terminal import Terminal
 from topologies import installed_server
-
-HOUR_MS = 3_600_000
-WAIT = 15  # the default's wait time under Sentinel, and a cluster's stock timeout
-LONGEST_PAUSE = 25  # a cluster can take half a timeout longer to notice a silent replica
 
 
 class StockSentinel(Sentinel):
@@ -42,44 +32,6 @@ class StockSentinelWithoutReplicaWait(StockSentinel):
 
 class StockCluster(Cluster):
     is_stock = True
-
-
-@dataclass
-class Acknowledged:
-    server: Server
-    at: float
-    key: str
-
-
-def keep_writing(server: Server, acknowledged: list[Acknowledged], stop: threading.Event) -> None:
-    for number in itertools.count():
-        if stop.wait(0.05):
-            return
-        lock = f"{{a}}{server}:{number}"
-        with suppress(redis.ResponseError, redis.ConnectionError):
-            token = server.ask("LOCK.ACQUIRE", lock, "me", HOUR_MS)
-            acknowledged.append(Acknowledged(server, time.monotonic(), lock))
-            server.ask("FENCE.WRITE", lock, token, f"{lock}:data", 1)
-            acknowledged.append(Acknowledged(server, time.monotonic(), f"{lock}:data"))
-
-
-@contextmanager
-def writing(setup: Replicated) -> Iterator[list[Acknowledged]]:
-    servers, acknowledged, stop = [setup.primary(), *setup.replicas()], [], threading.Event()
-    with ThreadPoolExecutor(len(servers)) as pool:
-        writers = [pool.submit(keep_writing, server, acknowledged, stop) for server in servers]
-        try:
-            await_write(acknowledged, servers[0])
-            yield acknowledged
-        finally:
-            stop.set()
-    for writer in writers:
-        writer.result()
-
-
-def await_write(acknowledged: list[Acknowledged], server: Server) -> None:
-    since = time.monotonic()
-    observe(lambda: any(each.server is server and each.at > since for each in reversed(acknowledged)))
 
 
 def plan_failover(network: Network, setup: Replicated, acknowledged: list[Acknowledged]) -> None:
@@ -104,19 +56,6 @@ def cut_off_replica(network: Network, setup: Replicated, acknowledged: list[Ackn
         observe(lambda: primary.replica_wait_state() == "paused")
         await_write(acknowledged, primary)
     observe(lambda: primary.counted_replicas() == len(setup.replicas()))
-
-
-Fault = Callable[[Network, Replicated, list[Acknowledged]], None]
-
-
-def go_through(fault: Fault, network: Network, setup: Replicated) -> tuple[int, float]:
-    """Returns how many acknowledged grants and writes are lost, and the longest time without one."""
-    with writing(setup) as acknowledged:
-        fault(network, setup, acknowledged)
-        await_write(acknowledged, setup.primary())
-    keys, times = [each.key for each in acknowledged], sorted(each.at for each in acknowledged)
-    lost = len(keys) - setup.primary().redis.exists(*keys)
-    return lost, max(later - earlier for earlier, later in itertools.pairwise(times))
 
 
 ALL_CASES = itertools.product(
