@@ -219,9 +219,7 @@ impl Server {
         let file = self.dir().join("redis.conf");
         let [old, new] = [from, to].map(|path| path.to_str().expect("a UTF-8 path"));
         let config = fs::read_to_string(&file).expect("reading redis.conf");
-        // A released module may not know this argument.
-        fs::write(&file, config.replace(old, new).replace(" lease-file yes", ""))
-            .expect("writing redis.conf");
+        fs::write(&file, config.replace(old, new)).expect("writing redis.conf");
         self.restart();
         let loaded = self.connect().cmd(["MODULE", "LIST"]);
         assert!(loaded.items().iter().any(|module| module.field("path").text() == new), "{loaded:?}");

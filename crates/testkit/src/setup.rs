@@ -106,7 +106,7 @@ impl ServerBuilder {
         self
     }
 
-    /// A file that is in its folder at the first start, such as `dump.rdb`.
+    /// A file that is in its folder at the first start, such as `dump.rdb`. `{port}` in its name stands for the server's port.
     pub fn file(mut self, name: &str, content: Vec<u8>) -> Self {
         self.files.push((name.to_owned(), content));
         self
@@ -142,7 +142,9 @@ impl ServerBuilder {
     pub(crate) fn write_files(&self, dir: &Path, port: u16) {
         let config = ("redis.conf".to_owned(), (self.config(dir, port).join("\n") + "\n").into_bytes());
         for (name, content) in self.files.iter().chain([&config]) {
-            fs::write(dir.join(name), content).unwrap_or_else(|error| panic!("cannot write {name}: {error}"));
+            let name = name.replace("{port}", &port.to_string());
+            fs::write(dir.join(&name), content)
+                .unwrap_or_else(|error| panic!("cannot write {name}: {error}"));
         }
     }
 
@@ -189,7 +191,7 @@ impl ServerBuilder {
             Module::At(path) => path.clone(),
         };
         let mut line = format!("loadmodule {}", quote(path.as_os_str().as_encoded_bytes()));
-        if self.lease_file && matches!(self.module, Module::Normal) {
+        if self.lease_file {
             line.push_str(" lease-file yes");
         }
         for arg in &self.module_args {
