@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use lockfence_testkit::{Reply, Server, ServerKind, cmd, module, previous_release, server_tests};
 
-use crate::{LONG_MS, PATIENCE, text};
+use crate::fixtures::text;
+use crate::{LONG_MS, PATIENCE};
 
 server_tests! {
     fn the_example_settings_start_a_server(kind: ServerKind) {

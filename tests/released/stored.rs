@@ -2,19 +2,14 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
-use std::time::UNIX_EPOCH;
 
 use lockfence_testkit::{
-    Conn, Reply, Server, ServerBuilder, ServerKind, WallClock, cmd, on_servers_with, parse, previous_release,
+    Conn, Reply, Server, ServerBuilder, ServerKind, cmd, on_servers_with, parse, previous_release,
     server_tests, wait_for, wait_until,
 };
 
-use crate::{LONG_MS, PATIENCE, path, text};
-
-const YEAR_SECONDS: i64 = 365 * 86_400;
-/// How far times may have moved on. The stored leases differ by half a day or more.
-const TOLERANCE_MS: u64 = 600_000;
+use crate::fixtures::{TOLERANCE_MS, YEAR_SECONDS, clock_after, number, unpack};
+use crate::{LONG_MS, PATIENCE};
 
 /// One release for each distinct stored form. The releases in between wrote the same as the one before them.
 fn releases() -> [&'static str; 4] {
@@ -133,12 +128,6 @@ fn assert_grants_a_higher_token(release: &str, server: &Server, lock: &str) {
     assert!(token > number(release, "highest-token"), "{release}: {lock} got {token}");
 }
 
-/// A clock that shows so many seconds after the fixtures were written: stored leases end by the wall clock.
-fn clock_after(release: &str, seconds: i64) -> WallClock {
-    let now = UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed();
-    WallClock::shifted_by(number(release, "time") + seconds - now)
-}
-
 fn from_rdb(release: &str, builder: ServerBuilder) -> Server {
     builder.file("dump.rdb", unpack(release, "dump.rdb")).start()
 }
@@ -185,15 +174,4 @@ fn messages(release: &str, file: &str) -> Vec<Reply> {
     }
     assert!(rest.is_empty() && !messages.is_empty(), "{file} is incomplete");
     messages
-}
-
-fn number(release: &str, file: &str) -> i64 {
-    text(release, &format!("stored/{file}")).trim().parse().unwrap()
-}
-
-fn unpack(release: &str, file: &str) -> Vec<u8> {
-    let output =
-        Command::new("gzip").arg("-dc").arg(path(release, &format!("stored/{file}.gz"))).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    output.stdout
 }

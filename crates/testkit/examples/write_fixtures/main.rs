@@ -1,6 +1,8 @@
 //! `write_fixtures <module> <folder>`: lets a released module store one history in every form. `scripts/fixtures` runs
-//! this, and `tests/released/stored.rs` reads the files.
+//! this, and `tests/released` reads the files.
 #![allow(clippy::expect_used, clippy::indexing_slicing, reason = "a tool for tests")]
+
+mod own_files;
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -65,7 +67,9 @@ fn main() -> io::Result<()> {
     let mut stream = Vec::new();
     replica.read_to_end(&mut stream)?;
     fs::write(folder.join("replication.resp"), stream)?;
-    write_aux_data(module, folder)
+    write_aux_data(module, folder)?;
+    own_files::write_lease_file(module, folder)?;
+    own_files::write_sentinels_file(module, folder)
 }
 
 /// An RDB file without keys: only its AUX data has the highest token. On Redis 7.0 the module writes no such data.
@@ -82,7 +86,7 @@ fn take(conn: &mut Conn, lock: &str, owner: &str, mode: &[Vec<u8>]) -> u64 {
     conn.cmd([&args!["LOCK.ACQUIRE", lock, owner, DAY_MS], mode].concat()).token()
 }
 
-/// Every mode with every form of an owner's name, renewals, fences, and fenced data.
+/// Every mode with every form of an owner's name, renewals, a change of owner, fences, and fenced data.
 fn hold_locks(conn: &mut Conn) {
     let longest = "w".repeat(512);
     let owners = [
@@ -105,6 +109,9 @@ fn hold_locks(conn: &mut Conn) {
     cmd!(conn, "FENCE.ADVANCE", "fence", 41).no_err();
     cmd!(conn, "FENCE.CALL", "fence", 42, "INCR", "balance").no_err();
     cmd!(conn, "FENCE.ADVANCE", "expiring-fence", 42, "PX", DAY_MS).no_err();
+
+    take(conn, "resumed", "alice", &[]);
+    assert_eq!(cmd!(conn, "LOCK.EXTEND", "resumed", "alice", DAY_MS, "OWNER", "bob").int(), 1);
 
     take(conn, "restored", "alice", &[]);
     let dump = cmd!(conn, "DUMP", "restored");
