@@ -21,7 +21,7 @@ func TestAProgramOfARelease(t *testing.T) {
 	defer db.Close()
 	eventually(t, "PostgreSQL answers", func() bool { return db.Ping() == nil })
 
-	printed, err := exec.Command("go", "run", "./released/70df4076", s.address, plain.address, url).CombinedOutput()
+	printed, err := exec.Command("go", "run", "./released/dbb2652d", s.address, plain.address, url).CombinedOutput()
 	equal(t, missingModuleWarning.ReplaceAllString(string(printed), ""), "done\n")
 	must(t, err)
 }

@@ -13,7 +13,7 @@ EXPECTED_WARNING = 'lockfence: lock "data" could not be acquired: .*WRONGTYPE.*\
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", ["70df4076"])
+@pytest.mark.parametrize("release", ["dbb2652d"])
 def test_a_released_program(start, release):
     command = [sys.executable, HERE / "released" / release / "program.py", *(str(start().port) for _ in range(3))]
     result = subprocess.run(command, env={**os.environ, "PYTHONPATH": str(HERE.parent)}, capture_output=True, text=True)

@@ -1,4 +1,4 @@
-// A program that follows the user docs of 1.10.0 must compile and run. Never change it.
+// A program that follows the user docs of 2.0.0 must compile and run. Never change it.
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
@@ -11,10 +11,10 @@ function run(program, ...args) {
   return stdout;
 }
 
-test('the program for 1.10.0 compiles, runs and ends by itself', async (t) => {
+test('the program for 2.0.0 compiles, runs and ends by itself', async (t) => {
   const servers = await Promise.all([startServer(), startServer(), startServer()]);
   t.after(() => Promise.all(servers.map((server) => server.stop())));
   run('../node_modules/.bin/tsc', '-p', 'released');
   const ports = servers.map(({ port }) => port);
-  assert.equal(run(process.execPath, '../build/released/70df4076/program.mjs', ...ports), 'done\n');
+  assert.equal(run(process.execPath, '../build/released/dbb2652d/program.mjs', ...ports), 'done\n');
 });

@@ -1,4 +1,4 @@
-//! The command lines, exit statuses and JSON that the docs of 1.10.0 show. They must keep working, so do not change them.
+//! The command lines, exit statuses and JSON that the docs of 2.0.0 show. They must keep working, so do not change them.
 
 use std::fs;
 
@@ -73,6 +73,14 @@ fn run() {
             "ran",
             "lockfence run --lock nightly --wait 1m --ttl 6m --hold-at-least 5m --max-hold 1h --quiet -E 0 -- echo ran",
         ),
+        (0, "finished:", "lockfence ls nightly"),
+        (
+            0,
+            "second\nfirst\n",
+            "lockfence run --lock second --lock first -- printenv LOCKFENCE_LOCK_1 LOCKFENCE_LOCK_2 LOCKFENCE_TOKEN_1 LOCKFENCE_TOKEN_2",
+        ),
+        (117, "", "lockfence run --lock first --lock lock --no-wait -- true"),
+        (125, "--grace", "lockfence run --lock deploy --ttl 30s --grace 11s -- true"),
         (117, "", "lockfence run --lock nightly --no-wait -- true"),
         (0, "", "lockfence run --lock lock --wait 500ms --quiet -E 0 -- false 2>out && test ! -s out"),
         (118, "lost", "lockfence run --lock deploy -- $0 break deploy --yes"),
@@ -102,6 +110,7 @@ fn other_subcommands() {
         (0, "build8", "lockfence info lock"),
         (1, "free", "lockfence info old"),
         (1, "", "lockfence break old --yes"),
+        (125, "", "lockfence break 'p*' --yes"),
         (0, "broken", "lockfence break pool --yes >out && lockfence log 'p*'"),
         (0, "\n1 server, no findings\n", "lockfence doctor"),
         (0, "--lock", "lockfence help run"),
@@ -125,6 +134,7 @@ fn addresses() {
         (0, "SERVERS", "n=$LOCKFENCE_NODES; lockfence --node $n --node $n/1 --node $n/2 ls"),
         (0, "SERVERS", "n=$LOCKFENCE_NODES; LOCKFENCE_NODES=\"$n,$n/1 ${n#redis://}/2\" lockfence ls"),
         (0, "socket_timeout", "lockfence --node \"$LOCKFENCE_NODES?socket_timeout=5\" ls"),
+        (125, "", "lockfence --node 'redis+cluster://a, b, c' ls"),
         (125, "rediss://", "lockfence --node \"$LOCKFENCE_NODES?ssl=true\" ls"),
         (
             125,

@@ -1,6 +1,6 @@
-//! A program written from the user docs of 1.10.0. Never change it: if it stops compiling or working, so do those of users.
+//! A program written from the user docs of 2.0.0. Never change it: if it stops compiling or working, so do those of users.
 
-mod at_70df4076;
+mod at_dbb2652d;
 
 use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, server_tests};
 
@@ -9,11 +9,11 @@ use crate::{run, three};
 server_tests! {
     fn the_program_works_on_one_server(kind: ServerKind) {
         let server = Server::start(kind);
-        run(at_70df4076::bank(&server.url())).unwrap();
-        run(at_70df4076::jobs(&server.url())).unwrap();
-        run(at_70df4076::losses(&server.url())).unwrap();
-        run(at_70df4076::settings(&server.url())).unwrap();
-        at_70df4076::without_async(&server.url()).unwrap();
+        run(at_dbb2652d::bank(&server.url())).unwrap();
+        run(at_dbb2652d::jobs(&server.url())).unwrap();
+        run(at_dbb2652d::losses(&server.url())).unwrap();
+        run(at_dbb2652d::settings(&server.url())).unwrap();
+        at_dbb2652d::without_async(&server.url()).unwrap();
     }
 
     fn the_program_works_on_every_topology(kind: ServerKind) {
@@ -26,7 +26,7 @@ server_tests! {
             quorum.iter().map(|server| server.url().to_string()).collect(),
         ];
         for (database, nodes) in topologies.iter().enumerate() {
-            run(at_70df4076::stock(nodes, &format!("{}/{database}", data.url()))).unwrap();
+            run(at_dbb2652d::stock(nodes, &format!("{}/{database}", data.url()))).unwrap();
         }
     }
 }

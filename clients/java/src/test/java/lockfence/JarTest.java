@@ -223,12 +223,12 @@ class JarTest extends Scenario {
     }
 
     @Test
-    void aProgramForVersion1100Works() throws Exception {
+    void aProgramForVersion200Works() throws Exception {
         Server data = own(Server.start());
         String sql = own(new Postgres()).url();
-        String program = PROGRAMS + "/Version1100.java";
+        String program = PROGRAMS + "/Version200.java";
         List<String> command = Programs.java(path -> true, program, "" + server().port(), "" + data.port(), sql);
-        assertTrue(Programs.run(folder, command).contains("all as in 1.10.0"));
+        assertTrue(Programs.run(folder, command).contains("all as in 2.0.0"));
     }
 
     /** The recipes use no library. The replica is distant, so it has a result in time only if that was confirmed. */

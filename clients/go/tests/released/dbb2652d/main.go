@@ -1,4 +1,4 @@
-// A program that follows the user docs of release 1.10.0. Its arguments are the addresses of a server with the module and
+// A program that follows the user docs of release 2.0.0. Its arguments are the addresses of a server with the module and
 // of one without, and the URL of a PostgreSQL database.
 package main
 
@@ -94,6 +94,7 @@ func handOverAndFence(locks *lockfence.Lockfence) {
 	is(first.Release(ctx), nil)
 	lock := must(locks.Resume(ctx, detached))
 	equal(lock.Token(), first.Token())
+	is(failure(locks.Resume(ctx, detached)), lockfence.ErrLost)
 	fence := must(lock.Fence(ctx, data, lockfence.FenceExpiry(time.Hour)))
 	equal(store.TTL(ctx, "fence:e").Val() > time.Minute, true)
 	is(fence.Write(ctx, "n", 1, 0), nil)

@@ -44,11 +44,18 @@ pub(crate) async fn jobs(url: &str) -> Outcome {
     let held = locks.clone().resume(&detached).await?;
     let info = locks.info("job").await?.ok_or("it is held")?;
     assert_eq!((info.holder.to_string(), info.token), ("web".to_owned(), held.token()));
+    assert!(matches!(locks.resume(&detached).await, Err(Error::Lost(_))));
     let waited = locks.acquire("job", Options::wait_up_to(Duration::from_millis(50))).await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })));
 
     locks.acquire("nightly", Options::wait_forever().hold_at_least(MINUTE)).await?.release().await;
     assert!(matches!(locks.try_acquire("nightly").await, Err(Error::Held { .. })));
+    let at_least = Options::wait_forever().hold_at_least(MINUTE);
+    locks.acquire("skipped", at_least).await?.release_now().await;
+    locks.acquire_all(["skipped:a", "skipped:b"], at_least).await?.release_now().await;
+    for name in ["skipped", "skipped:a", "skipped:b"] {
+        assert!(locks.info(name).await?.is_none());
+    }
     for (name, options) in [("readers", Options::try_once().shared()), ("pool", Options::try_once().limit(2))]
     {
         let (first, second) = (locks.acquire(name, options).await?, locks.acquire(name, options).await?);

@@ -1,4 +1,4 @@
-"""What the user docs of 1.10.0 show, with threads and with asyncio: program.py PORT PORT PORT"""
+"""What the user docs of 2.0.0 show, with threads and with asyncio: program.py PORT PORT PORT"""
 
 import asyncio
 import sqlite3
@@ -44,7 +44,15 @@ with raises(Fenced):
     first.write("a", "late")
 lock.release()
 
+# An object that is acquired again is only a mutex, but `with` gives one that can write.
+with lock as held:
+    assert held.write("reused", held.token) == b"OK"
+    with raises(RuntimeError):
+        lock.write("reused", 0)
+
 # Kinds of locks.
+with raises(ValueError):
+    locks.lock("lock:r", renew=False)
 with locks.lock("lock:r", shared=True), locks.lock("lock:r", shared=True, blocking=False):
     assert not locks.lock("lock:r").acquire(blocking=False)
 with locks.lock("lock:s", limit=2), locks.lock("lock:s", limit=2):
@@ -57,6 +65,8 @@ with locks.lock("lock:export", timeout=600) as lock:
     detached = lock.detach()
 with locks.resume(detached) as resumed:
     assert isinstance(detached, str) and resumed.token == lock.token
+    with raises(LockLost):
+        locks.resume(detached)
 with locks.lock_all(["lock:b", "lock:a"]) as both:
     with both.transaction() as tx:
         tx.call("DECRBY", "a", 30)
@@ -75,7 +85,7 @@ with raises(LockLost), locks.lock("lock:hangs", max_hold=0.05, on_lost=lambda re
 client.set("data", 1)
 with raises(NoQuorum) as failed:
     locks.lock("data").acquire()
-assert isinstance(failed.value, redis.ConnectionError)
+assert isinstance(failed.value, redis.ConnectionError) and not isinstance(failed.value, LockError)
 assert events[-1].outcome == "failed" and events[-1].error is failed.value
 assert issubclass(LockLost, LockNotOwnedError) and issubclass(Fenced, LockNotOwnedError) and issubclass(LockHeld, LockError)
 

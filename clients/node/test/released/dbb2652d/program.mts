@@ -1,4 +1,4 @@
-// Uses every name and option that the user docs of 1.10.0 show. Arguments: the ports of three servers.
+// Uses every name and option that the user docs of 2.0.0 show. Arguments: the ports of three servers.
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createRequire } from 'node:module';
@@ -57,8 +57,15 @@ for (const client of [redis, ioredis]) {
   await Promise.all([expiring.extend(200), lossOf(expiring)]);
   assert.throws(() => expiring.signal.throwIfAborted(), LockLost);
 
-  const detached: string = await (await locks.acquire('job')).detach();
-  await (await locks.resume(detached)).release();
+  // @ts-expect-error: an unknown option
+  await assert.rejects(async () => locks.acquire('typo', { timeout: LONG }), TypeError);
+
+  const job = await locks.acquire('job');
+  const detached: string = await job.detach();
+  await assert.rejects(job.write('n', 0), Fenced);
+  const resumed = await locks.resume(detached);
+  await assert.rejects(locks.resume(detached), LockLost);
+  await resumed.release();
   await assert.rejects(locks.resume(detached), LockLost);
 
   // Groups and transactions.

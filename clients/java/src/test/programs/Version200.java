@@ -13,10 +13,10 @@ import org.springframework.integration.support.locks.LockRegistry;
 import redis.clients.jedis.RedisClient;
 
 /**
- * Follows the user docs of 1.10.0, and is never to be changed. Its arguments are the ports of a server with the module and
+ * Follows the user docs of 2.0.0, and is never to be changed. Its arguments are the ports of a server with the module and
  * of one without, and the JDBC URL of a PostgreSQL database.
  */
-public class Version1100 {
+public class Version200 {
     static final Duration HOUR = Duration.ofHours(1);
     static final LockOptions OPTIONS = LockOptions.defaults().ttl(HOUR).holder("web").maxWait(Duration.ofMinutes(1));
     static RedisClient redis;
@@ -48,7 +48,7 @@ public class Version1100 {
         observed(LettuceLockfence.createObserved(lettuce, observer), events);
         observed(SpringLockfence.createObserved(factory, observer), events);
         mocks();
-        System.out.println("all as in 1.10.0");
+        System.out.println("all as in 2.0.0");
         System.exit(0);
     }
 
@@ -59,6 +59,7 @@ public class Version1100 {
                     List.of("web", lock.token(), "exclusive", 1L, 0L),
                     List.of(info.holder(), info.token(), info.mode(), info.holders(), info.waiters()));
             assertTrue(lock.isHeld() && lock.remaining().toMinutes() > 30 && info.ttl().toMinutes() > 30);
+            assertTrue(info.limit().equals(OptionalLong.of(1)) && info.heldFor().compareTo(HOUR) < 0);
             assertTrue(locks.tryAcquire("a").isEmpty());
             assertThrows(LockHeldException.class, () -> locks.acquire("a", OPTIONS.maxWait(Duration.ofMillis(20))));
             assertEquals(List.of(true, false), List.of(lock.write("key", "ü", "EX", 60), lock.write("key", 1, "NX")));
@@ -94,6 +95,7 @@ public class Version1100 {
         assertThrows(IllegalStateException.class, () -> first.write("key", 1));
         try (HeldLock resumed = locks.resume(detached)) {
             assertEquals(first.token(), resumed.token());
+            assertThrows(LockLostException.class, () -> locks.resume(detached));
         }
         assertTrue(locks.tryAcquire("kept").isEmpty());
         breakLock("kept");
@@ -174,6 +176,8 @@ public class Version1100 {
     }
 
     static void mocks() {
+        var info = new LockInfo("web", 7, HOUR, "exclusive", 1, 0, OptionalLong.of(1), Duration.ZERO);
+        assertEquals(7, info.token());
         assertTrue(new UnavailableException("why", true).mayHaveRun());
         assertEquals(2, new PartlyAppliedException(2, "why").failedCommand());
         List.of(new LockfenceException("why"), new FencedException("why"), new LockHeldException("why"), new LockLostException("why"))
