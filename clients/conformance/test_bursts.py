@@ -54,7 +54,6 @@ def test_nothing_is_deferred_behind_a_proxy(topology, me):
     assert proxy.refused <= {b"COMMAND", b"FENCE.ADVANCE", b"EVAL"}
 
 
-@pytest.mark.new_rule
 @on(WithReplicaWait)
 def test_the_error_in_a_pause_names_the_replica(topology, workers, name):
     """While locking pauses for a missing replica, an acquire fails with the outage error, which names that replica."""

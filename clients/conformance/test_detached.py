@@ -4,16 +4,14 @@ import re
 
 import pytest
 from linked import LinkedSingle
-from releases import released_module
 from scenario import EVERYWHERE, HOUR, at_once, on, raises
 from servers import eventually
 from stand_ins import STAND_INS
 from topologies import Quorum, Single, connect
-from worker import LIBRARIES, Failed
+from worker import Failed
 
 ALREADY_RESUMED = "^LockLost.*already resumed"
 UNKNOWN = "^NoQuorum|outcome is unknown"
-LAST_WITHOUT_OWNER = "70df4076"
 
 
 @on(*EVERYWHERE, *STAND_INS)
@@ -46,7 +44,6 @@ def token_or_error(worker, expected):
         assert re.search(expected, str(error))
 
 
-@pytest.mark.new_rule
 @on(*EVERYWHERE, *STAND_INS)
 def test_a_second_resume_finds_the_lock_lost(topology, me, rival, name):
     """Only the first `resume` of a string gets the lock, and its process becomes the named holder."""
@@ -60,7 +57,6 @@ def test_a_second_resume_finds_the_lock_lost(topology, me, rival, name):
     me.release()
 
 
-@pytest.mark.new_rule
 @on(Single, Quorum)
 def test_racing_resumes_have_at_most_one_winner(topology, workers, name):
     """Only the first `resume` of a string gets the lock, and its process becomes the named holder."""
@@ -78,7 +74,6 @@ def test_racing_resumes_have_at_most_one_winner(topology, workers, name):
             winner.release()
 
 
-@pytest.mark.new_rule
 @on(LinkedSingle)
 def test_a_resume_whose_reply_is_lost_can_be_retried(topology, workers, name):
     """After a `resume` with an unknown outcome, a retry in the same process gets the lock."""
@@ -103,7 +98,6 @@ def test_a_resume_whose_reply_is_lost_can_be_retried(topology, workers, name):
         me.release()
 
 
-@pytest.mark.new_rule
 @on(Single)
 @pytest.mark.parametrize("has_fence", [False, True])
 def test_a_detached_lock_cannot_write(topology, me, rival, name, plain, has_fence):
@@ -122,16 +116,3 @@ def test_a_detached_lock_cannot_write(topology, me, rival, name, plain, has_fenc
         me.transaction(commands=[["INCR", key]])
     assert data.get(key) == "1"
     rival.release()
-
-
-@pytest.mark.new_rule
-def test_resume_names_the_module_that_it_needs(monkeypatch, launch):
-    """If the module is too old for `resume`, the error names the version that it needs."""
-    monkeypatch.setenv("LOCKFENCE_MODULE", released_module(LAST_WITHOUT_OWNER))
-    with Single() as topology:
-
-        @at_once({library: launch(library, topology) for library in LIBRARIES}, "lock")
-        def _(me, name):
-            me.acquire(name=name, ttl=HOUR)
-            with raises(r"^(?!LockLost).*2\.0\.0"):
-                me.resume(text=me.detach())

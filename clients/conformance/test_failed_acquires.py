@@ -82,7 +82,6 @@ def test_each_cause_is_logged_once(single, connected, warnings):
         assert [len(warnings(me, cause)) for cause, *_ in REFUSALS] == [1] * len(REFUSALS)
 
 
-@pytest.mark.new_rule
 def test_a_refused_minimum_hold_is_reported(single, connected, tmp_path):
     """If the server refuses the remainder of `hold_at_least`, the caller gets an error or a warning."""
     single.ask("CONFIG", "SET", "lockfence.max-ttl-ms", HOUR)

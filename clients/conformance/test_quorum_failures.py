@@ -66,7 +66,6 @@ def test_the_leases_of_a_lost_lock_stay_until_the_holder_lets_go(quorum, workers
         eventually(lambda: quorum.count(name, "holders") == 0)
 
 
-@pytest.mark.new_rule
 def test_a_lost_lock_keeps_its_minimum_time(quorum, workers):
     """`hold_at_least` also applies to the leases that remain of a lost lock."""
     *broken, kept = quorum.primaries
@@ -83,7 +82,6 @@ def test_a_lost_lock_keeps_its_minimum_time(quorum, workers):
         assert quorum.state(kept, name)["ttl-ms"] > HOUR / 2
 
 
-@pytest.mark.new_rule
 def test_a_failed_resume_leaves_no_lease(quorum, workers):
     """A `resume` that finds the lock lost releases its remaining leases."""
 

@@ -58,7 +58,6 @@ def assert_same_replies(topology, me, name, plain):
     assert replies["group"] == replies["lock"]
 
 
-@pytest.mark.new_rule
 @on(Single)
 def test_a_call_has_one_reply(topology, me, name, plain):
     """`call` returns the same value through a lock, a group or any fence. A transaction returns RESP2 types."""
@@ -82,14 +81,12 @@ def assert_exact_counters(topology, me, name, plain, kind):
         assert me.call(words=["GET", "counter"]) == "0"
 
 
-@pytest.mark.new_rule
 @on(Single, only=(*PYTHON, "rust", "go", "lettuce", "jedis"))
 def test_a_large_integer_is_exact(topology, me, name, plain):
     """An integer in a reply is exact, or the error says that the commands have run."""
     assert_exact_counters(topology, me, name, plain, int)
 
 
-@pytest.mark.new_rule
 @on(Single, only=NODE)
 def test_node_needs_strings_for_a_large_integer(topology, me, launch, name, plain):
     """An integer in a reply is exact, or the error says that the commands have run."""

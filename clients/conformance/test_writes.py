@@ -84,7 +84,6 @@ def test_the_clients_wait_covers_a_write(single, launch, library):
         replica.resume()
 
 
-@pytest.mark.new_rule
 @on(WithReplicaWait)
 def test_an_unconfirmed_write_is_in_doubt(topology, me, name):
     """With `replica-wait-ms`, a write or transaction that a replica does not confirm may or may not have run."""

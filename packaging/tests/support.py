@@ -16,6 +16,7 @@ ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 MODULE = "lib/redis/modules/liblockfence.so"
 VERSION = re.search(r'^version = "(.*)"$', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
+PREVIOUS_RELEASE = (ROOT / "tests/released/releases.txt").read_text().split()[-1]
 BUILD_SECONDS = 1800
 WAIT_SECONDS = 90
 

@@ -9,10 +9,9 @@ from unittest.mock import ANY
 
 import pytest
 import yaml
-from support import ROOT, TARGET, sh
+from support import PREVIOUS_RELEASE, ROOT, TARGET, sh
 
 CHART = ROOT / "packaging/helm"
-RELEASED = "70df4076"  # 1.10.0
 METRICS = {"enabled": True, "podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}
 NO_USER = {"runAsUser": None, "runAsGroup": None, "fsGroup": None}
 QUIET_IN_A_RESTART = "LockfenceLeasesExpired", "LockfenceRepliesUnconfirmed"
@@ -50,7 +49,7 @@ def server_env(found: list[dict]) -> dict[str, str | None]:
 
 @pytest.fixture
 def released_chart(tmp_path: Path) -> Path:
-    sh(f"git -C {ROOT} archive {RELEASED}:packaging/helm | tar -x", tmp_path)
+    sh(f"git -C {ROOT} archive {PREVIOUS_RELEASE}:packaging/helm | tar -x", tmp_path)
     return tmp_path
 
 

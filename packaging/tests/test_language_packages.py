@@ -4,7 +4,7 @@ import shutil
 import zipfile
 
 import pytest
-from support import ROOT, TARGET, VERSION, assert_program_writes, assert_written, documented, sh
+from support import PREVIOUS_RELEASE, ROOT, TARGET, VERSION, assert_program_writes, assert_written, documented, sh
 
 GIT = {"REPO": ROOT.as_uri(), "COMMIT": sh("git rev-parse HEAD", ROOT).strip()}
 
@@ -72,7 +72,9 @@ def project(dist, tmp_path):
 def released(tmp_path_factory):
     """A folder with the wheel and the npm package of the last release. The documented commands must replace them."""
     folder = tmp_path_factory.mktemp("released")
-    sh(f"git -C {ROOT} archive 70df4076 clients | tar -x", folder)
+    sh(f"git -C {ROOT} archive {PREVIOUS_RELEASE} | tar -x", folder)
+    # Between releases the checkout has the same version, which pip would not install again.
+    sh("scripts/version 0.0.1", folder)
     sh("python3 -m pip wheel --quiet --no-deps ./clients/python", folder)
     sh(f"npm ci --ignore-scripts --no-audit; npm pack --pack-destination {folder}", folder / "clients/node")
     return folder
