@@ -61,10 +61,15 @@ impl ServerKind {
         self.is_valkey() && self.version() >= Version { major, minor, patch: 0 }
     }
 
-    /// Whether this server's I/O threads can drop replies (valkey#4060), so that the module grants no lock with them.
+    /// Whether this server's I/O threads can drop replies (valkey#4060, valkey#5669), so that the module grants no lock with them.
     pub fn drops_replies_with_threads(self) -> bool {
         let Version { major, minor, patch, .. } = self.version();
-        self.is_valkey() && matches!((major, minor, patch), (9, 0, ..5) | (9, 1, 0))
+        let drops = match (major, minor, patch) {
+            (9, 0, ..5) | (9, 1, 0) => true,
+            (9, 1, ..5) | (9, 2, ..2) => !cfg!(target_arch = "x86_64"),
+            _ => false,
+        };
+        self.is_valkey() && drops
     }
 
     /// Active defragmentation needs the server's own build of jemalloc, which Debian replaces.
