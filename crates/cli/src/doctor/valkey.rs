@@ -1,6 +1,7 @@
 //! The checks for faults of Valkey that can give a lock a second holder.
 
 use lockfence_client::admin::SentinelDetails;
+use lockfence_core::dropped_replies;
 
 use super::commands::set_on_sentinels;
 use super::remark::{Problem, finding, not_checked};
@@ -60,20 +61,18 @@ pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Proble
     verdict
 }
 
-/// The threads can drop replies in any setup (valkey#4060), and later replies then answer the wrong requests.
+/// The threads can drop replies in any setup, and later replies then answer the wrong requests.
 pub(super) fn io_threads(server: &Server, _: &Setup) -> Result<(), Problem> {
     let Ok(version) = server.info("valkey_version") else { return Ok(()) };
-    if !drops_bytes(version) || server.setting("io-threads")? == "1" {
+    let Some(fixed) = drops_replies_before(version, server.info("os")?) else { return Ok(()) };
+    if server.setting("io-threads")? == "1" {
         return Ok(());
     }
-    let effect = if server.has_safe_defaults() {
-        "this server grants no locks"
-    } else {
-        "a client can mistake another reply for a grant"
-    };
     finding(
-        format!("with io-threads, Valkey {version} can drop replies, so {effect}"),
-        "set io-threads 1 with CONFIG SET and in redis.conf; server-faults.md lists the versions that fix this bug",
+        format!(
+            "with io-threads, Valkey {version} can drop replies, so this server grants no locks. With an older module it does, and a client can mistake another reply for a grant"
+        ),
+        format!("set io-threads 1 with CONFIG SET and in redis.conf, or upgrade to Valkey {fixed}"),
     )
 }
 
@@ -91,8 +90,9 @@ fn keeps_stale_reports(version: &str) -> bool {
     numbers(version) >= vec![9, 1]
 }
 
-fn drops_bytes(version: &str) -> bool {
-    matches!(numbers(version).as_slice(), [9, 0, 0..5, ..] | [9, 1, 0, ..])
+/// The version with the fix, if this one needs it. `os` is the `INFO` field, which ends with the server's processor.
+fn drops_replies_before(version: &str, os: &str) -> Option<&'static str> {
+    dropped_replies::fixed_in(*numbers(version).first_chunk()?, os.rsplit(' ').next()?)
 }
 
 fn numbers(version: &str) -> Vec<u32> {
@@ -101,23 +101,29 @@ fn numbers(version: &str) -> Vec<u32> {
 
 #[cfg(test)]
 mod tests {
-    use super::{drops_bytes, keeps_stale_reports};
+    use super::{drops_replies_before, keeps_stale_reports};
 
     #[test]
-    fn each_fault_has_its_versions() {
-        for (version, keeps, drops) in [
-            ("8.1.4", false, false),
-            ("9.0.0", false, true),
-            ("9.0.4", false, true),
-            ("9.0.5", false, false),
-            ("9.0.10", false, false),
-            ("9.1.0-rc2", true, true),
-            ("9.1.0", true, true),
-            ("9.1.1", true, false),
-            ("9.2.0", true, false),
-            ("10.0.0", true, false),
+    fn sentinels_keep_stale_reports_from_9_1() {
+        for version in ["8.1.4", "9.0.0", "9.0.10"] {
+            assert!(!keeps_stale_reports(version), "{version}");
+        }
+        for version in ["9.1.0-rc2", "9.1.0", "9.1.1", "9.2.0", "10.0.0"] {
+            assert!(keeps_stale_reports(version), "{version}");
+        }
+    }
+
+    #[test]
+    fn dropped_replies_depend_on_the_servers_version_and_processor() {
+        for (version, os, fixed) in [
+            ("9.0.4", "Linux 6.1.0-37-amd64 x86_64", Some("9.0.5")),
+            ("9.0.10", "Linux 6.1.0-37-arm64 aarch64", None),
+            ("9.1.0-rc2", "Linux 6.1.0-37-amd64 x86_64", Some("9.1.1")),
+            ("9.1.4", "Linux 6.1.0-37-amd64 x86_64", None),
+            ("9.1.4", "Linux 6.1.0-37-arm64 aarch64", Some("9.1.5")),
+            ("9.2.1", "Darwin 24.5.0 arm64", Some("9.2.2")),
         ] {
-            assert_eq!((keeps_stale_reports(version), drops_bytes(version)), (keeps, drops), "{version}");
+            assert_eq!(drops_replies_before(version, os), fixed, "{version} on {os}");
         }
     }
 }
