@@ -142,6 +142,39 @@ server_tests! {
         }
     }
 
+    fn allowing_other_commands_again_does_not_restore_a_category(kind: ServerKind) {
+        let server = Server::start(kind);
+        for (rules, denied) in [
+            ("-@admin +slowlog +latency", "LOCK.BREAK lock"),
+            ("-@admin +slowlog +latency +lastsave +bgsave +bgrewriteaof +role +config|get +client", "LOCK.LOG"),
+            ("-@dangerous +info +slowlog +lastsave", "LOCK.BREAK lock"),
+            ("-@write +@list +@set", "FENCE.WRITE lock 1 data x"),
+            ("-@write +@list +@set +@sortedset +@hash +@stream", "LOCK.ACQUIRE lock me 1000"),
+            ("-@write +@keyspace +@fast", "FENCE.WRITE lock 1 data x"),
+            ("-@write (~lock +@write)", "FENCE.WRITE lock 1 data x"),
+            ("-@read +@string +@list +@set +@sortedset +@hash", "LOCK.INFO lock"),
+        ] {
+            assert_noperm(&mut user(&server, &format!("~* +@all {rules}")), &[denied]);
+        }
+    }
+
+    fn denying_other_commands_does_not_remove_a_category(kind: ServerKind) {
+        let server = Server::start(kind);
+        for rules in [
+            "-set -mset -msetnx -del -rename -renamenx -dump -restore",
+            "-@string -@keyspace -@bitmap -@hyperloglog -@list -@hash",
+            "-@string -@keyspace -@set",
+            "-bgrewriteaof -bgsave -save -config -debug -failover -replicaof -shutdown -monitor -module -acl",
+            "-slowlog",
+        ] {
+            let mut conn = user(&server, &format!("~* +@all {rules}"));
+            let token = hold(&mut conn, "lock", "me");
+            cmd!(conn, "FENCE.WRITE", "lock", token, "data", "x").ok();
+            cmd!(conn, "LOCK.INFO", "lock").no_err();
+            assert_eq!(cmd!(conn, "LOCK.BREAK", "lock").int(), 1, "{rules}");
+        }
+    }
+
     /// Modules can add categories since Redis 7.4 and Valkey 8.0.
     fn the_category_lockfence_contains_the_public_commands(kind: ServerKind) {
         let server = Server::start(kind);
