@@ -74,8 +74,11 @@ def _build_go() -> None:
 
 def _build_java() -> None:
     _extract(TREE, JAVA_WORKER, "clients/java")
-    drivers = (JAVA_TARGET / "worker.classpath").read_text()
-    options = ["-proc:none", "-cp", drivers, "-sourcepath", "main/java:test/java", "-d", "main/resources"]
+    # The worker's own class path lacks Spring, which the library needs only to compile.
+    jars = TREE / "compile.classpath"
+    list_jars = ["mvn", "--batch-mode", "--quiet", "dependency:build-classpath", f"-Dmdep.outputFile={jars}"]
+    subprocess.run(list_jars, cwd=ROOT / "clients/java", check=True)
+    options = ["-proc:none", "-cp", jars.read_text(), "-sourcepath", "main/java:test/java", "-d", "main/resources"]
     command = ["javac", "-J-XX:TieredStopAtLevel=1", *options, TREE / JAVA_WORKER / "Worker.java"]
     subprocess.run(command, cwd=TREE / "clients/java/src", check=True)
 

@@ -1,6 +1,5 @@
 """The values that fenced commands return."""
 
-import pytest
 from scenario import on, raises
 from topologies import Single, connect
 from worker import NODE, PYTHON
