@@ -1,6 +1,6 @@
 //! The nodes of a cluster, and messages between the modules on them.
 
-use std::ffi::{c_char, c_int};
+use std::ffi::c_char;
 use std::{ptr, slice};
 
 use redis_module::raw;
@@ -8,6 +8,8 @@ use redis_module::raw;
 use super::{Ctx, api};
 
 const ID_BYTES: usize = raw::REDISMODULE_NODE_ID_LEN as usize;
+/// The server's `NET_IP_STR_LEN`.
+const IP_BYTES: usize = 46;
 
 /// A handler's arguments are the context, the sender's ID, the kind of message, and its bytes with their number.
 pub(crate) type MessageHandler =
@@ -37,40 +39,57 @@ impl NodeId {
     }
 }
 
+/// A replica in the cluster's table of nodes.
+pub(crate) struct ListedReplica {
+    pub(crate) id: NodeId,
+    pub(crate) ip: Vec<u8>,
+    pub(crate) port: u16,
+    /// Whether the cluster has marked it `fail`.
+    pub(crate) has_failed: bool,
+    /// Whether its settings let it replace its primary.
+    pub(crate) may_fail_over: bool,
+}
+
 impl Ctx {
-    /// The nodes that this server knows, in the order of their IDs.
-    pub(crate) fn cluster_nodes(self) -> Vec<NodeId> {
+    /// The replicas of a node in the order of their IDs, apart from those that have lost their address.
+    pub(crate) fn replicas_of(self, primary: NodeId) -> Vec<ListedReplica> {
         let mut len = 0;
         // SAFETY: the server returns null or that many IDs, which are copied before the list is freed.
-        unsafe {
+        let mut ids: Vec<NodeId> = unsafe {
             let list = api!(RedisModule_GetClusterNodesList(self.raw(), &raw mut len));
             if list.is_null() {
                 return Vec::new();
             }
-            let mut ids: Vec<_> =
-                slice::from_raw_parts(list, len).iter().map(|id| NodeId::new(*id)).collect();
+            let ids = slice::from_raw_parts(list, len).iter().map(|id| NodeId::new(*id)).collect();
             api!(RedisModule_FreeClusterNodesList(list));
-            ids.sort_unstable();
             ids
-        }
+        };
+        ids.sort_unstable();
+        ids.into_iter().filter_map(|id| self.replica(id, primary)).collect()
     }
 
-    /// Whether `node` is a replica of `primary` that has not failed, and whose settings allow a failover.
-    pub(crate) fn can_replace(self, node: NodeId, primary: NodeId) -> bool {
-        let (mut followed, mut flags): (NodeId, c_int) = (NodeId([0; ID_BYTES + 1]), 0);
-        // SAFETY: the server fills at most an ID's bytes, and skips the fields that are null.
-        unsafe {
+    /// The node `id`, if it is a replica of `primary`.
+    fn replica(self, id: NodeId, primary: NodeId) -> Option<ListedReplica> {
+        let (mut ip, mut follows, mut port, mut flags) = ([0_u8; IP_BYTES], NodeId([0; ID_BYTES + 1]), 0, 0);
+        // SAFETY: the buffers have the sizes that the server fills.
+        let status = unsafe {
             api!(RedisModule_GetClusterNodeInfo(
                 self.raw(),
-                node.0.as_ptr(),
-                ptr::null_mut(),
-                followed.0.as_mut_ptr(),
-                ptr::null_mut(),
-                &raw mut flags
+                id.0.as_ptr(),
+                ip.as_mut_ptr().cast(),
+                follows.0.as_mut_ptr(),
+                &raw mut port,
+                &raw mut flags,
             ))
         };
-        let obstacles = raw::REDISMODULE_NODE_FAIL | raw::REDISMODULE_NODE_NOFAILOVER;
-        followed == primary && flags.cast_unsigned() & obstacles == 0
+        let has = |flag| flags.cast_unsigned() & flag != 0;
+        (status as isize == raw::REDISMODULE_OK && follows == primary).then(|| ListedReplica {
+            id,
+            ip: ip.into_iter().take_while(|byte| *byte != 0).collect(),
+            port: port.try_into().unwrap_or(0),
+            has_failed: has(raw::REDISMODULE_NODE_FAIL),
+            may_fail_over: !has(raw::REDISMODULE_NODE_NOFAILOVER),
+        })
     }
 
     /// Does nothing outside a cluster.

@@ -16,10 +16,18 @@ pub(super) fn listen(ctx: Ctx) {
     ctx.on_cluster_message(TAKE_OVER, asked);
 }
 
+/// The replicas that can replace a primary.
+fn candidates(ctx: Ctx, primary: NodeId) -> Vec<NodeId> {
+    let replicas = ctx.replicas_of(primary).into_iter();
+    replicas
+        .filter(|replica| replica.may_fail_over && !replica.has_failed)
+        .map(|replica| replica.id)
+        .collect()
+}
+
 /// Asks the replica whose turn it is.
 pub(super) fn ask(ctx: Ctx, turn: u64, needed: Position) {
-    let mut replicas = ctx.cluster_nodes();
-    replicas.retain(|node| NodeId::own().is_some_and(|own| ctx.can_replace(*node, own)));
+    let replicas = NodeId::own().map(|own| candidates(ctx, own)).unwrap_or_default();
     if let Some(replica) = replicas.get(turn as usize % replicas.len().max(1)) {
         let message = [needed.history, needed.offset].map(u64::to_le_bytes);
         ctx.send_cluster_message(*replica, TAKE_OVER, message.as_flattened());
@@ -40,7 +48,7 @@ unsafe extern "C" fn asked(
             unsafe { (Ctx::new(ctx), NodeId::new(sender), slice::from_raw_parts(bytes, len as usize)) };
         let ([history, offset], []) = bytes.as_chunks() else { return };
         let needed = Position { history: u64::from_le_bytes(*history), offset: u64::from_le_bytes(*offset) };
-        if NodeId::own().is_some_and(|own| ctx.can_replace(own, sender))
+        if NodeId::own().is_some_and(|own| candidates(ctx, sender).contains(&own))
             && position(ctx, c"master_replid", c"slave_repl_offset").covers(needed)
         {
             ctx.call_with(c"E", c"CLUSTER", &[b"FAILOVER", b"FORCE"]);
