@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::replicas::{SETTING, wait_state};
-use crate::common::{LONG_MS, SOON, hold, owner, pair, request, stat};
+use crate::common::{LONG_MS, SOON, hold, owner, pair, pair_of, request, stat};
 use lockfence_testkit::{
     Cluster, Conn, Received, Reply, Sentinel, Server, ServerKind, args, cmd, raise_open_files, server_tests,
     wait_until,
@@ -149,6 +149,20 @@ fn a_stranded_primary_names_a_remedy_that_works(kind: ServerKind) {
 }
 
 server_tests! {
+    fn the_file_of_sentinels_comes_back_and_follows_the_directory(kind: ServerKind) {
+        let (primary, _replica) = pair_of(Server::builder(kind).arg("enable-protected-configs", "yes"));
+        let _sentinel = Sentinel::of(&primary).down_after_ms(600_000).start();
+        let (old, larger) = (file_of(&primary), primary.dir().join("larger"));
+        let wait_for = |file: &PathBuf| wait_until("the file", SOON, || file.exists(), |exists| *exists);
+        wait_until("a counted replica", SOON, || stat(&primary, "replicas_counted"), |count| *count == 1);
+        wait_until("the file", SOON, || std::fs::read_to_string(&old).unwrap_or_default(), |text| text.ends_with("sentinels 1\nreplicas 1\n"));
+        std::fs::remove_file(&old).unwrap();
+        wait_for(&old);
+        std::fs::create_dir(&larger).unwrap();
+        primary.config_set("dir", larger.to_str().unwrap());
+        wait_for(&larger.join(old.file_name().unwrap()));
+    }
+
     fn a_lone_server_and_replicas_that_nothing_promotes_never_wait(kind: ServerKind) {
         let (primary, replica) = pair(kind);
         let lone = Server::start(kind);
