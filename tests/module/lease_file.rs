@@ -189,6 +189,20 @@ server_tests! {
         assert_stand_in(&mut conn, &name(1999));
     }
 
+    fn a_long_lease_is_synced_and_no_reply_waits_for_that(kind: ServerKind) {
+        let build = tempfile::tempdir().unwrap();
+        let (source, library) = (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/module/stuck_sync.c"), build.path().join("stuck.so"));
+        assert!(Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status().unwrap().success());
+        let server = Server::builder(kind).env("LD_PRELOAD", library).start();
+        let (mut conn, syncing) = (server.connect(), server.dir().join("syncing"));
+        for lock in ["in a new file", "in the same file"] {
+            hold(&mut conn, lock, "ann");
+            wait_until("the sync", SOON, || syncing.exists(), |exists| *exists);
+            acquire(&mut conn, format!("beside {lock}"), "ann", 1000);
+            fs::remove_file(&syncing).unwrap();
+        }
+    }
+
     /// The server undoes the change, and installs its own handler again, without an event.
     fn a_failed_config_set_leaves_the_handler_of_sigbus_in_place(kind: ServerKind) {
         let (server, busy) = (stock(kind), TcpListener::bind("127.0.0.1:0").unwrap());

@@ -52,6 +52,7 @@ fn refusal_of(command: &FilteredCommand, state: &mut State) -> Option<&'static C
         // A replica asks for the first byte that it lacks.
         let next = str::from_utf8(command.word(2)).ok().and_then(|text| text.parse().ok()).unwrap_or(0_u64);
         wait.on_sync_request(Position::new(command.word(1), next.saturating_sub(1)), now);
+        state.ledger.store_unsaved(Some(wait.unsaved()));
     } else {
         state.step_aside.gate.as_mut()?.has_refused = true;
     }

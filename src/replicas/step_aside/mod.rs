@@ -127,10 +127,7 @@ fn keeps_waiting(ctx: Ctx) -> bool {
     if let Some(turn) = wait.take_turn(now) {
         takeover::ask(ctx, turn, wait.unsaved().confirmed);
     }
-    state::with(|state| {
-        state.ledger.store_unsaved(Some(wait.unsaved()));
-        state.step_aside.wait = Some(wait);
-    });
+    state::with(|state| state.step_aside.wait = Some(wait));
     true
 }
 
