@@ -8,16 +8,19 @@ use redis_module::raw;
 use crate::ffi::{Ctx, ServerStr, api, guard, used_memory_ratio};
 use crate::records::held_locks;
 use crate::reply::Failure;
-use crate::{clock, state, warnings};
+use crate::state::{self, State};
+use crate::{clock, warnings};
 
-/// Locks may take one part in this many of `maxmemory`, before they count as a cause of evictions.
-const PARTS: usize = 4;
 /// About what a held lock takes, besides its name.
 const LOCK_BYTES: usize = 300;
-const NEARLY_FULL: f32 = 0.95;
+/// A longer name says little about the other locks.
+const TYPICAL_NAME_BYTES_MAX: usize = 1000;
+/// Above these shares of `maxmemory`, a server with many locks grants no more of them, and postpones their stand-ins.
+const FULL_FOR_GRANTS: f32 = 0.75;
+const FULL_FOR_STAND_INS: f32 = 0.95;
 
-const REFUSAL: &str = "OOM the leases of evicted locks take a quarter of 'maxmemory'. Raise it, release locks, or use \
-                       maxmemory-policy noeviction or a volatile-* policy";
+const REFUSAL: &str = "OOM locks take half of 'maxmemory', and evicting them would not end their leases. Raise it, release \
+                       locks, or use maxmemory-policy noeviction or a volatile-* policy";
 
 /// Called at module load and after `CONFIG SET`.
 pub(super) fn check_settings(ctx: Ctx) {
@@ -54,22 +57,29 @@ unsafe extern "C" fn evicted(
     raw::REDISMODULE_OK as c_int
 }
 
-/// For `LOCK.ACQUIRE`. The server's own limit would apply only once the leases had displaced every key.
-#[inline]
-pub(crate) fn admit_acquire() -> Result<(), Failure> {
-    let is_full = state::with(|state| {
-        let recovery = &state.recovery;
-        recovery.may_evict_locks && (1..state.ledger.missing_bytes() * PARTS).contains(&recovery.max_memory)
-    });
-    if is_full { Err(Failure::Line(REFUSAL.to_owned())) } else { Ok(()) }
+/// Whether all locks, including those that lack their stand-in, take half of `maxmemory` if their names are like this one.
+fn has_many_locks(state: &State, name: &[u8]) -> bool {
+    // The key and the idle schedule each have the name.
+    let lock_bytes = LOCK_BYTES + 2 * name.len().min(TYPICAL_NAME_BYTES_MAX);
+    (held_locks() as usize + state.ledger.missing_leases()).saturating_mul(lock_bytes)
+        > state.recovery.max_memory / 2
 }
 
-/// Whether to store a stand-in for a lock that nobody is using. A full cache has room for a few, which its replicas need.
-/// Many would only evict each other.
+/// For `LOCK.ACQUIRE`. Locks must keep fitting into the keyspace, because a replica knows no others.
+#[inline]
+pub(crate) fn admit_acquire(name: ServerStr<'_>) -> Result<(), Failure> {
+    let is_crowded =
+        state::with(|state| state.recovery.may_evict_locks && has_many_locks(state, name.bytes()));
+    if is_crowded && used_memory_ratio() > FULL_FOR_GRANTS {
+        Err(Failure::Line(REFUSAL.to_owned()))
+    } else {
+        Ok(())
+    }
+}
+
+/// Whether to store a stand-in for a lock that nobody is using. Many of them would only evict each other, or fill the server.
+/// But a replica that can be promoted must get them in any case.
 pub(crate) fn has_room_for_stand_in(name: &[u8]) -> bool {
-    let (missing, max_memory) =
-        state::with(|state| (state.ledger.missing_leases(), state.recovery.max_memory));
-    // The key and the idle schedule each have the name.
-    let all_locks = (held_locks() as usize + missing).saturating_mul(LOCK_BYTES + 2 * name.len());
-    all_locks < max_memory / PARTS || used_memory_ratio() < NEARLY_FULL
+    state::with(|state| state.replica_wait.is_on || !has_many_locks(state, name))
+        || used_memory_ratio() < FULL_FOR_STAND_INS
 }

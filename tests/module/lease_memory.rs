@@ -46,7 +46,8 @@ server_tests! {
         let server = cache(kind);
         let mut conn = server.connect();
         let replies = acquire_many(&mut conn, 30_000);
-        replies.last().unwrap().assert_err_prefix("OOM the leases of evicted locks ");
+        replies.last().unwrap().assert_err_prefix("OOM locks take half of 'maxmemory'");
+        server.config_set("maxmemory", &(server.used_memory() - 500_000).to_string());
         let evictions_in_a_second = || {
             wait_for_cron(&server);
             let before = evicted(&server);
@@ -58,6 +59,24 @@ server_tests! {
         server.config_set("maxmemory", "100mb");
         hold(&mut conn, "new", "bob");
         assert!(cmd!(conn, "LOCK.ACQUIRE", "lock:remind:0", "bob", LONG_MS).is_nil());
+    }
+
+    fn a_replica_gets_the_stand_ins_of_as_many_locks_as_a_cache_grants(kind: ServerKind) {
+        let server = cache(kind);
+        let mut conn = server.connect();
+        let granted = acquire_many(&mut conn, 10_000).iter().filter(|reply| !reply.is_err()).count() as u64;
+        // The replica's backlog needs memory too.
+        server.config_set("maxmemory", &(server.used_memory() + 2_500_000).to_string());
+        let replica = Server::start(kind);
+        replica.replicate_from(&server);
+        replica.wait_in_sync(&server);
+        server.config_set("lockfence.replica-wait-ms", "600000");
+        server.config_set("maxmemory-policy", "allkeys-random");
+        let value = "v".repeat(5000);
+        (0..300).for_each(|n| _ = cmd!(conn, "SET", n, &value));
+        server.config_set("maxmemory", &(server.used_memory() - 500_000).to_string());
+        wait_until("evictions", SOON, || evicted(&server), |keys| *keys > 100);
+        wait_until("the stand-ins", SOON, || stat(&replica, "held_locks"), |held| *held == granted);
     }
 
     /// Its replicas have deleted the lock too, and one of them may be promoted.

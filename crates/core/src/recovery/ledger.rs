@@ -136,11 +136,6 @@ impl<S: Storage> Ledger<S> {
         self.missing.len()
     }
 
-    /// About how much memory those leases take.
-    pub fn missing_bytes(&self) -> usize {
-        self.missing.bytes()
-    }
-
     /// What the lock's next transaction must [recover](crate::transaction::Transaction::recover), if anything.
     #[inline]
     pub fn missing(&self, db: u32, name: &[u8]) -> Option<Vec<Memo>> {

@@ -15,9 +15,6 @@ use super::table::{Draft, Place, Table};
 use crate::clock::{Instant, Now};
 use crate::event::Lease;
 
-/// About what an element of either map takes, with its share of the map's spare room.
-const ELEMENT_BYTES: usize = 80;
-
 /// The lock's hash comes first, so that its leases are neighbours.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
@@ -58,7 +55,6 @@ pub(super) struct Missing {
     leases: BTreeMap<Key, Entry>,
     /// By the hash of the lock, for leases that have no place in the file.
     names: BTreeMap<u64, Box<[u8]>>,
-    name_bytes: usize,
     /// Where the last sweep stopped.
     swept: Option<Key>,
 }
@@ -70,9 +66,8 @@ impl Missing {
         found.sort_unstable_by_key(|(lock, memo)| (Key::new(*lock, memo), memo.lease.ends));
         let entry = |memo: &Memo| Entry { lease: memo.lease, place: None, is_postponed: false };
         let leases = found.iter().map(|(lock, memo)| (Key::new(*lock, memo), entry(memo))).collect();
-        let names: BTreeMap<u64, Box<[u8]>> =
-            found.iter().filter_map(|(lock, _)| Some((lock.hash, lock.name?.into()))).collect();
-        Self { leases, name_bytes: names.values().map(|name| name.len()).sum(), names, swept: None }
+        let names = found.iter().filter_map(|(lock, _)| Some((lock.hash, lock.name?.into()))).collect();
+        Self { leases, names, swept: None }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -82,10 +77,6 @@ impl Missing {
     pub(super) fn lock_count(&self) -> usize {
         let mut last = None;
         self.leases.keys().filter(|key| last.replace(key.lock) != Some(key.lock)).count()
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        (self.leases.len() + self.names.len()) * ELEMENT_BYTES + self.name_bytes
     }
 
     pub(super) fn databases(&self) -> impl Iterator<Item = u32> {
@@ -124,17 +115,15 @@ impl Missing {
             self.leases.insert(key, entry).and_then(|replaced| replaced.place)
         };
         spare.inspect(|spare| table.erase(*spare));
-        if let Some(name) = lock.name.filter(|_| place.is_none())
-            && self.names.insert(lock.hash, name.into()).is_none()
-        {
-            self.name_bytes += name.len();
+        if let Some(name) = lock.name.filter(|_| place.is_none()) {
+            self.names.insert(lock.hash, name.into());
         }
     }
 
     fn remove(&mut self, key: Key, table: &mut Table<impl Storage>) {
         self.leases.remove(&key).and_then(|entry| entry.place).inspect(|place| table.erase(*place));
         if !self.names.is_empty() && self.of_lock(key.lock).next().is_none() {
-            self.name_bytes -= self.names.remove(&key.lock).map_or(0, |name| name.len());
+            self.names.remove(&key.lock);
         }
     }
 
@@ -198,7 +187,7 @@ impl Missing {
 
     pub(super) fn set_places(&mut self, places: Vec<Option<Place>>) {
         if places.iter().all(Option::is_some) {
-            (self.names, self.name_bytes) = Default::default();
+            self.names.clear();
         }
         self.leases.values_mut().zip(places).for_each(|(entry, place)| entry.place = place);
     }

@@ -87,12 +87,11 @@ fn leases_that_a_start_could_not_store_keep_their_names_until_it_can() {
     record(&mut old, 7, DAY_MS);
     let full = Memory { is_full: true, ..Memory::default() };
     let (mut ledger, _) = Ledger::open(full, Some(&old.storage().bytes()), 0, NOW);
-    let (named, bytes) = ([(0, Box::from(7_u32.to_le_bytes()))], ledger.missing_bytes());
+    let named = [(0, Box::from(7_u32.to_le_bytes()))];
     assert_eq!(ledger.sweep(NOW.mono), named);
     (ledger.needs_file, ledger.storage().is_full) = (true, false);
     assert!(ledger.repair());
     ledger.store_missing(NOW);
-    assert!(ledger.missing_bytes() < bytes);
     assert_eq!([ledger.sweep(NOW.mono), restarted(&mut ledger).sweep(NOW.mono)], [named.clone(), named]);
 }
 
