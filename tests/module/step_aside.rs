@@ -100,6 +100,25 @@ server_tests! {
         assert!(confirmed(replica, &["LOCK.ACQUIRE", "{j}", "bob", "600000"]).is_nil());
     }
 
+    /// A Redis replica would win on the votes of its earlier election, and be demoted again with all that it has confirmed.
+    #[ignore = "long: make test-all"]
+    fn a_replica_that_has_just_been_a_primary_takes_over_only_in_a_new_epoch(kind: ServerKind) {
+        let cluster = Cluster::builder(kind).replicas(1).nodes(|node| node.arg("cluster-node-timeout", 60_000)).start();
+        let index = cluster.owner_index("{j}");
+        let (primary, replica) = (cluster.node(index), cluster.replicas_of(index)[0]);
+        for (new, old) in [(replica, primary), (primary, replica)] {
+            new.wait_in_sync(old);
+            cmd!(new.connect(), "CLUSTER", "FAILOVER").ok();
+            wait_until("the demotion", SOON, || old.info("replication")["role"].clone(), |role| role == "slave");
+        }
+        let token = confirmed(primary, &["LOCK.ACQUIRE", "{j}", "ann", "600000"]).token().to_string();
+        confirmed(primary, &["FENCE.WRITE", "{j}", &token, "{j}data", "unsaved"]).ok();
+        crash(primary);
+        let takes_over = kind.valkey_at_least(8, 1);
+        wait_logged(primary, if takes_over { "so it no longer steps aside" } else { "no failover has replaced this server in time" });
+        assert_eq!(replica.log().matches("election won").count(), 1 + usize::from(takes_over));
+    }
+
     fn a_server_that_has_lost_no_fenced_write_does_not_wait(kind: ServerKind) {
         let cases: [fn(&Watched); 4] = [
             |group| group.primary.kill9(),

@@ -118,7 +118,7 @@ pub enum GiveUp {
 impl fmt::Display for GiveUp {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
-            Self::NoProof => "no replica that has them is in contact",
+            Self::NoProof => "no replica that has them is in contact. If a failover has already promoted one, nothing is lost",
             Self::StaleReplica => "the sentinels could promote a replica that lacks them too",
             Self::NoSentinel => "no sentinel is connected",
             Self::NoFailover => "no failover has replaced this server in time",
@@ -135,6 +135,7 @@ pub struct Wait {
     /// When a replica last proved that it has everything.
     proved: Option<Instant>,
     has_stale_replica: bool,
+    sentinel_seen: Instant,
     last_turn: Option<u64>,
 }
 
@@ -144,7 +145,15 @@ impl Wait {
     #[must_use]
     pub fn new(unsaved: Unsaved, promoter: Promoter, now: Instant) -> Self {
         let proved = unsaved.waiting_since.map(|_| now);
-        Self { unsaved, promoter, began: now, proved, has_stale_replica: false, last_turn: None }
+        Self {
+            unsaved,
+            promoter,
+            began: now,
+            proved,
+            has_stale_replica: false,
+            sentinel_seen: now,
+            last_turn: None,
+        }
     }
 
     /// What the lease file must have meanwhile.
@@ -169,6 +178,11 @@ impl Wait {
         }
     }
 
+    /// A sentinel is connected. They all reconnect when a failover succeeds, so a short absence means nothing.
+    pub const fn on_sentinel(&mut self, now: Instant) {
+        self.sentinel_seen = now;
+    }
+
     fn has_fresh_proof(&self, now: Instant) -> bool {
         self.proved.is_some_and(|at| now.since_ms(at) < PROOF_MS)
     }
@@ -190,7 +204,7 @@ impl Wait {
 
     /// Why the wait must end now, if it must.
     #[must_use]
-    pub fn gives_up(&self, has_sentinel: bool, now: Instant) -> Option<GiveUp> {
+    pub fn gives_up(&self, now: Instant) -> Option<GiveUp> {
         let is_under_sentinel = self.promoter == Promoter::Sentinels;
         if is_under_sentinel && self.has_stale_replica {
             return Some(GiveUp::StaleReplica);
@@ -201,7 +215,7 @@ impl Wait {
         let Some((proved, since)) = self.proved.zip(self.unsaved.waiting_since) else {
             return Some(GiveUp::NoProof);
         };
-        if is_under_sentinel && !has_sentinel {
+        if is_under_sentinel && now.since_ms(self.sentinel_seen) >= PROOF_MS {
             return Some(GiveUp::NoSentinel);
         }
         let limit_ms = if is_under_sentinel { SENTINEL_FAILOVER_MS } else { CLUSTER_FAILOVER_MS };

@@ -134,7 +134,8 @@ impl World {
             for replica in self.replicas.iter().filter(asks) {
                 wait.on_sync_request(position(replica.offset), at(ms));
             }
-            if wait.gives_up(true, at(ms)).is_some() {
+            wait.on_sentinel(at(ms));
+            if wait.gives_up(at(ms)).is_some() {
                 return Outcome::Kept { after_ms: ms };
             }
             if !wait.looks_down(at(ms)) {
@@ -150,11 +151,8 @@ impl World {
                 best.filter(|_| ms - last_pong_ms > self.down_after_ms)
             };
             if let Some(replica) = promoted {
-                assert_eq!(
-                    wait.gives_up(true, at(ms + DEMOTED_AFTER_MS)),
-                    None,
-                    "it resumes beside its successor"
-                );
+                wait.on_sentinel(at(ms + DEMOTED_AFTER_MS));
+                assert_eq!(wait.gives_up(at(ms + DEMOTED_AFTER_MS)), None, "it resumes beside its successor");
                 return Outcome::Replaced { offset: replica.offset };
             }
         }
@@ -222,13 +220,16 @@ fn waiting(promoter: Promoter) -> Wait {
 fn a_wait_needs_a_proof_within_three_seconds_and_a_sentinel() {
     let mut wait = waiting(Promoter::Sentinels);
     assert!(!wait.looks_down(at(0)));
-    assert_eq!([2999, 3000].map(|ms| wait.gives_up(true, at(ms))), [None, Some(GiveUp::NoProof)]);
+    assert_eq!([2999, 3000].map(|ms| wait.gives_up(at(ms))), [None, Some(GiveUp::NoProof)]);
     wait.on_sync_request(position(9), at(1000));
     assert_eq!([3999, 4000].map(|ms| wait.looks_down(at(ms))), [true, false]);
-    assert_eq!([2999, 3000].map(|ms| wait.gives_up(false, at(ms))), [None, Some(GiveUp::NoSentinel)]);
-    assert_eq!([15_999, 16_000].map(|ms| wait.gives_up(true, at(ms))), [None, Some(GiveUp::NoFailover)]);
+    assert_eq!([2999, 3000].map(|ms| wait.gives_up(at(ms))), [None, Some(GiveUp::NoSentinel)]);
+    wait.on_sentinel(at(10_000));
+    assert_eq!([12_999, 13_000].map(|ms| wait.gives_up(at(ms))), [None, Some(GiveUp::NoSentinel)]);
+    wait.on_sentinel(at(15_000));
+    assert_eq!([15_999, 16_000].map(|ms| wait.gives_up(at(ms))), [None, Some(GiveUp::NoFailover)]);
     wait.on_sync_request(position(8), at(1100));
-    assert_eq!(wait.gives_up(true, at(1100)), Some(GiveUp::StaleReplica));
+    assert_eq!(wait.gives_up(at(1100)), Some(GiveUp::StaleReplica));
 }
 
 #[test]
@@ -238,7 +239,7 @@ fn a_cluster_node_answers_pings_and_asks_one_replica_a_second() {
     assert_eq!(wait.take_turn(at(0)), None);
     wait.on_sync_request(position(9), at(500));
     assert_eq!([500, 1499, 1500, 3500].map(|ms| wait.take_turn(at(ms))), [Some(0), None, Some(1), None]);
-    assert_eq!((wait.looks_down(at(500)), wait.gives_up(false, at(4000))), (false, None));
+    assert_eq!((wait.looks_down(at(500)), wait.gives_up(at(4000))), (false, None));
     wait.on_sync_request(position(9), at(10_500));
-    assert_eq!(wait.gives_up(false, at(10_500)), Some(GiveUp::NoFailover));
+    assert_eq!(wait.gives_up(at(10_500)), Some(GiveUp::NoFailover));
 }

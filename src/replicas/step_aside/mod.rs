@@ -74,7 +74,12 @@ pub(super) fn is_waiting() -> bool {
 
 /// After a promotion or a demotion.
 pub(super) fn role_changed() {
-    state::with(|state| state.step_aside.writes = Writes::default());
+    state::with(|state| {
+        state.step_aside.writes = Writes::default();
+        if !state.is_replica {
+            state.step_aside.promoted_at = Some(clock::now().mono);
+        }
+    });
     forget();
 }
 
@@ -112,8 +117,11 @@ fn keeps_waiting(ctx: Ctx) -> bool {
         log(Level::Notice, "a failover has replaced this server, so it no longer steps aside");
         return false;
     }
+    if server::subscribed_sentinels(ctx) > 0 {
+        wait.on_sentinel(now);
+    }
     let cause = if state::with(|state| state.replica_wait.is_on) {
-        wait.gives_up(server::subscribed_sentinels(ctx) > 0, now).map(|cause| cause.to_string())
+        wait.gives_up(now).map(|cause| cause.to_string())
     } else {
         Some("its replies no longer wait for the replicas".to_owned())
     };
