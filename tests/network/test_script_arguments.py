@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from fleet import PASSWORD, ClusterFleet, Fleet, SentinelFleet, Unit
 from hosts import Network
+from servers import eventually
 from setups import observe
 from terminal import Stopped, Terminal
 from topologies import installed_server
@@ -70,6 +71,10 @@ def test_wrong_arguments_under_sentinel_change_nothing(network: Network) -> None
         f"ready -h {first.host}": "without -h",
     }
     assert_refused(fleet, errors)
+    primary.redis.config_set("lockfence.ignored-replicas", str(second))
+    eventually(lambda: primary.redis.info("lockfence")["lockfence_replicas_ignored"])
+    tasks = ["failover --sentinels $sentinels", f"restart {first} --sentinels $sentinels"]
+    assert_refused(fleet, dict.fromkeys(tasks, "ignored-replicas"))
 
 
 def test_wrong_arguments_in_a_cluster_change_nothing(network: Network) -> None:
