@@ -120,7 +120,7 @@ fn before_failover(server: &Server, setup: &Setup) -> Result<(), Problem> {
         // The AOF outlasts a crash of the process, and a machine rarely starts sooner than a failover.
         return note(format!("without fsync, it can lose confirmed writes {WHEN}"), FSYNC);
     }
-    let message = format!("without an AOF, it loses confirmed writes, and holders lose their locks, {WHEN}");
+    let message = format!("without an AOF, it can lose confirmed writes, and holders their locks, {WHEN}");
     report(setup.if_strict(server), message, FSYNC)
 }
 
