@@ -1,0 +1,204 @@
+"""Brings the objects of a SQLAlchemy session up to date at a fence. Even a new query would return their old values.
+
+Only what differs from the database is loaded again. Expiring everything would drop the filters of collections, and cut
+off the collections and mutable values that the program has in variables.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from .replaced import State, fingerprint, reload_columns, reload_relationship, withhold
+
+ROWS_PER_QUERY = 500
+
+Identity = tuple[Any, ...]
+
+
+def catch_up(session: Any) -> None:
+    """The session is synchronous. Its unflushed changes stay as they are."""
+    inspect, deleted = sys.modules["sqlalchemy"].inspect, session.deleted
+    instances = list(session.identity_map.values())  # reloading one object could free another
+    states = [inspect(each) for each in instances if each not in deleted]
+    with session.no_autoflush:
+        changed = dict(_changed_columns(session, states))
+        _update_columns(session, changed)
+        _update_relationships(session, list(_changed_relationships(session, states, changed)))
+
+
+def _changed_columns(session: Any, states: Iterable[State]) -> Iterator[tuple[State, list[str]]]:
+    alike = defaultdict(list)
+    for state in states:
+        if names := _loaded_columns(state):
+            alike[state.mapper, names].append(state)
+    for (mapper, names), group in alike.items():
+        query = sys.modules["sqlalchemy"].select(*_attributes(mapper.class_, names)).select_from(mapper)
+        rows = dict(_rows(session, query, mapper.class_, group))
+        for state in group:
+            if (row := rows.get(state.identity)) is None:
+                yield state, list(names)
+            elif changed := [name for name, new in zip(names, row, strict=True) if _differs(state, name, new)]:
+                yield state, changed
+
+
+def _loaded_columns(state: State) -> tuple[str, ...]:
+    """Those that are unchanged. The value of a `query_expression` is known only to the query that has loaded it."""
+    usable = state.unmodified - state.unloaded - set(_key_names(state.mapper))
+    columns = (each for each in state.mapper.column_attrs if each.key in usable)
+    return tuple(each.key for each in columns if ("query_expression", True) not in each.strategy_key)
+
+
+def _differs(state: State, name: str, stored: object) -> bool:
+    loaded = state.dict[name]
+    try:
+        if state.mapper.column_attrs[name].expression.type.compare_values(loaded, stored):
+            return False
+    except (TypeError, ValueError):  # the comparison of two NumPy arrays has no truth value
+        pass
+    return fingerprint(loaded) != fingerprint(stored)
+
+
+def _update_columns(session: Any, changed: Mapping[State, list[str]]) -> None:
+    """A change that was made before the fence must still fail its version check."""
+    children = _changed_through_parents(session) if changed else set()
+    for state, names in changed.items():
+        version = state.mapper.version_id_col
+        if version is not None and (state.modified or state in children):
+            names = [name for name in names if name != state.mapper.get_property_by_column(version).key]
+        reload_columns(session, state, names)
+
+
+def _changed_through_parents(session: Any) -> set[State]:
+    """The objects that a flush may move or delete, although they do not count as modified."""
+    inspect = sys.modules["sqlalchemy"].inspect
+    moved: list[Any] = []
+    orphans: list[Any] = []
+    for parent in map(inspect, [*session.new, *session.dirty, *session.deleted]):
+        for relationship in parent.mapper.relationships:
+            history = parent.attrs[relationship.key].history  # this can load a replaced object, but no collection
+            if relationship.direction.name == "ONETOMANY":
+                moved += [*(history.added or ()), *(history.deleted or ())]
+            if relationship.cascade.delete_orphan:
+                orphans += history.deleted or ()
+    doomed = set()
+    while orphans:
+        if (orphan := orphans.pop()) is not None and (state := inspect(orphan)) not in doomed:
+            doomed.add(state)
+            for relationship in state.mapper.relationships:
+                if relationship.cascade.delete:
+                    orphans += state.attrs[relationship.key].history.sum()
+    return doomed | {inspect(child) for child in moved if child is not None}
+
+
+def _changed_relationships(
+    session: Any, states: Iterable[State], changed: Mapping[State, list[str]]
+) -> Iterator[tuple[State, Any]]:
+    """Those that differ from the database, because of another client's write or because of `contains_eager`."""
+    alike = defaultdict(list)
+    for state in states:
+        for relationship in state.mapper.relationships:
+            if _may_be_outdated(state, relationship, changed.get(state, ())):
+                alike[state.mapper, relationship].append(state)
+    for (_, relationship), group in alike.items():
+        stored = _stored_members(session, relationship, group)
+        for state in group:
+            is_arranged = relationship.order_by or isinstance(state.dict[relationship.key], Mapping)
+            may_have_moved = is_arranged and not changed.keys().isdisjoint(_loaded_members(state, relationship))
+            is_whole = _identities(state, relationship) == stored[state.identity]
+            if may_have_moved or not (is_whole or _is_as_queried(session, state, relationship)):
+                yield state, relationship
+
+
+def _may_be_outdated(state: State, relationship: Any, changed_columns: Sequence[str]) -> bool:
+    if relationship.key not in state.dict or relationship.lazy in ("noload", "dynamic", "write_only"):
+        return False
+    if relationship.direction.name != "MANYTOONE":
+        return True
+    if relationship.key not in state.unmodified:
+        return False
+    # A reference that is empty although its foreign key has not changed is either right or filtered.
+    columns = {column for name in changed_columns for column in state.mapper.column_attrs[name].columns}
+    return state.dict[relationship.key] is not None or not columns.isdisjoint(relationship.local_columns)
+
+
+def _loaded_members(state: State, relationship: Any) -> set[State]:
+    """Without the unflushed changes. A collection keeps the objects that the session itself has deleted."""
+    inspect = sys.modules["sqlalchemy"].inspect
+    instances = state.attrs[relationship.key].history.non_added()
+    return {member for each in instances if each is not None and not (member := inspect(each)).was_deleted}
+
+
+def _identities(state: State, relationship: Any) -> set[Identity]:
+    return {member.identity for member in _loaded_members(state, relationship)}
+
+
+def _is_as_queried(session: Any, state: State, relationship: Any) -> bool:
+    """Whether the object's query would load the same members now. Its options have `and_` filters and criteria."""
+    if not state.load_options or not _share_database(session, state.mapper, relationship.mapper):
+        return False
+    sqlalchemy = sys.modules["sqlalchemy"]
+    with sqlalchemy.orm.Session(session.connection(bind_arguments={"mapper": state.mapper})) as scratch:
+        try:
+            if (twin := scratch.get(state.mapper, state.identity, options=state.load_options)) is None:
+                return False
+            getattr(twin, relationship.key)
+        except (sqlalchemy.exc.ArgumentError, sqlalchemy.exc.InvalidRequestError):  # the query was for another class
+            return False
+        return _identities(sqlalchemy.inspect(twin), relationship) == _identities(state, relationship)
+
+
+def _stored_members(session: Any, relationship: Any, states: Sequence[State]) -> Mapping[Identity, Any]:
+    """For objects of one class."""
+    sqlalchemy, mapper, stored = sys.modules["sqlalchemy"], states[0].mapper, defaultdict(set)
+    if not _share_database(session, mapper, relationship.mapper):
+        return defaultdict(lambda: None)  # no query can join two databases, so only a reload tells
+    parent = sqlalchemy.orm.aliased(mapper, flat=True)
+    query = sqlalchemy.select(*_attributes(relationship.entity.entity, _key_names(relationship.mapper)))
+    query = query.join_from(parent, getattr(parent, relationship.key))
+    for identity, member in _rows(session, query, parent, states):
+        stored[identity].add(member)
+    return stored
+
+
+def _share_database(session: Any, mapper: Any, other: Any) -> bool:
+    return session.get_bind(mapper=mapper) is session.get_bind(mapper=other)
+
+
+def _update_relationships(session: Any, changed: Sequence[tuple[State, Any]]) -> None:
+    """SQLAlchemy keeps no trace of `contains_eager`, so a new member may be another client's, or a hidden one."""
+    grown = []
+    for state, relationship in changed:
+        name = relationship.key
+        if name not in state.unmodified:
+            why = "was changed before fence_sql, but is filtered or out of date"
+            raise RuntimeError(f"{state.class_.__name__}.{name} {why}: roll back, and change it after the fence")
+        before = _loaded_members(state, relationship)
+        reload_relationship(session, state, relationship)
+        if relationship.direction.name != "MANYTOONE" and not _loaded_members(state, relationship) <= before:
+            grown.append((state, name))
+    for state, name in grown:  # last, because the eager loaders of a reload would fill it again
+        withhold(session, state, name)
+
+
+def _rows(session: Any, query: Any, entity: Any, states: Sequence[State]) -> Iterator[tuple[Identity, tuple[Any, ...]]]:
+    """Runs the query for these objects of one class. Each row comes with the identity of its object."""
+    key = _attributes(entity, _key_names(states[0].mapper))
+    for start in range(0, len(states), ROWS_PER_QUERY):
+        identities = [state.identity for state in states[start : start + ROWS_PER_QUERY]]
+        if len(key) == 1:
+            condition = key[0].in_([value for (value,) in identities])
+        else:
+            condition = sys.modules["sqlalchemy"].tuple_(*key).in_(identities)
+        for row in session.execute(query.add_columns(*key).where(condition)):
+            yield tuple(row[-len(key) :]), tuple(row[: -len(key)])
+
+
+def _key_names(mapper: Any) -> list[str]:
+    return [mapper.get_property_by_column(column).key for column in mapper.primary_key]
+
+
+def _attributes(entity: Any, names: Iterable[str]) -> list[Any]:
+    return [getattr(entity, name) for name in names]
