@@ -1,9 +1,13 @@
 """The API is written once, as coroutines. For threads they block and never suspend, so they need no event loop."""
 
-from collections.abc import Coroutine
+import asyncio
+import inspect
+import sys
+from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 def complete(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -14,6 +18,14 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
         return result
     coroutine.close()
     raise TypeError("a client or connection for asyncio needs the locks of lockfence.asyncio")
+
+
+def marked_as_async(function: F) -> F:
+    """For a plain function that returns a coroutine, so that a mock of it can be awaited too."""
+    if sys.version_info >= (3, 12):
+        return inspect.markcoroutinefunction(function)
+    vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return function
 
 
 def resolved(value: Any) -> Any:
