@@ -14,6 +14,8 @@ class OldSnapshot(Exception):
     pass
 
 def fence_mysql(cursor, lock):
+    cursor.execute("SAVEPOINT lockfence_needs_a_transaction")
+    cursor.execute("RELEASE SAVEPOINT lockfence_needs_a_transaction")  # fails in autocommit mode
     cursor.execute("INSERT INTO lockfence_fences (name, token) VALUES (%s, 0) ON DUPLICATE KEY UPDATE token = token", [lock.name])
     cursor.execute("SELECT token, uses FROM lockfence_fences WHERE name = %s FOR UPDATE", [lock.name])
     token, uses = cursor.fetchone()

@@ -96,8 +96,24 @@ def bob(database: Database) -> Iterator[Connection]:
 
 
 def test_the_plain_statements_are_those_of_the_program() -> None:
-    in_program = re.findall(r'execute\("(.*lockfence_fences.*?)"', listing(FILES["PyMySQL"]))
+    in_program = re.findall(r'execute\("(.*lockfence.*?)"', listing(FILES["PyMySQL"]))
     assert in_program == statements(re.sub(":name|:token", "%s", FENCE))
+
+
+def test_the_fence_needs_a_transaction(page: Any, alice: Connection, bob: Connection) -> None:
+    alice.autocommit(True)
+    with pytest.raises(pymysql.OperationalError, match="SAVEPOINT lockfence_needs_a_transaction does not exist"):
+        page.deposit(alice, 1, 100)
+    alice.begin()
+    page.deposit(alice, 1, 1)
+    assert balance(bob) == 1
+
+
+def test_the_fence_keeps_the_programs_savepoints(page: Any, alice: Connection) -> None:
+    alice.query("SAVEPOINT own")
+    page.fence_mysql(alice.cursor(), Grant(1))
+    page.fence_mysql(alice.cursor(), Grant(1, "lock:b"))
+    alice.query("RELEASE SAVEPOINT own")
 
 
 def test_workers_that_read_before_the_lock_lose_no_deposit(page: Any, alice: Connection, bob: Connection) -> None:
