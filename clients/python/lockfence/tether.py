@@ -5,14 +5,17 @@ After such a guard has failed, the use lets go of the object, and a tether tells
 Otherwise the lock could be renewed for ever.
 
 The caller may also acquire the object again, but not under a worker: another thread or task that has relied on the
-hold, and would miss the loss and go on working. A worker that has not touched the object yet is unknown.
+hold, and would miss the loss and go on working. A worker that has not touched the object yet is unknown. In a
+`ThreadPoolExecutor` the worker is the job, because its thread lives on.
 """
 
 from __future__ import annotations
 
 import asyncio
 import threading
+from concurrent.futures import Future
 from functools import cache, partial
+from inspect import currentframe
 from typing import Any
 from weakref import WeakMethod, ref
 
@@ -47,7 +50,7 @@ def _tell_through(reference: ref[Tether], method: WeakMethod[OnLost], reason: Lo
 def note_worker(use: Use) -> None:
     """The current thread or task relies on this hold. The caller's own thread and `on_lost` do not count."""
     if not use.is_block and (asyncio._get_running_loop() or this_thread() not in (use.caller, use.told_in)):
-        use.workers[this_worker()] = None
+        use.workers[_this_job() or this_worker()] = None
 
 
 def has_other_worker(use: Use) -> bool:
@@ -62,6 +65,15 @@ def this_worker() -> asyncio.Task[Any] | _Thread:
         return asyncio.current_task() or _Thread()
     thread: _Thread = _local(threading.local).__dict__.setdefault("thread", _Thread())
     return thread
+
+
+def _this_job() -> Future[Any] | None:
+    """The future of the `ThreadPoolExecutor` job that this thread runs. Only the executor's own frame knows it."""
+    frame = None if asyncio._get_running_loop() else currentframe()
+    while frame and frame.f_code.co_qualname != "_WorkItem.run":
+        frame = frame.f_back
+    future = getattr(frame.f_locals.get("self"), "future", None) if frame else None
+    return future if isinstance(future, Future) else None
 
 
 @cache
