@@ -22,8 +22,15 @@ for (const { name, single } of ALL_DRIVERS) {
       await new Lockfence(redis).using('lock', async (lock) => {
         const withList = (tx) => tx.call('SADD', 'set', ['x', 'y']);
         await assert.rejects(lock.transaction(withList), TypeError);
+        for (const list of [[], ['x'], ['x', 'NX']]) {
+          await assert.rejects(lock.write('key', list, 'GET'), TypeError);
+          await assert.rejects(
+            lock.transaction((tx) => tx.write('key', list)),
+            TypeError,
+          );
+        }
         if (name.startsWith('node-redis')) {
-          for (const value of [['x'], null, {}]) await assert.rejects(lock.write('key', value), TypeError);
+          for (const value of [null, {}]) await assert.rejects(lock.write('key', value), TypeError);
           return;
         }
         assert.equal(await lock.call('SADD', 'set', ['x', 'y']), 2);
