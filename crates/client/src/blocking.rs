@@ -360,6 +360,19 @@ impl Fenced {
         self.inner.run(self.fenced.write(key, value))
     }
 
+    /// Like [`Self::write`], but the key expires after `expiry`, which must be at least 1 ms.
+    ///
+    /// # Errors
+    /// See [`Self::write`].
+    pub fn write_with_expiry(
+        &self,
+        key: impl ToRedisArgs,
+        value: impl ToRedisArgs,
+        expiry: Duration,
+    ) -> Result<(), Error> {
+        self.inner.run(self.fenced.write_with_expiry(key, value, expiry))
+    }
+
     /// Runs a data command if the token is still valid, and returns its reply. Use this for any read that a later write depends
     /// on.
     ///

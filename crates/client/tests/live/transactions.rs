@@ -59,6 +59,30 @@ server_tests! {
         });
     }
 
+    fn a_write_takes_one_key_and_one_value_and_can_expire(kind: ServerKind) {
+        let (server, plain) = (Server::start(kind), Server::builder(kind).without_module().start());
+        run(async {
+            let held = client(&server.url()).try_acquire("a").await.unwrap();
+            let by_script = held.fence(&client(&plain.url())).await.unwrap();
+            for (fenced, data) in [(held.fence_here().unwrap(), &server), (by_script, &plain)] {
+                fenced.write_with_expiry("k", b"old", ms(600_000)).await.unwrap();
+                for refused in [
+                    fenced.write("k", vec!["new", "nx"]).await,
+                    fenced.write(("k", "new"), "nx").await,
+                    fenced.write(("k", "new"), None::<&str>).await,
+                    fenced.write_with_expiry("k", ("new", "nx"), ms(600_000)).await,
+                    fenced.write_with_expiry("k", "new", ms(0)).await,
+                ] {
+                    assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
+                }
+                assert_eq!(cmd!(data.connect(), "GET", "k").text(), "old");
+                assert!((1..=600_000).contains(&cmd!(data.connect(), "PTTL", "k").int()));
+                fenced.write("k", "new").await.unwrap();
+                assert_eq!(cmd!(data.connect(), "PTTL", "k").int(), -1);
+            }
+        });
+    }
+
     fn several_locks_are_taken_all_or_none_and_in_one_order(kind: ServerKind) {
         let server = Server::start(kind);
         let locks = client(&server.url());
