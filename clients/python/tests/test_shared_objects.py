@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from typing import Any
@@ -105,6 +106,25 @@ def test_the_loss_of_another_tasks_hold_cancels_no_block(is_group: bool) -> None
                     await asyncio.sleep(0)
                 has_finished = True
         assert has_finished
+
+    asyncio.run(main())
+
+
+def test_a_loss_cancels_the_blocks_of_all_copies_of_an_object() -> None:
+    locks = FakeLockfence(fakeredis.FakeAsyncRedis())
+    template, entered = locks.lock("a", shared=True), asyncio.Barrier(3)
+
+    async def read() -> None:
+        with pytest.raises(LockLost):
+            async with copy.copy(template):
+                await entered.wait()
+                await asyncio.Event().wait()
+
+    async def main() -> None:
+        readers = asyncio.gather(read(), read())
+        await entered.wait()
+        locks.break_lock("a")
+        await readers
 
     asyncio.run(main())
 
