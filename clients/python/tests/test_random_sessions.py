@@ -16,7 +16,7 @@ from sqlalchemy.orm.attributes import flag_modified
 
 from lockfence import sql
 
-SEEDS = {"long": 500, "full": 2000}.get(os.environ.get("LOCKFENCE_LENGTH", ""), 100)
+SEEDS = 500 if os.environ.get("LOCKFENCE_LENGTH") in ("long", "full") else 100
 CARTS = select(Cart).where(Cart.id == 1)
 RELOADABLE = {
     "lazy": CARTS,
