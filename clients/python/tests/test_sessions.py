@@ -196,6 +196,22 @@ def test_a_change_that_is_flagged_only_after_the_fence_is_refused(session: Sessi
         session.commit()
 
 
+def test_a_column_that_a_new_object_has_left_empty_is_read_again(engine: Engine, session: Session) -> None:
+    session.add(item := Item(id=5, price=50))
+    session.commit()
+    assert (item.cart_id, item.cart) == (None, None)
+    with Session(engine) as other, other.begin():
+        other.get_one(Item, 5).cart_id = 2
+    fence(session)
+    assert item.cart_id == 2 and item.cart
+
+
+def test_a_column_that_a_query_has_left_out_is_not_loaded(session: Session) -> None:
+    cart = session.get_one(Cart, 1, options=[orm.load_only(Cart.total), orm.defer(Cart.notes, raiseload=True)])
+    fence(session)
+    assert vars(cart).keys().isdisjoint({"notes", "plain"})
+
+
 class Other(orm.DeclarativeBase):
     pass
 

@@ -46,13 +46,19 @@ def _changed_columns(session: Any, states: Iterable[State]) -> Iterator[tuple[St
 
 def _loaded_columns(state: State) -> tuple[str, ...]:
     """Those that are unchanged. The value of a `query_expression` is known only to the query that has loaded it."""
-    usable = state.unmodified - state.unloaded - set(_key_names(state.mapper))
-    columns = (each for each in state.mapper.column_attrs if each.key in usable)
+    usable = state.unmodified - set(_key_names(state.mapper))
+    columns = (each for each in state.mapper.column_attrs if each.key in usable and not _loads_on_access(state, each))
     return tuple(each.key for each in columns if ("query_expression", True) not in each.strategy_key)
 
 
+def _loads_on_access(state: State, column: Any) -> bool:
+    """A column that was never set on a new object has no value either, but it reads as None without a query."""
+    name = column.key
+    return name not in state.dict and (column.deferred or name in state.expired_attributes or name in state.callables)
+
+
 def _differs(state: State, name: str, stored: object) -> bool:
-    loaded = state.dict[name]
+    loaded = state.dict.get(name)
     try:
         if state.mapper.column_attrs[name].expression.type.compare_values(loaded, stored):
             return False
