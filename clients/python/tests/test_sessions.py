@@ -212,6 +212,24 @@ def test_a_column_that_a_query_has_left_out_is_not_loaded(session: Session) -> N
     assert vars(cart).keys().isdisjoint({"notes", "plain"})
 
 
+def test_a_reloaded_value_may_be_assigned_again(engine: Engine, session: Session, cart: Cart) -> None:
+    elsewhere(engine, lambda cart: setattr(cart, "plain", {"done": 1}))
+    fence(session)
+    cart.plain = {"done": 1}
+    session.commit()
+
+
+def test_a_reloaded_value_may_be_changed_and_changed_back(engine: Engine, session: Session, cart: Cart) -> None:
+    elsewhere(engine, lambda cart: setattr(cart, "plain", {"busy": 0}))
+    for busy in (1, 0):
+        fence(session)
+        cart.plain["busy"] = busy
+        flag_modified(cart, "plain")
+        session.commit()
+    session.refresh(cart)
+    assert cart.plain == {"busy": 0}
+
+
 class Other(orm.DeclarativeBase):
     pass
 

@@ -47,15 +47,18 @@ class OldValue(Note):
 
     old: object
     old_fingerprint: bytes | str
-    new_fingerprint: bytes | str
+    new_fingerprint: bytes | str | None  # until the program has changed the new value
 
     def loses_change(self, state: State) -> bool:
         if fingerprint(self.old) != self.old_fingerprint:
             return True
-        # A `flag_modified` that finds the new value untouched was meant for a change from before the fence.
         new = state.dict.get(self.name)
-        is_flagged = self.name not in state.unmodified and not state.attrs[self.name].history.deleted
-        return type(new) in (dict, list) and is_flagged and fingerprint(new) == self.new_fingerprint
+        if type(new) not in (dict, list) or fingerprint(new) != self.new_fingerprint:
+            self.new_fingerprint = None
+            return False
+        # A `flag_modified` that finds the new value untouched was meant for a change from before the fence.
+        history = state.attrs[self.name].history
+        return bool(history.added) and not history.deleted
 
 
 def reload_columns(session: Any, state: State, names: Collection[str]) -> None:
