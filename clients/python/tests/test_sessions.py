@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from orm import Cart, Item, Tag, fill
-from sqlalchemy import Engine, NullPool, PickleType, create_engine, event, orm, select
+from sqlalchemy import Engine, ForeignKey, NullPool, PickleType, create_engine, event, orm, select, update
 from sqlalchemy.ext.mutable import MutableComposite
 from sqlalchemy.orm import Mapped, Session, mapped_column
 from sqlalchemy.orm.attributes import flag_modified
@@ -230,6 +230,25 @@ def test_a_reloaded_value_may_be_changed_and_changed_back(engine: Engine, sessio
     assert cart.plain == {"busy": 0}
 
 
+def test_a_collection_stays_if_only_its_members_have_changed(engine: Engine, session: Session, cart: Cart) -> None:
+    items = cart.items
+    items.pop()
+    elsewhere(engine, lambda cart: setattr(cart.items[0], "price", 11))
+    fence(session)
+    items.append(Item(id=5, price=50))
+    session.commit()
+    session.expire_all()
+    assert [item.price for item in cart.items] == [11, 20, 50]
+
+
+def test_a_member_that_no_longer_passes_the_filter_is_not_kept(engine: Engine, session: Session) -> None:
+    cart = session.get_one(Cart, 1, options=[orm.selectinload(Cart.items.and_(Item.price < 40))])
+    elsewhere(engine, lambda cart: setattr(cart.items[2], "price", 99))
+    fence(session)
+    with pytest.raises(RuntimeError, match=WITHHELD):
+        ids(cart.items)
+
+
 class Other(orm.DeclarativeBase):
     pass
 
@@ -278,3 +297,51 @@ def test_subclasses_composites_and_expressions(engine: Engine, session: Session)
     center.x = 1
     with pytest.raises(RuntimeError, match=f"Circle.center {NOT_SAVED}"):
         session.commit()
+
+
+class Song(Other):
+    __tablename__ = "songs"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    title: Mapped[str]
+
+
+class Track(Other):
+    __tablename__ = "tracks"
+    album_id: Mapped[int] = mapped_column(ForeignKey("albums.id"), primary_key=True)
+    song_id: Mapped[int] = mapped_column(ForeignKey("songs.id"), primary_key=True)
+    position: Mapped[int]
+
+
+class Album(Other):
+    __tablename__ = "albums"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    songs: Mapped[list[Song]] = orm.relationship(secondary="tracks", order_by=Track.position.desc(), viewonly=True)
+    by_title: Mapped[dict[str, Song]] = orm.relationship(
+        secondary="tracks", collection_class=orm.attribute_keyed_dict("title"), viewonly=True
+    )
+
+
+@pytest.fixture
+def album(engine: Engine, session: Session) -> Album:
+    Other.metadata.create_all(engine)
+    with Session(engine) as other, other.begin():
+        other.add_all([Album(id=1), Song(id=1, title="a"), Song(id=2, title="b")])
+        other.add_all(Track(album_id=1, song_id=number, position=number) for number in (1, 2))
+    return session.get_one(Album, 1)
+
+
+def test_a_collection_follows_the_order_of_its_links(session: Session, album: Album) -> None:
+    songs = album.songs
+    fence(session)
+    assert album.songs is songs
+    session.execute(update(Track).values(position=-Track.position))
+    fence(session, "lock:b")
+    assert [song.id for song in album.songs] == [1, 2]
+
+
+def test_a_dictionary_follows_the_keys_of_its_members(engine: Engine, session: Session, album: Album) -> None:
+    assert album.by_title.keys() == {"a", "b"}
+    with engine.begin() as other:
+        other.execute(update(Song).where(Song.id == 1).values(title="c"))
+    fence(session)
+    assert album.by_title.keys() == {"b", "c"}

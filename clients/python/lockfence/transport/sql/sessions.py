@@ -17,6 +17,12 @@ ROWS_PER_QUERY = 500
 
 Identity = tuple[Any, ...]
 
+Places = dict[Identity, object]
+"""The members of a relationship in their order, each with its key if the collection is a dictionary."""
+
+Outdated = tuple[State, Any, set[Identity]]
+"""An object, its relationship, and the members that no filter can have excluded."""
+
 
 def catch_up(session: Any) -> None:
     """The session is synchronous. Its unflushed changes stay as they are."""
@@ -101,7 +107,7 @@ def _changed_through_parents(session: Any) -> set[State]:
 
 def _changed_relationships(
     session: Any, states: Iterable[State], changed: Mapping[State, list[str]]
-) -> Iterator[tuple[State, Any]]:
+) -> Iterator[Outdated]:
     """Those that differ from the database, because of another client's write or because of `contains_eager`."""
     alike = defaultdict(list)
     for state in states:
@@ -109,13 +115,30 @@ def _changed_relationships(
             if _may_be_outdated(state, relationship, changed.get(state, ())):
                 alike[state.mapper, relationship].append(state)
     for (_, relationship), group in alike.items():
-        stored = _stored_members(session, relationship, group)
+        stored, is_ordered_by_links = _stored_members(session, relationship, group), _is_ordered_by_links(relationship)
         for state in group:
+            members = _identities(state, relationship)
+            is_whole = members == stored[state.identity]
             is_arranged = relationship.order_by or isinstance(state.dict[relationship.key], Mapping)
-            may_have_moved = is_arranged and not changed.keys().isdisjoint(_loaded_members(state, relationship))
-            is_whole = _identities(state, relationship) == stored[state.identity]
-            if may_have_moved or not (is_whole or _is_as_queried(session, state, relationship)):
-                yield state, relationship
+            has_changed_member = not changed.keys().isdisjoint(_loaded_members(state, relationship))
+            may_have_moved = (is_arranged and has_changed_member) or (is_ordered_by_links and len(members) > 1)
+            if is_whole and not may_have_moved and not (state.load_options and has_changed_member):
+                continue
+            # The options of the object's query have its `and_` filters and criteria.
+            now = _query_again(session, state, relationship, state.load_options) if state.load_options else None
+            if now is None and is_whole:
+                now = _query_again(session, state, relationship, ())
+            if now is None:
+                yield state, relationship, members
+            elif now.keys() != members or (may_have_moved and _has_moved(state, relationship, now)):
+                yield state, relationship, members & now.keys()
+
+
+def _is_ordered_by_links(relationship: Any) -> bool:
+    """The rows of a many-to-many table have no objects that would show a change."""
+    if relationship.secondary is None or not relationship.order_by:
+        return False
+    return relationship.secondary in sys.modules["sqlalchemy"].select(*relationship.order_by).get_final_froms()
 
 
 def _may_be_outdated(state: State, relationship: Any, changed_columns: Sequence[str]) -> bool:
@@ -141,19 +164,33 @@ def _identities(state: State, relationship: Any) -> set[Identity]:
     return {member.identity for member in _loaded_members(state, relationship)}
 
 
-def _is_as_queried(session: Any, state: State, relationship: Any) -> bool:
-    """Whether the object's query would load the same members now. Its options have `and_` filters and criteria."""
-    if not state.load_options or not _share_database(session, state.mapper, relationship.mapper):
-        return False
+def _places(state: State, relationship: Any) -> Places:
+    """Without the unflushed changes."""
+    inspect, value = sys.modules["sqlalchemy"].inspect, state.dict[relationship.key]
+    keys = {id(member): key for key, member in value.items()} if isinstance(value, Mapping) else {}
+    members = state.attrs[relationship.key].history.unchanged or ()
+    return {inspect(member).identity: keys.get(id(member)) for member in members if member is not None}
+
+
+def _has_moved(state: State, relationship: Any, now: Places) -> bool:
+    before = {member: key for member, key in _places(state, relationship).items() if member in now}
+    after = {member: key for member, key in now.items() if member in before}
+    return before != after or bool(relationship.order_by and list(before) != list(after))
+
+
+def _query_again(session: Any, state: State, relationship: Any, options: Sequence[Any]) -> Places | None:
+    """Loads the relationship into a session of its own. The result is None if that is not possible."""
+    if not _share_database(session, state.mapper, relationship.mapper):
+        return None
     sqlalchemy = sys.modules["sqlalchemy"]
     with sqlalchemy.orm.Session(session.connection(bind_arguments={"mapper": state.mapper})) as scratch:
         try:
-            if (twin := scratch.get(state.mapper, state.identity, options=state.load_options)) is None:
-                return False
+            if (twin := scratch.get(state.mapper, state.identity, options=options)) is None:
+                return None
             getattr(twin, relationship.key)
         except (sqlalchemy.exc.ArgumentError, sqlalchemy.exc.InvalidRequestError):  # the query was for another class
-            return False
-        return _identities(sqlalchemy.inspect(twin), relationship) == _identities(state, relationship)
+            return None
+        return _places(sqlalchemy.inspect(twin), relationship)
 
 
 def _stored_members(session: Any, relationship: Any, states: Sequence[State]) -> Mapping[Identity, Any]:
@@ -173,17 +210,16 @@ def _share_database(session: Any, mapper: Any, other: Any) -> bool:
     return session.get_bind(mapper=mapper) is session.get_bind(mapper=other)
 
 
-def _update_relationships(session: Any, changed: Sequence[tuple[State, Any]]) -> None:
+def _update_relationships(session: Any, changed: Sequence[Outdated]) -> None:
     """SQLAlchemy keeps no trace of `contains_eager`, so a new member may be another client's, or a hidden one."""
     grown = []
-    for state, relationship in changed:
+    for state, relationship, permitted in changed:
         name = relationship.key
         if name not in state.unmodified:
             why = "was changed before fence_sql, but is filtered or out of date"
             raise RuntimeError(f"{state.class_.__name__}.{name} {why}: roll back, and change it after the fence")
-        before = _loaded_members(state, relationship)
         reload_relationship(session, state, relationship)
-        if relationship.direction.name != "MANYTOONE" and not _loaded_members(state, relationship) <= before:
+        if relationship.direction.name != "MANYTOONE" and not _identities(state, relationship) <= permitted:
             grown.append((state, name))
     for state, name in grown:  # last, because the eager loaders of a reload would fill it again
         withhold(session, state, name)
