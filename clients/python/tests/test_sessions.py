@@ -249,6 +249,17 @@ def test_a_member_that_no_longer_passes_the_filter_is_not_kept(engine: Engine, s
         ids(cart.items)
 
 
+def test_an_empty_reference_follows_a_foreign_key_that_is_not_loaded(engine: Engine, session: Session) -> None:
+    with Session(engine) as other:
+        other.execute(update(Item).values(cart_id=None))
+        other.commit()
+        item = session.get_one(Item, 1, options=[orm.load_only(Item.price), orm.joinedload(Item.cart)])
+        other.execute(update(Item).values(cart_id=2))
+        other.commit()
+    fence(session)
+    assert item.cart
+
+
 class Other(orm.DeclarativeBase):
     pass
 
@@ -310,6 +321,9 @@ class Track(Other):
     album_id: Mapped[int] = mapped_column(ForeignKey("albums.id"), primary_key=True)
     song_id: Mapped[int] = mapped_column(ForeignKey("songs.id"), primary_key=True)
     position: Mapped[int]
+    hit: Mapped[Song | None] = orm.relationship(
+        primaryjoin="and_(Song.id == Track.song_id, Song.title == 'hit')", viewonly=True
+    )
 
 
 class Album(Other):
@@ -345,3 +359,12 @@ def test_a_dictionary_follows_the_keys_of_its_members(engine: Engine, session: S
         other.execute(update(Song).where(Song.id == 1).values(title="c"))
     fence(session)
     assert album.by_title.keys() == {"b", "c"}
+
+
+def test_an_empty_reference_follows_the_condition_of_its_join(engine: Engine, session: Session, album: Album) -> None:
+    track = session.get_one(Track, (1, 1))
+    assert not track.hit
+    with engine.begin() as other:
+        other.execute(update(Song).values(title="hit"))
+    fence(session)
+    assert track.hit

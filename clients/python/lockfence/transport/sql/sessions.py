@@ -148,9 +148,14 @@ def _may_be_outdated(state: State, relationship: Any, changed_columns: Sequence[
         return True
     if relationship.key not in state.unmodified:
         return False
+    if state.dict[relationship.key] is not None:
+        return True
+    if len(getattr(relationship.primaryjoin, "clauses", ())) > len(relationship.local_remote_pairs):
+        return True  # its join has a condition besides the foreign key
     # A reference that is empty although its foreign key has not changed is either right or filtered.
-    columns = {column for name in changed_columns for column in state.mapper.column_attrs[name].columns}
-    return state.dict[relationship.key] is not None or not columns.isdisjoint(relationship.local_columns)
+    names = state.unloaded.union(changed_columns)
+    columns = {column for each in state.mapper.column_attrs if each.key in names for column in each.columns}
+    return not columns.isdisjoint(relationship.local_columns)
 
 
 def _loaded_members(state: State, relationship: Any) -> set[State]:
