@@ -144,5 +144,5 @@ def _refuse_lazy_load(execution: Any) -> None:
         name = execution.loader_strategy_path[-1].key
         if Withheld(name) in _notes(state):
             why = "was loaded before fence_sql, and is filtered or out of date"
-            cure = f"after the fence, run your query again, or call session.refresh(obj, [{name!r}]) for all its rows"
+            cure = f"after the fence, call session.refresh(obj, [{name!r}]) for all its rows, or load it with a query"
             raise RuntimeError(f"{state.class_.__name__}.{name} {why}: {cure}")
