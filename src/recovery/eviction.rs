@@ -52,7 +52,13 @@ unsafe extern "C" fn evicted(
     guard(|| {
         // SAFETY: the server passes a context and a live string.
         let (ctx, name) = unsafe { (Ctx::new(ctx), ServerStr::new(name)) };
-        state::with(|state| state.ledger.evicted(ctx.db(), name.bytes(), clock::now()));
+        state::with(|state| {
+            state.ledger.evicted(ctx.db(), name.bytes(), clock::now());
+            if state.ledger.missing_leases() > 0 {
+                state.step_aside.writes.note_missing_leases();
+                state.ledger.store_unsaved(None);
+            }
+        });
     });
     raw::REDISMODULE_OK as c_int
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::common::{LONG_MS, SOON, acquire, crash, hold, release, stat, with_aof};
 use crate::recovery::{assert_stand_in, stock, wait_for_cron, wait_recorded};
-use lockfence_testkit::{Server, ServerKind, args, cmd, server_tests, wait_until};
+use lockfence_testkit::{Server, ServerKind, args, cmd, on_servers_with, server_tests, wait_until};
 
 const WARNING: &str = "cannot write the lease file";
 
@@ -38,6 +38,38 @@ fn assert_locks_without_the_file(server: &Server) {
     server.connect().pipeline(&requests).into_iter().for_each(|reply| _ = reply.token());
     wait_until("the warning", SOON, || server.log(), |log| log.contains(WARNING));
     assert!(stat(server, "unrecorded_leases_total") > 0);
+}
+
+/// Valkey binds a module directly to the C library, so nothing can be preloaded there.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_long_lease_is_synced_and_no_reply_waits_for_that() {
+    on_servers_with(
+        |kind| !kind.is_valkey(),
+        |kind| {
+            let build = tempfile::tempdir().unwrap();
+            let (source, library) = (
+                concat!(env!("CARGO_MANIFEST_DIR"), "/tests/module/stuck_sync.c"),
+                build.path().join("stuck.so"),
+            );
+            assert!(
+                Command::new("cc")
+                    .args(["-shared", "-fPIC", source, "-o"])
+                    .arg(&library)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+            let server = Server::builder(kind).env("LD_PRELOAD", library).start();
+            let (mut conn, syncing) = (server.connect(), server.dir().join("syncing"));
+            for lock in ["in a new file", "in the same file"] {
+                hold(&mut conn, lock, "ann");
+                wait_until("the sync", SOON, || syncing.exists(), |exists| *exists);
+                acquire(&mut conn, format!("beside {lock}"), "ann", 1000);
+                fs::remove_file(&syncing).unwrap();
+            }
+        },
+    );
 }
 
 server_tests! {
@@ -187,20 +219,6 @@ server_tests! {
         let mut conn = crash(&server);
         hold(&mut conn, name(0), "bob");
         assert_stand_in(&mut conn, &name(1999));
-    }
-
-    fn a_long_lease_is_synced_and_no_reply_waits_for_that(kind: ServerKind) {
-        let build = tempfile::tempdir().unwrap();
-        let (source, library) = (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/module/stuck_sync.c"), build.path().join("stuck.so"));
-        assert!(Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status().unwrap().success());
-        let server = Server::builder(kind).env("LD_PRELOAD", library).start();
-        let (mut conn, syncing) = (server.connect(), server.dir().join("syncing"));
-        for lock in ["in a new file", "in the same file"] {
-            hold(&mut conn, lock, "ann");
-            wait_until("the sync", SOON, || syncing.exists(), |exists| *exists);
-            acquire(&mut conn, format!("beside {lock}"), "ann", 1000);
-            fs::remove_file(&syncing).unwrap();
-        }
     }
 
     /// The server undoes the change, and installs its own handler again, without an event.

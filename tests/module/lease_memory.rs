@@ -65,7 +65,7 @@ server_tests! {
         let server = cache(kind);
         let mut conn = server.connect();
         let granted = acquire_many(&mut conn, 10_000).iter().filter(|reply| !reply.is_err()).count() as u64;
-        // The replica's backlog needs memory too.
+        server.config_set("repl-backlog-size", "16kb");
         server.config_set("maxmemory", &(server.used_memory() + 2_500_000).to_string());
         let replica = Server::start(kind);
         replica.replicate_from(&server);

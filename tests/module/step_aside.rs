@@ -103,14 +103,22 @@ server_tests! {
     /// A Redis replica would win on the votes of its earlier election, and be demoted again with all that it has confirmed.
     #[ignore = "long: make test-all"]
     fn a_replica_that_has_just_been_a_primary_takes_over_only_in_a_new_epoch(kind: ServerKind) {
-        let cluster = Cluster::builder(kind).replicas(1).nodes(|node| node.arg("cluster-node-timeout", 60_000)).start();
+        let cluster = Cluster::builder(kind).replicas(1).nodes(|node| node.arg("cluster-node-timeout", 20_000)).start();
         let index = cluster.owner_index("{j}");
         let (primary, replica) = (cluster.node(index), cluster.replicas_of(index)[0]);
+        let id = |node: &Server| cmd!(node.connect(), "CLUSTER", "MYID").text();
         for (new, old) in [(replica, primary), (primary, replica)] {
             new.wait_in_sync(old);
+            // A primary votes only for a node that it knows as a replica.
+            let (new_id, old_id) = (id(new), id(old));
+            for node in cluster.nodes() {
+                let replicas = || format!("{:?}", cmd!(node.connect(), "CLUSTER", "REPLICAS", &old_id));
+                wait_until("the node to know the replica", SOON, replicas, |known| known.contains(&new_id));
+            }
             cmd!(new.connect(), "CLUSTER", "FAILOVER").ok();
             wait_until("the demotion", SOON, || old.info("replication")["role"].clone(), |role| role == "slave");
         }
+        wait_until("the replica to count", SOON, || stat(primary, "replicas_counted"), |count| *count == 1);
         let token = confirmed(primary, &["LOCK.ACQUIRE", "{j}", "ann", "600000"]).token().to_string();
         confirmed(primary, &["FENCE.WRITE", "{j}", &token, "{j}data", "unsaved"]).ok();
         crash(primary);
@@ -169,6 +177,19 @@ server_tests! {
         wait_logged(primary, "continues without its lost fenced writes");
         assert_eq!(data(primary).as_deref(), Some("saved"));
         assert!(confirmed(primary, &["LOCK.ACQUIRE", "{j}", "bob", "600000"]).is_nil());
+    }
+
+    fn it_keeps_its_leases_if_the_replica_lacks_evicted_ones(kind: ServerKind) {
+        let group = Watched::start(kind);
+        let mut conn = group.primary.connect();
+        let acquire = "for n = 1, 5000 do redis.call('LOCK.ACQUIRE', n, 'ann', 600000, 'DEFER') end";
+        confirmed(&group.primary, &["EVAL", acquire, "0"]);
+        group.write("unsaved");
+        cmd!(conn, "CONFIG", "SET", "maxmemory-policy", "allkeys-random", "maxmemory", 1).ok();
+        wait_until("evictions", SOON, || stat(&group.primary, "held_locks"), |held| *held < 2500);
+        let mut conn = crash(&group.primary);
+        assert!(!group.primary.log().contains(STEPS_ASIDE));
+        (1..=5000).step_by(500).for_each(|lock| assert!(!cmd!(conn, "LOCK.INFO", lock).no_err().is_nil()));
     }
 
     fn the_setting_ends_the_wait_and_no_transaction_runs_in_part(kind: ServerKind) {

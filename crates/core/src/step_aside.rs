@@ -69,6 +69,8 @@ impl Unsaved {
 pub struct Writes {
     has_new: bool,
     latest: u64,
+    /// From this offset on, the stream has every lease.
+    whole_from: u64,
 }
 
 impl Writes {
@@ -77,10 +79,18 @@ impl Writes {
         self.has_new = true;
     }
 
+    /// Only the lease file has some leases, as after an eviction. No replica may replace this server until it has them too.
+    pub const fn note_missing_leases(&mut self) {
+        self.whole_from = u64::MAX;
+    }
+
     /// Takes the primary's current offset. Returns whether there has ever been a fenced write.
     pub const fn observe(&mut self, offset: u64) -> bool {
         if self.has_new {
             (self.has_new, self.latest) = (false, offset);
+        }
+        if self.whole_from == u64::MAX {
+            self.whole_from = offset;
         }
         self.latest > 0
     }
@@ -89,7 +99,11 @@ impl Writes {
     #[must_use]
     pub fn unsaved(self, confirmed: Position) -> Option<Unsaved> {
         let written = self.latest.min(confirmed.offset);
-        (written > 0).then_some(Unsaved { confirmed, written, waiting_since: None })
+        (written > 0 && confirmed.offset >= self.whole_from).then_some(Unsaved {
+            confirmed,
+            written,
+            waiting_since: None,
+        })
     }
 }
 

@@ -212,6 +212,18 @@ fn a_primary_without_fenced_writes_does_not_wait() {
     assert!(writes.unsaved(position(6)).unwrap().is_saved_in(position(6)), "the write was not confirmed");
 }
 
+#[test]
+fn no_replica_is_trusted_until_it_has_the_stand_ins_of_evicted_locks() {
+    let mut writes = Writes::default();
+    writes.note();
+    writes.observe(7);
+    writes.note_missing_leases();
+    assert_eq!(writes.unsaved(position(9)), None);
+    writes.observe(12);
+    writes.observe(15);
+    assert_eq!([11, 12].map(|offset| writes.unsaved(position(offset)).is_some()), [false, true]);
+}
+
 fn waiting(promoter: Promoter) -> Wait {
     Wait::new(Unsaved { confirmed: position(9), written: 7, waiting_since: None }, promoter, at(0))
 }

@@ -44,7 +44,11 @@ pub(super) fn record(ctx: Ctx) {
     state::with(|state| {
         let wait = &state.replica_wait;
         let has_written = state.step_aside.writes.observe(wait.replicas.offset());
-        if !has_written || wait.held.is_empty() || !applies(state) {
+        if state.ledger.missing_leases() > 0 {
+            state.step_aside.writes.note_missing_leases();
+        }
+        let is_current = wait.held.is_empty() && state.ledger.unsaved().is_some();
+        if !has_written || is_current || !applies(state) {
             return;
         }
         let Some(offset) = wait.replicas.confirmed().map(|offset| offset.min(wait.replicas.offset())) else {
