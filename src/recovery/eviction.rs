@@ -53,8 +53,9 @@ unsafe extern "C" fn evicted(
         // SAFETY: the server passes a context and a live string.
         let (ctx, name) = unsafe { (Ctx::new(ctx), ServerStr::new(name)) };
         state::with(|state| {
-            state.ledger.evicted(ctx.db(), name.bytes(), clock::now());
-            if state.ledger.missing_leases() > 0 {
+            let was_held = state.ledger.evicted(ctx.db(), name.bytes(), clock::now());
+            // The replicas delete the lock too, unless this server is stepping aside.
+            if was_held && state.step_aside.gate.is_none() {
                 state.step_aside.writes.note_missing_leases();
                 state.ledger.store_unsaved(None);
             }
@@ -63,19 +64,20 @@ unsafe extern "C" fn evicted(
     raw::REDISMODULE_OK as c_int
 }
 
-/// Whether all locks, including those that lack their stand-in, take half of `maxmemory` if their names are like this one.
-fn has_many_locks(state: &State, name: &[u8]) -> bool {
+/// Whether these locks, and those that lack their stand-in, take half of `maxmemory` if their names are like this one.
+fn are_many(locks: usize, state: &State, name: &[u8]) -> bool {
     // The key and the idle schedule each have the name.
     let lock_bytes = LOCK_BYTES + 2 * name.len().min(TYPICAL_NAME_BYTES_MAX);
-    (held_locks() as usize + state.ledger.missing_leases()).saturating_mul(lock_bytes)
-        > state.recovery.max_memory / 2
+    (locks + state.ledger.missing_leases()).saturating_mul(lock_bytes) > state.recovery.max_memory / 2
 }
 
 /// For `LOCK.ACQUIRE`. Locks must keep fitting into the keyspace, because a replica knows no others.
+/// Only the ledger can tell live leases from expired ones. Without a file, it has just those that were evicted.
 #[inline]
 pub(crate) fn admit_acquire(name: ServerStr<'_>) -> Result<(), Failure> {
-    let is_crowded =
-        state::with(|state| state.recovery.may_evict_locks && has_many_locks(state, name.bytes()));
+    let is_crowded = state::with(|state| {
+        state.recovery.may_evict_locks && are_many(state.ledger.recorded_leases(), state, name.bytes())
+    });
     if is_crowded && used_memory_ratio() > FULL_FOR_GRANTS {
         Err(Failure::Line(REFUSAL.to_owned()))
     } else {
@@ -86,6 +88,6 @@ pub(crate) fn admit_acquire(name: ServerStr<'_>) -> Result<(), Failure> {
 /// Whether to store a stand-in for a lock that nobody is using. Many of them would only evict each other, or fill the server.
 /// But a replica that can be promoted must get them in any case.
 pub(crate) fn has_room_for_stand_in(name: &[u8]) -> bool {
-    state::with(|state| state.replica_wait.is_on || !has_many_locks(state, name))
+    state::with(|state| state.replica_wait.is_on || !are_many(held_locks() as usize, state, name))
         || used_memory_ratio() < FULL_FOR_STAND_INS
 }

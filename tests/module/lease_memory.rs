@@ -61,6 +61,18 @@ server_tests! {
         assert!(cmd!(conn, "LOCK.ACQUIRE", "lock:remind:0", "bob", LONG_MS).is_nil());
     }
 
+    fn expired_locks_make_room_for_new_ones(kind: ServerKind) {
+        let server = cache(kind);
+        let mut conn = server.connect();
+        for round in 0..8 {
+            let request = |n| args!["LOCK.ACQUIRE", format!("lock:remind:{round}:{n}"), "ann", 1];
+            conn.pipeline(&(0..2000).map(request).collect::<Vec<_>>());
+            wait_until("a grant", SOON, || conn.cmd(request(0)), |reply| !reply.is_err());
+            wait_for_cron(&server);
+        }
+        assert!(evicted(&server) > 0);
+    }
+
     fn a_replica_gets_the_stand_ins_of_as_many_locks_as_a_cache_grants(kind: ServerKind) {
         let server = cache(kind);
         let mut conn = server.connect();

@@ -192,6 +192,17 @@ server_tests! {
         (1..=5000).step_by(500).for_each(|lock| assert!(!cmd!(conn, "LOCK.INFO", lock).no_err().is_nil()));
     }
 
+    fn evictions_after_the_restart_do_not_end_the_wait(kind: ServerKind) {
+        let group = Watched::start(kind);
+        let mut conn = group.primary.connect();
+        cmd!(conn, "SET", "cached", 1).ok();
+        cmd!(conn, "SAVE").ok();
+        group.write("unsaved");
+        cmd!(group.crash(), "CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", 1).ok();
+        wait_until("evictions", SOON, || group.primary.info("keyspace"), |keys| keys.is_empty());
+        cmd!(group.crash(), "GET", "{j}data").assert_err_prefix("LOADING ");
+    }
+
     fn the_setting_ends_the_wait_and_no_transaction_runs_in_part(kind: ServerKind) {
         let group = Watched::start(kind);
         group.write("unsaved");

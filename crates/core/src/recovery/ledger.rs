@@ -131,6 +131,11 @@ impl<S: Storage> Ledger<S> {
         self.missing.lock_count()
     }
 
+    /// How many of the keyspace's leases are in the file. Expired ones count until the sweep has reached them.
+    pub fn recorded_leases(&self) -> usize {
+        self.recorded.len()
+    }
+
     /// How many leases are yet to be recovered.
     pub fn missing_leases(&self) -> usize {
         self.missing.len()
@@ -174,18 +179,19 @@ impl<S: Storage> Ledger<S> {
         self.unlinked = (!leases.is_empty()).then(|| (hash(db.into(), name), leases));
     }
 
-    /// The server has evicted a key of any type. If it was a held lock, its leases are now missing.
-    pub fn evicted(&mut self, db: u32, name: &[u8], now: Now) {
-        let Some((unlinked, leases)) = self.unlinked.take() else { return };
+    /// The server has evicted a key of any type. If it was a held lock, its leases are now missing, and this returns `true`.
+    pub fn evicted(&mut self, db: u32, name: &[u8], now: Now) -> bool {
+        let Some((unlinked, leases)) = self.unlinked.take() else { return false };
         let lock = LockId::new(db, name);
         if lock.hash != unlinked {
-            return;
+            return false;
         }
         for memo in leases {
             let place = if self.uses_file() { self.table.insert(lock, &memo, now) } else { None };
             self.unrecorded += u64::from(place.is_none() && self.uses_file());
             self.missing.add(lock, &memo, place, &mut self.table);
         }
+        true
     }
 
     /// Forgets the leases of a database, or of all databases.
