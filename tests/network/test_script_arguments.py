@@ -31,6 +31,12 @@ def assert_refused(fleet: Fleet, errors: dict[str, str]) -> None:
         assert not CHANGES & {name.removeprefix("cmdstat_") for name in server.redis.info("commandstats")}
 
 
+def assert_refused_with_ignored_link(fleet: Fleet, primary: Unit, link: Unit, tasks: list[str]) -> None:
+    primary.redis.config_set("lockfence.ignored-replicas", str(link))
+    eventually(lambda: primary.redis.info("lockfence")["lockfence_replicas_ignored"])
+    assert_refused(fleet, dict.fromkeys(tasks, "ignored-replicas"))
+
+
 def test_wrong_arguments_under_sentinel_change_nothing(network: Network) -> None:
     fleet = SentinelFleet(network)
     fleet.await_replicas()
@@ -71,10 +77,9 @@ def test_wrong_arguments_under_sentinel_change_nothing(network: Network) -> None
         f"ready -h {first.host}": "without -h",
     }
     assert_refused(fleet, errors)
-    primary.redis.config_set("lockfence.ignored-replicas", str(second))
-    eventually(lambda: primary.redis.info("lockfence")["lockfence_replicas_ignored"])
-    tasks = ["failover --sentinels $sentinels", f"restart {first} --sentinels $sentinels"]
-    assert_refused(fleet, dict.fromkeys(tasks, "ignored-replicas"))
+    replace = f"replace-host {first} {new} --sentinels {one},{two},{added}"
+    tasks = ["failover --sentinels $sentinels", f"restart {first} --sentinels $sentinels", replace]
+    assert_refused_with_ignored_link(fleet, primary, second, tasks)
 
 
 def test_wrong_arguments_in_a_cluster_change_nothing(network: Network) -> None:
@@ -94,6 +99,8 @@ def test_wrong_arguments_in_a_cluster_change_nothing(network: Network) -> None:
         f"remove-replica {replica.ask('CLUSTER', 'MYID')} {replica}": "a node that stays",
     }
     assert_refused(fleet, errors)
+    tasks = [f"failover {replica}", f"add-replica {new} {primary}", f"move-replica {replica} {other}"]
+    assert_refused_with_ignored_link(fleet, primary, replica, tasks)
 
 
 class SecuredFleet(SentinelFleet):
