@@ -16,25 +16,23 @@ from topologies import installed_server
 CHANGES = {"config|set", "config|rewrite", "client|pause", "failover", "cluster|meet", "cluster|replicate"}
 
 
-def assert_refused(fleet: Fleet, errors: dict[str, str]) -> None:
+def assert_refused(fleet: Fleet, terminal: Terminal, errors: dict[str, str]) -> None:
     running = fleet.running()
     for server in running:
         server.redis.config_resetstat()
-    with closing(Terminal(fleet)) as terminal:
-        for arguments, error in errors.items():
-            with pytest.raises(Stopped, match=error) as stopped:
-                terminal.paste(f"lockfence-maintain {arguments}")
-            assert PASSWORD not in str(stopped.value)
-            assert len(str(stopped.value).splitlines()) == 1, arguments
+    for arguments, error in errors.items():
+        with pytest.raises(Stopped, match=error) as stopped:
+            terminal.paste(f"lockfence-maintain {arguments}")
+        assert PASSWORD not in str(stopped.value)
+        assert len(str(stopped.value).splitlines()) == 1, arguments
     assert fleet.running() == running
     for server in running:
         assert not CHANGES & {name.removeprefix("cmdstat_") for name in server.redis.info("commandstats")}
 
 
-def assert_refused_with_ignored_link(fleet: Fleet, primary: Unit, link: Unit, tasks: list[str]) -> None:
+def ignore_link(primary: Unit, link: Unit) -> None:
     primary.redis.config_set("lockfence.ignored-replicas", str(link))
     eventually(lambda: primary.redis.info("lockfence")["lockfence_replicas_ignored"])
-    assert_refused(fleet, dict.fromkeys(tasks, "ignored-replicas"))
 
 
 def test_wrong_arguments_under_sentinel_change_nothing(network: Network) -> None:
@@ -76,10 +74,12 @@ def test_wrong_arguments_under_sentinel_change_nothing(network: Network) -> None
         f"add-replica {first} {primary}": "not a node of a cluster",
         f"ready -h {first.host}": "without -h",
     }
-    assert_refused(fleet, errors)
     replace = f"replace-host {first} {new} --sentinels {one},{two},{added}"
     tasks = ["failover --sentinels $sentinels", f"restart {first} --sentinels $sentinels", replace]
-    assert_refused_with_ignored_link(fleet, primary, second, tasks)
+    with closing(Terminal(fleet)) as terminal:
+        assert_refused(fleet, terminal, errors)
+        ignore_link(primary, second)
+        assert_refused(fleet, terminal, dict.fromkeys(tasks, "ignored-replicas"))
 
 
 def test_wrong_arguments_in_a_cluster_change_nothing(network: Network) -> None:
@@ -98,9 +98,11 @@ def test_wrong_arguments_in_a_cluster_change_nothing(network: Network) -> None:
         f"remove-replica {primary.ask('CLUSTER', 'MYID')} {other}": "fail over first",
         f"remove-replica {replica.ask('CLUSTER', 'MYID')} {replica}": "a node that stays",
     }
-    assert_refused(fleet, errors)
     tasks = [f"failover {replica}", f"add-replica {new} {primary}", f"move-replica {replica} {other}"]
-    assert_refused_with_ignored_link(fleet, primary, replica, tasks)
+    with closing(Terminal(fleet)) as terminal:
+        assert_refused(fleet, terminal, errors)
+        ignore_link(primary, replica)
+        assert_refused(fleet, terminal, dict.fromkeys(tasks, "ignored-replicas"))
 
 
 class SecuredFleet(SentinelFleet):
