@@ -74,7 +74,7 @@ def test_wrong_arguments_under_sentinel_change_nothing(network: Network) -> None
         f"add-replica {first} {primary}": "not a node of a cluster",
         f"ready -h {first.host}": "without -h",
     }
-    replace = f"replace-host {first} {new} --sentinels {one},{two},{added}"
+    replace = f"replace-host {second} {new} --sentinels {one},{two},{added}"
     tasks = ["failover --sentinels $sentinels", f"restart {first} --sentinels $sentinels", replace]
     with closing(Terminal(fleet)) as terminal:
         assert_refused(fleet, terminal, errors)
