@@ -26,20 +26,34 @@ use nix::unistd::{ForkResult, Pid, fork, getpid, getppid, setsid};
 use signal_hook::low_level::exit;
 
 use super::processes::{self, Descendant, KEEPER_NAME, KILL_AGAIN, KILLED};
+use super::witness::{self, Witness};
 use crate::failure::USAGE;
 
 /// The keeper, as lockfence sees it. It sends SIGCHLD to lockfence whenever one of its own children has ended.
 pub(crate) struct Keeper {
     /// `None` once it has been reaped.
     pid: Option<Pid>,
-    /// The keeper writes the command's PID here, and later its status.
+    /// The keeper writes the PIDs of the command and the shell here, and later the command's status.
     reports: UnixStream,
+    /// The PID of the [witness] in the group of lockfence, once the keeper has reported it.
+    shell: Option<Pid>,
+    /// Where that shell and the keeper report the signals that they get.
+    signals_of_shell: UnixStream,
+    signals_of_keeper: UnixStream,
     /// Until the command starts: takes the environment to its process, and brings back the error of `exec`.
     gate: Option<UnixStream>,
     /// Whether it ends before lockfence: it is dismissed, or no command has started.
     is_ending: bool,
     /// Children from before a shell became lockfence by `exec`, such as a logger.
     inherited: Vec<Pid>,
+}
+
+/// The other ends of the sockets in [`Keeper`].
+struct Ends {
+    reports: UnixStream,
+    gate: UnixStream,
+    shell: UnixStream,
+    signals: UnixStream,
 }
 
 impl Keeper {
@@ -56,14 +70,26 @@ impl Keeper {
         let has_children = waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok();
         let inherited = if has_children { processes::all_below() } else { Vec::new() };
         let ((reports, keepers_end), (gate, commands_end)) = (UnixStream::pair()?, UnixStream::pair()?);
+        let (signals_of_shell, shell) = UnixStream::pair()?;
+        let (signals_of_keeper, signals) = UnixStream::pair()?;
         let lockfence = getpid();
         // SAFETY: the caller has only one thread.
         let ForkResult::Parent { child } = unsafe { fork() }? else {
-            drop((reports, gate));
-            let kept = keep(lockfence, words, &keepers_end, commands_end);
+            drop((reports, gate, signals_of_shell, signals_of_keeper));
+            let kept =
+                keep(lockfence, words, Ends { reports: keepers_end, gate: commands_end, shell, signals });
             exit(kept.map_or(USAGE.into(), |()| 0));
         };
-        Ok(Self { pid: Some(child), reports, gate: Some(gate), is_ending: true, inherited })
+        Ok(Self {
+            pid: Some(child),
+            reports,
+            shell: None,
+            signals_of_shell,
+            signals_of_keeper,
+            gate: Some(gate),
+            is_ending: true,
+            inherited,
+        })
     }
 
     /// Executes the command with this environment, and returns its PID.
@@ -80,12 +106,26 @@ impl Keeper {
         let mut gate = self.gate.take().ok_or(ErrorKind::AlreadyExists)?;
         let command = read_number(&self.reports).map(Pid::from_raw);
         let command = command.ok_or_else(|| io::Error::other("its process could not be created"))?;
+        self.shell = read_number(&self.reports).filter(|pid| *pid > 0).map(Pid::from_raw);
         self.reports.set_nonblocking(true)?;
         // After Ctrl-Z, only lockfence may have been resumed.
         let _ = kill(command, Signal::SIGCONT);
         // This fails if a signal has ended the process, which its status then shows.
         let _ = gate.write_all(environment).and_then(|()| gate.shutdown(Shutdown::Write));
         read_number(&gate).map_or(Ok(command), |errno| Err(io::Error::from_raw_os_error(errno)))
+    }
+
+    /// The witness in the process group of lockfence, and the one outside it. Call this once the command has started.
+    pub(super) fn witnesses(&self) -> io::Result<(Witness, Witness)> {
+        Ok((
+            Witness::new(self.shell, &self.signals_of_shell)?,
+            Witness::new(self.pid, &self.signals_of_keeper)?,
+        ))
+    }
+
+    /// Once the shell has ended, its PID may belong to another process.
+    fn running_shell(&self) -> Option<Pid> {
+        self.shell.filter(|_| witness::is_running(&self.signals_of_shell))
     }
 
     /// Reaps the children of lockfence, and returns the command's status if there is news of it.
@@ -103,7 +143,8 @@ impl Keeper {
 
     /// The processes of the work.
     pub(super) fn processes(&self) -> Vec<Descendant> {
-        processes::descendants(&self.inherited, self.pid)
+        let others = Vec::from_iter(self.inherited.iter().copied().chain(self.running_shell()));
+        processes::descendants(&others, self.pid)
     }
 
     /// From now on, the remaining processes may outlive lockfence.
@@ -122,7 +163,12 @@ impl Drop for Keeper {
             // Without an environment, the command's process exits.
             let _ = self.open_gate(&[]);
         }
-        if let Some(pid) = self.pid.filter(|_| self.is_ending) {
+        let shell = self.running_shell();
+        if let Some(shell) = shell {
+            let _ = kill(shell, Signal::SIGKILL);
+        }
+        // If the keeper has not reaped the shell, lockfence inherits it.
+        for pid in [self.pid, shell].into_iter().flatten().filter(|_| self.is_ending) {
             while waitpid(pid, None) == Err(Errno::EINTR) {}
         }
     }
@@ -139,7 +185,8 @@ fn write_number(mut to: &UnixStream, number: i32) {
 }
 
 /// The keeper's life. It ends with its last child, or soon after lockfence.
-fn keep(lockfence: Pid, words: &[OsString], reports: &UnixStream, gate: UnixStream) -> io::Result<()> {
+fn keep(lockfence: Pid, words: &[OsString], ends: Ends) -> io::Result<()> {
+    let Ends { reports, gate, shell, signals: signal_reports } = ends;
     let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
     prctl::set_name(KEEPER_NAME)?;
     prctl::set_child_subreaper(true)?;
@@ -152,18 +199,21 @@ fn keep(lockfence: Pid, words: &[OsString], reports: &UnixStream, gate: UnixStre
         exit(USAGE.into());
     };
     drop(gate);
+    let shell = witness::start_shell(shell);
     setsid()?;
+    signal_reports.set_nonblocking(true)?;
     let signals = SignalFd::new(&SigSet::all())?;
-    write_number(reports, command.as_raw());
+    write_number(&reports, command.as_raw());
+    write_number(&reports, shell.map_or(0, Pid::as_raw));
     while getppid() == lockfence {
         match processes::ended_child() {
             Ok(Some((pid, status))) => {
                 if pid == command {
-                    write_number(reports, status.into_raw());
+                    write_number(&reports, status.into_raw());
                 }
                 let _ = kill(lockfence, Signal::SIGCHLD);
             }
-            Ok(None) => await_signal(&signals, lockfence),
+            Ok(None) => await_signal(&signals, lockfence, &signal_reports),
             Err(_no_child_is_left) => return Ok(()),
         }
     }
@@ -171,14 +221,17 @@ fn keep(lockfence: Pid, words: &[OsString], reports: &UnixStream, gate: UnixStre
     Ok(())
 }
 
-/// A signal from the work to its parent is meant for lockfence. Other senders, such as `pkill -f`, reach lockfence themselves.
-fn await_signal(signals: &SignalFd, lockfence: Pid) {
+/// A signal from the work to its parent is meant for lockfence. Other senders, such as `pkill -f`, reach lockfence themselves,
+/// so the keeper is only a witness of their signals.
+fn await_signal(signals: &SignalFd, lockfence: Pid, reports: &UnixStream) {
     let Ok(Some(info)) = signals.read_signal() else { return };
-    if let Ok(signal) = Signal::try_from(info.ssi_signo.cast_signed())
-        && signal != Signal::SIGCHLD
-        && processes::all_below().contains(&Pid::from_raw(info.ssi_pid.cast_signed()))
-    {
-        let _ = kill(lockfence, signal);
+    let sender = Pid::from_raw(info.ssi_pid.cast_signed());
+    match Signal::try_from(info.ssi_signo.cast_signed()) {
+        Ok(Signal::SIGCHLD) | Err(_) => {}
+        Ok(signal) if sender != lockfence && processes::all_below().contains(&sender) => {
+            let _ = kill(lockfence, signal);
+        }
+        Ok(signal) => witness::report(reports, signal),
     }
 }
 

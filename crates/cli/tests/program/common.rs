@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Read};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use lockfence_testkit::{Reply, Server, ServerKind, cmd, wait_until};
@@ -148,6 +148,14 @@ impl Running {
             .unwrap_or_else(|_| panic!("no line; errors: {:?}", self.err.try_iter().collect::<Vec<_>>()))
     }
 
+    /// The next line that it prints, or `None` if its output ends first.
+    #[track_caller]
+    pub(crate) fn line_or_end(&self) -> Option<String> {
+        let line = self.out.recv_timeout(LONG);
+        assert_ne!(line, Err(RecvTimeoutError::Timeout));
+        line.ok()
+    }
+
     /// The next message on the standard error output.
     #[track_caller]
     pub(crate) fn message(&self) -> String {
@@ -213,6 +221,12 @@ pub(crate) fn wait_waiters(server: &Server, count: i64) {
 #[track_caller]
 pub(crate) fn take(server: &Server, owner: &str) {
     assert!(cmd!(server.connect(), "LOCK.ACQUIRE", "lock", owner, 600_000).token() > 0);
+}
+
+/// The children of a process's first thread, oldest first.
+pub(crate) fn children(parent: Pid) -> Vec<Pid> {
+    let list = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap();
+    list.split_whitespace().map(|child| Pid::from_raw(child.parse().unwrap())).collect()
 }
 
 #[track_caller]

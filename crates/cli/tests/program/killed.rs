@@ -1,6 +1,5 @@
 //! SIGKILL to `lockfence run` leaves no process of the work behind.
 
-use std::fs;
 use std::os::unix::process::CommandExt as _;
 
 use lockfence_testkit::wait_until;
@@ -31,13 +30,13 @@ fn assert_all_end(between: &str, kill_it: impl Fn(Pid)) {
     run.end().code(137);
 }
 
-fn children(parent: Pid) -> String {
-    fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap()
+/// Waits until the process has exactly so many children.
+fn all_children<const N: usize>(parent: Pid) -> [Pid; N] {
+    wait_until("its children", LONG, || children(parent), |found| found.len() == N).try_into().unwrap()
 }
 
 fn only_child(parent: Pid) -> Pid {
-    let child = wait_until("a child", LONG, || children(parent), |child| !child.is_empty());
-    Pid::from_raw(child.trim().parse().unwrap())
+    all_children::<1>(parent)[0]
 }
 
 #[test]
@@ -74,9 +73,9 @@ fn a_run_that_ends_while_it_waits_leaves_nothing_behind() {
         let run = start(&mut run_sh([&server], "", "echo ran"));
         wait_waiters(&server, 1);
         let keeper = only_child(run.pid());
-        let command = only_child(keeper);
+        let [command, witness] = all_children(keeper);
         run.signal(signal);
-        [keeper, command].iter().for_each(|process| wait_gone(&process.to_string()));
+        [keeper, command, witness].iter().for_each(|process| wait_gone(&process.to_string()));
         assert_eq!(run.end().out, "");
         wait_waiters(&server, 0);
     }
@@ -104,12 +103,13 @@ fn a_run_leaves_no_process_for_others_to_reap() {
         let mut run = start(&mut run_sh([&server], "", &script));
         run.line();
         let keeper = only_child(run.pid());
+        let own = children(keeper);
         kill(keeper, Signal::SIGSTOP).unwrap();
         run.close_input();
-        let command = run.line();
-        let adopted = children(keeper);
+        run.line();
+        let with_adopted = children(keeper);
         kill(keeper, Signal::SIGCONT).unwrap();
-        assert_eq!(adopted.trim(), command, "{inner}");
+        assert_eq!(with_adopted, own, "{inner}");
         run.signal(Signal::SIGTERM);
         run.end().code(143);
     }

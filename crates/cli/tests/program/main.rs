@@ -40,6 +40,7 @@ mod run;
 mod safe_operations;
 mod safe_setup;
 mod show;
+mod signals;
 mod slips;
 mod stalled;
 mod standby;
