@@ -46,7 +46,7 @@ server_tests! {
             ("ERR unexpected argument", args!["LOCK.INFO", "lock", "ALL"]),
             ("ERR unexpected argument", args!["LOCK.BREAK", "lock", "NOW"]),
             ("ERR unexpected argument", args!["FENCE.ADVANCE", "fence", 6, "EX", 5]),
-            ("ERR unexpected argument", args!["LOCK.ACQUIRE", "lock", "me", LONG_MS, "SHARED", "LIMIT", 2]),
+            ("ERR SHARED and LIMIT exclude each other", args!["LOCK.ACQUIRE", "lock", "me", LONG_MS, "SHARED", "LIMIT", 2]),
             ("ERR unexpected argument", args!["LOCK.INFO", "lock", "COUNT", 1]),
             ("ERR LIMIT must be a decimal integer from 1 to 1000000", args!["LOCK.ACQUIRE", "x", "me", LONG_MS, "LIMIT", 1_000_001]),
             ("ERR WAIT timeout-ms must be", args!["LOCK.ACQUIRE", "x", "me", LONG_MS, "WAIT", -1]),

@@ -17,6 +17,8 @@ pub enum Refusal {
     WithoutValue(&'static str),
     /// A request has `WAITED`, but is not a reader's.
     WaitedWithoutShared,
+    /// A request has both `SHARED` and `LIMIT`.
+    SharedWithLimit,
     /// Too few or too many words. Holds the command's name, in lower case.
     WrongArity(&'static str),
     /// A number is not a plain decimal integer, or outside its range.
@@ -110,6 +112,7 @@ impl Refusal {
             Self::Unexpected(word) => format!("ERR unexpected argument {word}"),
             Self::WithoutValue(name) => format!("ERR option {name} needs a value"),
             Self::WaitedWithoutShared => String::from("ERR WAITED needs SHARED"),
+            Self::SharedWithLimit => String::from("ERR SHARED and LIMIT exclude each other: use only one"),
             Self::WrongArity(command) => format!("ERR wrong number of arguments for '{command}' command"),
             Self::BadNumber { what, min, max } => {
                 format!("ERR {what} must be a decimal integer from {min} to {max}")

@@ -96,6 +96,8 @@ impl<'a> Acquire<'a> {
         } else if is(word, "LIMIT") && !has_mode {
             let n = number("LIMIT", value("LIMIT")?, 1, u64::from(limits::HOLDERS_MAX))?;
             self.mode = Mode::Limit(n as u32);
+        } else if is(word, if self.mode == Mode::Shared { "LIMIT" } else { "SHARED" }) {
+            return Err(Refusal::SharedWithLimit);
         } else if is(word, "MINTOKEN") && self.min_token.is_none() {
             self.min_token = Some(token("MINTOKEN", value("MINTOKEN")?)?);
         } else if is(word, "WITHINFO") && !self.with_info {
