@@ -18,7 +18,9 @@ pub(crate) async fn run(admin: &Admin, args: &Break) -> Result<u8, Failure> {
     let name = misplaced::shown(&args.lock);
     let seen = admin.look(args.lock.as_bytes(), LISTED).await;
     let lock = locks::one(args.lock.as_bytes(), &seen);
-    let Some(holder) = lock.held_by().filter(|_| lock.state != State::Unknown).map(text::one_line) else {
+    let Some(holder) =
+        lock.held_by(text::holder).filter(|_| lock.state != State::Unknown).map(text::one_line)
+    else {
         if lock.state == State::Free && is_pattern_of_held_locks(admin, lock.name).await {
             return Err(Failure::new(USAGE, ONE_NAME));
         }

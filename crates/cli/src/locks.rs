@@ -7,8 +7,6 @@ use std::time::Duration;
 use lockfence_client::Owner;
 use lockfence_client::admin::{AtNode, Holder, LockState, Mode, Waiter};
 
-use crate::text;
-
 /// How many holders and waiters of a lock each server lists by default.
 pub(crate) const LISTED: u64 = 100;
 
@@ -122,9 +120,9 @@ impl<'a> Lock<'a> {
         (self.waiters, self.waiter_list.iter().map(|waiter| waiter.waited).max())
     }
 
-    /// The longest holder, and how many others there are.
-    pub(crate) fn held_by(&self) -> Option<String> {
-        let first = text::holder(self.leases.first()?.owner);
+    /// The longest holder as `show` names it, and how many others there are.
+    pub(crate) fn held_by(&self, show: impl FnOnce(&Owner) -> String) -> Option<String> {
+        let first = show(self.leases.first()?.owner);
         Some(match self.holders.max(self.leases.len() as u64) - 1 {
             0 => first,
             others => format!("{first} +{others}"),

@@ -9,6 +9,7 @@ use lockfence_client::admin::{Admin, AtNode, Mode};
 use crate::args::{Info, List, Watch};
 use crate::durations::shown;
 use crate::failure::{Failure, NOT_HELD, need_majority};
+use crate::holders::Holders;
 use crate::keyboard::Keyboard;
 use crate::locks::{self, LISTED, Lock, State};
 use crate::table::Narrow::{Goes, IsCut, Stays};
@@ -180,13 +181,13 @@ fn room<T>(answers: &[AtNode<T>]) -> Option<Terminal> {
 }
 
 fn holders_and_waiters(lock: &Lock, terminal: Option<Terminal>) -> String {
-    let mut tables = String::new();
+    let (mut tables, mut holders) = (String::new(), Holders::default());
     if !lock.leases.is_empty() {
         let mut table = Table::new([("HOLDER", IsCut), ("TOKEN", Stays), ("HELD", Goes(1)), ("LEFT", Stays)])
             .with_unlisted(lock.unlisted_holders());
         for lease in &lock.leases {
             let cells =
-                [text::holder(lease.owner), lease.token.to_string(), shown(lease.held), shown(lease.left)];
+                [holders.name(lease.owner), lease.token.to_string(), shown(lease.held), shown(lease.left)];
             table.add_row(Tone::Plain, cells);
         }
         let for_waiters = |room: Terminal| if lock.waiters > 0 { room.height / 2 } else { 0 };
@@ -199,7 +200,7 @@ fn holders_and_waiters(lock: &Lock, terminal: Option<Terminal>) -> String {
         for waiter in &lock.waiter_list {
             table.add_row(
                 Tone::Plain,
-                [text::holder(&waiter.owner), waiter.mode.clone(), shown(waiter.waited)],
+                [holders.name(&waiter.owner), waiter.mode.clone(), shown(waiter.waited)],
             );
         }
         let used = tables.lines().count() + 1;
@@ -211,6 +212,7 @@ fn holders_and_waiters(lock: &Lock, terminal: Option<Terminal>) -> String {
 /// Makes the table that has a row for each lock.
 struct Overview {
     servers: usize,
+    holders: Holders,
     // A column may go only if it says the usual for every lock.
     are_all_held: bool,
     are_all_exclusive: bool,
@@ -218,7 +220,12 @@ struct Overview {
 
 impl Overview {
     fn new(admin: &Admin) -> Self {
-        Self { servers: admin.nodes().len(), are_all_held: true, are_all_exclusive: true }
+        Self {
+            servers: admin.nodes().len(),
+            holders: Holders::default(),
+            are_all_held: true,
+            are_all_exclusive: true,
+        }
     }
 
     fn row(&mut self, lock: &Lock) -> Row {
@@ -229,7 +236,7 @@ impl Overview {
             text::lock(lock.name),
             lock.state.name().to_owned(),
             or_dash(lock.mode.map(text::mode)),
-            or_dash(lock.held_by()),
+            or_dash(lock.held_by(|owner| self.holders.name(owner))),
             or_dash(lease.map(|lease| shown(lease.held))),
             or_dash(lease.map(|lease| shown(lease.left))),
             lock.waiters.to_string(),

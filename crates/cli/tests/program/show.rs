@@ -42,7 +42,7 @@ fn ls_names_the_holders() {
     assert_eq!(cells(&lines[0]), ["LOCK", "STATE", "MODE", "HOLDER", "HELD", "LEFT", "WAITERS"]);
     assert_eq!(cells(&lines[1])[..4], ["job:1", "held", "exclusive", "build7"]);
     assert!(cells(&lines[1])[5].starts_with("1m "), "{lines:?}");
-    assert_eq!(cells(&lines[2])[..4], ["job:2", "held", "shared", "anon… +1"]);
+    assert_eq!(cells(&lines[2])[..4], ["job:2", "held", "shared", "an…us +1"]);
     assert_eq!((lines.len(), table(&servers, "ls *2").len()), (3, 2));
 
     let list = end(lockfence(&servers).args(["ls", "--json"]));

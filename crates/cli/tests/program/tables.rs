@@ -125,3 +125,23 @@ fn shortened_names_can_be_told_apart_and_the_last_line_says_so() {
     assert!(text.contains("3f2b") && text.contains("a90d") && text.contains("names shortened"), "{text}");
     assert!(!shown(&server, "ls", (200, 24), "1").contains("shortened"));
 }
+
+#[test]
+fn owners_without_a_name_can_be_told_apart_but_are_never_shown_whole() {
+    let server = server();
+    let owners = ["worker-1", "worker-2", "worker-a-prod", "worker-b-prod", "worker-a-prod"];
+    for (index, owner) in owners.into_iter().enumerate() {
+        cmd!(server.connect(), "LOCK.ACQUIRE", format!("lock:{index}"), owner, 600_000).token();
+        cmd!(server.connect(), "LOCK.ACQUIRE", "shared", owner, 600_000, "SHARED").token();
+    }
+    let expected = ["wo…-1", "wo…-2", "wor…rod", "wor…rod#2", "wor…rod"];
+    for text in
+        [shown(&server, "ls lock:*", (80, 24), "1"), end(lockfence([&server]).args(["ls", "lock:*"])).out]
+    {
+        let holders =
+            Vec::from_iter(text.lines().skip(1).map(|line| line.split_whitespace().nth(3).unwrap()));
+        assert_eq!(holders, expected, "{text}");
+    }
+    let info = end(lockfence([&server]).args(["info", "shared"]));
+    assert!(expected.iter().all(|holder| info.out.contains(holder)), "{info:?}");
+}
