@@ -6,14 +6,17 @@ use std::ffi::c_void;
 use redis_module::raw;
 
 use crate::ffi::{Ctx, Timer, guard, server_flags};
-use crate::recovery;
 use crate::replicas::step_aside;
+use crate::{next_start, recovery};
 
 /// Called at module load.
 pub(crate) fn prepare(ctx: Ctx) {
     if server_flags() & raw::REDISMODULE_CTX_FLAGS_SERVER_STARTUP == 0 {
         // After `MODULE LOAD`, the server has already served clients and replicas.
-        let is_starting = ctx.server_info(c"stats", c"total_connections_received").as_deref() == Some("0");
+        let is_starting = ctx.server_info(c"clients", c"connected_clients").as_deref() == Some("0");
+        if !is_starting {
+            next_start::check(ctx);
+        }
         recovery::take_over_file(ctx);
         step_aside::keep_clients_out(ctx, is_starting);
     }

@@ -1,6 +1,7 @@
 //! Which server this is, and how it is set up.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, c_void};
+use std::path::PathBuf;
 
 use redis_module::raw;
 
@@ -12,6 +13,17 @@ pub(crate) fn server_version() -> [u8; 3] {
     let number = unsafe { raw::RedisModule_GetServerVersion.map_or(0, |version| version()) };
     let [_, version @ ..] = number.to_be_bytes();
     version
+}
+
+/// The path by which the server has loaded this module.
+pub(crate) fn module_file() -> Option<PathBuf> {
+    // SAFETY: all zeros is a valid `Dl_info`. The loader fills it, with a C string that lives as long as the module.
+    unsafe {
+        let mut info: libc::Dl_info = std::mem::zeroed();
+        let is_found =
+            libc::dladdr(module_file as *const c_void, &raw mut info) != 0 && !info.dli_fname.is_null();
+        is_found.then(|| CStr::from_ptr(info.dli_fname).to_string_lossy().into_owned().into())
+    }
 }
 
 /// Which share of `maxmemory` is in use, or 0 without a limit.

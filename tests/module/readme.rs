@@ -179,7 +179,7 @@ fn links_lead_somewhere() {
 }
 
 /// The pages of the manual and of the libraries.
-fn pages() -> Vec<PathBuf> {
+pub(crate) fn pages() -> Vec<PathBuf> {
     let folders = [
         "",
         "docs",
@@ -201,7 +201,7 @@ fn pages() -> Vec<PathBuf> {
 }
 
 /// The anchor of a heading, as links name it.
-fn anchor(line: &str) -> String {
+pub(crate) fn anchor(line: &str) -> String {
     let Some((_, text)) = line.split_once("# ") else { return String::new() };
     let text = text.to_lowercase().replace(' ', "-");
     text.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
