@@ -32,6 +32,7 @@ pub(super) const MIGRATION: &str = "migration";
 pub(super) const MODULE: &str = "module";
 pub(super) const REPLICAS: &str = "replicas";
 pub(super) const REPLIES: &str = "replies";
+pub(super) const RESTART: &str = "restart";
 pub(super) const ROLE: &str = "role";
 pub(super) const SENTINEL: &str = "sentinel";
 pub(super) const PAUSE: &str = "pause";
@@ -43,6 +44,7 @@ type Check = fn(&Server, &Setup) -> Result<(), Problem>;
 
 const CHECKS: &[(&str, Check)] = &[
     (MODULE, module),
+    (RESTART, next_start),
     ("version", version),
     (ROLE, role),
     (REPLICAS, replicas::absent),
@@ -80,6 +82,7 @@ const CHECKS: &[(&str, Check)] = &[
     (REPLIES, valkey::io_threads),
     (PAUSE, failover::commands),
     (PAUSE, failover::pause),
+    ("quarantine", durability::quarantine),
 ];
 
 /// A sentinel in place of a server fails most checks, and their remedies would mislead.
@@ -186,7 +189,7 @@ fn too_old(server: &Server, _: &Setup) -> Result<(), Problem> {
 }
 
 fn module(server: &Server, _: &Setup) -> Result<(), Problem> {
-    const LOAD: &str = "add loadmodule with the path of liblockfence.so to the server's configuration, stop the server with SHUTDOWN SAVE, and start it. If the server has replicas, follow \"Add the module to a live server\" in operations.md instead";
+    const LOAD: &str = "add loadmodule with the path of liblockfence.so to the server's configuration, stop the server with SHUTDOWN SAVE, and start it. If the server has replicas, follow \"Add the module to a live server\" in install.md instead";
     if server.report.has_module {
         return Ok(());
     }
@@ -200,6 +203,23 @@ fn module(server: &Server, _: &Setup) -> Result<(), Problem> {
         message: "the lockfence module is not loaded".to_owned(),
         remedy,
     })
+}
+
+fn next_start(server: &Server, _: &Setup) -> Result<(), Problem> {
+    const SEE: &str = "See \"Add the module to a live server\" in install.md";
+    // Version 2.0.0 does not know.
+    if !server.info("lockfence_missing_from_config").is_ok_and(|flag| flag == "1") {
+        return Ok(());
+    }
+    let remedy = if server.info("config_file")?.is_empty() {
+        "add --loadmodule with the path of liblockfence.so to the server's command line. This finding stays until the next start"
+    } else {
+        "send CONFIG REWRITE, or add loadmodule with the path of liblockfence.so to redis.conf"
+    };
+    finding(
+        "the module was loaded by MODULE LOAD, and no configuration file names it",
+        format!("{remedy}. {SEE}"),
+    )
 }
 
 fn version(server: &Server, _: &Setup) -> Result<(), Problem> {

@@ -52,6 +52,24 @@ pub(super) fn lease_file(server: &Server, _: &Setup) -> Result<(), Problem> {
     )
 }
 
+/// Whether its finding is only about the fenced writes that it has served, because it remembers its leases in a crash.
+pub(super) fn risks_only_writes(server: &Server, setup: &Setup) -> bool {
+    let has_writes = !server.is_replica() && server.has_served_fenced_writes();
+    has_writes && server.has_lease_file() && lease_file(server, setup).is_ok()
+}
+
+/// Only a note, because a quarantine ends by itself.
+pub(super) fn quarantine(server: &Server, _: &Setup) -> Result<(), Problem> {
+    let left_ms = server.number("lockfence_quarantine_left_ms").unwrap_or(0);
+    if left_ms == 0 || server.info("role")? != "master" {
+        return Ok(());
+    }
+    note(
+        format!("it grants no locks for another {}, because it is in quarantine", shown(left_ms)),
+        "wait. A quarantine follows a start or promotion with lockfence.quarantine-ms, or a start with a lease file that may lack leases: see \"The lease file fails\" in operations.md",
+    )
+}
+
 pub(super) fn stepping_aside(server: &Server, _: &Setup) -> Result<(), Problem> {
     let waited = shown(server.number(STEPPING_ASIDE)?);
     finding(

@@ -261,6 +261,12 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
     if server.info("lockfence_replica_wait_state")? != "paused" {
         return Ok(());
     }
+    if is_stranded(server) {
+        return finding(
+            "it grants no locks now, because it remembers replicas and sentinels, and none of them is connected",
+            "start them if they are down. If they are gone for good, and no other server can be the primary, send CONFIG SET lockfence.replica-wait-ms 0. See \"If a pause does not end\" in replicas.md",
+        );
+    }
     let missing: Vec<&str> = server.replicas_in_state("missing").collect();
     let cause = if missing.is_empty() { "its replicas".to_owned() } else { missing.join(" and ") };
     let usual = "start the replica if it is down. If it is running, it may be lagging or may have been promoted: see \"The server answers NOREPLICAS\" in operations.md";
@@ -269,6 +275,15 @@ pub(super) fn pause(server: &Server, _: &Setup) -> Result<(), Problem> {
         format!("it grants no locks now, because it waits for {cause}"),
         missing.first().map_or_else(|| usual.to_owned(), remedy),
     )
+}
+
+/// Whether a paused primary is alone under the default wait, as in a copy of the directory of a server under Sentinel.
+fn is_stranded(primary: &Server) -> bool {
+    primary.has_default_wait()
+        && !primary.is_in_cluster()
+        && !primary.has_sentinel()
+        && primary.links().is_empty()
+        && primary.number("lockfence_sentinels_in_contact").is_ok_and(|count| count == 0)
 }
 
 /// One partition can leave the primary with a replica while the sentinels promote another. The default is safe in any

@@ -2,8 +2,9 @@
 
 use super::checks::{
     AOF, CLOCK, CONNECTION, DATA, DUPLICATE, DURABILITY, EVICTION, FAILOVER, INCOMPLETE, MIGRATION, MODULE,
-    PAUSE, REPLICAS, REPLIES, ROLE, SENTINEL, TOKENS,
+    PAUSE, REPLICAS, REPLIES, RESTART, ROLE, SENTINEL, TOKENS,
 };
+use super::durability;
 use super::remark::{Remark, Verdict, shown};
 use super::setup::{Server, Setup};
 
@@ -26,7 +27,9 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
     {
         return loss;
     }
-    if has(Verdict::Finding, &[AOF, CLOCK, DUPLICATE, DURABILITY, FAILOVER, INCOMPLETE]) {
+    if has(Verdict::Finding, &[AOF, CLOCK, DUPLICATE, FAILOVER, INCOMPLETE])
+        || can_forget_leases(setup, remarks)
+    {
         return "Until the findings are fixed, a crash or a failover can lose writes or give a lock a second holder."
             .to_owned();
     }
@@ -35,6 +38,9 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
     }
     if has(Verdict::Finding, &[EVICTION]) {
         return "Until the findings are fixed, a full server can evict locks, fences and data.".to_owned();
+    }
+    if has(Verdict::Finding, &[RESTART]) {
+        return "Until the findings are fixed, a restart leaves a server without the module, or unable to start.".to_owned();
     }
     let is_blind = setup.servers.iter().any(|server| server.report.info.is_err() || server.syncs().is_err());
     if is_blind || has(Verdict::Finding, &[CONNECTION]) {
@@ -67,6 +73,15 @@ pub(super) fn sentence(setup: &Setup, remarks: &[Remark]) -> String {
         return "A crash loses no lock and no write, but locks stop until the server is back.".to_owned();
     }
     of_confirmed_replicas(setup)
+}
+
+/// Whether a finding about durability concerns more than fenced writes.
+fn can_forget_leases(setup: &Setup, remarks: &[Remark]) -> bool {
+    let has_finding = |server: &&Server| {
+        let mut own = remarks.iter().filter(|remark| remark.server == server.address);
+        own.any(|remark| remark.check == DURABILITY && remark.problem.verdict == Verdict::Finding)
+    };
+    setup.servers.iter().filter(has_finding).any(|server| !durability::risks_only_writes(server, setup))
 }
 
 /// What a setup without a quorum can lose because its servers forget leases, or do not wait for their replicas.

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, cmd, server_tests};
+use lockfence_core::replicas::Pause;
+use lockfence_testkit::{Cluster, Sentinel, Server, ServerKind, cmd, module, server_tests};
 
 use crate::common::*;
 use crate::doctor::{concludes, finds, forgetful, set, sound, wait_aof};
@@ -41,10 +42,67 @@ server_tests! {
         cmd!(server.connect(), "FENCE.CHECK", "{b}lock", info(&server, "{b}lock").field("token").token()).no_err();
         concludes(&finds(lockfence([&server]), &[]), "gives no lock a second holder", &["durability"]);
         write_fenced(&server);
-        concludes(&finds(lockfence([&server]), &[("durability", server.port())]), NOT_YET, &[]);
+        let report = finds(lockfence([&server]), &[("durability", server.port())]);
+        concludes(&report, "A crash gives no lock a second holder, but can lose recent writes.", &[]);
         follow_the_steps_for_the_aof(&server);
         assert!(passes(&server.url()).contains(PROMISE));
     }
+}
+
+#[test]
+fn fenced_writes_do_not_hide_what_can_give_a_second_holder() {
+    let servers = [sound().start(), sound().start(), stock(ServerKind::System)];
+    let (stock, expected) = (&servers[2], [("durability", servers[2].port())]);
+    write_fenced(stock);
+    concludes(&finds(lockfence(&servers), &expected), "gives no lock a second holder", &[]);
+    set(stock, "lockfence.lease-file", "no");
+    concludes(&finds(lockfence(&servers), &expected), "or give a lock a second holder", &[]);
+    concludes(&finds(lockfence([stock]), &expected), "and give a lock a second holder", &[]);
+}
+
+#[test]
+fn a_module_that_a_restart_would_forget() {
+    for by_hand in [false, true] {
+        let server = sound().without_module().start();
+        send(&server, &format!("MODULE LOAD {}", module().display()));
+        fill(&server);
+        let risk = advises(&server.url(), "findings", "send CONFIG REWRITE, or add loadmodule");
+        assert!(risk.contains("unable to start"), "{risk}");
+        if by_hand {
+            add_line(&server, &format!("loadmodule {}", module().display()));
+        } else {
+            send(&server, "CONFIG REWRITE");
+        }
+        passes(&server.url());
+        server.shutdown_saving();
+        server.restart();
+        assert_filled(&server);
+        passes(&server.url());
+    }
+}
+
+#[test]
+fn a_running_quarantine_is_a_note() {
+    let server = sound().arg("lockfence.quarantine-ms", "3600000").start();
+    let report = finds(lockfence([&server]), &[]);
+    concludes(&report, PROMISE, &["quarantine"]);
+    assert!(report.to_string().contains("it grants no locks for another 59m"), "{report:#}");
+}
+
+#[test]
+fn the_directory_of_a_server_under_sentinel_on_a_lone_server() {
+    const REMEDY: &str = "CONFIG SET lockfence.replica-wait-ms 0";
+    let primary = sound().start();
+    let replica = replica_of(&primary, sound());
+    drop(watch(&primary, &[&replica], 1));
+    primary.kill9();
+    drop(replica);
+    primary.restart();
+    advises(&primary.url(), "findings", REMEDY);
+    assert!(Pause::Stranded.to_string().contains(REMEDY));
+    send(&primary, REMEDY);
+    fill(&primary);
+    passes(&primary.url());
 }
 
 #[test]

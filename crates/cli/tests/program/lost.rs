@@ -1,6 +1,6 @@
 //! A lock that is lost: the command and everything it started are stopped.
 
-use lockfence_testkit::{Proxy, Server, cmd, wait_until};
+use lockfence_testkit::{Proxy, Server, ServerKind, cmd, wait_until};
 
 use crate::common::*;
 
@@ -72,7 +72,7 @@ fn a_lock_that_is_taken_stops_everything_that_the_command_started() {
     let child = run.line();
     cmd!(server.connect(), "LOCK.BREAK", "lock").no_err();
     take(&server, "build8/secret");
-    run.end().code(118).says("lock \"lock\" was lost, and the command was stopped: the lock was broken");
+    run.end().code(118).says("lock \"lock\" was lost, and the command was stopped: ").says("was broken");
     wait_gone(&child);
 }
 
@@ -148,4 +148,16 @@ fn a_grace_that_would_outlast_the_lease_is_refused_with_values_that_fit() {
         }
     }
     assert_eq!(end(&mut run_sh([&server], "--ttl 14s", "true")).code(0).err, "");
+}
+
+#[test]
+fn after_a_crash_only_the_library_names_a_cause() {
+    let server = Server::builder(ServerKind::System).may_die().start();
+    let run = start(&mut run_sh([&server], "--ttl 1h", "echo ready; read x; true"));
+    run.line();
+    server.kill9();
+    server.restart();
+    let ended = run.end();
+    let own_words = ended.code(118).err.lines().last().unwrap().split(": ").nth(1);
+    assert_eq!(own_words, Some("lock \"lock\" was lost before the command ended"), "{ended:?}");
 }
