@@ -65,7 +65,8 @@ fn a_shard_without_slots_has_a_finding_only_if_its_replica_would_drop_locks() {
         node.arg("repl-diskless-sync-delay", 0).start()
     });
     let load = |node: &Server| {
-        cmd!(node.connect(), "MODULE", "LOAD", lockfence_testkit::module().to_str().unwrap()).ok()
+        cmd!(node.connect(), "MODULE", "LOAD", lockfence_testkit::module().to_str().unwrap()).ok();
+        send(node, "CONFIG REWRITE");
     };
     load(&old);
     send(&old, "CLUSTER ADDSLOTSRANGE 0 16383");
