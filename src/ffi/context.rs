@@ -63,6 +63,14 @@ impl<'t> ServerStr<'t> {
         Self { raw, lives: PhantomData }
     }
 
+    /// A string that is never freed.
+    pub(crate) fn permanent(text: &str) -> Self {
+        // SAFETY: the server copies the bytes, and needs no context for that.
+        unsafe {
+            Self::new(api!(RedisModule_CreateString(std::ptr::null_mut(), text.as_ptr().cast(), text.len())))
+        }
+    }
+
     pub(crate) const fn raw(self) -> *mut raw::RedisModuleString {
         self.raw
     }
