@@ -23,6 +23,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockfence_quorum::Released;
 use redis::{Cmd, ToRedisArgs, Value};
 use tokio::runtime::{Handle, Runtime};
 
@@ -33,7 +34,6 @@ use crate::lock::data::DataServer;
 use crate::lock::observer::reporting_after;
 use crate::lock::release::own_runtime;
 use crate::options::Options;
-use crate::quorum::Released;
 use crate::stats::Stats;
 
 /// How long dropping a lock, or the last handle, waits for locks that are still being released.

@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lockfence_core::limits;
+use lockfence_quorum::Owner;
 
 use crate::cause::{CauseKind, SLOW_LOOKUP};
-use crate::owner::Owner;
-use crate::quorum;
 
 /// Longest client name: an owner consists of it, a slash and 32 digits.
 pub(crate) const NAME_BYTES_MAX: usize = limits::OWNER_BYTES_MAX - 33;
@@ -118,7 +117,7 @@ impl fmt::Display for Lost {
             Self::Expired => {
                 f.write_str("the lease expired: this program or its runtime stalled, or renewal is off")
             }
-            Self::Broken(_) => f.write_str("the lock was broken, or another client has it"),
+            Self::Broken(_) => f.write_str("the server no longer has its lease: it expired or was broken, or the server restarted or failed over"),
             Self::NoQuorum(_) => f.write_str("too few nodes renewed it"),
             Self::Released => f.write_str("released"),
             Self::HeldTooLong => f.write_str("held for as long as allowed"),
@@ -154,7 +153,7 @@ impl NodeError {
     /// Returns `true` if the node is reachable, but its fencing tokens are too far from those of another node in the quorum.
     #[must_use]
     pub fn is_token_gap(&self) -> bool {
-        quorum::is_token_gap(&self.cause)
+        lockfence_quorum::is_token_gap(&self.cause)
     }
 }
 

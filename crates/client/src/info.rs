@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use lockfence_quorum::Owner;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::{AtNode, Holder, LockState, Mode};
 use crate::client::Lockfence;
 use crate::error::{Error, NodeError};
-use crate::owner::Owner;
 use crate::transport::wire::with_hint;
 
 /// How many of a shared lock's holders are compared between the nodes.

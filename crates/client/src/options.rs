@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use lockfence_core::ids::Mode;
 use lockfence_core::limits;
+use lockfence_quorum::WaitLimit;
 
 use crate::clock;
 use crate::error::ConfigError;
-use crate::quorum::WaitLimit;
 
 /// Shortest lease: below it, no time is left for the network.
 const MIN_TTL: Duration = Duration::from_millis(10);

@@ -5,9 +5,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use lockfence_core::clock::Instant;
+use lockfence_quorum::{Command, Failure, FailureKind, Reply};
 
 use crate::mutex::Mutex;
-use crate::quorum::{Command, Failure, FailureKind, Reply};
 use crate::{clock, logging};
 
 /// A restart takes less than this, and gets no warning.
@@ -115,7 +115,7 @@ fn is_about_one_lock(failure: &Failure) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quorum::Contention;
+    use lockfence_quorum::Contention;
 
     const LEASE: bool = true;
     const OTHER: bool = false;

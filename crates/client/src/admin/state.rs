@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use lockfence_core::ids::Mode;
+use lockfence_quorum::{Failure, Owner};
 
 use crate::cause::CauseKind;
-use crate::owner::Owner;
-use crate::quorum::Failure;
 
 /// The reason why an administrative request failed on one node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

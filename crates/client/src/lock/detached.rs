@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use lockfence_core::ids::Mode;
 use lockfence_core::limits::{OWNER_BYTES_MAX, TOKEN_MAX, TTL_MS_MAX};
+use lockfence_quorum::Owner;
 use sha1_smol::Sha1;
 
 use crate::error::ConfigError;
-use crate::owner::Owner;
 
 const FORMAT: &str = "lockfence1";
 const CHECKSUM_DIGITS: usize = 8;

@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
+use lockfence_quorum::{Command, Failure, FailureKind, Reply};
 use redis::{Cmd, Value};
 
 use crate::error::Error;
-use crate::quorum::{Command, Failure, FailureKind, Reply};
 use crate::transport::wire::{self, Answer, command_of};
 
 /// How long replicas and the disk may take by default.

@@ -6,11 +6,11 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use lockfence_core::clock::Instant;
+use lockfence_quorum::{NodeId, OwnerId, Released};
 
 use super::acquisition::Acquisition;
 use super::group::Group;
 use crate::clock;
-use crate::quorum::{NodeId, OwnerId, Released};
 use crate::transport::request::{Kind, Request, Role};
 
 const PREFIX: &[u8] = b"finished:";

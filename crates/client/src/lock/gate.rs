@@ -3,9 +3,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use lockfence_quorum::{Failure, FailureKind, Reply};
 use tokio::sync::{Semaphore, SemaphorePermit};
-
-use crate::quorum::{Failure, FailureKind, Reply};
 
 const IN_FLIGHT_MAX: usize = 512;
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures_util::StreamExt as _;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
+use lockfence_quorum::WaitLimit;
 use tokio::sync::oneshot;
 use tracing::Instrument as _;
 
@@ -21,7 +22,6 @@ use crate::clock;
 use crate::error::Error;
 use crate::failures::{self, Failures};
 use crate::options::Options;
-use crate::quorum::WaitLimit;
 use crate::transport::wire::Owners;
 
 /// Takes all `names` in their order, and starts again if one is lost meanwhile.

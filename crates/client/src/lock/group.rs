@@ -6,6 +6,7 @@ use std::{fmt, mem};
 use futures_util::StreamExt as _;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
+use lockfence_quorum::Released;
 
 use super::data::DataServer;
 use super::fenced::Fenced;
@@ -14,7 +15,6 @@ use super::held::Held;
 use super::observer::Observation;
 use super::transaction::Transaction;
 use crate::error::{ConfigError, Error, Lost};
-use crate::quorum::Released;
 
 /// A guard for several locks, returned by [`acquire_all`](crate::Lockfence::acquire_all). Dropping it releases them all.
 ///

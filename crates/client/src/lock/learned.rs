@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
+use lockfence_quorum::Hints;
+
 use crate::mutex::Mutex;
-use crate::quorum::Hints;
 
 /// The most locks for which hints are kept. At this limit all hints are cleared, which costs each lock one extra round trip.
 const HINTED_LOCKS_MAX: usize = 1_024;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use lockfence_quorum::{Command, NodeId, OwnerId, Reply};
 
 use super::acquisition::Acquisition;
 use super::held::Held;
 use crate::clock;
 use crate::error::{Error, NodeError};
-use crate::quorum::{Command, NodeId, OwnerId, Reply};
 use crate::transport::request::Role;
 use crate::transport::wire::{self, LockRequest};
 

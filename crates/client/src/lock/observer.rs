@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lockfence_core::clock::Instant;
+use lockfence_quorum::Released;
 
 use super::nudge;
 use crate::error::{ConfigError, Error, Lost};
-use crate::quorum::Released;
 use crate::{clock, logging};
 
 /// A finished wait for a lock, or a finished hold. See [`Builder::observer`](crate::Builder::observer).

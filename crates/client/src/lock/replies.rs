@@ -7,8 +7,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use futures_util::future::BoxFuture;
-
-use crate::quorum::{Reply, SendId};
+use lockfence_quorum::{Reply, SendId};
 
 /// Requests that have no reply yet. They are polled, and therefore sent, in the order in which they were added.
 #[derive(Default)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockfence_core::clock::Instant;
+use lockfence_quorum::{Grant, Machine as _, Outcome, Owner, OwnerId, Resume};
 use tokio::sync::oneshot;
 use tracing::Instrument as _;
 
@@ -13,15 +14,13 @@ use super::acquisition::Acquisition;
 use super::client_state::ClientState;
 use super::detached::Detached;
 use super::held::Held;
-use super::in_flight::InFlight;
+use super::in_flight::{InFlight, step};
 use super::release;
 use super::renewal::Renewal;
 use crate::clock;
 use crate::error::{Error, Lost};
 use crate::mutex::Mutex;
 use crate::options::Options;
-use crate::owner::Owner;
-use crate::quorum::{Grant, Outcome, OwnerId, Resume};
 use crate::transport::wire::Owners;
 
 /// The owners that failed calls may have given to their locks, and when those leases have ended. All clients share this,
@@ -129,9 +128,9 @@ async fn rename(
             Some(outcome) => return Err(acquisition.error(outcome)),
             None => {}
         }
-        match in_flight.next(Some(resume.deadline())).await {
-            Some((id, reply)) => resume.on_reply(clock::mono(), id, reply),
-            None => resume.on_time(clock::mono()),
+        match in_flight.next(resume.deadline()).await {
+            Some((id, reply)) => step(|cx| resume.on_reply(cx, id, reply)),
+            None => step(|cx| resume.on_time(cx)),
         }
     }
 }

@@ -160,7 +160,7 @@ pub(super) fn deferred(role: &Role, cmd: &Cmd) -> Cmd {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quorum::{Command, OwnerId};
+    use lockfence_quorum::{Command, OwnerId};
 
     fn role(name: &str) -> Role {
         let (owner, min_token) = (OwnerId(1), None);

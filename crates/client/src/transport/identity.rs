@@ -6,9 +6,10 @@
 
 use std::sync::{Arc, Once};
 
+use lockfence_quorum::{Failure, FailureKind};
+
 use crate::error::ConfigError;
 use crate::mutex::Mutex;
-use crate::quorum::{Failure, FailureKind};
 use crate::{logging, warnings};
 
 /// The servers of a quorum.

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockfence_quorum::{Failure, FailureKind};
 use redis::Value;
 use tokio::sync::oneshot;
 
@@ -14,7 +15,6 @@ use super::request::{Request, Role};
 use super::slots::{shards, slot, spare_keys};
 use super::wire::{Answer, line, not_understood, refusal};
 use crate::mutex::Mutex;
-use crate::quorum::{Failure, FailureKind};
 
 /// The most slots that one confirmation tries while the server keeps redirecting it.
 const SLOTS_TRIED: usize = 4;

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockfence_quorum::{Failure, FailureKind};
 use redis::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -18,7 +19,6 @@ use super::request::{Kind, Request, deadline};
 use super::wire::{self, bytes, command_of, field};
 use crate::cause::{NO_ANSWER, NO_PRIMARY};
 use crate::clock;
-use crate::quorum::{Failure, FailureKind};
 
 /// How often each sentinel is asked while requests are sent.
 const ASK_EVERY: Duration = Duration::from_millis(200);

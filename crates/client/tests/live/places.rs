@@ -4,8 +4,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::join_all;
-use lockfence_client::quorum::KEEP_MS;
 use lockfence_client::{Error, Held, Lockfence, Options, Released};
+use lockfence_quorum::KEEP_MS;
 use lockfence_testkit::{Proxy, Server, ServerKind, cmd, server_tests, wait_until};
 use tokio::task::JoinHandle;
 
@@ -125,7 +125,7 @@ server_tests! {
         let names: Vec<String> = servers.iter().map(|server| format!("127.0.0.1:{}/0", server.port())).collect();
         let locks = client(&servers);
         let wait = async |node: usize| {
-            let is_queued_there = |lock: &String| lockfence_client::quorum::order(lock.as_bytes(), &names)[0].0 == node;
+            let is_queued_there = |lock: &String| lockfence_quorum::order(lock.as_bytes(), &names)[0].0 == node;
             let lock = (0..1_000).map(|n| format!("lock:{n}")).find(is_queued_there).unwrap();
             cmd!(servers[node].connect(), "LOCK.ACQUIRE", &lock, "crashed", FOREVER_MS).token();
             let held = locks.acquire(lock, Options::wait_up_to(LONG)).await.unwrap();
