@@ -95,7 +95,7 @@ pub(crate) fn summary(lock: &Lock) -> Value {
         "token": longest.map(|lease| lease.token),
         "held_ms": longest.map(|lease| ms(lease.held)),
         "ttl_ms": longest.map(|lease| ms(lease.left)),
-        "held_at": longest.map_or(0, |lease| lease.servers),
+        "held_at": longest.map_or(0, |lease| lease.nodes),
         "holders": lock.holders,
         "holder_count": lock.holders,
         "waiters": lock.waiters,
@@ -128,7 +128,7 @@ fn lease(lease: &Lease) -> Value {
         "token": lease.token,
         "held_ms": ms(lease.held),
         "ttl_ms": ms(lease.left),
-        "servers": lease.servers,
+        "servers": lease.nodes,
     })
 }
 

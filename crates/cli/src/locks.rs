@@ -1,11 +1,10 @@
 //! What the servers say about locks, put together.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lockfence_client::Owner;
-use lockfence_client::admin::{AtNode, Holder, LockState, Mode, Waiter};
+pub(crate) use lockfence_client::admin::Lease;
+use lockfence_client::admin::{AtNode, LockState, Merged, Mode, Waiter, merge};
 
 use crate::text;
 
@@ -44,16 +43,6 @@ pub(crate) struct Lock<'a> {
     pub(crate) waiters: u64,
 }
 
-pub(crate) struct Lease<'a> {
-    pub(crate) owner: &'a Owner,
-    pub(crate) token: u64,
-    pub(crate) held: Duration,
-    /// Until the lease expires at a majority of the servers, unless it is renewed.
-    pub(crate) left: Duration,
-    /// How many servers have the lease.
-    pub(crate) servers: usize,
-}
-
 /// All locks that any server has listed, sorted by name.
 pub(crate) fn all(answers: &[AtNode<Vec<LockState>>]) -> Vec<Lock<'_>> {
     let mut by_name: BTreeMap<&[u8], Vec<&LockState>> = BTreeMap::new();
@@ -74,16 +63,7 @@ pub(crate) fn answered<T>(answers: &[AtNode<T>]) -> impl Iterator<Item = &T> {
 impl<'a> Lock<'a> {
     fn merge<T>(name: &'a [u8], states: &[&'a LockState], answers: &[AtNode<T>]) -> Self {
         let majority = answers.len() / 2 + 1;
-        let mut by_owner: BTreeMap<&Owner, Vec<&Holder>> = BTreeMap::new();
-        for holder in states.iter().flat_map(|state| &state.holder_list) {
-            by_owner.entry(&holder.owner).or_default().push(holder);
-        }
-        let mut leases: Vec<Lease> =
-            by_owner.into_values().filter_map(|at| Lease::merge(at, majority)).collect();
-        let with_majority = leases.iter().filter(|lease| lease.servers >= majority).count();
-        leases.retain(|lease| with_majority == 0 || lease.servers >= majority);
-        leases.sort_by_key(|lease| Reverse((lease.servers.min(majority), lease.held)));
-        let holders = (with_majority as u64).max(holders_beyond_lists(states, majority));
+        let Merged { leases, mode, holders, waiters, .. } = merge(states, majority);
         let state = if holders > 0 {
             State::Held
         } else if answered(answers).count() < majority {
@@ -96,11 +76,11 @@ impl<'a> Lock<'a> {
         Self {
             name,
             state,
-            mode: states.iter().find_map(|state| state.mode),
+            mode,
             leases,
             holders,
             waiter_list: states.iter().flat_map(|state| &state.waiter_list).collect(),
-            waiters: states.iter().map(|state| state.waiters).sum(),
+            waiters,
         }
     }
 
@@ -129,28 +109,5 @@ impl<'a> Lock<'a> {
             0 => first,
             others => format!("{first} +{others}"),
         })
-    }
-}
-
-/// How many holders a majority of the servers counts, if their lists are too short to be compared. Otherwise 0.
-fn holders_beyond_lists(states: &[&LockState], majority: usize) -> u64 {
-    if states.iter().all(|state| state.holders <= state.holder_list.len() as u64) {
-        return 0;
-    }
-    let mut counts: Vec<u64> = states.iter().map(|state| state.holders).collect();
-    counts.sort_unstable_by_key(|count| Reverse(*count));
-    counts.get(majority.saturating_sub(1)).copied().unwrap_or(0)
-}
-
-impl<'a> Lease<'a> {
-    /// What the servers say about one holder.
-    fn merge(mut at: Vec<&'a Holder>, majority: usize) -> Option<Self> {
-        // Most servers agree on the token of the lock. One that was late or lost its data may have another.
-        at.sort_by_key(|holder| holder.token);
-        let token = at.get(at.len().saturating_sub(1) / 2)?.token;
-        let held = at.iter().map(|holder| holder.held).max()?;
-        at.sort_by_key(|holder| Reverse(holder.left));
-        let last = at.get(majority.saturating_sub(1)).or(at.last())?;
-        Some(Self { owner: &last.owner, token, held, left: last.left, servers: at.len() })
     }
 }

@@ -57,13 +57,15 @@ pub(crate) fn warn(name: &OsStr) {
 
 /// A sentinel refuses the module's commands with the same words as a server without the module.
 pub(crate) async fn explain_sentinels(result: Result<u8, Failure>, admin: &Admin) -> Result<u8, Failure> {
+    let lacks_module = |error: &NodeError| error.kind() == CauseKind::UnknownCommand;
     let failure = match result {
-        Err(failure) if failure.to_string().contains("unknown command 'LOCK.") => failure,
+        Err(failure) if failure.servers.iter().any(lacks_module) => failure,
         other => return other,
     };
-    let message = failure.to_string();
     let inspected = admin.inspect().await;
-    let mut refusing = inspected.iter().filter(|at| message.contains(&format!("{}: ERR unknown", at.node)));
+    let mut refusing = inspected
+        .iter()
+        .filter(|at| failure.servers.iter().any(|error| error.node == at.node && lacks_module(error)));
     Err(match refusing.find_map(other_cause) {
         Some(cause) => failure.saying(cause),
         None => failure,
@@ -77,6 +79,7 @@ fn other_cause(at: &AtNode<Vec<Inspected>>) -> Option<String> {
     }
     let mut refusals = reports().filter_map(|report| report.as_ref().err()).chain(at.answer.as_ref().err());
     // These refusals hide whether it is a sentinel.
-    let refusal = refusals.find(|no| no.cause.contains("NOAUTH") || no.kind() == CauseKind::UnservedSlots)?;
-    Some(of_server(&NodeError { node: at.node.clone(), cause: refusal.cause.clone() }))
+    let refusal =
+        refusals.find(|no| matches!(no.kind(), CauseKind::LoginRequired | CauseKind::UnservedSlots))?;
+    Some(of_server(&NodeError::new(&at.node, refusal.clone())))
 }

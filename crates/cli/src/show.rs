@@ -233,7 +233,7 @@ impl Overview {
             or_dash(lease.map(|lease| shown(lease.held))),
             or_dash(lease.map(|lease| shown(lease.left))),
             lock.waiters.to_string(),
-            or_dash(lease.map(|lease| format!("{}/{}", lease.servers, self.servers))),
+            or_dash(lease.map(|lease| format!("{}/{}", lease.nodes, self.servers))),
         ];
         Row::new(tone(lock), cells)
     }

@@ -40,7 +40,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `call` runs any other data command.
     by_bob.call(redis::cmd("INCRBY").arg("balance").arg(50)).await?;
     // Read through the fence, too: after a failover, a plain GET can still read the old primary.
-    let balance: i64 = redis::from_redis_value(by_bob.call(redis::cmd("GET").arg("balance")).await?)?;
+    let balance: i64 = by_bob.read("balance").await?;
     println!("balance {balance}");
     bob.release().await;
     Ok(())

@@ -57,7 +57,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         Err(rejection) => println!("alice: rejected: {rejection}"),
         Ok(()) => return Err("the fence accepted an old token".into()),
     }
-    let stock: i64 = redis::from_redis_value(fenced.call(redis::cmd("GET").arg("stock")).await?)?;
+    let stock: i64 = fenced.read("stock").await?;
     println!("bob: the stock is {stock}");
     held.release().await;
     Ok(())

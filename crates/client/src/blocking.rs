@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockfence_quorum::Released;
-use redis::{Cmd, ToRedisArgs, Value};
+use redis::{Cmd, FromRedisValue, ToRedisArgs, Value};
 use tokio::runtime::{Handle, Runtime};
 
 use crate::builder::Builder;
@@ -147,7 +147,7 @@ impl Lockfence {
     /// [`Error::Config`] if a setting is invalid, or [`Error::Refused`] if the thread cannot be started.
     pub fn new(builder: Builder) -> Result<Self, Error> {
         let client = builder.build()?;
-        let runtime = own_runtime().map_err(|error| Error::Refused(error.to_string()))?;
+        let runtime = own_runtime().map_err(|error| Error::Refused(error.to_string().into()))?;
         let (handle, release_has_failed) = (runtime.handle().clone(), Arc::default());
         Ok(Self(Arc::new(Inner { client, handle, runtime: Some(runtime), release_has_failed })))
     }
@@ -371,6 +371,22 @@ impl Fenced {
         expiry: Duration,
     ) -> Result<(), Error> {
         self.inner.run(self.fenced.write_with_expiry(key, value, expiry))
+    }
+
+    /// Runs `GET key` if the token is still valid, and converts its reply. Ask for an `Option` if the key may not exist.
+    ///
+    /// # Errors
+    /// See [`crate::Fenced::query`].
+    pub fn read<T: FromRedisValue>(&self, key: impl ToRedisArgs) -> Result<T, Error> {
+        self.inner.run(self.fenced.read(key))
+    }
+
+    /// Like [`Self::call`], but converts the reply.
+    ///
+    /// # Errors
+    /// See [`crate::Fenced::query`].
+    pub fn query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, Error> {
+        self.inner.run(self.fenced.query(command))
     }
 
     /// Runs a data command if the token is still valid, and returns its reply. Use this for any read that a later write depends

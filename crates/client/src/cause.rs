@@ -1,49 +1,88 @@
-//! The failures that the client itself detects on a node, for callers that treat them differently.
+//! Why a request failed: a message for people, and its kind for programs.
 
-/// The kind of a failure on one node, as returned by [`NodeError::kind`](crate::NodeError::kind) and
-/// [`NoAnswer::kind`](crate::admin::NoAnswer::kind).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum CauseKind {
-    /// A sentinel rejected the client's credentials, and no other sentinel named the primary.
-    SentinelLogin,
-    /// The request timed out waiting for DNS. The lookup continues, so a retry may succeed.
-    SlowLookup,
-    /// The request timed out waiting for a connection.
-    ConnectTimeout,
-    /// The request timed out waiting for its reply.
-    ReplyTimeout,
-    /// Some slots of the cluster have no server, or the address is not that of a cluster.
-    UnservedSlots,
-    /// The server replied with an error that is not valid UTF-8, as it can when it quotes a binary lock name.
-    UnreadableError,
-    /// Any other failure, such as an error from the server or the operating system.
-    Other,
+use std::fmt;
+use std::ops::Deref;
+
+use lockfence_quorum::{CauseKind, Failure};
+
+/// The reason in [`Error::Refused`](crate::Error::Refused) and [`Error::Indeterminate`](crate::Error::Indeterminate).
+///
+/// It displays as its message, dereferences to `str`, and converts to and from `String`. A cause that is made from a string has
+/// the kind [`CauseKind::Other`], and is not retryable.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct Cause {
+    pub(crate) text: String,
+    pub(crate) kinds: Vec<CauseKind>,
+    /// The answer of [`Error::is_retryable`](crate::Error::is_retryable).
+    pub(crate) is_retryable: bool,
 }
 
-// A cause passes through the protocol and the log as text. Each message is built from the constant that identifies it.
-pub(crate) const NO_PRIMARY: &str = "no primary";
-pub(crate) const SLOW_LOOKUP: &str = "the DNS lookup of its host takes longer than";
-pub(crate) const NO_CONNECTION: &str = "no connection within";
-pub(crate) const NO_ANSWER: &str = "no answer within";
-pub(crate) const UNSERVED_SLOTS: &str = "the cluster names no servers for some of its slots";
-/// Stands in for an error that redis-rs discards as invalid UTF-8. Unknown-command and ACL errors can quote a binary lock name.
-pub(crate) const UNREADABLE_ERROR: &str = "the server's error message is not UTF-8";
+impl Cause {
+    /// Returns the kind of the failure.
+    #[must_use]
+    pub fn kind(&self) -> CauseKind {
+        first(&self.kinds)
+    }
 
-impl CauseKind {
-    /// A cause that lists several sentinels has the first of these kinds that applies to any of them.
-    pub(crate) fn of(cause: &str) -> Self {
-        // The server writes "Authentication required", and redis-rs "authentication failed".
-        if cause.contains(&format!("{NO_PRIMARY} \"")) && cause.contains("uthentication") {
-            return Self::SentinelLogin;
-        }
-        let kinds = [
-            (NO_CONNECTION, Self::ConnectTimeout),
-            (NO_ANSWER, Self::ReplyTimeout),
-            (SLOW_LOOKUP, Self::SlowLookup),
-            (UNSERVED_SLOTS, Self::UnservedSlots),
-            (UNREADABLE_ERROR, Self::UnreadableError),
-        ];
-        kinds.into_iter().find(|(words, _)| cause.contains(words)).map_or(Self::Other, |(_, kind)| kind)
+    /// Returns all kinds that apply, in order. Sentinels can each fail for a different reason.
+    #[must_use]
+    pub fn kinds(&self) -> &[CauseKind] {
+        &self.kinds
+    }
+
+    /// Returns the message.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    /// The cause of a failure in the client itself that may be over by the next try.
+    pub(crate) fn passing(text: impl Into<String>) -> Self {
+        Self { is_retryable: true, ..Self::from(text.into()) }
+    }
+}
+
+pub(crate) fn first(kinds: &[CauseKind]) -> CauseKind {
+    kinds.first().copied().unwrap_or(CauseKind::Other)
+}
+
+impl From<Failure> for Cause {
+    fn from(failure: Failure) -> Self {
+        // A waiter outlasts an unknown error, but the same data command would only get it again.
+        let is_retryable = !failure.kind.is_final() && !failure.is(CauseKind::Rejected);
+        Self { text: failure.text, kinds: failure.causes, is_retryable }
+    }
+}
+
+impl From<String> for Cause {
+    fn from(text: String) -> Self {
+        Self { text, kinds: Vec::new(), is_retryable: false }
+    }
+}
+
+impl From<&str> for Cause {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
+impl From<Cause> for String {
+    fn from(cause: Cause) -> Self {
+        cause.text
+    }
+}
+
+impl Deref for Cause {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
+}
+
+impl fmt::Debug for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.text.fmt(f)
     }
 }

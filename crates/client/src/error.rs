@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lockfence_core::limits;
-use lockfence_quorum::Owner;
+use lockfence_quorum::{CauseKind, Owner};
 
-use crate::cause::{CauseKind, SLOW_LOOKUP};
+use crate::cause::{self, Cause};
 
 /// Longest client name: an owner consists of it, a slash and 32 digits.
 pub(crate) const NAME_BYTES_MAX: usize = limits::OWNER_BYTES_MAX - 33;
@@ -17,16 +17,20 @@ pub(crate) const NAME_BYTES_MAX: usize = limits::OWNER_BYTES_MAX - 33;
 #[non_exhaustive]
 pub enum Error {
     /// The lock is taken, and the options allowed no wait.
-    #[error("the lock is held by {}; it becomes free within {retry_after:?} unless it is renewed", name(.by))]
+    #[error("the lock {} is held by {}; it becomes free within {retry_after:?} unless it is renewed", quoted(.name), holder(.by))]
     Held {
+        /// The lock's name.
+        name: Vec<u8>,
         /// The current holder, if known.
         by: Option<Owner>,
         /// The time until the holder's lease expires, unless it is renewed.
         retry_after: Duration,
     },
     /// The lock was still taken when the wait timed out.
-    #[error("the lock was not free in time; it is held by {}", name(.by))]
+    #[error("the lock {} was not free in time; it is held by {}", quoted(.name), holder(.by))]
     TimedOut {
+        /// The lock's name.
+        name: Vec<u8>,
         /// The current holder, if known.
         by: Option<Owner>,
     },
@@ -68,19 +72,59 @@ pub enum Error {
     /// After `acquire`, do not start the work, but acquire the lock again. Any lease that was granted is released in the
     /// background or expires. On a quorum, `acquire` returns [`Self::NoQuorum`] instead.
     #[error("the request was sent, but its outcome is unknown: {0}")]
-    Indeterminate(String),
+    Indeterminate(Cause),
     /// The server is unreachable, or rejected the command for a reason other than the token, or the client has too many acquires
-    /// under way. The command had no effect.
+    /// under way. The command had no effect. [`Self::is_retryable`] tells these cases apart.
     #[error("the request was not carried out: {0}")]
-    Refused(String),
+    Refused(Cause),
     /// A command in a [`Transaction`](crate::Transaction) failed. The commands before it have run, and those after it have not.
     /// The other libraries call this `PartlyApplied`.
     #[doc(alias = "PartlyApplied")]
     #[error("the transaction is incomplete: {0}")]
     Incomplete(String),
+    /// The command of [`Fenced::read`](crate::Fenced::read) or [`Fenced::query`](crate::Fenced::query) **has run**, but its reply
+    /// does not convert to the requested type.
+    #[error("the command has run, but its reply has another type: {0}")]
+    UnexpectedReply(String),
     /// A setting or argument is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
+}
+
+impl Error {
+    /// Returns `true` if another client holds the lock: the error is [`Self::Held`] or [`Self::TimedOut`].
+    ///
+    /// Skip your work only after such an error, or a broken server will skip every job.
+    #[must_use]
+    pub const fn is_busy(&self) -> bool {
+        matches!(self, Self::Held { .. } | Self::TimedOut { .. })
+    }
+
+    /// Returns `true` if the call that failed may succeed after a pause, and is safe to repeat. This says nothing about earlier
+    /// calls: do not repeat a whole job whose first writes have succeeded.
+    ///
+    /// | error | retryable |
+    /// |---|---|
+    /// | [`Held`](Self::Held), [`TimedOut`](Self::TimedOut) | Yes. The holder may release the lock. |
+    /// | [`NoQuorum`](Self::NoQuorum), [`NotDurable`](Self::NotDurable) | Yes. The servers may recover. |
+    /// | [`Refused`](Self::Refused) | Yes if the server is unreachable or refuses for now, as while it lacks replicas, or if the client has too many acquires under way. No if the command or the login is at fault, as with `WRONGTYPE` or `NOPERM`. |
+    /// | [`Indeterminate`](Self::Indeterminate) | Yes after a request for the lock itself, such as `acquire` or `resume`. **No after a fenced command or a transaction**, which could run twice. |
+    /// | [`Incomplete`](Self::Incomplete), [`UnexpectedReply`](Self::UnexpectedReply) | No. Commands have already run. |
+    /// | [`Lost`](Self::Lost), [`Fenced`](Self::Fenced) | No. Stop the work. To start over, acquire the lock again and read the data again. |
+    /// | [`RefusedByNodes`](Self::RefusedByNodes), [`Config`](Self::Config) | No. Someone must correct the setup. |
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        match self {
+            Self::Held { .. } | Self::TimedOut { .. } | Self::NoQuorum(_) | Self::NotDurable { .. } => true,
+            Self::Refused(cause) | Self::Indeterminate(cause) => cause.is_retryable,
+            Self::Incomplete(_)
+            | Self::UnexpectedReply(_)
+            | Self::Lost(_)
+            | Self::Fenced(_)
+            | Self::RefusedByNodes(_)
+            | Self::Config(_) => false,
+        }
+    }
 }
 
 /// The reason why a lock is no longer held.
@@ -89,8 +133,8 @@ pub enum Error {
 pub enum Lost {
     /// The lease expired because the process stalled, synchronous work blocked the runtime, or renewal is off.
     Expired,
-    /// The servers no longer have the lease: someone broke the lock or deleted its key, another client holds it, or the servers
-    /// lost their data.
+    /// The servers no longer have the lease: it expired there, someone broke the lock or deleted its key, or the servers
+    /// restarted or failed over.
     Broken(Vec<NodeError>),
     /// The lease expired because the server, or a majority of a quorum, was unreachable or rejected the renewals.
     NoQuorum(Vec<NodeError>),
@@ -117,7 +161,9 @@ impl fmt::Display for Lost {
             Self::Expired => {
                 f.write_str("the lease expired: this program or its runtime stalled, or renewal is off")
             }
-            Self::Broken(_) => f.write_str("the server no longer has its lease: it expired or was broken, or the server restarted or failed over"),
+            Self::Broken(_) => f.write_str(
+"the server no longer has its lease: it expired or was broken, or the server restarted or failed over",
+),
             Self::NoQuorum(_) => f.write_str("too few nodes renewed it"),
             Self::Released => f.write_str("released"),
             Self::HeldTooLong => f.write_str("held for as long as allowed"),
@@ -135,25 +181,38 @@ pub struct NodeError {
     pub node: String,
     /// A description of the failure.
     pub cause: String,
+    kinds: Vec<CauseKind>,
 }
 
 impl NodeError {
+    /// Creates the error of `node` from a message or a [`NoAnswer`](crate::admin::NoAnswer).
+    pub fn new(node: impl Into<String>, cause: impl Into<Cause>) -> Self {
+        let Cause { text, kinds, .. } = cause.into();
+        Self { node: node.into(), cause: text, kinds }
+    }
+
     /// Returns the kind of the failure.
     #[must_use]
     pub fn kind(&self) -> CauseKind {
-        CauseKind::of(&self.cause)
+        cause::first(&self.kinds)
+    }
+
+    /// Returns all kinds that apply, in order. Sentinels can each fail for a different reason.
+    #[must_use]
+    pub fn kinds(&self) -> &[CauseKind] {
+        &self.kinds
     }
 
     /// Returns `true` if the request timed out waiting for DNS. The lookup continues, so a retry may succeed.
     #[must_use]
     pub fn is_slow_lookup(&self) -> bool {
-        self.cause.contains(SLOW_LOOKUP)
+        self.kinds.contains(&CauseKind::SlowLookup)
     }
 
     /// Returns `true` if the node is reachable, but its fencing tokens are too far from those of another node in the quorum.
     #[must_use]
     pub fn is_token_gap(&self) -> bool {
-        lockfence_quorum::is_token_gap(&self.cause)
+        self.kinds.contains(&CauseKind::TokenGap)
     }
 }
 
@@ -272,7 +331,11 @@ pub enum ConfigError {
     },
 }
 
-fn name(owner: &Option<Owner>) -> String {
+fn quoted(name: &[u8]) -> String {
+    str::from_utf8(name).map_or_else(|_| format!("\"{}\"", name.escape_ascii()), |name| format!("{name:?}"))
+}
+
+fn holder(owner: &Option<Owner>) -> String {
     owner.as_ref().map_or_else(|| "another client".to_owned(), Owner::to_string)
 }
 

@@ -28,7 +28,7 @@ impl Reported {
     fn admit(&mut self, causes: &[NodeError], now: Instant) -> bool {
         self.0.retain(|_, at| now.since_ms(*at) < REPEATS_AFTER_MS);
         let known = self.0.len();
-        for NodeError { node, cause } in causes {
+        for NodeError { node, cause, .. } in causes {
             if self.0.len() < CAUSES_MAX {
                 self.0.entry((node.clone(), kind_of(cause))).or_insert(now);
             }
@@ -54,11 +54,11 @@ pub(crate) fn causes(error: &Error, first_node: &str) -> Vec<NodeError> {
         Error::NoQuorum(nodes) | Error::RefusedByNodes(nodes) => return nodes.clone(),
         Error::Indeterminate(cause) | Error::Refused(cause) => cause.clone(),
         Error::NotDurable { .. } | Error::Lost(_) | Error::Config(ConfigError::OneServerTwice { .. }) => {
-            error.to_string()
+            error.to_string().into()
         }
         _ => return Vec::new(),
     };
-    vec![NodeError { node: first_node.to_owned(), cause }]
+    vec![NodeError::new(first_node, cause)]
 }
 
 /// Tracks whether one call of `acquire` is failing at the moment.
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     fn admits(reported: &mut Reported, minute: i64, node: &str, cause: &str) -> bool {
-        let causes = [NodeError { node: node.to_owned(), cause: cause.to_owned() }];
+        let causes = [NodeError::new(node, cause)];
         reported.admit(&causes, Instant::from_micros(minute * 60_000_000))
     }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use lockfence_quorum::Owner;
 use tokio::time::{Instant, sleep};
 
-use crate::admin::{AtNode, Holder, LockState, Mode};
+use crate::admin::{AtNode, LockState, Mode, merge};
+use crate::cause::Cause;
 use crate::client::Lockfence;
 use crate::error::{Error, NodeError};
 use crate::transport::wire::with_hint;
@@ -79,39 +80,25 @@ fn judge(seen: &[AtNode<Option<LockState>>], majority: usize) -> Result<Verdict,
             Ok(state) => states.push(state),
             Err(no) => {
                 is_lasting &= no.lasting;
-                failures.push(NodeError { node: at.node.clone(), cause: with_hint(no.cause.clone()) });
+                let text = with_hint(no.cause.clone(), no.kinds());
+                failures.push(NodeError::new(&at.node, Cause { text, ..no.clone().into() }));
             }
         }
     }
     if states.len() < majority {
         return Err(if is_lasting { Error::RefusedByNodes(failures) } else { Error::NoQuorum(failures) });
     }
-    let states: Vec<&LockState> = states.into_iter().flatten().collect();
-    let held = held_by_majority(&states, majority);
-    let others_needed = majority.saturating_sub(failures.len());
-    let is_open = held.is_none() && held_by_majority(&states, others_needed).is_some();
-    Ok(if is_open { Verdict::Open(failures) } else { Verdict::Known(held) })
-}
-
-fn held_by_majority(states: &[&LockState], majority: usize) -> Option<LockInfo> {
-    let leases =
-        || states.iter().flat_map(|state| state.holder_list.iter().map(move |holder| (state, holder)));
-    leases().find_map(|(state, Holder { owner, .. })| {
-        let own = || leases().map(|(_, holder)| holder).filter(|holder| holder.owner == *owner);
-        Some(LockInfo {
-            holder: owner.clone(),
-            token: reached_by(majority, own().map(|holder| holder.token))?,
-            remaining: reached_by(majority, own().map(|holder| holder.left))?,
-            mode: state.mode?,
-            holders: state.holders,
-            waiters: states.iter().map(|state| state.waiters).sum(),
-        })
+    let lock = merge(&Vec::from_iter(states.into_iter().flatten()), majority);
+    Ok(match lock.leases.first().zip(lock.mode) {
+        Some((lease, mode)) if lease.nodes >= majority => Verdict::Known(Some(LockInfo {
+            holder: lease.owner.clone(),
+            token: lease.token,
+            remaining: lease.left,
+            mode,
+            holders: lock.holders,
+            waiters: lock.waiters,
+        })),
+        Some((lease, _)) if lease.nodes + failures.len() >= majority => Verdict::Open(failures),
+        _ => Verdict::Known(None),
     })
-}
-
-/// The `count`-th highest value.
-fn reached_by<T: Ord>(count: usize, values: impl Iterator<Item = T>) -> Option<T> {
-    let mut values: Vec<T> = values.collect();
-    values.sort_unstable();
-    values.into_iter().nth_back(count.checked_sub(1)?)
 }

@@ -2,25 +2,35 @@
 //!
 //! A quorum survives one failing node, so the outage could go unnoticed until a second one fails. This module sends no requests.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use lockfence_core::clock::Instant;
-use lockfence_quorum::{Command, Failure, FailureKind, Reply};
+use lockfence_quorum::{CauseKind, Command, Failure, FailureKind, Reply};
+use tokio::sync::watch;
 
+use crate::error::NodeError;
 use crate::mutex::Mutex;
 use crate::{clock, logging};
 
 /// A restart takes less than this, and gets no warning.
 const WARNS_AFTER_US: u64 = 5_000_000;
 
-/// These errors are about one lock or its options, and come from a node that works.
-const ABOUT_ONE_LOCK: [&str; 4] = ["WRONGTYPE", "QUEUEFULL", "LOCKLOST", "ERR ttl-ms"];
+/// A node's health, as the replies to a client's lock requests show it. See [`Admin::health`](crate::admin::Admin::health).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Health {
+    /// The node has neither served a lock nor kept failing yet.
+    #[default]
+    Unknown,
+    /// The node serves locks, or has failed for less than 5 s since it last did.
+    Serving,
+    /// The node has kept failing for 5 s, and has not recovered.
+    Failing(NodeError),
+}
 
 /// The outage of one node, if it has one.
 #[derive(Debug, Default)]
 pub(crate) struct Outages {
     current: Mutex<Option<Outage>>,
-    has_served: AtomicBool,
+    health: watch::Sender<Health>,
 }
 
 #[derive(Debug)]
@@ -33,7 +43,7 @@ struct Outage {
 
 #[derive(Debug, PartialEq, Eq)]
 enum News<'r> {
-    Fails(&'r str),
+    Fails(&'r Failure),
     IsBack,
 }
 
@@ -45,22 +55,30 @@ impl Outages {
             Some(Command::Acquire { .. } | Command::Extend { .. } | Command::Resume { .. })
         );
         match self.news(asks_for_lease, reply, clock::mono) {
-            Some(News::Fails(cause)) => logging::event!(
-                WARN,
-                [node = node.to_owned(), cause = cause.to_owned()],
-                node,
-                cause,
-                "a node keeps failing"
-            ),
-            // At a lower level, a log would show the beginning of an outage without its end.
-            Some(News::IsBack) => logging::event!(WARN, [node = node.to_owned()], node, "the node is back"),
+            Some(News::Fails(failure)) => {
+                self.health.send_replace(Health::Failing(NodeError::new(node, failure.clone())));
+                logging::event!(
+                    WARN,
+                    [node = node.to_owned(), cause = failure.text.clone()],
+                    node,
+                    cause,
+                    "a node keeps failing"
+                );
+            }
+            Some(News::IsBack) => {
+                self.health.send_replace(Health::Serving);
+                // At a lower level, a log would show the beginning of an outage without its end.
+                logging::event!(WARN, [node = node.to_owned()], node, "the node is back");
+            }
+            None if asks_for_lease && shows_lease(reply) && *self.health.borrow() == Health::Unknown => {
+                self.health.send_replace(Health::Serving);
+            }
             None => {}
         }
-        // `lockfence run` uses this event to detect the end of a startup outage that was too short for a warning.
-        if !self.has_served.load(Ordering::Relaxed) && asks_for_lease && shows_lease(reply) {
-            self.has_served.store(true, Ordering::Relaxed);
-            logging::event!(TRACE, [node = node.to_owned()], node, "the node serves locks");
-        }
+    }
+
+    pub(crate) fn watch(&self) -> watch::Receiver<Health> {
+        self.health.subscribe()
     }
 
     fn news<'r>(
@@ -86,7 +104,7 @@ impl Outages {
             return None;
         }
         outage.is_reported = true;
-        Some(News::Fails(&failure.text))
+        Some(News::Fails(failure))
     }
 }
 
@@ -107,9 +125,10 @@ const fn shows_lease(reply: &Reply) -> bool {
     }
 }
 
+/// Whether the error is about one lock or its options, and comes from a node that works.
 fn is_about_one_lock(failure: &Failure) -> bool {
     failure.kind == FailureKind::TooFarAhead
-        || ABOUT_ONE_LOCK.iter().any(|words| failure.text.starts_with(words))
+        || matches!(failure.causes[..], [CauseKind::WrongType | CauseKind::NotQueued | CauseKind::BadTtl])
 }
 
 #[cfg(test)]
@@ -146,7 +165,10 @@ mod tests {
             (22, OTHER, &Reply::Done(true)),
             (23, LEASE, &GRANTED),
         ];
-        assert_eq!(news(&replies), [(5, News::Fails("down")), (22, News::IsBack)]);
+        assert_eq!(
+            news(&replies),
+            [(5, News::Fails(&Failure::new(FailureKind::NotSent, "down"))), (22, News::IsBack)]
+        );
     }
 
     #[test]
@@ -160,13 +182,16 @@ mod tests {
         let (full, valid) = (&failed(FailureKind::Refused, "OOM"), &Reply::Done(true));
         let replies =
             [(0, LEASE, full), (1, OTHER, valid), (5, LEASE, full), (6, OTHER, valid), (7, LEASE, &GRANTED)];
-        assert_eq!(news(&replies), [(5, News::Fails("OOM")), (7, News::IsBack)]);
+        assert_eq!(
+            news(&replies),
+            [(5, News::Fails(&Failure::new(FailureKind::Refused, "OOM"))), (7, News::IsBack)]
+        );
     }
 
     #[test]
     fn a_wrong_name_and_a_forbidden_check_are_no_outage() {
-        for (asks_for_lease, text) in [(LEASE, "WRONGTYPE Operation"), (OTHER, "NOPERM this user")] {
-            let refused = &failed(FailureKind::Fatal, text);
+        for (asks_for_lease, cause) in [(LEASE, CauseKind::WrongType), (OTHER, CauseKind::ForbiddenCommand)] {
+            let refused = &Reply::Failed(Failure::new(FailureKind::Fatal, "refused").because(cause));
             assert_eq!(news(&[(0, asks_for_lease, refused), (9, asks_for_lease, refused)]), []);
         }
     }

@@ -2,6 +2,7 @@
 
 use lockfence_core::limits;
 
+use crate::cause::CauseKind;
 use crate::message::{Contention, Failure, FailureKind, Reply};
 use crate::nodes::{NodeId, PerNode};
 use crate::outcome::Outcome;
@@ -14,14 +15,6 @@ const BELOW: &str = "granted, but another node's tokens are more than 10 s ahead
 
 /// Replaces `BELOW` if the gap is too large to be caused by a restart.
 const FAR_BELOW: &str = "granted, but another node's tokens are too far ahead of its clock";
-
-/// The end of the error text for the node that is ahead.
-const FAR_AHEAD: &str = "ahead of another node's: run `lockfence doctor`";
-
-/// Whether that cause says that tokens are too far apart.
-pub fn is_token_gap(cause: &str) -> bool {
-    [BELOW, FAR_BELOW, FAR_AHEAD].iter().any(|words| cause.ends_with(words))
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Causes {
@@ -63,7 +56,7 @@ impl Causes {
             Ballot::Failed(failure) => Some(failure.clone()),
             // Prefer an earlier round's failure, which may be more specific than a timeout.
             Ballot::Asked { .. } => self.failures[node].clone().or_else(|| Some(Failure::timed_out())),
-            Ballot::Below { .. } => Some(Failure::new(FailureKind::TooFarAhead, below)),
+            Ballot::Below { .. } => Some(token_gap(below)),
             Ballot::Granted(_) | Ballot::Taken(_) => None,
         };
         self.failures = PerNode::new(self.settings.nodes, failure);
@@ -104,11 +97,15 @@ impl Causes {
     pub(crate) fn no_quorum(&self) -> Outcome {
         let mut failures = self.failures.clone();
         if let Some((node, seconds)) = self.far_ahead {
-            let text = format!("its tokens are {seconds} s {FAR_AHEAD}");
-            failures[node] = Some(Failure::new(FailureKind::TooFarAhead, text));
+            let text = format!("its tokens are {seconds} s ahead of another node's: run `lockfence doctor`");
+            failures[node] = Some(token_gap(&text));
         }
         Outcome::NoQuorum(failures)
     }
+}
+
+fn token_gap(text: &str) -> Failure {
+    Failure::new(FailureKind::TooFarAhead, text).because(CauseKind::TokenGap)
 }
 
 /// The node whose token another node rejected, and its lead in seconds, if a restart cannot explain that lead.

@@ -11,6 +11,7 @@
 //! # A loss releases nothing
 //! The leases that remain keep others out while the holder stops. [`Hold::release`] ends them.
 
+use crate::cause::CauseKind;
 use crate::machine::Machine;
 use lockfence_core::clock::{Instant, sooner};
 
@@ -44,9 +45,9 @@ pub enum Loss {
     Expired,
     /// Too few nodes still have the lease: the lock was broken, another client has it, the key was deleted, or nodes lost
     /// their data.
-    Broken(PerNode<Option<String>>),
+    Broken(PerNode<Option<Failure>>),
     /// Too few nodes renewed it.
-    NoQuorum(PerNode<Option<String>>),
+    NoQuorum(PerNode<Option<Failure>>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -178,7 +179,7 @@ impl Hold {
     }
 
     /// The result of the renewal that began at `began`, or why the nodes failed; `None` while it is open.
-    pub fn extended(&self, began: Instant, now: Instant) -> Option<Result<(), PerNode<Option<String>>>> {
+    pub fn extended(&self, began: Instant, now: Instant) -> Option<Result<(), PerNode<Option<Failure>>>> {
         self.valid_until(now)?;
         if self.granted_at >= began {
             return Some(Ok(()));
@@ -371,8 +372,8 @@ impl Hold {
         for (node, reason) in reasons.iter_mut().filter(|(_, reason)| reason.is_none()) {
             *reason = match self.nodes[node].lease {
                 LeaseState::Counts => None,
-                LeaseState::New(_) => Some("it granted the lease too late to count".to_owned()),
-                LeaseState::Missing => Some("it has not granted the lease".to_owned()),
+                LeaseState::New(_) => Some(Failure::no_lease("it granted the lease too late to count")),
+                LeaseState::Missing => Some(Failure::no_lease("it has not granted the lease")),
             };
         }
         let could_renew = reasons.count(|reason| reason.is_none()) >= self.settings.majority();
@@ -380,7 +381,7 @@ impl Hold {
     }
 
     /// Why each node does not have the lease, as far as it is known.
-    fn reasons(&self, now: Instant) -> PerNode<Option<String>> {
+    fn reasons(&self, now: Instant) -> PerNode<Option<Failure>> {
         // A node counts as silent after one request interval plus its timeout.
         let silent_from = CHECK_EVERY_US
             .min(self.settings.ttl_us() / RENEWAL_PART)
@@ -388,15 +389,16 @@ impl Hold {
         PerNode::new(self.settings.nodes, |node| {
             let at = &self.nodes[node];
             let silent_us = now.since_us(at.answered_at);
-            let silent = format!("no answer for {} s", silent_us.div_ceil(1_000_000));
+            let silence = format!("no answer for {} s", silent_us.div_ceil(1_000_000));
+            let silent = Failure::new(FailureKind::Unknown, silence);
             match &at.failure {
                 Some(failure) => Some(match failure.kind {
-                    FailureKind::Unknown if !failure.text.starts_with("UNCONFIRMED") => silent,
-                    FailureKind::NotSent => format!("{silent}: {}", failure.text),
-                    _ => failure.text.clone(),
+                    FailureKind::Unknown if !failure.is(CauseKind::Unconfirmed) => silent,
+                    FailureKind::NotSent => failure.clone().prefixed(silent.text),
+                    _ => failure.clone(),
                 }),
                 None if at.lease == LeaseState::Missing && at.granted_at.is_some() => {
-                    Some("the lease is gone".to_owned())
+                    Some(Failure::no_lease("the lease is gone"))
                 }
                 None => (silent_us > silent_from && !at.open.is_empty()).then_some(silent),
             }

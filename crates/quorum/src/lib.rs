@@ -18,6 +18,7 @@
 #![forbid(unsafe_code)]
 
 mod attempt;
+mod cause;
 mod causes;
 mod hold;
 mod machine;
@@ -31,7 +32,7 @@ mod round;
 mod settings;
 
 pub use attempt::{Attempt, Hints, Plan};
-pub use causes::is_token_gap;
+pub use cause::CauseKind;
 pub use hold::{Hold, Loss};
 pub use machine::Machine;
 pub use message::{Command, Contention, Effect, Failure, FailureKind, KEEP_MS, OwnerId, Reply, SendId};

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use lockfence_core::clock::Instant;
 
+use crate::cause::CauseKind;
 use crate::nodes::NodeId;
 use crate::owner::Owner;
 
@@ -167,17 +168,45 @@ pub struct Failure {
     pub kind: FailureKind,
     /// The reason, for messages.
     pub text: String,
+    /// The reason, for programs, in order. There can be several if the failure sums up those of several sentinels.
+    pub causes: Vec<CauseKind>,
 }
 
 impl Failure {
     /// A failure of that kind.
     #[must_use]
     pub fn new(kind: FailureKind, text: impl Into<String>) -> Self {
-        Self { kind, text: text.into() }
+        Self { kind, text: text.into(), causes: Vec::new() }
+    }
+
+    /// The same failure, with that cause.
+    #[must_use]
+    pub fn because(mut self, cause: CauseKind) -> Self {
+        if let Err(place) = self.causes.binary_search(&cause) {
+            self.causes.insert(place, cause);
+        }
+        self
+    }
+
+    /// The same failure, whose text begins with `context`.
+    #[must_use]
+    pub fn prefixed(self, context: impl fmt::Display) -> Self {
+        Self { text: format!("{context}: {}", self.text), ..self }
+    }
+
+    /// Whether it has that cause.
+    #[must_use]
+    pub fn is(&self, cause: CauseKind) -> bool {
+        self.causes.contains(&cause)
     }
 
     pub(crate) fn timed_out() -> Self {
         Self::new(FailureKind::Unknown, "no answer in time")
+    }
+
+    /// Why a node that answers does not count for a holder.
+    pub(crate) fn no_lease(text: &str) -> Self {
+        Self::new(FailureKind::Refused, text)
     }
 
     pub(crate) fn unexpected(reply: &Reply) -> Self {

@@ -5,7 +5,7 @@ use crate::machine::Machine;
 use lockfence_core::clock::Instant;
 
 use crate::causes::Causes;
-use crate::message::{Effect, Outbox, OwnerId, Reply, SendId};
+use crate::message::{Effect, Failure, Outbox, OwnerId, Reply, SendId};
 use crate::nodes::{NodeId, PerNode};
 use crate::outcome::Outcome;
 use crate::round::{Ballot, Grant, Round, Verdict};
@@ -31,9 +31,9 @@ impl Resume {
     }
 
     /// The reason for each node that has neither the detached owner's lease nor the new owner's.
-    pub fn refusals(&self) -> PerNode<Option<String>> {
+    pub fn refusals(&self) -> PerNode<Option<Failure>> {
         let is_gone = |node| matches!(self.round.ballots()[node], Ballot::Taken(_));
-        PerNode::new(self.settings.nodes, |node| is_gone(node).then(|| GONE.to_owned()))
+        PerNode::new(self.settings.nodes, |node| is_gone(node).then(|| Failure::no_lease(GONE)))
     }
 
     /// The nodes at which the detached owner may still have its lease.

@@ -167,7 +167,7 @@ fn of_addresses<'a>(nodes: &'a [AtNode<Vec<Inspected>>], setup: &Setup<'a>) -> V
 }
 
 fn silent<'a>(server: &'a str, why: &NoAnswer, verdict: Verdict) -> Remark<'a> {
-    let remedy = match failure::hint(why.kind(), &why.cause) {
+    let remedy = match failure::hint(why.kinds()) {
         None | Some(failure::CHECK_ADDRESS) if late::is_timeout(why) => late::NO_ANSWER.into(),
         hint => hint.unwrap_or("check the address, and that the server is running").into(),
     };

@@ -53,7 +53,7 @@ pub(super) fn not_checked(why: impl ToString, remedy: &'static str) -> Problem {
 
 /// No permission helps if the server does not know the command.
 pub(super) fn refused(why: &NoAnswer, permission: &'static str) -> Problem {
-    not_checked(why, if why.cause.contains("unknown command") { failure::RENAMED } else { permission })
+    not_checked(why, if why.kind().is_unknown_command() { failure::RENAMED } else { permission })
 }
 
 pub(super) fn shown(ms: i64) -> String {

@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 use std::os::unix::ffi::OsStrExt as _;
 
-use lockfence_client::admin::Admin;
-use lockfence_client::{Error, Group, NodeError};
+use futures_util::future::select_all;
+use lockfence_client::admin::{Admin, Health};
+use lockfence_client::{CauseKind, Error, Group, NodeError};
 
 use super::messages::say;
 use crate::args::Run;
 use crate::failure::{self, Failure};
-use crate::health;
 
 const BACK: &str = "can be reached again: the servers are back";
 
@@ -27,7 +27,7 @@ pub(super) async fn outage(admin: &Admin, args: &Run) -> Option<Error> {
 async fn outage_at(admin: &Admin, lock: &[u8]) -> Option<Error> {
     let silent = admin.look(lock, 1).await.into_iter().filter_map(|at| {
         let no = at.answer.err().filter(|no| !no.lasting)?;
-        Some(NodeError { node: at.node, cause: no.cause })
+        Some(NodeError::new(at.node, no))
     });
     let silent: Vec<NodeError> = silent.collect();
     (admin.nodes().len() - silent.len() < admin.majority()).then_some(Error::NoQuorum(silent))
@@ -48,11 +48,10 @@ enum Said {
 
 impl Said {
     fn by(error: &Error) -> Self {
-        let has_token_gap =
-            matches!(error, Error::NoQuorum(nodes) if nodes.iter().any(NodeError::is_token_gap));
+        let kinds = failure::kinds(error);
         if !is_outage(error) {
             Self::Working
-        } else if has_token_gap || failure::refuses_for_now(&error.to_string()) {
+        } else if kinds.contains(&CauseKind::TokenGap) || failure::refuses_for_now(&kinds) {
             Self::Refusing
         } else {
             Self::Gone
@@ -80,11 +79,17 @@ pub(super) async fn reporting(
 }
 
 async fn watch(said: &mut Said, admin: &Admin, args: &Run) -> Infallible {
-    let mut changes = health::watch();
+    let mut nodes = admin.health();
     loop {
-        let health = changes.borrow_and_update().clone();
-        let failing = Vec::from_iter(admin.nodes().iter().filter_map(|node| health.get(node)?.clone().err()));
-        if health.values().flatten().count() >= admin.majority() {
+        let (mut serving, mut failing) = (0, Vec::new());
+        for node in &mut nodes {
+            match &*node.borrow_and_update() {
+                Health::Serving => serving += 1,
+                Health::Failing(error) => failing.push(error.clone()),
+                _ => {}
+            }
+        }
+        if serving >= admin.majority() {
             if *said == Said::Gone {
                 say(args, BACK);
             }
@@ -96,7 +101,7 @@ async fn watch(said: &mut Said, admin: &Admin, args: &Run) -> Infallible {
                 *said = Said::Gone;
             }
         }
-        // The sender lasts as long as the program.
-        let _ = changes.changed().await;
+        // The senders last as long as `admin`.
+        let _ = select_all(nodes.iter_mut().map(|node| Box::pin(node.changed()))).await;
     }
 }

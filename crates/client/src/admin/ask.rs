@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockfence_quorum::CauseKind;
 use redis::{FromRedisValue, Value};
 
 use super::state::{Holder, LockState, NoAnswer, Waiter};
@@ -50,7 +51,7 @@ pub(super) async fn primaries(server: &Server, within: Duration) -> Result<Vec<A
 /// An error if the server does not have the module.
 async fn check_module(server: &Server, key: &[u8], within: Duration) -> Result<(), NoAnswer> {
     match server.send(Request::plain([b"LOCK.INFO", key], within), key).await? {
-        Value::ServerError(error) if wire::line(&error).contains("unknown command") => {
+        Value::ServerError(error) if wire::failure(&error).is(CauseKind::UnknownCommand) => {
             Err(wire::failure(&error).into())
         }
         _ => Ok(()),
@@ -99,7 +100,7 @@ pub(super) async fn states(
 
 /// Whether the error concerns only this key: the user may not read it, or it is no longer a lock.
 pub(super) fn is_of_that_key(no: &NoAnswer) -> bool {
-    no.cause.starts_with("WRONGTYPE") || (no.cause.starts_with("NOPERM") && no.cause.contains("key"))
+    matches!(no.kind(), CauseKind::WrongType | CauseKind::ForbiddenKey)
 }
 
 /// The outer error means that the server cannot be asked at all, the inner one that it refuses this command.
@@ -111,7 +112,9 @@ pub(super) async fn ask<T: FromRedisValue>(
     let answer = pool.send(&Request::plain(command.split(' '), within)).await?;
     match answered(Ok(answer)) {
         Ok(value) => Ok(T::from_redis_value(value).map_err(|error| NoAnswer::passing(&error.to_string()))),
-        Err(refusal) if ["NOAUTH", "BUSY"].iter().any(|code| refusal.cause.starts_with(code)) => Err(refusal),
+        Err(refusal) if matches!(refusal.kind(), CauseKind::LoginRequired | CauseKind::SlowScript) => {
+            Err(refusal)
+        }
         Err(refusal) => Ok(Err(refusal)),
     }
 }

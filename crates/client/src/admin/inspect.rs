@@ -175,7 +175,7 @@ async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswe
     let pool = Pool::new(endpoint.clone(), Checks::default());
     // A server says that it does not know a command before it checks any permission.
     let probe = ask::<Value>(&pool, "LOCK.INFO lockfence", within).await?;
-    let has_module = !probe.is_err_and(|refusal| refusal.cause.contains("unknown command"));
+    let has_module = !probe.is_err_and(|refusal| refusal.kind().is_unknown_command());
     let before = SystemTime::now();
     let info = match ask::<String>(&pool, &format!("INFO {SECTIONS}"), within).await? {
         // Before Redis 7, INFO takes at most one section.

@@ -22,6 +22,7 @@ mod inspect;
 mod listing;
 mod log;
 mod members;
+mod merge;
 mod state;
 
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub use lockfence_core::ids::Mode;
 use lockfence_core::ids::Token;
 use lockfence_core::request::Break;
 use redis::Value;
+use tokio::sync::watch;
 
 use self::ask::states;
 use self::inspect::Depth;
@@ -38,9 +40,11 @@ pub use self::inspect::{Inspected, Report};
 pub use self::listing::Listing;
 pub use self::log::LogEntry;
 pub use self::members::{ClusterReport, Listed, SentinelDetails, SentinelReport};
+pub use self::merge::{Lease, Merged, merge};
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::client::Lockfence;
 use crate::lock::nudge::sharing_woken_tasks;
+pub use crate::outages::Health;
 use crate::transport::request::Request;
 use crate::transport::server::Server;
 use crate::transport::wire::{self, Answer, not_understood, number};
@@ -94,6 +98,14 @@ impl Admin {
     #[must_use]
     pub fn majority(&self) -> usize {
         (self.client.0.servers.len() / 2).saturating_add(1)
+    }
+
+    /// Returns a receiver of each node's health, in the order of [`Admin::nodes`].
+    ///
+    /// This sends no requests. The health changes with the replies to the client's own lock requests.
+    #[must_use]
+    pub fn health(&self) -> Vec<watch::Receiver<Health>> {
+        self.client.0.outages.iter().map(|node| node.watch()).collect()
     }
 
     /// Lists each node's locks whose names match the glob `pattern`, as in `SCAN`, sorted by name.
@@ -224,7 +236,7 @@ fn broken(answer: Answer) -> Result<Value, NoAnswer> {
         Err(failure) => failure,
     };
     if failure.kind.may_have_happened() {
-        failure.text = format!("the break may or may not have run: {}", failure.text);
+        failure = failure.prefixed("the break may or may not have run");
     }
     Err(failure.into())
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use lockfence_core::ids::Mode;
-use lockfence_quorum::{Failure, Owner};
+use lockfence_quorum::{CauseKind, Failure, Owner};
 
-use crate::cause::CauseKind;
+use crate::cause::{self, Cause};
 
 /// The reason why an administrative request failed on one node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -18,23 +18,41 @@ pub struct NoAnswer {
     /// Permanent causes include failed authentication, a missing ACL permission, a key that is not a lock and a missing module. A
     /// node that is down, unreachable or starting gives `false`.
     pub lasting: bool,
+    kinds: Vec<CauseKind>,
 }
 
 impl NoAnswer {
+    /// Creates a failure of the kind [`CauseKind::Other`].
+    pub fn new(cause: impl Into<String>, lasting: bool) -> Self {
+        Self { cause: cause.into(), lasting, kinds: Vec::new() }
+    }
+
     /// Returns the kind of the failure.
     #[must_use]
     pub fn kind(&self) -> CauseKind {
-        CauseKind::of(&self.cause)
+        cause::first(&self.kinds)
+    }
+
+    /// Returns all kinds that apply, in order. Sentinels can each fail for a different reason.
+    #[must_use]
+    pub fn kinds(&self) -> &[CauseKind] {
+        &self.kinds
     }
 
     pub(super) fn passing(cause: &str) -> Self {
-        Self { cause: cause.to_owned(), lasting: false }
+        Self::new(cause, false)
     }
 }
 
 impl From<Failure> for NoAnswer {
     fn from(failure: Failure) -> Self {
-        Self { cause: failure.text, lasting: failure.kind.is_final() }
+        Self { cause: failure.text, lasting: failure.kind.is_final(), kinds: failure.causes }
+    }
+}
+
+impl From<NoAnswer> for Cause {
+    fn from(no: NoAnswer) -> Self {
+        Self { text: no.cause, kinds: no.kinds, is_retryable: !no.lasting }
     }
 }
 

@@ -72,12 +72,12 @@ impl Durability {
 
 /// The failure for a rejected `WAIT` or `WAITAOF`: the server is too old, has no AOF, or denies the command to this user.
 fn cannot(what: &str, answer: Value) -> Failure {
-    let why = match answer {
+    let failure = match answer {
         // This failure is temporary: the server became a replica during the wait.
         Value::ServerError(error) if error.code() == "UNBLOCKED" => return wire::failure(&error),
-        Value::ServerError(error) => wire::line(&error),
-        other => wire::not_understood(&other).text,
+        Value::ServerError(error) => Failure { text: wire::line(&error), ..wire::failure(&error) },
+        other => wire::not_understood(&other),
     };
-    let hint = if why.contains("unknown command") { " (needs Redis 7.2 or Valkey 7.2)" } else { "" };
-    Failure::new(FailureKind::Fatal, format!("{what}: {why}{hint}"))
+    let hint = if failure.text.contains("unknown command") { " (needs Redis 7.2 or Valkey 7.2)" } else { "" };
+    Failure { kind: FailureKind::Fatal, text: format!("{what}: {}{hint}", failure.text), ..failure }
 }

@@ -56,10 +56,10 @@ async fn refusal(acquisition: &Acquisition, node: NodeId, hold_ms: u64) -> Optio
     let request = LockRequest { ttl_ms: hold_ms, ..acquisition.request.clone() };
     let extend = Command::Extend { owner: OwnerId(clock::bits()), min_token: None };
     match wire::reply(extend, acquisition.send(node, Role::Other, request.command(extend)).await) {
-        Reply::Failed(failure) if failure.kind.is_final() => Some(NodeError {
-            node: acquisition.server(node).name().to_owned(),
-            cause: format!("the lock cannot stay for its minimum hold time: {}", failure.text),
-        }),
+        Reply::Failed(failure) if failure.kind.is_final() => Some(NodeError::new(
+            acquisition.server(node).name(),
+            failure.prefixed("the lock cannot stay for its minimum hold time"),
+        )),
         _ => None,
     }
 }

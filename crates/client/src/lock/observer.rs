@@ -207,7 +207,7 @@ impl Observation {
             // It was broken since the last check.
             (None, Released::NotHeld) => (LockOutcome::Lost, Some(Error::Lost(Lost::Broken(Vec::new())))),
             (None, Released::Unconfirmed) => {
-                let error = Error::Indeterminate("too few nodes confirmed the release".to_owned());
+                let error = Error::Indeterminate("too few nodes confirmed the release".into());
                 (LockOutcome::Failed, Some(error))
             }
         };

@@ -87,7 +87,7 @@ pub(crate) async fn take_over(client: &Arc<ClientState>, detached: Detached) -> 
     };
     let busy = client.busy.subscribe();
     tokio::spawn(task.instrument(span.clone()));
-    let renamed = result.await.unwrap_or_else(|_| Err(Error::Indeterminate("the runtime ended".to_owned())));
+    let renamed = result.await.unwrap_or_else(|_| Err(Error::Indeterminate("the runtime ended".into())));
     claim.is_decided = matches!(renamed, Ok(_) | Err(Error::Lost(_)));
     let (grant, in_flight) = renamed?;
     let (renewal, held) = Renewal::new(acquisition, &grant, in_flight);

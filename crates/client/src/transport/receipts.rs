@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::request::{Request, Role};
 use super::slots::{shards, slot, spare_keys};
-use super::wire::{Answer, line, not_understood, refusal};
+use super::wire::{Answer, failure, line, not_understood, refusal};
 use crate::mutex::Mutex;
 
 /// The most slots that one confirmation tries while the server keeps redirecting it.
@@ -114,9 +114,9 @@ async fn confirm_batch<Sent: Future<Output = Answer>>(
     }
     match answer {
         Ok(Value::Okay) => Ok(()),
-        Ok(Value::ServerError(error)) => Err(in_doubt(&line(&error))),
-        Ok(other) => Err(in_doubt(&not_understood(&other).text)),
-        Err(failure) => Err(in_doubt(&failure.text)),
+        Ok(Value::ServerError(error)) => Err(in_doubt(Failure { text: line(&error), ..failure(&error) })),
+        Ok(other) => Err(in_doubt(not_understood(&other))),
+        Err(failure) => Err(in_doubt(failure)),
     }
 }
 
@@ -149,8 +149,8 @@ fn has_moved(answer: &Answer) -> bool {
 }
 
 /// The request has run on the primary, even though its confirmation failed.
-pub(super) fn in_doubt(why: &str) -> Failure {
-    Failure::new(FailureKind::Unknown, format!("the replicas have not confirmed it: {why}"))
+pub(super) fn in_doubt(failure: Failure) -> Failure {
+    Failure { kind: FailureKind::Unknown, ..failure.prefixed("the replicas have not confirmed it") }
 }
 
 #[cfg(test)]

@@ -15,10 +15,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::connect::Endpoint;
 use super::pool::{Checks, Pool};
-use super::request::{Kind, Request, deadline};
+use super::request::{Kind, Request, deadline, no_answer};
 use super::wire::{self, bytes, command_of, field};
-use crate::cause::{NO_ANSWER, NO_PRIMARY};
-use crate::clock;
 
 /// How often each sentinel is asked while requests are sent.
 const ASK_EVERY: Duration = Duration::from_millis(200);
@@ -177,18 +175,14 @@ impl Primary {
     }
 
     fn unknown(&self, view: &View, within: Duration) -> Failure {
-        let (mut kind, mut causes) = (FailureKind::Fatal, Vec::new());
-        for sentinel in &view.sentinels {
+        let failure = |sentinel: &Sentinel| {
             let failure = match &sentinel.report {
                 Err(failure) if sentinel.overdue_at.is_none() || failure.kind.is_final() => failure.clone(),
-                _ => not_sent(format!("{NO_ANSWER} {}", clock::in_ms(within))),
+                _ => no_answer(within),
             };
-            if !failure.kind.is_final() {
-                kind = FailureKind::NotSent;
-            }
-            causes.push(format!("{}: {}", sentinel.pool.endpoint().addr(), failure.text));
-        }
-        Failure::new(kind, format!("{NO_PRIMARY} {:?}: {}", self.name, causes.join("; ")))
+            failure.prefixed(sentinel.pool.endpoint().addr())
+        };
+        wire::no_primary(&self.name, &Vec::from_iter(view.sentinels.iter().map(failure)))
     }
 }
 

@@ -143,7 +143,7 @@ server_tests! {
             assert_eq!(answers(admin.break_seen("lock", &seen).await), [Ok(0), Ok(0), Ok(0)]);
             // A node that did not answer the look is left alone.
             seen = admin.look("lock", 0).await;
-            let silent = NoAnswer { cause: "silent".to_owned(), lasting: false };
+            let silent = NoAnswer::new("silent", false);
             seen[1].answer = Err(silent.clone());
             let answers = answers(admin.break_seen("lock", &seen).await);
             assert_eq!(answers, [Ok(1), Err(silent), Ok(1)]);

@@ -22,6 +22,7 @@ mod deferral;
 mod distance;
 mod durable;
 mod endings;
+mod errors;
 mod examples;
 mod faults;
 mod given_up;

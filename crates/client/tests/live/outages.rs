@@ -29,7 +29,7 @@ server_tests! {
         run(async {
             let _held = get(&locks, Options::wait_up_to(ms(10))).await;
             let late = locks.acquire("lock", Options::wait_up_to(ms(10))).await;
-            assert!(matches!(late, Err(Error::TimedOut { by: Some(_) })), "{late:?}");
+            assert!(matches!(late, Err(Error::TimedOut { by: Some(_), .. })), "{late:?}");
         });
     }
 

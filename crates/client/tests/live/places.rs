@@ -60,7 +60,7 @@ server_tests! {
         let locks = client(&servers);
         run(async {
             let result = locks.acquire("lock", Options::wait_up_to(ms(2_500))).await;
-            assert!(matches!(result, Err(Error::TimedOut { by: Some(_) })), "{result:?}");
+            assert!(matches!(result, Err(Error::TimedOut { by: Some(_), .. })), "{result:?}");
             assert!(locks.settled(LONG).await);
             assert_eq!(queue(&servers[0]), []);
         });

@@ -18,7 +18,7 @@ server_tests! {
             let first = get(&locks, Options::try_once()).await;
             assert!(first.is_held() && first.remaining() > ms(1));
             match locks.try_acquire("lock").await {
-                Err(Error::Held { by: Some(by), retry_after }) => {
+                Err(Error::Held { by: Some(by), retry_after, .. }) => {
                     assert!(by.bytes().starts_with(b"worker-1/"), "{by:?}");
                     assert!(retry_after <= ms(8_000));
                 }
@@ -174,7 +174,7 @@ server_tests! {
             wait_until("no waiter", LONG, || servers.iter().all(|server| info(server, "waiters").contains('0')), |seen| *seen);
             assert!(matches!(
                 locks.acquire("lock", Options::wait_up_to(ms(300))).await,
-                Err(Error::TimedOut { by: Some(_) })
+                Err(Error::TimedOut { by: Some(_), .. })
             ));
             assert_eq!(held.release().await, Released::Ended);
             assert!(locks.settled(LONG).await);

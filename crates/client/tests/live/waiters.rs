@@ -234,7 +234,7 @@ server_tests! {
                 tokio::time::sleep(ms(5)).await;
             }
             let late = locks.acquire("lock", Options::wait_up_to(ms(50))).await;
-            assert!(matches!(&late, Err(Error::TimedOut { by: Some(by) }) if by.to_string() == "first"), "{late:?}");
+            assert!(matches!(&late, Err(Error::TimedOut { by: Some(by), .. }) if by.to_string() == "first"), "{late:?}");
             assert_eq!(info(&server, "waiters"), "1");
             waiting[0].abort();
             waiting[3].abort();
