@@ -131,6 +131,6 @@ def test_rust_program_from_git(tmp_path, server):
 
 def test_rust_crates_build_the_program_and_have_the_licence(project, server):
     cargo(f"{documented('for crate')} --debug", project)
-    for crate in ("core", "client", "cli"):
+    for crate in ("core", "quorum", "client", "cli"):
         assert (project / crate / "LICENSE").read_text() == (ROOT / "LICENSE").read_text()
     assert_program_writes(project, server)

@@ -162,8 +162,8 @@ impl fmt::Display for Lost {
                 f.write_str("the lease expired: this program or its runtime stalled, or renewal is off")
             }
             Self::Broken(_) => f.write_str(
-"the server no longer has its lease: it expired or was broken, or the server restarted or failed over",
-),
+                "the server no longer has its lease: it expired or was broken, or the server restarted or failed over",
+            ),
             Self::NoQuorum(_) => f.write_str("too few nodes renewed it"),
             Self::Released => f.write_str("released"),
             Self::HeldTooLong => f.write_str("held for as long as allowed"),

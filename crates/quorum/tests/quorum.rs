@@ -671,6 +671,27 @@ fn a_short_wait_learns_its_cause_before_it_ends() {
 }
 
 #[test]
+fn a_waiter_on_one_node_tries_first_unless_it_was_refused_within_a_second() {
+    for (may_queue_at_once, later_ms, queues) in [(true, 999, true), (true, 1_000, false), (false, 0, false)]
+    {
+        let mut story = Story::new();
+        let hints = story.refused();
+        story.at = story.at.plus_ms(later_ms);
+        let plan = Plan { may_queue_at_once, ..plan(Settings::new(1, TTL_MS), WaitLimit::Forever) };
+        let mut attempt = story.step(|cx| Attempt::start(plan, hints, cx));
+        let mut asked = requests(&mut attempt);
+        assert_eq!(waits(asked.first().unwrap().2), queues);
+        if !queues {
+            story.answer(&mut attempt, &asked, [taken(0)]);
+            asked = requests(&mut attempt);
+            assert!(waits(asked.first().unwrap().2));
+        }
+        story.answer(&mut attempt, &asked, [granted()]);
+        assert_eq!(matches!(attempt.outcome(), Some(Outcome::Won(_))), may_queue_at_once);
+    }
+}
+
+#[test]
 fn a_grant_from_the_queue_counts_from_its_request_or_is_renewed_first() {
     for (waited_ms, is_won) in [(TTL_MS / 3, true), (TTL_MS / 3 + 1, false)] {
         let mut story = Story::new();

@@ -72,7 +72,9 @@ fn a_lock_that_is_taken_stops_everything_that_the_command_started() {
     let child = run.line();
     cmd!(server.connect(), "LOCK.BREAK", "lock").no_err();
     take(&server, "build8/secret");
-    run.end().code(118).says("lock \"lock\" was lost, and the command was stopped: the lock was broken");
+    run.end()
+        .code(118)
+        .says("lock \"lock\" was lost, and the command was stopped: the server no longer has its lease");
     wait_gone(&child);
 }
 

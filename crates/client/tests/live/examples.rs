@@ -57,7 +57,7 @@ server_tests! {
         let token = |name: &str| after(&format!("{name}: token "))[0].parse::<u64>().unwrap();
         assert!(token("alice") < token("bob"), "{printed}");
         assert_eq!([after("alice: still holds the lock: "), after("bob: the stock is ")], [["true"], ["250"]]);
-        assert_eq!([after("kill -9 ").len(), after("bob: the lock is held by alice").len()], [1, 1], "{printed}");
+        assert_eq!([after("kill -9 ").len(), after(r#"bob: the lock "lock:stock" is held by alice"#).len()], [1, 1], "{printed}");
         assert!(after("alice: rejected: ")[0].contains("FENCED"), "{printed}");
         assert_eq!(folder.path().read_dir().unwrap().count(), 0, "the servers have ended, and their folder is gone");
     }

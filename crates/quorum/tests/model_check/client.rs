@@ -2,8 +2,8 @@
 
 use lockfence_core::clock::{Instant, Now};
 use lockfence_quorum::{
-    Attempt, Context, Effect, Failure, FailureKind, Hints, Hold, Machine as _, NodeId, Outcome, Plan, Reply,
-    SendId,
+    Attempt, Contention, Context, Effect, Failure, FailureKind, Hints, Hold, Machine as _, NodeId, Outcome,
+    Plan, Reply, SendId,
 };
 
 use crate::setup::{ClientBug, Setup};
@@ -36,6 +36,8 @@ pub(crate) struct Client {
     pub(crate) steps: u8,
     /// The highest token that others had confirmed before the last round began.
     pub(crate) above: u64,
+    /// Whether a wait in the queue took the place of that round.
+    pub(crate) skips_round: bool,
     pub(crate) granted: Option<Granted>,
     /// The end of its last lease. After a loss, its program goes on until then. `None` once it has let go.
     works_until: Option<Instant>,
@@ -55,13 +57,24 @@ pub(crate) struct Step<'s> {
     pub(crate) now: Now,
 }
 
+/// The hints after the only node has refused a round.
+fn refused(plan: Plan, cx: &mut Context<'_>) -> Hints {
+    let mut attempt = Attempt::start(plan, Hints::default(), cx);
+    let Some(Effect::Send { id, .. }) = attempt.effect() else { panic!("no round") };
+    attempt.on_reply(cx, id, Reply::Taken(Contention::default()));
+    attempt.hints().clone()
+}
+
 impl Client {
     pub(crate) fn begin(&mut self, step: Step<'_>) -> Effects {
         self.began = true;
-        let order = (0..3).map(NodeId).collect();
+        let order = (0..step.setup.nodes).map(NodeId).collect();
         let (settings, limit) = (step.setup.settings(step.client), step.setup.wait_limit(step.client));
         let plan = Plan { settings, order, limit, seen: 0, waiting_since: None, may_queue_at_once: true };
-        self.attempt = Some(self.step(step, |_, cx| Attempt::start(plan, Hints::default(), cx)));
+        self.attempt = Some(self.step(step, |_, cx| {
+            let hints = if step.setup.was_refused { refused(plan.clone(), cx) } else { Hints::default() };
+            Attempt::start(plan, hints, cx)
+        }));
         self.collect(step)
     }
 

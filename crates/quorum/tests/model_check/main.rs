@@ -2,7 +2,7 @@
 //! messages and timers. Clients run the protocol's own state machines, and nodes run the core's transactions and token
 //! issuer.
 //!
-//! A world has 3 nodes and 2 clients that acquire the lock once each. Time passes in ticks; a lease lasts one or two of
+//! A world has 3 nodes or 1, and 2 clients that acquire the lock once each. Time passes in ticks; a lease lasts a few of
 //! them. A message may arrive in any later tick or never, and a timer may fire late. As often as the [`setup`] allows,
 //! a node loses its data, a lock is broken at one node or at all, a request arrives twice, a connection breaks, or a
 //! wall clock is stepped back.
@@ -17,7 +17,7 @@
 //!   way: it takes the lock again, and its owner cannot know about the break.)
 //!
 //! Seen in at least one state: both clients get the lock one after the other, a confirm raises a token, a client waits,
-//! a head waits at the next node, a node reserves the lock for a place.
+//! a head waits at the next node, a node reserves the lock for a place, a grant from the queue needs no round.
 //!
 //! To keep the number of states small, releases are not repeated, messages that can no longer change anything are
 //! dropped, and a world ends when no rule can be broken any more. All clocks run at the same rate; in the simulation
@@ -48,8 +48,8 @@ use std::time::{Duration, Instant};
 use stateright::{Checker, CheckerBuilder, HasDiscoveries, Model};
 
 use rules::{
-    BOTH, CONFIRMS, HEAD_WAITS, NO_LOSS, ONE_HOLDER, PROLONGS, QUEUES, RESERVES, RISE, STAYS_BROKEN, STOPS,
-    STOPS_FIRST, UNIQUE, World,
+    BOTH, CONFIRMS, HEAD_WAITS, NO_LOSS, ONE_HOLDER, PROLONGS, QUEUES, RESERVES, RISE, SKIPS_ROUND,
+    STAYS_BROKEN, STOPS, STOPS_FIRST, UNIQUE, World,
 };
 use setup::{Chances, ClientBug, Counters, NodeBug, READS, RENEWS, Setup, TRIES, WAITS};
 
@@ -129,6 +129,8 @@ const WAITS_FIRST: Setup =
     Setup { behaviours: [WAITS, TRIES], in_turn: true, taken: [true, true, false], ..AT_ONCE };
 /// The same, from the moment at which its first wait is due to end.
 const IN_QUEUE: Setup = Setup { begins_in_queue: true, ttl: 2, ticks: 1, ..WAITS_FIRST };
+/// Two waiters on one node. A grant from the queue needs no round if it comes within one tick.
+const ONE_NODE: Setup = Setup { nodes: 1, behaviours: [WAITS; 2], ttl: 3, ticks: 3, ..LOW };
 /// One client, which may get only two nodes. Any node may lose its data.
 const LACKS_A_NODE: Setup = Setup {
     behaviours: [RENEWS, TRIES],
@@ -244,6 +246,16 @@ fn the_rules_hold_for_a_reader_and_a_writer() {
 fn the_rules_hold_with_a_waiter() {
     holds("waits", WAITS_FIRST, &[BOTH, QUEUES, HEAD_WAITS]);
     holds("in the queue, not in turn", Setup { in_turn: false, ..IN_QUEUE }, &[BOTH, HEAD_WAITS, RESERVES]);
+}
+
+#[test]
+#[ignore = "long: make test-all"]
+fn the_rules_hold_for_waiters_on_one_node() {
+    for (name, was_refused) in [("one node, a try first", false), ("one node, queued at once", true)] {
+        let setup = Setup { was_refused, ..ONE_NODE };
+        holds(name, setup, &[BOTH, QUEUES, SKIPS_ROUND]);
+        finds(with_client_bug(setup, ClientBug::LongerLeases), ONE_HOLDER);
+    }
 }
 
 #[test]

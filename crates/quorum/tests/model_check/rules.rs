@@ -19,6 +19,7 @@ pub(crate) const PROLONGS: &str = "a renewal makes it last longer";
 pub(crate) const QUEUES: &str = "a client waits at a node";
 pub(crate) const HEAD_WAITS: &str = "a head waits at the next node";
 pub(crate) const RESERVES: &str = "a node reserves the lock for a place";
+pub(crate) const SKIPS_ROUND: &str = "a grant from the queue needs no round";
 
 /// The model of a setup.
 pub(crate) struct World(pub(crate) Setup);
@@ -47,6 +48,9 @@ impl Model for World {
             Property::sometimes(CONFIRMS, |_, state: &State| state.confirms()),
             Property::sometimes(HEAD_WAITS, |_, state: &State| state.head_waits()),
             Property::sometimes(RESERVES, |_, state: &State| state.is_reserved()),
+            Property::sometimes(SKIPS_ROUND, |_, state: &State| {
+                state.clients.iter().any(|it| it.skips_round && it.granted.is_some())
+            }),
             Property::sometimes(PROLONGS, prolongs),
             Property::sometimes(STOPS, |world, state| is_stopping(world, state, 0)),
             Property::sometimes(QUEUES, |_, state: &State| {

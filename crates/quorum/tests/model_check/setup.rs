@@ -91,6 +91,8 @@ pub(crate) struct Chances {
 /// A world. Times are in ticks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup {
+    /// How many of the three nodes the clients use.
+    pub(crate) nodes: usize,
     pub(crate) counters: Counters,
     /// How long before the beginning each node restarted. Its tokens are then ahead, and others may refuse them.
     pub(crate) restarts: [Option<u64>; 3],
@@ -109,6 +111,8 @@ pub(crate) struct Setup {
     pub(crate) taken: [bool; 3],
     /// Whether the world begins one tick after the first client has queued, when its first wait is due to end.
     pub(crate) begins_in_queue: bool,
+    /// Whether each client begins with the hints of a round that the only node has just refused.
+    pub(crate) was_refused: bool,
     /// Whether a node that lost its data refuses grants for one ttl.
     pub(crate) quarantine: bool,
     /// If set, no message or timer is late, the third client leaves in the first tick, and no node crashes before this tick.
@@ -131,6 +135,7 @@ impl Setup {
     /// Two clients that try once, with a ttl of one tick. The only faults are late and lost messages and late timers.
     pub(crate) const fn new(counters: Counters) -> Self {
         Self {
+            nodes: 3,
             counters,
             restarts: [None; 3],
             behaviours: [TRIES; 2],
@@ -142,6 +147,7 @@ impl Setup {
             ticks: 1,
             taken: [false; 3],
             begins_in_queue: false,
+            was_refused: false,
             quarantine: true,
             calm_until: None,
             client_bug: None,
@@ -154,7 +160,7 @@ impl Setup {
     }
 
     pub(crate) fn settings(&self, client: usize) -> Settings {
-        let mut settings = Settings::new(3, self.ttl_ms());
+        let mut settings = Settings::new(self.nodes, self.ttl_ms());
         settings.node_timeout_us = TICK_US;
         settings.grace_us = 0;
         settings.mode = self.behaviours[client].mode;

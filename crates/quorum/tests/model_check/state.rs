@@ -173,7 +173,7 @@ impl State {
     }
 
     fn faults(&self, setup: &Setup, actions: &mut Vec<Action>) {
-        for (node, it) in self.nodes.iter().enumerate() {
+        for (node, it) in self.nodes.iter().enumerate().take(setup.nodes) {
             if it.is_due(self.node_now()) {
                 actions.push(Action::NodeTimer(node));
             }
@@ -315,6 +315,7 @@ impl State {
                 self.messages.insert(Key { client, machine, id }, message);
             }
             Effect::Keep { id, node, command, .. } => {
+                self.note(client, machine, command);
                 self.messages.insert(Key { client, machine, id }, Message::Request(node, command, true));
             }
             // It changes no node. Its reply can only make a waiter begin again, as a silent queue node does.
@@ -338,14 +339,16 @@ impl State {
         }
     }
 
-    /// At the beginning of a round, stores the highest token confirmed so far.
+    /// At the beginning of a round, or of a wait that needs none, stores the highest token confirmed so far.
     fn note(&mut self, client: usize, machine: u8, command: Command) {
-        if let Command::Acquire { min_token: Some(_), .. } = command
+        if let Command::Acquire { min_token: Some(_), wait_ms, .. } = command
             && machine == LOCK
             && self.clients[client].granted.is_none()
         {
             let other = self.clients[1 - client].granted;
-            Arc::make_mut(&mut self.clients[client]).above = other.map_or(0, |granted| granted.token);
+            let client = Arc::make_mut(&mut self.clients[client]);
+            client.above = other.map_or(0, |granted| granted.token);
+            client.skips_round = wait_ms.is_some();
         }
     }
 
