@@ -101,7 +101,7 @@ fn a_stalled_log_holds_up_no_loss_renewal_or_release() {
             " WARN lockfence_client::warnings: the lock name \"odd \" has white space",
             "DEBUG lockfence{lock=odd }: lockfence_client::lock::task: granted token=",
             "DEBUG lockfence{lock=job}: lockfence_client::lock::task: granted token=",
-            " WARN lockfence{lock=job}: lockfence_client::lock::renewal: the lock was lost lock=job why=the lock was",
+            " WARN lockfence{lock=job}: lockfence_client::lock::renewal: the lock was lost lock=job why=the server no",
         ];
         let text = log.text();
         assert!(text.lines().zip(expected).all(|(line, start)| line.starts_with(start)), "{text}");

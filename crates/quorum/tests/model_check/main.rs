@@ -129,8 +129,8 @@ const WAITS_FIRST: Setup =
     Setup { behaviours: [WAITS, TRIES], in_turn: true, taken: [true, true, false], ..AT_ONCE };
 /// The same, from the moment at which its first wait is due to end.
 const IN_QUEUE: Setup = Setup { begins_in_queue: true, ttl: 2, ticks: 1, ..WAITS_FIRST };
-/// Two waiters on one node. A grant from the queue needs no round if it comes within one tick.
-const ONE_NODE: Setup = Setup { nodes: 1, behaviours: [WAITS; 2], ttl: 3, ticks: 3, ..LOW };
+/// Two waiters on one node. A grant from the queue needs no round if it comes in the tick of its request.
+const ONE_NODE: Setup = Setup { nodes: 1, behaviours: [WAITS; 2], ..LOW };
 /// One client, which may get only two nodes. Any node may lose its data.
 const LACKS_A_NODE: Setup = Setup {
     behaviours: [RENEWS, TRIES],
@@ -254,6 +254,7 @@ fn the_rules_hold_for_waiters_on_one_node() {
     for (name, was_refused) in [("one node, a try first", false), ("one node, queued at once", true)] {
         let setup = Setup { was_refused, ..ONE_NODE };
         holds(name, setup, &[BOTH, QUEUES, SKIPS_ROUND]);
+        holds(name, Setup { ttl: 2, ticks: 2, ..setup }, &[BOTH, QUEUES, RESERVES, SKIPS_ROUND]);
         finds(with_client_bug(setup, ClientBug::LongerLeases), ONE_HOLDER);
     }
 }
