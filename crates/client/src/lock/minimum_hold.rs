@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use lockfence_quorum::{Command, NodeId, OwnerId, Reply};
 
 use super::acquisition::Acquisition;
 use super::held::Held;
 use crate::clock;
 use crate::error::{Error, NodeError};
-use crate::quorum::{Command, NodeId, OwnerId, Reply};
 use crate::transport::request::Role;
 use crate::transport::wire::{self, LockRequest};
 
@@ -56,10 +56,10 @@ async fn refusal(acquisition: &Acquisition, node: NodeId, hold_ms: u64) -> Optio
     let request = LockRequest { ttl_ms: hold_ms, ..acquisition.request.clone() };
     let extend = Command::Extend { owner: OwnerId(clock::bits()), min_token: None };
     match wire::reply(extend, acquisition.send(node, Role::Other, request.command(extend)).await) {
-        Reply::Failed(failure) if failure.kind.is_final() => Some(NodeError {
-            node: acquisition.server(node).name().to_owned(),
-            cause: format!("the lock cannot stay for its minimum hold time: {}", failure.text),
-        }),
+        Reply::Failed(failure) if failure.kind.is_final() => Some(NodeError::new(
+            acquisition.server(node).name(),
+            failure.prefixed("the lock cannot stay for its minimum hold time"),
+        )),
         _ => None,
     }
 }

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lockfence_core::clock::Instant;
+use lockfence_quorum::Released;
 
 use super::nudge;
 use crate::error::{ConfigError, Error, Lost};
-use crate::quorum::Released;
 use crate::{clock, logging};
 
 /// A finished wait for a lock, or a finished hold. See [`Builder::observer`](crate::Builder::observer).
@@ -207,7 +207,7 @@ impl Observation {
             // It was broken since the last check.
             (None, Released::NotHeld) => (LockOutcome::Lost, Some(Error::Lost(Lost::Broken(Vec::new())))),
             (None, Released::Unconfirmed) => {
-                let error = Error::Indeterminate("too few nodes confirmed the release".to_owned());
+                let error = Error::Indeterminate("too few nodes confirmed the release".into());
                 (LockOutcome::Failed, Some(error))
             }
         };
