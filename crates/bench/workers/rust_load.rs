@@ -98,14 +98,19 @@ fn main() -> Result<()> {
             let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
             serve(&runtime, &Ours::new(nodes, &data)?)
         }
+        "tokio on one thread" => serve(&one_thread()?, &Ours::new(nodes, &data)?),
         #[cfg(feature = "rslock")]
-        "rslock" => {
-            let runtime = Runtime::new()?;
+        "rslock" | "rslock on one thread" => {
+            let runtime = if driver == "rslock" { Runtime::new()? } else { one_thread()? };
             let data = runtime.block_on(data.get_multiplexed_async_connection())?;
             serve(&runtime, &Peer { locks: rslock::LockManager::new(nodes.to_vec()), data })
         }
         _ => Err(format!("built without {driver}; use crates/bench/run").into()),
     }
+}
+
+fn one_thread() -> std::io::Result<Runtime> {
+    Builder::new_current_thread().enable_all().build()
 }
 
 fn serve(runtime: &Runtime, library: &impl Library) -> Result<()> {

@@ -3,23 +3,20 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::time::{Instant, timeout};
-
+use crate::driver::timeout;
 use crate::error::{ConfigError, Error};
-use crate::lock::acquire;
-use crate::lock::client_state::ClientState;
-use crate::lock::data::DataServer;
-use crate::lock::detached::Detached;
-use crate::lock::gather;
-use crate::lock::group::Group;
-use crate::lock::held::Held;
-use crate::lock::observer::Observation;
-use crate::lock::resume;
-use crate::logging;
+use crate::fence::data::DataServer;
+use crate::group::Group;
+use crate::held::Held;
+use crate::lease::client_state::ClientState;
+use crate::lease::detached::Detached;
+use crate::lease::{life, resume};
+use crate::observer::Observation;
 use crate::options::Options;
 use crate::stats::Stats;
+use crate::{gather, logging};
 
 /// A client that acquires locks on one server, a primary monitored by Sentinel, a cluster or a quorum.
 ///
@@ -29,14 +26,14 @@ pub struct Lockfence(pub(crate) Arc<ClientState>);
 
 impl fmt::Debug for Lockfence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nodes: Vec<&str> = self.0.servers.iter().map(|node| node.name()).collect();
+        let nodes: Vec<&str> = self.0.nodes.iter().map(|node| node.name()).collect();
         f.debug_struct("Lockfence").field("nodes", &nodes).finish_non_exhaustive()
     }
 }
 
 impl From<&Lockfence> for DataServer {
     fn from(client: &Lockfence) -> Self {
-        Self { state: client.0.data(), expiry: None }
+        Self { node: client.0.data(), expiry: None }
     }
 }
 
@@ -75,8 +72,8 @@ impl Lockfence {
     pub async fn acquire(&self, name: impl AsRef<[u8]>, options: Options) -> Result<Held, Error> {
         let name = name.as_ref();
         let wait = Observation::of_wait(&self.0.observer, [name]);
-        let held = acquire::one(&self.0, name, options, options.wait.limit()).await;
-        wait.end_wait(held.map(Held::hand_over), |held| &mut held.observation)
+        let held = life::acquire(&self.0, name, options, options.wait.limit()).await;
+        wait.end_wait(held.map(Held::new), |held| &mut held.observation)
     }
 
     /// Acquires all of the named locks, or none of them. The timeout in `options` covers the whole call.
@@ -115,16 +112,16 @@ impl Lockfence {
     ///   you also can after dropping the future: the lock may already belong to this process.
     pub async fn resume(&self, detached: &str) -> Result<Held, Error> {
         let detached = Detached::parse(detached)?;
-        if detached.nodes != self.0.servers.len() {
+        if detached.nodes != self.0.nodes.len() {
             return Err(ConfigError::DetachedElsewhere {
                 taken_on: detached.nodes,
-                nodes: self.0.servers.len(),
+                nodes: self.0.nodes.len(),
             }
             .into());
         }
         let wait = Observation::of_wait(&self.0.observer, [&detached.name]);
-        let held = acquire::counted(&self.0, resume::take_over(&self.0, detached)).await;
-        wait.end_wait(held.map(Held::hand_over), |held| &mut held.observation)
+        let held = self.0.counted(resume::take_over(&self.0, detached)).await;
+        wait.end_wait(held.map(Held::new), |held| &mut held.observation)
     }
 
     /// Acquires the lock `name` if it is free, without waiting.
@@ -168,7 +165,7 @@ impl Lockfence {
         let held = self.acquire(name, options).await?;
         let done = tokio::select! {
             biased;
-            lost = held.lost_at_once() => Err(Error::Lost(lost)),
+            lost = held.holding.lost() => Err(Error::Lost(lost)),
             value = body(&held) => Ok(value),
         };
         held.release_after_work().await.and(done)
@@ -180,7 +177,7 @@ impl Lockfence {
     /// your guards first. It does not keep waiting for an unresponsive node.
     pub async fn settled(&self, within: Duration) -> bool {
         let began = Instant::now();
-        let is_settled = timeout(within, self.0.busy.closed()).await.is_ok();
+        let is_settled = timeout(within, self.0.busy.closed()).await.is_some();
         let _ = timeout(within.saturating_sub(began.elapsed()), logging::written()).await;
         is_settled
     }

@@ -1,8 +1,12 @@
 //! This machine's clocks and random bits: the only place that reads them.
 
+use std::future::pending;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures_util::future::Either;
 use lockfence_core::clock::{Instant, Now, Wall};
+
+use crate::driver;
 
 /// Both clocks. The monotonic one counts suspended time: leases run on while the machine is suspended.
 pub(crate) fn now() -> Now {
@@ -39,11 +43,8 @@ pub(crate) fn after(time: Duration) -> Instant {
 
 /// Sleeps until `at`; forever without it. Timers stop while the machine is suspended, but leases do not: a holder's task
 /// notices that at its next check.
-pub(crate) async fn sleep_until(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep(until(at)).await,
-        None => std::future::pending().await,
-    }
+pub(crate) fn sleep_until(at: Option<Instant>) -> impl Future<Output = ()> {
+    at.map_or_else(|| Either::Left(pending()), |at| Either::Right(driver::sleep(until(at))))
 }
 
 pub(crate) fn micros(time: Duration) -> u64 {

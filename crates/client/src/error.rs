@@ -131,14 +131,14 @@ impl Error {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Lost {
-    /// The lease expired because the process stalled, synchronous work blocked the runtime, or renewal is off.
+    /// The lease expired because the process stalled, or renewal is off.
     Expired,
     /// The servers no longer have the lease: it expired there, someone broke the lock or deleted its key, or the servers
     /// restarted or failed over.
     Broken(Vec<NodeError>),
     /// The lease expired because the server, or a majority of a quorum, was unreachable or rejected the renewals.
     NoQuorum(Vec<NodeError>),
-    /// Your application released the lock, or the runtime that acquired it has shut down.
+    /// Your application released or detached the lock, or this process is a forked child of its holder.
     Released,
     /// The lock reached its [`max_hold`](crate::Options::max_hold) limit.
     HeldTooLong,
@@ -159,7 +159,7 @@ impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Expired => {
-                f.write_str("the lease expired: this program or its runtime stalled, or renewal is off")
+                f.write_str("the lease expired: this program stalled, or renewal is off")
             }
             Self::Broken(_) => f.write_str(
                 "the server no longer has its lease: it expired or was broken, or the server restarted or failed over",

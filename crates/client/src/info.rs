@@ -1,13 +1,13 @@
 //! Finds out who holds a lock, by combining the replies of all nodes.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockfence_quorum::Owner;
-use tokio::time::{Instant, sleep};
 
 use crate::admin::{AtNode, LockState, Mode, merge};
 use crate::cause::Cause;
 use crate::client::Lockfence;
+use crate::driver::sleep;
 use crate::error::{Error, NodeError};
 use crate::transport::wire::with_hint;
 

@@ -1,11 +1,12 @@
 //! Delivers log events to the application's `tracing` subscriber on a dedicated thread.
 //!
-//! A subscriber blocks while its output is full. On a thread of the runtime, that would stop renewals and hide a loss.
+//! A subscriber blocks while its output is full. In a lock's task, that would stop renewals and hide a loss.
 //! Only the warnings of `build` are logged directly: that call is the program's own, and is not async.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{self, AssertUnwindSafe};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, PoisonError};
 use std::time::{Duration, Instant};
 use std::{mem, process, thread};
@@ -14,18 +15,20 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Level, Span, dispatcher};
+use tracing_core::callsite::DefaultCallsite;
 
+use crate::driver::timeout;
 use crate::mutex::Mutex;
 
 /// Further events are counted and dropped.
 const QUEUED_MAX: usize = 16_384;
 /// Nobody waits for a log that is further behind than this.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// No thread of a runtime is blocked for a log that is further behind than this.
-const BLOCKING_PATIENCE: Duration = Duration::from_millis(50);
+/// No thread of a runtime is blocked for a log that is further behind than this. A lock with a short TTL lowers it.
+static BLOCKING_PATIENCE_US: AtomicU64 = AtomicU64::new(50_000);
 /// A thread regains 1 ms of its blocking budget in this many ms, so that many short waits cannot add up to a stall.
 const RECOVERY_FACTOR: u32 = 4;
-/// How long the logging threads stay alive after a DEBUG event, since those are frequent. After other events they exit at once,
+/// How long the logging thread stays alive after a DEBUG event, since those are frequent. After other events it exits at once,
 /// because a thread keeps writing to the captured output of the test that started it.
 const LINGER: Duration = Duration::from_secs(5);
 
@@ -35,13 +38,10 @@ static QUEUE: Mutex<Queue> = Mutex::new(Queue {
     logged: 0,
     dropped: 0,
     busy_since: None,
-    blocking_patience: BLOCKING_PATIENCE,
     waiters: BTreeMap::new(),
     writer: Thread::ENDED,
-    timer: Thread::ENDED,
 });
 static WAKE_WRITER: Condvar = Condvar::new();
-static WAKE_TIMER: Condvar = Condvar::new();
 static LOGGED: Condvar = Condvar::new();
 
 /// As `tracing::event!`, but never blocks. The values in brackets are computed only if the event may be logged.
@@ -58,7 +58,7 @@ macro_rules! event {
             callsite: &SITE,
             kind: tracing_core::Kind::EVENT,
         };
-        let is_traced = tracing::Level::$level <= tracing_core::LevelFilter::current() && !SITE.interest().is_never();
+        let is_traced = tracing::Level::$level <= tracing_core::LevelFilter::current() && $crate::logging::is_of_interest(&SITE);
         if is_traced || $crate::logging::is_for_log(&ABOUT) {
             $(let $name = $value;)*
             let emit = move || tracing::event!(target: $target, tracing::Level::$level, $($fields)+);
@@ -79,12 +79,9 @@ struct Queue {
     dropped: u64,
     /// When the oldest event that is not yet logged happened.
     busy_since: Option<Instant>,
-    /// [`BLOCKING_PATIENCE`], or less once this process has held a lock with a short TTL.
-    blocking_patience: Duration,
     /// The callers of [`written`], keyed by the event count that they wait for. Dropping a sender wakes its caller.
     waiters: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
     writer: Thread,
-    timer: Thread,
 }
 
 impl Queue {
@@ -113,30 +110,62 @@ impl Thread {
     }
 }
 
-/// An event, and all that a subscriber would have seen of the thread on which it happened.
-struct Event {
-    emit: Box<dyn FnOnce() + Send>,
-    level: Level,
-    at: Instant,
+/// All that a subscriber would have seen of the thread on which an event happened, or on which its task was started.
+#[derive(Clone)]
+struct Origin {
     subscriber: Dispatch,
     span: Span,
     runtime: Option<Handle>,
 }
 
-impl Event {
-    fn new(level: Level, emit: impl FnOnce() + Send + 'static) -> Self {
-        Self {
-            emit: Box::new(emit),
-            level,
-            at: Instant::now(),
+/// A task's origin. Tasks never enter their span, because that calls the subscriber.
+struct TaskOrigin(Origin);
+
+tokio::task_local! {
+    static ORIGIN: TaskOrigin;
+}
+
+impl Origin {
+    fn here(span: impl FnOnce() -> Span) -> Self {
+        ORIGIN.try_with(|task| task.0.clone()).unwrap_or_else(|_| Self {
             subscriber: dispatcher::get_default(Dispatch::clone),
-            span: Span::current(),
+            span: span(),
             runtime: Handle::try_current().ok(),
+        })
+    }
+}
+
+impl Drop for TaskOrigin {
+    /// Closing a span also calls the subscriber.
+    fn drop(&mut self) {
+        if !self.0.span.is_disabled() {
+            let origin = Origin { span: mem::replace(&mut self.0.span, Span::none()), ..self.0.clone() };
+            add(Event { emit: Box::new(|| ()), level: Level::DEBUG, at: Instant::now(), origin });
         }
     }
+}
 
+/// Lets a lock's task log to the caller's subscriber, in a span of its own.
+pub(crate) fn of_lock<T: Future>(lock: &[u8], task: T) -> impl Future<Output = T::Output> + use<T> {
+    let span = || tracing::debug_span!("lockfence", lock = %lock.escape_ascii());
+    ORIGIN.scope(TaskOrigin(Origin::here(span)), task)
+}
+
+/// Lets a task log to the subscriber of the code that starts it.
+pub(crate) fn inherit<T: Future>(task: T) -> impl Future<Output = T::Output> {
+    ORIGIN.scope(TaskOrigin(Origin::here(Span::none)), task)
+}
+
+struct Event {
+    emit: Box<dyn FnOnce() + Send>,
+    level: Level,
+    at: Instant,
+    origin: Origin,
+}
+
+impl Event {
     fn log(self) {
-        let Self { emit, subscriber, span, runtime, .. } = self;
+        let Self { emit, origin: Origin { subscriber, span, runtime }, .. } = self;
         let _runtime = runtime.as_ref().map(Handle::enter);
         let emit = move || span.in_scope(emit);
         // Once any subscriber was set, even an empty one, `tracing` stops passing events on to the crate `log`.
@@ -146,6 +175,12 @@ impl Event {
             dispatcher::with_default(&subscriber, emit);
         }
     }
+}
+
+/// Whether a subscriber may want the events of `site`. `tracing` asks the current thread's subscriber, and keeps the answer.
+pub(crate) fn is_of_interest(site: &'static DefaultCallsite) -> bool {
+    let in_task = ORIGIN.try_with(|task| dispatcher::with_default(&task.0.subscriber, || site.interest()));
+    !in_task.unwrap_or_else(|_| site.interest()).is_never()
 }
 
 /// Whether the program's logger for the crate `log` may want the event. With its feature `log`, `tracing` passes events on.
@@ -165,7 +200,10 @@ pub(crate) fn is_for_log(event: &tracing::Metadata<'_>) -> bool {
 }
 
 pub(crate) fn queue(level: Level, emit: impl FnOnce() + Send + 'static) {
-    let event = Event::new(level, emit);
+    add(Event { emit: Box::new(emit), level, at: Instant::now(), origin: Origin::here(Span::current) });
+}
+
+fn add(event: Event) {
     let mut queue = QUEUE.lock();
     if queue.events.len() >= QUEUED_MAX {
         queue.dropped += 1;
@@ -204,7 +242,6 @@ fn next(within: Duration) -> Option<Event> {
     let mut event = queue.events.pop_front();
     if event.is_none() {
         queue.writer = Thread::ENDED;
-        WAKE_TIMER.notify_one();
     }
     if queue.events.is_empty() && queue.dropped > 0 {
         let dropped = mem::take(&mut queue.dropped);
@@ -226,15 +263,17 @@ pub(crate) fn count() -> u64 {
 
 /// Waits until the queued events are logged, unless the log has stalled. Do not call this from a task that renews a lease.
 pub(crate) async fn written() {
-    if let Some(told) = join_waiters() {
-        let _ = told.await;
+    if let Some((told, patience)) = join_waiters() {
+        timeout(patience, told).await;
     }
 }
 
-/// Keeps [`block_briefly_up_to`] from delaying the renewals of a lease with this TTL.
-pub(crate) fn limit_blocking_for(ttl: Duration) {
-    let mut queue = QUEUE.lock();
-    queue.blocking_patience = queue.blocking_patience.min(ttl / 100);
+/// Keeps [`block_briefly_up_to`] from delaying the work, or the news of a loss, under a lease with this TTL.
+pub(crate) fn limit_blocking_for(ttl_ms: u64) {
+    let hundredth_us = ttl_ms.saturating_mul(10);
+    if hundredth_us < BLOCKING_PATIENCE_US.load(Ordering::Relaxed) {
+        BLOCKING_PATIENCE_US.fetch_min(hundredth_us, Ordering::Relaxed);
+    }
 }
 
 /// Blocks until the events before an earlier [`count`] are logged, but only while the log keeps up.
@@ -247,39 +286,17 @@ pub(crate) fn block_briefly_up_to(count: u64) {
     let Some(busy_since) = queue.busy_since else { return };
     let (last_blocked, spent) = BLOCKED.get().unwrap_or((now, Duration::ZERO));
     let spent = spent.saturating_sub(last_blocked.elapsed() / RECOVERY_FACTOR);
-    let patience = queue.blocking_patience.saturating_sub(busy_since.elapsed().max(spent));
+    let patience = Duration::from_micros(BLOCKING_PATIENCE_US.load(Ordering::Relaxed));
+    let patience = patience.saturating_sub(busy_since.elapsed().max(spent));
     drop(LOGGED.wait_timeout_while(queue, patience, |queue| queue.logged < count));
     BLOCKED.set(Some((Instant::now(), spent + now.elapsed())));
 }
 
-fn join_waiters() -> Option<oneshot::Receiver<()>> {
+fn join_waiters() -> Option<(oneshot::Receiver<()>, Duration)> {
     let mut queue = QUEUE.lock();
-    if queue.patience().is_none() || !queue.timer.start_if_ended(end_waits_at_a_stall) {
-        return None;
-    }
-    let (count, (tell, told)) = (queue.queued, oneshot::channel());
+    let (patience, count, (tell, told)) = (queue.patience()?, queue.queued, oneshot::channel());
     queue.waiters.entry(count).or_default().push(tell);
-    WAKE_TIMER.notify_one();
-    Some(told)
-}
-
-/// Wakes all waiters when the log stalls. This is a thread because a lock can be released where no tokio timer is available.
-fn end_waits_at_a_stall() {
-    loop {
-        let is_idle = |queue: &mut Queue| queue.waiters.is_empty() && queue.writer.runs_in.is_some();
-        let mut queue = WAKE_TIMER.wait_while(QUEUE.lock(), is_idle).unwrap_or_else(PoisonError::into_inner);
-        if queue.waiters.is_empty() {
-            queue.timer = Thread::ENDED;
-            return;
-        }
-        if let Some(patience) = queue.patience() {
-            drop(queue);
-            thread::sleep(patience);
-        } else {
-            let _waiters = mem::take(&mut queue.waiters);
-            drop(queue);
-        }
-    }
+    Some((told, patience))
 }
 
 fn block_until_written() {

@@ -99,9 +99,9 @@ fn a_stalled_log_holds_up_no_loss_renewal_or_release() {
         log.shows("was lost").await;
         let expected = [
             " WARN lockfence_client::warnings: the lock name \"odd \" has white space",
-            "DEBUG lockfence{lock=odd }: lockfence_client::lock::task: granted token=",
-            "DEBUG lockfence{lock=job}: lockfence_client::lock::task: granted token=",
-            " WARN lockfence{lock=job}: lockfence_client::lock::renewal: the lock was lost lock=job why=the server no",
+            "DEBUG lockfence{lock=odd }: lockfence_client::lease::life: granted token=",
+            "DEBUG lockfence{lock=job}: lockfence_client::lease::life: granted token=",
+            " WARN lockfence{lock=job}: lockfence_client::lease::life: the lock was lost lock=job why=the server no",
         ];
         let text = log.text();
         assert!(text.lines().zip(expected).all(|(line, start)| line.starts_with(start)), "{text}");
@@ -221,7 +221,7 @@ async fn outrun_a_slow_log(locks: Lockfence, ttl: Duration, pause: Duration) {
     }
 }
 
-/// A blocked thread would delay the renewals of other locks.
+/// A blocked thread would delay the work under other locks.
 #[test]
 fn lost_does_not_wait_for_a_slow_log_if_a_ttl_is_short() {
     let log = log_of_program("lost_does_not_wait_for_a_slow_log_if_a_ttl_is_short", async |locks| {

@@ -1,5 +1,6 @@
 //! Uses the Rust library as a test tells it. `clients/conformance/README.md` describes the requests.
 
+mod newer;
 #[cfg(feature = "observer")]
 mod observer;
 mod operations;
@@ -17,6 +18,8 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use tracing_subscriber::filter::LevelFilter;
 
+#[allow(unused_imports, reason = "only the previous release needs them")]
+use crate::newer::{NewerFenced as _, NewerHeld as _};
 use crate::operations::Operations;
 use crate::visit::visit;
 
@@ -124,7 +127,10 @@ impl Worker {
                 Ok(Value::Null)
             }
             "detach" => match self.taken.take() {
-                Some(Taken::One(held)) => Ok(json!(held.detach().await?)),
+                Some(Taken::One(held)) => Ok(json!(match with.ttl {
+                    Some(ms) => held.detach_for(Duration::from_millis(ms)).await?,
+                    None => held.detach().await?,
+                })),
                 _ => Err("no single lock".into()),
             },
             "lost" => Ok(json!(!match self.taken()? {
@@ -139,7 +145,13 @@ impl Worker {
                 });
                 Ok(Value::Null)
             }
-            "write" => Ok(json!(self.fence.as_ref().ok_or("no fence")?.write(with.key, with.value).await?)),
+            "write" => {
+                let fence = self.fence.as_ref().ok_or("no fence")?;
+                Ok(json!(match with.expiry.map(Duration::from_millis) {
+                    Some(expiry) => fence.write_with_expiry(with.key, with.value, expiry).await?,
+                    None => fence.write(with.key, with.value).await?,
+                }))
+            }
             "call" => call(self.fence.as_ref().ok_or("no fence")?, &with.words).await,
             "transaction" => commit(self.transaction()?, &with.commands).await,
             "holder" => Ok(json!(self.locks.info(&with.name).await?.map(|info| info.holder.to_string()))),

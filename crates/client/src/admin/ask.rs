@@ -10,7 +10,7 @@ use redis::{FromRedisValue, Value};
 
 use super::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::mutex::Mutex;
-use crate::transport::pool::Pool;
+use crate::transport::node::Node;
 use crate::transport::request::Request;
 use crate::transport::server::Server;
 use crate::transport::wire::{self, Answer, bytes, field, mode, number};
@@ -22,35 +22,35 @@ pub(super) type Fields = BTreeMap<String, String>;
 
 /// Adds the names of all matching locks on the node's primaries to those of the other nodes.
 pub(super) async fn add_names(
-    server: &Server,
+    node: &Node,
     pattern: &[u8],
     within: Duration,
     names: &Mutex<BTreeSet<Vec<u8>>>,
 ) -> Result<(), NoAnswer> {
     // Without the module, SCAN would return an empty list instead of an error.
-    check_module(server, pattern, within).await?;
-    for pool in primaries(server, within).await? {
-        scan(&pool, pattern, within, names).await?;
+    check_module(node, pattern, within).await?;
+    for server in primaries(node, within).await? {
+        scan(&server, pattern, within, names).await?;
     }
     Ok(())
 }
 
 /// The node's primaries. Fails if a cluster denies `CLUSTER SLOTS`, because results would otherwise be silently incomplete.
-pub(super) async fn primaries(server: &Server, within: Duration) -> Result<Vec<Arc<Pool>>, NoAnswer> {
-    let pools = server.primaries(within).await?;
-    if let [only] = pools.as_slice() {
+pub(super) async fn primaries(node: &Node, within: Duration) -> Result<Vec<Arc<Server>>, NoAnswer> {
+    let servers = node.primaries(within).await?;
+    if let [only] = servers.as_slice() {
         // HELLO needs no permission, and changes nothing without an argument.
         let hello = only.send(&Request::plain(["HELLO"], within)).await?;
         if field(&hello, "mode").and_then(bytes) == Some(b"cluster") {
             answered(only.send(&Request::plain(["CLUSTER", "SLOTS"], within)).await)?;
         }
     }
-    Ok(pools)
+    Ok(servers)
 }
 
 /// An error if the server does not have the module.
-async fn check_module(server: &Server, key: &[u8], within: Duration) -> Result<(), NoAnswer> {
-    match server.send(Request::plain([b"LOCK.INFO", key], within), key).await? {
+async fn check_module(node: &Node, key: &[u8], within: Duration) -> Result<(), NoAnswer> {
+    match node.send(Request::plain([b"LOCK.INFO", key], within), key).await? {
         Value::ServerError(error) if wire::failure(&error).is(CauseKind::UnknownCommand) => {
             Err(wire::failure(&error).into())
         }
@@ -59,7 +59,7 @@ async fn check_module(server: &Server, key: &[u8], within: Duration) -> Result<(
 }
 
 async fn scan(
-    pool: &Pool,
+    server: &Arc<Server>,
     pattern: &[u8],
     within: Duration,
     names: &Mutex<BTreeSet<Vec<u8>>>,
@@ -69,7 +69,7 @@ async fn scan(
     loop {
         let words: [&[u8]; 8] =
             [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", count.as_bytes(), b"TYPE", b"lockfence"];
-        let page = answered(pool.send(&Request::plain(words, within)).await)?;
+        let page = answered(server.send(&Request::plain(words, within)).await)?;
         let (next, found) = <(Vec<u8>, Vec<Vec<u8>>)>::from_redis_value_ref(&page)
             .map_err(|_| wire::not_understood(&page))?;
         names.lock().extend(found);
@@ -82,7 +82,7 @@ async fn scan(
 
 /// The state of each lock at that node. All requests are sent at once.
 pub(super) async fn states(
-    server: &Server,
+    node: &Node,
     names: &[Vec<u8>],
     count: u64,
     within: Duration,
@@ -90,7 +90,7 @@ pub(super) async fn states(
     let count = count.to_string();
     let question =
         |name: &[u8]| Request::plain([b"LOCK.INFO", name, b"FULL", b"COUNT", count.as_bytes()], within);
-    let answers = join_all(names.iter().map(|name| server.send(question(name), name))).await;
+    let answers = join_all(names.iter().map(|name| node.send(question(name), name))).await;
     let read = |(name, answer): (&Vec<u8>, Answer)| match answered(answer)? {
         Value::Nil => Ok(None),
         value => state(name, &value).map(Some).ok_or_else(|| wire::not_understood(&value).into()),
@@ -105,11 +105,11 @@ pub(super) fn is_of_that_key(no: &NoAnswer) -> bool {
 
 /// The outer error means that the server cannot be asked at all, the inner one that it refuses this command.
 pub(super) async fn ask<T: FromRedisValue>(
-    pool: &Pool,
+    server: &Arc<Server>,
     command: &str,
     within: Duration,
 ) -> Result<Result<T, NoAnswer>, NoAnswer> {
-    let answer = pool.send(&Request::plain(command.split(' '), within)).await?;
+    let answer = server.send(&Request::plain(command.split(' '), within)).await?;
     match answered(Ok(answer)) {
         Ok(value) => Ok(T::from_redis_value(value).map_err(|error| NoAnswer::passing(&error.to_string()))),
         Err(refusal) if matches!(refusal.kind(), CauseKind::LoginRequired | CauseKind::SlowScript) => {

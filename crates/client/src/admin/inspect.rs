@@ -11,9 +11,10 @@ use redis::{ConnectionAddr, Value};
 use super::ask::{Fields, ask, fields, primaries};
 use super::members::{self, ClusterReport, SentinelReport};
 use super::state::NoAnswer;
+use crate::transport::checks::Checks;
 use crate::transport::connect::Endpoint;
-use crate::transport::pool::{Checks, Pool};
-use crate::transport::server::{Server, Topology};
+use crate::transport::node::{Node, Topology};
+use crate::transport::server::Server;
 
 /// How far to follow replicas of replicas.
 const GENERATIONS: usize = 4;
@@ -80,12 +81,12 @@ impl Report {
     }
 }
 
-pub(super) async fn all(server: &Server, depth: Depth, within: Duration) -> Result<Vec<Inspected>, NoAnswer> {
-    // Use a new `Server` without the identity check, which would reject a server that two quorum nodes share.
-    let server = Server::new(server.target().clone());
+pub(super) async fn all(node: &Node, depth: Depth, within: Duration) -> Result<Vec<Inspected>, NoAnswer> {
+    // Use a new `Node` without the identity check, which would reject a server that two quorum nodes share.
+    let node = Node::new(node.target().clone(), None);
     let primaries =
-        Vec::from_iter(primaries(&server, within).await?.iter().map(|pool| pool.endpoint().clone()));
-    let sentinels = match &server.target().topology {
+        Vec::from_iter(primaries(&node, within).await?.iter().map(|server| server.endpoint().clone()));
+    let sentinels = match &node.target().topology {
         Topology::Sentinel(group) => {
             Some(members::of_sentinels(&group.sentinels, &group.primary, within).await)
         }
@@ -172,24 +173,24 @@ async fn ask_unconnected(
 }
 
 async fn report(endpoint: &Endpoint, within: Duration) -> Result<Report, NoAnswer> {
-    let pool = Pool::new(endpoint.clone(), Checks::default());
+    let server = Server::new(endpoint.clone(), Checks::default());
     // A server says that it does not know a command before it checks any permission.
-    let probe = ask::<Value>(&pool, "LOCK.INFO lockfence", within).await?;
+    let probe = ask::<Value>(&server, "LOCK.INFO lockfence", within).await?;
     let has_module = !probe.is_err_and(|refusal| refusal.kind().is_unknown_command());
     let before = SystemTime::now();
-    let info = match ask::<String>(&pool, &format!("INFO {SECTIONS}"), within).await? {
+    let info = match ask::<String>(&server, &format!("INFO {SECTIONS}"), within).await? {
         // Before Redis 7, INFO takes at most one section.
-        Err(refusal) if refusal.cause.contains("syntax error") => ask(&pool, "INFO", within).await?,
+        Err(refusal) if refusal.cause.contains("syntax error") => ask(&server, "INFO", within).await?,
         answer => answer,
     };
     let asked = before..=SystemTime::now();
-    let settings = ask(&pool, &format!("CONFIG GET {SETTINGS}"), within).await?;
-    let known = ask::<Vec<Value>>(&pool, &format!("COMMAND INFO {COMMANDS}"), within).await?;
+    let settings = ask(&server, &format!("CONFIG GET {SETTINGS}"), within).await?;
+    let known = ask::<Vec<Value>>(&server, &format!("COMMAND INFO {COMMANDS}"), within).await?;
     let renamed = known.map(|known| {
         let unknown = COMMANDS.split(' ').zip(known).filter(|(_, details)| *details == Value::Nil);
         unknown.map(|(name, _)| name.to_owned()).collect()
     });
-    let listeners = ask::<(String, u64)>(&pool, "PUBSUB NUMSUB __sentinel__:hello", within).await?;
+    let listeners = ask::<(String, u64)>(&server, "PUBSUB NUMSUB __sentinel__:hello", within).await?;
     let has_sentinel = listeners.map(|(_, count)| count > 0);
     let info = info.map(|text| fields(&text));
     Ok(Report { has_module, info, asked, settings, renamed, has_sentinel })

@@ -7,9 +7,8 @@ use futures_util::future::join_all;
 use super::ask::{add_names, is_of_that_key, states};
 use super::state::{LockState, NoAnswer};
 use super::{Admin, AtNode};
-use crate::lock::nudge::sharing_woken_tasks;
 use crate::mutex::Mutex;
-use crate::transport::server::Server;
+use crate::transport::node::Node;
 
 /// How many locks a node is asked about at once.
 const PAGE: usize = 256;
@@ -40,9 +39,8 @@ impl Listing {
         if names.is_empty() {
             return None;
         }
-        let nodes = self.admin.client.0.servers.iter().zip(&self.nodes);
-        let page =
-            sharing_woken_tasks(join_all(nodes.map(|(server, at)| self.page_of(server, at, &names)))).await;
+        let nodes = self.admin.client.0.nodes.iter().zip(&self.nodes);
+        let page = join_all(nodes.map(|(node, at)| self.page_of(node, at, &names))).await;
         for (at, found) in self.nodes.iter_mut().zip(&page) {
             at.answer = found.answer.as_ref().map(drop).map_err(Clone::clone);
         }
@@ -55,9 +53,9 @@ impl Listing {
         &self.nodes
     }
 
-    async fn page_of(&self, server: &Server, at: &AtNode<()>, names: &[Vec<u8>]) -> AtNode<Vec<LockState>> {
+    async fn page_of(&self, node: &Node, at: &AtNode<()>, names: &[Vec<u8>]) -> AtNode<Vec<LockState>> {
         let answer = match &at.answer {
-            Ok(()) => locks(states(server, names, self.count, self.admin.within).await),
+            Ok(()) => locks(states(node, names, self.count, self.admin.within).await),
             Err(no) => Err(no.clone()),
         };
         AtNode { node: at.node.clone(), answer }

@@ -7,8 +7,8 @@ use redis::Value;
 
 use super::ask::{answered, primaries};
 use super::state::NoAnswer;
+use crate::transport::node::Node;
 use crate::transport::request::Request;
-use crate::transport::server::Server;
 use crate::transport::wire::{bytes, field, not_understood, number};
 
 /// An entry in a server's `LOCK.LOG`. Repeats of an event share one entry.
@@ -38,9 +38,9 @@ pub struct LogEntry {
     pub user: Option<String>,
 }
 
-pub(super) async fn read(server: &Server, count: usize, within: Duration) -> Result<Vec<LogEntry>, NoAnswer> {
+pub(super) async fn read(node: &Node, count: usize, within: Duration) -> Result<Vec<LogEntry>, NoAnswer> {
     let mut entries = Vec::new();
-    for answer in send(server, &count.to_string(), within).await? {
+    for answer in send(node, &count.to_string(), within).await? {
         let Value::Array(items) = &answer else { return Err(not_understood(&answer).into()) };
         for item in items {
             entries.push(entry(item).ok_or_else(|| not_understood(item))?);
@@ -51,15 +51,15 @@ pub(super) async fn read(server: &Server, count: usize, within: Duration) -> Res
     Ok(entries)
 }
 
-pub(super) async fn reset(server: &Server, within: Duration) -> Result<(), NoAnswer> {
-    send(server, "RESET", within).await.map(drop)
+pub(super) async fn reset(node: &Node, within: Duration) -> Result<(), NoAnswer> {
+    send(node, "RESET", within).await.map(drop)
 }
 
 /// Each primary of a cluster has its own log.
-async fn send(server: &Server, argument: &str, within: Duration) -> Result<Vec<Value>, NoAnswer> {
+async fn send(node: &Node, argument: &str, within: Duration) -> Result<Vec<Value>, NoAnswer> {
     let mut answers = Vec::new();
-    for pool in primaries(server, within).await? {
-        answers.push(answered(pool.send(&Request::plain(["LOCK.LOG", argument], within)).await)?);
+    for server in primaries(node, within).await? {
+        answers.push(answered(server.send(&Request::plain(["LOCK.LOG", argument], within)).await)?);
     }
     Ok(answers)
 }

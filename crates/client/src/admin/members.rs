@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crc::{CRC_16_XMODEM, Crc};
@@ -10,8 +11,9 @@ use redis::Value;
 
 use super::ask::{Fields, ask, fields};
 use super::state::NoAnswer;
+use crate::transport::checks::Checks;
 use crate::transport::connect::Endpoint;
-use crate::transport::pool::{Checks, Pool};
+use crate::transport::server::Server;
 use crate::transport::wire::{bytes, field};
 
 /// With `extended-redis-compatibility`, every Valkey answers `HELLO` as this version of Redis.
@@ -139,15 +141,15 @@ struct View {
 
 impl View {
     async fn of(sentinel: &Endpoint, primary: &str, within: Duration) -> Result<Self, NoAnswer> {
-        let pool = Pool::new(sentinel.clone(), Checks::default());
-        let replicas: Vec<Fields> = ask(&pool, &format!("SENTINEL REPLICAS {primary}"), within).await??;
-        let sentinels: Vec<Fields> = ask(&pool, &format!("SENTINEL SENTINELS {primary}"), within).await??;
-        let settings = ask::<Fields>(&pool, &format!("SENTINEL MASTER {primary}"), within).await?;
+        let server = Server::new(sentinel.clone(), Checks::default());
+        let replicas: Vec<Fields> = ask(&server, &format!("SENTINEL REPLICAS {primary}"), within).await??;
+        let sentinels: Vec<Fields> = ask(&server, &format!("SENTINEL SENTINELS {primary}"), within).await??;
+        let settings = ask::<Fields>(&server, &format!("SENTINEL MASTER {primary}"), within).await?;
         let number = |name: &str| settings.as_ref().ok()?.get(name)?.parse().ok();
         let details = SentinelDetails {
             down_after_ms: number("down-after-milliseconds"),
             failover_timeout_ms: number("failover-timeout"),
-            valkey_version: valkey_version(&pool, within).await,
+            valkey_version: valkey_version(&server, within).await,
             peers: sentinels.iter().map(listed).collect(),
         };
         let quorum = settings.and_then(|fields| {
@@ -160,7 +162,7 @@ impl View {
 }
 
 /// `HELLO` comes first, because it needs no permission.
-async fn valkey_version(sentinel: &Pool, within: Duration) -> Result<Option<String>, NoAnswer> {
+async fn valkey_version(sentinel: &Arc<Server>, within: Duration) -> Result<Option<String>, NoAnswer> {
     let hello = ask(sentinel, "HELLO", within).await?.unwrap_or(Value::Nil);
     match ["server", "version"].map(|name| field(&hello, name).and_then(bytes)) {
         [Some(b"valkey"), Some(version)] => Ok(Some(String::from_utf8_lossy(version).into_owned())),
@@ -211,8 +213,8 @@ fn has_flag(entry: &Fields, flag: &str) -> bool {
 }
 
 pub(super) async fn of_cluster(primary: &Endpoint, within: Duration) -> Result<ClusterReport, NoAnswer> {
-    let pool = Pool::new(primary.clone(), Checks::default());
-    let table: String = ask(&pool, "CLUSTER NODES", within).await??;
+    let server = Server::new(primary.clone(), Checks::default());
+    let table: String = ask(&server, "CLUSTER NODES", within).await??;
     let nodes: Vec<Node> = table.lines().filter_map(Node::parse).collect();
     let myself = nodes.iter().find(|node| node.flags.contains(&"myself"));
     let hash_tag = myself.and_then(Node::hash_tag);

@@ -43,10 +43,9 @@ pub use self::members::{ClusterReport, Listed, SentinelDetails, SentinelReport};
 pub use self::merge::{Lease, Merged, merge};
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
 use crate::client::Lockfence;
-use crate::lock::nudge::sharing_woken_tasks;
 pub use crate::outages::Health;
+use crate::transport::node::Node;
 use crate::transport::request::Request;
-use crate::transport::server::Server;
 use crate::transport::wire::{self, Answer, not_understood, number};
 
 /// How long a node may take to answer, by default.
@@ -91,13 +90,13 @@ impl Admin {
     /// Returns the nodes' names, in the order in which they were configured.
     #[must_use]
     pub fn nodes(&self) -> Vec<String> {
-        self.client.0.servers.iter().map(|node| node.name().to_owned()).collect()
+        self.client.0.nodes.iter().map(|node| node.name().to_owned()).collect()
     }
 
     /// Returns the number of nodes that form a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
-        (self.client.0.servers.len() / 2).saturating_add(1)
+        (self.client.0.nodes.len() / 2).saturating_add(1)
     }
 
     /// Returns a receiver of each node's health, in the order of [`Admin::nodes`].
@@ -146,13 +145,13 @@ impl Admin {
 
     /// Refreshes `seen` for the nodes that replied. Failed nodes are skipped, to avoid another timeout.
     pub(crate) async fn look_again(&self, lock: &[u8], count: u64, seen: &mut [AtNode<Option<LockState>>]) {
-        let answered = self.client.0.servers.iter().zip(seen).filter(|(_, at)| at.answer.is_ok());
+        let answered = self.client.0.nodes.iter().zip(seen).filter(|(_, at)| at.answer.is_ok());
         let looks =
             answered.map(|(node, at)| async move { at.answer = self.look_at(node, lock, count).await });
-        sharing_woken_tasks(join_all(looks)).await;
+        join_all(looks).await;
     }
 
-    async fn look_at(&self, node: &Server, lock: &[u8], count: u64) -> Result<Option<LockState>, NoAnswer> {
+    async fn look_at(&self, node: &Node, lock: &[u8], count: u64) -> Result<Option<LockState>, NoAnswer> {
         states(node, &[lock.to_vec()], count, self.within).await.pop().unwrap_or(Ok(None))
     }
 
@@ -210,7 +209,7 @@ impl Admin {
     ) -> Vec<AtNode<u64>> {
         self.client.0.odd_names.check(lock).await;
         let request = &request;
-        let carry_out = |node: &'s Server| async move {
+        let carry_out = |node: &'s Node| async move {
             let Some(request) = request(node.name())? else { return Ok(0) };
             let ended = broken(node.send(Request::plain(request.words(lock), self.within), lock).await)?;
             number(&ended).ok_or_else(|| not_understood(&ended).into())
@@ -219,11 +218,11 @@ impl Admin {
     }
 
     /// Carries out `work` at all nodes at once.
-    async fn at_all<'s, T, Work>(&'s self, work: impl Fn(&'s Server) -> Work) -> Vec<AtNode<T>>
+    async fn at_all<'s, T, Work>(&'s self, work: impl Fn(&'s Node) -> Work) -> Vec<AtNode<T>>
     where
         Work: Future<Output = Result<T, NoAnswer>>,
     {
-        let answers = sharing_woken_tasks(join_all(self.client.0.servers.iter().map(work))).await;
+        let answers = join_all(self.client.0.nodes.iter().map(|node| work(node))).await;
         self.nodes().into_iter().zip(answers).map(|(node, answer)| AtNode { node, answer }).collect()
     }
 }

@@ -7,9 +7,9 @@ use redis::io::tcp::socket2::TcpKeepalive;
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, RedisConnectionInfo};
 
 use super::connect::{Access, Endpoint};
+use super::node::{Target, Topology};
 use super::query;
 use super::sentinel::Sentinels;
-use super::server::{Target, Topology};
 use crate::error::ConfigError;
 use crate::warnings::NO_EFFECT;
 

@@ -10,18 +10,19 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use redis::{ConnectionAddr, ServerError, Value};
-use tokio::time::Instant;
 
+use super::checks::Checks;
 use super::connect::Endpoint;
-use super::pool::{Checks, Pool};
 use super::request::Request;
+use super::server::Server;
 use super::slots::{self, Shard};
 use crate::mutex::Mutex;
+use crate::{driver, logging};
 
 /// How often a cluster that is in use is asked for its servers.
 const EXPLORE_EVERY: Duration = Duration::from_secs(30);
@@ -36,30 +37,24 @@ const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 pub(crate) struct Cluster {
     map: Mutex<Map>,
-    /// How many pools at the start of `pools` are configured seeds. They are never removed, as their names may resolve to new
+    /// How many servers at the start of `servers` are configured seeds. They are never removed, as their names may resolve to new
     /// servers.
     seeds: usize,
-    /// For data connections: the lock connections' view of the cluster. The first write may come long after the seeds have died.
-    locks: Option<Arc<Self>>,
-    /// When `CLUSTER SLOTS` was last denied. Shared by the lock and data connections.
-    refused_at: Arc<Mutex<Option<Instant>>>,
 }
 
 #[derive(Debug, Default)]
 struct Map {
-    owners: HashMap<u16, Arc<Pool>>,
-    pools: Vec<Arc<Pool>>,
+    owners: HashMap<u16, Arc<Server>>,
+    servers: Vec<Arc<Server>>,
     /// The primaries in the latest `CLUSTER SLOTS` reply.
-    primaries: Vec<Arc<Pool>>,
+    primaries: Vec<Arc<Server>>,
     /// The index of the server to ask about an unknown slot.
     turn: usize,
     explored_at: Option<Instant>,
-    /// The round-robin offset into `pools` for `look_beyond`.
+    /// The round-robin offset into `servers` for `look_beyond`.
     asked: usize,
-    /// Rises when `pools` or `turn` change.
-    version: u64,
-    /// The version of the locks' map that this one has caught up with.
-    version_of_locks: u64,
+    /// When `CLUSTER SLOTS` was last denied.
+    refused_at: Option<Instant>,
 }
 
 impl Map {
@@ -72,194 +67,168 @@ impl Map {
         is_due
     }
 
-    /// The index of that server's pool, which may be a new one.
-    fn add(&mut self, server: &Endpoint, like: &Pool) -> usize {
-        self.pools.iter().position(|pool| pool.endpoint().addr() == server.addr()).unwrap_or_else(|| {
-            self.version += 1;
-            self.pools.push(Arc::new(like.beside(server.clone())));
-            self.pools.len() - 1
-        })
+    /// The index of the server at that address, which may be a new one.
+    fn add(&mut self, address: &Endpoint, like: &Server) -> usize {
+        self.servers.iter().position(|server| server.endpoint().addr() == address.addr()).unwrap_or_else(
+            || {
+                self.servers.push(like.beside(address.clone()));
+                self.servers.len() - 1
+            },
+        )
     }
 }
 
 impl Cluster {
     /// A cluster with those servers, and perhaps others.
     pub(crate) fn new(seeds: &[Endpoint], checks: &Checks) -> Self {
-        let pools = seeds.iter().map(|seed| Arc::new(Pool::new(seed.clone(), checks.clone()))).collect();
-        Self {
-            map: Mutex::new(Map { pools, ..Map::default() }),
-            seeds: seeds.len(),
-            locks: None,
-            refused_at: Arc::default(),
-        }
-    }
-
-    pub(crate) fn learning_from(self, locks: &Arc<Self>) -> Self {
-        Self { locks: Some(locks.clone()), refused_at: locks.refused_at.clone(), ..self }
-    }
-
-    /// Copies the servers that the lock connections have found, and their choice of server for unknown slots.
-    pub(crate) fn catch_up(&self) {
-        let Some(locks) = &self.locks else { return };
-        let (mut map, known) = (self.map.lock(), locks.map.lock());
-        if map.version_of_locks == known.version {
-            return;
-        }
-        map.version_of_locks = known.version;
-        for (index, pool) in known.pools.iter().enumerate() {
-            let own = map.add(pool.endpoint(), pool);
-            if index == known.turn {
-                map.turn = own;
-            }
-        }
+        let servers = seeds.iter().map(|seed| Server::new(seed.clone(), checks.clone())).collect();
+        Self { map: Mutex::new(Map { servers, ..Map::default() }), seeds: seeds.len() }
     }
 
     pub(crate) fn has_several_servers(&self) -> bool {
-        self.map.lock().pools.len() > 1
+        self.map.lock().servers.len() > 1
     }
 
     /// The owner of that slot, or a server that will redirect to it.
-    pub(crate) fn pool(&self, slot: u16) -> Option<Arc<Pool>> {
+    pub(crate) fn server(&self, slot: u16) -> Option<Arc<Server>> {
         let map = self.map.lock();
-        map.owners.get(&slot).or_else(|| map.pools.get(map.turn)).cloned()
+        map.owners.get(&slot).or_else(|| map.servers.get(map.turn)).cloned()
     }
 
     /// The owner of that slot, if it is known.
-    pub(crate) fn owner(&self, slot: u16) -> Option<Arc<Pool>> {
+    pub(crate) fn owner(&self, slot: u16) -> Option<Arc<Server>> {
         self.map.lock().owners.get(&slot).cloned()
     }
 
-    /// Whether the cluster named `pool` as a primary when it was last asked.
-    pub(crate) fn is_primary(&self, pool: &Arc<Pool>) -> bool {
-        self.map.lock().primaries.iter().any(|primary| Arc::ptr_eq(primary, pool))
+    /// Whether the cluster named `server` as a primary when it was last asked.
+    pub(crate) fn is_primary(&self, server: &Arc<Server>) -> bool {
+        self.map.lock().primaries.iter().any(|primary| Arc::ptr_eq(primary, server))
     }
 
-    /// Notes that `pool` has served a request for that slot.
-    pub(crate) fn confirm(&self, slot: u16, pool: &Arc<Pool>) {
+    /// Notes that `server` has served a request for that slot.
+    pub(crate) fn confirm(&self, slot: u16, server: &Arc<Server>) {
         let mut map = self.map.lock();
-        if map.pools.len() > 1 {
-            map.owners.entry(slot).or_insert_with(|| pool.clone());
+        if map.servers.len() > 1 {
+            map.owners.entry(slot).or_insert_with(|| server.clone());
         }
     }
 
     /// The server that `from` names in `MOVED slot host:port`, or in `ASK`, which is for one request only.
-    pub(crate) fn follow(&self, redirect: &ServerError, from: &Pool) -> Option<Arc<Pool>> {
+    pub(crate) fn follow(&self, redirect: &ServerError, from: &Server) -> Option<Arc<Server>> {
         let (slot, to) = redirect.details()?.split_once(' ')?;
-        let pool = self.pool_to(to, from)?;
+        let server = self.server_at(to, from)?;
         if redirect.code() == "MOVED" {
-            self.map.lock().owners.insert(slot.parse().ok()?, pool.clone());
+            self.map.lock().owners.insert(slot.parse().ok()?, server.clone());
         }
-        Some(pool)
+        Some(server)
     }
 
     /// Forgets the slots of a server that has failed. Returns another one to ask about `slot`.
-    pub(crate) fn turn_from(self: &Arc<Self>, pool: &Arc<Pool>, slot: u16) -> Option<Arc<Pool>> {
+    pub(crate) fn turn_from(self: &Arc<Self>, server: &Arc<Server>, slot: u16) -> Option<Arc<Server>> {
         let mut map = self.map.lock();
-        map.owners.retain(|_, owner| !Arc::ptr_eq(owner, pool));
-        if map.pools.get(map.turn).is_some_and(|asked| Arc::ptr_eq(asked, pool)) {
-            map.turn = (map.turn + 1) % map.pools.len();
-            map.version += 1;
+        map.owners.retain(|_, owner| !Arc::ptr_eq(owner, server));
+        if map.servers.get(map.turn).is_some_and(|asked| Arc::ptr_eq(asked, server)) {
+            map.turn = (map.turn + 1) % map.servers.len();
         }
         drop(map);
-        let other = self.pool(slot).filter(|other| !Arc::ptr_eq(other, pool));
-        self.look_beyond(pool, slot);
+        let other = self.server(slot).filter(|other| !Arc::ptr_eq(other, server));
+        self.look_beyond(server, slot);
         other
     }
 
     /// Asks `from` for the other servers, now and then and in the background: they can redirect when the known ones fail.
-    pub(crate) fn explore(self: &Arc<Self>, from: &Arc<Pool>) {
+    pub(crate) fn explore(self: &Arc<Self>, from: &Arc<Server>) {
         if !self.is_exploring_due() {
             return;
         }
         let (cluster, from) = (self.clone(), from.clone());
-        tokio::spawn(async move {
+        driver::spawn(logging::inherit(async move {
             if let Some((from, shards)) = cluster.clone().ask_for_shards(from).await {
                 cluster.learn_servers(&shards, &from);
             }
-        });
+        }));
     }
 
     /// Like [`Self::explore`], for a single-server address that has never redirected. Behind a tunnel, the announced addresses
     /// may lead elsewhere, so they are used only if the first that replies belongs to the same cluster.
-    pub(crate) fn discover(self: &Arc<Self>, from: &Arc<Pool>) {
+    pub(crate) fn discover(self: &Arc<Self>, from: &Arc<Server>) {
         if !self.is_exploring_due() {
             return;
         }
         let (cluster, from) = (self.clone(), from.clone());
-        tokio::spawn(async move {
+        driver::spawn(logging::inherit(async move {
             let Some((from, shards)) = cluster.clone().ask_for_shards(from).await else { return };
             let named = shards.iter().flat_map(Shard::servers).filter_map(|to| endpoint(to, &from));
             let others: Vec<_> = named.filter(|other| other.addr() != from.endpoint().addr()).collect();
             for other in others.into_iter().take(ASKED_AT_ONCE) {
-                if let Some((_, there)) = cluster.clone().ask_for_shards(from.beside(other).into()).await {
+                if let Some((_, there)) = cluster.clone().ask_for_shards(from.beside(other)).await {
                     if slots::is_same_cluster(&shards, &there) {
                         cluster.learn_servers(&shards, &from);
                     }
                     return;
                 }
             }
-        });
+        }));
     }
 
     fn is_exploring_due(&self) -> bool {
-        self.map.lock().is_due(EXPLORE_EVERY)
-            && self.refused_at.lock().is_none_or(|at| at.elapsed() >= REFUSAL_COUNTS_FOR)
+        let mut map = self.map.lock();
+        map.is_due(EXPLORE_EVERY) && map.refused_at.is_none_or(|at| at.elapsed() >= REFUSAL_COUNTS_FOR)
     }
 
     /// Asks other servers, in the background, who has `slot` and the other slots of `suspect`, which fails or hangs.
-    pub(crate) fn look_beyond(self: &Arc<Self>, suspect: &Arc<Pool>, slot: u16) {
+    pub(crate) fn look_beyond(self: &Arc<Self>, suspect: &Arc<Server>, slot: u16) {
         let mut map = self.map.lock();
-        if map.pools.len() < 2 || !map.is_due(LOOK_BEYOND_EVERY) {
+        if map.servers.len() < 2 || !map.is_due(LOOK_BEYOND_EVERY) {
             return;
         }
-        let count = map.pools.len().min(ASKED_AT_ONCE);
-        let pools = map.pools.iter().cycle().skip(map.asked % map.pools.len()).take(count);
-        let others = pools.filter(|pool| !Arc::ptr_eq(pool, suspect)).cloned();
+        let count = map.servers.len().min(ASKED_AT_ONCE);
+        let servers = map.servers.iter().cycle().skip(map.asked % map.servers.len()).take(count);
+        let others = servers.filter(|server| !Arc::ptr_eq(server, suspect)).cloned();
         let mut answers: FuturesUnordered<_> =
             others.map(|other| self.clone().ask_for_shards(other)).collect();
         map.asked = map.asked.wrapping_add(count);
         drop(map);
         let (cluster, suspect) = (self.clone(), suspect.clone());
-        tokio::spawn(async move {
+        driver::spawn(logging::inherit(async move {
             while let Some(answer) = answers.next().await {
                 let Some((from, shards)) = answer else { continue };
                 cluster.learn_servers(&shards, &from);
                 return cluster.learn_successors(&shards, &from, &suspect, slot);
             }
-        });
+        }));
     }
 
     /// The primaries in `from`'s answer to `CLUSTER SLOTS`. `None` if a slot has none.
-    pub(crate) fn primaries(&self, slots: &Value, from: &Pool) -> Option<Vec<Arc<Pool>>> {
-        let mut found: Vec<Arc<Pool>> = Vec::new();
+    pub(crate) fn primaries(&self, slots: &Value, from: &Server) -> Option<Vec<Arc<Server>>> {
+        let mut found: Vec<Arc<Server>> = Vec::new();
         for shard in slots::shards(slots).filter(|shards| slots::is_complete(shards))? {
-            let pool = self.pool_to(&shard.primary, from)?;
-            if !found.iter().any(|other| Arc::ptr_eq(other, &pool)) {
-                found.push(pool);
+            let server = self.server_at(&shard.primary, from)?;
+            if !found.iter().any(|other| Arc::ptr_eq(other, &server)) {
+                found.push(server);
             }
         }
         Some(found)
     }
 
     /// Adds the servers that `from` lists, forgets those that have left, and sends requests for unknown slots to `from`.
-    fn learn_servers(&self, shards: &[Shard], from: &Arc<Pool>) {
+    fn learn_servers(&self, shards: &[Shard], from: &Arc<Server>) {
         let addresses = shards.iter().flat_map(Shard::servers);
-        let named = addresses.filter_map(|address| self.pool_to(address, from));
-        let mut kept: HashSet<_> = named.map(|pool| Arc::as_ptr(&pool)).collect();
-        let primaries = shards.iter().filter_map(|shard| self.pool_to(&shard.primary, from)).collect();
+        let named = addresses.filter_map(|address| self.server_at(address, from));
+        let mut kept: HashSet<_> = named.map(|server| Arc::as_ptr(&server)).collect();
+        let primaries = shards.iter().filter_map(|shard| self.server_at(&shard.primary, from)).collect();
         let mut map = self.map.lock();
         map.primaries = primaries;
         kept.extend(map.owners.values().chain([from]).map(Arc::as_ptr));
-        kept.extend(map.pools.iter().take(self.seeds).map(Arc::as_ptr));
-        map.pools.retain(|pool| kept.contains(&Arc::as_ptr(pool)));
-        map.turn = map.pools.iter().position(|pool| Arc::ptr_eq(pool, from)).unwrap_or(0);
-        map.version += 1;
+        kept.extend(map.servers.iter().take(self.seeds).map(Arc::as_ptr));
+        map.servers.retain(|server| kept.contains(&Arc::as_ptr(server)));
+        map.turn = map.servers.iter().position(|server| Arc::ptr_eq(server, from)).unwrap_or(0);
     }
 
-    fn learn_successors(&self, shards: &[Shard], from: &Pool, suspect: &Arc<Pool>, slot: u16) {
+    fn learn_successors(&self, shards: &[Shard], from: &Server, suspect: &Arc<Server>, slot: u16) {
         self.map.lock().owners.entry(slot).or_insert_with(|| suspect.clone());
         for shard in shards {
-            let Some(primary) = self.pool_to(&shard.primary, from) else { continue };
+            let Some(primary) = self.server_at(&shard.primary, from) else { continue };
             for (slot, owner) in &mut self.map.lock().owners {
                 if shard.slots.contains(slot) && Arc::ptr_eq(owner, suspect) {
                     *owner = primary.clone();
@@ -268,23 +237,23 @@ impl Cluster {
         }
     }
 
-    fn pool_to(&self, to: &str, from: &Pool) -> Option<Arc<Pool>> {
-        let (server, mut map) = (endpoint(to, from)?, self.map.lock());
-        let index = map.add(&server, from);
-        map.pools.get(index).cloned()
+    fn server_at(&self, to: &str, from: &Server) -> Option<Arc<Server>> {
+        let (address, mut map) = (endpoint(to, from)?, self.map.lock());
+        let index = map.add(&address, from);
+        map.servers.get(index).cloned()
     }
 
-    async fn ask_for_shards(self: Arc<Self>, from: Arc<Pool>) -> Option<(Arc<Pool>, Vec<Shard>)> {
+    async fn ask_for_shards(self: Arc<Self>, from: Arc<Server>) -> Option<(Arc<Server>, Vec<Shard>)> {
         let answer = from.send(&Request::plain(["CLUSTER", "SLOTS"], EXPLORE_WITHIN)).await.ok()?;
         if matches!(&answer, Value::ServerError(error) if error.code() == "NOPERM") {
-            *self.refused_at.lock() = Some(Instant::now());
+            self.map.lock().refused_at = Some(Instant::now());
         }
         Some((from, slots::shards(&answer).filter(|shards| !shards.is_empty())?))
     }
 }
 
 /// `to` is `host:port`. An empty host means that of `from`.
-fn endpoint(to: &str, from: &Pool) -> Option<Endpoint> {
+fn endpoint(to: &str, from: &Server) -> Option<Endpoint> {
     let (host, port) = to.rsplit_once(':')?;
     let host = match host.trim_start_matches('[').trim_end_matches(']') {
         "" => match from.endpoint().addr() {
@@ -307,14 +276,14 @@ mod tests {
         "redis://user:secret@first:7000".into_connection_info().unwrap().into()
     }
 
-    fn address(pool: &Arc<Pool>) -> String {
-        pool.endpoint().addr().to_string()
+    fn address(server: &Arc<Server>) -> String {
+        server.endpoint().addr().to_string()
     }
 
     #[test]
     fn replicas_are_learned_and_servers_that_have_left_are_forgotten() {
         let cluster = Cluster::new(&[seed()], &Checks::default());
-        let first = cluster.pool(0).unwrap();
+        let first = cluster.server(0).unwrap();
         for (primary, replica) in [("a:1", "b:1"), ("c:1", "d:1")] {
             let shard = Shard {
                 slots: 0..=16_383,
@@ -323,7 +292,7 @@ mod tests {
                 replicas: vec![replica.into()],
             };
             cluster.learn_servers(&[shard], &first);
-            let known: Vec<String> = cluster.map.lock().pools.iter().map(address).collect();
+            let known: Vec<String> = cluster.map.lock().servers.iter().map(address).collect();
             assert_eq!(known, ["first:7000", replica, primary]);
         }
     }
@@ -342,12 +311,12 @@ mod tests {
             let cluster = Cluster::new(&[seed()], &Checks::default());
             let moved = redis::parse_redis_value(format!("-MOVED 5 {to}\r\n").as_bytes());
             let Ok(Value::ServerError(moved)) = moved else { panic!("{moved:?}") };
-            let pool = cluster.follow(&moved, &cluster.pool(5).unwrap());
-            assert_eq!(pool.as_ref().map(address).as_deref(), leads_to, "{to}");
-            if let Some(pool) = pool {
-                assert!(cluster.map.lock().pools.iter().any(|known| Arc::ptr_eq(known, &pool)), "{to}");
-                assert!(Arc::ptr_eq(&pool, &cluster.pool(5).unwrap()), "{to}");
-                assert!(format!("{pool:?}").contains("user"), "with the same login: {pool:?}");
+            let server = cluster.follow(&moved, &cluster.server(5).unwrap());
+            assert_eq!(server.as_ref().map(address).as_deref(), leads_to, "{to}");
+            if let Some(server) = server {
+                assert!(cluster.map.lock().servers.iter().any(|known| Arc::ptr_eq(known, &server)), "{to}");
+                assert!(Arc::ptr_eq(&server, &cluster.server(5).unwrap()), "{to}");
+                assert!(format!("{server:?}").contains("user"), "with the same login: {server:?}");
             }
         }
     }

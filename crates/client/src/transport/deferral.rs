@@ -1,50 +1,27 @@
 //! Decides when to send a request with `DEFER`.
 //!
-//! With `lockfence.replica-wait-ms`, each reply blocks its connection for a round trip to the replicas. Under load, requests are
-//! therefore deferred: the server replies at once with a receipt, which [`super::receipts`] then confirms. Without that setting
+//! With `lockfence.replica-wait-ms`, each reply blocks its connection for a round trip to the replicas. A request that is not
+//! alone is therefore deferred: the server replies at once with a receipt, which [`super::receipts`] then confirms. Without that setting
 //! the receipt is null, and nothing needs to be confirmed.
 
-use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use redis::{Arg, Cmd, Value};
-use tokio::time::Instant;
+use redis::Value;
 
 use super::request::Role;
 use super::wire::{Answer, bytes, not_understood};
 use crate::mutex::Mutex;
 
-/// Up to this many concurrent requests are sent without `DEFER`. Its extra round trip to confirm pays off only with more.
-pub(super) const HELD_MAX: usize = 8;
 /// How long nothing is deferred after a null receipt. `lockfence.replica-wait-ms` can be turned on at any time.
 const PLAIN_FOR: Duration = Duration::from_secs(5);
-
-/// What all connections of a client to one node have in common, whether they are for locks or for data.
-#[derive(Debug, Default)]
-pub(crate) struct Traffic {
-    /// By the address of the server.
-    servers: Mutex<HashMap<String, Weak<Deferral>>>,
-    /// Set by the first `NOPERM` for a confirmation, after which no deferred result could be confirmed.
-    is_confirm_forbidden: AtomicBool,
-}
-
-impl Traffic {
-    pub(super) fn deferral_at(self: &Arc<Self>, address: String) -> Arc<Deferral> {
-        let mut servers = self.servers.lock();
-        servers.retain(|_, deferral| deferral.strong_count() > 0);
-        let new = || Arc::new(Deferral { traffic: self.clone(), ..Deferral::default() });
-        let deferral = servers.get(&address).and_then(Weak::upgrade).unwrap_or_else(new);
-        servers.insert(address, Arc::downgrade(&deferral));
-        deferral
-    }
-}
 
 /// Whether requests to one server are deferred.
 #[derive(Debug, Default)]
 pub(super) struct Deferral {
-    traffic: Arc<Traffic>,
+    /// Shared by the servers of a node.
+    is_confirm_forbidden: Arc<AtomicBool>,
     /// The requests whose callers wait.
     open: AtomicUsize,
     null_receipt_at: Mutex<Option<Instant>>,
@@ -53,7 +30,7 @@ pub(super) struct Deferral {
 /// Counts as one open request until it is dropped.
 pub(super) struct Counted<'d> {
     deferral: &'d Deferral,
-    pub(super) is_among_many: bool,
+    pub(super) is_among_others: bool,
 }
 
 impl Drop for Counted<'_> {
@@ -63,17 +40,21 @@ impl Drop for Counted<'_> {
 }
 
 impl Deferral {
-    pub(super) fn count(&self) -> Counted<'_> {
-        Counted { deferral: self, is_among_many: self.open.fetch_add(1, Ordering::Relaxed) >= HELD_MAX }
+    pub(super) fn new(is_confirm_forbidden: Arc<AtomicBool>) -> Self {
+        Self { is_confirm_forbidden, ..Self::default() }
     }
 
-    pub(super) fn defers(&self, role: &Role, is_among_many: bool) -> bool {
+    pub(super) fn count(&self) -> Counted<'_> {
+        Counted { deferral: self, is_among_others: self.open.fetch_add(1, Ordering::Relaxed) > 0 }
+    }
+
+    pub(super) fn defers(&self, role: &Role, is_among_others: bool) -> bool {
         // The ACL may allow `FENCE.CHECK` only on locks, so a fence's write needs a lock on this server for its confirmation.
         let can_be_confirmed = !matches!(role, Role::Fenced { lock: None });
-        is_among_many
+        is_among_others
             && role.can_be_deferred()
             && can_be_confirmed
-            && !self.traffic.is_confirm_forbidden.load(Ordering::Relaxed)
+            && !self.is_confirm_forbidden.load(Ordering::Relaxed)
             && self.null_receipt_at.lock().is_none_or(|at| at.elapsed() >= PLAIN_FOR)
     }
 
@@ -86,7 +67,7 @@ impl Deferral {
                 Read::with_receipt(Value::Array(replies), receipt.as_ref())
             }
             (Ok(Value::ServerError(error)), Role::Confirm) if error.code() == "NOPERM" => {
-                self.traffic.is_confirm_forbidden.store(true, Ordering::Relaxed);
+                self.is_confirm_forbidden.store(true, Ordering::Relaxed);
                 Read::Final(Ok(Value::ServerError(error)))
             }
             (answer, _) => Read::Final(answer),
@@ -139,24 +120,6 @@ impl Read {
     }
 }
 
-/// `cmd` with `DEFER`: as the last word of a `LOCK` command, and after the token of a `FENCE` command.
-pub(super) fn deferred(role: &Role, cmd: &Cmd) -> Cmd {
-    const TOKEN_INDEX: usize = 2;
-    if !matches!(role, Role::Fenced { .. }) {
-        return cmd.clone().arg("DEFER").take();
-    }
-    let mut deferred = Cmd::new();
-    for (index, word) in cmd.args_iter().enumerate() {
-        match word {
-            Arg::Simple(token) if index == TOKEN_INDEX => deferred.arg([token, b":DEFER"].concat()),
-            Arg::Simple(word) => deferred.arg(word),
-            // Unreachable in practice: `guard::append` has already replaced any cursor argument with a number.
-            _ => &mut deferred,
-        };
-    }
-    deferred
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -194,7 +157,7 @@ mod tests {
             let _earlier: Vec<_> = (0..case["open"].as_u64().unwrap()).map(|_| deferral.count()).collect();
             let role = role(case["request"].as_str().unwrap());
             assert_eq!(
-                deferral.defers(&role, deferral.count().is_among_many),
+                deferral.defers(&role, deferral.count().is_among_others),
                 case["defers"],
                 "{}",
                 case["name"]
@@ -204,14 +167,12 @@ mod tests {
 
     #[test]
     fn a_null_receipt_ends_the_deferring_only_for_a_while_and_on_its_server() {
-        let traffic = Arc::<Traffic>::default();
-        let [locks, data, other] =
-            ["a:1", "a:1", "b:1"].map(|address| traffic.deferral_at(address.to_owned()));
-        get_null_receipt(&locks);
-        assert!(!data.defers(&role("write"), true));
+        let [server, other] = [(); 2].map(|()| Deferral::default());
+        get_null_receipt(&server);
+        assert!(!server.defers(&role("write"), true));
         assert!(other.defers(&role("write"), true));
-        *locks.null_receipt_at.lock() = Some(Instant::now() - PLAIN_FOR);
-        assert!(data.defers(&role("write"), true));
+        *server.null_receipt_at.lock() = Some(Instant::now() - PLAIN_FOR);
+        assert!(server.defers(&role("write"), true));
     }
 
     #[test]

@@ -1,22 +1,28 @@
-//! Gets a request to the right server and its answer back. The rest of the crate sees a [`server::Server`].
+//! Gets a request to the right server and its answer back. The rest of the crate sees a [`node::Node`].
 
 pub(crate) mod address;
+pub(crate) mod checks;
 pub(crate) mod connect;
 pub(crate) mod identity;
-pub(crate) mod pool;
+pub(crate) mod lookup;
+pub(crate) mod node;
 pub(crate) mod request;
 pub(crate) mod server;
+pub(crate) mod slots;
 pub(crate) mod tls;
 pub(crate) mod wire;
 
+mod backlog;
 mod cluster;
+mod confirm;
+mod connection;
 mod deferral;
-mod greeting;
+mod errors;
 mod group_commit;
 mod idle;
-pub(crate) mod lookup;
+mod multiplexer;
+mod pump;
 mod query;
 mod receipts;
 mod sentinel;
-mod shared;
-mod slots;
+mod stream;

@@ -15,6 +15,7 @@ use super::request::{Request, Role};
 use super::slots::{shards, slot, spare_keys};
 use super::wire::{Answer, failure, line, not_understood, refusal};
 use crate::mutex::Mutex;
+use crate::{driver, logging};
 
 /// The most slots that one confirmation tries while the server keeps redirecting it.
 const SLOTS_TRIED: usize = 4;
@@ -58,7 +59,7 @@ impl Receipts {
         drop(all);
         // Spawned, because it also confirms other callers' replies and must continue if this caller is cancelled.
         let receipts = self.clone();
-        tokio::spawn(async move {
+        driver::spawn(logging::inherit(async move {
             while let Some(batch) = receipts.next_batch(&receipt).await {
                 let result = confirm_batch(&receipt, &batch, &send).await;
                 for reply in batch {
@@ -66,13 +67,13 @@ impl Receipts {
                     let _ = reply.tell.send(result.clone());
                 }
             }
-        });
+        }));
         confirmed
     }
 
     async fn next_batch(&self, receipt: &[u8]) -> Option<Vec<Unconfirmed>> {
         // Yield, so that other replies from the same packet can join the batch.
-        tokio::task::yield_now().await;
+        driver::yield_now().await;
         let mut all = self.0.lock();
         let mut batch = std::mem::take(all.get_mut(receipt)?);
         batch.retain(|reply| !reply.tell.is_closed());
@@ -164,6 +165,7 @@ mod tests {
 
     #[derive(Default)]
     struct World {
+        turn: Option<driver::Turn>,
         receipts: Arc<Receipts>,
         confirms: Confirms,
         waiting: Vec<(String, oneshot::Receiver<Result<(), Failure>>)>,
@@ -173,6 +175,7 @@ mod tests {
 
     impl World {
         fn arrive(&mut self, key: &str, receipt: &str) {
+            self.turn.get_or_insert_with(driver::Turn::begin);
             let confirms = self.confirms.clone();
             let send = move |request: Request| {
                 let words = request.cmds[0].args_iter().map(|word| match word {
@@ -195,11 +198,10 @@ mod tests {
             own.find_map(|(_, tell)| tell.take()).unwrap().send(Ok(answer)).unwrap();
         }
 
-        /// The runtime has one thread, so a few turns let all tasks do what they can.
-        async fn settle(&mut self) {
-            for _ in 0..10 {
-                tokio::task::yield_now().await;
-            }
+        /// Ends the turn, which lets all tasks do what they can, and begins another.
+        fn settle(&mut self) {
+            self.turn = None;
+            self.turn = Some(driver::Turn::begin());
             for (key, result) in &mut self.waiting {
                 match result.try_recv() {
                     Ok(Ok(())) => self.confirmed.push(key.clone()),
@@ -212,8 +214,8 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn replies_are_confirmed_as_the_shared_table_says() {
+    #[test]
+    fn replies_are_confirmed_as_the_shared_table_says() {
         use crate::transport::deferral::{Deferral, Read};
 
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/conformance/shared/decisions.json");
@@ -235,7 +237,7 @@ mod tests {
                 } else {
                     world.answer(text("answers").unwrap(), text("with").unwrap());
                 }
-                world.settle().await;
+                world.settle();
                 let listed = |field: &str| step[field].as_array().cloned().unwrap_or_default();
                 assert_eq!(world.confirms.lock().len(), step["confirms"], "{step}");
                 assert_eq!(listed("confirmed"), world.confirmed, "{step}");
@@ -244,33 +246,33 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_key_of_another_slot_routes_the_confirmation_if_one_has_moved() {
+    #[test]
+    fn a_key_of_another_slot_routes_the_confirmation_if_one_has_moved() {
         let mut world = World::default();
         for key in ["stays", "{moves}:1", "{moves}:2"] {
             world.arrive(key, "r");
         }
         for answer in ["MOVED 1 other:1", "OK"] {
-            world.settle().await;
+            world.settle();
             world.answer("r", answer);
         }
-        world.settle().await;
+        world.settle();
         let keys: Vec<String> = world.confirms.lock().iter().map(|(words, _)| words[1].clone()).collect();
         assert_eq!(keys, ["{moves}:2", "stays"]);
         assert_eq!(world.confirmed.len(), 3);
     }
 
-    #[tokio::test]
-    async fn a_caller_that_has_gone_strands_no_other() {
+    #[test]
+    fn a_caller_that_has_gone_strands_no_other() {
         let mut world = World::default();
         for key in ["first", "second"] {
             world.arrive(key, "r");
-            world.settle().await;
+            world.settle();
         }
         world.waiting.remove(0);
         for _ in 0..2 {
             world.answer("r", "OK");
-            world.settle().await;
+            world.settle();
         }
         assert_eq!(world.confirmed, ["second"]);
     }

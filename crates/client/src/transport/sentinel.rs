@@ -5,18 +5,21 @@
 //!
 //! The redis-rs Sentinel client is unsuitable: it asks only when it connects, and takes the first answer.
 
+use std::process;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockfence_quorum::{Failure, FailureKind};
 use redis::Value;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
 
+use super::checks::Checks;
 use super::connect::Endpoint;
-use super::pool::{Checks, Pool};
-use super::request::{Kind, Request, deadline, no_answer};
+use super::request::{Kind, Request, no_answer};
+use super::server::Server;
 use super::wire::{self, bytes, command_of, field};
+use crate::driver::{self, deadline, timeout_at};
+use crate::logging;
 
 /// How often each sentinel is asked while requests are sent.
 const ASK_EVERY: Duration = Duration::from_millis(200);
@@ -47,9 +50,9 @@ struct Report {
 
 #[derive(Debug)]
 struct Sentinel {
-    pool: Arc<Pool>,
-    /// Set while a query is in flight. After this time the query is replaced, because its runtime has presumably stopped.
-    overdue_at: Option<Instant>,
+    server: Arc<Server>,
+    /// The process whose query is in flight, if there is one. A forked child asks for itself.
+    asked_by: Option<u32>,
     report: Result<Report, Failure>,
     reported_at: Option<Instant>,
 }
@@ -61,7 +64,7 @@ struct View {
     /// Until then, requests wait for the reports.
     awaited_until: Option<Instant>,
     /// Stays as it is while no sentinel answers.
-    primary: Option<(Report, Arc<Pool>)>,
+    primary: Option<(Report, Arc<Server>)>,
 }
 
 /// The primary, as the sentinels last named it.
@@ -76,8 +79,8 @@ pub(super) struct Primary {
 impl Primary {
     pub(super) fn new(group: &Sentinels, checks: Checks) -> Self {
         let sentinel = |endpoint: &Endpoint| Sentinel {
-            pool: Arc::new(Pool::new(endpoint.clone(), Checks::default())),
-            overdue_at: None,
+            server: Server::new(endpoint.clone(), Checks::default()),
+            asked_by: None,
             report: Err(not_sent("no answer")),
             reported_at: None,
         };
@@ -90,8 +93,8 @@ impl Primary {
         }
     }
 
-    /// Returns the primary's pool, waiting no longer than the connection deadline of `request`.
-    pub(super) async fn pool(self: &Arc<Self>, request: &Request) -> Result<Arc<Pool>, Failure> {
+    /// Returns the primary, waiting no longer than the connection deadline of `request`.
+    pub(super) async fn server(self: &Arc<Self>, request: &Request) -> Result<Arc<Server>, Failure> {
         let (within, by) = (request.within, request.connected_by());
         self.ask_if_due(within.max(REPORT_WITHIN));
         // Timeouts are ignored here, because the error is built from the view below.
@@ -105,17 +108,16 @@ impl Primary {
             let _ = timeout_at(by, view.wait_for(|view| !view.is_outdated())).await;
         }
         let view = view.borrow();
-        view.primary.as_ref().map(|(_, pool)| pool.clone()).ok_or_else(|| self.unknown(&view, within))
+        view.primary.as_ref().map(|(_, server)| server.clone()).ok_or_else(|| self.unknown(&view, within))
     }
 
     /// Whether the connection to a sentinel still waits for DNS.
     pub(super) fn is_looking_up(&self) -> bool {
-        self.view.borrow().sentinels.iter().any(|sentinel| sentinel.pool.is_looking_up())
+        self.view.borrow().sentinels.iter().any(|sentinel| sentinel.server.line(false).is_looking_up())
     }
 
     fn ask_if_due(self: &Arc<Self>, within: Duration) {
         let (now, mut due) = (Instant::now(), Vec::new());
-        let overdue_at = deadline(within.saturating_mul(2));
         self.view.send_if_modified(|view| {
             let age = view.asked_at.map_or(Duration::MAX, |at| now.duration_since(at));
             if age < ASK_EVERY && view.primary.is_some() {
@@ -126,31 +128,30 @@ impl Primary {
                 view.awaited_until = Some(now + PATIENCE);
             }
             for (index, sentinel) in view.sentinels.iter_mut().enumerate() {
-                if sentinel.overdue_at.is_none_or(|at| at <= now) {
-                    sentinel.overdue_at = Some(overdue_at);
-                    due.push((index, sentinel.pool.clone()));
+                if sentinel.asked_by.replace(process::id()) != Some(process::id()) {
+                    due.push((index, sentinel.server.clone()));
                 }
             }
             false
         });
-        for (index, pool) in due {
-            let question = Question {
-                primary: self.clone(),
-                index,
-                overdue_at,
-                report: Err(not_sent("the runtime ended")),
-            };
-            tokio::spawn(question.ask(pool, within));
+        for (index, server) in due {
+            driver::spawn(logging::inherit(self.clone().ask(index, server, within)));
         }
     }
 
-    fn record(&self, question: &Question) {
+    async fn ask(self: Arc<Self>, index: usize, sentinel: Arc<Server>, within: Duration) {
+        // MASTER has the epoch, but names the old address until all replicas follow the new primary.
+        let cmds =
+            ["MASTER", "GET-MASTER-ADDR-BY-NAME"].map(|what| command_of(["SENTINEL", what, &self.name]));
+        let answer = sentinel.send(&Request::new(cmds.into(), Kind::Plain(within), within)).await;
+        self.record(index, answer.and_then(|answer| report(&answer)));
+    }
+
+    fn record(&self, index: usize, report: Result<Report, Failure>) {
         self.view.send_modify(|view| {
-            if let Some(sentinel) = view.sentinels.get_mut(question.index)
-                && sentinel.overdue_at == Some(question.overdue_at)
-            {
-                (sentinel.overdue_at, sentinel.report) = (None, question.report.clone());
-                sentinel.reported_at = Some(Instant::now());
+            if let Some(sentinel) = view.sentinels.get_mut(index) {
+                (sentinel.asked_by, sentinel.report, sentinel.reported_at) =
+                    (None, report, Some(Instant::now()));
             }
             let Some(latest) = view.latest().cloned() else { return };
             let has_majority = view.reports().count() * 2 > view.sentinels.len();
@@ -159,7 +160,7 @@ impl Primary {
                 Some((known, _)) if latest.epoch < known.epoch && !has_majority => return,
                 Some((known, _)) if known.address == latest.address => return *known = latest,
                 Some(_) => {
-                    crate::logging::event!(
+                    logging::event!(
                         INFO,
                         [address = latest.address.clone()],
                         ?address,
@@ -169,18 +170,18 @@ impl Primary {
                 None => view.awaited_until = Some(Instant::now() + PATIENCE),
             }
             let (host, port) = &latest.address;
-            let pool = Pool::new(self.like.at(host, *port), self.checks.clone());
-            view.primary = Some((latest, Arc::new(pool)));
+            let server = Server::new(self.like.at(host, *port), self.checks.clone());
+            view.primary = Some((latest, server));
         });
     }
 
     fn unknown(&self, view: &View, within: Duration) -> Failure {
         let failure = |sentinel: &Sentinel| {
             let failure = match &sentinel.report {
-                Err(failure) if sentinel.overdue_at.is_none() || failure.kind.is_final() => failure.clone(),
+                Err(failure) if sentinel.asked_by.is_none() || failure.kind.is_final() => failure.clone(),
                 _ => no_answer(within),
             };
-            failure.prefixed(sentinel.pool.endpoint().addr())
+            failure.prefixed(sentinel.server.endpoint().addr())
         };
         wire::no_primary(&self.name, &Vec::from_iter(view.sentinels.iter().map(failure)))
     }
@@ -190,13 +191,13 @@ impl Sentinel {
     /// Whether it has yet to give its first report, or to renew an old one.
     fn is_awaited(&self) -> bool {
         let is_old = |at: Instant| self.report.is_ok() && at.elapsed() >= STALE_AFTER;
-        self.overdue_at.is_some() && self.reported_at.is_none_or(is_old)
+        self.asked_by.is_some() && self.reported_at.is_none_or(is_old)
     }
 }
 
 impl View {
     fn is_complete(&self) -> bool {
-        self.sentinels.iter().all(|sentinel| sentinel.overdue_at.is_none())
+        self.sentinels.iter().all(|sentinel| sentinel.asked_by.is_none())
     }
 
     /// Whether to wait for pending reports, because a failover may have gone unnoticed. That is possible if at least half of the
@@ -217,30 +218,6 @@ impl View {
     fn latest(&self) -> Option<&Report> {
         self.reports()
             .max_by_key(|report| (report.epoch, self.reports().filter(|other| other == report).count()))
-    }
-}
-
-/// A query to one sentinel. Its result is recorded on drop, so that this happens even if its runtime shuts down.
-struct Question {
-    primary: Arc<Primary>,
-    index: usize,
-    overdue_at: Instant,
-    report: Result<Report, Failure>,
-}
-
-impl Question {
-    async fn ask(mut self, sentinel: Arc<Pool>, within: Duration) {
-        // MASTER has the epoch, but names the old address until all replicas follow the new primary.
-        let cmds = ["MASTER", "GET-MASTER-ADDR-BY-NAME"]
-            .map(|what| command_of(["SENTINEL", what, &self.primary.name]));
-        let answer = sentinel.send(&Request::new(cmds.into(), Kind::Plain(within), within)).await;
-        self.report = answer.and_then(|answer| report(&answer));
-    }
-}
-
-impl Drop for Question {
-    fn drop(&mut self) {
-        self.primary.record(self);
     }
 }
 

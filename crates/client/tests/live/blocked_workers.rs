@@ -1,15 +1,17 @@
-//! Synchronous work in a task, which blocks one of tokio's workers.
+//! Synchronous work that blocks tokio's workers, and runtimes that have stopped.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Instant;
 
+use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use lockfence_client::{Error, Held, Lockfence, Lost, Options};
-use lockfence_testkit::{Server, ServerKind, wait_until};
+use lockfence_testkit::{Server, ServerKind, cmd, wait_until};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::common::runtime;
-use crate::{LONG, client, get, ms, run, three};
+use crate::{LONG, client, get, is_free, ms, run, three};
 
 fn one_thread() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
@@ -41,7 +43,7 @@ fn a_lock_is_renewed_while_its_task_blocks_a_worker() {
     });
 }
 
-/// A request wakes a task of the library, which tokio then keeps for the worker that is about to block.
+/// A request wakes the connection's task, which tokio then keeps for the worker that is about to block.
 #[test]
 fn a_lock_is_renewed_while_its_task_blocks_beside_an_open_request() {
     async fn works_beside(locks: Lockfence, request: &'static str) -> bool {
@@ -85,13 +87,43 @@ fn a_runtime_that_ends_with_a_held_lock_is_freed() {
 }
 
 #[test]
-fn without_a_free_worker_the_loss_names_the_stall() {
+fn a_lock_is_renewed_while_its_only_worker_is_blocked() {
+    let servers = three(ServerKind::System);
+    for servers in [&servers[..1], &servers[..]] {
+        let work = async |held: &Held| blocks_until_renewed(held) && blocks_until_renewed(held);
+        assert!(
+            one_thread()
+                .block_on(client(servers).with_lock("lock", Options::wait_up_to(LONG), work))
+                .unwrap()
+        );
+    }
+}
+
+#[test]
+fn a_guard_outlives_its_runtime() {
     let servers = [Server::start(ServerKind::System)];
     let locks = client(&servers);
-    let work = async |held: &Held| assert!(!blocks_until_renewed(held));
-    let lost = one_thread().block_on(locks.with_lock("lock", Options::wait_up_to(LONG).ttl(ms(1_000)), work));
-    assert!(matches!(lost, Err(Error::Lost(Lost::Expired))), "{lost:?}");
-    assert!(lost.unwrap_err().to_string().contains("stalled"));
+    let held = one_thread().block_on(get(&locks, Options::try_once()));
+    assert!(blocks_until_renewed(&held));
+    drop(held);
+    assert!(is_free(&servers[0]), "without a runtime to wait for the release, the drop does");
+}
+
+#[test]
+fn a_runtime_at_rest_delays_neither_a_request_nor_its_reply() {
+    let servers = [Server::start(ServerKind::System)];
+    let (locks, at_rest) = (client(&servers), one_thread());
+    let held = at_rest.block_on(get(&locks, Options::try_once()));
+    let fenced = held.fence_here().unwrap();
+    at_rest.block_on(fenced.check()).unwrap();
+    // Larger than the socket's buffers, so that each write is partial.
+    let value = vec![b'x'; 16 << 20];
+    let mut writes = Box::pin(try_join_all(["a", "b"].map(|key| fenced.write(key, value.as_slice()))));
+    at_rest.block_on(async { assert!((&mut writes).now_or_never().is_none()) });
+    let written = || cmd!(servers[0].connect(), "STRLEN", "b").int();
+    wait_until("the second write", LONG, written, |length| *length == 16 << 20);
+    one_thread().block_on(writes).unwrap();
+    assert!(one_thread().block_on(fenced.read::<Vec<u8>>("a")).unwrap() == value);
 }
 
 #[test]

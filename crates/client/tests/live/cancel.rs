@@ -403,7 +403,7 @@ server_tests! {
         });
     }
 
-    fn a_release_after_the_runtime_ended_is_unconfirmed(kind: ServerKind) {
+    fn a_release_after_the_runtime_ended_is_confirmed(kind: ServerKind) {
         let nodes = Nodes::start(kind);
         let locks = nodes.direct();
         let first = runtime();
@@ -411,11 +411,11 @@ server_tests! {
         nodes.only_the_holder_left("lock");
         first.shutdown_timeout(Duration::from_secs(10));
         assert!(held.is_held());
-        assert_eq!(run(held.release()), Released::Unconfirmed);
+        assert_eq!(run(held.release()), Released::Ended);
         nodes.nothing_left("lock", SOON);
     }
 
-    fn a_lease_ends_after_its_ttl_when_the_runtime_ended(kind: ServerKind) {
+    fn a_runtime_that_ends_withdraws_its_waiters_but_not_a_guard_that_outlives_it(kind: ServerKind) {
         const TTL: Duration = Duration::from_secs(3);
         let nodes = Nodes::start(kind);
         let (locks, short) = (nodes.direct(), Options::wait_forever().ttl(TTL));
@@ -426,19 +426,13 @@ server_tests! {
             async move { locks.acquire("lock", short).await }
         });
         wait_until("a waiter", LONG, || nodes.has_waiter("lock"), |waits| *waits);
-        let ended_at = Instant::now();
         first.shutdown_timeout(Duration::from_secs(10));
         assert!(task.is_finished());
-        let remaining = held.remaining();
-        assert!(remaining <= TTL);
-        nodes.nothing_left("lock", TTL + SOON);
-        wait_until("not held any more", TTL + SOON, || held.is_held(), |held| !*held);
-        assert!(ended_at.elapsed() >= remaining, "lost before its deadline");
+        nodes.only_the_holder_left("lock");
         run(async {
             let token = held.token();
-            let reason = tokio::time::timeout(SOON, held.lost()).await.expect("lost() returns without a renewal task");
-            println!("lost: {reason}");
-            assert_eq!(held.release().await, Released::NotHeld);
+            assert!(tokio::time::timeout(TTL, held.lost()).await.is_err());
+            assert_eq!(held.release().await, Released::Ended);
             let again = get(&locks, "lock").await.unwrap();
             assert!(again.token() > token);
             assert_eq!(again.release().await, Released::Ended);

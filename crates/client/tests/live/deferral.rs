@@ -192,7 +192,7 @@ fn requests_with_a_lock_and_a_write_each_share_their_confirmations() {
     run(sharing(&[&primary], "grants and writes", join_all((0..MANY / 3).map(serve))));
 }
 
-/// The first ones are held, and the later ones are deferred.
+/// The first one is held, and the later ones are deferred.
 #[test]
 fn writes_on_an_open_connection_keep_the_order_of_their_first_poll() {
     let (primary, _replica) = replicated(ServerKind::System);
@@ -207,12 +207,14 @@ fn writes_on_an_open_connection_keep_the_order_of_their_first_poll() {
 }
 
 #[test]
-fn few_requests_are_not_deferred() {
+fn a_request_that_is_alone_is_not_deferred() {
     let (primary, _replica) = replicated(ServerKind::System);
     let locks = patient(&primary);
     run(async {
         let held = get(&locks, Options::try_once()).await;
-        assert_counted(increment(&held.fence_here().unwrap(), "count", 7).await, 1);
+        for first in 1..=7 {
+            assert_counted(increment(&held.fence_here().unwrap(), "count", 1).await, first);
+        }
     });
     assert_eq!(replies_held([&primary]), 8);
 }

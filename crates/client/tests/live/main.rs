@@ -25,6 +25,7 @@ mod endings;
 mod errors;
 mod examples;
 mod faults;
+mod fork;
 mod given_up;
 mod large_groups;
 mod leases;

@@ -1,16 +1,13 @@
 //! Readers share their round trips, and take turns with writers.
 
-use std::pin::pin;
 use std::sync::Mutex;
 
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use lockfence_client::{Lockfence, Options};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
 
 use crate::{
-    LONG, answer_once, calls, client_of, get, is_free, ms, patient_client, places, run, run_in_order, until,
-    warm_up,
+    LONG, answer_once, calls, get, is_free, patient_client, places, run, run_in_order, until, warm_up,
 };
 
 const WAIT: Options = Options::wait_up_to(LONG);
@@ -57,33 +54,6 @@ fn the_waiters_of_a_semaphore_keep_their_order() {
     run_in_order(async {
         let holders = join_all((0..MANY).map(|_| get(&locks, WAIT.limit(1_000)))).await;
         assert!(holders.iter().map(lockfence_client::Held::token).is_sorted());
-    });
-}
-
-/// On a busy runtime, a reader that waits for an earlier one can find that its node timeout and its wait have both ended.
-#[test]
-fn a_granted_reader_that_is_polled_late_does_not_time_out() {
-    let (server, patience) = (Server::start(ServerKind::System), ms(3_000));
-    let locks = client_of([server.url().as_str()]).ttl(10 * LONG).node_timeout(patience).build().unwrap();
-    let stalled = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    run_in_order(async {
-        warm_up(&locks).await;
-        let (mut first, mut second) = (pin!(get(&locks, WAIT.shared())), pin!(get(&locks, WAIT.shared())));
-        assert!(first.as_mut().now_or_never().is_none());
-        let entered = stalled.enter();
-        assert!(second.as_mut().now_or_never().is_none());
-        drop(entered);
-        let block_the_runtime = async {
-            let held = first.await;
-            until(|| count(&server, "holders") == 2).await;
-            // This reply follows the third reader's grant on their connection.
-            held.extend().await.unwrap();
-            std::thread::sleep(patience + ms(100));
-            held
-        };
-        let third = locks.acquire("lock", Options::wait_up_to(patience).shared());
-        let (third, _first) = tokio::join!(biased; third, block_the_runtime);
-        third.unwrap().release().await;
     });
 }
 
@@ -135,7 +105,7 @@ fn an_uncontended_reader_does_not_send_waited() {
     let acquires = commands.filter(|words| words[0].text() == "LOCK.ACQUIRE");
     let options = acquires.flat_map(|words| &words[4..]).map(|word| word.text());
     let options: Vec<String> = options.filter(|word| word.parse::<u64>().is_err()).collect();
-    assert_eq!(options, ["WAIT", "SHARED", "MINTOKEN", "WITHINFO", "KEEP"]);
+    assert_eq!(options, ["SHARED", "MINTOKEN"]);
 }
 
 #[test]

@@ -1,11 +1,13 @@
 //! Only the first `resume` of a detached lock gets it.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use lockfence_client::{Error, Lost, Options, Released};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
 
 use crate::relay::{Fault, relayed};
-use crate::{LONG, client, client_of, get, is_free, patient_client, run, three, until, wait_everywhere};
+use crate::{LONG, client, client_of, get, is_free, ms, patient_client, run, three, until, wait_everywhere};
 
 fn holder(server: &Server) -> String {
     let info = cmd!(server.connect(), "LOCK.INFO", "lock");
@@ -117,4 +119,36 @@ fn the_handles_of_a_detached_lock_refuse_their_commands() {
         assert!(results.iter().all(|result| matches!(result, Err(Error::Fenced(_)))), "{results:?}");
     });
     assert!(cmd!(servers[0].connect(), "GET", "data").is_nil());
+}
+
+#[test]
+fn a_detached_lock_can_last_longer_than_its_ttl_until_it_is_resumed() {
+    let servers = three(ServerKind::System);
+    for servers in [&servers[..1], &servers[..]] {
+        let (locks, hour) = (client(servers), Duration::from_secs(3_600));
+        run(async {
+            let left = async || locks.info("lock").await.unwrap().unwrap().remaining;
+            let detached = get(&locks, Options::wait_up_to(LONG)).await.detach_for(hour).await.unwrap();
+            assert!(left().await > hour - LONG);
+            let held = locks.resume(&detached).await.unwrap();
+            assert!(left().await <= ms(8_000));
+            assert!(matches!(held.detach_for(Duration::ZERO).await, Err(Error::Config(_))));
+            assert_eq!(locks.try_acquire("lock").await.unwrap().release().await, Released::Ended);
+        });
+    }
+}
+
+#[test]
+fn a_resume_after_a_crash_leaves_no_stand_in() {
+    let servers = [Server::builder(ServerKind::System).may_die().start()];
+    let locks = client(&servers);
+    run(async {
+        let detached = get(&locks, Options::try_once()).await.detach_for(10 * LONG).await.unwrap();
+        servers[0].kill9();
+        servers[0].restart();
+        assert!(locks.try_acquire("lock").await.unwrap_err().is_busy());
+        let error = locks.resume(&detached).await.unwrap_err();
+        assert!(matches!(error, Error::Lost(_)) && error.to_string().contains("restarted"), "{error}");
+        assert!(is_free(&servers[0]));
+    });
 }

@@ -4,11 +4,12 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use lockfence_client::{Held, Lockfence, Options, Released, Stats};
-use lockfence_testkit::{Proxy, Server, ServerKind, cmd};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
 use tokio::runtime::{self, Runtime};
 use tokio::task::JoinHandle;
 
 use crate::readers::count;
+use crate::relay::{Fault, Relay};
 use crate::{LONG, answer_once, calls, get, is_free, ms, patient_client, run_in_order, until, warm_up};
 
 const WAIT: Options = Options::wait_up_to(LONG);
@@ -65,13 +66,18 @@ fn a_full_semaphore_takes_one_request_for_each_grant() {
 }
 
 /// Four waiters for four slots. The first has the lock, and has invited the others. The third and fourth have their grants, but
-/// the second has not asked yet, because it is on a runtime that is not running.
+/// the second one's request was redirected to a proxy that holds it.
 struct Overtaken {
     waiters: Vec<JoinHandle<Held>>,
     running: Runtime,
-    stalled: Runtime,
+    stalled: Stall,
     locks: Lockfence,
     server: Server,
+}
+
+struct Stall {
+    proxy: Proxy,
+    _relay: Relay,
 }
 
 impl Overtaken {
@@ -80,19 +86,18 @@ impl Overtaken {
     }
 
     fn on(server: Server, earlier: Options, last: Options) -> Self {
-        let locks = patient_client(&server.url());
-        let [running, stalled] =
-            [(); 2].map(|()| runtime::Builder::new_current_thread().enable_all().build().unwrap());
+        let (proxy, relay) = (Proxy::to(&server), Relay::to(&server));
+        proxy.hold(Direction::ToServer);
+        // Only the second waiter has this TTL.
+        relay.fail("599999", 1, Fault::Rejects(format!("ASK 0 127.0.0.1:{}", proxy.port()).leak()));
+        let (locks, stalled) = (patient_client(&relay.url()), Stall { proxy, _relay: relay });
+        let running = runtime::Builder::new_current_thread().enable_all().build().unwrap();
         cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "writer/1", 600_000).token();
-        let start = |(runtime, options): (&Runtime, Options)| {
+        let start = |options: Options| {
             let locks = locks.clone();
-            let waiter = runtime.spawn(async move { get(&locks, options).await });
-            // The runtime looks at its timers only after the waiter has joined the client's queue.
-            runtime.block_on(async { tokio::time::sleep(ms(5)).await });
-            waiter
+            running.spawn(async move { get(&locks, options).await })
         };
-        let waiters = [(&running, earlier), (&stalled, earlier), (&running, earlier), (&running, last)];
-        let waiters = waiters.map(start).into();
+        let waiters = [earlier, earlier.ttl(ms(599_999)), earlier, last].map(start).into();
         running.block_on(async {
             until(|| count(&server, "waiters") == 1).await;
             cmd!(server.connect(), "LOCK.RELEASE", "lock", "writer/1").int();
@@ -101,13 +106,10 @@ impl Overtaken {
         Self { waiters, running, stalled, locks, server }
     }
 
-    /// Runs both runtimes until `work` ends.
-    fn run_both(running: &Runtime, stalled: &Runtime, work: impl Future<Output = ()>) {
-        std::thread::scope(|scope| {
-            let (_until_done, done) = tokio::sync::oneshot::channel::<()>();
-            scope.spawn(|| stalled.block_on(done));
-            running.block_on(async { tokio::time::timeout(LONG / 4, work).await.expect("no deadlock") });
-        });
+    /// Lets the second waiter go on, and runs `work`.
+    fn resume(running: &Runtime, stalled: &Stall, work: impl Future<Output = ()>) {
+        stalled.proxy.pass();
+        running.block_on(async { tokio::time::timeout(LONG / 4, work).await.expect("no deadlock") });
     }
 }
 
@@ -115,7 +117,7 @@ impl Overtaken {
 fn later_waiters_give_their_slots_back_if_an_earlier_one_is_refused() {
     let Overtaken { waiters, running, stalled, locks, server } = Overtaken::new(WAIT.hold_at_least(LONG));
     cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "rival/1", 600_000, "LIMIT", 4).token();
-    Overtaken::run_both(&running, &stalled, async {
+    Overtaken::resume(&running, &stalled, async {
         // The application needs the first three together, and the rival never leaves.
         let mut waiters = waiters.into_iter();
         let first_three = join_all(waiters.by_ref().take(3)).await;
@@ -136,7 +138,7 @@ fn readers_that_are_used_in_order_do_not_deadlock_with_a_writer() {
     let other = patient_client(&server.url());
     let writer = running.spawn(async move { get(&other, WAIT).await.release().await });
     running.block_on(until(|| count(&server, "waiters") == 1));
-    Overtaken::run_both(&running, &stalled, async {
+    Overtaken::resume(&running, &stalled, async {
         for waiter in waiters {
             assert_eq!(waiter.await.unwrap().release().await, Released::Ended);
         }
@@ -152,6 +154,16 @@ fn a_reader_behind_a_stalled_one_keeps_its_grant_at_its_deadline() {
     assert!(overtaken.running.block_on(last).unwrap().is_held());
 }
 
+/// Its node timeout, a quarter of its TTL, ends before its wait does.
+#[test]
+fn a_reader_that_has_given_its_grant_back_does_not_time_out() {
+    let last = Options::wait_up_to(ms(4_000)).ttl(ms(8_000)).shared();
+    let mut overtaken = Overtaken::on(Server::start(ServerKind::System), WAIT.shared(), last);
+    let last = overtaken.waiters.pop().unwrap();
+    assert!(overtaken.running.block_on(last).unwrap().is_held());
+    assert!(calls(&overtaken.server, "lock.release") >= 2, "the writer's, and that of the first grant");
+}
+
 #[test]
 fn invited_waiters_can_be_cancelled() {
     let Overtaken { mut waiters, running, stalled, server, .. } = Overtaken::new(WAIT);
@@ -159,7 +171,7 @@ fn invited_waiters_can_be_cancelled() {
     running.block_on(until(|| count(&server, "holders") == 2));
     assert!(!waiters[2].is_finished());
     waiters.remove(1).abort();
-    Overtaken::run_both(&running, &stalled, async {
+    Overtaken::resume(&running, &stalled, async {
         for waiter in waiters {
             waiter.await.unwrap().extend().await.unwrap();
         }
@@ -173,7 +185,7 @@ fn a_waiter_gives_its_slot_back_before_the_lease_runs_out() {
     let Overtaken { waiters, running, stalled, server, .. } = Overtaken::new(WAIT.ttl(ms(4_000)));
     // The other release is the writer's.
     running.block_on(until(|| calls(&server, "lock.release") == 2));
-    Overtaken::run_both(&running, &stalled, async {
+    Overtaken::resume(&running, &stalled, async {
         assert!(join_all(waiters).await.into_iter().all(|held| held.unwrap().is_held()));
     });
 }

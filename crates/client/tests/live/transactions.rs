@@ -34,7 +34,7 @@ fn requests(proxy: &Proxy, server: &Server) -> i64 {
 #[test]
 fn the_script_is_that_of_all_libraries() {
     let shared = include_str!("../../../../clients/conformance/shared/transaction.lua");
-    assert!(include_str!("../../src/lock/transaction.lua") == shared);
+    assert!(include_str!("../../src/fence/transaction.lua") == shared);
 }
 
 server_tests! {

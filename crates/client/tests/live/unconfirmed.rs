@@ -96,7 +96,7 @@ fn a_waiter_on_one_server_retries_with_the_same_owner() {
     cmd!(servers[0].connect(), "LOCK.ACQUIRE", "lock", "other", 300).token();
     unconfirmed(&relays, "KEEP", 3);
     run(async { assert_eq!(get(&locks, Options::wait_up_to(LONG)).await.release().await, Released::Ended) });
-    let requests = relays[0].requests("LOCK.ACQUIRE");
+    let requests = relays[0].requests("KEEP");
     assert!(requests.len() > 3 && requests.iter().all(|words| words[2] == requests[0][2]), "{requests:?}");
     assert!(is_free(&servers[0]));
 }

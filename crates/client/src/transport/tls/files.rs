@@ -92,7 +92,7 @@ impl Files {
     fn change(&self, change: impl FnOnce(&mut Tls)) -> Result<(), String> {
         let mut tls = self.last_good.lock().tls.clone();
         change(&mut tls);
-        // This may read the system's CAs, so it must not hold the mutex, which the runtime's threads also take.
+        // This may read the system's CAs, so it must not hold the mutex, which the keeper also takes.
         let connector = tls.connector()?;
         *self.last_good.lock() = Loaded { tls, connector };
         Ok(())

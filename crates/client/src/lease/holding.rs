@@ -1,0 +1,102 @@
+//! The application's end of a lock's task. Its orders run at once, on the caller's thread.
+
+use std::sync::Arc;
+
+use lockfence_quorum::{Grant, OwnerId, Released};
+use tokio::sync::{mpsc, oneshot};
+
+use super::exit;
+use super::lock::Lock;
+use crate::driver::Turn;
+use crate::error::{Error, Lost};
+use crate::transport::wire::Owners;
+
+/// What the application asks of the task. If the channel closes without a release, the task only stops renewing.
+pub(super) enum Order {
+    /// Release the lock, or set its lease to expire at the end of its minimum hold time.
+    Release(Option<oneshot::Sender<Released>>),
+    Extend(oneshot::Sender<Result<(), Error>>),
+}
+
+/// A granted lock. Dropping this releases it.
+pub(crate) struct Holding {
+    pub(crate) lock: Arc<Lock>,
+    pub(crate) owner: OwnerId,
+    pub(crate) token: u64,
+    orders: mpsc::UnboundedSender<Order>,
+    /// Whether the application has seen the end of a release, or has detached the lock.
+    is_over: bool,
+    /// A resumed lock is not released until the call has returned it, because a retry may hold it under the same owner.
+    is_claimed: bool,
+}
+
+impl Holding {
+    pub(super) fn new(lock: Arc<Lock>, grant: &Grant, orders: mpsc::UnboundedSender<Order>) -> Self {
+        let is_claimed = matches!(lock.request.owners, Owners::Named(_));
+        Self { lock, owner: grant.owner, token: grant.token, orders, is_over: false, is_claimed }
+    }
+
+    pub(super) const fn claim(&mut self) {
+        self.is_claimed = true;
+    }
+
+    /// Returns whether the task has got the order. In a forked child it never does, because the lock is the parent's.
+    fn order(&self, order: Order) -> bool {
+        let _turn = Turn::begin();
+        !self.lock.keeper.is_inherited() && self.orders.send(order).is_ok()
+    }
+
+    /// Waits until the lock is no longer held.
+    pub(crate) async fn lost(&self) -> Lost {
+        if self.lock.keeper.is_inherited() {
+            return Lost::Released;
+        }
+        tokio::select! {
+            biased;
+            reason = self.lock.lease.ended() => reason,
+            // Without a reason, the task has panicked.
+            () = self.orders.closed() => self.lock.lease.loss().unwrap_or(Lost::Expired),
+        }
+    }
+
+    pub(crate) async fn extend(&self) -> Result<(), Error> {
+        let (tell, result) = oneshot::channel();
+        self.order(Order::Extend(tell));
+        match result.await {
+            Ok(result) => result,
+            Err(_) => Err(Error::Lost(self.lost().await)),
+        }
+    }
+
+    /// Makes the drop stop the renewals without a release.
+    pub(crate) fn detach(&mut self) -> Result<(), Error> {
+        self.lock.lease.detach()?;
+        self.is_over = true;
+        Ok(())
+    }
+
+    pub(crate) async fn release(&mut self) -> Released {
+        let (tell, result) = oneshot::channel();
+        self.order(Order::Release(Some(tell)));
+        let released = result.await.ok();
+        // After a loss, the task releases the remaining leases without telling, and the drop must see to the exit.
+        self.is_over = released.is_some();
+        released.unwrap_or_else(|| {
+            self.lock.lease.why_not_held().map_or(Released::Unconfirmed, |_| Released::NotHeld)
+        })
+    }
+}
+
+impl Drop for Holding {
+    fn drop(&mut self) {
+        if self.is_over || !self.is_claimed {
+            return;
+        }
+        // Only a broken lock may delay the exit for its release. After other losses, the nodes may be unresponsive.
+        let may_delay_exit = matches!(self.lock.lease.loss(), None | Some(Lost::Broken(_) | Lost::Released));
+        self.order(Order::Release(None));
+        if may_delay_exit {
+            exit::await_release(&self.lock);
+        }
+    }
+}
