@@ -4,7 +4,7 @@ import { getEventListeners } from 'node:events';
 import { test } from 'node:test';
 import { Lockfence, LockHeld } from 'lockfence';
 import { failure, NO_ANSWER, Owner } from '../dist/protocol/message.js';
-import { DRIVERS, ioredis, nodeRedis, serve, startReplicated, stat, times, until, waitersAt } from './helpers.js';
+import { DRIVERS, ioredis, nodeRedis, serve, stat, times, until, waitersAt } from './helpers.js';
 import { startRelay } from './relay.js';
 
 const CROWD = 3000;
@@ -22,16 +22,6 @@ for (const [kind, options] of Object.entries({ writers: {}, readers: { shared: t
     assert(requests < CROWD / 2, `${requests} requests`);
   });
 }
-
-test('they share the question whether locking is paused', async (t) => {
-  const { primary } = await startReplicated(t);
-  await primary.run('LOCK.ACQUIRE a other 600000');
-  const locks = new Lockfence(await ioredis.single(t, primary), { wait: 200 });
-  await locks.using('free', { wait: 60_000 }, () => {});
-  await times(CROWD, () => assert.rejects(locks.acquire('a'), LockHeld));
-  const questions = await stat(primary, 'cmdstat_lock.extend');
-  assert(questions > 0 && questions < CROWD / 2, `${questions} questions`);
-});
 
 test('in an outage, none of them takes the lock for held', async (t) => {
   const server = await serve(t);

@@ -1,7 +1,8 @@
 // A primary that holds its replies until the replicas have the change (lockfence.replica-wait-ms).
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
-import { Lockfence } from 'lockfence';
+import { Lockfence, LockHeld } from 'lockfence';
+import Redlock from 'lockfence/redlock';
 import { burst } from './confirmations.js';
 import {
   ALL_DRIVERS,
@@ -19,19 +20,29 @@ import {
 const IN_DOUBT = /may or may not have run/;
 
 describe('a primary that waits for its replicas', { concurrency: true }, () => {
-  test('a wait that began before a pause names the missing replica', async (t) => {
+  test('a wait for a held lock that ends in a pause is an outage, which names the missing replica', async (t) => {
     const { primary, replica } = await startReplicated(t);
-    const locks = new Lockfence(await ioredis.single(t, primary));
-    const names = ['a', 'b', 'c'];
-    for (const name of names) await primary.run(`LOCK.ACQUIRE ${name} other 600000`);
-    await assert.rejects(locks.acquire('a', { wait: 0 }), /held by another client/);
-    await assert.rejects(locks.acquire('a', { wait: 50 }), /held by another client/);
-    const waits = names.map((name, at) => locks.acquire(name, { wait: 3000 + at * 1000 }).catch((error) => error));
-    await until(() => waitersAt(primary, 'c'));
+    const wait = 8000;
+    const ways = {
+      a: (redis) => new Lockfence(redis).acquire('a', { wait }),
+      b: (redis) => new Lockfence(redis).acquire('b', { wait, shared: true }),
+      c: (redis) => new Lockfence(redis).acquireAll(['c', 'd'], { wait }),
+      'lockfence:{r}': (redis) =>
+        new Redlock([redis], { retryCount: 1, retryDelay: wait })
+          .acquire(['r'], 600_000)
+          .catch(({ cause }) => Promise.reject(cause)),
+    };
+    const clients = await Promise.all(DRIVERS.map(({ single }) => single(t, primary)));
+    for (const name of Object.keys(ways)) await primary.run(`LOCK.ACQUIRE ${name} other 600000`);
+    await assert.rejects(new Lockfence(clients[0]).acquire('a', { wait: 50 }), LockHeld);
+
+    const outage = { name: 'NoQuorum', message: new RegExp(`NOREPLICAS.*:${replica.port}`) };
+    const waits = clients.flatMap((redis) => Object.values(ways).map((way) => assert.rejects(way(redis), outage)));
+    for (const name of Object.keys(ways)) await until(async () => (await waitersAt(primary, name)) === clients.length);
     await replica.run('REPLICAOF NO ONE');
-    // On a slow machine, a wait may end before the pause, or without the server's explanation.
-    const messages = (await Promise.all(waits)).map(String).join('\n');
-    assert.match(messages, new RegExp(`LockHeld.*NOREPLICAS.*:${replica.port}`));
+    await until(async () => /replica_wait_state:paused/.test(await primary.run('INFO lockfence')));
+    for (const name of Object.keys(ways)) await primary.run(`LOCK.RELEASE ${name} other`);
+    await Promise.all(waits);
   });
 
   test('transactions are confirmed, and their receipts are not shown', async (t) => {

@@ -2,7 +2,7 @@
 import { inspect } from '../builtins.js';
 import { warn } from '../warnings.js';
 import { now } from './clock.js';
-import { LockHeld, pauses } from './errors.js';
+import { LockHeld } from './errors.js';
 import type { Ending, Renewal } from './renewal.js';
 
 /** The end of a wait for a lock or group, or of a hold. Later releases may add fields. */
@@ -78,7 +78,7 @@ export class Observation {
   /** `error` is what the caller gets, if that wraps the `cause`. */
   onFailure(cause: unknown, error = cause): void {
     const isMisuse = cause instanceof TypeError || cause instanceof RangeError;
-    if (cause instanceof LockHeld && !pauses.has(cause)) this.#end('wait', { outcome: 'held' });
+    if (cause instanceof LockHeld) this.#end('wait', { outcome: 'held' });
     else if (!isMisuse) this.#end('wait', { outcome: 'failed', error });
   }
 

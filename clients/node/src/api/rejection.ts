@@ -1,19 +1,15 @@
 // How a wait ends without the lock: which error the caller gets, and whether that needs a warning.
 import type { Attempt, Outcome } from '../protocol/attempt.js';
 import { now } from './clock.js';
-import { type Failures, LockHeld, noQuorum, notGrantedInPause, quoted } from './errors.js';
+import { type Failures, LockHeld, noQuorum, quoted } from './errors.js';
 import { warnOfFailures } from './failures.js';
 import { patiently } from './patience.js';
-import { askForPause } from './pause.js';
 import type { Runner } from './runner.js';
 
 /** How long a failed attempt waits for its release: the program may exit next. */
 const RELEASE_MS = 100;
 /** A signal that times out sooner than this says nothing about a server that has not answered. */
 const SILENCE_MS = 250;
-
-/** With `failures`, the lock was held, but locking is paused by now. */
-type Ending = Outcome | { readonly kind: 'held'; readonly failures: Failures };
 
 export class Rejection {
   readonly #runner: Runner;
@@ -36,8 +32,7 @@ export class Rejection {
   }
 
   end(outcome: Outcome): void {
-    if (this.#mayHidePause(outcome)) void this.#rejectWithPause();
-    else if (this.#runner.released) void this.#awaitRelease().then(() => this.#fail(outcome));
+    if (this.#runner.released) void this.#awaitRelease().then(() => this.#fail(outcome));
     else this.#fail(outcome);
   }
 
@@ -50,30 +45,18 @@ export class Rejection {
     if (this.#silence && quorum.hasBacklog(this.#runner.terms.name)) this.#silence = undefined;
   }
 
-  #fail(outcome: Ending): void {
-    const failures = ('failures' in outcome && outcome.failures) || this.#outage || this.#silence;
+  #fail(outcome: Outcome): void {
+    const failures = outcome.kind === 'noQuorum' ? outcome.failures : (this.#outage ?? this.#silence);
     const reject = () => this.#reject(this.#reasonOf(outcome));
     const warns = this.#warns || outcome.kind === 'cancelled';
     if (failures && warns) void warnOfFailures(this.#runner.quorum, this.#runner.terms.name, failures).then(reject);
     else reject();
   }
 
-  #mayHidePause(outcome: Outcome): boolean {
-    const { name, limit } = this.#runner.terms;
-    if (outcome.kind !== 'held' || limit === 'none') return false;
-    return this.#runner.quorum.only?.canPause(name) ?? false;
-  }
-
-  async #rejectWithPause(): Promise<void> {
-    const [error] = await Promise.all([askForPause(this.#runner), this.#awaitRelease()]);
-    this.#fail(error ? { kind: 'held', failures: [{ error }] } : { kind: 'held' });
-  }
-
-  #reasonOf(outcome: Ending): unknown {
+  #reasonOf(outcome: Outcome): unknown {
     const { name, signal } = this.#runner.terms;
     if (outcome.kind === 'cancelled') return signal?.reason;
     if (outcome.kind === 'noQuorum') return noQuorum(this.#runner.quorum, name, 'acquired', outcome.failures);
-    if ('failures' in outcome) return notGrantedInPause(this.#runner.quorum, name, outcome.failures);
     return new LockHeld(`lock ${quoted(name)} is held by another client: try later, or wait longer`);
   }
 }

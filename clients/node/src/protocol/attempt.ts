@@ -5,6 +5,7 @@
 // 3. Head of the queue (head.ts): when that server grants the lock, rounds under the same owner.
 //
 // After any other failure, the attempt pauses and begins again with a try. On one server, it stays in the queue.
+// A wait whose time is up ends with a try, because the queue answers in a pause or a quarantine as for a held lock.
 import { Head } from './head.js';
 import type { Hints } from './hints.js';
 import { isTimeUp, type WaitLimit, within } from './limit.js';
@@ -58,14 +59,12 @@ export class Attempt extends Procedure<Outcome> {
   #strays: StrayWatch | undefined;
   /** Each pause is twice as long as the one before. */
   #pauses = 0;
-  /** Why each server failed when the lock was last refused. Until that has happened once, time does not run out. */
-  #failures?: (Failure | undefined)[];
+  /** Why each server failed when the lock was last refused. While this is undefined, time does not run out. */
+  #failures: (Failure | undefined)[] | undefined;
   /** In that round, the server whose token others refused as too far ahead. */
   #ahead: Ahead | undefined;
   /** Whether the queue server has failed since then, or a grant was unconfirmed. */
   #isOutage = false;
-  /** Whether a round has found the lock held. */
-  #hasTried = false;
   /** Why the latest round had no majority. */
   #roundFailures: (Failure | undefined)[] | undefined;
 
@@ -106,12 +105,7 @@ export class Attempt extends Procedure<Outcome> {
   }
 
   override onTime(now: number): void {
-    if (now >= this.#cutoff) {
-      // The earlier "held" is out of date, and the servers have not answered since.
-      if (this.#isOutage && this.#round && !this.#round.hasQuorum) this.#failures = this.#round.ballots.map(failureOf);
-      this.#withdraw();
-      this.outcome ??= this.#refusal();
-    }
+    if (!this.outcome && now >= this.#cutoff) this.#onOverrun(now);
     super.onTime(now);
   }
 
@@ -120,9 +114,26 @@ export class Attempt extends Procedure<Outcome> {
     this.#withdraw();
   }
 
-  /** When the attempt ends even if servers do not answer. */
+  /** When the attempt stops waiting for servers that do not answer. */
   get #cutoff(): number {
     return typeof this.limit === 'object' && this.#failures ? this.limit.until + OVERRUN_MS : Number.POSITIVE_INFINITY;
+  }
+
+  #onOverrun(now: number): void {
+    const unanswered = this.#round?.hasQuorum ? undefined : this.#round;
+    // The earlier "held" is out of date, and the servers have not answered since.
+    if (this.#isOutage && unanswered) this.#failures = unanswered.ballots.map(failureOf);
+    const refusal = this.#refusal();
+    if (refusal.kind !== 'held' || this.settings.servers > 1) {
+      this.#withdraw();
+      this.outcome = refusal;
+      return;
+    }
+    // The server may be distant, paused or hung. Only a try with its full timeout tells which.
+    this.#failures = undefined;
+    if (unanswered) return;
+    this.#withdraw();
+    this.run(this.#follow(this.#contend()), now);
   }
 
   /** The server at which it can queue without a round. */
@@ -168,7 +179,6 @@ export class Attempt extends Procedure<Outcome> {
       this.#failures = verdict === 'late' ? ballots.map(() => TOO_LATE) : ballots.map(failureOf);
       this.#ahead = serverAhead(ballots);
       this.#isOutage = !hasQuorum && this.#failures.some(isUnconfirmed);
-      this.#hasTried = hasQuorum;
       this.#roundFailures = hasQuorum ? undefined : this.#failures;
 
       const atQueue = server === undefined ? 'failed' : ballots[server]?.kind;
@@ -232,11 +242,8 @@ export class Attempt extends Procedure<Outcome> {
     const { settings, owner, now: since } = this;
     const { servers, ttl } = settings;
     const end = yield* waitInQueue(this, server, (reply) => {
-      if (isUnconfirmed(reply)) {
-        // The lock is no longer held by another client, but a pause follows, in which the queue answers as if it were.
-        this.#hasTried = false;
-        this.#isOutage = true;
-      }
+      // The lock is no longer held by another client, but a pause follows, in which the queue answers as if it were.
+      if (isUnconfirmed(reply)) this.#isOutage = true;
       if (servers === 1) this.#failures = [reply.kind === 'failed' && reply.cause !== 'queueFull' ? reply : undefined];
       if (servers === 1 || reply.kind !== 'taken') return;
       this.#strays ??= new StrayWatch(this, server);
@@ -246,8 +253,7 @@ export class Attempt extends Procedure<Outcome> {
     if (this.now - since >= LASTING_MS) this.#pauses = 0;
     if (end === 'timeUp') {
       this.#withdraw();
-      // In the queue, a quarantine looks like a held lock. Only a try tells them apart.
-      return this.#hasTried ? this.#refusal() : 'try';
+      return 'try';
     }
     if (end.kind === 'failed') {
       // A try lacks the queue's options, and would only find the lock held again.
