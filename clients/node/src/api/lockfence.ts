@@ -150,7 +150,7 @@ export class Lockfence {
    *
    * @param detached - The string from {@link Lock.detach}, in any lockfence library. Only the first `resume` of a
    *   string gets the lock.
-   * @throws `LockLost` if the lock was already resumed, or has expired, or was released or broken.
+   * @throws `LockLost` if the lock was already resumed, or if the server no longer has its lease.
    * @throws `NoQuorum` if the server, or too many servers of a quorum, did not answer or refused the request. Retry in
    *   the same process, because the request may have taken effect.
    * @throws `TypeError` if the string is invalid, or does not match this instance's number of servers or `keyPrefix`.

@@ -1,5 +1,6 @@
 // Taking over a lock that another process had.
 import { Owner } from '../protocol/message.js';
+import { Release } from '../protocol/release.js';
 import { Resume, type Resumed } from '../protocol/resume.js';
 import type { Quorum } from '../transport/quorum.js';
 import { Alarm, now } from './clock.js';
@@ -10,6 +11,7 @@ import { Runner } from './runner.js';
 
 /** A late request can rename a lease until it ends, and then renews it for one more ttl. */
 const DOUBT_FACTOR = 2;
+const ENDED = 'it expired or was released or broken, or the server restarted or failed over';
 
 /** The new owners of the resumes of one lock whose outcome is unknown. One of them may hold the lock. */
 interface Doubt {
@@ -32,13 +34,13 @@ export async function resume(quorum: Quorum, terms: Terms, former: string, token
     });
     if (renewal) return renewal;
   } while (doubts.get(former)?.owners.length);
-  throw lockLost(terms.name, 'it was already resumed, or it expired, or was released or broken');
+  throw lockLost(terms.name, `it was already resumed, or ${ENDED}`);
 }
 
 /** Keeps the lease's owner. In redlock's API, every process that knows a lock's value may extend or release it. */
 export async function share(quorum: Quorum, terms: Terms, owner: string, token: number): Promise<Renewal> {
   const renewal = await renew(new Runner(quorum, terms), new Owner(owner, terms.servers), token);
-  if (!renewal) throw lockLost(terms.name, 'it has expired, or was released or broken');
+  if (!renewal) throw lockLost(terms.name, ENDED);
   return renewal;
 }
 
@@ -50,10 +52,16 @@ function renew(runner: Runner, owner: Owner, token: number, former?: string): Pr
     const end = (outcome: Resumed) => {
       runner.stop();
       if (outcome.kind === 'noQuorum') reject(noQuorum(quorum, terms.name, 'resumed', outcome.failures));
-      else resolve(outcome.kind === 'won' ? new Renewal(runner, outcome.grant) : undefined);
+      else resolve(outcome.kind === 'won' ? new Renewal(runner, outcome.grant) : release(runner, owner));
     };
     runner.run(machine, true, () => machine.outcome && end(machine.outcome));
   });
+}
+
+/** The caller of a lost resume may acquire the lock or exit next, so nothing of this owner may be left by then. */
+function release(runner: Runner, owner: Owner): Promise<undefined> {
+  const machine = new Release(runner.terms, runner, owner, now());
+  return new Promise((resolve) => runner.runRelease(machine, true, () => machine.result && resolve(undefined)));
 }
 
 function remember(former: string, owner: Owner, ttl: number): void {

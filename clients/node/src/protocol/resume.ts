@@ -7,6 +7,7 @@ import { Timeout } from './timeout.js';
 
 export type Resumed =
   | { readonly kind: 'won'; readonly grant: Grant }
+  /** The caller must release the owner, which may have got some leases or a stand-in. */
   | { readonly kind: 'lost' }
   | { readonly kind: 'noQuorum'; readonly failures: readonly (Failure | undefined)[] };
 
@@ -45,10 +46,7 @@ export class Resume extends Procedure<Resumed> {
         if (former !== undefined) this.#releaseWhereMissed(former, ballots);
         return { kind: 'won', grant: { owner, token, startedAt, ballots } };
       }
-      if (count(ballots, ({ kind }) => kind !== 'taken') < majorityOf(servers)) {
-        effects.release(owner);
-        return { kind: 'lost' };
-      }
+      if (count(ballots, ({ kind }) => kind !== 'taken') < majorityOf(servers)) return { kind: 'lost' };
     }
     return { kind: 'noQuorum', failures: ballots.map(failureOf) };
   }
