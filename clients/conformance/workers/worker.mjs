@@ -220,8 +220,8 @@ class User {
     return this.#lock.release();
   }
 
-  detach() {
-    return this.#lock.detach();
+  detach({ ttl } = {}) {
+    return this.#lock.detach({ ttl: ttl ?? undefined });
   }
 
   lost() {

@@ -20,6 +20,6 @@ export type { LockInfo } from './api/info.js';
 export { Lock } from './api/lock.js';
 export { type Defaults, Lockfence } from './api/lockfence.js';
 export type { LockEvent, Observer } from './api/observer.js';
-export type { Options, ResumeOptions } from './api/options.js';
+export type { DetachOptions, Options, ResumeOptions } from './api/options.js';
 export type { Value } from './transport/driver.js';
 export type { Redis } from './transport/server.js';

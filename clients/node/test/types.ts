@@ -20,6 +20,7 @@ new Lockfence({ host: 'localhost' });
 
 export async function count(locks: Lockfence, lock: Lock): Promise<number> {
   await using other = await locks.acquire('other', { wait: 0, signal: lock.signal });
+  await locks.resume(await lock.detach({ ttl: 600_000 }));
   const fence = await other.fence(redis);
   await fence.call('HSET', 'hash', 'field', 1);
   return locks.using('name', {}, async ({ token }) => token);

@@ -3,7 +3,7 @@ import type { Redis } from '../transport/server.js';
 import { advance, type FenceOptions, fenceNameOf } from './advance.js';
 import { Fence, guardOfLocks, unlessDetached } from './fence.js';
 import type { Observation } from './observer.js';
-import { checkedTime, checkOptions } from './options.js';
+import { checkedTime, checkOptions, type DetachOptions } from './options.js';
 import type { Renewal } from './renewal.js';
 import { fenceSql, type SqlClient } from './sql.js';
 
@@ -78,21 +78,23 @@ export class Lock extends Fence {
    *   confirm it in time.
    */
   async extend(ttl?: number): Promise<boolean> {
-    return this.#renewal.extend(ttl === undefined ? undefined : checkedTime('ttl', ttl, TTL_MIN));
+    return this.#renewal.extend(checkedTtl(ttl));
   }
 
   /**
    * Hands the lock over: renews it one last time, and resolves to a string for `Lockfence.resume`.
    *
-   * Another process then has one TTL to resume the lock, and this object's `release` does nothing. Keep the string
-   * secret, because anyone who has it can release the lock. From now on, the fenced commands of this object and of its
-   * fences reject with `Fenced`.
+   * Another process then has one TTL to resume the lock, or as long as the `ttl` option says. Keep the string secret,
+   * because anyone who has it can release the lock. From now on, this object's `release` does nothing, and the fenced
+   * commands of this object and of its fences reject with `Fenced`.
    *
    * @throws `LockLost` if you no longer hold the lock.
    * @throws `NoQuorum` if the renewal was not confirmed. The lock was not detached, and may have been lost.
    */
-  detach(): Promise<string> {
-    return this.#observation?.giveUp(() => this.#renewal.detach()) ?? this.#renewal.detach();
+  async detach(options: DetachOptions = {}): Promise<string> {
+    checkOptions(options, ['ttl']);
+    const ttl = checkedTtl(options?.ttl);
+    return this.#observation?.giveUp(() => this.#renewal.detach(ttl)) ?? this.#renewal.detach(ttl);
   }
 
   /**
@@ -112,4 +114,8 @@ export class Lock extends Fence {
   [Symbol.asyncDispose](): Promise<void> {
     return this.release();
   }
+}
+
+function checkedTtl(ttl: number | undefined): number | undefined {
+  return ttl === undefined ? undefined : checkedTime('ttl', ttl, TTL_MIN);
 }

@@ -40,6 +40,15 @@ export interface Options {
 /** The options for `Lockfence.resume`. `maxHold` counts from when the lock is resumed. */
 export type ResumeOptions = Pick<Options, 'renew' | 'minReplicas' | 'maxHold'>;
 
+/** The options for `Lock.detach`. */
+export interface DetachOptions {
+  /**
+   * How long the lease lasts while the lock is detached, in milliseconds. Defaults to the lock's TTL, to which `resume`
+   * returns.
+   */
+  ttl?: number | undefined;
+}
+
 /** A lock's name and options, checked and complete. */
 export interface Terms extends Subject {
   readonly limit: WaitLimit;
