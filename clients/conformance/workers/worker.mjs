@@ -237,8 +237,8 @@ class User {
     return info && { ...info, 'ttl-ms': info.ttl };
   }
 
-  write({ key, value }) {
-    return this.#writer.write(key, value);
+  write({ key, value, expiry }) {
+    return this.#writer.write(key, value, ...(expiry ? ['PX', expiry] : []));
   }
 
   call({ words }) {

@@ -24,11 +24,18 @@ for (const { name, single } of ALL_DRIVERS) {
         await assert.rejects(lock.transaction(withList), TypeError);
         for (const list of [[], ['x'], ['x', 'NX']]) {
           await assert.rejects(lock.write('key', list, 'GET'), TypeError);
+          await assert.rejects(lock.write(list, 'value'), TypeError);
+          await assert.rejects(
+            lock.transaction((tx) => tx.write(list, 'value')),
+            TypeError,
+          );
           await assert.rejects(
             lock.transaction((tx) => tx.write('key', list)),
             TypeError,
           );
         }
+        assert.equal(await lock.write('key', 'NX', 'PX', 600_000), 'OK');
+        assert.deepEqual([await redis.get('key'), (await server.run('PTTL key')) > 0], ['NX', true]);
         if (name.startsWith('node-redis')) {
           for (const value of [null, {}]) await assert.rejects(lock.write('key', value), TypeError);
           return;
