@@ -13,6 +13,7 @@ export const EventEmitter: typeof import('node:events') = builtin('events') ?? r
 export const { createRequire }: typeof import('node:module') = builtin('module') ?? require('node:module');
 export const { createConnection }: typeof import('node:net') = builtin('net') ?? require('node:net');
 export const { hostname, uptime }: typeof import('node:os') = builtin('os') ?? require('node:os');
+export const { nextTick } = process;
 export const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout }: typeof import('node:timers') =
   builtin('timers') ?? require('node:timers');
 export const { setTimeout: sleep }: typeof import('node:timers/promises') =
