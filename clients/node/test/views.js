@@ -7,7 +7,7 @@ import { defer, host, serve, startProxy, startReplicated, stat, times, until } f
 import { startCluster } from './servers.js';
 
 const REQUESTS = 30;
-/** One more than are sent without a confirmation. */
+/** All but the first of them need a confirmation. */
 const WRITES = 9;
 /** Eight for confirmations, eight for locks if the client is silent for a moment, and those of the client and a sentinel. */
 const CONNECTIONS_MAX = 24;
