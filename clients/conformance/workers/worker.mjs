@@ -220,8 +220,8 @@ class User {
     return this.#lock.release();
   }
 
-  detach() {
-    return this.#lock.detach();
+  detach({ ttl } = {}) {
+    return this.#lock.detach({ ttl: ttl ?? undefined });
   }
 
   lost() {
@@ -237,8 +237,8 @@ class User {
     return info && { ...info, 'ttl-ms': info.ttl };
   }
 
-  write({ key, value }) {
-    return this.#writer.write(key, value);
+  write({ key, value, expiry }) {
+    return this.#writer.write(key, value, ...(expiry ? ['PX', expiry] : []));
   }
 
   call({ words }) {
