@@ -95,3 +95,32 @@ def test_a_quorum_is_left_with_only_the_winners_leases(start: Callable[..., Serv
     servers[2].client().execute_command("ACL", "SETUSER", "default", "-lock.extend", "-lock.acquire")
     with locks.resume(won):
         eventually(lambda: is_free(servers[2], "won"))
+
+
+def crashed_with_a_detached_lock(start: Callable[..., Server], count: int) -> tuple[list[Server], str]:
+    servers = [start("lockfence.lease-file yes") for _ in range(count)]
+    text = detached(Lockfence([server.client() for server in servers]), "lock")
+    for server in servers:
+        server.kill()
+        server.start()
+        assert info(server, "lock")["owner"].startswith("stand-in/")
+    return servers, text
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_lost_resume_has_released_its_stand_in_when_it_returns(start: Callable[..., Server], count: int) -> None:
+    servers, text = crashed_with_a_detached_lock(start, count)
+    with pytest.raises(LockLost, match="or the server restarted or failed over"):
+        Lockfence([server.client() for server in servers]).resume(text)
+    assert all(is_free(server, "lock") for server in servers)
+
+
+def test_a_retry_releases_the_stand_in_that_an_unanswered_resume_took(start: Callable[..., Server]) -> None:
+    (server,), text = crashed_with_a_detached_lock(start, 1)
+    with closing(Relay(server)) as relay, pytest.raises(NoQuorum):
+        relay.unconfirms = lambda request: b"OWNER" in request
+        Lockfence(relay.client()).resume(text)
+    with pytest.raises(LockLost):
+        Lockfence(server.client()).resume(text)
+    assert is_free(server, "lock")

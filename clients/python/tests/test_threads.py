@@ -179,7 +179,7 @@ def test_a_broken_lock_is_noticed(server: Server, name: str) -> None:
 
 def test_a_lock_that_is_overwritten(server: Server, name: str) -> None:
     lock = Lockfence(server.client()).lock(name, timeout=600)
-    with pytest.raises(LockLost, match="deleted"), lock:
+    with pytest.raises(LockLost, match="no longer has its lease"), lock:
         server.client().set(name, "something else")
         with pytest.raises(Fenced):
             lock.check()
