@@ -142,6 +142,28 @@ def test_only_a_long_wait_needs_a_second_request(waited, requests):
     assert len(port.sent) == requests and grant.sent == pytest.approx(1000 if requests == 1 else 1000 + waited)
 
 
+@pytest.mark.parametrize("refusing", [1, 3])
+def test_a_quorums_wait_that_times_out_calls_no_free_lock_held(refusing):
+    """The lock becomes free during the last request, but its queue server grants nothing."""
+    queued_at = []
+
+    def answer(server, words):
+        if words[0] == b"LOCK.RELEASE":
+            return 1
+        if b"WAIT" in words:
+            queued_at.append(server)
+            port.time += 0.5
+            return [b"owner", None, b"waiters", 1]
+        if not queued_at:
+            return [b"owner", b"holder", b"waiters", 0]
+        return QUARANTINE if refusing == 3 or server in queued_at else [b"token", 7]
+
+    port = Port(answer)
+    attempt = Attempt(THREE, b"me", Deadline(port.time, port.time + 0.5), Memory())
+    grant = port.run(attempt.run(port, may_block=True))
+    assert grant.token == 7 if refusing == 1 else attempt.is_over and not attempt.has_quorum
+
+
 @pytest.mark.parametrize("early", [0, 0.0005])
 @pytest.mark.parametrize(("reply", "failures"), [(QUARANTINE, {0: QUARANTINE}), ([b"waiters", 0], {})])
 def test_a_wait_that_times_out_tells_a_quarantine_from_a_holder(reply, failures, early):

@@ -209,3 +209,20 @@ def test_a_user_who_may_not_confirm_asks_one_at_a_time(primary: Server, kind: st
     primary.client().execute_command("ACL", "SETUSER", "worker", "on", ">secret", "~*", "+@all", "-fence.check")
     with closing(Relay(primary)) as relay:
         asyncio.run(main())
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_quorums_waiter_leaves_a_queue_server_that_pauses(start):
+    servers = [start() for _ in range(3)]
+    for server in servers:
+        server.client().execute_command("LOCK.ACQUIRE", "a", "holder", 600_000)
+    lock = Lockfence([server.client() for server in servers]).lock("a")
+    with ThreadPoolExecutor() as threads:
+        acquired = threads.submit(lock.acquire, blocking_timeout=30)
+        (queue_server,) = eventually(lambda: [server for server in servers if info(server, "a")["waiters"]])
+        with_replica(queue_server, start(f"replicaof 127.0.0.1 {queue_server.port}")).replica.kill()
+        eventually(lambda: state(queue_server) == "paused")
+        for server in servers:
+            server.client().execute_command("LOCK.RELEASE", "a", "holder")
+        assert acquired.result()
+    lock.release()
