@@ -19,7 +19,7 @@ def on(*topologies, only=tuple(LIBRARIES)):
 
 
 def libraries_for(topology, only=tuple(LIBRARIES)):
-    supported = LARGE if topology is Quorum else topology.libraries or LIBRARIES
+    supported = LARGE if issubclass(topology, Quorum) else topology.libraries or LIBRARIES
     return [library for library in only if library in supported]
 
 

@@ -1,5 +1,7 @@
 """Many requests at once, which a library may defer. tests/network takes them through a failover."""
 
+import re
+import time
 from collections import Counter
 from contextlib import ExitStack, closing
 
@@ -9,7 +11,7 @@ from scenario import assert_bursts_work, on, raises
 from servers import Server, eventually
 from sharding_proxy import ShardingProxy
 from topologies import Single, WithReplicaWait
-from worker import LIBRARIES, SMALL
+from worker import LIBRARIES, SMALL, Failed
 
 
 def errors_of_bursts(topology, worker):
@@ -66,3 +68,36 @@ def test_the_error_in_a_pause_names_the_replica(topology, workers, name):
             for worker in workers.values():
                 with raises(f"^(?!LockHeld).*replica.*:{topology.replicas[0].port}"):
                     worker.result()
+
+
+@pytest.mark.new_rule
+@on(WithReplicaWait)
+def test_a_pause_that_begins_during_a_wait_is_an_outage(topology, workers, name):
+    """If a pause begins during a wait and the lock becomes free, the wait ends with the outage error."""
+    for wait in (2000, 8000, 32_000):  # a longer one only if the machine was too slow to free the locks in time
+        if errors := errors_of_waits_into_a_pause(topology, workers, f"{name} {wait}", wait):
+            break
+    assert errors and not [error for error in errors if not re.match("(?!LockHeld).*replica", error, re.DOTALL)]
+
+
+def errors_of_waits_into_a_pause(topology, workers, name: str, wait: int) -> list[str] | None:
+    """None if a wait may have ended while its lock was still held."""
+    primary = topology.clients[topology.primaries[0]]
+    names = {worker: f"{name} {worker}" for worker in workers.values()}
+    releases = [topology.occupy(lock) for lock in names.values()]
+    end = time.monotonic() + wait / 1000
+    for worker, lock in names.items():
+        worker.send("acquire", name=lock, wait=wait)
+    for worker, lock in names.items():
+        eventually(lambda worker=worker, lock=lock: topology.count(lock, "waiters") or worker.has_result())
+    with topology.hung_replica():
+        primary.client_kill_filter(_type="replica")
+        eventually(lambda: primary.info("lockfence")["lockfence_replica_wait_state"] == "paused")
+        for release in releases:
+            release()
+        is_in_time, errors = time.monotonic() < end, []
+        for worker in names:
+            with pytest.raises(Failed) as failure:
+                worker.result()
+            errors.append(str(failure.value))
+    return errors if is_in_time else None

@@ -1,13 +1,14 @@
 """Locks that one process detaches and another resumes."""
 
 import re
+from statistics import median_low
 
 import pytest
 from linked import LinkedSingle
 from scenario import EVERYWHERE, HOUR, at_once, on, raises
 from servers import eventually
 from stand_ins import STAND_INS
-from topologies import Quorum, Single, connect
+from topologies import Quorum, Single, Topology, connect
 from worker import Failed
 
 ALREADY_RESUMED = "^LockLost.*already resumed"
@@ -27,6 +28,27 @@ def test_another_language_resumes_a_lock(topology, me, rival, name):
     eventually(lambda: topology.count(name, "holders") == 0, 20)
     with raises("^LockLost"):
         rival.resume(text=text)
+
+
+def time_left(topology: Topology, name: str) -> int:
+    """Of the lease, in ms. On a quorum, a majority has at least this much, and a majority at most."""
+    if isinstance(topology, Quorum):
+        return median_low(topology.state(server, name).get("ttl-ms") or 0 for server in topology.primaries)
+    return topology.count(name, "ttl-ms")
+
+
+@pytest.mark.new_rule
+@on(Single, Quorum, *STAND_INS)
+def test_a_queued_lock_has_a_long_ttl(topology, me, rival, name):
+    """A detached lock can have a longer TTL, and `resume` returns to the lock's own TTL, in any library."""
+    ttl = HOUR // 10
+    token = me.acquire(name=name, ttl=ttl)
+    for sender, receiver in ((me, rival), (rival, me)):
+        text = sender.detach(ttl=HOUR)
+        assert HOUR / 2 < time_left(topology, name) <= HOUR
+        assert receiver.resume(text=text) == token
+        assert ttl / 2 < time_left(topology, name) <= ttl
+    me.release()
 
 
 def is_named(worker, holder):

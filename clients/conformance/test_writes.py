@@ -30,6 +30,36 @@ def test_a_stale_write_is_rejected(topology, me, rival, name):
     rival.release()
 
 
+@pytest.mark.new_rule
+@on(Single, *STAND_INS)
+def test_a_value_is_never_an_option(topology, me, name):
+    """A key or a value of `write` is exactly one argument, and never acts as an option of `SET`."""
+    key = name + " data EX 1"
+    me.acquire(name=name)
+    for value in ("first", "nx", "a EX 1", "", "last"):
+        me.write(key=key, value=value)
+        assert topology.ask("GET", key) == [value] and topology.ask("PTTL", key) == [-1]
+    if me.library in PYTHON + NODE:  # the others' workers can pass only a string
+        for arguments in ({"key": key, "value": ["new", "xx"]}, {"key": [key, "new"], "value": "xx"}):
+            with raises("^(?!Fenced|LockLost)(?!.*may or may not have run)"):
+                me.write(**arguments)
+        assert topology.ask("GET", key) == ["last"]
+    me.release()
+
+
+@pytest.mark.new_rule
+@on(Single, *STAND_INS)
+def test_a_write_can_expire(topology, me, name):
+    """`write` has an option that sets the key's expiry. Without it, the key does not expire."""
+    key = name + "data"
+    me.acquire(name=name)
+    me.write(key=key, value="1", expiry=HOUR)
+    assert topology.ask("GET", key) == ["1"] and HOUR / 2 < topology.ask("PTTL", key)[0] <= HOUR
+    me.write(key=key, value="2")
+    assert topology.ask("PTTL", key) == [-1]
+    me.release()
+
+
 @on(Single, *STAND_INS)
 def test_a_write_after_the_release(topology, me, rival, name):
     """A write after the release is accepted until the lock has a new holder. Go and Java refuse it at once."""

@@ -247,8 +247,10 @@ class Worker:
     def release(self):
         return self.lock.release()
 
-    def detach(self):
-        return self.lock.detach()
+    async def detach(self, ttl=None):
+        if ttl is not None:
+            await done(self.lock.extend(seconds(ttl), replace_ttl=True))
+        return await done(self.lock.detach())
 
     def lost(self):
         return self.lock.lost is not None
@@ -267,8 +269,8 @@ class Worker:
         data = connect(topology, *(servers or [port])) if port or servers else self.lock.redis
         self.writer = await done(self.lock.fence(data, expiry=seconds(expiry)))
 
-    def write(self, key, value):
-        return self.writer.write(key, value)
+    def write(self, key, value, expiry=None):
+        return self.writer.write(key, value, px=expiry)
 
     def call(self, words):
         return self.writer.call(*words)
