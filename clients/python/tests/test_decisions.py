@@ -17,7 +17,7 @@ from servers import ROOT
 
 from lockfence.protocol.attempt import Attempt
 from lockfence.protocol.deadline import Deadline
-from lockfence.protocol.hold import GONE, Hold
+from lockfence.protocol.hold import LEASE_GONE, Hold
 from lockfence.protocol.memory import Memory
 from lockfence.protocol.messages import NO_ANSWER, Command, Failure, Port, Procedure, Request, Steps, Words, pause
 from lockfence.protocol.order import rank
@@ -222,6 +222,6 @@ def test_a_decision(case: Case) -> None:
     if "places" in case:
         assert sum(server.places_taken for server in world.servers) == case["places"]
     if "released" in case:  # `release` raises for "not held", and does not tell the other two apart
-        assert client.hold and (client.hold.loss(0) == GONE) == (case["released"] == "not held")
+        assert client.hold and (client.hold.loss(0) == LEASE_GONE) == (case["released"] == "not held")
     for server, least in zip(world.servers, case.get("releases", []), strict=False):
         assert server.releases >= least

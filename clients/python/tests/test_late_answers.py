@@ -6,7 +6,7 @@ import pytest
 from test_decisions import Job, World
 from test_protocol import HANGS, ONE, THREE, Port
 
-from lockfence.protocol.hold import BROKEN, Hold
+from lockfence.protocol.hold import LEASE_GONE, Hold
 from lockfence.protocol.info import read_info
 from lockfence.protocol.messages import NO_ANSWER, Failure
 from lockfence.protocol.terms import Grant
@@ -50,11 +50,11 @@ def test_an_answer_from_before_the_last_renewal_is_no_evidence_but_the_next_is(t
     world, hold = world_of(*[answer] * len(terms.servers)), hold_on(terms)
     ended = start(world, lambda port: hold.keep(port, lambda: True, [hold]))
     world.run_until(21_000)
-    assert hold.loss(world.time) == BROKEN and ended[1] >= 20
+    assert hold.loss(world.time) == LEASE_GONE and ended[1] >= 20
 
 
 @pytest.mark.parametrize("seconds", [None, 30], ids=["owned", "extend"])
-@pytest.mark.parametrize(("asked_at", "renewed_at", "loss"), [(100, 200, None), (200, 100, BROKEN)])
+@pytest.mark.parametrize(("asked_at", "renewed_at", "loss"), [(100, 200, None), (200, 100, LEASE_GONE)])
 def test_only_a_renewal_that_was_sent_later_outdates_the_answer_to_a_call(seconds, asked_at, renewed_at, loss):
     world = world_of(lambda words, ms: (GONE[words[0]], 900) if round(ms) == asked_at else (1, 300))
     hold, calls = hold_on(ONE, renews=False), []

@@ -16,7 +16,7 @@ from ..acquisition import Acquisition
 from ..backend import Backend
 from ..factory import BaseLockfence
 from ..lock import BaseLock
-from ..protocol.hold import GONE
+from ..protocol.hold import LEASE_GONE
 from ..store import STAND_INS, Store
 from ..transport.clients import is_for_asyncio
 from ..transport.locks.aio import AsyncDrivers
@@ -112,7 +112,7 @@ class _TableBackend(Backend):
         owners = self._table.break_lock(self.drivers.servers.clients[0].encode(name))
         for reference in self.acquisitions.valuerefs():
             if (acquisition := reference()) and acquisition.hold and acquisition.hold.owner in owners:
-                acquisition.hold.lose(GONE)
+                acquisition.hold.lose(LEASE_GONE)
 
     def _new_router(self, servers: Servers, reactor: Reactor, background: Router | None) -> Router:
         return TableRouter(self._table, servers, reactor, background)
