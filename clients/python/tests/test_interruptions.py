@@ -159,7 +159,7 @@ def test_nothing_leaks(server, client, name, monkeypatch):
         by_hand.close()
         asyncio.run(main(for_tasks))
     del by_hand
-    eventually(lambda: connections() == 3)
+    eventually(lambda: connections() == 2)  # one pool, and the renewals
     assert not any(loop() for loop in loops)
     shared.close()
     eventually(lambda: connections() == 0)

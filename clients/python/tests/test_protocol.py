@@ -134,8 +134,8 @@ def test_a_try_that_a_rival_has_just_beaten_waits_a_moment_for_the_queue_server(
 @pytest.mark.parametrize(("waited", "requests"), [(1, 1), (20, 2)])
 def test_only_a_long_wait_needs_a_second_request(waited, requests):
     def answer(server, words):
-        port.time += waited if b"WAIT" in words else 0
-        return 7 if b"WAIT" in words else [b"token", 7]
+        port.time += waited if b"KEEP" in words else 0
+        return 7 if b"KEEP" in words else [b"token", 7]
 
     port = Port(answer)
     grant = port.run(Attempt(ONE, b"me", Deadline(port.time, inf), Memory()).run(port, may_block=True))
@@ -169,7 +169,7 @@ def test_a_quorums_wait_that_times_out_calls_no_free_lock_held(refusing):
 def test_a_wait_that_times_out_tells_a_quarantine_from_a_holder(reply, failures, early):
     def answer(server, words):
         if b"WAIT" not in words:
-            return reply
+            return None if b"KEEP" in words else reply
         port.time += int(words[words.index(b"WAIT") + 1]) / 1000 - early
         return None
 
@@ -211,7 +211,19 @@ def test_a_waiter_sends_one_short_request_at_a_time():
     port = Port(answer)
     grant = port.run(Attempt(ONE, b"me", Deadline(port.time, inf), Memory()).run(port, may_block=True))
     assert grant.token == 7 and grant.sent == pytest.approx(1002)
-    assert asked == [(b"WAIT", b"1000", b"KEEP", b"4000")] * 3
+    assert asked == [(b"KEEP", b"4000"), *[(b"WAIT", b"1000", b"KEEP", b"4000")] * 2]
+
+
+def test_a_lock_that_was_just_busy_gets_no_first_try():
+    def answer(server, words):
+        blocking.append(b"WAIT" in words)
+        return 7 if b"WAIT" in words else None
+
+    port, memory, blocking = Port(answer), Memory(), []
+    for pause in (0, 0.5, 0.6):
+        port.time += pause
+        assert port.run(Attempt(ONE, b"me", Deadline(port.time, inf), memory).run(port, may_block=True))
+    assert blocking == [False, True, True, False, True]
 
 
 def test_a_far_server_is_heard_if_the_near_ones_cannot_agree():

@@ -147,7 +147,8 @@ def test_a_quorum_releases_an_unconfirmed_lease(relays: list[Relay]) -> None:
 
 @pytest.mark.parametrize("times", [1, inf])
 @pytest.mark.usefixtures("no_checks")
-def test_a_member_of_a_batch(relay: Relay, name: str, times: float) -> None:
+def test_a_member_of_a_batch(relay: Relay, name: str, times: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lockfence.transport.locks.deferral.PLAIN_FOR", 0)  # earlier batches get null receipts
     names = [f"{name}{number:02}" for number in range(31)]
     unconfirmed = unconfirm(relay, ACQUIRE, times, key=names[-2])
     group = Lockfence(relay.client()).lock_all(names, 600)

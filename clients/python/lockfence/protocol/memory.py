@@ -9,7 +9,8 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 QUEUE_KNOWN_FOR = 1.0
-"""Seconds. Without this, each holder's next round would take the other servers away from the head."""
+"""Seconds. Without this, each holder's next round would take the other servers away from the head. On a single server,
+each wait for a busy lock would begin with a useless try."""
 MOST_ENTRIES = 1024
 
 

@@ -16,8 +16,8 @@ from .exchange import Connection, Exchange, RequestExchange
 from .receipts import CHECK, Receipts, SpareKeys
 
 ACQUIRE, EXTEND = b"LOCK.ACQUIRE", b"LOCK.EXTEND"
-MOST_HELD = 8
-"""A confirmation costs a round trip to the primary, which only more open requests repay."""
+MOST_HELD = 1
+"""A lone request saves the confirmation's round trip. More would wait for the replicas one after another."""
 PLAIN_FOR = 5.0
 """Seconds without DEFER after a null receipt. The setting can be turned on at any time."""
 
