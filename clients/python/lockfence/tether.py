@@ -49,11 +49,13 @@ def _tell_through(reference: ref[Tether], method: WeakMethod[OnLost], reason: Lo
 
 def note_worker(use: Use) -> None:
     """The current thread or task relies on this hold. The caller's own thread and `on_lost` do not count."""
-    if not use.is_block and (asyncio._get_running_loop() or this_thread() not in (use.caller, use.told_in)):
+    if use.workers is not None and (asyncio._get_running_loop() or this_thread() not in (use.caller, use.told_in)):
         use.workers[_this_job() or this_worker()] = None
 
 
 def has_other_worker(use: Use) -> bool:
+    if use.workers is None:
+        return False
     own = this_worker() if asyncio._get_running_loop() else None
     workers = [reference() for reference in use.workers.keyrefs()]  # a copy, because other threads add to it
     return any(worker and worker is not own and not worker.done() for worker in workers)

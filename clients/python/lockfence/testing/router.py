@@ -10,9 +10,9 @@ from ..transport import clock
 from ..transport.locks.aio import AsyncReactor
 from ..transport.locks.blocking import renewal_loop
 from ..transport.locks.link import Link, Reactor
-from ..transport.locks.loop import Timer
 from ..transport.locks.quorum import Servers
 from ..transport.locks.router import Call, Router
+from ..transport.locks.timers import Timer
 from ..transport.locks.voter import Endpoint
 from .table import Table, number_after
 

@@ -15,10 +15,11 @@ from ...protocol.messages import Procedure
 from .. import clock, host, tcp
 from ..local_queue import LocalQueues
 from .driver import Driver, Drivers
-from .link import DISCONNECTED, Link, State, Timer
+from .link import DISCONNECTED, Link, State
 from .pacer import Pacer
 from .quorum import Servers
 from .router import Job, Router, reporting
+from .timers import Timer, Timers
 from .voter import Endpoint
 
 T = TypeVar("T")
@@ -47,6 +48,9 @@ class AsyncReactor:
         self.connecting: set[asyncio.Task[None]] = set()
         self.tenants: WeakSet[Tenant] = WeakSet()
         self.is_closed = False
+        self._timers = Timers()
+        self._alarm: asyncio.TimerHandle | None = None
+        self._alarm_at = inf
         # A loop closes its generators after its last task has ended. There is no other hook for that moment.
         self._life = self._live()
         with suppress(StopIteration):
@@ -78,7 +82,22 @@ class AsyncReactor:
         return StreamLink(self, servers, endpoint)
 
     def call_at(self, time: float, callback: Callable[[], object]) -> Timer:
-        return self.loop.call_later(time - clock.now(), callback)
+        """All timers share one of asyncio's, which are several times more expensive."""
+        if time < self._alarm_at:
+            self._set_alarm(time)
+        return self._timers.add(time, callback)
+
+    def _set_alarm(self, time: float) -> None:
+        if self._alarm:
+            self._alarm.cancel()
+        self._alarm_at = time
+        self._alarm = None if time == inf else self.loop.call_later(time - clock.now(), self._ring)
+
+    def _ring(self) -> None:
+        try:
+            self._timers.run_due()
+        finally:
+            self._set_alarm(self._timers.earliest())
 
     def post(self, callback: Callable[[], object]) -> None:
         with suppress(RuntimeError):  # the loop is closed
