@@ -65,8 +65,9 @@ def test_a_busy_lock_keeps_no_other_task_waiting(relay: Relay, locks: Lockfence,
 def test_a_cancelled_try_leaves_nothing_and_fails_no_other(
     relay: Relay, locks: Lockfence, name: str, is_busy: bool
 ) -> None:
+    holder = locks.lock(name, 600)
     if is_busy:
-        assert (holder := locks.lock(name, 600)).acquire()
+        assert holder.acquire()
 
     async def work(for_tasks: lockfence.asyncio.Lockfence) -> None:
         await use(for_tasks, name + "connect")
