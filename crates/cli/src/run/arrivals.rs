@@ -4,10 +4,10 @@ use std::mem;
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
-use nix::unistd::{Pid, getpgid, getpgrp};
+use nix::unistd::{getpgid, getpgrp};
 use tokio::time::{Instant, sleep_until};
 
-use super::processes;
+use super::processes::{self, Descendant};
 use super::witness::Witness;
 use crate::signals::{Received, Signals};
 
@@ -32,15 +32,16 @@ pub(super) enum Reach {
     Keyboard,
     /// The process group of lockfence, from another sender.
     Group,
+    /// Every process of a service. Snaps and `systemd-run --scope` leave its cgroup, and then get nothing from systemd.
     Everyone,
 }
 
 impl Reach {
-    pub(super) fn includes(self, process: Pid) -> bool {
+    pub(super) fn includes(self, process: &Descendant) -> bool {
         match self {
             Self::Lockfence => false,
-            Self::Keyboard | Self::Group => getpgid(Some(process)) == Ok(getpgrp()),
-            Self::Everyone => true,
+            Self::Keyboard | Self::Group => getpgid(Some(process.pid)) == Ok(getpgrp()),
+            Self::Everyone => process.shares_cgroup(),
         }
     }
 }

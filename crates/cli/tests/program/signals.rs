@@ -57,6 +57,18 @@ fn ready(server: &Server, between: &str, script: &str) -> Running {
     run
 }
 
+/// Like [`ready`], but the script first covers a file of /proc with this text, in a mount namespace of its run.
+fn ready_with_proc_file(server: &Server, file: &str, text: &str, script: &str) -> Running {
+    let cover = server.dir().join("cover");
+    fs::write(&cover, text).unwrap();
+    let mut command = with_usual_signals("unshare");
+    command.env("LOCKFENCE_NODES", server.url()).args(["-Urm", PROGRAM, "run", "-l", "lock", "sh", "-c"]);
+    command.arg(format!("mount --bind {} /proc/{file} || exit; {script}", cover.display()));
+    let run = start(command.process_group(0));
+    assert_eq!(run.line(), "ready");
+    run
+}
+
 fn assert_each_arrives_once(between: &str, senders: &[Sender], signals: &[Signal]) {
     let server = server();
     let run = ready(&server, between, JOB);
@@ -135,6 +147,34 @@ fn a_signal_to_the_group_reaches_a_worker_that_has_left_it() {
     let run = ready(&server, "", "setsid sh -c 'sleep 0.3; echo ready; exec sleep 600'; true");
     to_group(run.pid(), Signal::SIGTERM);
     run.end().code(143);
+}
+
+/// LXC shows the container's uptime, and systemd's `ProcSubset=pid` hides the file.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_worker_outside_the_group_gets_the_signal_whatever_proc_shows_as_uptime() {
+    let server = server();
+    let script = "setsid sh -c 'sleep 0.3; echo ready; exec sleep 600'; true";
+    let run = ready_with_proc_file(&server, "uptime", "1.00 1.00\n", script);
+    to_group(run.pid(), Signal::SIGTERM);
+    run.end().code(143);
+}
+
+/// Snaps and `systemd-run --scope` leave the service's cgroup, so systemd does not signal them.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_job_that_has_left_the_cgroup_gets_the_signal_of_its_service() {
+    let server = server();
+    let run = ready_with_proc_file(&server, "$$/cgroup", "another cgroup\n", JOB);
+    let keeper = children(run.pid())[0];
+    for signal in [Signal::SIGTERM, Signal::SIGUSR1] {
+        [run.pid(), keeper, children(keeper)[1]].into_iter().for_each(|pid| kill(pid, signal).unwrap());
+        assert_eq!(format!("SIG{}", run.line()), signal.as_str());
+        sleep(APART);
+    }
+    run.signal(Signal::SIGUSR2);
+    assert_eq!(run.line_or_end(), None);
+    run.end().code(7);
 }
 
 #[test]
