@@ -177,6 +177,19 @@ fn a_job_that_has_left_the_cgroup_gets_the_signal_of_its_service() {
     run.end().code(7);
 }
 
+/// Meanwhile the rest of the job would run on, perhaps beyond its lease.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_loss_does_not_wait_for_a_process_that_is_slow_to_suspend() {
+    let server = server();
+    let still_running = format!("1 (sh) R{}", " 0".repeat(20));
+    let script = "echo ready; for _ in $(seq 1000); do sleep 0.05; grep -o ') T ' /proc/$$/stat; done & wait";
+    let run = ready_with_proc_file(&server, "$$/task/$$/stat", &still_running, script);
+    cmd!(server.connect(), "LOCK.BREAK", "lock").no_err();
+    assert_eq!(run.line_or_end(), None);
+    run.end().code(118);
+}
+
 #[test]
 fn a_child_that_is_forked_meanwhile_gets_the_signal() {
     let server = server();
