@@ -25,8 +25,6 @@ final class LettuceDriver implements Driver {
     private static final Duration TIMEOUT = Duration.ofSeconds(2);
     private static final Duration HALF_TIMEOUT = TIMEOUT.dividedBy(2);
     private static final Duration BLOCKING_TIMEOUT = TIMEOUT.plusSeconds(1);
-    /** Lettuce's own default, because the first connection also loads Lettuce and Netty. A shorter one on the URI applies too. */
-    private static final Duration FIRST_CONNECT_TIMEOUT = Duration.ofMinutes(1);
 
     /** A longer request gets a connection of its own, and the client's timeout. The kernel hides an upload's progress. */
     private static final int MAX_SHARED_BYTES = 64 << 10;
@@ -68,6 +66,10 @@ final class LettuceDriver implements Driver {
     /** A request's primary, and the shared connection once it reaches that primary. */
     private record Route(CompletableFuture<Node> node, CompletableFuture<Link> link) {}
 
+    private interface Wait<E extends Exception> {
+        void until(Deadline end, CompletableFuture<?> future) throws E;
+    }
+
     LettuceDriver(Supplier<AbstractRedisClient> clients) {
         Versions.require("Lettuce 6.3", () -> {
             BiConsumer<StatefulConnection<?, ?>, RedisConnectionStateListener> unused = StatefulConnection::addListener;
@@ -94,7 +96,7 @@ final class LettuceDriver implements Driver {
     @Override
     public Object ask(Request request, Optional<Deadline> waitEnds, Runnable onTurn) throws InterruptedException {
         Route route = route(request);
-        if (!connectDeadline().await(route.link) || route.link.isCompletedExceptionally()) {
+        if (!awaitConnection(route, Deadline::await) || route.link.isCompletedExceptionally()) {
             onTurn.run();
             return deliver(request, route, true);
         }
@@ -173,8 +175,18 @@ final class LettuceDriver implements Driver {
         Deadline.after(TIMEOUT).awaitUninterruptibly(pool.disconnect());
     }
 
-    private Deadline connectDeadline() {
-        return Deadline.after(connected == null ? FIRST_CONNECT_TIMEOUT : TIMEOUT);
+    /** Says whether the route is done. */
+    private <E extends Exception> boolean awaitConnection(Route route, Wait<E> wait) throws E {
+        Deadline began = Deadline.now();
+        boolean isFirst = connected == null;
+        while (!route.link.isDone()) {
+            Deadline end = isFirst ? pool.startup.endOfWait(began) : began.plus(TIMEOUT);
+            if (end.hasPassed()) {
+                return false;
+            }
+            wait.until(end, route.link);
+        }
+        return true;
     }
 
     /** 0 or less if there is none. */
@@ -204,7 +216,7 @@ final class LettuceDriver implements Driver {
 
     private Route awaitRoute(Request request) {
         Route route = route(request);
-        connectDeadline().awaitUninterruptibly(route.link);
+        awaitConnection(route, Deadline::awaitUninterruptibly);
         return route;
     }
 

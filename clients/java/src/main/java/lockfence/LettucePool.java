@@ -40,6 +40,8 @@ final class LettucePool {
         }
     }
 
+    final LettuceStartup startup = new LettuceStartup();
+
     private final Supplier<AbstractRedisClient> clients;
     private final Consumer<Link> onOpen;
     private final Function<Runnable, Future<?>> afterIdleTime;
@@ -318,8 +320,10 @@ final class LettucePool {
         RedisURI primary = announced;
         return CompletableFuture.supplyAsync(
                 () -> {
-                    AbstractRedisClient client = clients.get();
-                    Link link = new Link(client, connect(client, primary), born);
+                    Link link = startup.watch(() -> {
+                        AbstractRedisClient client = clients.get();
+                        return new Link(client, connect(client, primary), born);
+                    });
                     onOpen.accept(link);
                     open.add(link);
                     return link;
