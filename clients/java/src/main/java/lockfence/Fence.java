@@ -41,7 +41,7 @@ public final class Fence {
      * Sets a key, provided that the fencing token is still valid.
      *
      * @param value a string, byte array or number
-     * @param options options for {@code SET}, such as {@code "EX", 60}
+     * @param options options for {@code SET}, such as {@code "NX"}
      * @return false if {@code SET} replied with null, for example because {@code NX} prevented the write
      * @throws FencedException if the fence has seen a newer token or has expired. Nothing was changed
      * @throws UnavailableException if the server is unavailable. Check {@link UnavailableException#mayHaveRun} before
@@ -52,6 +52,15 @@ public final class Fence {
             return transaction(tx -> tx.write(key, value, options)).get(0) != null;
         }
         return server.write(withToken("FENCE.WRITE").with(key, value).with(options)) != null;
+    }
+
+    /**
+     * Sets a key like {@link #write(String, Object, Object...)}, and makes it expire.
+     *
+     * @param expiry the key's TTL, at least 1 ms
+     */
+    public boolean write(String key, Object value, Duration expiry, Object... options) {
+        return write(key, value, Transaction.withExpiry(expiry, options));
     }
 
     /**

@@ -1,6 +1,7 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
@@ -11,11 +12,14 @@ import net.javacrumbs.shedlock.core.SimpleLock;
  * A ShedLock {@code LockProvider} that uses lockfence locks. A lock's name is the job's name, or {@code prefix:name} if
  * you give a prefix.
  *
- * <p>ShedLock never waits for a lock, so a job that is due while locking is unavailable is skipped.
+ * <p>A job that is due while the server has paused locking, as after a replica's failure, waits for up to a minute. It
+ * then runs on one host.
  */
 public final class LockfenceLockProvider implements ExtensibleLockProvider {
     private static final LockOptions FIXED =
             LockOptions.defaults().renewedWhile(() -> false, "its job has run for longer than lockAtMostFor");
+    /** Longer than a pause, which usually ends after 15 s. */
+    private static final Duration MAX_WAIT_IN_A_PAUSE = Duration.ofMinutes(1);
 
     private final Lockfence locks;
     private final String prefix;
@@ -74,15 +78,18 @@ public final class LockfenceLockProvider implements ExtensibleLockProvider {
     }
 
     /**
-     * Makes one attempt to acquire a job's lock, and returns empty if another client holds it.
+     * Acquires a job's lock, and returns empty if another client holds it. If the server has paused locking, this waits
+     * for up to a minute, and returns empty if another client gets the lock first.
      *
-     * @throws UnavailableException if the server does not answer, or is temporarily refusing requests
+     * @throws UnavailableException if the server is unavailable, or the pause outlasts the wait. An interrupt also ends
+     *     the wait, and the thread's interrupt status is preserved
      */
     @Override
     public Optional<SimpleLock> lock(LockConfiguration configuration) {
-        Optional<HeldLock> held = locks.tryAcquire(
-                prefix + configuration.getName(),
-                optionsOf(configuration.getLockAtMostFor(), configuration.getLockAtLeastFor()));
+        String name = Names.checked(prefix + configuration.getName());
+        LockOptions times = optionsOf(configuration.getLockAtMostFor(), configuration.getLockAtLeastFor());
+        Optional<HeldLock> held =
+                locks.observeWait(List.of(name), new JobAttempt(locks, name, times, MAX_WAIT_IN_A_PAUSE));
         held.ifPresent(lock -> RunningJobs.add(configuration.getName(), lock));
         return held.map(lock -> new JobLock(configuration.getName(), lock));
     }

@@ -42,7 +42,8 @@ final class Resume {
             }
         }
         throw new LockLostException("lock " + Names.quoted(lock.name())
-                + " is lost: it was already resumed, or it expired, or was released or broken");
+                + " is lost: it was already resumed, or it expired or was released or broken,"
+                + " or the server restarted or failed over");
     }
 
     private Optional<Renewal> takeOverAs(String owner) {
@@ -66,13 +67,19 @@ final class Resume {
                         lock.options().ttl.toMillis())
                 .with("OWNER", owner);
         try {
-            return Long.valueOf(1).equals(session.sendPastMigration(request, session.driver::call));
+            if (Long.valueOf(1).equals(session.sendPastMigration(request, session.driver::call))) {
+                return true;
+            }
         } catch (LockfenceException failure) {
             if (ServerErrors.hasCode(failure, "WRONGTYPE")) {
                 return false;
             }
             throw failure;
         }
+        // After a crash or an eviction, the new owner has taken over the lease's stand-in, for which the task would
+        // wait.
+        new Release(session, lock.name(), owner, lock.options().ttl, session.now()).now();
+        return false;
     }
 
     /** Removes the owner, so that two resumes never share one. */

@@ -13,7 +13,10 @@ import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
 import com.google.gson.JsonParser;
 import java.nio.file.Files;
+import java.time.Duration;
+import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CountDownLatch;
@@ -154,6 +157,58 @@ class DetachedTest extends Scenario {
         assertThrows(LockLostException.class, () -> locks.resume(text));
         server.send("SET", "a", "overwritten");
         assertThrows(LockLostException.class, () -> locks.resume(text));
+    }
+
+    @EachDriver
+    void aResumeAfterACrashLeavesNoStandIn(String driver) throws Exception {
+        Server server = server("--lockfence.lease-file", "yes");
+        Lockfence before = connect(driver, server);
+        String queued = before.acquire("queued", LONG).detach();
+        String running = before.acquire("running", LONG).detach();
+        before.resume(running);
+        before.close();
+        server.crash();
+        assertEquals(1, server.count("queued", "holders"));
+
+        Lockfence locks = connect(driver, server);
+        assertContains("restarted or failed over", assertThrows(LockLostException.class, () -> locks.resume(queued)));
+        assertEquals(0, server.count("queued", "holders"));
+        assertThrows(LockLostException.class, () -> locks.resume(running));
+        assertEquals(1, server.count("running", "holders"), "the first resume may still be at work");
+    }
+
+    @Test
+    void aLossByACrashIsNotBlamedOnABreak() throws Exception {
+        Server server = server("--lockfence.lease-file", "yes");
+        Lockfence locks = connect("jedis", server);
+        HeldLock lock = locks.acquire("a", LONG);
+        server.crash();
+        assertContains("restart", assertThrows(LockLostException.class, lock::detach));
+    }
+
+    @EachDriver
+    void aDetachedLeaseHasItsOwnTimeUntilTheResume(String driver) throws Exception {
+        Server server = server();
+        Lockfence locks = connect(driver, server);
+        String text = locks.acquire("a", LONG).detach(HOUR.multipliedBy(10));
+        assertTrue(server.count("a", "ttl-ms") > 9 * HOUR.toMillis());
+        assertEquals(HOUR, Detached.parse(text).options().ttl);
+        HeldLock resumed = locks.resume(text);
+        assertEquals(1, Math.round(server.count("a", "ttl-ms") / (double) HOUR.toMillis()));
+        resumed.detach(Duration.ofMinutes(10));
+        assertTrue(server.count("a", "ttl-ms") <= Duration.ofMinutes(10).toMillis());
+    }
+
+    @Test
+    void aLockKeepsItsTtlIfTheTimeForDetachIsRefused() throws Exception {
+        Server server = server("--lockfence.max-ttl-ms", String.valueOf(2 * HOUR.toMillis()));
+        HeldLock lock = connect("jedis", server).acquire("a", LONG);
+        for (Duration invalid : Arrays.asList(null, Duration.ZERO, HOUR.negated(), ChronoUnit.FOREVER.getDuration())) {
+            assertContains("ttl", assertThrows(IllegalArgumentException.class, () -> lock.detach(invalid)));
+        }
+        assertContains(
+                "ttl-ms", assertThrowsExactly(LockfenceException.class, () -> lock.detach(HOUR.multipliedBy(3))));
+        assertEquals(HOUR, Detached.parse(lock.detach()).options().ttl);
     }
 
     @Test

@@ -3,6 +3,7 @@ package lockfence;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
@@ -89,6 +90,26 @@ class LateAnswersTest {
         var unused = clock.schedule(20_000 * SimulatedClock.MS, false, () -> late.complete(1L));
         new HeldLock(session, List.of(lease), OPTIONS.holdAtLeast(MINUTE)).detach();
         assertTrue(late.isDone());
+    }
+
+    @Test
+    void aLockIsDetachedForLongerOnlyAfterALateRenewal() {
+        Renewal lease = holdUntil(2100, "LOCK.EXTEND", OPTIONS);
+        var unused = clock.schedule(4000 * SimulatedClock.MS, false, () -> {
+            ttlsSent.clear();
+            late.complete(1L);
+        });
+        new HeldLock(session, List.of(lease), OPTIONS).detach(MINUTE);
+        assertEquals(List.of(MINUTE.toMillis()), ttlsSent);
+    }
+
+    @Test
+    void aLockStaysHeldIfALateRenewalCouldStillShortenItsDetachedLease() {
+        Renewal lease = holdUntil(2100, "LOCK.EXTEND", OPTIONS);
+        HeldLock lock = new HeldLock(session, List.of(lease), OPTIONS);
+        assertThrows(UnavailableException.class, () -> lock.detach(MINUTE));
+        assertTrue(lock.isHeld());
+        assertEquals(OPTIONS.ttl, lease.ttl());
     }
 
     @Test

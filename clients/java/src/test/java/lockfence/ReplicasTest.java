@@ -8,7 +8,6 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
-import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
@@ -21,8 +20,6 @@ import lockfence.kit.Server;
 import lockfence.kit.Task;
 import lockfence.kit.Tuned;
 import lockfence.kit.Tuned.Option;
-import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
-import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -167,10 +164,7 @@ class ReplicasTest extends Scenario {
         Lockfence locks = connect(driver, primary);
         HeldLock held = locks.acquire("held", LONG);
         String detached = locks.acquire("detached", LONG).detach();
-        var shedLock = new DefaultLockingTaskExecutor(new LockfenceLockProvider(locks));
-        Runnable job = () -> primary.send("INCR", "runs");
         List<Runnable> calls = List.of(
-                () -> shedLock.executeWithLock(job, new LockConfiguration(Instant.now(), "job", HOUR, Duration.ZERO)),
                 () -> locks.tryAcquire("free").orElseThrow().close(),
                 () -> assertTrue(locks.getLock("reentrant").tryLock()),
                 () -> locks.resume(detached).close(),
@@ -187,7 +181,7 @@ class ReplicasTest extends Scenario {
         }
         primary.send("CONFIG", "SET", "lockfence.replica-wait-ms", 0);
         calls.forEach(Runnable::run);
-        assertEquals(List.of("1", "1"), primary.send("MGET", "runs", "n"));
+        assertEquals("1", primary.send("GET", "n"));
     }
 
     @EachDriver

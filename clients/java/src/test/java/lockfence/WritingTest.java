@@ -47,6 +47,29 @@ class WritingTest extends Scenario {
     }
 
     @EachDriver
+    void everyWriteTakesAnExpiryAndOneValue(String driver) throws Exception {
+        Server server = server();
+        Lockfence locks = connect(driver, server);
+        HeldLock lock = locks.acquire("a", LONG);
+        HeldLock group = locks.acquireAll(List.of("b", "c"), LONG);
+        assertTrue(lock.write("lock", "nx", HOUR));
+        assertTrue(group.write("group", "nx", HOUR));
+        assertTrue(lock.fence(locks).write("fence", "nx", HOUR));
+        assertTrue(group.fence(locks).write("fences", "nx", HOUR, "NX"));
+        lock.transaction(tx -> tx.write("transaction", "nx", HOUR));
+
+        assertFalse(lock.write("lock", "other", HOUR, "NX"));
+        assertContains(
+                "expiry", assertThrows(IllegalArgumentException.class, () -> lock.write("lock", 1, Duration.ZERO)));
+        assertThrows(IllegalArgumentException.class, () -> lock.write("lock", List.of("other", "XX")));
+        assertThrows(IllegalArgumentException.class, () -> lock.write("lock", new String[] {"other", "XX"}));
+        for (String key : List.of("lock", "group", "fence", "fences", "transaction")) {
+            assertEquals("nx", server.send("GET", key));
+            assertEquals(1, Math.round((Long) server.send("PTTL", key) / (double) HOUR.toMillis()), key);
+        }
+    }
+
+    @EachDriver
     void repliesOfEveryShapeComeBack(String driver) throws Exception {
         HeldLock lock = connect(driver, server()).acquire("a", LONG);
         assertTrue(lock.write("text", "ü".getBytes(UTF_8), "EX", 60));

@@ -128,7 +128,7 @@ public final class Worker {
                 return lock.token();
             }
             case "detach" -> {
-                return lock.detach();
+                return millis(arguments, "ttl").map(lock::detach).orElseGet(lock::detach);
             }
             case "fence" -> fence = fenceOf(lock, arguments);
             case "release" -> lock.close();
@@ -167,7 +167,7 @@ public final class Worker {
             case "lost" -> {
                 return !lock.isHeld();
             }
-            case "write" -> write(text(arguments, "key"), text(arguments, "value"));
+            case "write" -> write(text(arguments, "key"), text(arguments, "value"), millis(arguments, "expiry"));
             case "transaction" -> {
                 return transaction(arguments.getAsJsonArray("commands"));
             }
@@ -252,11 +252,11 @@ public final class Worker {
         return DATA.get(key).locks();
     }
 
-    private void write(String key, String value) {
+    private void write(String key, String value, Optional<Duration> expiry) {
         if (fence == null) {
-            lock.write(key, value);
+            expiry.ifPresentOrElse(time -> lock.write(key, value, time), () -> lock.write(key, value));
         } else {
-            fence.write(key, value);
+            expiry.ifPresentOrElse(time -> fence.write(key, value, time), () -> fence.write(key, value));
         }
     }
 

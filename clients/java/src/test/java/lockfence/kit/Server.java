@@ -42,7 +42,7 @@ public final class Server implements AutoCloseable {
     public static Server start(String... options) throws Exception {
         Server server = new Server(List.of(options));
         for (int attempt = 0; attempt < START_ATTEMPTS; attempt++) {
-            if (server.launch()) {
+            if (server.launch(Programs.freePort())) {
                 return server;
             }
         }
@@ -67,8 +67,8 @@ public final class Server implements AutoCloseable {
                 .orElseThrow(() -> new AssertionError("no module: run `cargo build`, or set LOCKFENCE_MODULE"));
     }
 
-    private boolean launch() throws Exception {
-        port = Programs.freePort();
+    private boolean launch(int port) throws Exception {
+        this.port = port;
         Files.writeString(folder.resolve("redis.conf"), ""); // a sentinel needs one
         List<String> command = new ArrayList<>(List.of("redis-server", "redis.conf", "--bind", HOST, "--save", ""));
         command.addAll(List.of("--port", String.valueOf(port), "--cluster-port", String.valueOf(Programs.freePort())));
@@ -132,6 +132,12 @@ public final class Server implements AutoCloseable {
 
     public void kill() {
         process.destroyForcibly().onExit().join();
+    }
+
+    /** Kills the server, and starts it again on its port and folder. */
+    public void crash() throws Exception {
+        kill();
+        eventually(() -> launch(port));
     }
 
     private void signal(String name) throws IOException, InterruptedException {
