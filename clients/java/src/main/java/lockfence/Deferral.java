@@ -1,8 +1,10 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 
@@ -41,9 +43,31 @@ final class Deferral {
         }
         boolean isAmongMany = open.getAndIncrement() >= MAX_HELD;
         CompletableFuture<Object> result = isAmongMany && mayDefer(request)
-                ? transmit.apply(Form.DEFERRED).thenCompose(reply -> confirm(request, reply))
+                ? transmit.apply(Form.DEFERRED).thenCompose(reply -> confirm(request, reply, Background.THREADS))
                 : transmit.apply(Form.PLAIN);
         return result.whenComplete((usual, failure) -> open.decrementAndGet());
+    }
+
+    /**
+     * For a pipeline that has a connection of its own, and so needs only one {@code CONFIRM} after its last reply. All
+     * outcomes are done when this returns, as are those that {@code transmit} returns.
+     */
+    List<CompletableFuture<Object>> sendTogether(
+            List<Request> requests, Function<List<Request>, List<CompletableFuture<Object>>> transmit) {
+        if (!requests.stream().allMatch(Request::isDeferrable)) {
+            return transmit.apply(requests);
+        }
+        List<CompletableFuture<Object>> replies =
+                transmit.apply(requests.stream().map(Form.DEFERRED::of).toList());
+        List<Runnable> confirmations = new ArrayList<>();
+        List<CompletableFuture<Object>> outcomes = new ArrayList<>();
+        for (int index = 0; index < requests.size(); index++) {
+            Request request = requests.get(index);
+            outcomes.add(replies.get(index).thenCompose(reply -> confirm(request, reply, confirmations::add)));
+        }
+        confirmations.forEach(Runnable::run);
+        outcomes.forEach(Deadline.after(Deadline.FOREVER)::awaitUninterruptibly);
+        return outcomes;
     }
 
     /** Waits for the confirmation of a transaction, which shares its {@code CONFIRM} with deferred replies. */
@@ -64,7 +88,7 @@ final class Deferral {
                 && !receipts.isForbidden();
     }
 
-    private CompletableFuture<Object> confirm(Request request, Object reply) {
+    private CompletableFuture<Object> confirm(Request request, Object reply, Executor sender) {
         Object usual = Form.DEFERRED.usualReply(reply);
         if (!Form.isPair(reply)) {
             return CompletableFuture.completedFuture(usual);
@@ -74,7 +98,7 @@ final class Deferral {
             plainUntil = Deadline.after(PLAIN_FOR);
             return CompletableFuture.completedFuture(usual);
         }
-        return receipts.confirm(Request.confirmation(request.key(), ANY_TOKEN, receipt), Background.THREADS)
+        return receipts.confirm(Request.confirmation(request.key(), ANY_TOKEN, receipt), sender)
                 .handle((confirmed, failure) -> {
                     if (failure != null) {
                         throw UnavailableException.unconfirmed("request", Background.unwrap(failure));

@@ -41,6 +41,11 @@ interface Driver {
         return false;
     }
 
+    /** Whether a crowd of single requests now shares its round trips, and so does not delay the requests of other locks. */
+    default boolean canMultiplex() {
+        return false;
+    }
+
     /**
      * Sends requests for different locks without waiting for each reply, and returns their outcomes once all have ended,
      * even if the thread is interrupted. The driver need not repeat a request that fails.

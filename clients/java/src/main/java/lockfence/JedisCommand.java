@@ -19,11 +19,20 @@ final class JedisCommand {
     }
 
     Object runOn(Connection connection) {
+        return connection.executeCommand(argumentsToSend());
+    }
+
+    /** The caller reads the reply. */
+    void sendOn(Connection connection) {
+        connection.sendCommand(argumentsToSend());
+    }
+
+    private CommandArguments argumentsToSend() {
         byte[] command = request.command().getBytes(UTF_8);
         CommandArguments arguments = new CommandArguments(() -> command)
                 .addObjects(request.arguments().toArray());
         isSent = true;
-        return connection.executeCommand(arguments);
+        return arguments;
     }
 
     /** A node that redirects a command has not run it. */

@@ -126,6 +126,11 @@ final class LettuceDriver implements Driver {
     }
 
     @Override
+    public boolean canMultiplex() {
+        return canPipeline();
+    }
+
+    @Override
     public List<CompletableFuture<Object>> pipeline(List<Request> requests) {
         List<CompletableFuture<Object>> replies = requests.stream()
                 .map(request -> (request.isRelease() ? releasingBatches : takingBatches)

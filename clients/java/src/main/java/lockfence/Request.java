@@ -74,6 +74,10 @@ record Request(String command, List<byte[]> arguments, int keyIndex, boolean isA
         };
     }
 
+    boolean isAcquire() {
+        return command.equals("LOCK.ACQUIRE");
+    }
+
     boolean isRelease() {
         return command.equals("LOCK.RELEASE");
     }

@@ -73,6 +73,11 @@ final class SpringDriver implements Driver {
     }
 
     @Override
+    public boolean canMultiplex() {
+        return driver.canMultiplex();
+    }
+
+    @Override
     public List<CompletableFuture<Object>> pipeline(List<Request> batch) {
         return betweenStops(() -> driver.pipeline(batch));
     }

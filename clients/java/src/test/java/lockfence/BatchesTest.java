@@ -26,11 +26,11 @@ import org.junit.jupiter.api.Test;
 
 /** While all locks are free, the batches begin at the locks 1, 3, 11, 43 and 171. */
 class BatchesTest extends Scenario {
-    @Test
-    void aGroupSendsABatchWithoutWaitingForItsReplies() throws Exception {
+    @EachDriver
+    void aGroupSendsABatchWithoutWaitingForItsReplies(String driver) throws Exception {
         Server server = server();
         Proxy proxy = own(new Proxy(server));
-        Lockfence locks = connect("lettuce", "single", proxy.port());
+        Lockfence locks = connect(driver, "single", proxy.port());
         CountDownLatch grants = proxy.holdRepliesFrom("item043");
         Task<HeldLock> group = Task.start(() -> locks.acquireAll(items(0, 100), LONG));
         eventually(() -> server.count("item099", "holders") == 1);
@@ -82,7 +82,7 @@ class BatchesTest extends Scenario {
         CountDownLatch replies = proxy.holdRepliesFrom("item043");
         List<Task<HeldLock>> pending = new ArrayList<>();
         pending.add(Task.start(() -> locks.acquireAll(items(0, 171), LONG)));
-        eventually(() -> server.count(driver.equals("lettuce") ? "item170" : "item043", "holders") == 1);
+        eventually(() -> server.count("item170", "holders") == 1);
         int singleCount = driver.equals("lettuce") ? 3 : JedisDriver.MIN_WIDTH - 1;
         List<String> singles = IntStream.range(0, singleCount)
                 .mapToObj("item043-%02d"::formatted)
@@ -96,7 +96,7 @@ class BatchesTest extends Scenario {
         long acquires = server.statistic("cmdstat_lock.acquire:calls=");
         replies.countDown();
         closing.result();
-        assertEquals(1 + 3 + (driver.equals("lettuce") ? 171 : 44) + singleCount, acquires, "an acquire has timed out");
+        assertEquals(1 + 3 + 171 + singleCount, acquires, "an acquire has timed out");
         assertEquals(token, pending.get(0).result().token("item043"));
     }
 
@@ -133,7 +133,6 @@ class BatchesTest extends Scenario {
         withShortQueue.setOptions(ClientOptions.builder().requestQueueSize(100).build());
         Tuned withListener = new Tuned("lettuce", "single", Option.DELAYING_HOOK);
         for (Lockfence locks : List.of(
-                connect("jedis", server),
                 own(LettuceLockfence.create(withShortQueue)),
                 own(withListener.connect(server.port())).locks())) {
             Task<HeldLock> group = Task.start(() -> locks.acquireAll(items(0, 3), LONG));
@@ -142,15 +141,16 @@ class BatchesTest extends Scenario {
             assertInstanceOf(InterruptedException.class, group.failure());
             eventually(() -> server.count("item001", "waiters") == 0);
         }
-        Lockfence impatient = connect("lettuce", server);
-        assertThrows(LockHeldException.class, () -> impatient.acquireAll(items(0, 3), LONG.maxWait(Duration.ZERO)));
+        for (Lockfence impatient : List.of(connect("lettuce", server), connect("jedis", server))) {
+            assertThrows(LockHeldException.class, () -> impatient.acquireAll(items(0, 3), LONG.maxWait(Duration.ZERO)));
+        }
         assertEquals(0L, server.send("EXISTS", "item002"));
     }
 
-    @Test
-    void aGroupWaitsWithoutItsLaterLocks() throws Exception {
+    @EachDriver
+    void aGroupWaitsWithoutItsLaterLocks(String driver) throws Exception {
         Server server = server();
-        Lockfence locks = connect("lettuce", server);
+        Lockfence locks = connect(driver, server);
         server.occupy("item004");
         Task<HeldLock> group = Task.start(() -> locks.acquireAll(items(0, 10), LONG.holdAtLeast(HOUR)));
         eventually(() -> server.count("item004", "waiters") == 1);
@@ -161,11 +161,11 @@ class BatchesTest extends Scenario {
         assertEquals(items(0, 10), heldOf(server, items(0, 10)));
     }
 
-    @Test
-    void aBatchThatGoesWrongLeavesNoLease() throws Exception {
+    @EachDriver
+    void aBatchThatGoesWrongLeavesNoLease(String driver) throws Exception {
         Server server = server();
         Proxy proxy = own(new Proxy(server));
-        Lockfence locks = connect("lettuce", "single", proxy.port());
+        Lockfence locks = connect(driver, "single", proxy.port());
         List<String> names = items(0, 7);
 
         server.send("SET", "item004", "data");
@@ -186,15 +186,15 @@ class BatchesTest extends Scenario {
         eventually(() -> heldOf(server, names).isEmpty());
     }
 
-    @Test
-    void aGroupInAClusterConfirmsItsLastLockAndReportsALossAtItsRelease() throws Exception {
+    @EachDriver
+    void aGroupInAClusterConfirmsItsLastLockAndReportsALossAtItsRelease(String driver) throws Exception {
         List<Server> nodes = cluster();
         Server slow = nodes.get(0);
         Server fast = nodes.get(1);
         Proxy proxy = own(new Proxy(slow));
         slow.send("CONFIG", "SET", "cluster-announce-port", proxy.port());
         eventually(() -> fast.send("CLUSTER", "NODES").toString().contains(":" + proxy.port() + "@"));
-        Lockfence locks = connect("lettuce", "cluster", proxy.port());
+        Lockfence locks = connect(driver, "cluster", proxy.port());
 
         CountDownLatch replies = proxy.holdRepliesFrom("2{a}");
         Task<HeldLock> group = Task.start(() -> locks.acquireAll(List.of("1{a}", "2{a}", "3{b}"), LONG));
