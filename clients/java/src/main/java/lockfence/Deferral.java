@@ -10,11 +10,9 @@ import java.util.function.Function;
 
 /**
  * Decides which requests to one primary have {@code DEFER}. A server that waits for its replicas holds each reply, and the
- * connection with it. So a request among many gets its reply at once, and {@link Receipts} keeps that from the caller.
+ * connection with it. So a request among others gets its reply at once, and {@link Receipts} keeps that from the caller.
  */
 final class Deferral {
-    /** So many open requests are held. A {@code CONFIRM} costs a round trip, which only more requests repay. */
-    private static final int MAX_HELD = 8;
     /** After a null receipt, nothing is deferred for this long. The setting can be turned on at any time. */
     private static final Duration PLAIN_FOR = Duration.ofSeconds(5);
     /** {@code CONFIRM} ignores the token. */
@@ -41,8 +39,9 @@ final class Deferral {
         if (request.isProbe()) {
             return transmit.apply(Form.PLAIN);
         }
-        boolean isAmongMany = open.getAndIncrement() >= MAX_HELD;
-        CompletableFuture<Object> result = isAmongMany && mayDefer(request)
+        // A CONFIRM costs a round trip to the primary, which a lone request would not repay.
+        boolean isAmongOthers = open.getAndIncrement() > 0;
+        CompletableFuture<Object> result = isAmongOthers && mayDefer(request)
                 ? transmit.apply(Form.DEFERRED).thenCompose(reply -> confirm(request, reply, Background.THREADS))
                 : transmit.apply(Form.PLAIN);
         return result.whenComplete((usual, failure) -> open.decrementAndGet());

@@ -170,6 +170,12 @@ class DeferralDecisionsTest {
     }
 
     @Test
+    void onlyALoneRequestIsHeld() {
+        connect(0);
+        assertEquals(List.of(Form.PLAIN, Form.DEFERRED), List.of(formOf(WRITE), formOf(WRITE)));
+    }
+
+    @Test
     void aFencesWriteIsNotDeferred() {
         connect(MANY);
         assertEquals(Form.PLAIN, formOf(WRITE.atFence()));
