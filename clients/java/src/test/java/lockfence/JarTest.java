@@ -36,7 +36,7 @@ class JarTest extends Scenario {
         String examples = exampleWith("receipt")
                 + exampleWith("acquireAll")
                 + exampleWith("Fence fence").replace("127.0.0.1:6379", Server.HOST + ":" + managed.port())
-                + exampleWith("detach()");
+                + exampleWith(".detach(");
         Files.writeString(
                 folder.resolve("Main.java"), exampleWith("class Main").replace(lastLine, lastLine + examples));
         String driver = blocksOfReadme("xml").get(0).replaceFirst("(?s).*?</dependency>", "");
