@@ -10,6 +10,7 @@ import java.io.FilterOutputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
+import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Socket;
 import java.time.Duration;
@@ -90,7 +91,7 @@ class RoundTripsTest extends Scenario {
         try {
             Socket socket = new CountingSocket();
             socket.setTcpNoDelay(true);
-            socket.connect(new InetSocketAddress(Server.HOST, server.port()));
+            socket.connect(new InetSocketAddress(InetAddress.getLoopbackAddress(), server.port()));
             return socket;
         } catch (IOException failure) {
             throw new JedisConnectionException(failure);
