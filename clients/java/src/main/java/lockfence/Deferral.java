@@ -1,18 +1,18 @@
 package lockfence;
 
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 
 /**
  * Decides which requests to one primary have {@code DEFER}. A server that waits for its replicas holds each reply, and the
- * connection with it. So a request among many gets its reply at once, and {@link Receipts} keeps that from the caller.
+ * connection with it. So a request among others gets its reply at once, and {@link Receipts} keeps that from the caller.
  */
 final class Deferral {
-    /** So many open requests are held. A {@code CONFIRM} costs a round trip, which only more requests repay. */
-    private static final int MAX_HELD = 8;
     /** After a null receipt, nothing is deferred for this long. The setting can be turned on at any time. */
     private static final Duration PLAIN_FOR = Duration.ofSeconds(5);
     /** {@code CONFIRM} ignores the token. */
@@ -39,11 +39,34 @@ final class Deferral {
         if (request.isProbe()) {
             return transmit.apply(Form.PLAIN);
         }
-        boolean isAmongMany = open.getAndIncrement() >= MAX_HELD;
-        CompletableFuture<Object> result = isAmongMany && mayDefer(request)
-                ? transmit.apply(Form.DEFERRED).thenCompose(reply -> confirm(request, reply))
+        // A CONFIRM costs a round trip to the primary, which a lone request would not repay.
+        boolean isAmongOthers = open.getAndIncrement() > 0;
+        CompletableFuture<Object> result = isAmongOthers && mayDefer(request)
+                ? transmit.apply(Form.DEFERRED).thenCompose(reply -> confirm(request, reply, Background.THREADS))
                 : transmit.apply(Form.PLAIN);
         return result.whenComplete((usual, failure) -> open.decrementAndGet());
+    }
+
+    /**
+     * For a pipeline that has a connection of its own, and so needs only one {@code CONFIRM} after its last reply. All
+     * outcomes are done when this returns, as are those that {@code transmit} returns.
+     */
+    List<CompletableFuture<Object>> sendTogether(
+            List<Request> requests, Function<List<Request>, List<CompletableFuture<Object>>> transmit) {
+        if (!requests.stream().allMatch(Request::isDeferrable)) {
+            return transmit.apply(requests);
+        }
+        List<CompletableFuture<Object>> replies =
+                transmit.apply(requests.stream().map(Form.DEFERRED::of).toList());
+        List<Runnable> confirmations = new ArrayList<>();
+        List<CompletableFuture<Object>> outcomes = new ArrayList<>();
+        for (int index = 0; index < requests.size(); index++) {
+            Request request = requests.get(index);
+            outcomes.add(replies.get(index).thenCompose(reply -> confirm(request, reply, confirmations::add)));
+        }
+        confirmations.forEach(Runnable::run);
+        outcomes.forEach(Deadline.after(Deadline.FOREVER)::awaitUninterruptibly);
+        return outcomes;
     }
 
     /** Waits for the confirmation of a transaction, which shares its {@code CONFIRM} with deferred replies. */
@@ -64,7 +87,7 @@ final class Deferral {
                 && !receipts.isForbidden();
     }
 
-    private CompletableFuture<Object> confirm(Request request, Object reply) {
+    private CompletableFuture<Object> confirm(Request request, Object reply, Executor sender) {
         Object usual = Form.DEFERRED.usualReply(reply);
         if (!Form.isPair(reply)) {
             return CompletableFuture.completedFuture(usual);
@@ -74,7 +97,7 @@ final class Deferral {
             plainUntil = Deadline.after(PLAIN_FOR);
             return CompletableFuture.completedFuture(usual);
         }
-        return receipts.confirm(Request.confirmation(request.key(), ANY_TOKEN, receipt), Background.THREADS)
+        return receipts.confirm(Request.confirmation(request.key(), ANY_TOKEN, receipt), sender)
                 .handle((confirmed, failure) -> {
                     if (failure != null) {
                         throw UnavailableException.unconfirmed("request", Background.unwrap(failure));
