@@ -78,7 +78,7 @@ func (a *lastAnswer) isFresh() bool {
 		return false
 	}
 	// With very many locks, a head's turn to ask again comes rarely. The answers to the other heads then count.
-	return time.Since(a.at) < keep || a.pool != nil && a.pool.hasRefusedLately()
+	return time.Since(a.at) < keep || a.pool != nil && a.pool.hasRefusedSince(time.Now().Add(-keep))
 }
 
 func (a *lastAnswer) showsHeld() bool {

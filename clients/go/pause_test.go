@@ -39,7 +39,7 @@ func TestARefusedQuestionCountsForTheWaitersThatGiveUpLater(t *testing.T) {
 	}
 	// After a stall of the machine, the answer comes too late to count.
 	for range 10 {
-		locks.server.explainPause(ctx, "a", options{ttl: time.Minute})
+		locks.server.findOutage(ctx, "a", options{ttl: time.Minute})
 		if err = late.explain(ctx, "b"); errors.Is(err, ErrHeld) {
 			return
 		}

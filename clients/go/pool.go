@@ -120,9 +120,9 @@ func (p *pool) noteRefusal() {
 	p.refused.Store(&at)
 }
 
-func (p *pool) hasRefusedLately() bool {
+func (p *pool) hasRefusedSince(moment time.Time) bool {
 	at := p.refused.Load()
-	return at != nil && time.Since(*at) < keep
+	return at != nil && at.After(moment)
 }
 
 // reserveFirst returns the semaphore of which it has acquired a unit, or nil if ctx ends first. The first request of a wait

@@ -283,7 +283,7 @@ func TestAGroupThatHasWaitedIsCalledHeldOnlyIfItsLastNodeAnswers(t *testing.T) {
 		var requests atomic.Int64
 		client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[0].address}})
 		client.AddHook(hook(func(values context.Context, command redis.Cmder, next redis.ProcessHook) error {
-			if command.Name() != "lock.acquire" {
+			if command.Name() != "lock.acquire" || isLastQuestion(command) {
 				return next(values, command)
 			}
 			requests.Add(1)

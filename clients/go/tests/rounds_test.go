@@ -41,7 +41,7 @@ func (r *relay) process(ctx context.Context, command redis.Cmder, next redis.Pro
 	verdict := make(chan error, 1)
 	r.mutex.Lock()
 	// A request that can queue belongs to the head.
-	if slices.Contains(r.commands, command.Name()) && !slices.Contains(command.Args(), any("KEEP")) {
+	if slices.Contains(r.commands, command.Name()) && !slices.Contains(command.Args(), any("KEEP")) && !isLastQuestion(command) {
 		r.held = append(r.held, verdict)
 	} else {
 		verdict <- nil
@@ -51,6 +51,11 @@ func (r *relay) process(ctx context.Context, command redis.Cmder, next redis.Pro
 		return failure
 	}
 	return err
+}
+
+// isLastQuestion tells the request of a wait that has given up, by its short lease. Without a reply, the wait reports an outage.
+func isLastQuestion(command redis.Cmder) bool {
+	return command.Name() == "lock.acquire" && command.Args()[3] == int64(4000)
 }
 
 // hold passes on the replies that are held, and from now on holds the replies to these commands.
