@@ -30,18 +30,29 @@ var (
 //
 // Detach returns [ErrLost] if the lock has been lost. If it returns [ErrUnavailable], the lock was not detached, and
 // you must still release it.
-func (l *Lock) Detach(ctx context.Context) (string, error) {
+func (l *Lock) Detach(ctx context.Context) (string, error) { return l.DetachFor(ctx, l.options.ttl) }
+
+// DetachFor is like [Lock.Detach], but the lease lasts for the given time, from 1 ms to 365 days, until it is resumed.
+// [Lockfence.Resume] returns to the lock's own TTL, so a job can wait long in a queue and still free its lock soon
+// after a crash.
+//
+// A time below the TTL does not cut [HoldAtLeast] short. If the server does not confirm such a time, the lock is still
+// detached, and its lease can last for the TTL.
+func (l *Lock) DetachFor(ctx context.Context, term time.Duration) (string, error) {
+	if err := checkDuration("the time of DetachFor", term); err != nil {
+		return "", err
+	}
 	asked := l.options.observer.now()
-	text, err := l.detach(ctx)
+	text, err := l.detach(ctx, term)
 	l.reportDetach(ctx, asked, err)
 	return text, err
 }
 
-func (l *Lock) detach(ctx context.Context) (string, error) {
+func (l *Lock) detach(ctx context.Context, term time.Duration) (string, error) {
 	if ctx.Err() != nil {
 		return "", ended(ctx)
 	}
-	if err := l.renewLast(ctx); err != nil {
+	if err := l.renewLast(ctx, term); err != nil {
 		return "", err
 	}
 	// Each call has a cause of its own, so that only one of two concurrent calls gets a string.
@@ -57,18 +68,25 @@ func (l *Lock) detach(ctx context.Context) (string, error) {
 	r.stopTimers()
 	rest := l.options
 	rest.holdAtLeast = roundUp(max(time.Until(l.notBefore), 0))
+	// The lease gets shorter only now, because the holder counted on a whole TTL until its context ended.
+	if shorter := max(term, rest.holdAtLeast); shorter < r.ttl {
+		l.server.cleanUp(ctx, func(values context.Context) { r.endAfter(values, shorter) })
+	}
 	return detached{name: r.key, owner: r.owner, token: r.token, servers: 1, options: rest}.String(), nil
 }
 
-// renewLast renews until no other renewal is under way that could replace the minimum time, which the next holder's release
-// sets. If it returns nil, the caller must end the lock's context.
-func (l *Lock) renewLast(ctx context.Context) error {
+// renewLast renews until no other renewal can replace this term, or the minimum time that the next holder's release sets.
+// If it returns nil, the caller must end the lock's context.
+func (l *Lock) renewLast(ctx context.Context, term time.Duration) error {
 	var pauses backoff
-	for began := time.Now(); time.Since(began) < l.options.ttl; {
-		if err := l.Renew(ctx); err != nil {
+	r := l.renewals[0]
+	for began := time.Now(); time.Since(began) < r.ttl; {
+		earlier := r.countEnded()
+		if err := renewAll(ctx, l.renewals, max(term, r.ttl)); err != nil {
 			return err
 		}
-		if !time.Now().Before(l.notBefore) || l.renewals[0].sending.TryLock() {
+		mayBeReplaced := term == r.ttl && !time.Now().Before(l.notBefore)
+		if mayBeReplaced || r.stopAt(earlier+1) {
 			return nil
 		}
 		if pauses.sleep(ctx); ctx.Err() != nil {

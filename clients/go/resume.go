@@ -11,7 +11,7 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-var errNotResumable = errors.New("it was already resumed, or it expired, or was released or broken")
+var errNotResumable = errors.New("it was already resumed, or it expired or was released or broken, or the server restarted or failed over")
 
 // Resume takes over a lock from the string that [Lock.Detach] returned, keeping its token and TTL. Only the first Resume
 // of a string gets the lock. It needs version 2.0.0 of the module, and otherwise returns [ErrModule].
@@ -19,9 +19,9 @@ var errNotResumable = errors.New("it was already resumed, or it expired, or was 
 // The only options that apply are [Holder], [Observer] and [MaxHold], which counts from now. The other settings come from
 // the string.
 //
-// Resume returns [ErrLost] if the lock was already resumed, has expired, or was released or broken. It also fails if the
-// string is invalid, or the lock was acquired on a quorum. After [ErrUnavailable], try again in the same process: the
-// server may have given it the lock, and then refuses any other.
+// Resume returns [ErrLost] if the lock was already resumed, has expired, was released or broken, or was lost in a restart
+// or failover. It also fails if the string is invalid, or the lock was acquired on a quorum. After [ErrUnavailable], try
+// again in the same process: the server may have given it the lock, and then refuses any other.
 func (l *Lockfence) Resume(ctx context.Context, text string, options ...Option) (*Lock, error) {
 	chosen, err := l.defaults.with(options)
 	if err != nil {
@@ -97,6 +97,8 @@ func (l *lease) resume(ctx context.Context, former string) error {
 	case sent != l.key:
 		return fmt.Errorf("lockfence: this client cannot resume lock %q, because a hook changes its key to %q", l.key, sent)
 	case !isHeld:
+		// After a crash or an eviction, the request has moved the lease's stand-in to this owner. The task would wait for it.
+		l.release(context.WithoutCancel(ctx), time.Time{})
 		return &LostError{Name: l.name, Reason: Broken, detail: errNotResumable}
 	case l.untilDeadline() <= 0:
 		return &LostError{Name: l.name, Reason: Expired}

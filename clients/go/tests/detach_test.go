@@ -201,3 +201,101 @@ func TestFencesAndDetachedLocksHaveTheWholeKey(t *testing.T) {
 	mentions(t, err, "a hook")
 	must(t, lock.Release(background))
 }
+
+func TestALostResumeLeavesNoStandIn(t *testing.T) {
+	s := startServer(t)
+	text, err := take(t, s.locks(t), "a", anHour).Detach(background)
+	must(t, err)
+	s.kill()
+	must(t, s.start())
+	equal(t, s.count("a", "holders"), 1)
+
+	locks := s.locks(t)
+	_, err = locks.Resume(background, text)
+	failsWith(t, err, lockfence.ErrLost)
+	equal(t, err.Error(), `lockfence: lock "a" is lost: it was already resumed, or it expired or was released or broken, `+
+		"or the server restarted or failed over")
+	lock, err := locks.TryAcquire(background, "a")
+	must(t, err)
+	_, err = locks.Resume(background, text)
+	failsWith(t, err, lockfence.ErrLost)
+	must(t, lock.Release(background))
+}
+
+func TestALossInACrashBlamesNoOtherClient(t *testing.T) {
+	s := startServer(t)
+	locks := s.locks(t, anHour)
+	renewed, written := take(t, locks, "a"), take(t, locks, "b")
+	s.kill()
+	must(t, s.start())
+	mentions(t, renewed.Renew(background), "it expired or was broken, or the server restarted or failed over")
+	err := written.Write(background, "data", 1, 0)
+	failsWith(t, err, lockfence.ErrFenced, lockfence.ErrLost)
+	equal(t, strings.Contains(err.Error(), "another"), false)
+}
+
+// lastsAbout checks that a lease has at most this time left, and more than half of it.
+func lastsAbout(t *testing.T, s *server, name string, term time.Duration) {
+	t.Helper()
+	if left := time.Duration(s.count(name, "ttl-ms")) * time.Millisecond; left > term || left < term/2 {
+		t.Fatalf("the lease has %v left, want about %v", left, term)
+	}
+}
+
+func TestADetachedLeaseCanHaveItsOwnTerm(t *testing.T) {
+	s := startServer(t, "lockfence.min-ttl-ms 120000")
+	for name, c := range map[string]struct{ term, hold, want time.Duration }{
+		"longer":                {term: 10 * time.Hour, want: 10 * time.Hour},
+		"shorter":               {term: 5 * time.Minute, want: 5 * time.Minute},
+		"below the minimum TTL": {term: time.Millisecond, want: 2 * time.Minute},
+		"below HoldAtLeast":     {term: 5 * time.Minute, hold: 20 * time.Minute, want: 20 * time.Minute},
+	} {
+		t.Log(name)
+		lock := take(t, s.locks(t), name, anHour, lockfence.HoldAtLeast(c.hold))
+		for _, bad := range []time.Duration{0, -time.Second, 600, 366 * 24 * time.Hour} {
+			_, err := lock.DetachFor(background, bad)
+			mentions(t, err, "from 1ms to 365 days")
+		}
+		text, err := lock.DetachFor(background, c.term)
+		must(t, err)
+		lastsAbout(t, s, name, c.want)
+		next, err := s.locks(t).Resume(background, text)
+		must(t, err)
+		lastsAbout(t, s, name, time.Hour)
+		must(t, next.Release(background))
+	}
+}
+
+func TestARenewalUnderWayDoesNotCutTheTermOfADetachedLease(t *testing.T) {
+	s := startServer(t)
+	renewInsteadOfChecking(t, s)
+	hanging := newHangingRenewal(t, s, passOn)
+	lock := take(t, hanging.locks, "a", anHour)
+	eventually(t, "the renewal hangs", hanging.began.Load)
+	detaching := later(func() (string, error) { return lock.DetachFor(background, 10*time.Hour) })
+	eventually(t, "the long renewal is repeated", func() bool { return s.calls("lock.extend") > 1 })
+	hanging.end()
+	_, err := detaching()
+	must(t, err)
+	lastsAbout(t, s, "a", 10*time.Hour)
+}
+
+func TestARenewalThatComesAndGoesDoesNotCutTheTermOfADetachedLease(t *testing.T) {
+	s := startServer(t)
+	renewInsteadOfChecking(t, s)
+	var answered atomic.Int64
+	var isDelayed atomic.Bool
+	locks := hookedLocks(t, redis.Options{Addr: s.address}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		err := next(ctx, command)
+		if command.Name() != "lock.extend" {
+			return err
+		}
+		if count := answered.Add(1); command.Args()[3] != time.Hour.Milliseconds() && !isDelayed.Swap(true) {
+			becomes(func() bool { return answered.Load() > count })
+		}
+		return err
+	})
+	_, err := take(t, locks, "a").DetachFor(background, 10*time.Hour)
+	must(t, err)
+	lastsAbout(t, s, "a", 10*time.Hour)
+}

@@ -39,7 +39,7 @@ func Example() {
 	fmt.Println("fenced:", errors.Is(err, lockfence.ErrFenced))
 	// Output:
 	// <nil>
-	// lockfence: lock "lock:{acct:42}" is lost: the server no longer has its lease
+	// lockfence: lock "lock:{acct:42}" is lost: the server no longer has its lease: it expired or was broken, or the server restarted or failed over
 	// fenced: true
 }
 

@@ -97,3 +97,15 @@ func TestACancelledWriteAffectsNoOther(t *testing.T) {
 	must(t, errors.Join(failures...))
 	equal(t, s.do(t, "GET", "count"), "19")
 }
+
+func TestAValueIsOneArgument(t *testing.T) {
+	s := startServer(t)
+	lock := take(t, s.locks(t), "a")
+	fence, err := lock.Fence(background, startBare(t).locks(t))
+	must(t, err)
+	for _, write := range []func(context.Context, string, any, time.Duration) error{lock.Write, fence.Write} {
+		for _, value := range []any{[]string{"new", "nx"}, []any{"new", "nx"}, map[string]any{"px": 1}} {
+			mentions(t, write(background, "data", value, 0), "can't marshal")
+		}
+	}
+}

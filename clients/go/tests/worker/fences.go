@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"lockfence.invalid/lockfence"
 )
@@ -46,8 +47,24 @@ func (w *worker) fence(ctx context.Context, of held, given arguments) (caller, e
 	return of.(*lockfence.Lock).Fence(ctx, data, options...)
 }
 
-func (w *worker) detach(ctx context.Context) (string, error) {
-	return w.held.(*lockfence.Lock).Detach(ctx)
+func (w *worker) write(ctx context.Context, given arguments) (any, error) {
+	command, expiry := []any{"SET", given.Key, given.Value}, time.Duration(0)
+	if given.Expiry != nil {
+		expiry = duration(given.Expiry)
+		command = append(command, "PX", expiry.Milliseconds())
+	}
+	if through, ok := w.writer.(caller); ok {
+		return nil, through.Write(ctx, given.Key, given.Value, expiry)
+	}
+	return w.writer.Transaction(ctx, command)
+}
+
+func (w *worker) detach(ctx context.Context, given arguments) (string, error) {
+	lock := w.held.(*lockfence.Lock)
+	if given.TTL != nil {
+		return lock.DetachFor(ctx, duration(given.TTL))
+	}
+	return lock.Detach(ctx)
 }
 
 func (w *worker) resume(ctx context.Context, text string) (int64, error) {

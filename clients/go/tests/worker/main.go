@@ -251,7 +251,7 @@ func (w *worker) serveHolder(ctx context.Context, request string, given argument
 	case "lost":
 		return errors.Is(w.held.Err(), lockfence.ErrLost), nil
 	case "detach":
-		return w.detach(ctx)
+		return w.detach(ctx, given)
 	case "fence":
 		fence, err := w.fence(ctx, w.held, given)
 		if err == nil {
@@ -259,10 +259,7 @@ func (w *worker) serveHolder(ctx context.Context, request string, given argument
 		}
 		return nil, err
 	case "write":
-		if through, ok := w.writer.(caller); ok {
-			return nil, through.Write(ctx, given.Key, given.Value, 0)
-		}
-		return w.writer.Transaction(ctx, []any{"SET", given.Key, given.Value})
+		return w.write(ctx, given)
 	case "call":
 		through, ok := w.writer.(caller)
 		if !ok {
