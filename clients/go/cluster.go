@@ -69,7 +69,7 @@ func (c *cluster) poolOf(ctx context.Context, name string) (*pool, error) {
 	// A redirected request must also find the older connections of the other nodes reset.
 	c.surveying.Do(func() {
 		go c.client.ForEachShard(context.WithoutCancel(ctx), func(_ context.Context, node *redis.Client) error {
-			c.adopt(node).resetOlderConnections()
+			c.adopt(node)
 			return nil
 		})
 	})

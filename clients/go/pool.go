@@ -38,7 +38,6 @@ type pool struct {
 	refused   atomic.Pointer[time.Time] // when the server last refused a waiter
 	waitSlice time.Duration
 
-	firstLock    sync.Once                  // resets the connections from before New
 	resetsAll    atomic.Bool                // no connection from before New is left to look for
 	nodeHookOnce sync.Once                  // adds the nodeHook if the client is a node of a cluster
 	questions    sharedQuestions            // of waiters that give up
@@ -85,6 +84,7 @@ func newPool(client *redis.Client) *pool {
 		p.blocking = make(semaphore, size/4)
 	}
 	client.AddHook(p)
+	p.resetOlderConnections()
 	p.resetAfterOlderDials()
 	return p
 }
@@ -95,7 +95,9 @@ func (p *pool) DialHook(next redis.DialHook) redis.DialHook {
 	return p.noteFailedDials(resetNewConnections(next))
 }
 
-func (p *pool) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return followSends(p, next) }
+func (p *pool) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
+	return followSends(p.resetBeforeLogin(next))
+}
 
 func (*pool) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
 	return next

@@ -15,12 +15,11 @@ var errAbandoned = errors.New("lockfence: the caller was told that this request 
 
 // request is one command about a lock.
 type request struct {
-	lock          string
-	words         []any
-	isScript      bool
-	isRepeatable  bool   // whether it may run twice
-	writesThrough *pool  // nil unless it is a write
-	leastModule   string // the first version that has its options; empty for oldestModule
+	lock         string
+	words        []any
+	isScript     bool
+	isRepeatable bool   // whether it may run twice
+	leastModule  string // the first version that has its options; empty for oldestModule
 
 	freeSlots *atomic.Int32 // gets a semaphore's number of free slots; nil unless it is an acquire with WITHINFO
 }
@@ -33,7 +32,6 @@ func repeatable(command, name string, arguments ...any) request {
 // The context names the command, in case a hook passes on a copy.
 func (r request) command(ctx context.Context) (context.Context, *unrepeated) {
 	command := &unrepeated{Cmd: redis.NewCmd(ctx, slices.Clone(r.words)...), freeSlots: r.freeSlots}
-	command.writesThrough.Store(r.writesThrough)
 	command.SetFirstKeyPos(1)
 	if r.isScript {
 		command.SetFirstKeyPos(3)
@@ -86,8 +84,7 @@ type unrepeated struct {
 	reads atomic.Int32 // counts the calls of Args and Clone, which hand out the words
 	sends atomic.Int32 // counts the sends that are under way or may have happened; negative once it is abandoned
 
-	writesThrough atomic.Pointer[pool] // nil unless it is a write
-	freeSlots     *atomic.Int32        // the request's
+	freeSlots *atomic.Int32 // the request's
 }
 
 func (*unrepeated) NoRetry() bool { return true }
@@ -96,22 +93,13 @@ func (*unrepeated) NoRetry() bool { return true }
 var _ = redis.Cmder.NoRetry
 
 func (c *unrepeated) Args() []any {
-	c.beforeRead()
+	c.reads.Add(1)
 	return c.Cmd.Args()
 }
 
 func (c *unrepeated) Clone() redis.Cmder {
-	c.beforeRead()
-	return c.Cmd.Clone()
-}
-
-// beforeRead makes sure that a write's connection will be reset. go-redis borrows a connection, and then reads the words.
-// An earlier look could miss one that was still being dialled.
-func (c *unrepeated) beforeRead() {
 	c.reads.Add(1)
-	if p := c.writesThrough.Load(); p != nil {
-		p.resetOlderConnections()
-	}
+	return c.Cmd.Clone()
 }
 
 // abandon reports whether the command was never sent, and then keeps it from being sent later.
@@ -137,7 +125,7 @@ func (c *unrepeated) unwrapGrant(err error) error {
 }
 
 // followSends is a hook. It runs inside the hooks from before New, so it does not take a tracer's read for a send.
-func followSends(p *pool, next redis.ProcessHook) redis.ProcessHook {
+func followSends(next redis.ProcessHook) redis.ProcessHook {
 	return func(ctx context.Context, command redis.Cmder) error {
 		own, isOwn := command.(*unrepeated)
 		if !isOwn {
@@ -148,9 +136,6 @@ func followSends(p *pool, next redis.ProcessHook) redis.ProcessHook {
 		}
 		if own.sends.Add(1) < 0 {
 			return errAbandoned
-		}
-		if own.writesThrough.Load() != nil {
-			own.writesThrough.Store(p) // a cluster may have redirected it
 		}
 		reads := own.reads.Load()
 		err := next(ctx, command)

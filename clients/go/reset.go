@@ -33,7 +33,7 @@ func resetNewConnections(dial redis.DialHook) redis.DialHook {
 }
 
 // resetOlderConnections covers the connections from before the hook. A dial that was under way then adds its connection
-// later, so each call looks again until [pool.resetAfterOlderDials] has had the last look.
+// later, so each login looks again until [pool.resetAfterOlderDials] has had the last look.
 func (p *pool) resetOlderConnections() {
 	if p.resetsAll.Load() {
 		return
@@ -46,6 +46,16 @@ func (p *pool) resetOlderConnections() {
 		warn("lockfence: with this go-redis, a write that times out on a connection from before New can still run later; "+
 			"call New before the client's first command, and leave MinIdleConns at 0", "version", redis.Version())
 		p.resetsAll.Store(true)
+	}
+}
+
+// resetBeforeLogin is a hook. go-redis begins each login with HELLO, when the connection is already in its pool.
+func (p *pool) resetBeforeLogin(next redis.ProcessHook) redis.ProcessHook {
+	return func(ctx context.Context, command redis.Cmder) error {
+		if _, isMap := command.(*redis.MapStringInterfaceCmd); isMap && command.Name() == "hello" {
+			p.resetOlderConnections()
+		}
+		return next(ctx, command)
 	}
 }
 

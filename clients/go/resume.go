@@ -80,9 +80,6 @@ func (l *Lockfence) takeOverAs(ctx context.Context, d detached, owner string) (s
 
 // resume moves the former owner's lease to this one, and renews it.
 func (l *lease) resume(ctx context.Context, former string) error {
-	if _, err := l.server.prepare(ctx, l.name); err != nil {
-		return err
-	}
 	l.renewed = now()
 	reply := l.askToRename(ctx, former)
 	// Only a request shows the prefix that a hook adds. The key has it already.

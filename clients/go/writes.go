@@ -94,7 +94,6 @@ func (g guard) send(ctx context.Context, first *renewal, r request) *redis.Cmd {
 		return redis.NewCmdResult(nil, err)
 	}
 	r.lock = g.keyOf(first)
-	r.writesThrough, _ = g.server.poolOf(ctx, r.lock) // send reports the failure
 	reply := g.server.send(ctx, r)
 	switch err := reply.Err(); {
 	case errors.Is(err, ErrFenced) && !g.lacksFence(err):

@@ -15,9 +15,11 @@ type socket struct {
 	*net.TCPConn
 	resets atomic.Bool
 	unsafe *atomic.Int64
+	told   atomic.Int64 // counts the calls of SetLinger
 }
 
 func (s *socket) SetLinger(seconds int) error {
+	s.told.Add(1)
 	s.resets.Store(seconds == 0)
 	return s.TCPConn.SetLinger(seconds)
 }
@@ -121,6 +123,18 @@ func TestAWriteResetsAConnectionThatArrivesAtTheLastMoment(t *testing.T) {
 	must(t, lock.Write(background, "data", 1, 0))
 	equal(t, late.unsafe.Load(), 0)
 	equal(t, late.socket.Load().resets.Load(), true)
+}
+
+func TestWritesSoonAfterNewDoNotVisitThePool(t *testing.T) {
+	first := newLateDial(startServer(t))
+	close(first.mayEnd)
+	client := redis.NewClient(&redis.Options{Addr: first.to.address, Dialer: first.dial, PoolSize: 1, DialTimeout: patience})
+	must(t, client.Ping(background).Err())
+	lock := take(t, locksOn(t, client, anHour), "a")
+	for range 20 {
+		must(t, lock.Write(background, "data", 1, 0))
+	}
+	equal(t, first.socket.Load().told.Load(), 1)
 }
 
 func TestARedirectedWriteResetsItsConnection(t *testing.T) {
