@@ -3,18 +3,53 @@ package lockfence
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 
 	"github.com/redis/go-redis/v9"
 )
 
-// A batch is several non-blocking requests at once, each on a connection of the pool. It is not a pipeline, because a
-// pipeline skips the client's ProcessHook. If only that hook added a key prefix, a pipeline would take other locks.
+// A batch is several non-blocking requests at once. Each has a connection of the pool, unless a group needs more than the
+// pool can spare. Its requests then share pipelines.
 
 // batch holds the connections that its requests may use.
 type batch struct {
-	size     int
-	reserved []semaphore
+	size        int
+	reserved    []semaphore
+	isPipelined bool
+}
+
+// reserveForGroup is reserveBatch for the locks of a group.
+func (s *server) reserveForGroup(ctx context.Context, most int, nameAt func(int) string) batch {
+	if most <= 1 {
+		return batch{size: 1}
+	}
+	if p, err := s.poolOf(ctx, nameAt(0)); err == nil && most > p.shareOfGroup() {
+		b := s.reservePipelines(ctx, min(most, largestPipeline), nameAt)
+		if b.size > 1 {
+			return b
+		}
+		b.end()
+	}
+	return s.reserveBatch(ctx, most, nameAt, (*pool).shareOfGroup)
+}
+
+// reservePipelines returns a batch that ends before the first lock whose pool cannot spare a pipeline.
+func (s *server) reservePipelines(ctx context.Context, most int, nameAt func(int) string) batch {
+	b := batch{isPipelined: true}
+	for ; b.size < most; b.size++ {
+		p, err := s.poolOf(ctx, nameAt(b.size))
+		if err != nil || !p.pipelines.areUsable() {
+			break
+		}
+		if !slices.Contains(b.reserved, p.batching) {
+			if !p.batching.tryAcquire() {
+				break
+			}
+			b.reserved = append(b.reserved, p.batching)
+		}
+	}
+	return b
 }
 
 // reserveBatch returns a batch for as many of the locks as their pools can spare, from the first on. It never waits: the
@@ -64,18 +99,24 @@ func (b batch) run(work func(int)) {
 // siblings are the requests of one batch. A server can refuse new connections while an open one works, for example after a
 // change of password. A request that fails in this way is repeated alone, when its siblings have returned their connections.
 type siblings struct {
-	sending    sync.RWMutex
-	isHopeless bool // a request has also failed alone; guarded by sending
+	isPipelined bool
+	sending     sync.RWMutex
+	isHopeless  bool // a request has also failed alone; guarded by sending
 }
 
 type siblingsKey struct{}
+
+func isInPipelinedBatch(ctx context.Context) bool {
+	others, isInBatch := ctx.Value(siblingsKey{}).(*siblings)
+	return isInBatch && others.isPipelined
+}
 
 // withSiblings returns the context for the batch's requests.
 func (b batch) withSiblings(ctx context.Context) context.Context {
 	if b.size == 1 {
 		return ctx
 	}
-	return context.WithValue(ctx, siblingsKey{}, new(siblings))
+	return context.WithValue(ctx, siblingsKey{}, &siblings{isPipelined: b.isPipelined})
 }
 
 func (s *siblings) send(ctx context.Context, through *server, r request) *redis.Cmd {

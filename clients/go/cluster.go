@@ -38,8 +38,14 @@ func newCluster(client *redis.ClusterClient) *cluster {
 }
 
 func (c *cluster) adopt(node *redis.Client) *pool {
-	p := sharedBy(node, newPool)
-	p.nodeHookOnce.Do(func() { node.AddHook(&nodeHook{cluster: c, node: node}) })
+	addHook := func() { node.AddHook(&nodeHook{cluster: c, node: node}) }
+	p := sharedBy(node, func(node *redis.Client) *pool {
+		addHook() // first, because pipelines need the pool's hook to be the innermost
+		p := newPool(node)
+		p.nodeHookOnce.Do(func() {})
+		return p
+	})
+	p.nodeHookOnce.Do(addHook) // for a node that the application has passed to New
 	return p
 }
 

@@ -62,7 +62,7 @@ func (l *Lockfence) batchOfGroup(ctx context.Context, names []string, how patien
 	if place := slices.IndexFunc(names, l.queues.hasWaiters); place >= 0 {
 		names = names[:place]
 	}
-	return l.server.reserveBatch(ctx, len(names), func(i int) string { return names[i] }, (*pool).shareOfGroup)
+	return l.server.reserveForGroup(ctx, len(names), func(i int) string { return names[i] })
 }
 
 // takeBatch asks for the first locks of names at once. It adds those before the first failure to h, and releases those after it.
@@ -106,7 +106,7 @@ func inBatches(ctx context.Context, members []*renewal, work func(context.Contex
 			b := batch{size: 1}
 			// A pair would gain too little from a second connection, which may have to be opened first.
 			if len(members) > 2 {
-				b = rest[0].server.reserveBatch(ctx, len(rest), func(i int) string { return rest[i].name }, (*pool).shareOfGroup)
+				b = rest[0].server.reserveForGroup(ctx, len(rest), func(i int) string { return rest[i].name })
 			}
 			results, shared := make([]error, b.size), b.withSiblings(ctx)
 			b.run(func(i int) { results[i] = work(shared, rest[i]) })

@@ -37,6 +37,7 @@ type pool struct {
 	pollers   atomic.Int64
 	refused   atomic.Pointer[time.Time] // when the server last refused a waiter
 	waitSlice time.Duration
+	pipelines pipelines
 
 	resetsAll    atomic.Bool                // no connection from before New is left to look for
 	nodeHookOnce sync.Once                  // adds the nodeHook if the client is a node of a cluster
@@ -83,6 +84,7 @@ func newPool(client *redis.Client) *pool {
 	if p.waitSlice >= minWaitSlice {
 		p.blocking = make(semaphore, size/4)
 	}
+	p.pipelines.attach(p)
 	client.AddHook(p)
 	p.resetOlderConnections()
 	p.resetAfterOlderDials()
@@ -96,7 +98,7 @@ func (p *pool) DialHook(next redis.DialHook) redis.DialHook {
 }
 
 func (p *pool) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return followSends(p.resetBeforeLogin(next))
+	return followSends(p.resetBeforeLogin(p.pipelines.share(next)))
 }
 
 func (*pool) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {

@@ -13,12 +13,22 @@ import (
 
 var errAbandoned = errors.New("lockfence: the caller was told that this request did not run")
 
+// sharing tells when a command joins a pipeline.
+type sharing int
+
+const (
+	alone sharing = iota
+	inCrowd
+	always
+)
+
 // request is one command about a lock.
 type request struct {
 	lock         string
 	words        []any
 	isScript     bool
-	isRepeatable bool   // whether it may run twice
+	isRepeatable bool // whether it may run twice
+	sharing      sharing
 	leastModule  string // the first version that has its options; empty for oldestModule
 
 	freeSlots *atomic.Int32 // gets a semaphore's number of free slots; nil unless it is an acquire with WITHINFO
@@ -28,10 +38,28 @@ func repeatable(command, name string, arguments ...any) request {
 	return request{lock: name, words: slices.Concat([]any{command, name}, arguments), isRepeatable: true}
 }
 
+// sharingIn lets a request share a pipeline if it cannot block that pipeline's connection, and gets the same reply there.
+func (r request) sharingIn(ctx context.Context) sharing {
+	command := r.words[0]
+	has := func(option any) bool { return slices.Contains(r.words[2:], option) }
+	switch {
+	case command != "LOCK.ACQUIRE" && command != "LOCK.EXTEND" && command != "LOCK.RELEASE", has("WAIT"):
+		return alone
+	case ctx.Value(stepKey{}) != nil:
+		return alone // its supervision looks after one request on one connection
+	case isInPipelinedBatch(ctx):
+		return always
+	case command == "LOCK.ACQUIRE" && !has("KEEP"):
+		return alone // its refusal is final, and a deferred one does not wait until the replicas have the holder's grant
+	}
+	return inCrowd
+}
+
 // command returns a command with words of its own: a user's hook may change them, as with a key prefix.
 // The context names the command, in case a hook passes on a copy.
 func (r request) command(ctx context.Context) (context.Context, *unrepeated) {
-	command := &unrepeated{Cmd: redis.NewCmd(ctx, slices.Clone(r.words)...), freeSlots: r.freeSlots}
+	command := &unrepeated{Cmd: redis.NewCmd(ctx, slices.Clone(r.words)...), freeSlots: r.freeSlots, sharing: r.sharing}
+	command.isDeferrable = r.sharing != alone && r.words[0] != "LOCK.RELEASE"
 	command.SetFirstKeyPos(1)
 	if r.isScript {
 		command.SetFirstKeyPos(3)
@@ -60,7 +88,7 @@ func keyAsSent(reply *redis.Cmd, given string) string {
 func (r request) needsOtherConnection(err error) bool {
 	code, _ := errorReply(err)
 	isClosed := errors.Is(err, redis.ErrClosed) || lostConnection(err)
-	return code == "READONLY" || r.isRepeatable && isClosed
+	return code == "READONLY" || r.isRepeatable && isClosed || errors.Is(err, errSendAlone)
 }
 
 // needsNewerModule tells the refusal of an option. It has no other cause, because no user input becomes an option of a lock command.
@@ -84,7 +112,9 @@ type unrepeated struct {
 	reads atomic.Int32 // counts the calls of Args and Clone, which hand out the words
 	sends atomic.Int32 // counts the sends that are under way or may have happened; negative once it is abandoned
 
-	freeSlots *atomic.Int32 // the request's
+	freeSlots    *atomic.Int32 // the request's
+	sharing      sharing
+	isDeferrable bool
 }
 
 func (*unrepeated) NoRetry() bool { return true }

@@ -117,13 +117,12 @@ func gather(ctx context.Context, locks *lockfence.Lockfence, names []string, opt
 
 func TestTheRoundTripsOfAGroup(t *testing.T) {
 	s := startServer(t)
-	tens := func(count int) []int { return slices.Repeat([]int{10}, count) }
 	for _, c := range []struct {
 		locks, poolSize         int
 		acquire, renew, release []int // the first acquire is not among them
 	}{
-		{100, 20, slices.Concat([]int{2, 4, 8}, tens(8), []int{5}), tens(10), tens(10)},
-		{100, 80, []int{2, 4, 8, 16, 32, 37}, []int{40, 40, 20}, []int{40, 40, 20}},
+		{100, 20, []int{2, 4, 8, 16, 32, 37}, []int{100}, []int{100}},
+		{300, 20, []int{2, 4, 8, 16, 32, 64, 128, 45}, []int{128, 128, 44}, []int{128, 128, 44}},
 		{100, 200, []int{2, 4, 8, 16, 32, 37}, []int{100}, []int{100}},
 		{2, 80, nil, []int{1}, []int{1, 1}},
 		{3, 1, nil, []int{1, 1}, []int{1, 1, 1}},
