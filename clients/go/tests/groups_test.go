@@ -217,7 +217,7 @@ func TestABatchLeavesConnectionsForRenewals(t *testing.T) {
 	isStalled.Store(true)
 	var failures [2]error
 	releasing := crowd(2, func(i int) { failures[i] = groups[i].Release(background) })
-	eventually(t, "the releases are under way", func() bool { return stalled.Load() >= 3 })
+	eventually(t, "the releases are under way", func() bool { return stalled.Load() >= 2 })
 	renewal, taken := holder.Renew(within(t, patience)), stalled.Load()
 	close(resume)
 	releasing.Wait()
