@@ -37,8 +37,8 @@ type pool struct {
 	pollers   atomic.Int64
 	refused   atomic.Pointer[time.Time] // when the server last refused a waiter
 	waitSlice time.Duration
+	pipelines pipelines
 
-	firstLock    sync.Once                  // resets the connections from before New
 	resetsAll    atomic.Bool                // no connection from before New is left to look for
 	nodeHookOnce sync.Once                  // adds the nodeHook if the client is a node of a cluster
 	questions    sharedQuestions            // of waiters that give up
@@ -84,7 +84,9 @@ func newPool(client *redis.Client) *pool {
 	if p.waitSlice >= minWaitSlice {
 		p.blocking = make(semaphore, size/4)
 	}
+	p.pipelines.attach(p)
 	client.AddHook(p)
+	p.resetOlderConnections()
 	p.resetAfterOlderDials()
 	return p
 }
@@ -95,7 +97,9 @@ func (p *pool) DialHook(next redis.DialHook) redis.DialHook {
 	return p.noteFailedDials(resetNewConnections(next))
 }
 
-func (p *pool) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return followSends(p, next) }
+func (p *pool) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
+	return followSends(p.resetBeforeLogin(p.pipelines.share(next)))
+}
 
 func (*pool) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
 	return next
@@ -120,9 +124,9 @@ func (p *pool) noteRefusal() {
 	p.refused.Store(&at)
 }
 
-func (p *pool) hasRefusedLately() bool {
+func (p *pool) hasRefusedSince(moment time.Time) bool {
 	at := p.refused.Load()
-	return at != nil && time.Since(*at) < keep
+	return at != nil && at.After(moment)
 }
 
 // reserveFirst returns the semaphore of which it has acquired a unit, or nil if ctx ends first. The first request of a wait

@@ -117,13 +117,12 @@ func gather(ctx context.Context, locks *lockfence.Lockfence, names []string, opt
 
 func TestTheRoundTripsOfAGroup(t *testing.T) {
 	s := startServer(t)
-	tens := func(count int) []int { return slices.Repeat([]int{10}, count) }
 	for _, c := range []struct {
 		locks, poolSize         int
 		acquire, renew, release []int // the first acquire is not among them
 	}{
-		{100, 20, slices.Concat([]int{2, 4, 8}, tens(8), []int{5}), tens(10), tens(10)},
-		{100, 80, []int{2, 4, 8, 16, 32, 37}, []int{40, 40, 20}, []int{40, 40, 20}},
+		{100, 20, []int{2, 4, 8, 16, 32, 37}, []int{100}, []int{100}},
+		{300, 20, []int{2, 4, 8, 16, 32, 64, 128, 45}, []int{128, 128, 44}, []int{128, 128, 44}},
 		{100, 200, []int{2, 4, 8, 16, 32, 37}, []int{100}, []int{100}},
 		{2, 80, nil, []int{1}, []int{1, 1}},
 		{3, 1, nil, []int{1, 1}, []int{1, 1, 1}},
@@ -218,7 +217,7 @@ func TestABatchLeavesConnectionsForRenewals(t *testing.T) {
 	isStalled.Store(true)
 	var failures [2]error
 	releasing := crowd(2, func(i int) { failures[i] = groups[i].Release(background) })
-	eventually(t, "the releases are under way", func() bool { return stalled.Load() >= 3 })
+	eventually(t, "the releases are under way", func() bool { return stalled.Load() >= 2 })
 	renewal, taken := holder.Renew(within(t, patience)), stalled.Load()
 	close(resume)
 	releasing.Wait()
@@ -283,7 +282,7 @@ func TestAGroupThatHasWaitedIsCalledHeldOnlyIfItsLastNodeAnswers(t *testing.T) {
 		var requests atomic.Int64
 		client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[0].address}})
 		client.AddHook(hook(func(values context.Context, command redis.Cmder, next redis.ProcessHook) error {
-			if command.Name() != "lock.acquire" {
+			if command.Name() != "lock.acquire" || isLastQuestion(command) {
 				return next(values, command)
 			}
 			requests.Add(1)
