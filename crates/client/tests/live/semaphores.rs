@@ -59,8 +59,8 @@ fn a_full_semaphore_takes_one_request_for_each_grant() {
         };
         tokio::join!(join_all(rivals.iter().map(|_| get(&locks, WAIT.limit(20)))), release)
     });
-    // A waiter repeats its request once a second, to keep its position.
-    let repeats = usize::try_from(began.elapsed().as_secs()).unwrap();
+    // At the start and once a second, a waiter tries without waiting. It also repeats its request then, to keep its position.
+    let repeats = 1 + 2 * usize::try_from(began.elapsed().as_secs()).unwrap();
     let ours = calls(&server, "lock.acquire") - rivals.len();
     assert!(ours <= rivals.len() + repeats, "{ours}");
 }
