@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{OnceLock, mpsc};
 use std::task::Waker;
 use std::time::Instant;
-use std::{io, process, thread};
+use std::{io, thread};
 
 use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 
-use super::turn::Turn;
+use super::turn::{Turn, process_id};
 use crate::mutex::Mutex;
 
 /// After this many alarms the thread reads its sockets, so that a burst of timeouts hides no reply to a renewal.
@@ -49,7 +49,7 @@ impl Keeper {
     /// The keeper of this process.
     pub(crate) fn current() -> &'static Self {
         static FIRST: OnceLock<Keeper> = OnceLock::new();
-        let process = process::id();
+        let process = process_id();
         let new = || Self { process, ..Self::default() };
         let mut newest = FIRST.get_or_init(new);
         while let Some(successor) = newest.successor.get() {
@@ -60,7 +60,7 @@ impl Keeper {
 
     /// Whether this is the keeper of a parent process, whose locks and connections a child must leave alone.
     pub(crate) fn is_inherited(&self) -> bool {
-        self.process != process::id()
+        self.process != process_id()
     }
 
     /// The thread's runtime. If the thread cannot be started, the next call tries again.

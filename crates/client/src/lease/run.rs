@@ -33,7 +33,7 @@ struct Open<'l> {
 
 impl<'l> Run<'l> {
     pub(super) fn new(lock: &'l Arc<Lock>, manner: Manner, give_up: GiveUp) -> Self {
-        Self { lock, manner, give_up, open: Vec::new() }
+        Self { lock, manner, give_up, open: Vec::with_capacity(lock.settings.nodes) }
     }
 
     /// Sends what `machine` asks for, and then gives it the next reply, or the time at its deadline. This is cancel safe.

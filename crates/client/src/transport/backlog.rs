@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use lockfence_quorum::Failure;
 use redis::Value;
@@ -42,6 +42,10 @@ pub(super) struct Backlog {
 impl Backlog {
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
+    }
+
+    pub(super) fn has_answered_within(&self, time: Duration) -> bool {
+        self.answered_at.is_some_and(|at| at.elapsed() < time)
     }
 
     /// How many requests were added.

@@ -25,7 +25,7 @@ use super::wire::Answer;
 use crate::driver::{Alarm, Keeper, Turn, sleep_until};
 use crate::mutex::Mutex;
 
-/// How long a blocked runtime can delay a request or its reply.
+/// A blocked runtime delays a request or its reply by this long, or twice as long if it has just read another.
 const WATCH_AFTER: Duration = Duration::from_millis(10);
 /// A connection that has answered this recently is not checked.
 const SURELY_OPEN: Duration = Duration::from_millis(10);
@@ -110,9 +110,13 @@ impl Connection {
         if self.keeper.is_inherited() {
             return false;
         }
-        if !self.has_answered_within(SURELY_OPEN) {
-            self.read();
+        let queue = self.queue.lock();
+        // While a request is open, a pump or the keeper notices the end.
+        if !queue.backlog.is_empty() || queue.backlog.has_answered_within(SURELY_OPEN) {
+            return true;
         }
+        drop(queue);
+        self.read();
         !self.is_reset()
     }
 
@@ -121,7 +125,7 @@ impl Connection {
     }
 
     pub(super) fn has_answered_within(&self, time: Duration) -> bool {
-        self.queue.lock().backlog.answered_at.is_some_and(|at| at.elapsed() < time)
+        self.queue.lock().backlog.has_answered_within(time)
     }
 
     /// Returns when a request with that limit would have timed out.
@@ -219,23 +223,28 @@ impl Connection {
 
     /// The keeper's look at the connection.
     fn watch(self: &Arc<Self>) {
-        let is_written = self.write();
-        self.read();
-        let (mut queue, now) = (self.queue.lock(), Instant::now());
-        let watch = queue.watch.take();
-        if !queue.backlog.time_out(now) {
-            return self.reset(queue, given_up(), &given_up());
+        let mut queue = self.queue.lock();
+        let answered = queue.watch.take().map(|(_, answered)| answered);
+        let has_progress = |queue: &Queue| answered.is_none_or(|answered| answered < queue.backlog.answered);
+        let mut is_written = true;
+        // A runtime that keeps up is left alone, because its tasks would otherwise change threads.
+        if !has_progress(&queue) || queue.backlog.due.is_some_and(|due| due <= Instant::now()) {
+            drop(queue);
+            is_written = self.write();
+            self.read();
+            queue = self.queue.lock();
+            if !queue.backlog.time_out(Instant::now()) {
+                return self.reset(queue, given_up(), &given_up());
+            }
         }
         let Some(due) = queue.backlog.due.filter(|_| !queue.backlog.is_empty()) else { return };
-        if watch.is_none_or(|(_, answered)| answered < queue.backlog.answered) {
-            return self.watch_by(&mut queue, due.min(now + WATCH_AFTER));
+        let soon = due.min(Instant::now() + WATCH_AFTER);
+        if has_progress(&queue) {
+            return self.watch_by(&mut queue, soon);
         }
         // The server is slow, or a request waits for a lock. Listening costs less than looking again and again.
         let is_heard = queue.readers.iter().any(|reader| reader.runtime == Handle::current().id());
-        self.watch_by(
-            &mut queue,
-            if is_heard || !self.needs_pumps { due } else { due.min(now + WATCH_AFTER) },
-        );
+        self.watch_by(&mut queue, if is_heard || !self.needs_pumps { due } else { soon });
         self.attend(queue).filter(|_| !is_written).inspect(|pump| pump.ring());
     }
 }
