@@ -347,4 +347,55 @@ mod tests {
         assert_eq!(answered_by(b""), FailureKind::Unknown);
         assert_eq!(answered_by(b"<html>\r\n"), FailureKind::NotUnderstood);
     }
+
+    /// Lets the test act while the keeper is between its write and the end of its look.
+    struct Pausing(Socket, std::sync::mpsc::Receiver<Arc<std::sync::Barrier>>);
+
+    impl Stream for Pausing {
+        fn write(&mut self, commands: Vec<u8>) -> std::io::Result<bool> {
+            self.0.write(commands)
+        }
+
+        fn read(&mut self, expected: usize, replies: &mut Vec<redis::Value>) -> redis::RedisResult<()> {
+            if let Ok(pause) = self.1.try_recv() {
+                pause.wait();
+                pause.wait();
+            }
+            self.0.read(expected, replies)
+        }
+
+        fn socket(&self) -> Option<&TcpStream> {
+            self.0.socket()
+        }
+    }
+
+    #[test]
+    fn a_request_from_a_blocked_runtime_is_written_if_it_comes_during_the_keepers_look() {
+        use futures_util::FutureExt as _;
+
+        Keeper::current().runtime().unwrap();
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(server.local_addr().unwrap()).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let ((mut peer, _), (pause_next, pauses)) = (server.accept().unwrap(), std::sync::mpsc::channel());
+        peer.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
+        let connection = Connection::new(|_| Pausing(Socket::new(socket), pauses));
+        let blocked = runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let (_entered, ping) = (blocked.enter(), Request::plain(["PING"], Duration::from_secs(60)));
+        let send = || assert!(connection.send(&ping, ping.limit(), false).now_or_never().is_none());
+        let mut receive = || peer.read_exact(&mut [0; b"*1\r\n$4\r\nPING\r\n".len()]);
+        send();
+        receive().unwrap();
+        let next_look = || connection.queue.lock().watch.as_ref().map(|(alarm, _)| alarm.at());
+        let is_far = |at: &Option<Instant>| *at > Some(Instant::now() + Duration::from_secs(1));
+        lockfence_testkit::wait_until("the keeper listens", Duration::from_secs(30), next_look, is_far);
+        let pause = Arc::new(std::sync::Barrier::new(2));
+        pause_next.send(pause.clone()).unwrap();
+        send();
+        pause.wait();
+        send();
+        pause.wait();
+        receive().unwrap();
+        receive().expect("the third request");
+    }
 }

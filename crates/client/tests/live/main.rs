@@ -50,6 +50,7 @@ mod semaphores;
 mod sentinel;
 mod slow_dns;
 mod soak;
+mod threads;
 mod too_old;
 mod transactions;
 mod unconfirmed;

@@ -1,0 +1,249 @@
+//! Locks on unusual threads, and at the end of a thread, a runtime or a process.
+
+use std::cell::RefCell;
+use std::process::{self, Command, Output};
+use std::time::Instant;
+use std::{env, thread};
+
+use futures_util::FutureExt as _;
+use lockfence_client::{Options, blocking};
+use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, wait_until};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::{LONG, client_of, get, is_free, ms, patient_client, run, run_in_order};
+
+const URL: &str = "THREADS_URL";
+
+/// Runs the test `name` in a process of its own, where `URL` is set.
+fn in_child(name: &str, url: &str) -> Output {
+    Command::new(env::current_exe().unwrap()).args([name, "--nocapture"]).env(URL, url).output().unwrap()
+}
+
+fn blocking_client(url: &str) -> blocking::Lockfence {
+    blocking::Lockfence::new(client_of([url]).ttl(10 * LONG).node_timeout(LONG / 2)).unwrap()
+}
+
+fn one_thread() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+fn exit_code_of(child: libc::pid_t) -> i32 {
+    let mut status = -1;
+    // SAFETY: `status` outlives the call.
+    assert_eq!(unsafe { libc::waitpid(child, &raw mut status, 0) }, child);
+    libc::WEXITSTATUS(status)
+}
+
+/// The guard can be dropped while the thread that read the grant still runs the lock's task.
+#[test]
+fn a_blocking_lock_that_is_dropped_at_once_is_free_when_the_drop_returns() {
+    let server = Server::start(ServerKind::System);
+    let (proxy, mut conn) = (Proxy::to(&server), server.connect());
+    let locks = blocking_client(&proxy.url());
+    proxy.delay(Direction::ToServer, ms(10));
+    let stays_held = |name: &String| {
+        drop(locks.try_acquire(name).unwrap());
+        cmd!(conn, "LOCK.INFO", name.as_str()).field("state").text() != "free"
+    };
+    assert_eq!((0..100).map(|n| format!("lock:{n}")).filter(stays_held).count(), 0, "of 100");
+}
+
+#[test]
+fn a_blocking_try_does_not_lose_to_the_lock_that_was_just_dropped() {
+    let server = Server::start(ServerKind::System);
+    let locks = blocking_client(&server.url());
+    assert_eq!((0..3_000).filter(|_| locks.try_acquire("lock").is_err()).count(), 0, "of 3000");
+}
+
+#[test]
+fn a_blocking_client_can_be_a_thread_local() {
+    thread_local!(static LOCKS: blocking::Lockfence = blocking_client(&env::var(URL).unwrap()));
+    if env::var(URL).is_ok() {
+        return thread::spawn(|| LOCKS.with(|locks| drop(locks.try_acquire("lock").unwrap())))
+            .join()
+            .unwrap();
+    }
+    let server = Server::start(ServerKind::System);
+    let output = in_child("a_blocking_client_can_be_a_thread_local", &server.url());
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn a_guard_in_a_thread_local_is_released_before_its_thread_ends() {
+    thread_local!(static HELD: RefCell<Option<blocking::Held>> = const { RefCell::new(None) });
+    if let Ok(url) = env::var(URL) {
+        let locks = blocking_client(&url);
+        let own = locks.clone();
+        thread::spawn(move || HELD.with_borrow_mut(|held| *held = own.try_acquire("lock").ok()))
+            .join()
+            .unwrap();
+        process::exit(0);
+    }
+    let server = Server::start(ServerKind::System);
+    let output = in_child("a_guard_in_a_thread_local", &server.url());
+    assert!(output.status.success(), "{output:?}");
+    wait_until("the release", ms(3_000), || is_free(&server), |free| *free);
+}
+
+#[test]
+fn an_acquire_that_is_dropped_as_the_program_ends_leaves_no_lease() {
+    if let Ok(url) = env::var(URL) {
+        let locks = patient_client(&url);
+        run_in_order(async {
+            get(&locks, Options::try_once()).await.release().await;
+            assert!(tokio::time::timeout(ms(200), locks.try_acquire("lock")).await.is_err());
+        });
+        drop(locks);
+        process::exit(0);
+    }
+    let server = Server::start(ServerKind::System);
+    let proxy = Proxy::to(&server);
+    proxy.delay(Direction::ToClient, ms(600));
+    let output = in_child("an_acquire_that_is_dropped_as_the_program_ends", &proxy.url());
+    assert!(output.status.success(), "{output:?}");
+    wait_until("the release", ms(3_000), || is_free(&server), |free| *free);
+}
+
+#[test]
+fn the_blocking_client_does_not_panic_on_a_runtime_without_io() {
+    if let Ok(url) = env::var(URL) {
+        let (locks, runtime) = (blocking_client(&url), Builder::new_current_thread().build().unwrap());
+        let work = move || (0..5).for_each(|_| drop(locks.try_acquire("lock").unwrap()));
+        return runtime.block_on(runtime.spawn_blocking(work)).unwrap();
+    }
+    let server = Server::start(ServerKind::System);
+    let output = in_child("the_blocking_client_does_not_panic", &server.url());
+    assert!(!String::from_utf8_lossy(&output.stderr).contains("panicked"), "{output:?}");
+}
+
+#[test]
+fn the_blocking_client_leaves_no_tasks_on_a_runtime_that_it_blocks() {
+    let server = Server::start(ServerKind::System);
+    let (locks, runtime) = (blocking_client(&server.url()), one_thread());
+    let work = || {
+        let began = Instant::now();
+        (0..100).for_each(|n| drop(locks.try_acquire(n.to_string()).unwrap()));
+        began.elapsed()
+    };
+    let (outside, inside) = (work(), runtime.block_on(async { work() }));
+    let tasks = runtime.metrics().num_alive_tasks();
+    assert!(
+        tasks < 10,
+        "{tasks} tasks; 100 locks took {outside:?} outside the runtime, and {inside:?} in it"
+    );
+}
+
+#[test]
+fn the_end_of_a_runtime_does_not_take_a_look_of_the_keeper_for_each_lock() {
+    const LOCKS: u32 = 300;
+    let server = Server::start(ServerKind::System);
+    let (locks, runtime) = (patient_client(&server.url()), one_thread());
+    runtime.block_on(async {
+        for number in 0..LOCKS {
+            let held = locks.try_acquire(number.to_string()).await.unwrap();
+            tokio::spawn(async move { held.lost().await });
+        }
+    });
+    let began = Instant::now();
+    drop(runtime);
+    assert!(began.elapsed() < LOCKS * ms(8), "{:?}", began.elapsed());
+}
+
+#[test]
+fn a_forked_child_does_not_hold_its_parents_lock() {
+    let Ok(url) = env::var(URL) else {
+        let server = Server::start(ServerKind::System);
+        let output = in_child("a_forked_child_does_not_hold", &server.url());
+        return assert!(output.status.success(), "{output:?}");
+    };
+    let locks = blocking_client(&url);
+    let held = locks.try_acquire("lock").unwrap();
+    thread::sleep(ms(200));
+    // SAFETY: the child has one thread, and ends with `_exit`.
+    let child = unsafe { libc::fork() };
+    if child == 0 {
+        // SAFETY: this only ends the process.
+        unsafe { libc::_exit(held.is_held().into()) };
+    }
+    assert_eq!(exit_code_of(child), 0, "`is_held` is true in the child");
+}
+
+#[test]
+fn a_forked_child_does_not_wait_behind_its_parents_waiter() {
+    let Ok(url) = env::var(URL) else {
+        let server = Server::start(ServerKind::System);
+        let output = in_child("a_forked_child_does_not_wait", &server.url());
+        return assert!(output.status.success(), "{output:?}");
+    };
+    let locks = patient_client(&url);
+    let held = run_in_order(get(&locks, Options::try_once()));
+    let mut waiting = Box::pin(locks.acquire("lock", Options::wait_forever()));
+    assert!((&mut waiting).now_or_never().is_none());
+    thread::sleep(ms(150));
+    // SAFETY: the child has one thread, and ends with `_exit`.
+    let child = unsafe { libc::fork() };
+    if child == 0 {
+        let acquire = locks.acquire("lock", Options::wait_forever());
+        let is_stuck = run_in_order(async { tokio::time::timeout(ms(5_000), acquire).await }).is_err();
+        // SAFETY: this only ends the process.
+        unsafe { libc::_exit(is_stuck.into()) };
+    }
+    drop((waiting, held));
+    assert_eq!(exit_code_of(child), 0, "the child does not get the free lock");
+}
+
+#[test]
+fn a_long_reply_on_a_data_server_does_not_stop_the_renewals() {
+    let (server, data) = (Server::start(ServerKind::System), Server::start(ServerKind::System));
+    let fill = "for i = 1, 1000000 do redis.call('RPUSH', KEYS[1], i) end return 1";
+    assert_eq!(cmd!(data.connect(), "EVAL", fill, 1, "list").int(), 1);
+    let locks = client_of([server.url().as_str()]).ttl(10 * LONG).fence_timeout(3 * LONG).build().unwrap();
+    run(async {
+        let held = get(&locks, Options::try_once()).await;
+        let fenced = held.fence(&redis::Client::open(data.url()).unwrap()).await.unwrap();
+        let other = locks.acquire("other", Options::try_once().ttl(ms(1_500))).await.unwrap();
+        let began = Instant::now();
+        fenced.call(redis::cmd("LRANGE").arg("list").arg(0).arg(-1)).await.unwrap();
+        assert!(other.is_held(), "{:?} after {:?}", other.loss(), began.elapsed());
+    });
+}
+
+#[test]
+fn an_observer_is_not_dropped_on_the_thread_that_renews() {
+    struct Exporter(std::sync::mpsc::Sender<Option<String>>);
+    impl Drop for Exporter {
+        fn drop(&mut self) {
+            drop(self.0.send(thread::current().name().map(str::to_owned)));
+        }
+    }
+    let server = Server::start(ServerKind::System);
+    let (proxy, (tell, dropped_on)) = (Proxy::to(&server), std::sync::mpsc::channel());
+    let exporter = Exporter(tell);
+    let locks = client_of([proxy.url().as_str()]).observer(move |_| _ = &exporter).build().unwrap();
+    let held = pollster::block_on(get(&locks, Options::try_once()));
+    proxy.hold(Direction::ToClient);
+    drop((held, locks));
+    proxy.pass();
+    assert_ne!(dropped_on.recv_timeout(LONG).unwrap().as_deref(), Some("lockfence"));
+}
+
+#[test]
+fn a_waker_that_panics_does_not_end_the_renewals() {
+    struct Panics;
+    impl std::task::Wake for Panics {
+        fn wake(self: std::sync::Arc<Self>) {
+            panic!("the executor has shut down");
+        }
+    }
+    let Ok(url) = env::var(URL) else {
+        let server = Server::start(ServerKind::System);
+        let output = in_child("a_waker_that_panics", &server.url());
+        return assert!(output.status.success(), "{output:?}");
+    };
+    let locks = patient_client(&url);
+    let held = run_in_order(get(&locks, Options::try_once().ttl(ms(2_000))));
+    let (waker, mut settled) = (std::sync::Arc::new(Panics).into(), Box::pin(locks.settled(ms(50))));
+    assert!(settled.as_mut().poll(&mut std::task::Context::from_waker(&waker)).is_pending());
+    thread::sleep(ms(3_000));
+    process::exit((!held.is_held()).into());
+}
