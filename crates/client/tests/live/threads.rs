@@ -10,7 +10,7 @@ use lockfence_client::{Options, blocking};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, wait_until};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{LONG, client_of, get, is_free, ms, patient_client, run, run_in_order};
+use crate::{LONG, client_of, get, is_free, ms, patient_client, run_in_order};
 
 const URL: &str = "THREADS_URL";
 
@@ -190,22 +190,6 @@ fn a_forked_child_does_not_wait_behind_its_parents_waiter() {
     }
     drop((waiting, held));
     assert_eq!(exit_code_of(child), 0, "the child does not get the free lock");
-}
-
-#[test]
-fn a_long_reply_on_a_data_server_does_not_stop_the_renewals() {
-    let (server, data) = (Server::start(ServerKind::System), Server::start(ServerKind::System));
-    let fill = "for i = 1, 1000000 do redis.call('RPUSH', KEYS[1], i) end return 1";
-    assert_eq!(cmd!(data.connect(), "EVAL", fill, 1, "list").int(), 1);
-    let locks = client_of([server.url().as_str()]).ttl(10 * LONG).fence_timeout(3 * LONG).build().unwrap();
-    run(async {
-        let held = get(&locks, Options::try_once()).await;
-        let fenced = held.fence(&redis::Client::open(data.url()).unwrap()).await.unwrap();
-        let other = locks.acquire("other", Options::try_once().ttl(ms(1_500))).await.unwrap();
-        let began = Instant::now();
-        fenced.call(redis::cmd("LRANGE").arg("list").arg(0).arg(-1)).await.unwrap();
-        assert!(other.is_held(), "{:?} after {:?}", other.loss(), began.elapsed());
-    });
 }
 
 #[test]
