@@ -25,7 +25,7 @@ use lockfence_quorum::Released;
 use redis::{Cmd, FromRedisValue, ToRedisArgs, Value};
 
 use crate::builder::Builder;
-use crate::driver::{Keeper, Turn, block_on, timeout};
+use crate::driver::{Keeper, block_on, timeout};
 use crate::error::{Error, Lost};
 use crate::fence::data::DataServer;
 use crate::info::LockInfo;
@@ -85,10 +85,7 @@ pub struct Transaction(crate::Transaction);
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // A task of the library drops the client if another client's observer owned it.
-        if !Turn::is_under_way() {
-            block_on(self.0.settled(LINGER));
-        }
+        block_on(self.0.settled(LINGER));
     }
 }
 

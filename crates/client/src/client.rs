@@ -13,7 +13,7 @@ use crate::held::Held;
 use crate::lease::client_state::ClientState;
 use crate::lease::detached::Detached;
 use crate::lease::{life, resume};
-use crate::observer::Observation;
+use crate::observer::{Observation, Observer};
 use crate::options::Options;
 use crate::stats::Stats;
 use crate::{gather, logging};
@@ -22,7 +22,11 @@ use crate::{gather, logging};
 ///
 /// Build one with [`Lockfence::builder`] and clone it. Clones are cheap and share their connections.
 #[derive(Clone)]
-pub struct Lockfence(pub(crate) Arc<ClientState>);
+pub struct Lockfence(
+    pub(crate) Arc<ClientState>,
+    /// No task has it, so the library's thread never drops it.
+    pub(crate) Option<Arc<Observer>>,
+);
 
 impl fmt::Debug for Lockfence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -71,7 +75,7 @@ impl Lockfence {
     /// ```
     pub async fn acquire(&self, name: impl AsRef<[u8]>, options: Options) -> Result<Held, Error> {
         let name = name.as_ref();
-        let wait = Observation::of_wait(&self.0.observer, [name]);
+        let wait = Observation::of_wait(&self.1, [name]);
         let held = life::acquire(&self.0, name, options, options.wait.limit()).await;
         wait.end_wait(held.map(Held::new), |held| &mut held.observation)
     }
@@ -95,7 +99,7 @@ impl Lockfence {
         if names.is_empty() {
             return Err(ConfigError::NoLockName.into());
         }
-        let wait = Observation::of_wait(&self.0.observer, &names);
+        let wait = Observation::of_wait(&self.1, &names);
         let group = gather::all(&self.0, &names, options).await;
         wait.end_wait(group, |group| &mut group.observation)
     }
@@ -119,7 +123,7 @@ impl Lockfence {
             }
             .into());
         }
-        let wait = Observation::of_wait(&self.0.observer, [&detached.name]);
+        let wait = Observation::of_wait(&self.1, [&detached.name]);
         let held = self.0.counted(resume::take_over(&self.0, detached)).await;
         wait.end_wait(held.map(Held::new), |held| &mut held.observation)
     }

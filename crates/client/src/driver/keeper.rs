@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{OnceLock, mpsc};
 use std::task::Waker;
 use std::time::Instant;
-use std::{io, thread};
+use std::{io, panic, thread};
 
 use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
@@ -118,7 +118,10 @@ impl Keeper {
         loop {
             let (due, wakes_at) = self.take_due();
             let turn = Turn::begin();
-            due.into_iter().for_each(Waker::wake);
+            for waker in due {
+                // Some wakers are the application's.
+                let _ = panic::catch_unwind(|| waker.wake());
+            }
             drop(turn);
             match wakes_at {
                 Some(at) if at <= Instant::now() => tokio::task::yield_now().await,

@@ -4,18 +4,14 @@
 //! the reader's when a reply arrives. So a short lock never leaves the application's runtime. Timers belong to the [`keeper`],
 //! the library's one thread, which therefore renews the long locks, and carries on whenever the application is blocked.
 
+mod blocking;
 mod keeper;
 mod task;
 mod time;
 mod turn;
 
+pub(crate) use blocking::{block_on, ignore_runtime, runtime_here};
 pub(crate) use keeper::{Alarm, Keeper};
 pub(crate) use task::{Promise, call, promise, spawn, yield_now};
 pub(crate) use time::{deadline, left, sleep, sleep_until, timeout, timeout_at};
-pub(crate) use turn::Turn;
-
-/// Blocks this thread until `future` has its result. This works on any thread, except in a task of the library.
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    // A tokio task that has used up its budget would otherwise wait for a runtime that it blocks.
-    pollster::block_on(tokio::task::unconstrained(future))
-}
+pub(crate) use turn::{Turn, process_id};

@@ -13,7 +13,7 @@ thread_local! {
 }
 
 /// The PID. No turn contains a fork, so each asks the system only once.
-pub(super) fn process_id() -> u32 {
+pub(crate) fn process_id() -> u32 {
     let id = PROCESS.get().unwrap_or_else(process::id);
     PROCESS.set(HAS_TURN.get().then_some(id));
     id

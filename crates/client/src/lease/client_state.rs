@@ -13,7 +13,6 @@ use super::queue::LocalQueues;
 use super::releases::Releases;
 use crate::error::{ConfigError, Error};
 use crate::mutex::Mutex;
-use crate::observer::Observer;
 use crate::outages::Outages;
 use crate::stats::Stats;
 use crate::transport::identity::Identities;
@@ -42,7 +41,6 @@ pub(crate) struct Config {
     pub(crate) fence_timeout: Option<Duration>,
     pub(crate) durability: Durability,
     pub(crate) name: Arc<str>,
-    pub(crate) observer: Option<Observer>,
 }
 
 impl Default for Config {
@@ -53,7 +51,6 @@ impl Default for Config {
             fence_timeout: None,
             durability: Durability::default(),
             name: host_and_process().into(),
-            observer: None,
         }
     }
 }
@@ -98,7 +95,6 @@ pub(crate) struct ClientState {
     pub(super) releases: Releases,
     /// Whether the last release that blocked a thread got no answer. The next one then does not block.
     pub(super) has_waited_in_vain: AtomicBool,
-    pub(crate) observer: Option<Arc<Observer>>,
     pub(crate) odd_names: OddNames,
     pub(super) hints: HintsByLock,
     retries: Semaphore,
@@ -118,7 +114,6 @@ impl ClientState {
             outages: names.iter().map(|_| Outages::default()).collect(),
             identities,
             names,
-            observer: config.observer.clone().map(Arc::new),
             config,
             seen: AtomicU64::new(0),
             busy: watch::Sender::new(()),

@@ -11,29 +11,44 @@ use super::lock::Lock;
 use crate::driver::{self, Turn};
 
 /// How long the end of a runtime waits for a release. It may have to connect first, perhaps to a distant server.
-const AT_EXIT_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const RELEASE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Makes the end of the runtime that acquired `lock` wait for its release, as the end of `main` then does. If that runtime has
 /// ended already, this waits.
-pub(super) fn await_release(lock: &Arc<Lock>) {
-    let Some(runtime) = lock.runtime.as_ref().filter(|_| !lock.keeper.is_inherited()) else { return };
-    let pending = BlocksIfDropped(Some(lock.clone()));
+pub(super) fn await_release(lock: &Arc<Lock>, within: Duration) {
+    let Some(runtime) = lock
+        .runtime
+        .as_ref()
+        .filter(|_| lock.client.releases.has(&lock.request.lock) && !lock.lease.is_inherited())
+    else {
+        return;
+    };
+    let pending = BlocksIfDropped(Some(lock.clone()), within);
     runtime.spawn(async move {
         let mut pending = pending;
         if let Some(lock) = &pending.0 {
-            lock.client.releases.wait(&lock.request.lock, None, AT_EXIT_WITHIN).await;
+            lock.client.releases.wait(&lock.request.lock, None, within).await;
         }
         pending.0 = None;
     });
 }
 
+/// Does the same for an acquire whose future is dropped. That may have left no lease, so it waits only for one round trip.
+pub(super) struct IfCancelled<'l>(pub(super) Option<&'l Arc<Lock>>);
+
+impl Drop for IfCancelled<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|lock| await_release(lock, lock.node_timeout()));
+    }
+}
+
 /// A runtime drops its tasks when it ends.
-struct BlocksIfDropped(Option<Arc<Lock>>);
+struct BlocksIfDropped(Option<Arc<Lock>>, Duration);
 
 impl Drop for BlocksIfDropped {
     fn drop(&mut self) {
         if let Some(lock) = &self.0 {
-            block_for_releases(&lock.client, [&lock.request.lock], AT_EXIT_WITHIN);
+            block_for_releases(&lock.client, [&lock.request.lock], self.1);
         }
     }
 }

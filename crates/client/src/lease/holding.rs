@@ -7,14 +7,16 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::exit;
 use super::lock::Lock;
-use crate::driver::Turn;
+use super::release::Request;
+use super::releases::Of;
+use crate::driver::{self, Turn};
 use crate::error::{Error, Lost};
 use crate::transport::wire::Owners;
 
 /// What the application asks of the task. If the channel closes without a release, the task only stops renewing.
 pub(super) enum Order {
     /// Release the lock, or set its lease to expire at the end of its minimum hold time.
-    Release(Option<oneshot::Sender<Released>>),
+    Release(Request),
     Extend(oneshot::Sender<Result<(), Error>>),
 }
 
@@ -40,17 +42,18 @@ impl Holding {
         self.is_claimed = true;
     }
 
-    /// Returns whether the task has got the order. In a forked child it never does, because the lock is the parent's.
-    fn order(&self, order: Order) -> bool {
+    /// In a forked child, this only drops the order, because the lock is the parent's.
+    fn order(&self, order: Order) {
+        let _runtime = self.lock.runtime.is_none().then(driver::ignore_runtime);
         let _turn = Turn::begin();
-        !self.lock.keeper.is_inherited() && self.orders.send(order).is_ok()
+        if !self.lock.lease.is_inherited() {
+            // After its end, the task takes no orders.
+            let _ = self.orders.send(order);
+        }
     }
 
     /// Waits until the lock is no longer held.
     pub(crate) async fn lost(&self) -> Lost {
-        if self.lock.keeper.is_inherited() {
-            return Lost::Released;
-        }
         tokio::select! {
             biased;
             reason = self.lock.lease.ended() => reason,
@@ -77,7 +80,7 @@ impl Holding {
 
     pub(crate) async fn release(&mut self) -> Released {
         let (tell, result) = oneshot::channel();
-        self.order(Order::Release(Some(tell)));
+        self.order(Order::Release(Request::new(&self.lock, Of::Caller, Some(tell))));
         let released = result.await.ok();
         // After a loss, the task releases the remaining leases without telling, and the drop must see to the exit.
         self.is_over = released.is_some();
@@ -94,9 +97,9 @@ impl Drop for Holding {
         }
         // Only a broken lock may delay the exit for its release. After other losses, the nodes may be unresponsive.
         let may_delay_exit = matches!(self.lock.lease.loss(), None | Some(Lost::Broken(_) | Lost::Released));
-        self.order(Order::Release(None));
+        self.order(Order::Release(Request::new(&self.lock, Of::Caller, None)));
         if may_delay_exit {
-            exit::await_release(&self.lock);
+            exit::await_release(&self.lock, exit::RELEASE_WITHIN);
         }
     }
 }

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use lockfence_core::clock::{Instant, sooner};
-use lockfence_quorum::{Context, Grant, Hold, Released, WaitLimit};
+use lockfence_quorum::{Context, Grant, Hold, WaitLimit};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::acquire::{Acquire, Caller};
 use super::client_state::{CALLS_MAX, ClientState};
 use super::holding::{Holding, Order};
 use super::lock::Lock;
+use super::release::Request;
 use super::releases::Of;
 use super::run::{Run, now};
-use super::{minimum_hold, release};
+use super::{exit, minimum_hold, release};
 use crate::cause::Cause;
 use crate::driver::{self, Promise};
 use crate::error::{Error, Lost};
@@ -60,9 +61,13 @@ pub(super) async fn start<Life: Future<Output = ()> + Send + 'static>(
 ) -> Result<Holding, Error> {
     logging::write_before_exit();
     driver::Keeper::current().runtime().map_err(|error| Error::Refused(Cause::passing(error.to_string())))?;
-    let (caller, result) = Promise::new();
+    // Declared first, so that it is dropped after the promise has cancelled the attempt.
+    let mut if_dropped = exit::IfCancelled(Some(lock));
+    let (caller, mut result) = Promise::new();
     driver::spawn(logging::of_lock(lock.name(), life(lock.clone(), caller)));
-    result.await.unwrap_or_else(|| Err(Error::Indeterminate("the lock's task has failed".into())))
+    let result = (&mut result).await;
+    if_dropped.0 = None;
+    result.unwrap_or_else(|| Err(Error::Indeterminate("the lock's task has failed".into())))
 }
 
 async fn live(lock: Arc<Lock>, limit: WaitLimit, mut caller: Caller) {
@@ -88,25 +93,35 @@ pub(super) async fn keep<'l>(
     let end = renewal.hold(&mut orders).await;
     // No renewal follows the release.
     drop(renewal);
-    let tell = match end {
-        End::Released(tell) => tell,
+    let request = match end {
+        End::Released(request) => request,
         End::Detached => return,
         End::Lost(Lost::HeldTooLong) => {
+            let request = Request::new(lock, Of::Caller, None);
             lose(lock, Lost::HeldTooLong);
-            None
+            request
         }
         // The remaining leases stay until the guard is dropped, so that they exclude others while the work stops.
         End::Lost(why) => {
             lose(lock, why);
             drop(busy);
-            while let Some(Order::Extend(_)) = orders.recv().await {}
-            busy = lock.client.busy();
-            None
+            let Some(mut request) = release_order(&mut orders).await else { return };
+            // The caller has its answer already.
+            (busy, request.tell) = (lock.client.busy(), None);
+            request
         }
     };
     lock.lease.end(Lost::Released);
     drop(orders);
-    release::of_holder(lock, grant.owner, tell, busy).await;
+    release::run(lock, grant.owner, &lock.order, request, busy).await;
+}
+
+async fn release_order(orders: &mut Orders) -> Option<Request> {
+    loop {
+        if let Order::Release(request) = orders.recv().await? {
+            return Some(request);
+        }
+    }
 }
 
 fn lose(lock: &Lock, why: Lost) {
@@ -119,7 +134,7 @@ fn lose(lock: &Lock, why: Lost) {
 
 /// How a hold ends.
 enum End {
-    Released(Option<oneshot::Sender<Released>>),
+    Released(Request),
     Detached,
     Lost(Lost),
 }
@@ -156,7 +171,7 @@ impl<'l> Renewal<'l> {
                 biased;
                 order = orders.recv() => match order {
                     Some(Order::Extend(tell)) => self.extend(tell),
-                    Some(Order::Release(tell)) => return End::Released(tell),
+                    Some(Order::Release(request)) => return End::Released(request),
                     None => return End::Detached,
                 },
                 () = self.run.step(&mut self.hold) => {}

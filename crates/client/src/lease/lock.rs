@@ -16,7 +16,7 @@ use super::queue::{Turn, Waiter};
 use super::state::Lease;
 use crate::cause::Cause;
 use crate::clock::micros;
-use crate::driver::Keeper;
+use crate::driver;
 use crate::error::{ConfigError, Error, Lost, NodeError};
 use crate::failures::{self, Failures};
 use crate::mutex::Mutex;
@@ -40,8 +40,6 @@ pub(crate) struct Lock {
     pub(crate) lease: Lease,
     /// How long renewals make the lease last. It is the TTL, unless the lock is being detached for longer.
     pub(crate) renews_for_ms: AtomicU64,
-    /// The keeper of the process that asked for the lock.
-    pub(super) keeper: &'static Keeper,
     /// The runtime that asked for the lock, whose end waits for the release.
     pub(super) runtime: Option<Handle>,
     pub(super) failures: Failures,
@@ -74,10 +72,9 @@ impl Lock {
             settings,
             order: order(name, &client.names),
             held_for: if awaits_replicas { HELD_FOR.min(ttl / 4) } else { Duration::ZERO },
-            lease: Lease::default(),
+            lease: Lease::new(),
             renews_for_ms: settings.ttl_ms.into(),
-            keeper: Keeper::current(),
-            runtime: Handle::try_current().ok(),
+            runtime: driver::runtime_here(),
             failures: Failures::default(),
             refusals_to_stay: Mutex::default(),
         }))

@@ -16,6 +16,7 @@ use lockfence_quorum::WaitLimit;
 use tokio::sync::oneshot;
 
 use crate::clock;
+use crate::driver::process_id;
 use crate::mutex::Mutex;
 
 /// A grant looks at no more waiters than this, so that it costs the same in a queue of any length. The queues share it,
@@ -51,6 +52,8 @@ impl Position {
 /// The waiters behind the first, by the number of their arrival.
 #[derive(Debug, Default)]
 struct Queue {
+    /// A forked child must not wait behind its parent's waiters, who never leave its copy.
+    process: u32,
     arrivals: u64,
     /// When the first waiter got its turn, unless it had it from the start.
     turn_began: Option<Instant>,
@@ -135,6 +138,9 @@ impl LocalQueues {
     pub(super) fn join(&self, lock: &Arc<[u8]>, limit: WaitLimit, mode: Mode) -> (Waiter<'_>, Option<Turn>) {
         let mut queues = self.0.lock();
         let queue = queues.entry(lock.clone()).or_default();
+        if queue.process != process_id() {
+            *queue = Queue { process: process_id(), ..Queue::default() };
+        }
         let turn = (queue.arrivals > 0).then(|| {
             let (tell, turn) = oneshot::channel();
             let position = Position { limit, mode, tell: Some(tell), was_refused: false, has_offer: false };

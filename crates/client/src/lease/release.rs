@@ -7,18 +7,21 @@ use tokio::sync::{oneshot, watch};
 
 use super::commands::Manner;
 use super::lock::Lock;
-use super::releases::Of;
+use super::releases::{Of, Pending};
 use super::run::Run;
 use crate::{clock, driver, logging};
 
-/// Ends the holder's leases: now, or at the end of its minimum hold time.
-pub(super) fn of_holder(
-    lock: &Arc<Lock>,
-    owner: OwnerId,
-    tell: Option<oneshot::Sender<Released>>,
-    busy: watch::Receiver<()>,
-) -> impl Future<Output = ()> {
-    run(lock, owner, &lock.order, Of::Caller, tell, busy)
+/// A release that is under way from now on, although its task may not have seen it yet.
+pub(super) struct Request {
+    pending: Pending,
+    of: Of,
+    pub(super) tell: Option<oneshot::Sender<Released>>,
+}
+
+impl Request {
+    pub(super) fn new(lock: &Lock, of: Of, tell: Option<oneshot::Sender<Released>>) -> Self {
+        Self { pending: lock.client.releases.begin(&lock.request.lock, of), of, tell }
+    }
 }
 
 /// Ends the leases that an attempt may have left at `nodes`, in the background.
@@ -34,26 +37,26 @@ pub(super) fn start(
     of: Of,
 ) -> oneshot::Receiver<Released> {
     let (lock, nodes, (tell, released)) = (lock.clone(), nodes.to_vec(), oneshot::channel());
-    driver::spawn(logging::inherit(async move {
-        run(&lock, owner, &nodes, of, Some(tell), lock.client.busy()).await
-    }));
+    let (request, busy) = (Request::new(&lock, of, Some(tell)), lock.client.busy());
+    driver::spawn(logging::inherit(async move { run(&lock, owner, &nodes, request, busy).await }));
     released
 }
 
-async fn run(
+/// Ends the leases: now, or at the end of the holder's minimum hold time.
+pub(super) async fn run(
     lock: &Arc<Lock>,
     owner: OwnerId,
     nodes: &[NodeId],
-    of: Of,
-    mut tell: Option<oneshot::Sender<Released>>,
+    request: Request,
     busy: watch::Receiver<()>,
 ) {
+    let Request { pending, of, mut tell } = request;
     let (client, mut release) = (&lock.client, Release::start(lock.settings, owner, nodes, clock::mono()));
     let stays_until = lock.lease.stays_until().filter(|_| of == Of::Caller);
     let mut run = Run::new(lock, Manner { stays_until, ..Manner::default() }, after_attempt);
     // The caller's release also waits for the slowest node: if that is the queue node, a lease there would fail the next acquire.
     let is_pending = |it: &Release| it.may_block_others() || (of == Of::Caller && !it.is_settled());
-    let mut pending = is_pending(&release).then(|| client.releases.begin(&lock.request.lock, of));
+    let mut pending = Some(pending).filter(|_| is_pending(&release));
     let (mut busy, mut permit) = (Some(busy), None);
     while release.deadline().is_some() {
         run.step(&mut release).await;

@@ -12,8 +12,8 @@ use crate::mutex::Mutex;
 /// A lock's name, and the number of its release.
 type Key = (Arc<[u8]>, u64);
 
-#[derive(Debug, Default)]
-pub(crate) struct Releases(Mutex<Table>);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Releases(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
 struct Table {
@@ -38,18 +38,18 @@ pub(super) enum Of {
 }
 
 /// One release that is under way until this is dropped.
-pub(super) struct Pending<'r> {
-    releases: &'r Releases,
+pub(super) struct Pending {
+    releases: Releases,
     key: Key,
 }
 
 impl Releases {
-    pub(super) fn begin(&self, lock: &Arc<[u8]>, of: Of) -> Pending<'_> {
+    pub(super) fn begin(&self, lock: &Arc<[u8]>, of: Of) -> Pending {
         let mut table = self.0.lock();
         table.begun += 1;
         let key = (lock.clone(), table.begun);
         table.open.insert(key.clone(), Entry { of, channel: None });
-        Pending { releases: self, key }
+        Pending { releases: self.clone(), key }
     }
 
     /// Whether a release of `lock` is under way.
@@ -83,7 +83,7 @@ impl Releases {
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for Pending {
     fn drop(&mut self) {
         self.releases.0.lock().open.remove(&self.key);
     }

@@ -8,11 +8,14 @@ use lockfence_core::clock::Instant;
 use tokio::sync::Notify;
 
 use crate::clock;
+use crate::driver::Keeper;
 use crate::error::{Error, Lost};
 use crate::mutex::Mutex;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Lease {
+    /// The keeper of the process that asked for the lock.
+    keeper: &'static Keeper,
     /// Until when the lock is held, on this machine's own clock; 0 while it is not held.
     valid_until_us: AtomicI64,
     reasons: Mutex<Reasons>,
@@ -32,6 +35,24 @@ struct Reasons {
 }
 
 impl Lease {
+    pub(super) fn new() -> Self {
+        let (valid_until_us, reasons, has_ended, logged_at, stays_until, is_detached) = Default::default();
+        Self {
+            keeper: Keeper::current(),
+            valid_until_us,
+            reasons,
+            has_ended,
+            logged_at,
+            stays_until,
+            is_detached,
+        }
+    }
+
+    /// Whether this process is a forked child of the holder, which may release the lock at any time.
+    pub(super) fn is_inherited(&self) -> bool {
+        self.keeper.is_inherited()
+    }
+
     /// Sets until when the lock is held, and why it would end then. A lease that has ended stays so.
     pub(super) fn set_validity(&self, until: Option<Instant>, expiry: Option<Lost>) {
         let mut reasons = self.reasons.lock();
@@ -60,7 +81,7 @@ impl Lease {
 
     /// The reason that [`Self::end`] got.
     pub(crate) fn loss(&self) -> Option<Lost> {
-        self.reasons.lock().loss.clone()
+        if self.is_inherited() { Some(Lost::Released) } else { self.reasons.lock().loss.clone() }
     }
 
     /// Waits for [`Self::end`], and returns the reason.
@@ -84,15 +105,16 @@ impl Lease {
 
     /// How long the lock is held if no further renewal succeeds.
     pub(crate) fn remaining(&self) -> Duration {
+        if self.is_inherited() {
+            return Duration::ZERO;
+        }
         clock::until(Instant::from_micros(self.valid_until_us.load(Ordering::Acquire)))
     }
 
     /// Why the lock is not held right now; `None` if it is.
     pub(crate) fn why_not_held(&self) -> Option<Lost> {
-        self.remaining().is_zero().then(|| {
-            let Reasons { loss, expiry } = &*self.reasons.lock();
-            loss.clone().or_else(|| expiry.clone()).unwrap_or(Lost::Expired)
-        })
+        let reason = || self.loss().or_else(|| self.reasons.lock().expiry.clone()).unwrap_or(Lost::Expired);
+        self.remaining().is_zero().then(reason)
     }
 
     /// The server cannot refuse a detached lock's commands, because the resumed lock has the same token.

@@ -22,7 +22,7 @@ use super::pump::{Chore, Pump};
 use super::request::{Limit, Request};
 use super::stream::Stream;
 use super::wire::Answer;
-use crate::driver::{Alarm, Keeper, Turn, sleep_until};
+use crate::driver::{Alarm, Keeper, Turn, runtime_here, sleep_until};
 use crate::mutex::Mutex;
 
 /// A blocked runtime delays a request or its reply by this long, or twice as long if it has just read another.
@@ -193,8 +193,8 @@ impl Connection {
 
     /// Makes this thread's runtime, or else the keeper's, read the replies to all requests so far. Returns its pump.
     fn attend(self: &Arc<Self>, mut queue: MutexGuard<'_, Queue>) -> Option<Arc<Pump>> {
-        let here = Handle::try_current().or_else(|_| self.keeper.runtime().cloned());
-        let (here, until) = (here.ok().filter(|_| self.needs_pumps)?, queue.backlog.added());
+        let here = runtime_here().or_else(|| self.keeper.runtime().ok().cloned());
+        let (here, until) = (here.filter(|_| self.needs_pumps)?, queue.backlog.added());
         if let Some(reader) = queue.readers.iter_mut().find(|reader| reader.runtime == here.id()) {
             reader.until = until;
             return Some(reader.pump.clone());
@@ -206,12 +206,15 @@ impl Connection {
         Some(pump)
     }
 
-    /// Whether this pump has ended, because it was woken for another runtime's reply. So the keeper sleeps through short locks.
-    fn dismisses(&self, pump: &Arc<Pump>) -> bool {
-        let Queue { readers, backlog, .. } = &mut *self.queue.lock();
-        let is_done =
-            |reader: &mut Reader| Arc::ptr_eq(&reader.pump, pump) && reader.until <= backlog.answered;
-        readers.len() > 1 && readers.extract_if(.., is_done).count() > 0
+    /// Ends the other runtimes' pumps if they wait for nothing, so that the keeper sleeps through short locks. Only a pump that
+    /// runs can do so, and the keeper's therefore stays while a runtime is blocked.
+    fn dismiss_others(&self, own: &Arc<Pump>) {
+        let mut queue = self.queue.lock();
+        let answered = queue.backlog.answered;
+        let is_idle = |reader: &mut Reader| !Arc::ptr_eq(&reader.pump, own) && reader.until <= answered;
+        let idle = Vec::from_iter(queue.readers.extract_if(.., is_idle));
+        drop(queue);
+        idle.iter().for_each(|reader| reader.pump.close());
     }
 
     fn watch_by(self: &Arc<Self>, queue: &mut Queue, at: Instant) {
@@ -227,6 +230,10 @@ impl Connection {
         let answered = queue.watch.take().map(|(_, answered)| answered);
         let has_progress = |queue: &Queue| answered.is_none_or(|answered| answered < queue.backlog.answered);
         let mut is_written = true;
+        if self.stream.is_locked() {
+            // Another thread writes or reads, which takes long for a large value.
+            return self.watch_by(&mut queue, Instant::now() + Duration::from_millis(1));
+        }
         // A runtime that keeps up is left alone, because its tasks would otherwise change threads.
         if !has_progress(&queue) || queue.backlog.due.is_some_and(|due| due <= Instant::now()) {
             drop(queue);
@@ -307,8 +314,10 @@ impl Attendance {
             // The tasks that these replies wake run here.
             let _turn = Turn::begin();
             match chore {
-                Chore::Read if connection.dismisses(&self.pump) => return,
-                Chore::Read => connection.read(),
+                Chore::Read => {
+                    connection.dismiss_others(&self.pump);
+                    connection.read();
+                }
                 Chore::Write => is_full = !connection.write(),
             }
         }

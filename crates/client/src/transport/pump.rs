@@ -3,6 +3,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
@@ -23,14 +24,16 @@ pub(super) struct Pump {
     /// A second handle of the socket, for its events only. It is not the task's own: while a runtime is blocked, its task
     /// would keep the socket open, and the kernel would still deliver requests that were given up.
     events: Mutex<Option<TcpStream>>,
+    is_closed: AtomicBool,
     bell: Notify,
 }
 
 impl Pump {
-    /// Begins to listen on the current runtime. A [`Self::close`] that follows the call of `socket` takes effect.
+    /// Begins to listen on the current runtime, unless it was closed.
     pub(super) fn listen(&self, socket: impl FnOnce() -> Option<std::net::TcpStream>) {
         let mut events = self.events.lock();
-        *events = socket().and_then(|socket| TcpStream::from_std(socket).ok());
+        let socket = socket().filter(|_| !self.is_closed.load(Ordering::Relaxed));
+        *events = socket.and_then(|socket| TcpStream::from_std(socket).ok());
     }
 
     /// Says that there are requests to write.
@@ -40,6 +43,7 @@ impl Pump {
 
     /// Gives up the socket, from any thread.
     pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
         self.events.lock().take();
         self.ring();
     }

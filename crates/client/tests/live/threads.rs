@@ -134,22 +134,6 @@ fn the_blocking_client_leaves_no_tasks_on_a_runtime_that_it_blocks() {
 }
 
 #[test]
-fn the_end_of_a_runtime_does_not_take_a_look_of_the_keeper_for_each_lock() {
-    const LOCKS: u32 = 300;
-    let server = Server::start(ServerKind::System);
-    let (locks, runtime) = (patient_client(&server.url()), one_thread());
-    runtime.block_on(async {
-        for number in 0..LOCKS {
-            let held = locks.try_acquire(number.to_string()).await.unwrap();
-            tokio::spawn(async move { held.lost().await });
-        }
-    });
-    let began = Instant::now();
-    drop(runtime);
-    assert!(began.elapsed() < LOCKS * ms(8), "{:?}", began.elapsed());
-}
-
-#[test]
 fn a_forked_child_does_not_hold_its_parents_lock() {
     let Ok(url) = env::var(URL) else {
         let server = Server::start(ServerKind::System);

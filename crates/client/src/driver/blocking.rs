@@ -1,0 +1,34 @@
+//! Calls that block their thread. They leave its runtime alone, which may be blocked by them, or have no I/O.
+
+use std::cell::Cell;
+
+use tokio::runtime::Handle;
+
+thread_local!(static IGNORES_RUNTIME: Cell<bool> = const { Cell::new(false) });
+
+/// [`runtime_here`] finds none until this is dropped.
+pub(crate) struct Ignoring {
+    before: bool,
+}
+
+impl Drop for Ignoring {
+    fn drop(&mut self) {
+        IGNORES_RUNTIME.set(self.before);
+    }
+}
+
+pub(crate) fn ignore_runtime() -> Ignoring {
+    Ignoring { before: IGNORES_RUNTIME.replace(true) }
+}
+
+/// The runtime that runs the caller.
+pub(crate) fn runtime_here() -> Option<Handle> {
+    if IGNORES_RUNTIME.get() { None } else { Handle::try_current().ok() }
+}
+
+/// Blocks this thread until `future` has its result. This works on any thread, except in a task of the library.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let _ignoring = ignore_runtime();
+    // A tokio task that has used up its budget would otherwise wait for a runtime that it blocks.
+    pollster::block_on(tokio::task::unconstrained(future))
+}
