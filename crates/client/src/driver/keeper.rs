@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{OnceLock, mpsc};
 use std::task::Waker;
 use std::time::Instant;
-use std::{io, process, thread};
+use std::{io, panic, thread};
 
 use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 
-use super::turn::Turn;
+use super::turn::{Turn, process_id};
 use crate::mutex::Mutex;
 
 /// After this many alarms the thread reads its sockets, so that a burst of timeouts hides no reply to a renewal.
@@ -49,7 +49,7 @@ impl Keeper {
     /// The keeper of this process.
     pub(crate) fn current() -> &'static Self {
         static FIRST: OnceLock<Keeper> = OnceLock::new();
-        let process = process::id();
+        let process = process_id();
         let new = || Self { process, ..Self::default() };
         let mut newest = FIRST.get_or_init(new);
         while let Some(successor) = newest.successor.get() {
@@ -60,7 +60,7 @@ impl Keeper {
 
     /// Whether this is the keeper of a parent process, whose locks and connections a child must leave alone.
     pub(crate) fn is_inherited(&self) -> bool {
-        self.process != process::id()
+        self.process != process_id()
     }
 
     /// The thread's runtime. If the thread cannot be started, the next call tries again.
@@ -118,7 +118,10 @@ impl Keeper {
         loop {
             let (due, wakes_at) = self.take_due();
             let turn = Turn::begin();
-            due.into_iter().for_each(Waker::wake);
+            for waker in due {
+                // Some wakers are the application's.
+                let _ = panic::catch_unwind(|| waker.wake());
+            }
             drop(turn);
             match wakes_at {
                 Some(at) if at <= Instant::now() => tokio::task::yield_now().await,

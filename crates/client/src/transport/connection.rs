@@ -22,10 +22,10 @@ use super::pump::{Chore, Pump};
 use super::request::{Limit, Request};
 use super::stream::Stream;
 use super::wire::Answer;
-use crate::driver::{Alarm, Keeper, Turn, sleep_until};
+use crate::driver::{Alarm, Keeper, Turn, runtime_here, sleep_until};
 use crate::mutex::Mutex;
 
-/// How long a blocked runtime can delay a request or its reply.
+/// A blocked runtime delays a request or its reply by this long, or twice as long if it has just read another.
 const WATCH_AFTER: Duration = Duration::from_millis(10);
 /// A connection that has answered this recently is not checked.
 const SURELY_OPEN: Duration = Duration::from_millis(10);
@@ -110,9 +110,13 @@ impl Connection {
         if self.keeper.is_inherited() {
             return false;
         }
-        if !self.has_answered_within(SURELY_OPEN) {
-            self.read();
+        let queue = self.queue.lock();
+        // While a request is open, a pump or the keeper notices the end.
+        if !queue.backlog.is_empty() || queue.backlog.has_answered_within(SURELY_OPEN) {
+            return true;
         }
+        drop(queue);
+        self.read();
         !self.is_reset()
     }
 
@@ -121,7 +125,7 @@ impl Connection {
     }
 
     pub(super) fn has_answered_within(&self, time: Duration) -> bool {
-        self.queue.lock().backlog.answered_at.is_some_and(|at| at.elapsed() < time)
+        self.queue.lock().backlog.has_answered_within(time)
     }
 
     /// Returns when a request with that limit would have timed out.
@@ -189,8 +193,8 @@ impl Connection {
 
     /// Makes this thread's runtime, or else the keeper's, read the replies to all requests so far. Returns its pump.
     fn attend(self: &Arc<Self>, mut queue: MutexGuard<'_, Queue>) -> Option<Arc<Pump>> {
-        let here = Handle::try_current().or_else(|_| self.keeper.runtime().cloned());
-        let (here, until) = (here.ok().filter(|_| self.needs_pumps)?, queue.backlog.added());
+        let here = runtime_here().or_else(|| self.keeper.runtime().ok().cloned());
+        let (here, until) = (here.filter(|_| self.needs_pumps)?, queue.backlog.added());
         if let Some(reader) = queue.readers.iter_mut().find(|reader| reader.runtime == here.id()) {
             reader.until = until;
             return Some(reader.pump.clone());
@@ -202,12 +206,15 @@ impl Connection {
         Some(pump)
     }
 
-    /// Whether this pump has ended, because it was woken for another runtime's reply. So the keeper sleeps through short locks.
-    fn dismisses(&self, pump: &Arc<Pump>) -> bool {
-        let Queue { readers, backlog, .. } = &mut *self.queue.lock();
-        let is_done =
-            |reader: &mut Reader| Arc::ptr_eq(&reader.pump, pump) && reader.until <= backlog.answered;
-        readers.len() > 1 && readers.extract_if(.., is_done).count() > 0
+    /// Ends the other runtimes' pumps if they wait for nothing, so that the keeper sleeps through short locks. Only a pump that
+    /// runs can do so, and the keeper's therefore stays while a runtime is blocked.
+    fn dismiss_others(&self, own: &Arc<Pump>) {
+        let mut queue = self.queue.lock();
+        let answered = queue.backlog.answered;
+        let is_idle = |reader: &mut Reader| !Arc::ptr_eq(&reader.pump, own) && reader.until <= answered;
+        let idle = Vec::from_iter(queue.readers.extract_if(.., is_idle));
+        drop(queue);
+        idle.iter().for_each(|reader| reader.pump.close());
     }
 
     fn watch_by(self: &Arc<Self>, queue: &mut Queue, at: Instant) {
@@ -219,23 +226,32 @@ impl Connection {
 
     /// The keeper's look at the connection.
     fn watch(self: &Arc<Self>) {
-        let is_written = self.write();
-        self.read();
-        let (mut queue, now) = (self.queue.lock(), Instant::now());
-        let watch = queue.watch.take();
-        if !queue.backlog.time_out(now) {
-            return self.reset(queue, given_up(), &given_up());
+        let mut queue = self.queue.lock();
+        let answered = queue.watch.take().map(|(_, answered)| answered);
+        let has_progress = |queue: &Queue| answered.is_none_or(|answered| answered < queue.backlog.answered);
+        let mut is_written = true;
+        if self.stream.is_locked() {
+            // Another thread writes or reads, which takes long for a large value.
+            return self.watch_by(&mut queue, Instant::now() + Duration::from_millis(1));
+        }
+        // A runtime that keeps up is left alone, because its tasks would otherwise change threads.
+        if !has_progress(&queue) || queue.backlog.due.is_some_and(|due| due <= Instant::now()) {
+            drop(queue);
+            is_written = self.write();
+            self.read();
+            queue = self.queue.lock();
+            if !queue.backlog.time_out(Instant::now()) {
+                return self.reset(queue, given_up(), &given_up());
+            }
         }
         let Some(due) = queue.backlog.due.filter(|_| !queue.backlog.is_empty()) else { return };
-        if watch.is_none_or(|(_, answered)| answered < queue.backlog.answered) {
-            return self.watch_by(&mut queue, due.min(now + WATCH_AFTER));
+        let soon = due.min(Instant::now() + WATCH_AFTER);
+        if has_progress(&queue) {
+            return self.watch_by(&mut queue, soon);
         }
         // The server is slow, or a request waits for a lock. Listening costs less than looking again and again.
         let is_heard = queue.readers.iter().any(|reader| reader.runtime == Handle::current().id());
-        self.watch_by(
-            &mut queue,
-            if is_heard || !self.needs_pumps { due } else { due.min(now + WATCH_AFTER) },
-        );
+        self.watch_by(&mut queue, if is_heard || !self.needs_pumps { due } else { soon });
         self.attend(queue).filter(|_| !is_written).inspect(|pump| pump.ring());
     }
 }
@@ -298,8 +314,10 @@ impl Attendance {
             // The tasks that these replies wake run here.
             let _turn = Turn::begin();
             match chore {
-                Chore::Read if connection.dismisses(&self.pump) => return,
-                Chore::Read => connection.read(),
+                Chore::Read => {
+                    connection.dismiss_others(&self.pump);
+                    connection.read();
+                }
                 Chore::Write => is_full = !connection.write(),
             }
         }
@@ -346,5 +364,56 @@ mod tests {
         assert_eq!(answered_by(b":17"), FailureKind::Unknown);
         assert_eq!(answered_by(b""), FailureKind::Unknown);
         assert_eq!(answered_by(b"<html>\r\n"), FailureKind::NotUnderstood);
+    }
+
+    /// Lets the test act while the keeper is between its write and the end of its look.
+    struct Pausing(Socket, std::sync::mpsc::Receiver<Arc<std::sync::Barrier>>);
+
+    impl Stream for Pausing {
+        fn write(&mut self, commands: Vec<u8>) -> std::io::Result<bool> {
+            self.0.write(commands)
+        }
+
+        fn read(&mut self, expected: usize, replies: &mut Vec<redis::Value>) -> redis::RedisResult<()> {
+            if let Ok(pause) = self.1.try_recv() {
+                pause.wait();
+                pause.wait();
+            }
+            self.0.read(expected, replies)
+        }
+
+        fn socket(&self) -> Option<&TcpStream> {
+            self.0.socket()
+        }
+    }
+
+    #[test]
+    fn a_request_from_a_blocked_runtime_is_written_if_it_comes_during_the_keepers_look() {
+        use futures_util::FutureExt as _;
+
+        Keeper::current().runtime().unwrap();
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(server.local_addr().unwrap()).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let ((mut peer, _), (pause_next, pauses)) = (server.accept().unwrap(), std::sync::mpsc::channel());
+        peer.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
+        let connection = Connection::new(|_| Pausing(Socket::new(socket), pauses));
+        let blocked = runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let (_entered, ping) = (blocked.enter(), Request::plain(["PING"], Duration::from_secs(60)));
+        let send = || assert!(connection.send(&ping, ping.limit(), false).now_or_never().is_none());
+        let mut receive = || peer.read_exact(&mut [0; b"*1\r\n$4\r\nPING\r\n".len()]);
+        send();
+        receive().unwrap();
+        let next_look = || connection.queue.lock().watch.as_ref().map(|(alarm, _)| alarm.at());
+        let is_far = |at: &Option<Instant>| *at > Some(Instant::now() + Duration::from_secs(1));
+        lockfence_testkit::wait_until("the keeper listens", Duration::from_secs(30), next_look, is_far);
+        let pause = Arc::new(std::sync::Barrier::new(2));
+        pause_next.send(pause.clone()).unwrap();
+        send();
+        pause.wait();
+        send();
+        pause.wait();
+        receive().unwrap();
+        receive().expect("the third request");
     }
 }
