@@ -9,9 +9,10 @@ from contextlib import asynccontextmanager
 from contextvars import ContextVar
 
 import pytest
+from freezegun import freeze_time
 from redis.asyncio import Redis
 from redis.exceptions import LockError
-from servers import Server
+from servers import SHORT_TTL, Server
 from test_threads import data, in_line, info, is_free
 
 from lockfence import Fenced, LockHeld, LockLost
@@ -207,5 +208,18 @@ def test_a_block_reports_its_loss_beside_another_release(name: str, count: int, 
         assert isinstance(raised.value, LockLost) or not is_first
         with pytest.raises(LockLost):
             await other
+
+    asyncio.run(main())
+
+
+def test_a_lock_is_renewed_after_the_loops_clock_was_frozen(server: Server, name: str) -> None:
+    async def main() -> None:
+        async with connect(server) as (_, locks):
+            with freeze_time():
+                async with locks.lock(name + "frozen", SHORT_TTL):
+                    pass
+            async with locks.lock(name, SHORT_TTL) as lock:
+                await asyncio.sleep(SHORT_TTL)
+                assert await lock.owned()
 
     asyncio.run(main())

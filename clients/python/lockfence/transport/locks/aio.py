@@ -50,7 +50,7 @@ class AsyncReactor:
         self.is_closed = False
         self._timers = Timers()
         self._alarm: asyncio.TimerHandle | None = None
-        self._alarm_at = inf
+        self._alarm_at = inf  # on the loop's clock, which stops in a suspend, and which tests can freeze
         # A loop closes its generators after its last task has ended. There is no other hook for that moment.
         self._life = self._live()
         with suppress(StopIteration):
@@ -83,21 +83,22 @@ class AsyncReactor:
 
     def call_at(self, time: float, callback: Callable[[], object]) -> Timer:
         """All timers share one of asyncio's, which are several times more expensive."""
-        if time < self._alarm_at:
-            self._set_alarm(time)
+        self._ring_by(time)
         return self._timers.add(time, callback)
 
-    def _set_alarm(self, time: float) -> None:
-        if self._alarm:
-            self._alarm.cancel()
-        self._alarm_at = time
-        self._alarm = None if time == inf else self.loop.call_later(time - clock.now(), self._ring)
+    def _ring_by(self, time: float) -> None:
+        when = self.loop.time() + (time - clock.now())
+        if when < self._alarm_at:
+            if self._alarm:
+                self._alarm.cancel()
+            self._alarm, self._alarm_at = self.loop.call_at(when, self._ring), when
 
     def _ring(self) -> None:
+        self._alarm, self._alarm_at = None, inf
         try:
             self._timers.run_due()
         finally:
-            self._set_alarm(self._timers.earliest())
+            self._ring_by(self._timers.earliest())
 
     def post(self, callback: Callable[[], object]) -> None:
         with suppress(RuntimeError):  # the loop is closed
