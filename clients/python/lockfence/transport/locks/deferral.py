@@ -36,6 +36,8 @@ class Deferral:
         return any(request.is_wanted for request in self._receipts)
 
     def submit(self, request: RequestExchange, now: float) -> None:
+        if request.command.words[0] == EXTEND:
+            self._receipts.note_renewal(request)
         if self._defers(request, now):
             self._deferred.add(request)
             request.payload, request.replies_due = pack((*request.command.words, b"DEFER")), 1

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
 
 from redis.crc import key_slot
 
@@ -52,9 +53,14 @@ class Receipts:
         self.count = 0
         self._connection, self._forbidden, self._spare_keys = connection, forbidden, spare_keys
         self._batches: dict[Proof, Batches] = {}
+        self._latest_renewals: WeakValueDictionary[Words, RequestExchange] = WeakValueDictionary()
 
     def __iter__(self) -> Iterator[RequestExchange]:
         return (result.request for each in self._batches.values() for result in each.asked + each.gathered)
+
+    def note_renewal(self, request: RequestExchange) -> None:
+        """Deferred or not. Only the latest renewal of a lease can be repeated without undoing another."""
+        self._latest_renewals[_lease_of(request)] = request
 
     def add(self, request: RequestExchange, receipt: bytes | None, reply: object) -> None:
         proof = Proof(receipt, request.command.then)
@@ -100,12 +106,16 @@ class Receipts:
             for request, reply in results:
                 request.answered([reply, replies[-1]] if proof.wait else [reply])
             return
-        if refusal.code == "NOPERM" and not batches.other_keys:  # a spare key says nothing about the locks' keys
+        is_forbidden = refusal.code == "NOPERM" and not batches.other_keys  # a spare key says nothing about the locks'
+        if is_forbidden:
             self._forbidden.add(CHECK)
         # Without a code: NOREPLICAS would say that nothing has changed.
         doubt = Failure(Cause.SILENT, f"the replicas have not confirmed it ({refusal.text})")
         for request, _ in results:
-            request.unconfirmed(doubt)
+            if is_forbidden and self._latest_renewals.get(_lease_of(request)) is request:
+                request.failed(doubt)  # which sends it again, now without DEFER
+            else:
+                request.unconfirmed(doubt)
 
     def _other_keys(self, results: list[Result]) -> Iterator[bytes]:
         """A key only routes the CONFIRM, so any key that this node still serves confirms all results."""
@@ -121,6 +131,11 @@ def confirm_by_any(port: Port, keys: Sequence[bytes], receipt: bytes) -> Steps[b
     requests = [port.send(0, Command(key, _confirmation(key, receipt), LONG_TIMEOUT)) for key in keys]
     yield from gather(port, requests, LONG_TIMEOUT, enough=1)
     return any(request.reply == b"OK" for request in requests)
+
+
+def _lease_of(request: RequestExchange) -> Words:
+    """The lock and the owner."""
+    return request.command.words[1:3]
 
 
 def _confirmation(key: bytes, receipt: bytes) -> Words:
