@@ -96,3 +96,34 @@ def test_a_user_who_may_not_confirm_waits_on_connections_of_its_own(relay: Relay
 
     with_tasks(relay, work)
     assert [b"WAIT" in request for request in relay.requests if request[0] == b"LOCK.ACQUIRE"] == [True]
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_try_that_is_given_up_fails_no_request_that_has_time_left(
+    relay: Relay, name: str, is_cancelled: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A wait has less patience with a silent server than a renewal."""
+    monkeypatch.setattr("lockfence.protocol.terms.LONG_TIMEOUT", 60)
+
+    async def work(locks: lockfence.asyncio.Lockfence) -> None:
+        held = locks.lock(name + "held", 600)
+        assert await held.acquire()
+        monkeypatch.setattr("lockfence.protocol.place.LONGEST_SILENCE", 0.2)
+        relay.holds = lambda latest: True
+        waiter = asyncio.create_task(use(locks, name))
+        await until(lambda: relay.count(b"LOCK.ACQUIRE") > 1)
+        extension = asyncio.create_task(held.extend())
+        await until(lambda: relay.count(b"LOCK.EXTEND"))
+        if is_cancelled:
+            waiter.cancel()
+        await asyncio.sleep(0.3)
+        other = asyncio.create_task(use(locks, name + "other"))
+        await until(lambda: extension.done() or not is_free(relay.server, name + "other"))
+        monkeypatch.setattr("lockfence.protocol.place.LONGEST_SILENCE", 20)
+        relay.holds = lambda latest: False
+        await asyncio.gather(extension, other, asyncio.wait([waiter]))
+        assert waiter.cancelled() if is_cancelled else waiter.result() is None
+        await held.release()
+
+    with_tasks(relay, work)
+    assert is_free(relay.server, name)

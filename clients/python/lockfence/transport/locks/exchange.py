@@ -16,6 +16,7 @@ class Exchange(Protocol):
     payload: bytes
     replies_due: int
     timeout: float
+    is_poll: bool
     is_sent: bool
     sent: float
     silent_since: float
@@ -51,9 +52,13 @@ class Errand:
     is_sent = False
     sent = silent_since = 0.0
 
-    def __init__(self, commands: Sequence[Words], timeout: float, on_replies: Callable[[list[Any]], None]) -> None:
+    def __init__(
+        self, commands: Sequence[Words], requests: Sequence[Exchange], on_replies: Callable[[list[Any]], None]
+    ) -> None:
         self.payload, self.replies_due = b"".join(map(pack, commands)), len(commands)
-        self.timeout, self._on_replies = timeout, on_replies
+        self.timeout = max(request.timeout for request in requests)
+        self.is_poll = all(request.is_poll for request in requests)
+        self._on_replies = on_replies
 
     def answered(self, replies: list[Any]) -> None:
         self._on_replies(replies)

@@ -90,8 +90,8 @@ class Receipts:
         commands = [_confirmation(key, proof.receipt)] if proof.receipt else []
         if proof.wait:
             commands.append(proof.wait)
-        timeout = max(result.request.timeout for result in batches.asked)
-        self._connection.send(Errand(commands, timeout, partial(self._settle, proof, batches)), now)
+        requests = [result.request for result in batches.asked]
+        self._connection.send(Errand(commands, requests, partial(self._settle, proof, batches)), now)
 
     def _settle(self, proof: Proof, batches: Batches, replies: list[Any]) -> None:
         refusal = _refusal(replies[0]) if proof.receipt else None
