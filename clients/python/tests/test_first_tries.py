@@ -127,3 +127,26 @@ def test_a_try_that_is_given_up_fails_no_request_that_has_time_left(
 
     with_tasks(relay, work)
     assert is_free(relay.server, name)
+
+
+def test_a_waiter_leaves_a_shared_connection_that_hangs(
+    relay: Relay, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a failover behind one address, that connection stays until its oldest request has timed out."""
+    monkeypatch.setattr("lockfence.protocol.terms.LONG_TIMEOUT", 60)
+
+    async def work(locks: lockfence.asyncio.Lockfence) -> None:
+        held = locks.lock(name + "held", 600)
+        assert await held.acquire()
+        relay.holds = lambda latest: latest[0].startswith(b"LOCK.")
+        extension = asyncio.create_task(held.extend())
+        await until(lambda: relay.count(b"LOCK.EXTEND"))
+        monkeypatch.setattr("lockfence.protocol.place.LONGEST_SILENCE", 0.2)
+        waiter = asyncio.create_task(use(locks, name))
+        await until(lambda: relay.count(b"LOCK.ACQUIRE") > 2)
+        relay.holds = lambda latest: False
+        await asyncio.gather(extension, waiter)
+        await held.release()
+
+    with_tasks(relay, work)
+    assert [b"WAIT" in request for request in relay.requests if request[0] == b"LOCK.ACQUIRE"][1:3] == [False, True]
