@@ -15,7 +15,7 @@ const AS_IOREDIS_STORES = [
 ];
 
 for (const { name, single } of ALL_DRIVERS) {
-  for (const [way, options] of Object.entries({ "the user's": {}, "the library's": timeoutOptions(60_000, name) })) {
+  for (const [way, options] of Object.entries({ "the user's": {}, "the library's": timeoutOptions(60_000) })) {
     test(`${name}: lists and other values on ${way} connection`, async (t) => {
       const server = await serve(t);
       const redis = await single(t, server, options);

@@ -188,9 +188,8 @@ export async function startProxy(t, server) {
   return Object.assign(proxy, { port: listener.address().port });
 }
 
-/** The options with which a driver gives up a command that it has sent. The library refuses them for node-redis 5. */
-export function timeoutOptions(ms, driverName) {
-  if (driverName === 'node-redis-5') return {};
+/** The options with which a driver gives up a command that it has sent. */
+export function timeoutOptions(ms) {
   return { commandTimeout: ms, commandOptions: { timeout: ms, rejectInFlight: true } };
 }
 

@@ -1,30 +1,77 @@
 // The command queue of node-redis 5 breaks if it is emptied by cancelling two commands.
 import assert from 'node:assert/strict';
-import { once } from 'node:events';
+import { getEventListeners, once } from 'node:events';
 import { describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Lockfence, NoQuorum } from 'lockfence';
 import * as redis5 from 'redis-5';
-import { host, ofNodeRedis, serve, times, until } from './helpers.js';
-import { freePort } from './servers.js';
+import { defer, host, ofNodeRedis, serve, startProxy, times, until } from './helpers.js';
+import { freePort, startCluster } from './servers.js';
 
-const REFUSED = { name: 'TypeError', message: /^node-redis 5\.\S+ can hang .* upgrade it to 6\.2\.1 or later$/ };
-const { single } = ofNodeRedis('node-redis-5', redis5);
+const { single, cluster } = ofNodeRedis('node-redis-5', redis5);
+
+/** Each resolves to a client, the proxy for its connection to the server of the key `b`, and that connection. */
+const CLIENTS = {
+  async 'a client'(t, options) {
+    const proxy = await startProxy(t, await serve(t));
+    const redis = await single(t, proxy, options);
+    return { redis, proxy, connection: redis };
+  },
+
+  async 'a cluster'(t, options) {
+    const servers = await startCluster();
+    defer(t, () => Promise.all(servers.map((server) => server.stop())));
+    const proxy = await startProxy(t, servers[0]);
+    const nodeAddressMap = { [`${host}:${servers[0].port}`]: { host, port: proxy.port } };
+    const redis = await cluster(t, servers, { nodeAddressMap, ...options });
+    return { redis, proxy, connection: redis.slots[0].master.client };
+  },
+};
+
+const LIMITS = {
+  "a view's signal": { viewOf: (redis, abortSignal) => redis.withCommandOptions({ abortSignal }), error: /aborted/ },
+  'its timeout': { options: { commandOptions: { timeout: 1000 } }, error: /nothing was sent: .* timeout/ },
+};
+
+/** Keeps the client from reconnecting until the result is called. */
+async function interrupt(proxy) {
+  let reconnect;
+  let isWaiting = false;
+  const reconnected = new Promise((resolve) => (reconnect = resolve));
+  proxy.before = () => {
+    isWaiting = true;
+    return reconnected;
+  };
+  await proxy.server.run('CLIENT KILL TYPE normal');
+  await until(() => isWaiting);
+  return reconnect;
+}
 
 describe('node-redis 5', { concurrency: true }, () => {
-  for (const commandOptions of [{ timeout: 1000 }, { abortSignal: new AbortController().signal }]) {
-    test(`a client or view with ${Object.keys(commandOptions)} is refused, except for a pool`, () => {
-      for (const redis of [
-        redis5.createClient({ commandOptions }),
-        redis5.createClient({ commandOptions }).withCommandOptions({}),
-        redis5.createClient().withCommandOptions(commandOptions),
-        redis5.createCluster({ rootNodes: [], commandOptions }),
-        redis5.createCluster({ rootNodes: [] }).withCommandOptions(commandOptions),
-        redis5.createSentinel({ name: 'main', sentinelRootNodes: [], commandOptions }),
-      ])
-        assert.throws(() => new Lockfence(redis), REFUSED);
-      assert(new Lockfence(redis5.createClientPool().withCommandOptions(commandOptions)));
-    });
+  for (const [kind, connect] of Object.entries(CLIENTS)) {
+    for (const [limit, { options, viewOf = (redis) => redis, error }] of Object.entries(LIMITS)) {
+      test(`${kind} works after ${limit} has cancelled writes in an outage`, async (t) => {
+        const { redis, proxy, connection } = await connect(t, options);
+        const request = new AbortController();
+        // A lock's checks would be in the queue, too.
+        const lock = await new Lockfence(redis).acquire('b', { ttl: 600_000 });
+        const fence = await lock.fence(viewOf(redis, request.signal), { name: '{b}fence' });
+        await lock.release();
+        const reconnect = await interrupt(proxy);
+        await until(() => !connection.isReady);
+        const writes = times(3, () => assert.rejects(fence.write('{b}cancelled', 1), error));
+        await sleep(0);
+        request.abort();
+        await writes;
+        assert.equal(getEventListeners(request.signal, 'abort').length, 0);
+
+        let reply;
+        connection.sendCommand(['SET', '{b}key', '1'], { timeout: 0 }).then((answer) => (reply = answer));
+        reconnect();
+        await until(() => reply === 'OK');
+        assert.equal(await proxy.server.run('EXISTS {b}cancelled'), 0);
+      });
+    }
   }
 
   for (const requests of [1, 2, 5]) {

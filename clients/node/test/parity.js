@@ -94,8 +94,7 @@ const NODE_REDIS = {
     pool: [0, 1, 3],
     wrapper: ['none', 'sendCommand', 'spy'],
   },
-  isPossible: ({ protocol, cache, prefix, timeout, pool }, major) =>
-    (protocol === 3 || !cache) && (major >= 6 || (!prefix && (timeout !== 'command' || pool > 0))),
+  isPossible: ({ protocol, cache, prefix }, major) => (protocol === 3 || !cache) && (!prefix || major >= 6),
 
   async open(t, { createClient, createClientPool, RESP_TYPES }, { port }, row) {
     const typeMapping = {

@@ -48,7 +48,7 @@ describe('writes', { concurrency: 4 }, () => {
   for (const { name, single } of ALL_DRIVERS) {
     test(`${name}: they keep their order with the client's commands`, async (t) => {
       const ofIoredis = [{ enableAutoPipelining: true }, { enableAutoPipelining: true, keyPrefix: 'app:' }];
-      for (const options of [timeoutOptions(60_000, name), ...(name.startsWith('ioredis') ? ofIoredis : [])]) {
+      for (const options of [timeoutOptions(60_000), ...(name.startsWith('ioredis') ? ofIoredis : [])]) {
         const redis = await single(t, server, options);
         await new Lockfence(redis).using(`order:${name}`, async (lock) => {
           await assertOrder(redis, lock, `${name}:data`);

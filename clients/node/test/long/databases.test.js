@@ -25,7 +25,7 @@ describe('databases', { concurrency: 4 }, () => {
 
     for (const [timeout, optionsFor] of Object.entries({
       socket: withSocketTimeout,
-      command: () => timeoutOptions(MINUTE, name),
+      command: () => timeoutOptions(MINUTE),
     })) {
       test(`${name}: locks and writes follow SELECT with a ${timeout} timeout`, async (t) => {
         const server = await serve(t);

@@ -6,8 +6,8 @@ import { Fenced, Lockfence, LockHeld } from 'lockfence';
 import { ALL_DRIVERS, DRIVERS, host, ioredis, serve, stat, timeoutOptions, until, waitersAt } from '../helpers.js';
 
 const MINUTE = 60_000;
-const ALL_TIMEOUTS = ({ port }, name) => ({
-  ...timeoutOptions(MINUTE, name),
+const ALL_TIMEOUTS = ({ port }) => ({
+  ...timeoutOptions(MINUTE),
   socketTimeout: MINUTE,
   socket: { host, port, socketTimeout: MINUTE },
 });
@@ -35,7 +35,7 @@ describe('wrapped clients', { concurrency: 4 }, () => {
   for (const { name, single } of ALL_DRIVERS) {
     test(`${name}: locks and writes pass a hook, also with timeouts`, async (t) => {
       const server = await serve(t);
-      const locks = new Lockfence(addPrefixHook(await single(t, server, ALL_TIMEOUTS(server, name))));
+      const locks = new Lockfence(addPrefixHook(await single(t, server, ALL_TIMEOUTS(server))));
       const lock = await locks.acquire('a');
       assert.deepEqual(await server.run('KEYS *'), ['app:a']);
       assert.equal(await lock.write('state', 1), 'OK');
@@ -89,7 +89,7 @@ describe('wrapped clients', { concurrency: 4 }, () => {
       const redis = await single(t, await serve(t));
       await new Lockfence(redis).using('a', async (lock) => {
         const { sendCommand } = redis;
-        await lock.fence(redis.withTypeMapping({}));
+        await lock.fence(redis.withAbortSignal(lock.signal));
         assert.equal(redis.sendCommand, sendCommand);
       });
     });
