@@ -3,6 +3,7 @@ package lockfence
 import (
 	"context"
 	"errors"
+	"os/exec"
 	"testing"
 	"time"
 
@@ -45,4 +46,39 @@ func TestARefusedQuestionCountsForTheWaitersThatGiveUpLater(t *testing.T) {
 		}
 	}
 	t.Errorf("after the question: got %v", err)
+}
+
+// stalling is refusing, but its reply arrives just after this process has been stopped for a second.
+type stalling struct{ refusing }
+
+func (stalling) ProcessHook(redis.ProcessHook) redis.ProcessHook {
+	return func(_ context.Context, command redis.Cmder) error {
+		if command.Name() != "lock.acquire" {
+			return redis.Nil
+		}
+		if err := exec.Command("sh", "-c", "sleep 0.01; kill -STOP $PPID; sleep 1; kill -CONT $PPID").Run(); err != nil {
+			return err
+		}
+		time.Sleep(20 * time.Millisecond)
+		return redis.Nil
+	}
+}
+
+func TestAStallOfThisProcessIsNoOutage(t *testing.T) {
+	client := redis.NewClient(&redis.Options{})
+	defer client.Close()
+	client.AddHook(stalling{})
+	locks, err := New(client)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	// A busy machine can also delay the reply while this process runs.
+	for range 3 {
+		if err = locks.server.findOutage(ctx, "a", options{ttl: time.Minute}); err == nil {
+			return
+		}
+	}
+	t.Errorf("got %v", err)
 }
