@@ -23,6 +23,10 @@ const (
 	laneTime = 100 * time.Millisecond
 )
 
+var warnOfPipelinePool = sync.OnceFunc(func() {
+	warn("lockfence: with this go-redis, lock commands share no pipelines, so large groups are slower", "version", redis.Version())
+})
+
 // pipelines are those of one pool.
 type pipelines struct {
 	send     redis.ProcessPipelineHook // go-redis's own
@@ -45,15 +49,23 @@ func (s *pipelines) attach(p *pool) {
 	settings := p.client.Options()
 	copied := p.client.WithTimeout(settings.ReadTimeout)
 	copied.Options().WriteTimeout = settings.WriteTimeout
-	leavePipelinePool(copied)
+	if !leavePipelinePool(copied, settings) {
+		go warnOfPipelinePool()
+		return // no hook counts as the innermost, so each command goes alone
+	}
 	copied.AddHook(p)
 	copied.AddHook(lastHook{s})
 }
 
 // leavePipelinePool makes a client's pipelines use its main pool, whose connections this library counts, resets and drops.
-func leavePipelinePool(client *redis.Client) {
-	defer func() { _ = recover() }() // reflect panics if this go-redis has only one pool
+// It reports whether this go-redis allows that.
+func leavePipelinePool(client, settings any) (ok bool) {
+	if _, hasOwnPool := reflect.TypeOf(settings).Elem().FieldByName("PipelinePoolSize"); !hasOwnPool {
+		return true
+	}
+	defer func() { ok = recover() == nil }() // reflect panics if the name has changed
 	unexportedField(client, "pipelinePool").SetZero()
+	return true
 }
 
 // lastHook keeps the first functions that it is given. Later ones are for transactions, and for the login of a connection.
