@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -61,10 +62,17 @@ func (w *worker) write(ctx context.Context, given arguments) (any, error) {
 
 func (w *worker) detach(ctx context.Context, given arguments) (string, error) {
 	lock := w.held.(*lockfence.Lock)
-	if given.TTL != nil {
-		return lock.DetachFor(ctx, duration(given.TTL))
+	if given.TTL == nil {
+		return lock.Detach(ctx)
 	}
-	return lock.Detach(ctx)
+	// This worker is also built with the previous release's library, which may lack the method.
+	detacher, ok := any(lock).(interface {
+		DetachFor(context.Context, time.Duration) (string, error)
+	})
+	if !ok {
+		return "", errors.New("this library cannot detach a lock for a given time")
+	}
+	return detacher.DetachFor(ctx, duration(given.TTL))
 }
 
 func (w *worker) resume(ctx context.Context, text string) (int64, error) {
