@@ -195,13 +195,14 @@ func TestABatchOfAGroupLeavesNoLease(t *testing.T) {
 func TestABatchLeavesConnectionsForRenewals(t *testing.T) {
 	s := startServer(t)
 	var isStalled atomic.Bool
-	var stalled atomic.Int64
+	var stalled, releases atomic.Int64
 	resume := make(chan struct{})
 	dial := func(_ context.Context, network, address string) (net.Conn, error) {
 		connection, err := net.Dial(network, address)
 		return stallingConn{connection, func(request []byte) {
 			if isStalled.Load() && bytes.Contains(request, []byte("LOCK.RELEASE")) {
 				stalled.Add(1)
+				releases.Add(int64(bytes.Count(request, []byte("LOCK.RELEASE"))))
 				<-resume
 			}
 		}}, err
@@ -217,12 +218,12 @@ func TestABatchLeavesConnectionsForRenewals(t *testing.T) {
 	isStalled.Store(true)
 	var failures [2]error
 	releasing := crowd(2, func(i int) { failures[i] = groups[i].Release(background) })
-	eventually(t, "the releases are under way", func() bool { return stalled.Load() >= 2 })
+	eventually(t, "the releases are under way", func() bool { return releases.Load() == int64(len(names)) })
 	renewal, taken := holder.Renew(within(t, patience)), stalled.Load()
 	close(resume)
 	releasing.Wait()
 	must(t, errors.Join(renewal, failures[0], failures[1]))
-	equal(t, taken <= 5, true) // one for each caller, and three that they share
+	equal(t, taken <= 5, true) // half of the pool, and one pipeline that has waited long enough
 }
 
 type stallingConn struct {
