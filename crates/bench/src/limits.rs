@@ -9,6 +9,37 @@ use std::iter::zip;
 use crate::results::Goal::{self, AtLeast, AtMost};
 use crate::results::{Part, ROUND_TRIPS, Row};
 
+/// The goal of a row, and its own limit if it has one.
+#[derive(Clone, Copy)]
+pub(crate) struct Bounds {
+    goal: Goal,
+    limit: Option<Goal>,
+}
+
+impl Bounds {
+    /// A least ratio that the check only shows.
+    pub(crate) const fn shown(goal: f64) -> Self {
+        Self { goal: AtLeast(goal), limit: None }
+    }
+
+    /// A least ratio that the check holds, with a margin of a tenth for the noise.
+    pub(crate) const fn held(goal: f64) -> Self {
+        Self::at_least(goal, 0.9 * goal)
+    }
+
+    pub(crate) const fn at_least(goal: f64, limit: f64) -> Self {
+        Self { goal: AtLeast(goal), limit: Some(AtLeast(limit)) }
+    }
+
+    pub(crate) const fn at_most(goal: f64, limit: f64) -> Self {
+        Self { goal: AtMost(goal), limit: Some(AtMost(limit)) }
+    }
+
+    pub(crate) fn on(self, row: Row) -> Row {
+        Row { goal: Some(self.goal), limit: self.limit, ..row }
+    }
+}
+
 /// `parts`, and the comparisons with the previous release that cover the same code.
 pub(crate) fn with_guards(parts: &[Part]) -> Vec<Part> {
     let guards = |part: &Part| match part {

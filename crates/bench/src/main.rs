@@ -3,6 +3,7 @@
 //! * `server`: what the module's commands cost.
 //! * `libraries`: processes that contend for a lock, with our libraries and their peers. Their programs are in `workers/`.
 //! * `results`: the figures, as they are stored in JSON.
+//! * `merge`: how the figures of some languages join those of an earlier run.
 //! * `limits`: which figures make `--check` fail.
 //! * `report`: tables and a chart of those figures.
 //!
@@ -19,6 +20,7 @@
 mod cpu;
 mod libraries;
 mod limits;
+mod merge;
 mod report;
 mod results;
 mod rounds;
@@ -52,9 +54,9 @@ struct Options {
     #[arg(long, value_parser = PossibleValuesParser::new(ServerKind::ALL.map(ServerKind::name)))]
     server: Option<String>,
 
-    /// Leave out the libraries of the other languages
-    #[arg(long, conflicts_with = "update_docs")]
-    language: Option<Language>,
+    /// Measure the libraries of these languages, and keep the earlier figures of the others
+    #[arg(long, value_delimiter = ',', value_name = "LANGUAGES")]
+    language: Vec<Language>,
 
     /// Rounds of a short measurement; longer ones scale with it. 1 only shows that everything runs
     #[arg(long, default_value_t = DEFAULT_ROUNDS, value_parser = clap::value_parser!(u16).range(1..))]
@@ -107,24 +109,32 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let servers = options.servers();
     let first = *servers.first().ok_or("the server is not installed: see `make servers`")?;
     let effort = Effort(options.rounds);
-    let mut arena = Arena::new(first, effort, &folder, options.language);
+    let mut arena = Arena::new(first, effort, &folder, &options.language);
 
     let parts = if options.only.is_empty() { Part::value_variants() } else { &options.only };
     let parts = if options.check { limits::with_guards(parts) } else { parts.to_vec() };
     let json = folder.join(report::JSON);
     let earlier = if options.update_docs { Path::new(DOCS).join(report::JSON) } else { json.clone() };
-    let keep_earlier = !options.only.is_empty() && earlier.exists();
+    let has_all_languages = options.language.is_empty();
+    let is_complete = options.only.is_empty() && has_all_languages;
+    let keep_earlier = !is_complete && earlier.exists();
     let mut results = if keep_earlier { Results::read(&earlier)? } else { Results::default() };
-    for &part in &parts {
+    let mut fresh = Results::default();
+    for part in parts {
         let (began, machine) = (Instant::now(), Machine::this());
         let figures = match part {
-            Part::Acquire => server::on_each(&servers, |kind| server::acquire::measure(kind, effort)),
+            Part::Acquire => {
+                let measure = |&kind| server::acquire::measure(kind, effort);
+                Figures::Columns(servers.iter().map(measure).collect::<Result<_, _>>()?)
+            }
             Part::Fenced => server::on_each(&servers, |kind| server::fenced::measure(kind, effort)),
             Part::Confirmed => Figures::Columns(arena.confirmed(&servers)?),
             Part::Lock => Figures::Columns(arena.lock()?),
             Part::Batch => Figures::Columns(arena.batch()?),
             Part::Readers => Figures::Columns(arena.readers()?),
             Part::Cycle => Figures::Columns(arena.cycle()?),
+            Part::Startup => Figures::Columns(arena.startup()?),
+            Part::Replicas => Figures::Columns(arena.replicas()?),
             Part::Load => Figures::Columns(arena.load()?),
             Part::Handover => server::on_each(&servers, |kind| server::handover::measure(kind, effort)),
             Part::Others => server::on_each(&servers, |kind| server::others::measure(kind, effort)),
@@ -144,18 +154,22 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
             }
         };
         eprintln!("{part:?} took {:.0?}", began.elapsed());
-        results.0.insert(part, Measured { machine, rounds: options.rounds, figures });
+        let mut measured = Measured { machine, rounds: options.rounds, figures };
+        fresh.0.insert(part, measured.clone());
+        if let Some(earlier) = results.0.get(&part).filter(|_| !has_all_languages) {
+            merge::complete(&mut measured.figures, &earlier.figures);
+        }
+        results.0.insert(part, measured);
         report::save(&results, &folder)?;
     }
 
     if options.update_docs {
         report::publish(&results, Path::new(DOCS))?;
     }
-    results.0.retain(|part, _| parts.contains(part));
-    report::print(&results);
+    report::print(&fresh);
     eprintln!("The figures are in {}, with the chart beside them.", json.display());
     if options.check {
-        report::check(&results)?;
+        report::check(&fresh)?;
     }
     Ok(())
 }

@@ -39,6 +39,10 @@ pub(crate) enum Part {
     Readers,
     /// Lock, read, write and release with each library, compared with a peer
     Cycle,
+    /// The same for Go in the first seconds after New
+    Startup,
+    /// A few concurrent requests with distant replicas, and a lock beside Redisson's
+    Replicas,
     /// Each library with 200 concurrent requests, with lockfence.replica-wait-ms and without
     Load,
     /// Handing a lock to a waiter, beside BLPOP
@@ -108,14 +112,14 @@ impl Results {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Measured {
     pub(crate) machine: Machine,
     pub(crate) rounds: u16,
     pub(crate) figures: Figures,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Machine {
     processor: String,
     cores: usize,
@@ -140,7 +144,7 @@ impl Machine {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Figures {
     Columns(Vec<Column>),
@@ -157,6 +161,11 @@ pub(crate) struct Column {
 impl Column {
     pub(crate) fn new(title: impl Into<String>) -> Self {
         Self { title: title.into(), rows: Vec::new() }
+    }
+
+    /// Adds one row to each of the columns.
+    pub(crate) fn extend_each(columns: &mut [Self], rows: Vec<Row>) {
+        zip(columns, rows).for_each(|(column, row)| column.rows.push(row));
     }
 }
 
@@ -231,7 +240,7 @@ impl Row {
 }
 
 /// Libraries that did the same work on the same kind of servers.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Race {
     pub(crate) title: String,
     pub(crate) server: String,
@@ -292,7 +301,7 @@ impl<'race> Rivalry<'race> {
 }
 
 /// A library with one of its settings.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) language: String,
     pub(crate) library: String,

@@ -18,7 +18,8 @@ use super::lineup::Language::{self, Go, Java, Node, Python, Rust};
 use super::load::{set_delay, warm_up};
 use super::team::{Worker, await_rest};
 use super::{Arena, FEW_ROUNDS};
-use crate::results::{Column, Goal, Row};
+use crate::limits::Bounds;
+use crate::results::{Column, Row};
 use crate::rounds::{in_turns, median};
 
 pub(super) const HOLDERS: usize = 200;
@@ -27,6 +28,7 @@ const GROUP_SIZE: usize = 100;
 pub(super) const DELAY: Duration = Duration::from_millis(10);
 /// In round trips, to acquire and to release.
 const GROUP_GOALS: (f64, f64) = (12.0, 3.0);
+const GROUP_LIMITS: (f64, f64) = (15.0, 6.0);
 /// A pool of 20 connections needs about half as many round trips for a semaphore's holders.
 const HOLDERS_LIMIT: f64 = 50.0;
 
@@ -44,23 +46,23 @@ struct Entrant {
     title: &'static str,
     name: &'static str,
     kinds: &'static [Kind],
-    /// The round trips that one of our libraries needs to acquire and to release a group. Twice as many fail the check.
+    /// For one of our libraries, the most round trips that the check allows for acquiring and for releasing a group.
     group: Option<(f64, f64)>,
 }
 
 const fn ours(title: &'static str, name: &'static str) -> Entrant {
-    Entrant { title, name, kinds: KINDS, group: Some(GROUP_GOALS) }
+    Entrant { title, name, kinds: KINDS, group: Some(GROUP_LIMITS) }
 }
 
 const fn peer(title: &'static str, name: &'static str, kinds: &'static [Kind]) -> Entrant {
     Entrant { title, name, kinds, group: None }
 }
 
-/// The default pool limits its batches.
-const GO: Entrant = Entrant { group: Some((23.0, 10.0)), ..ours("Go", "go-redis") };
-/// It sends no batches.
+/// The default pool may limit its releases.
+const GO: Entrant = Entrant { group: Some((GROUP_LIMITS.0, 20.0)), ..ours("Go", "go-redis") };
+/// It releases one lock at a time.
 const JEDIS: Entrant =
-    Entrant { group: Some((200.0, 100.0)), ..ours("Java (Jedis)", "jedis with a pool of 64") };
+    Entrant { group: Some((GROUP_LIMITS.0, 200.0)), ..ours("Java (Jedis)", "jedis with a pool of 64") };
 
 /// The other peers have no readers, semaphores or groups.
 const HEATS: [(Language, &[Entrant]); 5] = [
@@ -159,15 +161,13 @@ fn rows(entrant: &Entrant, rounds: &[Vec<Option<Times>>], round_trip: f64) -> [O
     else {
         return [separate, readers, semaphore, group, release];
     };
-    let bounded = |row: Option<Row>, goal, limit| {
-        Some(Row { goal: Some(Goal::AtMost(goal)), limit: Some(Goal::AtMost(limit)), ..row? })
-    };
+    let bounded = |row: Option<Row>, goal, limit| row.map(|row| Bounds::at_most(goal, limit).on(row));
     [
         separate,
         bounded(readers, 2.0 * baseline, HOLDERS_LIMIT),
         bounded(semaphore, 2.0 * baseline, HOLDERS_LIMIT),
-        bounded(group, GROUP_GOALS.0, 2.0 * acquiring),
-        bounded(release, GROUP_GOALS.1, 2.0 * releasing),
+        bounded(group, GROUP_GOALS.0, acquiring),
+        bounded(release, GROUP_GOALS.1, releasing),
     ]
 }
 
@@ -227,7 +227,7 @@ impl Runner {
 
 #[cfg(test)]
 mod tests {
-    use super::{Entrant, JEDIS, Times, ours, peer, rows};
+    use super::{Entrant, GO, JEDIS, Times, ours, peer, rows};
     use crate::limits::is_crossed;
     use crate::results::Part;
 
@@ -238,10 +238,11 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_for_each_lock_fails_unless_the_library_sends_no_batches() {
+    fn a_group_fails_unless_it_is_acquired_in_large_batches() {
         assert_eq!(failures(&ours("", ""), 13.0, 2.0), [false; 5]);
         assert_eq!(failures(&ours("", ""), 103.0, 100.0), [false, true, true, true, true]);
-        assert_eq!(failures(&JEDIS, 205.0, 103.0), [false, true, true, false, false]);
+        assert_eq!(failures(&JEDIS, 198.0, 99.0), [false, true, true, true, false]);
+        assert_eq!(failures(&GO, 23.0, 10.0), [false, false, false, true, false]);
         assert_eq!(failures(&peer("", "", &[]), 205.0, 103.0), [false; 5]);
     }
 }

@@ -15,7 +15,8 @@ use lockfence_testkit::{Direction, Proxy, Sentinel, Server, ServerKind, cmd};
 use super::lineup::Language::{self, Go, Java, Node, Python, Rust};
 use super::team::{Worker, await_rest};
 use super::{Arena, FEW_ROUNDS};
-use crate::results::{Column, Goal, Row};
+use crate::limits::{Bounds, confirmed};
+use crate::results::{Column, Goal, Part, Row};
 use crate::rounds::in_turns;
 use crate::server::replicated::{REPLICAS, await_counted_replicas, hold_replies};
 use crate::server::title;
@@ -28,6 +29,8 @@ const ROUND: Duration = Duration::from_millis(800);
 const DELAY: Duration = Duration::from_micros(750);
 /// With Jedis's default pool, which must not limit the library's own connections.
 const JEDIS_GOAL: f64 = 0.4;
+/// In the safe setup, with the default pool of go-redis.
+const GO_BOUNDS: Bounds = Bounds::at_least(0.4, 0.3);
 
 const DRIVERS: [(Language, &str); 11] = [
     (Python, "threads"),
@@ -81,20 +84,23 @@ impl Arena {
         await_counted_replicas(&watched.primary);
         hold_replies(&safe.primary);
         let column = |setup| Column::new(format!("{}, {setup}", title(self.kind)));
-        let (mut stock, mut with_fsync) = (column("stock Sentinel"), column("the safe setup"));
+        let mut columns = ["stock Sentinel", "the safe setup"].map(column);
         for (language, driver) in DRIVERS {
             if !self.includes(language) {
                 continue;
             }
-            let rates = self.rates(language, driver, &[&watched, &safe, &plain])?;
-            let row = |side: usize| {
-                Row::of_rounds(&format!("{language:?}, {driver}"), "/s", &rates[side], &rates[2])
-            };
-            let least = if driver == "jedis" { JEDIS_GOAL } else { 0.33 };
-            stock.rows.push(row(0).goal(Goal::AtLeast(least)));
-            with_fsync.rows.push(row(1));
+            let rows = confirmed(Part::Load, || {
+                let rates = self.rates(language, driver, &[&watched, &safe, &plain])?;
+                let row = |side: usize| {
+                    Row::of_rounds(&format!("{language:?}, {driver}"), "/s", &rates[side], &rates[2])
+                };
+                let least = if driver == "jedis" { JEDIS_GOAL } else { 0.33 };
+                let with_fsync = if driver == "go-redis" { GO_BOUNDS.on(row(1)) } else { row(1) };
+                Ok(vec![row(0).goal(Goal::AtLeast(least)), with_fsync])
+            })?;
+            Column::extend_each(&mut columns, rows);
         }
-        Ok(vec![stock, with_fsync])
+        Ok(columns.into())
     }
 
     /// For each side, the rate in each round.
@@ -152,14 +158,14 @@ pub(super) fn set_delay(proxy: &Proxy, each_way: Duration) {
     proxy.delay(Direction::ToClient, each_way);
 }
 
-struct FarReplicas {
-    primary: Server,
+pub(super) struct FarReplicas {
+    pub(super) primary: Server,
     _replicas: Vec<Server>,
     cable: Proxy,
 }
 
 impl FarReplicas {
-    fn start(kind: ServerKind, fsync: bool) -> Self {
+    pub(super) fn start(kind: ServerKind, fsync: bool) -> Self {
         let aof = if fsync { "yes" } else { "no" };
         let start = || Server::builder(kind).arg("appendonly", aof).arg("appendfsync", "always").start();
         let primary = start();
@@ -172,8 +178,13 @@ impl FarReplicas {
         Self { primary, _replicas: replicas, cable }
     }
 
+    /// Between the primary and its replicas, without the proxy's own time.
+    pub(super) fn set_round_trip(&self, round_trip: Duration) {
+        set_delay(&self.cable, round_trip / 2);
+    }
+
     /// They reach the primary at the address that the replicas use, or they would reconfigure the replicas.
-    fn start_sentinels(&self) -> [Sentinel; 3] {
+    pub(super) fn start_sentinels(&self) -> [Sentinel; 3] {
         const STOCK_DOWN_AFTER_MS: u64 = 30_000;
         let sentinel = || Sentinel::of(&self.primary).through(&self.cable).quorum(2);
         array::from_fn(|_| sentinel().down_after_ms(STOCK_DOWN_AFTER_MS).start())

@@ -10,34 +10,41 @@ use super::load::{LOCK_ONLY, Tally, run, set_delay, warm_up};
 use super::pairing::{CONCURRENT, Pairing};
 use super::team::Worker;
 use super::{Arena, FEW_ROUNDS};
-use crate::results::{Column, Goal, ROUND_TRIPS, Row};
+use crate::limits::confirmed;
+use crate::results::{Column, Goal, Part, ROUND_TRIPS, Row};
 use crate::rounds::median;
 
 const TIMED: Duration = Duration::from_millis(150);
 
 impl Arena {
     pub(crate) fn lock(&mut self) -> io::Result<Vec<Column>> {
-        let mut trips = Column::new(ROUND_TRIPS);
-        let mut cpu = Column::new("client CPU");
-        let mut serial = Column::new("throughput, one at a time");
-        let mut concurrent = Column::new(format!("throughput, {CONCURRENT} at a time"));
+        let mut columns = [
+            Column::new(ROUND_TRIPS),
+            Column::new("client CPU"),
+            Column::new("throughput, one at a time"),
+            Column::new(format!("throughput, {CONCURRENT} at a time")),
+        ];
         for pairing in &self.pairings() {
-            let servers = self.servers_of(pairing);
-            let ours = self.round_trips(pairing, pairing.driver, &servers)?;
-            let theirs = self.round_trips(pairing, pairing.peer, &servers)?;
-            trips.rows.push(Row::new(pairing.title, ROUND_TRIPS, ours, theirs).goal(Goal::AtMost(1.05)));
-
-            let ports: Vec<u16> = servers.iter().map(Server::port).collect();
-            let mut workers = self.pair(pairing, &ports, LOCK_ONLY)?;
-            let rate = |rounds: &[Vec<Tally>]| {
-                Row::of_sides(pairing.title, "/s", rounds, Tally::per_second).goal(Goal::AtLeast(0.8))
-            };
-            let rounds = self.compare(&mut workers, LOCK_ONLY);
-            cpu.rows.push(Row::of_sides(pairing.title, "µs", &rounds, Tally::cpu_us_per_cycle));
-            serial.rows.push(rate(&rounds));
-            concurrent.rows.push(rate(&self.compare(&mut workers, LOCK_ONLY.times(CONCURRENT))));
+            Column::extend_each(&mut columns, confirmed(Part::Lock, || self.lock_rows(pairing))?);
         }
-        Ok(vec![trips, cpu, serial, concurrent])
+        Ok(columns.into())
+    }
+
+    fn lock_rows(&mut self, pairing: &Pairing) -> io::Result<Vec<Row>> {
+        let servers = self.servers_of(pairing);
+        let ours = self.round_trips(pairing, pairing.driver, &servers)?;
+        let theirs = self.round_trips(pairing, pairing.peer, &servers)?;
+
+        let ports: Vec<u16> = servers.iter().map(Server::port).collect();
+        let mut workers = self.pair(pairing, &ports, LOCK_ONLY)?;
+        let serial = self.compare(workers.each_mut(), LOCK_ONLY);
+        let concurrent = self.compare(workers.each_mut(), LOCK_ONLY.times(CONCURRENT));
+        Ok(vec![
+            Row::new(pairing.title, ROUND_TRIPS, ours, theirs).goal(Goal::AtMost(1.05)),
+            Row::of_sides(pairing.title, "µs", &serial, Tally::cpu_us_per_cycle),
+            pairing.lock[0].on(pairing.rate(&serial)),
+            pairing.lock[1].on(pairing.rate(&concurrent)),
+        ])
     }
 
     /// The time of one acquire and release over a slow network, in round trips. A count of requests would include those that

@@ -11,6 +11,8 @@ mod pairing;
 mod programs;
 mod readers;
 mod released;
+mod replicas;
+mod startup;
 mod team;
 
 use std::io;
@@ -39,13 +41,13 @@ pub(crate) struct Arena {
     kind: ServerKind,
     effort: Effort,
     programs: Programs,
-    /// If set, the other languages are left out.
-    language: Option<Language>,
+    /// If there are any, the other languages are left out.
+    languages: Vec<Language>,
 }
 
 impl Arena {
-    pub(crate) fn new(kind: ServerKind, effort: Effort, folder: &Path, language: Option<Language>) -> Self {
-        Self { kind, effort, programs: Programs::new(folder), language }
+    pub(crate) fn new(kind: ServerKind, effort: Effort, folder: &Path, languages: &[Language]) -> Self {
+        Self { kind, effort, programs: Programs::new(folder), languages: languages.to_vec() }
     }
 
     pub(crate) fn module_at(&mut self, commit: &str) -> io::Result<PathBuf> {
@@ -53,7 +55,7 @@ impl Arena {
     }
 
     fn includes(&self, language: Language) -> bool {
-        self.language.is_none_or(|only| only == language)
+        self.languages.is_empty() || self.languages.contains(&language)
     }
 
     pub(crate) fn race(&mut self, lineup: &Lineup) -> io::Result<Race> {

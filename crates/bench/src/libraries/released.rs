@@ -51,9 +51,9 @@ impl Arena {
             connected(&program, pairing.driver, &ports)
         };
         let mut workers = [start(None)?, start(Some(commit))?];
-        self.warm_up_pair(&mut workers, pairing.language, REQUEST);
+        self.warm_up_workers(&mut workers, pairing.language, REQUEST);
         let mut row = |what: &str, load| {
-            let rounds = self.compare(&mut workers, load);
+            let rounds = self.compare(workers.each_mut(), load);
             Row::of_sides(&format!("{what}, to {commit}"), "/s", &rounds, Tally::per_second)
         };
         Ok(vec![row("acquire and release", LOCK_ONLY), row("concurrent requests", REQUEST.times(CONCURRENT))])

@@ -1,12 +1,15 @@
 //! Taking new locks: `LOCK.ACQUIRE` against `SET key owner NX PX`, pipelined and one by one.
 
+use std::io;
 use std::iter::zip;
 use std::time::Instant;
 
-use lockfence_testkit::{Server, ServerKind};
+use lockfence_testkit::{Server, ServerKind, Version};
 
+use super::title;
 use super::wire::{OWNER, PLAIN_OWNER, TTL_MS, Wire, cpu_ns, encode};
-use crate::results::{Goal, Row};
+use crate::limits::{Bounds, confirmed};
+use crate::results::{Column, Part, Row};
 use crate::rounds::Effort;
 
 /// Connections that keep the server busy in the pipelined rounds.
@@ -56,15 +59,18 @@ impl Seen {
     }
 }
 
-pub(crate) fn measure(kind: ServerKind, effort: Effort) -> Vec<Row> {
-    let [rate, time] = rows("pipelined", pipelined(kind, &[], effort.times(PAIRS)));
+pub(crate) fn measure(kind: ServerKind, effort: Effort) -> io::Result<Column> {
+    // On Redis 7.0, the module also checks ACL categories.
+    let is_7_0 = matches!(kind.version(), Version { major: 7, minor: 0, .. });
+    let bounds = if is_7_0 { Bounds::at_least(0.85, 0.78) } else { Bounds::shown(0.9) };
+    let mut all = confirmed(Part::Acquire, || {
+        let [rate, time] = rows("pipelined", pipelined(kind, &[], effort.times(PAIRS)));
+        Ok(vec![bounds.on(rate), time])
+    })?;
     let with_aof = pipelined(kind, &[("appendonly", "yes")], effort.times(PAIRS / 2));
-    [
-        [rate.goal(Goal::AtLeast(0.9)), time],
-        rows("pipelined, with an AOF", with_aof),
-        rows("one by one", one_by_one(kind, effort.rounds())),
-    ]
-    .concat()
+    all.extend(rows("pipelined, with an AOF", with_aof));
+    all.extend(rows("one by one", one_by_one(kind, effort.rounds())));
+    Ok(Column { title: title(kind), rows: all })
 }
 
 /// Each lock has a new name, as in an application: names used again would find warm caches. Each side has its own servers, so

@@ -19,6 +19,7 @@ import org.redisson.api.RLock;
 import org.redisson.api.RedissonClient;
 import org.redisson.client.codec.StringCodec;
 import org.redisson.config.Config;
+import org.redisson.config.ReadMode;
 import redis.clients.jedis.ConnectionPoolConfig;
 import redis.clients.jedis.RedisClient;
 
@@ -50,7 +51,11 @@ public final class Load {
     }
 
     private static Cycle connect(String driver, int port) {
-        return driver.equals("redisson") ? redisson(redissonClient(port)) : ours(lockfence(driver, port));
+        return switch (driver) {
+            case "redisson" -> redisson(redissonClient(port));
+            case "redisson with replicas" -> redisson(waitingRedissonClient(port));
+            default -> ours(lockfence(driver, port));
+        };
     }
 
     static Lockfence lockfence(String driver, int port) {
@@ -80,6 +85,15 @@ public final class Load {
     static RedissonClient redissonClient(int port) {
         Config config = new Config().setCheckLockSyncedSlaves(false).setCodec(StringCodec.INSTANCE);
         config.useSingleServer().setAddress("redis://127.0.0.1:" + port);
+        return Redisson.create(config);
+    }
+
+    /** Redisson does not wait for replicas in its configuration for a single server. */
+    private static RedissonClient waitingRedissonClient(int port) {
+        Config config = new Config().setCodec(StringCodec.INSTANCE);
+        config.useMasterSlaveServers()
+                .setMasterAddress("redis://127.0.0.1:" + port)
+                .setReadMode(ReadMode.MASTER);
         return Redisson.create(config);
     }
 
