@@ -56,6 +56,14 @@ class PausedJobsTest extends Scenario {
         assertEquals(2, runs.get(), "the next run is skipped");
     }
 
+    @Test
+    void aJobWaitsInAQuarantineToo() throws Exception {
+        Server server = server("--lockfence.quarantine-ms", String.valueOf(HOUR.toMillis()));
+        Task<?> waiting = waitOn(patientHostAt(server.port()));
+        waiting.thread().interrupt();
+        assertContains("QUARANTINE", assertInstanceOf(UnavailableException.class, waiting.failure()));
+    }
+
     @ParameterizedTest
     @ValueSource(strings = {"LOCK.INFO", "LOCK.ACQUIRE"})
     void aHostThatLeavesThePauseLateSkipsTheJob(String lateRequest) throws Exception {

@@ -14,6 +14,7 @@ import java.io.IOException;
 import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.io.UncheckedIOException;
+import java.lang.reflect.InvocationTargetException;
 import java.net.URI;
 import java.sql.Connection;
 import java.sql.DriverManager;
@@ -128,7 +129,7 @@ public final class Worker {
                 return lock.token();
             }
             case "detach" -> {
-                return millis(arguments, "ttl").map(lock::detach).orElseGet(lock::detach);
+                return millis(arguments, "ttl").map(this::detachFor).orElseGet(lock::detach);
             }
             case "fence" -> fence = fenceOf(lock, arguments);
             case "release" -> lock.close();
@@ -220,6 +221,17 @@ public final class Worker {
             journal.write((step + " " + text(arguments, "label") + "\n").getBytes(UTF_8));
         } catch (IOException error) {
             throw new UncheckedIOException(error);
+        }
+    }
+
+    /** By reflection, because this worker is also built with release 2.0.0, which lacks the method. */
+    private String detachFor(Duration ttl) {
+        try {
+            return (String) HeldLock.class.getMethod("detach", Duration.class).invoke(lock, ttl);
+        } catch (InvocationTargetException thrown) {
+            throw thrown.getCause() instanceof RuntimeException failure ? failure : new IllegalStateException(thrown);
+        } catch (ReflectiveOperationException missing) {
+            throw new UnsupportedOperationException("detach with a ttl", missing);
         }
     }
 
