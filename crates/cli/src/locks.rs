@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use lockfence_client::Owner;
 pub(crate) use lockfence_client::admin::Lease;
 use lockfence_client::admin::{AtNode, LockState, Merged, Mode, Waiter, merge};
 
