@@ -175,7 +175,7 @@ impl Held {
         let Lock { request, settings, .. } = &**self.lock();
         let detached = Detached {
             name: request.lock.to_vec(),
-            owner: request.owner(self.holding.owner).into(),
+            owner: request.owner(self.holding.owner).as_slice().into(),
             token: self.token(),
             ttl: Duration::from_millis(request.ttl_ms),
             mode: request.mode,

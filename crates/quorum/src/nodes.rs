@@ -2,13 +2,15 @@
 
 use core::ops::{Index, IndexMut};
 
+use smallvec::SmallVec;
+
 /// One of the nodes: its place in the configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub usize);
 
-/// A value for each node.
+/// A value for each node. A single server's needs no allocation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct PerNode<T>(Vec<T>);
+pub struct PerNode<T>(SmallVec<[T; 1]>);
 
 impl<T> PerNode<T> {
     /// `nodes` values.

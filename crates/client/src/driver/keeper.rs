@@ -1,19 +1,31 @@
 //! The library's thread, and its table of alarms. It runs no code of the application, and reads no files.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::{OnceLock, mpsc};
 use std::task::Waker;
 use std::time::Instant;
-use std::{io, panic, thread};
+use std::{io, panic, process, thread};
 
 use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 
-use super::turn::{Turn, process_id};
+use super::turn::Turn;
 use crate::mutex::Mutex;
 
 /// After this many alarms the thread reads its sockets, so that a burst of timeouts hides no reply to a renewal.
 const ALARMS_AT_ONCE: usize = 64;
+
+/// The PID. Asking the system each time would take a tenth of a lock's time.
+pub(crate) fn process_id() -> u32 {
+    thread_local!(static KNOWN: RefCell<(forkguard::Guard, u32)> = RefCell::new((forkguard::new(), process::id())));
+    KNOWN.with_borrow_mut(|(guard, id)| {
+        if guard.detected_fork() {
+            *id = process::id();
+        }
+        *id
+    })
+}
 
 /// When an alarm is due, and a number that tells equal times apart.
 type Ticket = (Instant, u64);

@@ -11,7 +11,7 @@ mod time;
 mod turn;
 
 pub(crate) use blocking::{block_on, ignore_runtime, runtime_here};
-pub(crate) use keeper::{Alarm, Keeper};
+pub(crate) use keeper::{Alarm, Keeper, process_id};
 pub(crate) use task::{Promise, call, promise, spawn, yield_now};
 pub(crate) use time::{deadline, left, sleep, sleep_until, timeout, timeout_at};
-pub(crate) use turn::{Turn, process_id};
+pub(crate) use turn::Turn;

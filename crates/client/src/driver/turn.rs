@@ -3,20 +3,11 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::marker::PhantomData;
-use std::process;
 use std::sync::Arc;
 
 thread_local! {
     static HAS_TURN: Cell<bool> = const { Cell::new(false) };
-    static PROCESS: Cell<Option<u32>> = const { Cell::new(None) };
     static WOKEN: RefCell<VecDeque<Arc<dyn Job>>> = const { RefCell::new(VecDeque::new()) };
-}
-
-/// The PID. No turn contains a fork, so each asks the system only once.
-pub(crate) fn process_id() -> u32 {
-    let id = PROCESS.get().unwrap_or_else(process::id);
-    PROCESS.set(HAS_TURN.get().then_some(id));
-    id
 }
 
 pub(super) trait Job {
@@ -57,6 +48,5 @@ impl Drop for Turn {
             job.run();
         }
         HAS_TURN.set(false);
-        PROCESS.set(None);
     }
 }

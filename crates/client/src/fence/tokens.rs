@@ -74,7 +74,7 @@ impl Tokens {
         let key = self.pairs.first().map(|(key, _)| &**key).unwrap_or_default();
         let limit =
             self.lock.client.config.fence_timeout.map_or_else(|| Limit::patient(SILENCE_MAX), Limit::strict);
-        self.data.send(Request::new(vec![cmd], Kind::Write(limit), limit.within).with_role(role), key)
+        self.data.send(Request::new([cmd], Kind::Write(limit), limit.within).with_role(role), key)
     }
 
     /// Checks the tokens and runs `commands`, in one call of the script.

@@ -47,7 +47,7 @@ impl Lock {
                 };
                 let waits = matches!(command, Command::Acquire { wait_ms: Some(_), .. });
                 let kind = if waits { self.waiting(answer_by) } else { Kind::Plain(self.held_for) };
-                wire::reply(command, self.send_as(kind, Role::of(command), node, vec![cmd]).await)
+                wire::reply(command, self.send_as(kind, Role::of(command), node, [cmd]).await)
             }
         };
         self.noted(node, Some(command), reply)
@@ -61,7 +61,7 @@ impl Lock {
         answer_by: Option<Instant>,
     ) -> Reply {
         let keeping = |command| self.request.command(command).arg("KEEP").arg(KEEP_MS).take();
-        let answer = self.send_as(self.waiting(answer_by), Role::Other, node, vec![keeping(command)]).await;
+        let answer = self.send_as(self.waiting(answer_by), Role::Other, node, [keeping(command)]).await;
         let reply = match (answer, command) {
             (Err(failure), Command::Acquire { owner, min_token, .. })
                 if failure.kind == FailureKind::Refused =>
@@ -135,21 +135,27 @@ impl Lock {
     async fn extend_durably(&self, command: Command, cmd: Cmd) -> Result<Reply, Error> {
         let durability = self.client.config.durability;
         let within = durability.within(Duration::from_millis(self.request.ttl_ms));
-        let cmds = [cmd].into_iter().chain(durability.waits(within)).collect();
+        let cmds = [cmd].into_iter().chain(durability.waits(within));
         let until = deadline(self.node_timeout().saturating_add(within.saturating_mul(2)));
         durability
             .reply(command, self.send_as(Kind::Durable(until), Role::of(command), NodeId(0), cmds).await)
     }
 
     pub(super) fn send(&self, node: NodeId, role: Role, cmd: Cmd) -> impl Future<Output = Answer> {
-        self.send_as(Kind::Plain(self.held_for), role, node, vec![cmd])
+        self.send_as(Kind::Plain(self.held_for), role, node, [cmd])
     }
 
     fn waiting(&self, answer_by: Option<Instant>) -> Kind {
         Kind::Waiting(answer_by.map_or(Duration::MAX, clock::until).max(self.held_for))
     }
 
-    fn send_as(&self, kind: Kind, role: Role, node: NodeId, cmds: Vec<Cmd>) -> impl Future<Output = Answer> {
+    fn send_as(
+        &self,
+        kind: Kind,
+        role: Role,
+        node: NodeId,
+        cmds: impl IntoIterator<Item = Cmd>,
+    ) -> impl Future<Output = Answer> {
         self.node(node)
             .send(Request::new(cmds, kind, self.node_timeout()).with_role(role), &self.request.lock)
     }

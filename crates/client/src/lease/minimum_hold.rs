@@ -74,7 +74,7 @@ pub(crate) async fn mark_finished(lock: &Arc<Lock>, owner: OwnerId) {
         return;
     };
     let (owner, mut cmd) = (lock.request.owner(owner), redis::cmd("LOCK.EXTEND"));
-    cmd.arg((lock.name(), &owner, rest_ms, "OWNER", [FINISHED, &owner].concat()));
+    cmd.arg((lock.name(), &*owner, rest_ms, "OWNER", [FINISHED, &owner].concat()));
     let send = |&node: &NodeId| {
         let (lock, cmd, busy, (tell, sent)) =
             (lock.clone(), cmd.clone(), lock.client.busy(), oneshot::channel());

@@ -7,6 +7,7 @@ use std::task::{self, Poll};
 
 use futures_util::future::{BoxFuture, MaybeDone};
 use lockfence_quorum::{Command, Context, Effect, Machine, NodeId, OwnerId, Reply, SendId};
+use smallvec::SmallVec;
 
 use super::commands::Manner;
 use super::lock::Lock;
@@ -21,7 +22,7 @@ pub(super) struct Run<'l> {
     manner: Manner,
     give_up: GiveUp,
     /// There are only a few. `FuturesUnordered` would wake its own task for each.
-    open: Vec<Open<'l>>,
+    open: SmallVec<[Open<'l>; 1]>,
 }
 
 struct Open<'l> {
@@ -33,7 +34,7 @@ struct Open<'l> {
 
 impl<'l> Run<'l> {
     pub(super) fn new(lock: &'l Arc<Lock>, manner: Manner, give_up: GiveUp) -> Self {
-        Self { lock, manner, give_up, open: Vec::with_capacity(lock.settings.nodes) }
+        Self { lock, manner, give_up, open: SmallVec::with_capacity(lock.settings.nodes) }
     }
 
     /// Sends what `machine` asks for, and then gives it the next reply, or the time at its deadline. This is cancel safe.

@@ -64,6 +64,10 @@ impl Backlog {
         answer
     }
 
+    pub(super) fn unwritten(&self) -> u64 {
+        self.added() - self.written
+    }
+
     /// Notes that all requests so far are being written.
     pub(super) fn note_written(&mut self) {
         if self.written == self.answered {

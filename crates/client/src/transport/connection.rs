@@ -27,6 +27,8 @@ use crate::mutex::Mutex;
 
 /// A blocked runtime delays a request or its reply by this long, or twice as long if it has just read another.
 const WATCH_AFTER: Duration = Duration::from_millis(10);
+/// This many requests are written without waiting for more, so that the server works on them while the client prepares others.
+const BATCH: u64 = 12;
 /// A connection that has answered this recently is not checked.
 const SURELY_OPEN: Duration = Duration::from_millis(10);
 
@@ -89,7 +91,8 @@ impl Connection {
                 return None;
             }
             // A lone caller writes at once. Otherwise the pump does, together with the requests of other callers.
-            let writes = !self.needs_pumps || (queue.backlog.is_empty() && !queue.is_busy);
+            let is_alone = queue.backlog.is_empty() && !queue.is_busy;
+            let writes = is_alone || queue.backlog.unwritten() + 1 >= BATCH || !self.needs_pumps;
             request.encode(defers, &mut queue.unwritten);
             let answer = queue.backlog.add(request, limit);
             self.callers.fetch_add(1, Ordering::Relaxed);

@@ -5,7 +5,6 @@
 //!
 //! The redis-rs Sentinel client is unsuitable: it asks only when it connects, and takes the first answer.
 
-use std::process;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -128,7 +127,7 @@ impl Primary {
                 view.awaited_until = Some(now + PATIENCE);
             }
             for (index, sentinel) in view.sentinels.iter_mut().enumerate() {
-                if sentinel.asked_by.replace(process::id()) != Some(process::id()) {
+                if sentinel.asked_by.replace(driver::process_id()) != Some(driver::process_id()) {
                     due.push((index, sentinel.server.clone()));
                 }
             }
@@ -143,7 +142,7 @@ impl Primary {
         // MASTER has the epoch, but names the old address until all replicas follow the new primary.
         let cmds =
             ["MASTER", "GET-MASTER-ADDR-BY-NAME"].map(|what| command_of(["SENTINEL", what, &self.name]));
-        let answer = sentinel.send(&Request::new(cmds.into(), Kind::Plain(within), within)).await;
+        let answer = sentinel.send(&Request::new(cmds, Kind::Plain(within), within)).await;
         self.record(index, answer.and_then(|answer| report(&answer)));
     }
 
