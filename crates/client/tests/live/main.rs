@@ -18,6 +18,7 @@ mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
 mod connecting;
+mod data_over_tls;
 mod deferral;
 mod distance;
 mod durable;
