@@ -2,9 +2,13 @@
 
 use std::cell::Cell;
 
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, Id};
 
-thread_local!(static IGNORES_RUNTIME: Cell<bool> = const { Cell::new(false) });
+thread_local! {
+    static IGNORES_RUNTIME: Cell<bool> = const { Cell::new(false) };
+    /// The last runtime that this thread has seen end.
+    static ENDED: Cell<Option<Id>> = const { Cell::new(None) };
+}
 
 /// [`runtime_here`] finds none until this is dropped.
 pub(crate) struct Ignoring {
@@ -24,6 +28,20 @@ pub(crate) fn ignore_runtime() -> Ignoring {
 /// The runtime that runs the caller.
 pub(crate) fn runtime_here() -> Option<Handle> {
     if IGNORES_RUNTIME.get() { None } else { Handle::try_current().ok() }
+}
+
+/// The runtime that can read the caller's replies. One that ends is still current while it drops its tasks, but reads nothing.
+pub(crate) fn reading_runtime() -> Option<Handle> {
+    runtime_here().filter(|runtime| !has_ended(runtime))
+}
+
+/// Whether this thread has noted the end of `runtime`.
+pub(crate) fn has_ended(runtime: &Handle) -> bool {
+    ENDED.get() == Some(runtime.id())
+}
+
+pub(crate) fn note_end_of(runtime: &Handle) {
+    ENDED.set(Some(runtime.id()));
 }
 
 /// Blocks this thread until `future` has its result. This works on any thread, except in a task of the library.

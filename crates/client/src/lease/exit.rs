@@ -48,6 +48,8 @@ struct BlocksIfDropped(Option<Arc<Lock>>, Duration);
 impl Drop for BlocksIfDropped {
     fn drop(&mut self) {
         if let Some(lock) = &self.0 {
+            // The runtime drops its other locks one by one, and each waits for its reply.
+            lock.runtime.iter().for_each(driver::note_end_of);
             block_for_releases(&lock.client, [&lock.request.lock], self.1);
         }
     }

@@ -52,7 +52,7 @@ pub(super) async fn run(
 ) {
     let Request { pending, of, mut tell } = request;
     let (client, mut release) = (&lock.client, Release::start(lock.settings, owner, nodes, clock::mono()));
-    let stays_until = lock.lease.stays_until().filter(|_| of == Of::Caller);
+    let stays_until = lock.lease.stays_until().filter(|_| of != Of::Attempt);
     let mut run = Run::new(lock, Manner { stays_until, ..Manner::default() }, after_attempt);
     // The caller's release also waits for the slowest node: if that is the queue node, a lease there would fail the next acquire.
     let is_pending = |it: &Release| it.may_block_others() || (of == Of::Caller && !it.is_settled());

@@ -33,6 +33,8 @@ struct Entry {
 pub(super) enum Of {
     /// The application's, which has given up its guard or its future.
     Caller,
+    /// The application's, whose runtime is dropping its guards one by one. Each drop blocks, so it waits only for a majority.
+    Exit,
     /// Those of an attempt that has failed.
     Attempt,
 }
@@ -58,7 +60,7 @@ impl Releases {
     }
 
     /// Waits up to `within` for the releases of `lock` that have begun by now, and returns whether they have ended.
-    /// `only` leaves out the other kind.
+    /// `only` leaves out the other kinds.
     pub(super) async fn wait(&self, lock: &Arc<[u8]>, only: Option<Of>, within: Duration) -> bool {
         let begun = (lock.clone(), 0)..=(lock.clone(), self.0.lock().begun);
         let newest = || {

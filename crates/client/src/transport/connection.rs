@@ -22,7 +22,7 @@ use super::pump::{Chore, Pump};
 use super::request::{Limit, Request};
 use super::stream::Stream;
 use super::wire::Answer;
-use crate::driver::{Alarm, Keeper, Turn, runtime_here, sleep_until};
+use crate::driver::{Alarm, Keeper, Turn, reading_runtime, sleep_until};
 use crate::mutex::Mutex;
 
 /// A blocked runtime delays a request or its reply by this long, or twice as long if it has just read another.
@@ -196,7 +196,7 @@ impl Connection {
 
     /// Makes this thread's runtime, or else the keeper's, read the replies to all requests so far. Returns its pump.
     fn attend(self: &Arc<Self>, mut queue: MutexGuard<'_, Queue>) -> Option<Arc<Pump>> {
-        let here = runtime_here().or_else(|| self.keeper.runtime().ok().cloned());
+        let here = reading_runtime().or_else(|| self.keeper.runtime().ok().cloned());
         let (here, until) = (here.filter(|_| self.needs_pumps)?, queue.backlog.added());
         if let Some(reader) = queue.readers.iter_mut().find(|reader| reader.runtime == here.id()) {
             reader.until = until;
@@ -367,6 +367,22 @@ mod tests {
         assert_eq!(answered_by(b":17"), FailureKind::Unknown);
         assert_eq!(answered_by(b""), FailureKind::Unknown);
         assert_eq!(answered_by(b"<html>\r\n"), FailureKind::NotUnderstood);
+    }
+
+    #[test]
+    fn the_keeper_reads_for_a_runtime_that_ends() {
+        use futures_util::FutureExt as _;
+
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(server.local_addr().unwrap()).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let connection = Connection::new(|_| Socket::new(socket));
+        let ending = runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let (_entered, ping) = (ending.enter(), Request::plain(["PING"], Duration::MAX));
+        crate::driver::note_end_of(ending.handle());
+        assert!(connection.send(&ping, ping.limit(), false).now_or_never().is_none());
+        let readers = Vec::from_iter(connection.queue.lock().readers.iter().map(|reader| reader.runtime));
+        assert_eq!(readers, [Keeper::current().runtime().unwrap().id()]);
     }
 
     /// Lets the test act while the keeper is between its write and the end of its look.

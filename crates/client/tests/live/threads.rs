@@ -2,15 +2,16 @@
 
 use std::cell::RefCell;
 use std::process::{self, Command, Output};
+use std::sync::mpsc;
 use std::time::Instant;
 use std::{env, thread};
 
 use futures_util::FutureExt as _;
 use lockfence_client::{Options, blocking};
-use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, wait_until};
+use lockfence_testkit::{Direction, Proxy, Reply, Server, ServerKind, cmd, wait_until};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{LONG, client_of, get, is_free, ms, patient_client, run_in_order};
+use crate::{LONG, client_of, get, is_free, ms, patient_client, run_in_order, three};
 
 const URL: &str = "THREADS_URL";
 
@@ -102,6 +103,40 @@ fn an_acquire_that_is_dropped_as_the_program_ends_leaves_no_lease() {
     let output = in_child("an_acquire_that_is_dropped_as_the_program_ends", &proxy.url());
     assert!(output.status.success(), "{output:?}");
     wait_until("the release", ms(3_000), || is_free(&server), |free| *free);
+}
+
+/// Tells when it is dropped.
+struct Stamp(mpsc::Sender<Instant>);
+
+impl Drop for Stamp {
+    fn drop(&mut self) {
+        self.0.send(Instant::now()).unwrap();
+    }
+}
+
+#[test]
+fn the_end_of_a_runtime_does_not_wait_for_a_failed_node_once_for_each_lock() {
+    let (servers, (tell, stamps)) = (three(ServerKind::System), mpsc::channel());
+    let urls = Vec::from_iter(servers.iter().map(Server::url));
+    let locks = client_of(urls.iter().map(String::as_str)).ttl(LONG).build().unwrap();
+    run_in_order(async {
+        for n in 0..200 {
+            let kept = (locks.try_acquire(n.to_string()).await.unwrap(), Stamp(tell.clone()));
+            tokio::spawn(async move {
+                let _kept = kept;
+                std::future::pending::<()>().await;
+            });
+        }
+        servers[2].kill9();
+    });
+    let is_released = |info: Reply| info.is_nil() || info.field("state").text() == "free";
+    for mut conn in servers[..2].iter().map(Server::connect) {
+        assert!((0..200).map(|n| cmd!(conn, "LOCK.INFO", n)).all(is_released));
+    }
+    // Waiting for a node takes longer than this. A busy machine delays some releases, but not all.
+    let stamps = Vec::from_iter(stamps.try_iter());
+    let quick = stamps.windows(2).filter(|pair| pair[1] - pair[0] < ms(20)).count();
+    assert!(quick >= 10, "only {quick} of 200 releases were quick");
 }
 
 #[test]
