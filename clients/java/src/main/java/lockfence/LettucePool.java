@@ -338,6 +338,7 @@ final class LettucePool {
                     ? single.connect(ByteArrayCodec.INSTANCE)
                     : single.connect(ByteArrayCodec.INSTANCE, primary);
         }
+        startup.allowForCluster();
         return ((RedisClusterClient) client).connect(ByteArrayCodec.INSTANCE);
     }
 }

@@ -12,6 +12,8 @@ import java.util.function.Supplier;
 final class LettuceStartup {
     /** Enough to get past one hung sentinel or node, with a timeout of a few seconds on the URI. */
     static final Duration PATIENCE = Duration.ofSeconds(5);
+    /** A cluster client first reads the slot map, on a connection of its own. */
+    private static final Duration CLUSTER_PATIENCE = PATIENCE.multipliedBy(2);
     /** A thread that hangs in a system call seems to work too. */
     private static final Duration LONGEST_WAIT = Duration.ofMinutes(1);
 
@@ -19,6 +21,7 @@ final class LettuceStartup {
 
     private final AtomicBoolean hasBegun = new AtomicBoolean();
     private volatile Deadline workedAt = Deadline.now();
+    private volatile Duration patience = PATIENCE;
 
     /** Runs an attempt to connect on this thread. Only the first one has anything to load. */
     <T> T watch(Supplier<T> connect) {
@@ -33,9 +36,13 @@ final class LettuceStartup {
         }
     }
 
+    void allowForCluster() {
+        patience = CLUSTER_PATIENCE;
+    }
+
     /** When a wait that began at this time ends, as far as is known now. Connecting goes on afterwards. */
     Deadline endOfWait(Deadline began) {
-        return began.orLater(workedAt).plus(PATIENCE).orEarlier(began.plus(LONGEST_WAIT));
+        return began.orLater(workedAt).plus(patience).orEarlier(began.plus(LONGEST_WAIT));
     }
 
     private void look(Thread loader, CompletableFuture<Void> ended) {
