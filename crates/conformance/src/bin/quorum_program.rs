@@ -12,8 +12,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let data = DataServer::from(&redis::Client::open(std::env::var("AT_7379")?)?); // reuse it for all locks
     let held = locks.acquire("lock:stock", Options::wait_forever()).await?;
     let fenced = held.fence(&data).await?;
-    let reply = fenced.call(redis::cmd("GET").arg("stock")).await?;
-    let stock = redis::from_redis_value::<Option<i64>>(reply)?.unwrap_or(0) + 5;
+    let stock = fenced.read::<Option<i64>>("stock").await?.unwrap_or(0) + 5;
     fenced.write("stock", stock).await?;
     println!("stock: {stock}");
     held.release().await;
