@@ -13,7 +13,7 @@ import pytest
 import redis
 from safe_setup import PASSWORDS, ShippedServer, safe_setup, shipped
 from servers import Server, eventually, free_port, module
-from topologies import HOST, PATIENCE, Cluster, succeeds
+from topologies import HOST, PATIENCE, Cluster, is_primary, succeeds
 from worker import ROOT, TARGET
 
 from lockfence import Fenced, Lockfence
@@ -160,7 +160,8 @@ def test_a_damaged_primary_loses_nothing_after_sentinel_has_given_up_on_its_repl
         watcher.sentinel_set("mymaster", "down-after-milliseconds", 3000)
 
         eventually(lambda: as_admin(look, damaged, *healthy))
-        primary, replica = sorted(healthy, key=lambda server: server.login().info()["role"])
+        [primary] = eventually(lambda: [server for server in healthy if is_primary(server.login())])
+        [replica] = (server for server in healthy if server is not primary)
         assert not as_admin(set_aside, replica, primary), "that host is healthy"
         assert as_admin(set_aside, damaged, primary)
         damaged.restart()
