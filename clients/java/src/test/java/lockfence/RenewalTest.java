@@ -33,7 +33,7 @@ class RenewalTest extends Scenario {
         });
         locks.acquire("second", LONG).onLoss(second::complete);
         server.send("LOCK.BREAK", "first");
-        assertContains("lock \"first\" is lost: FENCED", first.get());
+        assertContains("lock \"first\" is lost: the server no longer has its lease", first.get());
         server.send("SET", "second", "overwritten");
         assertContains("WRONGTYPE", second.get());
         assertEquals(Duration.ZERO, lock.remaining());
