@@ -14,7 +14,6 @@ use crate::fence::fenced::Fenced;
 use crate::fence::tokens::Tokens;
 use crate::fence::transaction::Transaction;
 use crate::held::Held;
-use crate::lease::minimum_hold;
 use crate::observer::Observation;
 
 /// A guard for several locks, returned by [`acquire_all`](crate::Lockfence::acquire_all). Dropping it releases them all.
@@ -95,19 +94,9 @@ impl Group {
         self.release().await
     }
 
-    /// Releases all locks like [`Self::release`]. If they stay for [`hold_at_least`](crate::Options::hold_at_least), their
-    /// holder's name gets the prefix `finished:`.
-    ///
-    /// Use this if the process is about to exit. The name stays as it is if the module is older than 2.0.0, or if the release
-    /// is not confirmed.
+    /// The same as [`Self::release`].
     pub async fn release_as_finished(self) -> Released {
-        let owners = Vec::from_iter(self.locks.iter().map(|held| (held.lock().clone(), held.holding.owner)));
-        // The minimum hold does not depend on the second request.
-        let released = self.release().await;
-        if released == Released::Ended {
-            join_all(owners.iter().map(|(lock, owner)| minimum_hold::mark_finished(lock, *owner))).await;
-        }
-        released
+        self.release().await
     }
 
     fn end_hold(&mut self) {

@@ -99,6 +99,8 @@ impl Options {
     /// If you release the lock earlier, the call does not wait, but sets the lease to expire at the end of that time. Await
     /// [`release`](crate::Held::release) before you exit. This also applies to the leases that remain after the lock is lost.
     ///
+    /// From the release on, the holder's name has the prefix `finished:`.
+    ///
     /// The lock expires after its normal TTL instead if your process ends before the release is sent.
     ///
     /// If `time` exceeds the server's `lockfence.max-ttl-ms`, the acquire returns

@@ -109,6 +109,9 @@ impl<'l, 'c> Acquire<'l, 'c> {
     async fn in_turn(&mut self, limit: WaitLimit) -> Result<Won<'l>, Error> {
         let lock = self.lock;
         let (waiter, mut turn) = lock.join_queue(limit);
+        // On a quorum, `WAITED` would let a reader pass a writer at the queue node.
+        let is_counted = turn.is_some() && lock.request.mode != Mode::Shared;
+        let waiting_since = is_counted.then_some(waiter.joined_at);
         let is_first = loop {
             let Some(invitation) = turn else { break true };
             let is_invited = tokio::select! {
@@ -130,7 +133,7 @@ impl<'l, 'c> Acquire<'l, 'c> {
         };
         while is_first && let left_us @ 1.. = limit.left_us(clock::mono()) {
             let is_too_short_to_blame_nodes = left_us < lock.settings.node_timeout_us / 4;
-            match self.attempt(limit, None).await {
+            match self.attempt(limit, waiting_since).await {
                 // A burst made this attempt a non-blocking one.
                 Err(Error::Held { .. } | Error::Indeterminate(_) | Error::NoQuorum(_))
                     if limit.left_us(clock::mono()) > 0 => {}
@@ -144,13 +147,13 @@ impl<'l, 'c> Acquire<'l, 'c> {
         }
         drop(waiter);
         // The wait has timed out. One try tells who has the lock, or that the nodes are down.
-        self.attempt(WaitLimit::None, None).await.map_err(timed_out)
+        self.attempt(WaitLimit::None, waiting_since.filter(|_| !is_first)).await.map_err(timed_out)
     }
 
     /// Makes an invited waiter's non-blocking attempt. It keeps the grant only once all earlier waiters have left the queue.
     async fn attempt_invited(&mut self, waiter: &Waiter<'_>, limit: WaitLimit) -> Result<Won<'l>, Error> {
         let is_reader = self.lock.request.mode == Mode::Shared;
-        let won = self.attempt(WaitLimit::None, is_reader.then_some(waiter.joined_at)).await?;
+        let won = self.attempt(WaitLimit::None, Some(waiter.joined_at)).await?;
         let keeps = tokio::select! {
             biased;
             () = self.caller.closed() => false,
@@ -167,7 +170,7 @@ impl<'l, 'c> Acquire<'l, 'c> {
         Err(self.lock.error(Outcome::TimedOut(None)))
     }
 
-    /// Makes one attempt. A reader may have been in the local queue since `waiting_since`.
+    /// Makes one attempt. The caller may have been in the local queue since `waiting_since`.
     async fn attempt(&mut self, limit: WaitLimit, waiting_since: Option<Instant>) -> Result<Won<'l>, Error> {
         let Lock { client, request, settings, order, options, .. } = &**self.lock;
         // Queueing at once counts the lease from before the wait, which shortens it, so a renewal must be able to follow

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use lockfence_core::clock::Instant;
+use lockfence_core::ids::Mode;
 use lockfence_quorum::{Command, Failure, FailureKind, KEEP_MS, NodeId, OwnerId, Reply};
 use redis::Cmd;
 
@@ -13,6 +14,9 @@ use crate::driver::deadline;
 use crate::error::{Error, Lost, NodeError};
 use crate::transport::request::{Kind, Request, Role};
 use crate::transport::wire::{self, Answer, LockRequest};
+
+/// How long after a node has refused `WAITED` it is sent again, because the module may have been upgraded.
+const UPGRADED_AFTER_MS: u64 = 60_000;
 
 /// How one state machine's commands are sent.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,17 +41,15 @@ impl Lock {
         let reply = match command {
             Command::Release { owner } if rest_ms > 0 => Box::pin(self.let_stay(node, owner, rest_ms)).await,
             Command::Extend { .. } | Command::Resume { .. } => {
-                Box::pin(self.extend(node, command, self.renews_for_ms.load(Ordering::Relaxed))).await
+                let ttl_ms = self.renews_for_ms.load(Ordering::Relaxed);
+                let cmd = LockRequest { ttl_ms, ..self.request.clone() }.command(command);
+                Box::pin(self.extend(node, command, cmd)).await
             }
             _ => {
-                let cmd = if manner.is_brief {
-                    self.request.brief_command(command)
-                } else {
-                    self.request.command(command)
-                };
+                let encode = if manner.is_brief { LockRequest::brief_command } else { LockRequest::command };
                 let waits = matches!(command, Command::Acquire { wait_ms: Some(_), .. });
                 let kind = if waits { self.waiting(answer_by) } else { Kind::Plain(self.held_for) };
-                wire::reply(command, self.send_as(kind, Role::of(command), node, [cmd]).await)
+                wire::reply(command, self.send_command(kind, node, command, encode).await)
             }
         };
         self.noted(node, Some(command), reply)
@@ -60,21 +62,48 @@ impl Lock {
         command: Command,
         answer_by: Option<Instant>,
     ) -> Reply {
-        let keeping = |command| self.request.command(command).arg("KEEP").arg(KEEP_MS).take();
-        let answer = self.send_as(self.waiting(answer_by), Role::Other, node, [keeping(command)]).await;
+        let keeping =
+            |request: &LockRequest, command| request.command(command).arg("KEEP").arg(KEEP_MS).take();
+        let answer = self.send_command(self.waiting(answer_by), node, command, keeping).await;
         let reply = match (answer, command) {
-            (Err(failure), Command::Acquire { owner, min_token, .. })
+            (Err(failure), Command::Acquire { owner, min_token, waited_ms, .. })
                 if failure.kind == FailureKind::Refused =>
             {
-                let poll = Command::Acquire { owner, min_token, wait_ms: None, waited_ms: None };
+                let poll = Command::Acquire { owner, min_token, wait_ms: None, waited_ms };
                 let pass = self.client.polls.enter().await;
-                let reply = wire::reply(command, self.send(node, Role::of(poll), keeping(poll)).await);
+                let answer = self.send_command(Kind::Plain(self.held_for), node, poll, keeping).await;
+                let reply = wire::reply(command, answer);
                 drop(pass.and_then(|pass| pass.after(&reply, 1)));
                 reply
             }
             (answer, _) => wire::reply(command, answer),
         };
         self.noted(node, Some(command), reply)
+    }
+
+    /// Sends `command`, and repeats it without `WAITED` if the node's module refuses that.
+    async fn send_command(
+        &self,
+        kind: Kind,
+        node: NodeId,
+        mut command: Command,
+        encode: fn(&LockRequest, Command) -> Cmd,
+    ) -> Answer {
+        let send = |command| self.send_as(kind, Role::of(command), node, [encode(&self.request, command)]);
+        if let Command::Acquire { owner, min_token, wait_ms, waited_ms: Some(_) } = command
+            && self.request.mode != Mode::Shared
+        {
+            let refused_at = &self.node(node).refused_waited_at;
+            if refused_at.lock().is_none_or(|at| clock::mono().since_ms(at) >= UPGRADED_AFTER_MS) {
+                let answer = send(command).await;
+                if !wire::refuses_waited(&answer) {
+                    return answer;
+                }
+                *refused_at.lock() = Some(clock::mono());
+            }
+            command = Command::Acquire { owner, min_token, wait_ms, waited_ms: None };
+        }
+        send(command).await
     }
 
     /// Asks who holds the lock at `node`.
@@ -86,9 +115,9 @@ impl Lock {
     /// Lets the lease at `node` end in `rest_ms`, instead of releasing it.
     async fn let_stay(&self, node: NodeId, owner: OwnerId, rest_ms: u64) -> Reply {
         let extend = Command::Extend { owner, min_token: None };
-        let mut reply = self.extend(node, extend, rest_ms).await;
+        let mut reply = self.extend(node, extend, self.request.finish(owner, rest_ms)).await;
         if let Some(minimum_ms) = wire::minimum_ttl_ms(&reply) {
-            reply = self.extend(node, extend, minimum_ms).await;
+            reply = self.extend(node, extend, self.request.finish(owner, minimum_ms)).await;
         }
         if let Reply::Failed(failure) = &reply
             && failure.kind.is_final()
@@ -111,8 +140,7 @@ impl Lock {
     }
 
     /// Sends a renewal. With `min_replicas` or `fsync`, it succeeds only once it is acknowledged.
-    async fn extend(&self, node: NodeId, command: Command, ttl_ms: u64) -> Reply {
-        let cmd = LockRequest { ttl_ms, ..self.request.clone() }.command(command);
+    async fn extend(&self, node: NodeId, command: Command, cmd: Cmd) -> Reply {
         if !self.client.config.durability.is_asked() {
             return wire::reply(command, self.send(node, Role::of(command), cmd).await);
         }

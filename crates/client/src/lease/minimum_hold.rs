@@ -1,11 +1,10 @@
-//! The requests that `hold_at_least` needs before and after the work.
+//! Checks before the work that the servers allow its `hold_at_least`.
 
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use lockfence_quorum::{Command, NodeId, OwnerId, Reply};
-use tokio::sync::oneshot;
 
 use super::holding::Holding;
 use super::lock::Lock;
@@ -13,9 +12,6 @@ use crate::error::{Error, NodeError};
 use crate::transport::request::Role;
 use crate::transport::wire::{self, LockRequest};
 use crate::{clock, driver, logging};
-
-/// Begins the name of a holder whose lease stays only for its minimum hold time.
-const FINISHED: &[u8] = b"finished:";
 
 /// Returns the lock, or releases it if too many nodes refuse its minimum hold time for a majority to keep it.
 ///
@@ -65,24 +61,4 @@ async fn refusal(lock: &Lock, node: NodeId, hold_ms: u64) -> Option<NodeError> {
         )),
         _ => None,
     }
-}
-
-/// Marks a released lease that still stays, so that an operator does not take its holder for a crashed one. Returns when a
-/// majority of the nodes has answered or failed.
-pub(crate) async fn mark_finished(lock: &Arc<Lock>, owner: OwnerId) {
-    let Some(rest_ms @ 1..) = lock.lease.stays_until().map(|until| until.left_ms(clock::mono())) else {
-        return;
-    };
-    let (owner, mut cmd) = (lock.request.owner(owner), redis::cmd("LOCK.EXTEND"));
-    cmd.arg((lock.name(), &*owner, rest_ms, "OWNER", [FINISHED, &owner].concat()));
-    let send = |&node: &NodeId| {
-        let (lock, cmd, busy, (tell, sent)) =
-            (lock.clone(), cmd.clone(), lock.client.busy(), oneshot::channel());
-        driver::spawn(logging::inherit(async move {
-            drop((tell.send(lock.send(node, Role::Other, cmd).await), busy));
-        }));
-        sent
-    };
-    let sent: FuturesUnordered<_> = lock.order.iter().map(send).collect();
-    sent.take(lock.settings.majority()).count().await;
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use lockfence_core::clock::Instant;
 use lockfence_quorum::{CauseKind, Failure, FailureKind};
 use redis::Value;
 
@@ -18,6 +19,7 @@ use super::slots::slot;
 use super::wire::{Answer, line, refusal};
 use super::{confirm, lookup};
 use crate::driver::{deadline, left, sleep, timeout};
+use crate::mutex::Mutex;
 
 /// How often one request is redirected at most.
 const HOPS_MAX: u32 = 8;
@@ -63,6 +65,8 @@ pub(crate) struct Node {
     /// For a plain address, whether `HELLO` has shown a cluster.
     leads_to_cluster: Arc<OnceLock<bool>>,
     pub(crate) fencing: Fencing,
+    /// When its module last refused `WAITED`, as 2.0.0 does.
+    pub(crate) refused_waited_at: Mutex<Option<Instant>>,
 }
 
 /// What fenced commands have shown about a node.
@@ -102,7 +106,13 @@ impl Node {
             Topology::Cluster(seeds) => Router::Cluster(Cluster::new(seeds, &checks).into()),
             Topology::Sentinel(sentinels) => Router::Sentinel(Primary::new(sentinels, checks).into()),
         };
-        Self { target, router, leads_to_cluster, fencing: Fencing::default() }
+        Self {
+            target,
+            router,
+            leads_to_cluster,
+            fencing: Fencing::default(),
+            refused_waited_at: Mutex::default(),
+        }
     }
 
     pub(crate) fn name(&self) -> &str {

@@ -51,6 +51,7 @@ mod semaphores;
 mod sentinel;
 mod slow_dns;
 mod soak;
+mod statistics;
 mod threads;
 mod too_old;
 mod transactions;

@@ -186,7 +186,7 @@ impl Attempt {
         };
         let settings = self.plan.settings;
         let min_token = settings.min_token(cx.now, self.plan.seen);
-        let waited_ms = self.plan.waited_ms(cx.mono());
+        let waited_ms = self.plan.waited_ms(cx.mono()).filter(|_| self.plan.limit == WaitLimit::None);
         let round =
             Round::start(settings, owner, min_token, waited_ms, lost_before, cx.mono(), &mut self.out);
         self.phase = Phase::Asking { round, head };

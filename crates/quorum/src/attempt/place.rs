@@ -142,7 +142,12 @@ impl Place {
 
     fn command(&self, plan: &Plan, wait_ms: u64) -> Command {
         let min_token = plan.needs_no_round().then(|| plan.seen.saturating_add(1));
-        Command::Acquire { owner: self.owner, min_token, wait_ms: Some(wait_ms), waited_ms: None }
+        Command::Acquire {
+            owner: self.owner,
+            min_token,
+            wait_ms: Some(wait_ms),
+            waited_ms: plan.waited_ms(self.since),
+        }
     }
 
     fn stop_waiting(&self, out: &mut Outbox) {
