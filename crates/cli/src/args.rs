@@ -69,7 +69,7 @@ pub(crate) struct Servers {
 pub(crate) enum Command {
     Run(Run),
 
-    /// List the locks that have a holder or a waiter
+    /// List the locks that have a holder or a waiter, and any possible deadlocks
     #[command(after_long_help = help::ending("ls"))]
     Ls(List),
 
@@ -85,6 +85,8 @@ pub(crate) enum Command {
     Break(Break),
 
     /// Show a live list of locks, most contended first
+    ///
+    /// WAITS/S, WAITED (in total), LONGEST and REFUSED cover about the last minute. Possible deadlocks follow the list.
     ///
     /// In a terminal, press q to quit.
     #[command(after_long_help = help::ending("watch"))]
@@ -115,15 +117,26 @@ pub(crate) enum Command {
     Man(Man),
 }
 
+// The locks that `ls` and `watch` show.
 #[derive(Args, Debug)]
-pub(crate) struct List {
+pub(crate) struct Selection {
     /// Show only locks that match this pattern, where * matches any text and ? any one character
     #[arg(default_value = "*", hide_default_value = true)]
     pub(crate) pattern: OsString,
 
-    /// Include free locks that the servers have not deleted yet
+    /// Include free locks that the servers have not deleted yet. This scans every key in the database
     #[arg(long, short)]
     pub(crate) all: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct List {
+    #[command(flatten)]
+    pub(crate) selection: Selection,
+
+    /// List the longest holds first, and show when each last blocked another client. Useful for finding a hung holder
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) oldest: bool,
 
     /// Print JSON
     #[arg(long)]
@@ -161,7 +174,11 @@ pub(crate) struct Break {
 #[derive(Args, Debug)]
 pub(crate) struct Watch {
     #[command(flatten)]
-    pub(crate) list: List,
+    pub(crate) selection: Selection,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
 
     /// How long to wait between updates
     #[arg(long, short, value_name = "DURATION", default_value = "1s", value_parser = durations::parse)]

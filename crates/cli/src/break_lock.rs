@@ -63,7 +63,7 @@ async fn is_pattern_of_held_locks(admin: &Admin, name: &[u8]) -> bool {
     if !name.iter().any(|byte| b"*?[".contains(byte)) {
         return false;
     }
-    let mut listing = admin.scan(name, 1).await;
+    let mut listing = admin.in_use(name, 1).await;
     while let Some(page) = listing.next_page().await {
         if locks::answered(&page).flatten().any(|lock| lock.holders > 0) {
             return true;

@@ -44,6 +44,14 @@ pub(crate) fn shown(time: Duration) -> String {
     humantime::format_duration(rounded).to_string()
 }
 
+/// Like [`shown`], but with tenths of a second below a minute.
+pub(crate) fn in_tenths(time: Duration) -> String {
+    match time.as_secs() {
+        seconds @ 1..60 => format!("{seconds}.{}s", time.subsec_millis() / 100),
+        _ => shown(time),
+    }
+}
+
 pub(crate) fn exact(time: Duration) -> String {
     humantime::format_duration(time).to_string()
 }

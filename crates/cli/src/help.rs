@@ -54,13 +54,15 @@ pub(crate) fn examples(command: &str) -> String {
         ],
         "ls" => &[
             ("show who holds each lock", "lockfence ls"),
+            ("find a hung holder", "lockfence ls --oldest"),
             ("list matching locks as JSON, including free ones", "lockfence ls 'lock:deploy:*' --all --json"),
         ],
         "info" => &[("list all holders and waiters of a lock", "lockfence info lock:deploy --count 0")],
         "break" => &[("break a lock without confirmation", "lockfence break lock:deploy --yes")],
-        "watch" => {
-            &[("refresh matching locks every five seconds", "lockfence watch 'lock:deploy:*' --interval 5s")]
-        }
+        "watch" => &[
+            ("find the hottest lock", "lockfence watch"),
+            ("refresh matching locks every five seconds", "lockfence watch 'lock:deploy:*' --interval 5s"),
+        ],
         "log" => &[("show the last five events for a lock", "lockfence log lock:deploy --count 5")],
         "doctor" => &[
             ("check one server and its replicas", "lockfence doctor --node 10.0.0.1:6379"),

@@ -3,10 +3,12 @@
 use std::io;
 use std::time::SystemTime;
 
-use lockfence_client::admin::{AtNode, Holder, LockState, Mode, Waiter};
+use lockfence_client::admin::{AtNode, Contention, Holder, LockState, Mode, Waiter};
 use serde_json::{Value, json};
 
+use crate::deadlock::{Cycle, Wait};
 use crate::durations::{ms, since_1970};
+use crate::listing::Listed;
 use crate::locks::{Lease, Lock, State};
 use crate::text::{self, from_bytes};
 
@@ -55,17 +57,26 @@ impl ListPrinter {
         }))
     }
 
-    pub(crate) fn end(self, nodes: &[AtNode<()>]) -> io::Result<()> {
+    pub(crate) fn end(self, listed: &Listed) -> io::Result<()> {
         let line_break = if self.is_empty { "" } else { "\n  " };
-        text::print(&format!("{line_break}],\n  \"nodes\": {}\n}}\n", pretty(&each(nodes, node), 1)))
+        let (deadlocks, nodes) =
+            (pretty(&each(&listed.deadlocks(), deadlock), 1), pretty(&each(&listed.nodes, node), 1));
+        text::print(&format!("{line_break}],\n  \"deadlocks\": {deadlocks},\n  \"nodes\": {nodes}\n}}\n"))
     }
 }
 
 /// Prints one line of `watch`, from the [`compact`] form of each lock.
-pub(crate) fn print_update(locks: impl Iterator<Item = String>, nodes: &[AtNode<()>]) -> io::Result<()> {
+pub(crate) fn print_update(
+    locks: impl Iterator<Item = String>,
+    top: Option<&[&Contention]>,
+    listed: &Listed,
+) -> io::Result<()> {
     let start = format!("{{\"at_ms\":{},\"locks\":[", since_1970(SystemTime::now()));
     let locks = locks.enumerate().map(|(index, lock)| if index == 0 { lock } else { format!(",{lock}") });
-    let end = format!("],\"nodes\":{}}}\n", compact(&each(nodes, node)));
+    let top = compact(&json!(top.map(|top| each(top, |entry| contention(entry)))));
+    let (deadlocks, nodes) =
+        (compact(&each(&listed.deadlocks(), deadlock)), compact(&each(&listed.nodes, node)));
+    let end = format!("],\"top\":{top},\"deadlocks\":{deadlocks},\"nodes\":{nodes}}}\n");
     text::print_all([start].into_iter().chain(locks).chain([end]))
 }
 
@@ -119,6 +130,33 @@ pub(crate) fn node<T>(at: &AtNode<T>) -> Value {
 
 pub(crate) fn each<T>(items: &[T], shape: impl Fn(&T) -> Value) -> Value {
     items.iter().map(shape).collect()
+}
+
+fn contention(entry: &Contention) -> Value {
+    let blocker = entry.blocker.as_ref();
+    json!({
+        "name": exact(&entry.lock),
+        "window_ms": ms(entry.window),
+        "waits": entry.waits,
+        "waited_ms": ms(entry.waited),
+        "longest_ms": ms(entry.longest),
+        "refusals": entry.refusals,
+        "timeouts": entry.timeouts,
+        "holder": blocker.map(|blocker| &blocker.holder),
+        "held_ms": blocker.map(|blocker| ms(blocker.held)),
+        "turned_away_ms": blocker.map(|blocker| ms(blocker.ago)),
+    })
+}
+
+fn deadlock(cycle: &Cycle) -> Value {
+    let wait = |wait: &Wait| {
+        json!({
+            "waiter": text::holder(&wait.waiter.owner),
+            "lock": from_bytes(&wait.lock.name),
+            "holder": text::holder(&wait.holder.owner),
+        })
+    };
+    json!({ "lasted_ms": ms(cycle.age()), "waits": each(&cycle.0, wait) })
 }
 
 fn lease(lease: &Lease) -> Value {

@@ -55,6 +55,11 @@ pub(crate) fn one<'a>(name: &'a [u8], answers: &'a [AtNode<Option<LockState>>]) 
     Lock::merge(name, &answered(answers).flatten().collect::<Vec<_>>(), answers)
 }
 
+/// A lock that none of the servers has listed.
+pub(crate) fn unlisted<'a>(name: &'a [u8], answers: &[AtNode<()>]) -> Lock<'a> {
+    Lock::merge(name, &[], answers)
+}
+
 pub(crate) fn answered<T>(answers: &[AtNode<T>]) -> impl Iterator<Item = &T> {
     answers.iter().filter_map(|server| server.answer.as_ref().ok())
 }
@@ -90,10 +95,6 @@ impl<'a> Lock<'a> {
 
     pub(crate) fn unlisted_waiters(&self) -> u64 {
         self.waiters.saturating_sub(self.waiter_list.len() as u64)
-    }
-
-    pub(crate) fn is_in_use(&self) -> bool {
-        self.waiters > 0 || !self.leases.is_empty()
     }
 
     /// The number of waiters, and then the longest wait.

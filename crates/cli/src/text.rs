@@ -4,6 +4,7 @@ use std::io::{self, BufWriter, Write as _};
 
 use lockfence_client::Owner;
 use lockfence_client::admin::Mode;
+use unicode_width::UnicodeWidthStr as _;
 
 use crate::stderr;
 
@@ -21,7 +22,16 @@ pub(crate) fn print_all(parts: impl IntoIterator<Item = String>) -> io::Result<(
 
 /// Prints a message for people.
 pub(crate) fn say(message: &str) {
-    stderr::write(format!("lockfence: {}\n", readable(message)));
+    stderr::write(as_said(message));
+}
+
+/// How many lines a message takes on a terminal of this width.
+pub(crate) fn height(message: &str, width: usize) -> usize {
+    as_said(message).lines().map(|line| line.width().div_ceil(width.max(1))).sum()
+}
+
+fn as_said(message: &str) -> String {
+    format!("lockfence: {}\n", readable(message))
 }
 
 /// Whether a character controls a terminal, or cannot be seen.

@@ -198,6 +198,11 @@ fn rest(lines: &Receiver<String>) -> String {
     std::iter::from_fn(|| lines.recv_timeout(Duration::from_secs(5)).ok()).map(|line| line + "\n").collect()
 }
 
+/// The cells of a table's line.
+pub(crate) fn cells(line: &str) -> Vec<&str> {
+    line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect()
+}
+
 pub(crate) fn info(server: &Server, lock: &str) -> Reply {
     cmd!(server.connect(), "LOCK.INFO", lock)
 }

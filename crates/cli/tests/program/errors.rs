@@ -78,7 +78,7 @@ fn a_password_with_a_space_or_a_plus_must_be_encoded() {
 #[test]
 fn a_renamed_command_is_not_called_a_missing_module() {
     let server = Server::builder(ServerKind::System).config_line("rename-command SCAN other").start();
-    end(lockfence([&server]).arg("ls")).code(125).says("'SCAN'").says("renamed or disabled");
+    end(lockfence([&server]).args(["ls", "--all"])).code(125).says("'SCAN'").says("renamed or disabled");
 }
 
 #[test]

@@ -9,6 +9,7 @@
 )]
 
 mod common;
+mod contention;
 mod cron;
 mod dns;
 mod doctor;

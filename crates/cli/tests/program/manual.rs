@@ -8,7 +8,7 @@ const PROGRAM_PAGE: &str = include_str!("../../../../docs/program.md");
 const PERMISSIONS: &str = include_str!("../../../../docs/permissions.md");
 
 /// The words of each line. A run of words that begin with a digit, such as a time, becomes one `#`.
-fn outline(text: &str) -> Vec<Vec<&str>> {
+pub(crate) fn outline(text: &str) -> Vec<Vec<&str>> {
     let of_line = |line| {
         let words = str::split_whitespace(line);
         let mut words: Vec<&str> = words

@@ -9,11 +9,6 @@ use serde_json::{Value, json};
 use crate::common::*;
 use crate::relay;
 
-/// The cells of a line.
-fn cells(line: &str) -> Vec<&str> {
-    line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect()
-}
-
 fn table(servers: &[Server], args: &str) -> Vec<String> {
     let ended = end(lockfence(servers).args(args.split(' ')));
     ended.out.lines().map(str::to_owned).collect()

@@ -1,6 +1,6 @@
 //! Asks one node and parses its answers. After the first timeout, the node gets no further requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,31 +9,12 @@ use lockfence_quorum::CauseKind;
 use redis::{FromRedisValue, Value};
 
 use super::state::{Holder, LockState, NoAnswer, Waiter};
-use crate::mutex::Mutex;
 use crate::transport::node::Node;
 use crate::transport::request::Request;
 use crate::transport::server::Server;
 use crate::transport::wire::{self, Answer, bytes, field, mode, number};
 
-/// The COUNT of SCAN.
-const SCAN_COUNT: u64 = 1000;
-
 pub(super) type Fields = BTreeMap<String, String>;
-
-/// Adds the names of all matching locks on the node's primaries to those of the other nodes.
-pub(super) async fn add_names(
-    node: &Node,
-    pattern: &[u8],
-    within: Duration,
-    names: &Mutex<BTreeSet<Vec<u8>>>,
-) -> Result<(), NoAnswer> {
-    // Without the module, SCAN would return an empty list instead of an error.
-    check_module(node, pattern, within).await?;
-    for server in primaries(node, within).await? {
-        scan(&server, pattern, within, names).await?;
-    }
-    Ok(())
-}
 
 /// The node's primaries. Fails if a cluster denies `CLUSTER SLOTS`, because results would otherwise be silently incomplete.
 pub(super) async fn primaries(node: &Node, within: Duration) -> Result<Vec<Arc<Server>>, NoAnswer> {
@@ -48,36 +29,22 @@ pub(super) async fn primaries(node: &Node, within: Duration) -> Result<Vec<Arc<S
     Ok(servers)
 }
 
-/// An error if the server does not have the module.
-async fn check_module(node: &Node, key: &[u8], within: Duration) -> Result<(), NoAnswer> {
-    match node.send(Request::plain([b"LOCK.INFO", key], within), key).await? {
-        Value::ServerError(error) if wire::failure(&error).is(CauseKind::UnknownCommand) => {
-            Err(wire::failure(&error).into())
-        }
-        _ => Ok(()),
-    }
-}
-
-async fn scan(
-    server: &Arc<Server>,
-    pattern: &[u8],
+/// Sends a command that replies with an array to each primary, and reads all their entries.
+pub(super) async fn entries_of_primaries<T>(
+    node: &Node,
+    words: [&str; 2],
     within: Duration,
-    names: &Mutex<BTreeSet<Vec<u8>>>,
-) -> Result<(), NoAnswer> {
-    let count = SCAN_COUNT.to_string();
-    let mut cursor = b"0".to_vec();
-    loop {
-        let words: [&[u8]; 8] =
-            [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", count.as_bytes(), b"TYPE", b"lockfence"];
-        let page = answered(server.send(&Request::plain(words, within)).await)?;
-        let (next, found) = <(Vec<u8>, Vec<Vec<u8>>)>::from_redis_value_ref(&page)
-            .map_err(|_| wire::not_understood(&page))?;
-        names.lock().extend(found);
-        if next == b"0" {
-            return Ok(());
+    read: impl Fn(&Value) -> Option<T>,
+) -> Result<Vec<T>, NoAnswer> {
+    let mut entries = Vec::new();
+    for server in primaries(node, within).await? {
+        let answer = answered(server.send(&Request::plain(words, within)).await)?;
+        let Value::Array(items) = &answer else { return Err(wire::not_understood(&answer).into()) };
+        for item in items {
+            entries.push(read(item).ok_or_else(|| wire::not_understood(item))?);
         }
-        cursor = next;
     }
+    Ok(entries)
 }
 
 /// The state of each lock at that node. All requests are sent at once.
@@ -163,13 +130,17 @@ fn holder(value: &Value) -> Option<Holder> {
 fn waiter(value: &Value) -> Option<Waiter> {
     Some(Waiter {
         owner: bytes(field(value, "owner")?)?.into(),
-        mode: String::from_utf8_lossy(bytes(field(value, "mode")?)?).into_owned(),
+        mode: text(value, "mode")?,
         waited: time(value, "waited-ms")?,
         left: time(value, "left-ms"),
         client_id: number(field(value, "client-id")?)?,
     })
 }
 
-fn time(value: &Value, name: &str) -> Option<Duration> {
+pub(super) fn text(value: &Value, name: &str) -> Option<String> {
+    Some(String::from_utf8_lossy(bytes(field(value, name)?)?).into_owned())
+}
+
+pub(super) fn time(value: &Value, name: &str) -> Option<Duration> {
     number(field(value, name)?).map(Duration::from_millis)
 }

@@ -1,22 +1,23 @@
 //! Lists locks a page at a time, so that only their names have to fit in memory.
 
-use std::collections::{BTreeSet, btree_set};
+use std::collections::btree_set;
 
 use futures_util::future::join_all;
 
-use super::ask::{add_names, is_of_that_key, states};
+use super::ask::{is_of_that_key, states};
+use super::names::{Scope, Search};
 use super::state::{LockState, NoAnswer};
 use super::{Admin, AtNode};
-use crate::mutex::Mutex;
 use crate::transport::node::Node;
 
 /// How many locks a node is asked about at once.
 const PAGE: usize = 256;
 
-/// A list of locks that is read in pages, returned by [`Admin::scan`].
+/// A list of locks that is read in pages, returned by [`Admin::scan`] and [`Admin::in_use`].
 #[derive(Debug)]
 pub struct Listing {
     admin: Admin,
+    scope: Scope,
     count: u64,
     /// The names that any node has, and that no page has covered yet.
     names: btree_set::IntoIter<Vec<u8>>,
@@ -24,11 +25,10 @@ pub struct Listing {
 }
 
 impl Listing {
-    pub(super) async fn start(admin: &Admin, pattern: &[u8], count: u64) -> Self {
-        let names = Mutex::new(BTreeSet::new());
-        let nodes = admin.at_all(|node| add_names(node, pattern, admin.within, &names)).await;
-        let names = std::mem::take(&mut *names.lock()).into_iter();
-        Self { admin: admin.clone(), count, names, nodes }
+    pub(super) async fn start(admin: &Admin, pattern: &[u8], scope: Scope, count: u64) -> Self {
+        let search = Search::new(pattern, scope, admin.within);
+        let nodes = admin.at_all(|node| search.add(node)).await;
+        Self { admin: admin.clone(), scope, count, names: search.into_names().into_iter(), nodes }
     }
 
     /// Returns each node's state of the next locks in the order of their names, or `None` after the last page.
@@ -55,14 +55,19 @@ impl Listing {
 
     async fn page_of(&self, node: &Node, at: &AtNode<()>, names: &[Vec<u8>]) -> AtNode<Vec<LockState>> {
         let answer = match &at.answer {
-            Ok(()) => locks(states(node, names, self.count, self.admin.within).await),
+            Ok(()) => locks(states(node, names, self.count, self.admin.within).await, self.scope),
             Err(no) => Err(no.clone()),
         };
         AtNode { node: at.node.clone(), answer }
     }
 }
 
-fn locks(answers: Vec<Result<Option<LockState>, NoAnswer>>) -> Result<Vec<LockState>, NoAnswer> {
+fn locks(
+    answers: Vec<Result<Option<LockState>, NoAnswer>>,
+    scope: Scope,
+) -> Result<Vec<LockState>, NoAnswer> {
     let answers = answers.into_iter().filter(|answer| !answer.as_ref().is_err_and(is_of_that_key));
-    answers.filter_map(Result::transpose).collect()
+    let mut locks = answers.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
+    locks.retain(|lock| scope == Scope::All || lock.holders > 0 || lock.waiters > 0);
+    Ok(locks)
 }

@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redis::Value;
 
-use super::ask::{answered, primaries};
+use super::ask::{answered, entries_of_primaries, primaries, text};
 use super::state::NoAnswer;
 use crate::transport::node::Node;
 use crate::transport::request::Request;
-use crate::transport::wire::{bytes, field, not_understood, number};
+use crate::transport::wire::{bytes, field, number};
 
 /// An entry in a server's `LOCK.LOG`. Repeats of an event share one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,45 +39,33 @@ pub struct LogEntry {
 }
 
 pub(super) async fn read(node: &Node, count: usize, within: Duration) -> Result<Vec<LogEntry>, NoAnswer> {
-    let mut entries = Vec::new();
-    for answer in send(node, &count.to_string(), within).await? {
-        let Value::Array(items) = &answer else { return Err(not_understood(&answer).into()) };
-        for item in items {
-            entries.push(entry(item).ok_or_else(|| not_understood(item))?);
-        }
-    }
+    let mut entries = entries_of_primaries(node, ["LOCK.LOG", &count.to_string()], within, entry).await?;
     entries.sort_by_key(|entry| Reverse(entry.last));
     entries.truncate(count);
     Ok(entries)
 }
 
-pub(super) async fn reset(node: &Node, within: Duration) -> Result<(), NoAnswer> {
-    send(node, "RESET", within).await.map(drop)
-}
-
 /// Each primary of a cluster has its own log.
-async fn send(node: &Node, argument: &str, within: Duration) -> Result<Vec<Value>, NoAnswer> {
-    let mut answers = Vec::new();
+pub(super) async fn reset(node: &Node, within: Duration) -> Result<(), NoAnswer> {
     for server in primaries(node, within).await? {
-        answers.push(answered(server.send(&Request::plain(["LOCK.LOG", argument], within)).await)?);
+        answered(server.send(&Request::plain(["LOCK.LOG", "RESET"], within)).await)?;
     }
-    Ok(answers)
+    Ok(())
 }
 
 fn entry(value: &Value) -> Option<LogEntry> {
     let number_of = |name| number(field(value, name)?);
-    let text = |name| Some(String::from_utf8_lossy(bytes(field(value, name)?)?).into_owned());
     let time = |name| UNIX_EPOCH.checked_add(Duration::from_millis(number_of(name)?));
     Some(LogEntry {
-        event: text("event")?,
+        event: text(value, "event")?,
         count: number_of("count")?,
         first: time("first-ms")?,
         last: time("last-ms")?,
         db: number_of("db")?,
         lock: bytes(field(value, "lock")?)?.to_vec(),
         token: number_of("token")?,
-        holder: text("holder"),
-        client: text("client"),
-        user: text("user"),
+        holder: text(value, "holder"),
+        client: text(value, "client"),
+        user: text(value, "user"),
     })
 }

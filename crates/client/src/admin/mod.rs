@@ -1,4 +1,5 @@
-//! Administration: lists locks with their holders and waiters, breaks them, and reads the servers' logs and settings.
+//! Administration: lists locks with their holders and waiters, ranks them by contention, breaks them, and reads the servers' logs
+//! and settings.
 //!
 //! ```no_run
 //! use lockfence_client::Lockfence;
@@ -23,7 +24,9 @@ mod listing;
 mod log;
 mod members;
 mod merge;
+mod names;
 mod state;
+mod top;
 
 use std::time::Duration;
 
@@ -41,7 +44,9 @@ pub use self::listing::Listing;
 pub use self::log::LogEntry;
 pub use self::members::{ClusterReport, Listed, SentinelDetails, SentinelReport};
 pub use self::merge::{Lease, Merged, merge};
+use self::names::Scope;
 pub use self::state::{Holder, LockState, NoAnswer, Waiter};
+pub use self::top::{Blocker, Contention};
 use crate::client::Lockfence;
 pub use crate::outages::Health;
 use crate::transport::node::Node;
@@ -111,6 +116,8 @@ impl Admin {
     ///
     /// `count` limits the holders and waiters listed per lock, and 0 means no limit. The result includes free locks that the node
     /// still remembers, and omits locks that the ACL user cannot read.
+    ///
+    /// Unless `pattern` is an exact name, this scans every key in the database. [`Admin::in_use`] does not.
     pub async fn list(&self, pattern: impl AsRef<[u8]>, count: u64) -> Vec<AtNode<Vec<LockState>>> {
         let mut listing = self.scan(pattern, count).await;
         let empty = |at: &AtNode<()>| AtNode {
@@ -131,7 +138,23 @@ impl Admin {
 
     /// Lists the same locks as [`Admin::list`], but a page at a time. Use it for servers with very many locks.
     pub async fn scan(&self, pattern: impl AsRef<[u8]>, count: u64) -> Listing {
-        Listing::start(self, pattern.as_ref(), count).await
+        Listing::start(self, pattern.as_ref(), Scope::All, count).await
+    }
+
+    /// Lists the locks that have a holder or a waiter, a page at a time. The arguments are those of [`Admin::list`].
+    ///
+    /// This uses `LOCK.LIST`, whose cost does not depend on the number of other keys. If a server does not have that command,
+    /// or the ACL user may not run it, this scans the server's keys instead.
+    pub async fn in_use(&self, pattern: impl AsRef<[u8]>, count: u64) -> Listing {
+        Listing::start(self, pattern.as_ref(), Scope::InUse, count).await
+    }
+
+    /// Returns each node's `LOCK.TOP` for its database: the recently contended locks, beginning with the one that has cost the
+    /// most waiting.
+    ///
+    /// Several nodes of a quorum can count the same caller, so do not add up their figures.
+    pub async fn top(&self) -> Vec<AtNode<Vec<Contention>>> {
+        self.at_all(|node| top::read(node, self.within)).await
     }
 
     /// Returns the state of `lock` on each node. `None` means that the node has no record of the lock, so it is free there.

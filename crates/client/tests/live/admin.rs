@@ -26,6 +26,8 @@ fn requests_can_run_in_tasks_of_their_own() {
     fn is_send(_: impl Send) {}
     let admin = Lockfence::builder().node("redis://127.0.0.1:1").build().unwrap().admin();
     is_send(admin.list("*", 0));
+    is_send(admin.in_use("*", 0));
+    is_send(admin.top());
     is_send(admin.log(1));
     is_send(admin.reset_log());
     is_send(admin.inspect());
