@@ -8,6 +8,7 @@ use std::ffi::{c_int, c_void};
 use std::rc::Rc;
 
 use lockfence_core::clock::Instant;
+use lockfence_core::hot_locks::Obstacle;
 use lockfence_core::queue::{Answer, Contention, Outcome, Place, Queue, Request, Waiter};
 use lockfence_core::request::{Acquire, Wait};
 use lockfence_core::transaction::{contention, next_check};
@@ -16,6 +17,7 @@ use redis_module::raw;
 
 use crate::compat::outbox;
 use crate::ffi::{BlockedClient, Callbacks, Ctx, Key, ServerStr, guard};
+use crate::monitor::{self, WaitEnd};
 use crate::records::{Value, value};
 use crate::replicas::held;
 use crate::reply::{self, Failure};
@@ -30,8 +32,13 @@ impl ReplyData {
 }
 
 /// Queues a request that was not granted. With `WAIT` it blocks the client, if the server allows that.
-/// With only `KEEP` it keeps the queue position and replies at once.
-pub(crate) fn enqueue(ctx: Ctx, name: ServerStr<'_>, request: &Acquire<'_>) -> Result<(), Failure> {
+/// With only `KEEP` it keeps the queue position and replies at once. `waited_ms` is its `WAITED`, unless that has been counted.
+pub(crate) fn enqueue(
+    ctx: Ctx,
+    name: ServerStr<'_>,
+    request: &Acquire<'_>,
+    waited_ms: u64,
+) -> Result<(), Failure> {
     let (now, db) = (clock::now().mono, ctx.db());
     state::with(|state| {
         let capacity =
@@ -44,19 +51,20 @@ pub(crate) fn enqueue(ctx: Ctx, name: ServerStr<'_>, request: &Acquire<'_>) -> R
     let place = request.keep_ms.map(|ms| Place { ends: now.plus_ms(ms.into()), client_id: ctx.client_id() });
     let mut key = Key::to_inspect(ctx, name);
     let lock = if let Value::Lock(record) = value(&mut key) { Some(record.lock()) } else { None };
-    state::with(|state| {
-        if !is_blocked && place.is_none() {
-            state.stats.refused += 1;
-            return;
-        }
-        let requests = blocked.into_iter().collect();
-        let waiter =
-            Waiter { owner: request.owner.bytes().into(), mode: request.mode, since: now, place, requests };
-        let quarantine_ends = state.no_grants_before(now);
-        let next_check = |queue: &Queue<_>| next_check(lock, queue, now).max(quarantine_ends);
-        state.queues.enqueue(db, name.bytes(), waiter, next_check);
-        state.count_work_for_timer();
-    });
+    let obstacle = lock.map_or(Obstacle::NoHolder, |lock| Obstacle::of(lock, now));
+    if is_blocked || place.is_some() {
+        let (owner, requests) = (request.owner.bytes().into(), blocked.into_iter().collect());
+        let waiter = Waiter { owner, mode: request.mode, since: now, waited_ms, place, requests };
+        state::with(|state| {
+            let quarantine_ends = state.no_grants_before(now);
+            let next_check = |queue: &Queue<_>| next_check(lock, queue, now).max(quarantine_ends);
+            state.queues.enqueue(db, name.bytes(), waiter, next_check);
+            state.count_work_for_timer();
+        });
+        monitor::record_queued((db, name.bytes()), obstacle, now);
+    } else {
+        monitor::record_refusal(ctx, name, obstacle, waited_ms);
+    }
     if !is_blocked {
         let find = || state::with(|state| contention(lock, state.queues.queue(db, name.bytes()), now));
         reply::not_granted(ctx, &request.with_info.then(find).unwrap_or_default(), request.with_info);
@@ -96,12 +104,12 @@ pub(crate) fn answer(db: u32, name: &[u8], answers: Vec<Answer<BlockedClient>>, 
     let key = DbKey { db, name: name.into() };
     for Answer { waiter, outcome, .. } in answers {
         match &outcome {
-            Outcome::Granted(grant) => state::with(|state| {
-                state.stats.waits.record(now.since_us(waiter.since));
-                add_pending_grant(state, &key, &waiter, grant.token.get());
-            }),
-            Outcome::NotGranted(_) => count_lost_place(&waiter, now),
-            _ => {}
+            Outcome::Granted(grant) => {
+                count_wait(&key, &waiter, WaitEnd::Answered, now);
+                state::with(|state| add_pending_grant(state, &key, &waiter, grant.token.get()));
+            }
+            Outcome::NotGranted(_) => count_withdrawn(&key, &waiter, now),
+            _ => count_wait(&key, &waiter, WaitEnd::Interrupted, now),
         }
         waiter.requests.iter().for_each(|request| send(request, outcome.clone(), &key));
     }
@@ -140,18 +148,18 @@ fn send(request: &Request<BlockedClient>, outcome: Outcome, key: &DbKey) {
     }
 }
 
-fn count_timeout(waiter: &Waiter<BlockedClient>, now: Instant) {
-    state::with(|state| {
-        state.stats.timeouts += 1;
-        state.stats.waits.record(now.since_us(waiter.since));
-    });
+fn count_wait(key: &DbKey, waiter: &Waiter<BlockedClient>, end: WaitEnd, now: Instant) {
+    monitor::record_wait((key.db, &key.name), waiter.whole_wait_us(now), end, now);
 }
 
-/// Counts one timeout for a `KEEP` position that ends without a grant. Timeouts of its individual requests are not counted.
-fn count_lost_place(waiter: &Waiter<BlockedClient>, now: Instant) {
-    if waiter.place.is_some() {
-        count_timeout(waiter, now);
-    }
+/// A `KEEP` position that ends without a grant counts as one timeout. Timeouts of its individual requests are not counted.
+fn count_withdrawn(key: &DbKey, waiter: &Waiter<BlockedClient>, now: Instant) {
+    count_wait(
+        key,
+        waiter,
+        if waiter.place.is_some() { WaitEnd::TimedOut } else { WaitEnd::Interrupted },
+        now,
+    );
 }
 
 /// The owner got its token on another connection: the grant must not be released.
@@ -168,7 +176,8 @@ pub(crate) fn cancel_waits(db: u32, name: &[u8], outcome: &Outcome) {
         return;
     }
     state::with(|state| state.stats.lost += taken.len() as u64);
-    let key = DbKey { db, name: name.into() };
+    let (key, now) = (DbKey { db, name: name.into() }, clock::now().mono);
+    taken.iter().for_each(|waiter| count_wait(&key, waiter, WaitEnd::Interrupted, now));
     let requests = taken.iter().flat_map(|waiter| &waiter.requests);
     requests.for_each(|request| send(request, outcome.clone(), &key));
 }
@@ -186,7 +195,7 @@ pub(crate) fn time_out_next(ctx: Ctx, now: Instant) -> bool {
     let requests = match departure {
         Departure::Request(request) => vec![request],
         Departure::Waiter(waiter) => {
-            count_timeout(&waiter, now);
+            count_wait(&key, &waiter, WaitEnd::TimedOut, now);
             waiter.requests
         }
     };
@@ -253,7 +262,7 @@ unsafe extern "C" fn unblocked(
         let ctx = unsafe { Ctx::new(ctx) };
         let (handle, now) = (BlockedClient::of(ctx), clock::now().mono);
         if let Some((key, waiter)) = state::with(|state| state.queues.withdraw(handle, now)) {
-            count_lost_place(&waiter, now);
+            count_withdrawn(&key, &waiter, now);
             for request in &waiter.requests {
                 let outcome = not_granted(ctx, &key, request, now);
                 if request.handle == handle {
@@ -300,9 +309,11 @@ unsafe extern "C" fn disconnected(ctx: *mut raw::RedisModuleCtx, client: *mut ra
             return held::note_interrupted(ctx);
         }
         let now = clock::now().mono;
-        let Some((_, departure)) = state::with(|state| state.queues.disconnect(handle, now)) else { return };
+        let Some((key, departure)) = state::with(|state| state.queues.disconnect(handle, now)) else {
+            return;
+        };
         if let Departure::Waiter(waiter) = departure {
-            count_lost_place(&waiter, now);
+            count_withdrawn(&key, &waiter, now);
         }
         handle.forget();
         timer::arm(ctx);

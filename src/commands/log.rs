@@ -1,10 +1,10 @@
 //! `LOCK.LOG [count | RESET]`
 
 use lockfence_core::incidents::{Entry, Incidents};
-use lockfence_core::request::Log;
+use lockfence_core::request::Report;
 
-use super::entry;
-use crate::ffi::{Arg, Call, Command, Ctx, Keys};
+use super::{COUNT_OR_RESET, entry};
+use crate::ffi::{Call, Command, Ctx, Keys};
 use crate::reply::{self, Failure};
 use crate::state;
 
@@ -14,21 +14,20 @@ pub(super) const COMMAND: Command = Command {
     flags: c"admin allow-loading allow-stale",
     arity: -1,
     keys: Keys::None,
-    args: &[Arg::one_of(c"operation", &[Arg::number(c"count"), Arg::word(c"reset", c"RESET")]).optional()],
+    args: &[COUNT_OR_RESET],
     summary: c"Lists the latest rejected tokens, expired leases and breaks.",
     complexity: c"O(N) with N entries listed",
     categories: "admin dangerous slow",
 };
 
 fn run(call: &Call<'_>) -> Result<(), Failure> {
-    let words: Vec<&[u8]> = call.words_from(1).iter().map(|word| word.bytes()).collect();
-    match Log::parse(&words)? {
-        Log::Show(count) => state::with(|state| {
+    match Report::parse(&call.all_args())? {
+        Report::Show(count) => state::with(|state| {
             let entries = state.incidents.iter().take(count as usize);
             call.ctx.reply_array(entries.len());
             entries.for_each(|entry| reply_entry(call.ctx, entry));
         }),
-        Log::Reset => {
+        Report::Reset => {
             state::with(|state| state.incidents = Incidents::default());
             call.ctx.reply_ok();
         }

@@ -1,16 +1,20 @@
 //! ACLs: the module's commands, their keys, and the commands that FENCE.CALL runs.
 
 use crate::common::{LONG_MS, SOON, hold, lock_state, release, wait_queue, words};
+use crate::hot_locks::ranked;
+use crate::listing::listed;
 use lockfence_testkit::{Conn, Reply, Server, ServerKind, args, cmd, module, on_servers_with, server_tests};
 
 /// The public commands, each with arguments.
-const COMMANDS: [&str; 10] = [
+const COMMANDS: [&str; 12] = [
     "lock.acquire lock me 1000",
     "lock.release lock me",
     "lock.extend lock me 1000",
     "lock.info lock",
     "lock.break lock",
     "lock.log",
+    "lock.list 0",
+    "lock.top",
     "fence.write lock 1 data x",
     "fence.call lock 1 get data",
     "fence.check lock 1",
@@ -105,8 +109,8 @@ server_tests! {
         let token = hold(&mut server.connect(), "lock", "me");
         let (write, call) = (format!("FENCE.WRITE lock {token} data x"), format!("FENCE.CALL lock {token} GET data"));
         let writes = [&write, &call, "LOCK.ACQUIRE other me 1000", "LOCK.RELEASE lock me", "LOCK.EXTEND lock me 1000", "FENCE.ADVANCE fence 1"];
-        let reads = ["LOCK.INFO lock", &format!("FENCE.CHECK lock {token}")];
-        let of_admins = ["LOCK.BREAK other", "LOCK.LOG", "LF.RESUME", "LF.HANDOVER other"];
+        let reads = ["LOCK.INFO lock", "LOCK.LIST 0", &format!("FENCE.CHECK lock {token}")];
+        let of_admins = ["LOCK.BREAK other", "LOCK.LOG", "LOCK.TOP", "LF.RESUME", "LF.HANDOVER other"];
         assert_noperm(&mut earlier, &[&writes[..], &of_admins].concat());
         for (category, denied, allowed) in [
             ("write", &writes[..], &reads[..]),
@@ -199,6 +203,36 @@ server_tests! {
         }
     }
 
+    fn a_user_sees_only_the_locks_that_it_may_read(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut admin = server.connect();
+        for (lock, waited_ms) in [("ours:a", 1000), ("theirs:b", 2000)] {
+            hold(&mut admin, lock, "me/1");
+            cmd!(admin, "LOCK.ACQUIRE", lock, "other", LONG_MS, "WAITED", waited_ms).nil();
+        }
+        for (rules, visible) in [
+            ("~ours:* +@all", &["ours:a"][..]),
+            ("%R~ours:* %W~theirs:* +@all", &["ours:a"]),
+            ("~* +lock.list +lock.top +eval (~ours:* +lock.info)", &["ours:a"]),
+            ("%R~ours:* +eval +info +lock.list +lock.top +lock.info", &["ours:a"]),
+            ("+@all", &[]),
+            ("~* +@all -lock.info", &[]),
+        ] {
+            let mut conn = user(&server, rules);
+            assert_eq!(listed(&mut conn, ""), visible, "{rules}");
+            assert_eq!(ranked(&mut conn), visible, "{rules}");
+            assert_eq!(cmd!(conn, "LOCK.TOP", 1).items().len(), visible.len(), "a hidden lock takes no place");
+            let script = "#!lua flags=no-writes\nreturn {#redis.call('LOCK.LIST', 0)[2], #redis.call('LOCK.TOP')}";
+            let counts = cmd!(conn, "EVAL", script, 0);
+            assert!(counts.items().iter().map(Reply::int).eq([i64::try_from(visible.len()).unwrap(); 2]), "{rules}: {counts:?}");
+        }
+        assert!(cmd!(admin, "ACL", "LOG").items().is_empty(), "a hidden lock is no denial");
+        // Redis 7.0 leaves the category to the module.
+        let mut writer = user(&server, "~ours:* +@all -@read +lock.list");
+        assert_noperm(&mut writer, &["LOCK.INFO ours:a"]);
+        assert!(listed(&mut writer, "").is_empty() && ranked(&mut writer).is_empty());
+    }
+
     fn a_user_who_loses_rights_while_waiting_still_gets_the_lock(kind: ServerKind) {
         let server = Server::start(kind);
         let mut admin = server.connect();
@@ -223,7 +257,13 @@ fn a_user_of_some_databases_cannot_use_the_commands_for_the_whole_server() {
             let mut tenant = user(&server, "~* +@all db=1");
             cmd!(tenant, "SELECT", 1).ok();
             hold(&mut tenant, "lock", "me");
-            assert_noperm(&mut tenant, &["LOCK.LOG", "LOCK.LOG RESET", "LF.RESUME"]);
+            assert_noperm(&mut tenant, &["LOCK.LOG", "LOCK.LOG RESET", "LOCK.TOP", "LF.RESUME"]);
+            cmd!(tenant, "LOCK.ACQUIRE", "lock", "other", LONG_MS).nil();
+            assert_eq!(listed(&mut tenant, ""), ["lock"]);
+            // The commands are allowed everywhere, but the lock can be read only in another database.
+            let mut elsewhere = user(&server, "+lock.list +lock.top +select (~* +lock.info db=2)");
+            cmd!(elsewhere, "SELECT", 1).ok();
+            assert!(listed(&mut elsewhere, "").is_empty() && ranked(&mut elsewhere).is_empty());
             cmd!(user(&server, "~* +@all"), "LOCK.LOG").no_err();
         },
     );

@@ -29,6 +29,7 @@ const COMMANDS: &str = "LOCK.ACQUIRE lock a 50|LOCK.ACQUIRE lock b 200 WAIT 3|LO
     LOCK.RELEASE lock a|LOCK.RELEASE lock2 b|LOCK.INFO lock FULL COUNT 2|LOCK.BREAK lock MAXTOKEN @|LOCK.BREAK lock2|\
     FENCE.ADVANCE fence @ PX 60000|FENCE.WRITE fence @ data x EX 10|FENCE.WRITE lock @ data x|FENCE.CALL fence @ APPEND data x|\
     FENCE.CALL lock @ MSET a 1 b 2|FENCE.CHECK lock @|FENCE.CHECK fence @|LF.LOG lock x|RENAME lock lock2|DEL lock|\
+    LOCK.LIST 0 MATCH lock* COUNT 2|LOCK.LIST @|LOCK.TOP 3|LOCK.TOP RESET|LOCK.ACQUIRE lock e 50 WAITED 31536000000|\
     PEXPIRE lock2 5|SET lock2 x|DEL lock2";
 
 /// Words that often cause errors.

@@ -15,8 +15,6 @@ pub enum Refusal {
     Unexpected(String),
     /// An option lacks its value.
     WithoutValue(&'static str),
-    /// A request has `WAITED`, but is not a reader's.
-    WaitedWithoutShared,
     /// A request has both `SHARED` and `LIMIT`.
     SharedWithLimit,
     /// Too few or too many words. Holds the command's name, in lower case.
@@ -111,7 +109,6 @@ impl Refusal {
         match self {
             Self::Unexpected(word) => format!("ERR unexpected argument {word}"),
             Self::WithoutValue(name) => format!("ERR option {name} needs a value"),
-            Self::WaitedWithoutShared => String::from("ERR WAITED needs SHARED"),
             Self::SharedWithLimit => String::from("ERR SHARED and LIMIT exclude each other: use only one"),
             Self::WrongArity(command) => format!("ERR wrong number of arguments for '{command}' command"),
             Self::BadNumber { what, min, max } => {

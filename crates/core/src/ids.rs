@@ -1,5 +1,6 @@
-//! Owners, tokens and modes.
+//! Owners, tokens, modes and the hashes of names.
 
+use crate::hash::hash;
 use crate::limits;
 
 /// Names one acquisition of a lock: 1 to 512 opaque bytes.
@@ -35,6 +36,20 @@ impl Token {
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
+    }
+}
+
+/// The hash of a lock's name. It gives names an order in which a number can mark a place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NameHash(pub(crate) u64);
+
+impl NameHash {
+    /// Leaves room for the rest of a cursor in a signed 64-bit number.
+    pub(crate) const BITS: u32 = 61;
+    pub(crate) const FIRST: Self = Self(0);
+
+    pub(crate) fn of(name: &[u8]) -> Self {
+        Self(hash(0, name) >> (u64::BITS - Self::BITS))
     }
 }
 

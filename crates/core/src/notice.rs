@@ -16,6 +16,11 @@ pub enum Notice {
         /// How long it lasted.
         held_us: u64,
     },
+    /// It ran out as planned, because its holder was a [finished](crate::owner::FINISHED) job.
+    Finished {
+        /// How long it lasted.
+        held_us: u64,
+    },
     /// It was found expired.
     Expired(LostLease),
     /// It was taken from its holder.
@@ -34,14 +39,15 @@ pub struct LostLease {
 }
 
 impl Notice {
-    /// The notice for a holder that is removed without a release: `Broken` if its lease is live, otherwise `Expired`.
+    /// The notice for a holder that is removed without a release: `Broken` if its lease is live, otherwise `Finished` or
+    /// `Expired`.
     #[must_use]
     pub fn lost(holder: &Holder<'_>, now: Instant) -> Self {
-        let lease = LostLease {
-            holder: holder_name(&holder.owner.bytes()),
-            token: holder.token,
-            held_us: holder.lease.ends.min(now).since_us(holder.since),
-        };
+        let held_us = holder.lease.ends.min(now).since_us(holder.since);
+        if !holder.is_live(now) && holder.owner.is_finished() {
+            return Self::Finished { held_us };
+        }
+        let lease = LostLease { holder: holder_name(&holder.owner.bytes()), token: holder.token, held_us };
         if holder.is_live(now) { Self::Broken(lease) } else { Self::Expired(lease) }
     }
 }

@@ -8,6 +8,9 @@
 
 use core::ops::Deref;
 
+/// Begins the owner of a finished job, whose lease stays only for its minimum hold time.
+pub const FINISHED: &[u8] = b"finished:";
+
 /// Bytes of a packed name.
 pub(crate) const PACKED_BYTES: usize = 16;
 /// Hex digits that fit into them.
@@ -142,6 +145,15 @@ impl<'a> OwnerName<'a> {
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self(Packed::new(bytes).map_or(Form::Long(bytes), Form::Packed))
+    }
+
+    /// Whether it begins with [`FINISHED`].
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        match &self.0 {
+            Form::Packed(packed) => packed.encoding == Encoding::Plain && packed.bytes.starts_with(FINISHED),
+            Form::Long(bytes) => bytes.starts_with(FINISHED),
+        }
     }
 
     /// Its bytes.

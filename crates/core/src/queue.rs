@@ -54,8 +54,10 @@ pub struct Waiter<H> {
     pub owner: Box<[u8]>,
     /// The mode it asks for.
     pub mode: Mode,
-    /// When it began to wait.
+    /// When it joined the queue.
     pub since: Instant,
+    /// How long it had waited in its client by then. Only statistics use this.
+    pub waited_ms: u64,
     /// Its place, if it asked with `KEEP`.
     pub place: Option<Place>,
     /// Its blocked requests: exactly one if it has no place. Removal uses `swap_remove`, so the order can change.
@@ -63,6 +65,12 @@ pub struct Waiter<H> {
 }
 
 impl<H> Waiter<H> {
+    /// How long its caller has waited, in its client and in the queue.
+    #[must_use]
+    pub fn whole_wait_us(&self, now: Instant) -> u64 {
+        now.since_us(self.since) + self.waited_ms * 1000
+    }
+
     /// When its place expires, if it has no blocked request to receive a grant. A reservation for it lasts until then.
     #[must_use]
     pub fn absent_until(&self) -> Option<Instant> {

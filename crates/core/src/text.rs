@@ -39,7 +39,7 @@ fn push_escaped(line: &mut String, byte: u8) {
     }
 }
 
-/// A name for `LOCK.LOG`: a long one is cut, and followed by `...`.
+/// A name for `LOCK.LOG` or `LOCK.TOP`: a long one is cut, and followed by `...`.
 #[must_use]
 pub fn shortened(name: &[u8]) -> Box<[u8]> {
     cut(name, NAME_IN_LOG_BYTES)

@@ -44,6 +44,7 @@ fn blocked_in_place(handle: Handle) -> Waiter<Handle> {
         owner: (*b"owner").into(),
         mode: Mode::Exclusive,
         since: NOW,
+        waited_ms: 0,
         place: Some(Place { ends: NOW.plus_ms(1), client_id: 0 }),
         requests: vec![Request {
             ttl,

@@ -34,7 +34,7 @@ enum Step {
         ttl_ms: u64,
         wait_ms: Option<u64>,
         keep_ms: Option<u32>,
-        /// Ignored unless the mode is shared.
+        /// Must not change the order unless the mode is shared.
         waited_ms: Option<u64>,
     },
     Release {
@@ -172,6 +172,7 @@ impl Core {
             owner: request.owner.bytes().into(),
             mode: request.mode,
             since: now,
+            waited_ms: 0,
             place: request.keep_ms.map(|ms| Place { ends: now.plus_ms(ms.into()), client_id: 0 }),
             requests: blocked.into_iter().collect(),
         };
@@ -434,12 +435,12 @@ impl World {
                 let mut request =
                     Acquire::new(Owner::new(OWNERS[owner]).unwrap(), Ttl::from_ms(ttl_ms).unwrap());
                 (request.mode, request.wait, request.keep_ms) = (mode, wait_ms.map(Wait::Ms), keep_ms);
-                request.waited_ms = waited_ms.filter(|_| mode == Mode::Shared);
+                request.waited_ms = waited_ms;
                 core.acquire(id, &request);
                 let blocked = Vec::from_iter(wait_ms.map(|ms| Request { id, ttl_ms, until: model.now + ms }));
                 let kept_until = keep_ms.map(|ms| model.now + u64::from(ms));
                 let asking = Position { owner, mode, since: model.now, kept_until, blocked };
-                model.acquire(id, ttl_ms, request.waited_ms.unwrap_or(0), asking);
+                model.acquire(id, ttl_ms, waited_ms.filter(|_| mode == Mode::Shared).unwrap_or(0), asking);
             }
             Step::Release { owner } => {
                 let released =

@@ -16,6 +16,7 @@ fn blocked(handle: u32, until: Option<Instant>) -> Waiter<u32> {
         owner: (*b"owner").into(),
         mode: Mode::Exclusive,
         since: NOW,
+        waited_ms: 0,
         place: None,
         requests: vec![Request {
             ttl,

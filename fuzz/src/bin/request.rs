@@ -4,8 +4,8 @@
 use lockfence_core::error::Refusal;
 use lockfence_core::limits::TTL_MS_MAX;
 use lockfence_core::request::{
-    Acquire, Advance, Break, Check, CheckKind, Extend, Info, Log, Release, has_deferring_token, split_defer,
-    split_fenced,
+    Acquire, Advance, Break, Check, CheckKind, Extend, Info, List, Release, Report, has_deferring_token,
+    split_defer, split_fenced,
 };
 
 /// The words after the command and the lock.
@@ -34,7 +34,8 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         assert_eq!(Break::parse(&arguments(&request.words(b"lock"))), Ok(request));
     }
     accepted(Info::parse(&words));
-    accepted(Log::parse(&words));
+    accepted(List::parse(&words));
+    accepted(Report::parse(&words));
     accepted(Advance::parse(&words));
     if let Some(check) = accepted(Check::parse(&words)) {
         assert!(check.kind == CheckKind::Plain || !has_deferring_token(&words));

@@ -3,9 +3,10 @@
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::memo::{Memo, hash};
+use super::memo::Memo;
 use crate::clock::{Instant, Now, Wall};
 use crate::event::Lease;
+use crate::hash::hash;
 use crate::ids::{Mode, Token};
 use crate::limits;
 use crate::owner::padded;
@@ -27,6 +28,8 @@ const MAGIC: [u8; 8] = *b"LFLEASE2";
 const MAGIC_OF_VERSION_1: [u8; 8] = *b"LFLEASE1";
 /// The length of the name shares a word with the lease's length, which has these bits.
 const LENGTH_BITS: u32 = 48;
+/// The highest of them marks a finished job.
+const FINISHED_BIT: u64 = 1 << (LENGTH_BITS - 1);
 /// Other modes are the `n` of `LIMIT n`.
 const EXCLUSIVE: u32 = 0;
 const SHARED: u32 = u32::MAX;
@@ -116,7 +119,9 @@ impl<'a> LockId<'a> {
     /// The words of an entry before the lease's end.
     pub(super) fn fields(self, memo: &Memo) -> [u64; END_WORD] {
         let mode = mode_number(memo.mode);
-        let lengths = (self.name.unwrap_or_default().len() as u64) << LENGTH_BITS | memo.lease.length_ms;
+        let mark = if memo.is_finished { FINISHED_BIT } else { 0 };
+        let lengths =
+            (self.name.unwrap_or_default().len() as u64) << LENGTH_BITS | mark | memo.lease.length_ms;
         [self.hash, memo.owner, memo.token, u64::from(self.db) << 32 | u64::from(mode), lengths]
     }
 }
@@ -211,9 +216,10 @@ fn read_entry(entry: &[u8], now: Now) -> Option<(LockId<'_>, Memo)> {
     if matches!(mode, Some(Mode::Limit(n)) if n > limits::HOLDERS_MAX) {
         return None;
     }
-    let length_ms = Some(lengths % (1 << LENGTH_BITS)).filter(|ms| (1..=limits::TTL_MS_MAX).contains(ms))?;
+    let length_ms = Some(lengths % FINISHED_BIT).filter(|ms| (1..=limits::TTL_MS_MAX).contains(ms))?;
     let lease = Lease { ends: now.lease_end(Wall::from_micros(ends), length_ms), length_ms };
-    Some((lock_of(entry)?, Memo::stored(owner, Token::new(token)?.get(), lease, mode)))
+    let memo = Memo::stored(owner, Token::new(token)?.get(), lease, mode);
+    Some((lock_of(entry)?, Memo { is_finished: lengths & FINISHED_BIT != 0, ..memo }))
 }
 
 /// The lock that an entry names. `None` if the entry is damaged.

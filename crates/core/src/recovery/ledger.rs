@@ -8,12 +8,13 @@ use core::cmp::Reverse;
 use core::mem;
 
 use super::format::{self, Doubt, Header, LockId, WAIT_MS_MAX};
-use super::memo::{Memo, hash};
+use super::memo::Memo;
 use super::missing::Missing;
 use super::storage::Storage;
 use super::sweep::next_keys;
 use super::table::{Place, Table};
 use crate::clock::{Instant, Now};
+use crate::hash::hash;
 use crate::lock::Lock;
 use crate::step_aside::Unsaved;
 

@@ -37,7 +37,8 @@ impl Key {
     }
 
     fn memo(self, entry: &Entry) -> Memo {
-        Memo::stored(self.owner, self.token, entry.lease, mode_of(self.mode))
+        let memo = Memo::stored(self.owner, self.token, entry.lease, mode_of(self.mode));
+        Memo { is_finished: entry.is_finished, ..memo }
     }
 }
 
@@ -45,7 +46,14 @@ impl Key {
 struct Entry {
     lease: Lease,
     place: Option<Place>,
+    is_finished: bool,
     is_postponed: bool,
+}
+
+impl Entry {
+    const fn new(memo: &Memo, place: Option<Place>) -> Self {
+        Self { lease: memo.lease, place, is_finished: memo.is_finished, is_postponed: false }
+    }
 }
 
 const _: () = assert!(size_of::<Key>() + size_of::<Entry>() <= 56);
@@ -64,8 +72,8 @@ impl Missing {
     pub(super) fn found(mut found: Vec<(LockId<'_>, Memo)>) -> Self {
         // A crash can leave two entries for one lease. The map keeps the last one.
         found.sort_unstable_by_key(|(lock, memo)| (Key::new(*lock, memo), memo.lease.ends));
-        let entry = |memo: &Memo| Entry { lease: memo.lease, place: None, is_postponed: false };
-        let leases = found.iter().map(|(lock, memo)| (Key::new(*lock, memo), entry(memo))).collect();
+        let leases =
+            found.iter().map(|(lock, memo)| (Key::new(*lock, memo), Entry::new(memo, None))).collect();
         let names = found.iter().filter_map(|(lock, _)| Some((lock.hash, lock.name?.into()))).collect();
         Self { leases, names, swept: None }
     }
@@ -111,8 +119,7 @@ impl Missing {
         let spare = if self.leases.get(&key).is_some_and(|known| known.lease.ends >= memo.lease.ends) {
             place
         } else {
-            let entry = Entry { lease: memo.lease, place, is_postponed: false };
-            self.leases.insert(key, entry).and_then(|replaced| replaced.place)
+            self.leases.insert(key, Entry::new(memo, place)).and_then(|replaced| replaced.place)
         };
         spare.inspect(|spare| table.erase(*spare));
         if let Some(name) = lock.name.filter(|_| place.is_none()) {

@@ -14,6 +14,8 @@ mod table;
 
 pub use format::Doubt;
 pub use ledger::Ledger;
-pub use memo::{Memo, hash};
-pub(crate) use memo::{StandInName, is_stand_in, owner_id, stand_in};
+pub use memo::Memo;
+pub(crate) use memo::{StandInName, is_stand_in, owner_id};
 pub use storage::Storage;
+
+pub use crate::hash::hash;

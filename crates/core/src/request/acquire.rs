@@ -33,7 +33,7 @@ pub struct Acquire<'a> {
     pub keep_ms: Option<u32>,
     /// How many may hold it.
     pub mode: Mode,
-    /// How long a reader has already waited in its client. Only [`Mode::Shared`] has it.
+    /// How long the caller has already waited in its client. Only for [`Mode::Shared`] does it affect the order.
     pub waited_ms: Option<u64>,
     /// The least token asked for.
     pub min_token: Option<Token>,
@@ -74,9 +74,6 @@ impl<'a> Acquire<'a> {
         let mut rest = options.iter().copied();
         while let Some(word) = rest.next() {
             request.parse_option(word, &mut rest)?;
-        }
-        if request.waited_ms.is_some() && request.mode != Mode::Shared {
-            return Err(Refusal::WaitedWithoutShared);
         }
         Ok(request)
     }

@@ -74,6 +74,17 @@ impl<H> Transaction<'_, H> {
         self.grant(owner, request.ttl, request.mode, request.min_token).map(Some)
     }
 
+    /// The request's `WAITED`, or 0 if that has been counted, because its owner already waits for the lock or holds it.
+    /// Call this before [`Self::acquire`].
+    #[must_use]
+    pub fn uncounted_wait_ms(&self, request: &Acquire<'_>) -> u64 {
+        let Some(waited_ms) = request.waited_ms else { return 0 };
+        let owner = request.owner.bytes();
+        let waits = |queue: &Queue<H>| queue.of_kind(owner, request.mode).next().is_some();
+        let is_known = self.queue.as_deref().is_some_and(waits) || self.is_held_by(OwnerName::new(owner));
+        if is_known { 0 } else { waited_ms }
+    }
+
     /// Grants a request that fits the lock although there are waiters.
     /// Either its owner must have a reservation, or all earlier waiters must have reservations that leave room for it.
     /// With `WAITED`, a waiter is earlier only if it arrived before the reader began to wait in its client.
@@ -82,8 +93,8 @@ impl<H> Transaction<'_, H> {
         let (owner, mode) = (request.owner.bytes(), request.mode);
         let Some(queue) = self.queue.as_deref() else { return Ok(None) };
         let place = queue.place_of(owner, mode).map(|(id, _)| id);
-        let is_later =
-            |waiter: &Waiter<H>| self.now.mono.since_ms(waiter.since) < request.waited_ms.unwrap_or(0);
+        let head_start_ms = request.waited_ms.filter(|_| mode == Mode::Shared).unwrap_or(0);
+        let is_later = |waiter: &Waiter<H>| self.now.mono.since_ms(waiter.since) < head_start_ms;
         let is_next = queue.next().is_none_or(|(_, next)| is_later(next)) && self.has_room(mode);
         if !is_next && !place.is_some_and(|id| queue.is_reserved(id)) {
             return Ok(None);

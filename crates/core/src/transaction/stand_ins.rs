@@ -14,7 +14,7 @@ use crate::limits;
 use crate::lock::{Holder, Lock};
 use crate::owner::OwnerName;
 use crate::queue::Grant;
-use crate::recovery::{Memo, StandInName, is_stand_in, owner_id, stand_in};
+use crate::recovery::{Memo, StandInName, is_stand_in, owner_id};
 use crate::request::Acquire;
 use crate::token::Issuer;
 
@@ -80,7 +80,7 @@ impl<H> Transaction<'_, H> {
         let lost = if self.issuer.accepts_restored(memo.token, self.now) { memo.token } else { 0 };
         // Not the clock's token, because `LOCK.INFO` shows the stand-in before a transaction has stored it.
         let token = self.issuer.floor().max(self.lock.counter().max(lost) + 1).min(limits::TOKEN_MAX);
-        let name = stand_in(memo.owner);
+        let name = StandInName::new(memo.owner, memo.is_finished);
         let (owner, at) = (OwnerName::new(&name), self.now.mono);
         // An owner has two leases if a snapshot has brought it back beside its stand-in.
         let other = self.lock.holder(owner).map(|holder| holder.lease);
@@ -119,7 +119,7 @@ impl<H> Transaction<'_, H> {
     #[cold]
     pub(super) fn rename_stand_in(&mut self, old: OwnerName<'_>, new: OwnerName<'_>) {
         let Some((name, _)) = self.stand_in_for(old).filter(|_| !self.is_held_by(new)) else { return };
-        let (former, next) = (OwnerName::new(&name), stand_in(owner_id(new)));
+        let (former, next) = (OwnerName::new(&name), StandInName::of(new));
         if let Some(Holder { token, mode, since, lease, .. }) = self.lock.holder(former) {
             let owner = OwnerName::new(&next);
             self.note_lost_by(owner);
@@ -139,7 +139,7 @@ impl<H> Transaction<'_, H> {
         if self.lock.holder_count() <= 1 && !self.lock.holders().any(|holder| is_stand_in(holder.owner)) {
             return None;
         }
-        let name = stand_in(owner_id(owner));
+        let name = StandInName::of(owner);
         let lease = self.lock.holder(OwnerName::new(&name))?.lease;
         Some((name, Ttl::from_ms(lease.ends.left_ms(self.now.mono))?))
     }

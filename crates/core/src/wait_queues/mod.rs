@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use self::index::{Index, Location};
 use crate::clock::{Instant, sooner};
 use crate::error::Refusal;
+use crate::ids::NameHash;
 use crate::queue::{Answer, Queue, Request, Waiter, WaiterId};
 use crate::request::Acquire;
 
@@ -52,13 +53,20 @@ struct KeyQueue<H> {
 #[derive(Debug)]
 pub struct WaitQueues<H> {
     queues: BTreeMap<u32, BTreeMap<Rc<[u8]>, KeyQueue<H>>>,
+    /// The database and name of each queue, for `LOCK.LIST` and `LOCK.TOP`.
+    by_hash: BTreeSet<(u32, NameHash, Rc<[u8]>)>,
     index: Index<H>,
     checks: BTreeSet<(Instant, DbKey)>,
 }
 
 impl<H> Default for WaitQueues<H> {
     fn default() -> Self {
-        Self { queues: BTreeMap::new(), index: Index::default(), checks: BTreeSet::new() }
+        Self {
+            queues: BTreeMap::new(),
+            by_hash: BTreeSet::new(),
+            index: Index::default(),
+            checks: BTreeSet::new(),
+        }
     }
 }
 
@@ -91,6 +99,17 @@ impl<H: Copy + Ord> WaitQueues<H> {
     #[must_use]
     pub fn queue(&self, db: u32, name: &[u8]) -> Option<&Queue<H>> {
         Some(&self.queues.get(&db)?.get(name)?.queue)
+    }
+
+    /// The locks of a database that have a queue, in the order of their hashes.
+    pub(crate) fn names_from(&self, db: u32, from: NameHash) -> impl Iterator<Item = (NameHash, &Rc<[u8]>)> {
+        let later = self.by_hash.range((db, from, Rc::default())..);
+        later.take_while(move |(other, ..)| *other == db).map(|(_, hash, name)| (*hash, name))
+    }
+
+    /// The name with this hash, if that lock has a queue.
+    pub(crate) fn name_of(&self, db: u32, hash: NameHash) -> Option<&Rc<[u8]>> {
+        self.names_from(db, hash).next().filter(|(other, _)| *other == hash).map(|(_, name)| name)
     }
 
     /// The queue of one lock, for a transaction. Afterwards, call [`WaitQueues::settle`] with its answers.
@@ -137,10 +156,9 @@ impl<H: Copy + Ord> WaitQueues<H> {
     ) {
         let queues = self.queues.entry(db).or_default();
         let name: Rc<[u8]> = queues.get(name).map_or_else(|| name.into(), |queue| Rc::clone(&queue.name));
-        let KeyQueue { queue, .. } = queues.entry(Rc::clone(&name)).or_insert_with(|| KeyQueue {
-            queue: Queue::default(),
-            name: Rc::clone(&name),
-            next_check: None,
+        let KeyQueue { queue, .. } = queues.entry(Rc::clone(&name)).or_insert_with(|| {
+            self.by_hash.insert((db, NameHash::of(&name), Rc::clone(&name)));
+            KeyQueue { queue: Queue::default(), name: Rc::clone(&name), next_check: None }
         });
         let shared = queue.sharing(&waiter.owner, waiter.mode, waiter.place.is_some());
         let id = shared.first().copied().unwrap_or_else(|| self.index.new_id());
@@ -302,7 +320,9 @@ impl<H: Copy + Ord> WaitQueues<H> {
         }
         self.schedule_check(db, name, None);
         if let Some(queues) = self.queues.get_mut(&db) {
-            queues.remove(name);
+            if let Some(KeyQueue { name, .. }) = queues.remove(name) {
+                self.by_hash.remove(&(db, NameHash::of(&name), name));
+            }
             if queues.is_empty() {
                 self.queues.remove(&db);
             }

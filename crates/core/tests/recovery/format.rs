@@ -89,6 +89,28 @@ fn version_2_is_read_and_its_offsets_count_only_in_the_same_boot() {
     assert_eq!(open(VERSION_2, BOOT + 1, NOW).0.unsaved(), None);
 }
 
+#[test]
+fn a_finished_job_has_a_marked_stand_in_after_each_crash() {
+    let (mut ledger, _) = Ledger::open(Memory::default(), None, BOOT, NOW);
+    ledger.needs_file = true;
+    let lease = Lease::new(Ttl::from_ms(30_000).unwrap(), NOW.mono);
+    let owner = OwnerName::new(b"finished:cron/1");
+    let mut memo = Memo::of(&Holder { owner, token: 5, mode: Mode::Exclusive, since: NOW.mono, lease });
+    let mut names = Vec::new();
+    for _ in 0..2 {
+        ledger.flush(None);
+        ledger.record(0, b"job", &[memo], NOW);
+        let (restarted, doubt) = open(&ledger.storage().bytes(), BOOT, NOW);
+        let lock =
+            recovered(&Lock::default(), restarted.missing(0, b"job").unwrap(), &Issuer::default(), NOW);
+        let stand_in = lock.live(NOW.mono).next().unwrap();
+        assert_eq!((doubt, stand_in.lease), (None, lease));
+        names.push(stand_in.owner.bytes().to_vec());
+        memo = Memo::of(&stand_in);
+    }
+    assert!(names[0].starts_with(b"finished:stand-in/") && names[0] == names[1], "{names:?}");
+}
+
 #[track_caller]
 fn assert_has_the_leases(file: &[u8]) {
     assert_eq!(outcome(file, BOOT, NOW), (6, None, 0));

@@ -26,7 +26,8 @@ fn ledger() -> Ledger<Memory> {
 fn record(ledger: &mut Ledger<Memory>, lock: u32, ttl_ms: u64) {
     let ended = Lease { ends: NOW.mono, length_ms: 0 };
     let lease = Ttl::from_ms(ttl_ms).map_or(ended, |ttl| Lease::new(ttl, NOW.mono));
-    let memo = Memo { owner: 2, token: 1, since: NOW.mono, lease, mode: Some(Mode::Exclusive) };
+    let memo =
+        Memo { owner: 2, is_finished: false, token: 1, since: NOW.mono, lease, mode: Some(Mode::Exclusive) };
     ledger.record(0, &lock.to_le_bytes(), &[memo], NOW);
 }
 

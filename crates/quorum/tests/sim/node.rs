@@ -313,6 +313,7 @@ impl Node {
             owner: request.owner.bytes().into(),
             mode: request.mode,
             since: now.mono,
+            waited_ms: 0,
             place: request.keep_ms.map(|ms| Place { ends: now.mono.plus_ms(ms.into()), client_id: 0 }),
             requests: blocked.into_iter().collect(),
         };

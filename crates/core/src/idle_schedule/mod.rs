@@ -2,13 +2,19 @@
 //!
 //! An entry is only a hint, and is ignored unless the record at its key stores the same tick. So entries are never searched or
 //! removed early, and scheduling is O(1). Only long names are indexed, so that deleting a lock frees its name at once.
+//!
+//! Every held lock has an entry, so the schedule also gives `LOCK.LIST` its names.
+
+mod walk;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+pub(crate) use self::walk::Position;
 use crate::bytes::{NUMBER_BYTES_MAX, Reader, put_bytes, put_number};
 use crate::clock::{Instant, sooner};
+use crate::ids::NameHash;
 
 /// A tick is 2^17 µs, about 131 ms. 32 bits are enough for 17 years of uptime.
 const TICK_BITS: u32 = 17;
@@ -40,6 +46,12 @@ impl ScheduledTick {
     const fn new(tick: Tick) -> Self {
         let low = tick.0 as u16;
         Self(if low == 0 { 1 } else { low })
+    }
+
+    /// Whether the record has an entry in the schedule. One that was renamed or moved has none until it changes.
+    #[must_use]
+    pub(crate) const fn is_set(self) -> bool {
+        self.0 != 0
     }
 
     /// Whether a record must be scheduled (again) to be checked soon after `due`.
@@ -106,18 +118,30 @@ impl Chunk {
         put_bytes(&mut self.bytes, name.get(shared..).unwrap_or_default());
     }
 
-    fn next(&mut self) -> Option<Vec<u8>> {
-        let mut reader = Reader::new(self.bytes.get(self.read.max(self.first_len)..)?);
+    /// The two parts of the name at `offset`, which then moves on to the next name.
+    fn read_at(&self, offset: &mut usize) -> Option<[&[u8]; 2]> {
+        let mut reader = Reader::new(self.bytes.get(self.first_len.max(*offset)..)?);
         let shared = reader.number().ok()? as usize;
         let rest = reader.bytes(usize::MAX).ok()?;
-        let name = [self.first().get(..shared)?, rest].concat();
-        self.read = self.bytes.len() - reader.left();
+        *offset = self.bytes.len() - reader.left();
+        Some([self.first().get(..shared)?, rest])
+    }
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        let mut offset = self.read;
+        let name = self.read_at(&mut offset)?.concat();
+        self.read = offset;
         Some(name)
     }
 }
 
-/// A database and a name.
-type LongKey = (u32, Arc<[u8]>);
+/// A database, the hash of a name, and the name.
+type LongKey = (u32, NameHash, Arc<[u8]>);
+
+#[cold]
+fn long_key(db: u32, name: &[u8]) -> LongKey {
+    (db, NameHash::of(name), name.into())
+}
 
 /// Keys with long names. Each is kept once.
 #[derive(Debug, Default)]
@@ -142,7 +166,7 @@ impl LongKeys {
     fn take_due(&mut self, now: Instant) -> Option<Due> {
         let (tick, key) = self.in_order.first().filter(|(tick, _)| tick.begins() <= now)?.clone();
         self.remove(&key);
-        Some(Due { scheduled: ScheduledTick::new(tick), db: key.0, name: key.1.to_vec() })
+        Some(Due { scheduled: ScheduledTick::new(tick), db: key.0, name: key.2.to_vec() })
     }
 }
 
@@ -159,7 +183,7 @@ impl IdleSchedule {
     pub fn schedule(&mut self, db: u32, name: &[u8], due: Instant) -> ScheduledTick {
         let tick = Tick::of(due);
         if name.len() > SHORT_NAME_BYTES {
-            self.long.insert((db, name.into()), tick);
+            self.long.insert(long_key(db, name), tick);
             return ScheduledTick::new(tick);
         }
         let place = (tick, db);
@@ -189,7 +213,7 @@ impl IdleSchedule {
     /// An entry with a different tick is kept, because it belongs to a newer record at the same key.
     pub fn forget(&mut self, db: u32, name: &[u8], scheduled: ScheduledTick) {
         if name.len() > SHORT_NAME_BYTES {
-            let key = (db, name.into());
+            let key = long_key(db, name);
             if self.long.ticks.get(&key).is_some_and(|tick| ScheduledTick::new(*tick) == scheduled) {
                 self.long.remove(&key);
             }
@@ -223,7 +247,7 @@ impl IdleSchedule {
             let mut chunks = chunks.clone();
             core::iter::from_fn(move || Some((db, next_name(&mut chunks)?)))
         });
-        short.chain(self.long.ticks.keys().map(|(db, name)| (*db, name.to_vec())))
+        short.chain(self.long.ticks.keys().map(|(db, _, name)| (*db, name.to_vec())))
     }
 
     /// Swaps two databases, as SWAPDB does.
@@ -242,9 +266,9 @@ impl IdleSchedule {
             .into_iter()
             .filter_map(|((tick, db), chunks)| Some(((tick, new_number(db)?), chunks)))
             .collect();
-        for (tick, (db, name)) in long.in_order {
+        for (tick, (db, hash, name)) in long.in_order {
             if let Some(db) = new_number(db) {
-                self.long.insert((db, name), tick);
+                self.long.insert((db, hash, name), tick);
             }
         }
     }
