@@ -63,9 +63,6 @@ impl<'a> Hot<'a> {
             CauseKind::UnknownCommand => {
                 format!("no wait statistics from {node}: upgrade its module for LOCK.TOP")
             }
-            CauseKind::ForbiddenCommand => {
-                format!("no wait statistics from {node}: allow +lock.top for this user")
-            }
             _ => format!("no wait statistics from {}", of_server(&NodeError::new(node, error.clone()))),
         });
         messages.collect()

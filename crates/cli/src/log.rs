@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::os::unix::ffi::OsStrExt as _;
 
 use lockfence_client::admin::{Admin, LogEntry};
+use lockfence_core::pattern;
 use serde_json::{Value, json};
 
 use crate::args::Log;
@@ -12,7 +13,7 @@ use crate::table::Narrow::{Goes, IsCut, Stays};
 use crate::table::Table;
 use crate::terminal::{Terminal, Tone};
 use crate::text::{self, or_dash};
-use crate::{durations, json, misplaced, pattern};
+use crate::{durations, json, misplaced};
 
 const DEFAULT_COUNT: u16 = 20;
 const ALL: u16 = u16::MAX;

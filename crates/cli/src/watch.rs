@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use lockfence_client::admin::{Admin, Contention, Listing};
+use lockfence_core::pattern;
 
 use crate::args::Watch;
 use crate::durations::in_tenths;
@@ -18,7 +19,7 @@ use crate::locks::{self, Lock};
 use crate::overview::{Column, Overview};
 use crate::table::Narrow::{Goes, Stays};
 use crate::terminal::Terminal;
-use crate::{json, misplaced, pattern, text};
+use crate::{json, misplaced, text};
 
 /// Moves to the top left corner and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";

@@ -88,7 +88,8 @@ fn the_page_finds_a_hung_job() {
     hold(&mut conn, "lock:leader", "api2:17");
     queue(&mut conn, "lock:leader", "api1:52");
     hold(&mut conn, "lock:{report}", "cron1:815");
-    ran(lockfence([&server]), "run --lock lock:{report} --wait 50ms --quiet -E 0 -- false");
+    end(lockfence([&server]).args("run --lock lock:{report} --wait 50ms --quiet -E 0 -- false".split(' ')))
+        .code(0);
     let [find, ..] = scripts::<3>("A lock is stuck");
     assert_as_shown(&follow(&server, &find), "A lock is stuck");
 }
@@ -297,7 +298,7 @@ fn a_user_with_the_permissions_of_2_0_0_gets_no_figures() {
     let server = server();
     cmd!(server.connect(), "ACL", "SETUSER", "old", "on", ">secret", "~*", "+scan", "+lock.info").ok();
     let url = format!("redis://old:secret@127.0.0.1:{}", server.port());
-    assert_works_without_new_commands(&server, &url, "allow +lock.top");
+    assert_works_without_new_commands(&server, &url, "lock.top");
     cmd!(server.connect(), "ACL", "SETUSER", "old", "+lock.top").ok();
     assert_eq!(ran(at(&url), "watch -c 1").prints("WAITS/S").err, "");
 }

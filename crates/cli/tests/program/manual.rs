@@ -65,16 +65,17 @@ fn each_command_works_with_its_row_of_permissions() {
         0
     )
     .token();
-    for (row, command, printed) in [
-        ("lockfence run", "run --lock lock -- echo ran", "ran"),
-        ("lockfence ls", "ls", "held"),
-        ("lockfence ls", "watch --count 1", "held"),
-        ("lockfence ls", "info held", "TOKEN"),
-        ("lockfence break", "break --yes --json held", "ended"),
-        ("lockfence break", "log", "broken"),
-        ("lockfence doctor", "doctor", "no findings\n"),
+    for (rows, command, printed) in [
+        (&["lockfence run"][..], "run --lock lock -- echo ran", "ran"),
+        (&["lockfence ls"], "ls", "held"),
+        (&["lockfence ls", "lockfence watch"], "watch --count 1", "WAITS/S"),
+        (&["lockfence ls", "lockfence watch"], "ls --oldest", "BLOCKED"),
+        (&["lockfence ls"], "info held", "TOKEN"),
+        (&["lockfence break"], "break --yes --json held", "ended"),
+        (&["lockfence break"], "log", "broken"),
+        (&["lockfence doctor"], "doctor", "no findings\n"),
     ] {
-        add_user(&server, "limited", &["connecting", row]);
+        add_user(&server, "limited", &[&["connecting"], rows].concat());
         end(at(&url).args(command.split(' '))).code(0).prints(printed);
     }
 }

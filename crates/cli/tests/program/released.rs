@@ -105,7 +105,7 @@ fn other_subcommands() {
         (
             0,
             "LOCK STATE MODE HOLDER HELD LEFT WAITERS\nlock held exclusive build7",
-            "lockfence watch --count 1 | tr -s ' '",
+            "lockfence watch --count 1 | tr -s ' ' | cut -d ' ' -f 1-7",
         ),
         (0, "build8", "lockfence info lock"),
         (1, "free", "lockfence info old"),

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::Read as _;
 
-use lockfence_testkit::{Server, cmd};
+use lockfence_testkit::{Server, cmd, wait_until};
 use nix::pty::{Winsize, openpty};
 use unicode_width::UnicodeWidthStr as _;
 
@@ -35,6 +35,7 @@ fn shown(server: &Server, args: &str, (columns, rows): (u16, u16), no_color: &st
         .args(args.split(' '))
         .env("TERM", "xterm")
         .env("NO_COLOR", no_color)
+        .stderr(pty.slave.try_clone().unwrap())
         .stdout(File::from(pty.slave));
     let mut child = program.spawn().unwrap();
     drop(program);
@@ -65,11 +66,30 @@ fn a_small_terminal_shows_what_matters_and_says_what_is_missing() {
     let text = shown(&server, "watch -c 1", (80, 10), "1");
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[1].starts_with("lock:{invoice:1029}") && lines[1].contains(POD), "{text}");
-    assert_eq!(lines[8], "(and 23 more; without MODE; pipe for all)");
+    assert_eq!(lines[8], "(and 23 more; without MODE, STATE, LEFT, REFUSED, LONGEST; pipe for all)");
+    assert!(shown(&server, "ls", (80, 10), "1").contains("(and 23 more; without MODE; pipe for all)"));
     let narrow = shown(&server, "ls", (50, 10), "1");
     assert!(narrow.contains('…') && narrow.contains("1000}"), "{narrow}");
     assert_eq!(shown(&server, "log -n 30", (200, 10), "1").lines().count(), 31);
     assert_eq!(end(lockfence([&server]).arg("ls")).code(0).out.lines().count(), 31);
+}
+
+#[test]
+fn deadlocks_leave_room_for_the_table() {
+    let server = busy_server();
+    let mut conn = server.connect();
+    for (holder, waiter) in (0..6).map(|number| (number, number ^ 1)) {
+        cmd!(conn, "LOCK.ACQUIRE", format!("cycle:{holder}"), format!("web{holder}/1"), 600_000).token();
+        cmd!(conn, "LOCK.ACQUIRE", format!("cycle:{holder}"), format!("web{waiter}/2"), 1000, "KEEP", 60_000)
+            .nil();
+    }
+    let text = wait_until(
+        "all three",
+        LONG,
+        || shown(&server, "watch -c 1", (50, 16), "1"),
+        |text| text.contains("and 1 more;"),
+    );
+    assert_eq!((text.matches("possible deadlock").count(), text.lines().count()), (2, 15), "{text}");
 }
 
 #[test]
