@@ -1,7 +1,8 @@
 //! Patterns for names, by the rules of `SCAN … MATCH`. Libraries for file names differ from them in braces, slashes and `[^…]`.
 
 /// `*` is any text, `?` any byte, `[a-c]` and `[^a-c]` a choice of bytes. A backslash takes the next byte as it is.
-pub(crate) fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
+#[must_use]
+pub fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
     // Where to continue after a mismatch: after the last star, which then takes one more byte.
     let mut star: Option<(&[u8], &[u8])> = None;
     while let [byte, later @ ..] = name {
