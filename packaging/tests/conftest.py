@@ -1,6 +1,7 @@
 from pathlib import Path
 
 import pytest
+from clocks import Clock
 from support import MODULE, ROOT, redis_server, sh, untar
 
 
@@ -29,4 +30,16 @@ def usr(dist, tmp_path_factory):
 @pytest.fixture
 def server(usr, tmp_path_factory):
     with redis_server(tmp_path_factory.mktemp("server"), usr / MODULE) as server:
+        yield server
+
+
+@pytest.fixture
+def clock(tmp_path_factory):
+    return Clock(tmp_path_factory.mktemp("clock"))
+
+
+@pytest.fixture
+def shifted_server(usr, clock):
+    """A server whose time `clock` can advance."""
+    with redis_server(clock.folder, usr / MODULE, env=clock.environment) as server:
         yield server

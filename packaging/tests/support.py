@@ -81,6 +81,13 @@ class Server:
     def url(self):
         return f"redis://127.0.0.1:{self.port}"
 
+    def start_waiting(self, lock):
+        """Adds a waiter that stays until `client` is closed."""
+        waiters = self.client.info("lockfence")["lockfence_waiters"]
+        connection = self.client.connection_pool.get_connection()
+        connection.send_command("LOCK.ACQUIRE", lock, f"standby/{waiters}", 1000, "WAIT", 0)
+        wait_for(lambda: self.client.info("lockfence")["lockfence_waiters"] > waiters)
+
 
 @contextmanager
 def redis_server(folder, module=None, **options):

@@ -9,10 +9,10 @@ from unittest.mock import ANY
 
 import pytest
 import yaml
-from support import PREVIOUS_RELEASE, ROOT, TARGET, sh
+from support import PREVIOUS_RELEASE, ROOT, TARGET, documented, sh
 
 CHART = ROOT / "packaging/helm"
-METRICS = {"enabled": True, "podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}
+METRICS = {"enabled": True} | {name: {"enabled": True} for name in ("podMonitor", "prometheusRule", "dashboard")}
 NO_USER = {"runAsUser": None, "runAsGroup": None, "fsGroup": None}
 QUIET_IN_A_RESTART = "LockfenceLeasesExpired", "LockfenceRepliesUnconfirmed"
 
@@ -151,6 +151,8 @@ def test_policies_reach_all_pods_and_change_no_selector_or_claim():
         {},
         {"tlsSecret": "mine"},
         {"fullnameOverride": "locks", "priorityClassName": "high", "maintenance": True},
+        {"metrics": {"enabled": True, "podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}},
+        {"metrics": METRICS | {"podMonitor": {"enabled": True, "excludedLocks": ["lock:leader"]}}},
         {"metrics": METRICS, "podSecurityContext": {"runAsGroup": 0, "fsGroup": None}},
     ],
 )
@@ -186,7 +188,7 @@ def test_a_subchart_has_its_own_name_and_the_logins_of_its_parent(tmp_path):
     assert "@mine-0." in the("Worker", objects(chart=tmp_path, lockfence=values))["env"][1]["value"]
 
 
-@pytest.mark.parametrize("name", ["exporter.lua", "rules.yml"])
+@pytest.mark.parametrize("name", ["dashboard.json", "exporter.lua", "rules.yml"])
 def test_the_chart_has_a_true_copy_of_a_monitoring_file(name):
     """Helm reads only the chart's own folder, and a link would break when either folder is copied."""
     assert (CHART / "monitoring" / name).read_bytes() == (ROOT / "packaging/monitoring" / name).read_bytes()
@@ -206,6 +208,21 @@ def test_a_scrape_waits_for_a_slow_primary():
     assert endpoint["interval"] == endpoint["scrapeTimeout"] == "30s"
 
 
+def test_excluded_locks_become_the_relabeling_of_the_manual():
+    monitor = {"enabled": True, "excludedLocks": ["lock:leader", "lock:leader:.*"]}
+    (endpoint,) = the("PodMonitor", objects(metrics=METRICS | {"podMonitor": monitor}))["spec"]["podMetricsEndpoints"]
+    (manual,) = yaml.safe_load(documented("metric_relabel_configs", "monitoring.md"))["metric_relabel_configs"]
+    manual["sourceLabels"] = manual.pop("source_labels")
+    assert endpoint["metricRelabelings"] == [manual]
+
+
+def test_the_dashboard_is_the_shipped_one_with_labels_for_grafana():
+    found = objects(metrics=METRICS | {"dashboard": {"enabled": True, "labels": {"folder": "locks"}}})
+    (dashboard,) = (each for each in found if each["metadata"]["name"] == "locks-dashboard")
+    assert dashboard["data"] == {"lockfence.json": (CHART / "monitoring/dashboard.json").read_text()}
+    assert dashboard["metadata"]["labels"].items() >= {"grafana_dashboard": "1", "folder": "locks"}.items()
+
+
 def test_zones_also_keep_hosts_apart():
     text = rendered(placement={"topologyKey": "zone"})
     assert re.findall('topologyKey: "(.*)"', text) == ["zone", "kubernetes.io/hostname"]
@@ -215,11 +232,14 @@ def test_the_rules_are_the_shipped_ones_for_this_release_alone():
     rules = json.dumps(the("PrometheusRule", objects(metrics=METRICS))["spec"])
     scope = r"namespace=\"team\", job=\"team/locks\", "
     assert rules.count(scope) == rules.count("redis_script_values")
+    of_recorded_series = "{" + scope.removesuffix(", ") + "}"
+    assert f"lockfence_lock_held_ms{of_recorded_series} >" in rules
+    assert f"lockfence_lock_stuck_ms{of_recorded_series} >" in rules
     shipped = yaml.safe_load((CHART / "monitoring/rules.yml").read_text())
     for rule in shipped["groups"][0]["rules"]:
         if rule["alert"] in QUIET_IN_A_RESTART:
             rule |= {"expr": ANY, "for": rule.get("for", "2m")}
-    assert json.loads(rules.replace(scope, "")) == shipped
+    assert json.loads(rules.replace(scope, "").replace(of_recorded_series, "")) == shipped
 
 
 def test_a_restart_silences_two_alerts_of_its_own_release_for_a_while(tmp_path):
@@ -257,6 +277,8 @@ def test_a_restart_silences_two_alerts_of_its_own_release_for_a_while(tmp_path):
         ({"enabled": False}, "condition: lockfence.enabled"),
         ({"fullnameOverride": "a.b"}, "fullnameOverride"),
         ({"metrics": {"podMonitor": {"enabled": True}}}, "metrics.enabled"),
+        ({"metrics": {"dashboard": {"enabled": True}}}, "metrics.enabled"),
+        ({"metrics": {"podMonitor": {"excludedLocks": ["lock:("]}}}, "excludedLocks"),
         ({"tlsSecret": True}, "tlsSecret"),
         ({"tlsSecret": "mine", "config": {"port": 6378}}, "invalid propertyName 'port'"),
         ({"valuesVersion": None}, "instead of --reuse-values"),

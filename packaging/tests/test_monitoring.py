@@ -1,19 +1,16 @@
 """The steps of monitoring.md, with the packaged files, a real exporter and a real Prometheus."""
 
-import json
 import os
 import re
 import signal
 import sys
-from contextlib import contextmanager
 from subprocess import PIPE
-from urllib.parse import urlencode
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from support import MODULE, WAIT_SECONDS, documented, free_port, redis_server, running, sh, wait_for
+from scraping import PAGE, exported, watching
+from support import MODULE, ROOT, WAIT_SECONDS, documented, redis_server, running, sh, wait_for
 
-PAGE = "monitoring.md"
+OF_THE_SCRIPT = {"lockfence_loaded", "lockfence_link_down", "lockfence_top_readable", "lockfence_named_stuck_ms"}
 
 WORKER = """
 import sys, redis
@@ -26,50 +23,18 @@ client.execute_command("FENCE.WRITE", "lock:{report}", token, "{report}:state", 
 """
 
 
-def get(address, path):
-    with build_opener(ProxyHandler({})).open(f"http://{address}{path}", timeout=WAIT_SECONDS) as reply:
-        return reply.read().decode()
-
-
-@contextmanager
-def exporter(usr, server):
-    address = f"127.0.0.1:{free_port()}"
-    command = documented("prometheus-redis-exporter", PAGE).replace("6379", str(server.port)).replace("/usr", str(usr))
-    with running(*command.split(), "-web.listen-address", address):
-        yield address
-
-
-def exported(usr, server):
-    with exporter(usr, server) as address:
-        metrics = wait_for(lambda: get(address, "/metrics"))
-    assert "\nredis_up 1\n" in metrics
-    return {key: float(value) for key, value in re.findall(r'redis_script_values{.*key="(\w+)"} (.+)', metrics)}
-
-
 @pytest.fixture
 def query(usr, server, tmp_path):
     """Asks a Prometheus that watches `server`, and returns the values."""
-    address = f"127.0.0.1:{free_port()}"
-
-    def query(expression):
-        reply = json.loads(get(address, "/api/v1/query?" + urlencode({"query": expression})))
-        return [float(series["value"][1]) for series in reply["data"]["result"]]
-
-    with exporter(usr, server) as target:
-        settings = documented("rule_files", PAGE).replace("127.0.0.1:9121", target).replace("/usr", str(usr))
-        settings = settings.replace(": 30s", ": 1s")
-        (tmp_path / "prometheus.yml").write_text(settings + "\nglobal: {scrape_interval: 1s, evaluation_interval: 1s}")
-        options = ["--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={address}"]
-        with running("prometheus", *options, cwd=tmp_path):
-            wait_for(lambda: query("lockfence_wait_ms_bucket"))
-            yield query
+    with watching(usr, server, tmp_path) as prometheus:
+        yield prometheus.values
 
 
 def test_every_number_is_exported_and_the_rules_use_no_other(usr, server):
     token = server.client.execute_command("LOCK.ACQUIRE", "lock", "alice/1", 600_000)
     values = exported(usr, server)
     texts = {"lockfence_version", "lockfence_replica_wait_state"}
-    assert set(values) == set(server.client.info("lockfence")) - texts | {"lockfence_loaded", "lockfence_link_down"}
+    assert set(values) == set(server.client.info("lockfence")) - texts | OF_THE_SCRIPT
     assert values["lockfence_loaded"] == values["lockfence_held_locks"] == 1
     assert values["lockfence_highest_token"] == token
     assert set(re.findall(r'key="(\w+)"', (usr / "share/lockfence/rules.yml").read_text())) <= set(values)
@@ -77,7 +42,7 @@ def test_every_number_is_exported_and_the_rules_use_no_other(usr, server):
 
 def test_a_server_without_the_module_says_so(usr, tmp_path):
     with redis_server(tmp_path) as server:
-        assert exported(usr, server) == {"lockfence_loaded": 0, "lockfence_link_down": 0}
+        assert exported(usr, server) == dict.fromkeys(OF_THE_SCRIPT, 0)
 
 
 def test_the_exporter_logs_in_with_the_password_from_its_environment(usr, server, monkeypatch):
@@ -89,11 +54,22 @@ def test_the_exporter_logs_in_with_the_password_from_its_environment(usr, server
 def test_the_script_runs_on_a_full_replica_with_the_documented_permissions(usr, server, tmp_path, monkeypatch):
     monkeypatch.setenv("REDIS_USER", "exporter")
     monkeypatch.setenv("REDIS_PASSWORD", "secret")
+    permissions = re.search(r"\| the exporter script \| `(.*?)`", (ROOT / "docs/permissions.md").read_text())[1]
     with redis_server(tmp_path) as primary:
         server.client.replicaof("127.0.0.1", primary.port)
         server.client.config_set("maxmemory", 1)
-        server.client.execute_command("ACL SETUSER", "exporter", "on", ">secret", "+eval", "+info")
-        assert exported(usr, server)["lockfence_loaded"] == 1
+        server.client.execute_command("ACL SETUSER", "exporter", "on", ">secret", *permissions.split())
+        values = exported(usr, server)
+    assert values["lockfence_loaded"] == values["lockfence_top_readable"] == 1
+
+
+def test_a_user_without_lock_top_gets_the_other_metrics_and_causes_no_errors(usr, server, monkeypatch):
+    monkeypatch.setenv("REDIS_USER", "exporter")
+    monkeypatch.setenv("REDIS_PASSWORD", "secret")
+    server.client.execute_command("ACL SETUSER", "exporter", "on", ">secret", "+eval", "+info")
+    values = exported(usr, server)
+    assert (values["lockfence_loaded"], values["lockfence_top_readable"]) == (1, 0)
+    assert [entry for entry in server.client.acl_log(100) if entry["context"] == "lua"] == []
 
 
 def test_a_frozen_worker_is_fenced_fires_the_alert_and_is_named_in_the_log(usr, server, query):

@@ -18,14 +18,28 @@ groups:
           summary: "Leases on {{ $labels.instance }} expired without a release"
           description: "A holder crashed, stalled or did not renew. `lockfence log` names it."
 
-      - alert: LockfenceLockStuck
-        # A standby for a leader's lock waits on purpose, and looks the same.
-        expr: redis_script_values{key="lockfence_oldest_wait_ms"} > 15 * 60 * 1000
+      - alert: LockfenceHolderHung
+        # A healthy job turns the other hosts away only at its start, however long it runs.
+        expr: lockfence_lock_held_ms > 15 * 60 * 1000
         labels:
           severity: warning
         annotations:
-          summary: "A client of {{ $labels.instance }} has waited for a lock for more than 15 minutes"
-          description: '`lockfence ls` shows the locks with waiters, and their holders. See "A lock is stuck".'
+          summary: >-
+            The holder of {{ $labels.lock }} on {{ $labels.instance }} turned a client away
+            after holding the lock for more than 15 minutes
+          description: '`lockfence ls` shows the holder. See "A lock is stuck". For a leader, see "Exclude a lock" in monitoring.md.'
+
+      - alert: LockfenceLockStuck
+        # The second part fires without a name if LOCK.TOP does not show the lock to the exporter.
+        expr: >-
+          lockfence_lock_stuck_ms > 15 * 60 * 1000
+          or (redis_script_values{key="lockfence_oldest_wait_ms"} > 15 * 60 * 1000
+          unless ignoring (key) redis_script_values{key="lockfence_named_stuck_ms"} > 15 * 60 * 1000)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A client of {{ $labels.instance }} has waited for {{ or $labels.lock "a lock" }} for more than 15 minutes'
+          description: '`lockfence ls` shows the holder. See "A lock is stuck". For a leader, see "Exclude a lock" in monitoring.md.'
 
       - alert: LockfenceTooManyWaiters
         expr: >-
@@ -177,3 +191,36 @@ groups:
           sum without (key) (
           label_replace(redis_script_values{key=~"lockfence_hold_ms_le_.+"}, "le", "$1", "key", ".+_le_(.+)")
           or label_replace(redis_script_values{key="lockfence_hold_ms_count"}, "le", "+Inf", "key", ".+"))
+
+  # These rules move the database and the lock's name from the key into the labels "db" and "lock".
+  - name: lockfence-locks
+    rules:
+      - record: lockfence_lock_waited_ms
+        expr: >-
+          sum without (key) (label_replace(label_replace(redis_script_values{key=~"lockfence_lock_waited_ms:.+"},
+          "db", "$1", "key", "[^:]+:([0-9]+):.*"), "lock", "$1", "key", "[^:]+:[0-9]+:(.*)"))
+
+      - record: lockfence_lock_waits_per_second
+        expr: >-
+          sum without (key) (label_replace(label_replace(redis_script_values{key=~"lockfence_lock_waits_per_second:.+"},
+          "db", "$1", "key", "[^:]+:([0-9]+):.*"), "lock", "$1", "key", "[^:]+:[0-9]+:(.*)"))
+
+      - record: lockfence_lock_refusals_per_second
+        expr: >-
+          sum without (key) (label_replace(label_replace(redis_script_values{key=~"lockfence_lock_refusals_per_second:.+"},
+          "db", "$1", "key", "[^:]+:([0-9]+):.*"), "lock", "$1", "key", "[^:]+:[0-9]+:(.*)"))
+
+      - record: lockfence_lock_longest_wait_ms
+        expr: >-
+          sum without (key) (label_replace(label_replace(redis_script_values{key=~"lockfence_lock_longest_wait_ms:.+"},
+          "db", "$1", "key", "[^:]+:([0-9]+):.*"), "lock", "$1", "key", "[^:]+:[0-9]+:(.*)"))
+
+      - record: lockfence_lock_stuck_ms
+        expr: >-
+          sum without (key) (label_replace(label_replace(redis_script_values{key=~"lockfence_lock_stuck_ms:.+"},
+          "db", "$1", "key", "[^:]+:([0-9]+):.*"), "lock", "$1", "key", "[^:]+:[0-9]+:(.*)"))
+
+      - record: lockfence_lock_held_ms
+        expr: >-
+          sum without (key) (label_replace(label_replace(redis_script_values{key=~"lockfence_lock_held_ms:.+"},
+          "db", "$1", "key", "[^:]+:([0-9]+):.*"), "lock", "$1", "key", "[^:]+:[0-9]+:(.*)"))

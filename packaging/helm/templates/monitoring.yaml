@@ -21,6 +21,10 @@ spec:
         - { action: replace, targetLabel: job, replacement: {{ quote $job }} }
         # By default this is the pod's address, so each restart would look like a lost server.
         - { action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+      {{- with $metrics.podMonitor.excludedLocks }}
+      metricRelabelings:
+        - { action: drop, sourceLabels: [key], regex: {{ printf `lockfence_lock_\w+:\d+:(%s)` (join "|" .) | toJson }} }
+      {{- end }}
 {{- end }}
 {{- if ($metrics.prometheusRule).enabled }}
 ---
@@ -37,6 +41,7 @@ spec:
     {{- $scope := printf "namespace=%q, job=%q" .Release.Namespace $job }}
     {{- $scoped := replace "redis_script_values{" (printf "redis_script_values{%s, " $scope) $rules | fromYaml }}
     {{- range (first $scoped.groups).rules }}
+      {{- $_ := set . "expr" (regexReplaceAll `^lockfence_lock_\w+` .expr (printf "${0}{%s}" $scope)) }}
       {{- /* A restart raises these counters. The pod has 2 minutes to return, and the silence outlasts a TTL and the alert's window. */}}
       {{- if has .alert (list "LockfenceLeasesExpired" "LockfenceRepliesUnconfirmed") }}
         {{- $_ := set . "expr" (printf "%s unless on (job) redis_uptime_in_seconds{%s} < 600" .expr $scope) }}
@@ -46,4 +51,17 @@ spec:
     {{- $rules = toYaml $scoped }}
   {{- end }}
   {{- trim $rules | nindent 2 }}
+{{- end }}
+{{- if ($metrics.dashboard).enabled }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ printf "%s-dashboard" $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
+  {{- /* The sidecar of Grafana's chart looks for this label by default. */}}
+  {{- $labels := merge (dict "grafana_dashboard" "1") (include "lockfence.labels" . | fromYaml) }}
+  labels: {{- mergeOverwrite $labels ($metrics.dashboard.labels | default dict) | toYaml | nindent 4 }}
+data:
+  lockfence.json: {{ .Files.Get "monitoring/dashboard.json" | toJson }}
 {{- end }}
