@@ -4,8 +4,8 @@
 -- The flags let it run on a disconnected replica with replica-serve-stale-data no.
 local MINUTE_MS = 60 * 1000
 
--- More than LOCK.TOP has, because a lock with a hung holder can rank last.
-local ALL_ENTRIES = 1000
+-- The size of LOCK.TOP's table. A lock with a hung holder can rank last.
+local ALL_ENTRIES = 512
 
 -- Each metric exports the locks with the highest values, at most `locks` of them. Every new name is a new series in
 -- Prometheus, so a value below `least` is left out. The metrics for alerts have more room, because leaders also rank high.
@@ -32,13 +32,13 @@ local LOCK_METRICS = {
   },
   {
     name = 'held_ms', locks = 100, least = MINUTE_MS,
-    value = function(entry) return entry['holder'] and entry['turned-away-ms'] < 10 * MINUTE_MS and entry['held-ms'] or 0 end,
+    value = function(entry) return entry['turned-away-ms'] < 10 * MINUTE_MS and entry['held-ms'] or 0 end,
   },
 }
 
 -- Valid UTF-8, without control characters and the backslash.
 local PRINTABLE = {
-  '^[\32-\91%\93-\126]+',
+  '^[\32-\91%]\94-\126]+',
   '^\194[\160-\191]',
   '^[\195-\223][\128-\191]',
   '^\224[\160-\191][\128-\191]',

@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
-from support import WAIT_SECONDS, Server, documented, free_port, running, wait_for
+from support import ROOT, WAIT_SECONDS, Server, documented, free_port, running, wait_for
 
 PAGE = "monitoring.md"
 
@@ -21,6 +21,11 @@ PAGE = "monitoring.md"
 def get(address: str, path: str) -> str:
     with build_opener(ProxyHandler({})).open(f"http://{address}{path}", timeout=WAIT_SECONDS) as reply:
         return reply.read().decode()
+
+
+def documented_permissions() -> list[str]:
+    [row] = re.findall(r"^\| the exporter script .*", (ROOT / "docs/permissions.md").read_text(), re.MULTILINE)
+    return " ".join(re.findall(r"`([+%].*?)`", row)).split()
 
 
 @contextmanager

@@ -5,8 +5,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from subprocess import PIPE
 
+import pytest
 from clocks import HOUR, LONG_TTL_MS, MINUTE, Clock
-from scraping import PAGE, Prometheus, exported, watching
+from scraping import PAGE, Prometheus, documented_permissions, exported, watching
 from support import WAIT_SECONDS, Server, documented, running, sh
 
 LABELS = {
@@ -83,6 +84,17 @@ def test_names_that_are_truncated_alike_show_the_longer_hold(usr: Path, shifted_
     assert held_ms >= 3 * HOUR * 1000
 
 
+def test_the_documented_user_sees_the_locks_that_it_may_read(
+    usr: Path, server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("REDIS_USER", "exporter")
+    monkeypatch.setenv("REDIS_PASSWORD", "secret")
+    server.client.execute_command("ACL SETUSER", "exporter", "on", ">secret", *documented_permissions())
+    hold(server, ["lock:a", "private"])
+    be_refused(server, ["lock:a", "private"] * 100)
+    assert list(locks_of("refusals_per_second", exported(usr, server))) == ["lock:a"]
+
+
 def test_a_long_hold_is_reported_for_ten_minutes(usr: Path, shifted_server: Server, clock: Clock) -> None:
     hold(shifted_server, ["lock"])
     clock.advance(HOUR)
@@ -138,4 +150,8 @@ def test_only_a_hung_job_and_a_stuck_lock_fire_beside_a_leader(
             clock.advance(24 * HOUR)
             assert run_cron_line() == ""
             alerts = firing(prometheus)
-    assert alerts == {("LockfenceHolderHung", "lock:nightly"), ("LockfenceLockStuck", "lock:leaderboard")}
+    assert alerts == {
+        ("LockfenceHolderHung", "lock:nightly"),
+        ("LockfenceHolderHung", "lock:leaderboard"),
+        ("LockfenceLockStuck", "lock:leaderboard"),
+    }

@@ -7,8 +7,8 @@ import sys
 from subprocess import PIPE
 
 import pytest
-from scraping import PAGE, exported, watching
-from support import MODULE, ROOT, WAIT_SECONDS, documented, redis_server, running, sh, wait_for
+from scraping import PAGE, documented_permissions, exported, watching
+from support import MODULE, WAIT_SECONDS, documented, redis_server, running, sh, wait_for
 
 OF_THE_SCRIPT = {"lockfence_loaded", "lockfence_link_down", "lockfence_top_readable", "lockfence_named_stuck_ms"}
 
@@ -54,11 +54,10 @@ def test_the_exporter_logs_in_with_the_password_from_its_environment(usr, server
 def test_the_script_runs_on_a_full_replica_with_the_documented_permissions(usr, server, tmp_path, monkeypatch):
     monkeypatch.setenv("REDIS_USER", "exporter")
     monkeypatch.setenv("REDIS_PASSWORD", "secret")
-    permissions = re.search(r"\| the exporter script \| `(.*?)`", (ROOT / "docs/permissions.md").read_text())[1]
     with redis_server(tmp_path) as primary:
         server.client.replicaof("127.0.0.1", primary.port)
         server.client.config_set("maxmemory", 1)
-        server.client.execute_command("ACL SETUSER", "exporter", "on", ">secret", *permissions.split())
+        server.client.execute_command("ACL SETUSER", "exporter", "on", ">secret", *documented_permissions())
         values = exported(usr, server)
     assert values["lockfence_loaded"] == values["lockfence_top_readable"] == 1
 
