@@ -59,9 +59,13 @@ class Prometheus:
     def values(self, expression: str) -> list[float]:
         return [value for _, value in self.series(expression)]
 
+    def next_scrape(self) -> float:
+        """Waits for a new scrape, and returns its time."""
+        return self._wait_for_new(lambda: self.values("timestamp(up)")[0])
+
     def catch_up(self) -> None:
         """Waits until a new scrape has passed through the recording rules, and then through the alerts."""
-        self._wait_for_new(lambda: self.values("timestamp(up)")[0])
+        self.next_scrape()
         for group in ("lockfence-histograms", "lockfence-locks", "lockfence-alerts"):
             self._wait_for_new(lambda group=group: self._last_evaluation(group))
 
@@ -70,9 +74,10 @@ class Prometheus:
         return datetime.fromisoformat(group["lastEvaluation"]).timestamp()
 
     @staticmethod
-    def _wait_for_new(last_start: Callable[[], float]) -> None:
+    def _wait_for_new(last_start: Callable[[], float]) -> float:
         now = time.time()
         wait_for(lambda: last_start() > now)
+        return last_start()
 
 
 @contextmanager

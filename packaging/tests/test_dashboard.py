@@ -63,8 +63,8 @@ def choose_variables(dashboard: dict[str, Any], prometheus: Prometheus) -> dict[
 
 
 def read_panels(dashboard: dict[str, Any], prometheus: Prometheus, variables: dict[str, str]) -> dict[str, Any]:
-    """Each panel's values by their legends, at the last scrape, so that Prometheus extrapolates no rate."""
-    [scraped] = prometheus.values("timestamp(up)")
+    """Each panel's values by their legends, at the time of a scrape, so that Prometheus extrapolates no rate."""
+    scraped = prometheus.next_scrape()
     panels: dict[str, Any] = {}
     for panel in dashboard["panels"]:
         for target in panel.get("targets", []):
