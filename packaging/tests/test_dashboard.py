@@ -35,8 +35,6 @@ class Between:
         return self.low * 0.999 <= value <= self.high * 1.001
 
 
-# Older versions of Grafana cannot read the newer format.
-@pytest.mark.filterwarnings("ignore:Prefer using dashboardv2")
 def test_the_file_is_what_the_sdk_builds_and_reads() -> None:
     text = (SOURCE / "dashboard.json").read_text()
     assert sh('"$PYTHON" dashboard.py', SOURCE, PYTHON=sys.executable) == text
