@@ -62,7 +62,7 @@ impl<T> IndexMut<NodeId> for PerNode<T> {
 /// own share.
 #[must_use]
 pub fn order<N: AsRef<[u8]>>(lock: &[u8], names: &[N]) -> Vec<NodeId> {
-    let mut ranked: Vec<(u64, &[u8], NodeId)> = names
+    let mut ranked: SmallVec<[(u64, &[u8], NodeId); 5]> = names
         .iter()
         .enumerate()
         .map(|(node, name)| (rank(lock, name.as_ref()), name.as_ref(), NodeId(node)))

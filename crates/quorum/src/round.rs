@@ -12,6 +12,7 @@
 use lockfence_core::clock::Instant;
 use lockfence_core::ids::Mode;
 use lockfence_core::limits;
+use smallvec::SmallVec;
 
 use crate::message::{Command, Contention, Failure, FailureKind, Outbox, OwnerId, Reply, SendId};
 use crate::nodes::{NodeId, PerNode};
@@ -336,7 +337,8 @@ impl Round {
 
     /// The lowest token such that a majority of the nodes are at or below it.
     fn lowest_for_majority(&self, token: impl Fn(&Ballot) -> Option<u64>) -> Option<u64> {
-        let mut tokens: Vec<u64> = self.ballots.iter().filter_map(|(_, ballot)| token(ballot)).collect();
+        let mut tokens: SmallVec<[u64; 5]> =
+            self.ballots.iter().filter_map(|(_, ballot)| token(ballot)).collect();
         tokens.sort_unstable();
         tokens.get(self.settings.majority().checked_sub(1)?).copied()
     }

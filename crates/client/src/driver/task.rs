@@ -25,8 +25,10 @@ impl Task {
     fn poll(self: Arc<Self>) {
         let (waker, mut slot) = (Waker::from(self.clone()), self.future.lock());
         let Some(future) = &mut *slot else { return };
+        // tokio's budget for the task that lends its thread must not put off a request, or hide a reply.
+        let mut future = unconstrained(future);
         // A panic must not end the thread that renews all other locks.
-        let poll = AssertUnwindSafe(|| future.as_mut().poll(&mut Context::from_waker(&waker)));
+        let poll = AssertUnwindSafe(|| Pin::new(&mut future).poll(&mut Context::from_waker(&waker)));
         if !matches!(panic::catch_unwind(poll), Ok(Poll::Pending)) {
             *slot = None;
         }
@@ -51,8 +53,7 @@ impl Wake for Task {
 
 /// Starts a task. It runs up to its first wait before this returns, so its first request precedes the caller's next one.
 pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
-    // tokio's budget for the task that lends its thread must not put off a request, or hide a reply.
-    let future: BoxFuture<'static, ()> = Box::pin(unconstrained(future));
+    let future: BoxFuture<'static, ()> = Box::pin(future);
     let _turn = Turn::begin();
     Arc::new(Task { future: Mutex::new(Some(future)), keeper: Keeper::current() }).poll();
 }

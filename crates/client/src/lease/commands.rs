@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use lockfence_core::clock::Instant;
 use lockfence_core::ids::Mode;
 use lockfence_quorum::{Command, Failure, FailureKind, KEEP_MS, NodeId, OwnerId, Reply};
@@ -28,31 +30,37 @@ pub(super) struct Manner {
 }
 
 impl Lock {
-    /// Sends `command` to `node`.
-    pub(super) async fn ask(
+    /// Sends `command` to `node`. Each kind has a future of its own, so that the common ones stay small and quick to allocate.
+    pub(super) fn ask(
         &self,
         node: NodeId,
         command: Command,
         answer_by: Option<Instant>,
         manner: Manner,
-    ) -> Reply {
+    ) -> BoxFuture<'_, Reply> {
         let rest_ms = manner.stays_until.map_or(0, |until| until.left_ms(clock::mono()));
-        // The rarer requests are in boxes, so that the futures of the others stay small.
-        let reply = match command {
-            Command::Release { owner } if rest_ms > 0 => Box::pin(self.let_stay(node, owner, rest_ms)).await,
+        let encode = if manner.is_brief { LockRequest::brief_command } else { LockRequest::command };
+        let waits = matches!(command, Command::Acquire { wait_ms: Some(_), .. });
+        let kind = if waits { self.waiting(answer_by) } else { Kind::Plain(self.held_for) };
+        let noted = move |reply| self.noted(node, Some(command), reply);
+        let parsed = move |answer| noted(wire::reply(command, answer));
+        match command {
+            Command::Release { owner } if rest_ms > 0 => {
+                Box::pin(self.let_stay(node, owner, rest_ms).map(noted))
+            }
             Command::Extend { .. } | Command::Resume { .. } => {
                 let ttl_ms = self.renews_for_ms.load(Ordering::Relaxed);
                 let cmd = LockRequest { ttl_ms, ..self.request.clone() }.command(command);
-                Box::pin(self.extend(node, command, cmd)).await
+                Box::pin(self.extend(node, command, cmd).map(noted))
+            }
+            Command::Acquire { waited_ms: Some(_), .. } => {
+                Box::pin(self.send_acquire(kind, node, command, encode).map(parsed))
             }
             _ => {
-                let encode = if manner.is_brief { LockRequest::brief_command } else { LockRequest::command };
-                let waits = matches!(command, Command::Acquire { wait_ms: Some(_), .. });
-                let kind = if waits { self.waiting(answer_by) } else { Kind::Plain(self.held_for) };
-                wire::reply(command, self.send_command(kind, node, command, encode).await)
+                let cmd = encode(&self.request, command);
+                Box::pin(self.send_as(kind, Role::of(command), node, [cmd]).map(parsed))
             }
-        };
-        self.noted(node, Some(command), reply)
+        }
     }
 
     /// Sends a waiting request with `KEEP`. If no connection is free for waiting, it only renews the queue position.
@@ -64,14 +72,14 @@ impl Lock {
     ) -> Reply {
         let keeping =
             |request: &LockRequest, command| request.command(command).arg("KEEP").arg(KEEP_MS).take();
-        let answer = self.send_command(self.waiting(answer_by), node, command, keeping).await;
+        let answer = self.send_acquire(self.waiting(answer_by), node, command, keeping).await;
         let reply = match (answer, command) {
             (Err(failure), Command::Acquire { owner, min_token, waited_ms, .. })
                 if failure.kind == FailureKind::Refused =>
             {
                 let poll = Command::Acquire { owner, min_token, wait_ms: None, waited_ms };
                 let pass = self.client.polls.enter().await;
-                let answer = self.send_command(Kind::Plain(self.held_for), node, poll, keeping).await;
+                let answer = self.send_acquire(Kind::Plain(self.held_for), node, poll, keeping).await;
                 let reply = wire::reply(command, answer);
                 drop(pass.and_then(|pass| pass.after(&reply, 1)));
                 reply
@@ -82,7 +90,7 @@ impl Lock {
     }
 
     /// Sends `command`, and repeats it without `WAITED` if the node's module refuses that.
-    async fn send_command(
+    async fn send_acquire(
         &self,
         kind: Kind,
         node: NodeId,

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use futures_channel::mpsc;
 use lockfence_quorum::{Grant, OwnerId, Released};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::exit;
 use super::lock::Lock;
@@ -48,18 +49,13 @@ impl Holding {
         let _turn = Turn::begin();
         if !self.lock.lease.is_inherited() {
             // After its end, the task takes no orders.
-            let _ = self.orders.send(order);
+            let _ = self.orders.unbounded_send(order);
         }
     }
 
     /// Waits until the lock is no longer held.
-    pub(crate) async fn lost(&self) -> Lost {
-        tokio::select! {
-            biased;
-            reason = self.lock.lease.ended() => reason,
-            // Without a reason, the task has panicked.
-            () = self.orders.closed() => self.lock.lease.loss().unwrap_or(Lost::Expired),
-        }
+    pub(crate) fn lost(&self) -> impl Future<Output = Lost> {
+        self.lock.lease.ended()
     }
 
     pub(crate) async fn extend(&self) -> Result<(), Error> {

@@ -4,9 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_channel::mpsc;
+use futures_util::StreamExt as _;
 use lockfence_core::clock::{Instant, sooner};
 use lockfence_quorum::{Context, Grant, Hold, WaitLimit};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use super::acquire::{Acquire, Caller};
 use super::client_state::{CALLS_MAX, ClientState};
@@ -87,7 +89,8 @@ pub(super) async fn keep<'l>(
     mut busy: watch::Receiver<()>,
 ) {
     logging::event!(DEBUG, [token = grant.token], token, "granted");
-    let (mut renewal, (sender, mut orders)) = (Renewal::new(lock, &grant, run), mpsc::unbounded_channel());
+    let (mut renewal, (sender, mut orders)) = (Renewal::new(lock, &grant, run), mpsc::unbounded());
+    let _if_panicked = EndsLease(lock);
     // If the application has dropped its future, this drops the `Holding`, which orders the release.
     drop(caller.send(Ok(Holding::new(lock.clone(), &grant, sender))));
     let end = renewal.hold(&mut orders).await;
@@ -118,7 +121,7 @@ pub(super) async fn keep<'l>(
 
 async fn release_order(orders: &mut Orders) -> Option<Request> {
     loop {
-        if let Order::Release(request) = orders.recv().await? {
+        if let Order::Release(request) = orders.next().await? {
             return Some(request);
         }
     }
@@ -130,6 +133,15 @@ fn lose(lock: &Lock, why: Lost) {
     lock.lease.logged_at.get_or_init(logging::count);
     lock.client.count(|stats| &mut stats.lost);
     lock.lease.end(why);
+}
+
+/// Tells the application that nothing renews its lock, if the task ends without another reason.
+struct EndsLease<'l>(&'l Lock);
+
+impl Drop for EndsLease<'_> {
+    fn drop(&mut self) {
+        self.0.lease.end(Lost::Expired);
+    }
 }
 
 /// How a hold ends.
@@ -169,7 +181,7 @@ impl<'l> Renewal<'l> {
             self.hold.space_checks(self.lock.client.held.load(Ordering::Relaxed));
             tokio::select! {
                 biased;
-                order = orders.recv() => match order {
+                order = orders.next() => match order {
                     Some(Order::Extend(tell)) => self.extend(tell),
                     Some(Order::Release(request)) => return End::Released(request),
                     None => return End::Detached,

@@ -66,7 +66,7 @@ impl<'l> Run<'l> {
         let (id, waits, reply): (_, _, BoxFuture<'l, Reply>) = match effect {
             Effect::Send { id, node, command, answer_by } => {
                 let waits = matches!(command, Command::Acquire { wait_ms: Some(_), .. });
-                (id, waits, Box::pin(lock.ask(node, command, answer_by, manner)))
+                (id, waits, lock.ask(node, command, answer_by, manner))
             }
             Effect::Keep { id, node, command, answer_by } => {
                 (id, true, Box::pin(lock.ask_keeping(node, command, answer_by)))

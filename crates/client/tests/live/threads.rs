@@ -235,7 +235,8 @@ fn a_waker_that_panics_does_not_end_the_renewals() {
     struct Panics;
     impl std::task::Wake for Panics {
         fn wake(self: std::sync::Arc<Self>) {
-            panic!("the executor has shut down");
+            // Without the panic hook, whose backtrace can take longer than the TTL.
+            std::panic::resume_unwind(Box::new("the executor has shut down"));
         }
     }
     let Ok(url) = env::var(URL) else {

@@ -93,9 +93,14 @@ fn an_acquire_that_gives_up_reports_an_outage_and_leaves_no_lease() {
 #[test]
 fn a_waiter_on_one_server_retries_with_the_same_owner() {
     let (servers, relays, locks) = relayed(1);
-    cmd!(servers[0].connect(), "LOCK.ACQUIRE", "lock", "other", 300).token();
+    cmd!(servers[0].connect(), "LOCK.ACQUIRE", "lock", "other", 600_000).token();
     unconfirmed(&relays, "KEEP", 3);
-    run(async { assert_eq!(get(&locks, Options::wait_up_to(LONG)).await.release().await, Released::Ended) });
+    let other = async {
+        until(|| !relays[0].requests("KEEP").is_empty()).await;
+        cmd!(servers[0].connect(), "LOCK.RELEASE", "lock", "other").int()
+    };
+    let waiter = async { get(&locks, Options::wait_up_to(LONG)).await.release().await };
+    assert_eq!(run(async { tokio::join!(waiter, other) }), (Released::Ended, 1));
     let requests = relays[0].requests("KEEP");
     assert!(requests.len() > 3 && requests.iter().all(|words| words[2] == requests[0][2]), "{requests:?}");
     assert!(is_free(&servers[0]));
