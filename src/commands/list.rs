@@ -32,6 +32,9 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     let words = call.all_args();
     let request = List::parse(&words)?;
     let (ctx, now) = (call.ctx, clock::now().mono);
+    if !ctx.reaches_all_slots() {
+        return Err(Failure::Line("ERR in a cluster, LOCK.LIST cannot run inside MULTI".to_owned()));
+    }
     let viewer = Viewer::of(ctx)?;
     let page = state::with(|state| Page::new(&request, ctx.db(), &state.queues, &state.idle_schedule, now));
     let (cursor, entries) = page.entries(|candidate| look_up(ctx, &viewer, candidate, now));

@@ -27,7 +27,9 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     match Report::parse(&call.all_args())? {
         Report::Show(count) => {
             let viewer = Viewer::of(ctx)?;
-            note_current_holders(ctx, now);
+            if ctx.reaches_all_slots() {
+                note_current_holders(ctx, now);
+            }
             state::with(|state| {
                 let ranked = state.hot_locks.ranked(&state.queues, now).into_iter();
                 let visible = ranked.filter(|row| viewer.may_see(row.db, ctx.string(row.lock).get()));

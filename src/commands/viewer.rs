@@ -18,10 +18,8 @@ pub(super) struct Viewer {
 
 impl Viewer {
     pub(super) fn of(ctx: Ctx) -> Result<Self, Failure> {
-        let user = ctx.calling_user();
-        if user.is_none() && ctx.user_name().is_some() {
-            return Err(Failure::Line(UNKNOWN_USER.to_owned()));
-        }
+        let known = |name: ServerString| User::named(name.get()).ok_or_else(|| UNKNOWN_USER.to_owned());
+        let user = ctx.user_name().map(known).transpose()?;
         Ok(Self { ctx, user, info: ctx.string(info::COMMAND.name.to_bytes()) })
     }
 

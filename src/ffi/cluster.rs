@@ -4,7 +4,16 @@ use std::ffi::CStr;
 
 use redis_module::raw;
 
-use super::ServerStr;
+use super::{Ctx, ServerStr};
+
+impl Ctx {
+    /// Whether the running command can open keys of any slot. In a cluster, newer servers look for every key of a `MULTI` in
+    /// that transaction's slot.
+    pub(crate) fn reaches_all_slots(self) -> bool {
+        let bound = raw::REDISMODULE_CTX_FLAGS_CLUSTER | raw::REDISMODULE_CTX_FLAGS_MULTI;
+        self.flags() & bound != bound
+    }
+}
 
 /// The slot of a key. `None` before Redis 7.4 and Valkey 8.0.
 pub(crate) fn slot_of(key: ServerStr<'_>) -> Option<u32> {

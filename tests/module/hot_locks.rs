@@ -107,6 +107,21 @@ server_tests! {
         assert!(stat(&server, "oldest_wait_ms") < HOUR_MS);
     }
 
+    fn it_answers_while_the_server_loads(kind: ServerKind) {
+        let server = Server::builder(kind).arg("loading-process-events-interval-bytes", 1024).start();
+        let (mut conn, mut loader) = (server.connect(), server.connect());
+        hold(&mut conn, "lock", "alice/1");
+        conn.cmd(request("lock", "bob/1", "")).nil();
+        cmd!(conn, "DEBUG", "POPULATE", 20_000, "key", 20).ok();
+        server.config_set("key-load-delay", "2000");
+        loader.send(["DEBUG", "RELOAD"]);
+        let refusal = wait_until("the load", SOON, || cmd!(conn, "LOCK.LIST", 0), Reply::is_err);
+        refusal.assert_err_prefix("LOADING ");
+        assert_eq!(ranked(&mut conn), ["lock"]);
+        cmd!(conn, "CONFIG", "SET", "key-load-delay", 0).ok();
+        loader.recv(SOON).ok();
+    }
+
     fn the_table_is_bounded_and_keeps_a_hot_lock(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();

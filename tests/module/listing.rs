@@ -141,7 +141,10 @@ server_tests! {
         let (from, to) = (cluster.owner_index("b"), cluster.owner_index("a"));
         assert_eq!([of_node(to), of_node(from)], [&locks[..1], &locks[1..]]);
         let script = "#!lua flags=no-writes\nreturn #redis.call('LOCK.LIST', 0)[2]";
-        assert_eq!(cmd!(cluster.node(from).connect(), "EVAL", script, 0).int(), 2);
+        let mut conn = cluster.node(from).connect();
+        assert_eq!([cmd!(conn, "EVAL", script, 0).int(), cmd!(conn, "EVAL", script, 1, "b").int()], [2, 2]);
+        let replies = conn.pipeline(&["MULTI", "GET b", "LOCK.LIST 0", "EXEC"].map(words));
+        replies[3].items()[1].assert_err_prefix("ERR in a cluster, LOCK.LIST cannot run inside MULTI");
         cluster.move_slot(key_slot(b"b"), from, to);
         assert_eq!([of_node(to), of_node(from)], [&locks[..2], &locks[2..]]);
         if kind.valkey_at_least(9, 0) || kind.redis_at_least(8, 4) {

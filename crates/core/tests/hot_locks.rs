@@ -1,7 +1,8 @@
 //! The table of `LOCK.TOP`: what its window covers, and which locks stay in it.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
-use lockfence_core::clock::{Instant, Ttl};
+use lockfence_core::clock::{Instant, Now, Ttl};
+use lockfence_core::codec::Changes;
 use lockfence_core::event::{Event, Lease};
 use lockfence_core::hot_locks::{Counts, HotLocks, Obstacle, Row, Setback};
 use lockfence_core::ids::Mode;
@@ -10,6 +11,9 @@ use lockfence_core::lock::Lock;
 use lockfence_core::notice::Notice;
 use lockfence_core::owner::OwnerName;
 use lockfence_core::queue::Waiter;
+use lockfence_core::request::Acquire;
+use lockfence_core::token::Issuer;
+use lockfence_core::transaction::Transaction;
 use lockfence_core::wait_queues::WaitQueues;
 
 const DAY_MS: u64 = 86_400_000;
@@ -114,6 +118,32 @@ fn a_wait_counts_before_it_ends_however_long_it_lasts() {
     let Row { counts, waiters, .. } = server.row("stuck").unwrap();
     assert_eq!((waiters, counts.waits), (2, 2));
     assert_eq!((counts.waited_us / 1000, counts.longest_us / 1000), (2 * DAY_MS + 1500, DAY_MS + 1500));
+}
+
+#[test]
+fn the_wait_in_a_client_counts_unless_its_owner_holds_or_awaits_the_lock() {
+    let mut server = Server::default();
+    server.enqueue("lock", 0);
+    let transaction = Transaction {
+        lock: &mut held_by(&["holder"], server.now),
+        queue: server.queues.queue_mut(0, b"lock"),
+        issuer: &mut Issuer::default(),
+        now: Now::default(),
+        quarantine_ends: server.now,
+        changes: &mut Changes::default(),
+        answers: &mut Vec::new(),
+    };
+    for (text, expected) in [
+        ("new 1000 WAITED 7", 7),
+        ("new 1000", 0),
+        ("holder 1000 LIMIT 9 WAITED 7", 0),
+        ("owner 1000 WAITED 7", 0),
+        ("owner 1000 SHARED WAITED 7", 7),
+    ] {
+        let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
+        let request = Acquire::parse(&words, 1..=TTL_MS_MAX).unwrap();
+        assert_eq!(transaction.uncounted_wait_ms(&request), expected, "{text}");
+    }
 }
 
 #[test]

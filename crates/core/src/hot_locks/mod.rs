@@ -2,6 +2,7 @@
 //!
 //! Only a wait or a refusal touches it. A wait is counted when it ends. Until then, its time so far is read from its queue.
 
+mod dropped;
 mod window;
 
 use alloc::boxed::Box;
@@ -9,10 +10,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use self::dropped::Dropped;
 pub use self::window::Counts;
 use self::window::Window;
 use crate::clock::Instant;
-use crate::hash::hash;
 use crate::ids::NameHash;
 use crate::limits;
 use crate::lock::Lock;
@@ -26,7 +27,7 @@ const KEPT_PER_MEASURE: usize = limits::TOP_ENTRIES / 5;
 /// The ways in which a lock can stand out: time waited, requests turned away, and the age of its hold.
 const MEASURES: [fn(&Row<'_>) -> u64; 3] = [
     |row| row.counts.waited_us,
-    |row| row.counts.waits + row.counts.refusals,
+    |row| row.counts.waits + row.counts.refusals + u64::from(row.has_returned),
     |row| row.blocker.map_or(0, |blocker| blocker.held_ms),
 ];
 
@@ -90,6 +91,7 @@ pub struct Blocker {
 #[derive(Clone, Copy, Debug)]
 pub struct Row<'a> {
     id: LockId,
+    has_returned: bool,
     /// The database.
     pub db: u32,
     /// The lock's [`shortened`] name.
@@ -111,6 +113,8 @@ struct Entry {
     window: Window,
     blocker: Option<Blocker>,
     last_event: Instant,
+    /// Whether the table has dropped an earlier entry for this lock, which had at least one more event.
+    has_returned: bool,
 }
 
 impl Entry {
@@ -127,6 +131,7 @@ impl Entry {
 #[derive(Debug, Default)]
 pub struct HotLocks {
     entries: BTreeMap<LockId, Box<Entry>>,
+    dropped: Dropped,
     /// When the counting began.
     since: Instant,
 }
@@ -157,6 +162,7 @@ impl HotLocks {
                 window: Window::default(),
                 blocker: None,
                 last_event: now,
+                has_returned: self.dropped.contains(id.1),
             })
         });
         entry.last_event = now;
@@ -175,18 +181,16 @@ impl HotLocks {
     /// Drops many entries at once, so that a flood of names costs little for each.
     #[cold]
     fn make_room<H: Copy + Ord>(&mut self, queues: &WaitQueues<H>, now: Instant) {
-        // Ties fall differently each time, so that a lock with one event has a chance to stay until its second.
-        let luck = |row: &Row<'_>| hash(row.id.1.0, &now.micros().to_le_bytes());
         let rows: Vec<Row<'_>> = self.rows(queues, now).collect();
         let mut kept = BTreeSet::new();
         for measure in MEASURES {
-            let mut ranks: Vec<_> =
-                rows.iter().map(|row| (Reverse(measure(row)), luck(row), row.id)).collect();
+            let mut ranks: Vec<_> = rows.iter().map(|row| (Reverse(measure(row)), row.id)).collect();
             if ranks.len() > KEPT_PER_MEASURE {
                 ranks.select_nth_unstable(KEPT_PER_MEASURE);
             }
-            kept.extend(ranks.into_iter().take(KEPT_PER_MEASURE).map(|(.., id)| id));
+            kept.extend(ranks.into_iter().take(KEPT_PER_MEASURE).map(|(_, id)| id));
         }
+        self.entries.keys().filter(|id| !kept.contains(id)).for_each(|(_, hash)| self.dropped.insert(*hash));
         self.entries.retain(|id, _| kept.contains(id));
     }
 
@@ -218,6 +222,7 @@ impl HotLocks {
             let waits = waiting.map(|waiter| Counts::wait(waiter.whole_wait_us(now)));
             Some(Row {
                 id,
+                has_returned: entry.has_returned,
                 db,
                 lock: &entry.lock,
                 counts: waits.fold(entry.window.total(now), Counts::plus),
