@@ -61,7 +61,7 @@ impl<'a> Hot<'a> {
         let failed = running.filter_map(|(at, _)| Some((&at.node, at.answer.as_ref().err()?)));
         let messages = failed.map(|(node, error)| match error.kind() {
             CauseKind::UnknownCommand => {
-                format!("no wait statistics from {node}: upgrade its module for LOCK.TOP")
+                format!("no wait statistics from {node}: upgrade the module on each of its primaries")
             }
             _ => format!("no wait statistics from {}", of_server(&NodeError::new(node, error.clone()))),
         });

@@ -142,7 +142,7 @@ fn contention(entry: &Contention) -> Value {
         "longest_ms": ms(entry.longest),
         "refusals": entry.refusals,
         "timeouts": entry.timeouts,
-        "holder": blocker.map(|blocker| &blocker.holder),
+        "holder": blocker.map(|blocker| from_bytes(&blocker.holder)),
         "held_ms": blocker.map(|blocker| ms(blocker.held)),
         "turned_away_ms": blocker.map(|blocker| ms(blocker.ago)),
     })

@@ -58,10 +58,7 @@ impl Overview {
         ];
         let servers =
             self.is_quorum().then(|| or_dash(lease.map(|lease| format!("{}/{}", lease.nodes, self.servers))));
-        Row::new(
-            tone(lock),
-            cells.into_iter().chain(servers).chain(further.into_iter().take(self.further.len())),
-        )
+        Row::new(tone(lock), cells.into_iter().chain(servers).chain(further))
     }
 
     /// `None` if no server has answered: a heading alone would say that there are no locks.

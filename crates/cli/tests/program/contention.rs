@@ -304,10 +304,35 @@ fn a_user_with_the_permissions_of_2_0_0_gets_no_figures() {
 }
 
 #[test]
+fn a_user_that_may_not_read_locks_gets_an_error_instead_of_an_empty_list() {
+    let server = server();
+    let mut conn = server.connect();
+    hold(&mut conn, "lock:a", "web");
+    hold(&mut conn, "private", "web");
+    cmd!(conn, "ACL", "SETUSER", "ops", "on", ">secret", "~*", "+@all", "-lock.info").ok();
+    let url = format!("redis://ops:secret@127.0.0.1:{}", server.port());
+    for args in ["ls", "watch -c 1"] {
+        end(at(&url).args(args.split(' '))).code(125).says("lock.info");
+    }
+    cmd!(conn, "ACL", "SETUSER", "ops", "(+lock.info ~lock:*)").ok();
+    assert_eq!(column(&ran(at(&url), "ls"), "LOCK"), ["lock:a"]);
+}
+
+#[test]
+fn json_spells_a_holder_alike_in_locks_and_top() {
+    let server = server();
+    let mut conn = server.connect();
+    cmd!(conn, "LOCK.ACQUIRE", "lock", b"web\xff/secret", 600_000).token();
+    refused(&mut conn, "lock");
+    let update = ran(lockfence([&server]), "watch -c 1 --json").json();
+    assert_eq!([&update["locks"][0]["holder"], &update["top"][0]["holder"]], [r"web\xff"; 2]);
+}
+
+#[test]
 #[ignore = "long: make test-all"]
 fn module_2_0_0_gives_no_figures() {
     let server = Server::builder(ServerKind::System).module(released_module("dbb2652d")).start();
-    assert_works_without_new_commands(&server, &server.url(), "upgrade its module");
+    assert_works_without_new_commands(&server, &server.url(), "upgrade the module");
 }
 
 #[test]

@@ -102,6 +102,7 @@ fn other_subcommands() {
     check(&[
         (0, "build7", "lockfence ls 'l[ao]c?*'"),
         (0, "\nold ", "lockfence ls --all"),
+        // upgrading.md lists the further columns of `watch`.
         (
             0,
             "LOCK STATE MODE HOLDER HELD LEFT WAITERS\nlock held exclusive build7",

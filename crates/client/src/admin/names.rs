@@ -46,8 +46,7 @@ impl<'p> Search<'p> {
 
     /// Adds the names on the node's primaries to those of the other nodes.
     pub(super) async fn add(&self, node: &Node) -> Result<(), NoAnswer> {
-        // Without the module, SCAN would return an empty list instead of an error.
-        self.check_module(node).await?;
+        self.check_readable(node).await?;
         if !self.pattern.iter().any(|byte| br"*?[\".contains(byte)) {
             self.names.lock().insert(self.pattern.to_vec());
             return Ok(());
@@ -58,13 +57,14 @@ impl<'p> Search<'p> {
         Ok(())
     }
 
-    async fn check_module(&self, node: &Node) -> Result<(), NoAnswer> {
-        match node.send(Request::plain([b"LOCK.INFO", self.pattern], self.within), self.pattern).await? {
-            Value::ServerError(error) if wire::failure(&error).is(CauseKind::UnknownCommand) => {
-                Err(wire::failure(&error).into())
-            }
-            _ => Ok(()),
-        }
+    /// `SCAN` without the module, and `LOCK.LIST` for a user without `LOCK.INFO`, return an empty list instead of an error.
+    async fn check_readable(&self, node: &Node) -> Result<(), NoAnswer> {
+        let request = Request::plain([b"LOCK.INFO", self.pattern], self.within);
+        let Value::ServerError(error) = node.send(request, self.pattern).await? else { return Ok(()) };
+        let failure = wire::failure(&error);
+        let hides_locks = failure.is(CauseKind::UnknownCommand)
+            || (self.scope == Scope::InUse && failure.is(CauseKind::ForbiddenCommand));
+        if hides_locks { Err(failure.into()) } else { Ok(()) }
     }
 
     async fn add_server(&self, server: &Arc<Server>) -> Result<(), NoAnswer> {

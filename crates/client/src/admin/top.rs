@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redis::Value;
 
-use super::ask::{entries_of_primaries, text, time};
+use super::ask::{entries_of_primaries, time};
 use super::state::NoAnswer;
 use crate::transport::node::Node;
 use crate::transport::wire::{bytes, field, number};
@@ -39,8 +39,8 @@ pub struct Contention {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Blocker {
-    /// The holder's name.
-    pub holder: String,
+    /// The holder's name. The server truncates long names.
+    pub holder: Vec<u8>,
     /// How long it had held the lock by then.
     pub held: Duration,
     /// How long ago that was.
@@ -77,7 +77,7 @@ fn entry(value: &Value) -> Option<Contention> {
 
 fn blocker(value: &Value) -> Option<Blocker> {
     Some(Blocker {
-        holder: text(value, "holder")?,
+        holder: bytes(field(value, "holder")?)?.to_vec(),
         held: time(value, "held-ms")?,
         ago: time(value, "turned-away-ms")?,
     })
