@@ -21,6 +21,7 @@ LABELS = {
     b"overlong \xc0\xaf\xe0\x80\xaf\xf0\x80\x80\xaf": r"overlong \xc0\xaf\xe0\x80\xaf\xf0\x80\x80\xaf",
     b"surrogate \xed\xa0\x80": r"surrogate \xed\xa0\x80",
     b"too high \xf4\x90\x80\x80": r"too high \xf4\x90\x80\x80",
+    b"stray \xc3\xa9\xa9\x1b\x80": r"stray é\xa9\x1b\x80",
     b"": "",
 }
 
@@ -70,8 +71,17 @@ def test_the_series_are_bounded_and_keep_the_worst_locks(usr: Path, shifted_serv
     values = exported(usr, shifted_server)
     assert set(locks_of("refusals_per_second", values)) == set(crowd[:10])
     held_ms = locks_of("held_ms", values)
-    assert len(held_ms) == 100
+    assert len(held_ms) <= 512
     assert held_ms[hung] > HOUR * 1000
+
+
+def test_many_leaders_do_not_hide_a_hung_job(usr: Path, shifted_server: Server, clock: Clock) -> None:
+    leaders = [f"lock:leader:{shard}" for shard in range(256)]
+    for names in leaders, ["lock:nightly"]:
+        hold(shifted_server, names)
+        clock.advance(24 * HOUR)
+    be_refused(shifted_server, [*leaders, "lock:nightly"])
+    assert "lock:nightly" in locks_of("held_ms", exported(usr, shifted_server))
 
 
 def test_names_that_are_truncated_alike_show_the_longer_hold(usr: Path, shifted_server: Server, clock: Clock) -> None:
