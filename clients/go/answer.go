@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -18,6 +19,8 @@ type lastAnswer struct {
 	openSince time.Time     // when the head sent its open request; zero if it has none
 	pool      *pool         // in which the head waits for its turn to ask again; nil until it has been refused
 	next      chan struct{} // closed by the next outcome; nil unless a waiter wants that
+
+	refusesWaited atomic.Bool // whether the server accepts WAITED only from readers
 }
 
 func (a *lastAnswer) setOpen(since time.Time) {

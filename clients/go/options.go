@@ -70,6 +70,8 @@ func Limit(holders int) Option {
 // HoldAtLeast sets the minimum time that the lock stays held, counted from when it is acquired. If you release it
 // sooner, other clients still cannot acquire it until that time has passed. If the process dies before the release, the
 // lock still expires after its [TTL]. Release returns an error if the server does not confirm the time. The default is 0.
+//
+// For the rest of that time, the holder's name has the prefix "finished:".
 func HoldAtLeast(minimum time.Duration) Option {
 	return func(o *options) error {
 		if o.holdAtLeast = minimum; minimum == 0 {

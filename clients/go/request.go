@@ -29,7 +29,6 @@ type request struct {
 	isScript     bool
 	isRepeatable bool // whether it may run twice
 	sharing      sharing
-	leastModule  string // the first version that has its options; empty for oldestModule
 
 	freeSlots *atomic.Int32 // gets a semaphore's number of free slots; nil unless it is an acquire with WITHINFO
 }

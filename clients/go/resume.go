@@ -14,7 +14,7 @@ import (
 var errNotResumable = errors.New("it was already resumed, or it expired or was released or broken, or the server restarted or failed over")
 
 // Resume takes over a lock from the string that [Lock.Detach] returned, keeping its token and TTL. Only the first Resume
-// of a string gets the lock. It needs version 2.0.0 of the module, and otherwise returns [ErrModule].
+// of a string gets the lock.
 //
 // The only options that apply are [Holder], [Observer] and [MaxHold], which counts from now. The other settings come from
 // the string.
@@ -104,9 +104,7 @@ func (l *lease) resume(ctx context.Context, former string) error {
 }
 
 func (l *lease) askToRename(ctx context.Context, former string) *redis.Cmd {
-	rename := repeatable("LOCK.EXTEND", l.name, former, l.ttl.Milliseconds(), "OWNER", l.owner)
-	rename.leastModule = "2.0.0"
-	return l.server.send(ctx, rename)
+	return l.server.send(ctx, repeatable("LOCK.EXTEND", l.name, former, l.ttl.Milliseconds(), "OWNER", l.owner))
 }
 
 // failedResumes is shared by the whole process, because a retry may use a new client.

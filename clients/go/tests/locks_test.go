@@ -116,6 +116,49 @@ func TestHoldAtLeast(t *testing.T) {
 	equal(t, s.count("past", "holders"), 0)
 }
 
+func holderOf(t *testing.T, locks *lockfence.Lockfence, name string) string {
+	t.Helper()
+	info, err := locks.Info(background, name)
+	must(t, err)
+	return info.Holder
+}
+
+func TestOnlyAReleaseMarksAMinimumTimeAsFinished(t *testing.T) {
+	s := startServer(t, "lockfence.min-ttl-ms 600000")
+	locks := s.locks(t, anHour, lockfence.HoldAtLeast(time.Minute), lockfence.Holder("web/1"))
+	must(t, take(t, locks, "single").Release(background))
+	group, err := locks.AcquireAll(background, []string{"a", "b", "c"})
+	must(t, err)
+	must(t, group.Release(background))
+
+	text, err := take(t, locks, "resumed").DetachFor(background, time.Minute)
+	must(t, err)
+	equal(t, holderOf(t, locks, "resumed"), "web/1")
+	resumed, err := locks.Resume(background, text)
+	must(t, err)
+	must(t, resumed.Release(background))
+
+	for _, name := range []string{"single", "a", "b", "c", "resumed"} {
+		equal(t, holderOf(t, locks, name), "finished:web/1")
+	}
+}
+
+func TestTheLongestHolderNameMakesRoomForTheMark(t *testing.T) {
+	locks := startServer(t).locks(t, lockfence.HoldAtLeast(time.Hour), lockfence.Holder("x"+strings.Repeat("ü", 239)))
+	must(t, take(t, locks, "a").Release(background))
+	equal(t, holderOf(t, locks, "a"), "finished:x"+strings.Repeat("ü", 234))
+}
+
+func TestAMarkWhoseReplyIsLostShowsNoLoss(t *testing.T) {
+	s, w := startServer(t), new(wire)
+	locks := locksOn(t, redis.NewClient(&redis.Options{Addr: s.address, Dialer: w.dial}), lockfence.Holder("me"))
+	lock := take(t, locks, "a", anHour, lockfence.HoldAtLeast(time.Hour))
+	w.loseReplyTo("finished:")
+	must(t, lock.Release(background))
+	equal(t, s.calls("lock.extend"), 2)
+	equal(t, holderOf(t, locks, "a"), "finished:me")
+}
+
 func TestARefusedMinimumTimeIsAnErrorOfTheRelease(t *testing.T) {
 	s := startServer(t, "lockfence.max-ttl-ms 3600000")
 	locks := s.locks(t, anHour, lockfence.HoldAtLeast(3*time.Hour))
@@ -254,7 +297,7 @@ func TestAModuleThatLacksAnOptionFailsTheRequestAtOnce(t *testing.T) {
 		t.Helper()
 		failsWith(t, err, lockfence.ErrModule)
 		mentions(t, err, `ERR unexpected argument "UNKNOWN"`)
-		equal(t, strings.HasSuffix(err.Error(), ": this request needs a newer lockfence module (1.10.0 or later)"), true)
+		equal(t, strings.HasSuffix(err.Error(), ": this request needs a newer lockfence module (2.0.0 or later)"), true)
 	}
 
 	locks := lacking("KEEP")

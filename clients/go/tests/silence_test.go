@@ -311,32 +311,18 @@ func renewInsteadOfChecking(t *testing.T, s *server) {
 	s.do(t, "ACL", "SETUSER", "default", "-fence.check")
 }
 
-func TestTheMinimumTimeHoldsBeforeAndAfterALateRenewal(t *testing.T) {
+func TestALateRenewalNeitherDelaysNorCutsTheMinimumTime(t *testing.T) {
 	s := startServer(t)
 	hanging := newHangingRenewal(t, s, passOn)
 	lock := take(t, hanging.locks, "a", anHour, lockfence.HoldAtLeast(3*time.Hour))
-	staysLong := func() bool { return s.count("a", "ttl-ms") > (2 * time.Hour).Milliseconds() }
-	go lock.Renew(background)
+	renewing := later(func() (any, error) { return nil, lock.Renew(background) })
 	eventually(t, "the renewal hangs", hanging.began.Load)
-	go lock.Release(background)
-	eventually(t, "the minimum time is set", staysLong)
-	hanging.end()
 	must(t, lock.Release(background))
-	equal(t, s.calls("lock.extend"), 3)
-	equal(t, staysLong(), true)
-}
-
-func TestAMinimumTimeThatIsRefusedAfterALateRenewalIsAnError(t *testing.T) {
-	s := startServer(t)
-	hanging := newHangingRenewal(t, s, passOn)
-	lock := take(t, hanging.locks, "a", anHour, lockfence.HoldAtLeast(3*time.Hour))
-	go lock.Renew(background)
-	eventually(t, "the renewal hangs", hanging.began.Load)
-	go lock.Release(background)
-	eventually(t, "the minimum time is set", func() bool { return s.count("a", "ttl-ms") > (2 * time.Hour).Milliseconds() })
-	s.do(t, "CONFIG", "SET", "lockfence.max-ttl-ms", time.Hour.Milliseconds())
 	hanging.end()
-	mentions(t, lock.Release(background), "ERR ttl-ms")
+	_, err := renewing()
+	failsWith(t, err, lockfence.ErrReleased)
+	equal(t, s.calls("lock.extend"), 2)
+	equal(t, s.count("a", "ttl-ms") > (2*time.Hour).Milliseconds(), true)
 }
 
 // From a login that a failover interrupts, go-redis 9.24 returns the error of a closed client.

@@ -15,6 +15,7 @@ final class LastAnswer {
     private Deadline freshUntil = Deadline.now();
     private Deadline heldUntil = Deadline.now();
     private boolean isHolderOurs;
+    private boolean refusesWaited;
     private List<Object> refusedMode = List.of();
     private CompletableFuture<Void> next = new CompletableFuture<>();
 
@@ -43,6 +44,15 @@ final class LastAnswer {
     synchronized void recordFailure() {
         heldUntil = Deadline.now();
         record();
+    }
+
+    /** This lasts as long as the queue, so a later queue finds out whether the server has been upgraded. */
+    synchronized void recordRefusalOfWaited() {
+        refusesWaited = true;
+    }
+
+    synchronized boolean refusesWaited() {
+        return refusesWaited;
     }
 
     private void record() {

@@ -83,6 +83,8 @@ public final class LockOptions {
      * Sets the minimum time that the lock stays held, counted from when it is acquired. If you release it sooner, other
      * clients still cannot acquire it until that time has passed. If the process dies before the release, the lock
      * still expires after its TTL. The default is zero.
+     *
+     * <p>For the rest of that time, the holder's name has the prefix {@code finished:}.
      */
     public LockOptions holdAtLeast(Duration holdAtLeast) {
         check("holdAtLeast", holdAtLeast, Duration.ZERO);

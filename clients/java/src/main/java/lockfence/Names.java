@@ -38,6 +38,19 @@ final class Names {
         return holder + "/" + HexFormat.of().formatHex(bytes);
     }
 
+    /**
+     * The owner of a lease that stays only for its minimum time, so that nobody takes the job for a hung one. A holder's
+     * name that is too long for the mark loses its end.
+     */
+    static String finished(String owner) {
+        int slash = owner.lastIndexOf('/');
+        String holder = "finished:" + owner.substring(0, slash);
+        while (holder.getBytes(UTF_8).length > MAX_HOLDER_BYTES) {
+            holder = holder.substring(0, holder.offsetByCodePoints(holder.length(), -1));
+        }
+        return holder + owner.substring(slash);
+    }
+
     static String checked(String name) {
         if (name == null || name.isEmpty()) {
             throw new IllegalArgumentException("a lock's name must not be null or empty");

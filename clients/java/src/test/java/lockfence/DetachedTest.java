@@ -143,7 +143,7 @@ class DetachedTest extends Scenario {
         Lockfence locks = connect("jedis", "single", relay.port());
         String text = locks.acquire("a", LONG).detach();
         relay.replaceSuccess("OWNER", "ERR unexpected argument \"OWNER\"", 1);
-        assertContains("module 2.0.0", assertThrowsExactly(LockfenceException.class, () -> locks.resume(text)));
+        assertContains("module (2.0.0", assertThrowsExactly(LockfenceException.class, () -> locks.resume(text)));
     }
 
     @Test

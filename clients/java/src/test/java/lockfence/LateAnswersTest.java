@@ -77,11 +77,12 @@ class LateAnswersTest {
     }
 
     @Test
-    void theMinimumTimeIsSetBeforeAndAfterALateRenewal() {
+    void aLateRenewalNeitherDelaysAReleaseNorShowsALoss() {
         Renewal lease = holdUntil(2100, "LOCK.EXTEND", OPTIONS.holdAtLeast(MINUTE));
-        var unused = clock.schedule(17_900 * SimulatedClock.MS, false, () -> late.complete(1L));
         lease.release();
-        assertEquals(List.of(8000L, 57_000L, 40_000L), ttlsSent);
+        late.complete(0L);
+        assertEquals(List.of(8000L, 57_900L), ttlsSent);
+        assertFalse(lease.loss.isDone());
     }
 
     @Test
@@ -113,12 +114,12 @@ class LateAnswersTest {
     }
 
     @Test
-    void theMinimumTimeOutlastsALateRenewalAfterMaxHoldToo() {
+    void theMinimumTimeIsSetAfterMaxHoldAlthoughARenewalHangs() {
         Renewal lease = holdUntil(2100, "LOCK.EXTEND", OPTIONS);
         lease.limit(OPTIONS.holdAtLeast(MINUTE).maxHold(Duration.ofMillis(400)));
         clock.runUntil(20_000);
-        late.complete(1L);
-        assertEquals(List.of(8000L, 59_100L, 42_100L), ttlsSent);
+        late.complete(0L);
+        assertEquals(List.of(8000L, 59_100L), ttlsSent);
     }
 
     @AfterEach
@@ -128,7 +129,7 @@ class LateAnswersTest {
 
     private Renewal holdUntil(long ms, String command, LockOptions options) {
         commandToHang = command;
-        Renewal lease = Renewal.start(session, "a", "me", 1, options, session.now());
+        Renewal lease = Renewal.start(session, "a", Names.newOwner("me"), 1, options, session.now());
         lease.limit(options);
         clock.runUntil(ms);
         return lease;

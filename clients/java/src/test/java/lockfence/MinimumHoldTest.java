@@ -1,6 +1,7 @@
 package lockfence;
 
 import static lockfence.kit.Checks.assertContains;
+import static lockfence.kit.Checks.eventually;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertSame;
@@ -9,6 +10,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import java.time.Instant;
 import java.util.List;
 import lockfence.kit.EachDriver;
+import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
@@ -16,14 +18,61 @@ import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 
-/** The server refuses the remainder of {@code holdAtLeast}. */
+/** A release leaves the remainder of {@code holdAtLeast} under the mark of a finished job, unless the server refuses it. */
 class MinimumHoldTest extends Scenario {
     private static final LockOptions TOO_LONG = LONG.holdAtLeast(HOUR.multipliedBy(2));
+
+    private static final LockOptions KEPT = LONG.holdAtLeast(HOUR).holder("web/1");
 
     private final RuntimeException jobsError = new IllegalStateException("the job has failed");
 
     private Server limitedServer() throws Exception {
         return server("--lockfence.max-ttl-ms", String.valueOf(HOUR.toMillis()));
+    }
+
+    private static String holderOf(Lockfence locks, String name) {
+        return locks.info(name).orElseThrow().holder();
+    }
+
+    @EachDriver
+    void eachWayToReleaseMarksTheLeaseAsFinished(String driver) throws Exception {
+        Lockfence locks = connect(driver, server());
+        locks.acquire("single", KEPT).close();
+        locks.acquireAll(List.of("a", "b", "c"), KEPT).close();
+        FencedLock reentrant = locks.getLock("reentrant", KEPT);
+        reentrant.lock();
+        reentrant.unlock();
+        for (String name : List.of("single", "a", "b", "c", "reentrant")) {
+            assertEquals("finished:web/1", holderOf(locks, name));
+        }
+
+        String detached = locks.acquire("resumed", KEPT).detach();
+        assertEquals("web/1", holderOf(locks, "resumed"));
+        locks.resume(detached).close();
+        new DefaultLockingTaskExecutor(new LockfenceLockProvider(locks))
+                .executeWithLock((Runnable) () -> {}, new LockConfiguration(Instant.now(), "job", HOUR, HOUR));
+        for (String name : List.of("resumed", "job")) {
+            assertEquals("finished:" + Names.DEFAULT_HOLDER, holderOf(locks, name));
+        }
+    }
+
+    @Test
+    void theLongestHolderNameMakesRoomForTheMark() throws Exception {
+        Lockfence locks = connect("jedis", server());
+        locks.acquire("a", KEPT.holder("abc" + "🔒".repeat(119))).close();
+        assertEquals("finished:abc" + "🔒".repeat(116), holderOf(locks, "a"));
+    }
+
+    @EachDriver
+    void aMarkWhoseReplyIsLostShowsNoLoss(String driver) throws Exception {
+        Server server = server();
+        Proxy proxy = own(new Proxy(server));
+        Lockfence locks = connect(driver, "single", proxy.port());
+        HeldLock lock = locks.acquire("a", KEPT);
+        proxy.loseReplyOf("finished:");
+        lock.close();
+        eventually(() -> server.statistic("cmdstat_lock.extend:calls=") >= 2);
+        assertEquals("finished:web/1", holderOf(locks, "a"));
     }
 
     @EachDriver

@@ -83,7 +83,7 @@ class ReadersTest extends Scenario {
         List<String> requests = ((List<?>) server.send("SLOWLOG", "GET", -1))
                 .stream()
                         .map(entry -> ((List<?>) entry).get(3).toString())
-                        .filter(words -> words.matches(".*ACQUIRE.*(alone|WAITED).*"))
+                        .filter(words -> words.matches(".*ACQUIRE.*(alone|SHARED.*WAITED).*"))
                         .map(words -> words.replaceAll("/\\w+|(?<=WAITED), \\d+", ""))
                         .distinct()
                         .toList();

@@ -133,12 +133,10 @@ class RenewalTest extends Scenario {
                 .locks()
                 .acquire("a", LONG.ttl(Duration.ofSeconds(8)).holdAtLeast(HOUR));
         delayed.await();
-        Task<Object> release = Task.start(Executors.callable(lock::close));
-        eventually(() -> server.count("a", "ttl-ms") > HOUR.toMillis() / 2);
+        lock.close();
         server.send("CONFIG", "RESETSTAT");
         proxy.endDelay();
-        release.result();
-        assertEquals(2, server.statistic("cmdstat_lock.extend:calls="));
+        eventually(() -> server.statistic("cmdstat_lock.extend:calls=") == 1);
         assertTrue(server.count("a", "ttl-ms") > HOUR.toMillis() / 2);
     }
 

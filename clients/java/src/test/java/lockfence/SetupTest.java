@@ -59,7 +59,7 @@ class SetupTest extends Scenario {
         String error = "ERR unexpected argument \"KEEP\"";
         relay.replaceSuccess("KEEP", error, 2);
         assertEquals(
-                error + ": this request needs a newer lockfence module (1.10.0 or later)",
+                error + ": this request needs a newer lockfence module (2.0.0 or later)",
                 assertThrowsExactly(LockfenceException.class, () -> locks.acquire("a", PATIENT))
                         .getMessage());
         assertNames("newer lockfence module", () -> locks.acquire("b", PATIENT));
