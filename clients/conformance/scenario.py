@@ -4,6 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
+from servers import eventually
 from topologies import Cluster, Quorum, Sentinel, Single
 from worker import LARGE, LIBRARIES, Failed
 
@@ -31,6 +32,11 @@ def let_go(worker):
     """Releases a lost lock. Most workers report the loss again."""
     with suppress(Failed):
         worker.release()
+
+
+def await_mark(worker, name, holder=None):
+    """Waits until the worker's lease is marked as finished. A release can return before all servers have it."""
+    eventually(lambda: worker.holder(name=name) == f"finished:{holder or worker.library}")
 
 
 def assert_bursts_work(worker, **arguments):

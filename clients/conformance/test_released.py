@@ -5,7 +5,7 @@ import itertools
 import pytest
 from released_workers import program_of
 from releases import released_module
-from scenario import HOUR, assert_bursts_work, libraries_for, raises
+from scenario import HOUR, assert_bursts_work, await_mark, libraries_for, raises
 from topologies import Quorum, Single, WithReplicaWait, connect
 from worker import LIBRARIES, NODE
 
@@ -110,4 +110,8 @@ def test_new_libraries_work_with_the_released_module(monkeypatch, launch):
     monkeypatch.setenv("LOCKFENCE_MODULE", released_module())
     with WithReplicaWait() as topology:
         for library in LIBRARIES:
-            assert_works_with_replica_wait(topology, launch(library, topology))
+            worker = launch(library, topology)
+            assert_works_with_replica_wait(topology, worker)
+            worker.acquire(name=library, hold_at_least=HOUR)
+            worker.release()
+            await_mark(worker, library)

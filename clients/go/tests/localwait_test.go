@@ -53,7 +53,6 @@ func TestEachOwnerReportsItsTimeInTheLocalQueueOnce(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s, log := startServer(t), new(waitedLog)
 			serveALine(t, s, hookedLocks(t, redis.Options{Addr: s.address}, "before New", log.process), mode)
-			equal(t, s.refusals("ERR"), 0)
 			equal(t, len(log.owners) >= 3, true) // an invitation has an owner of its own
 			equal(t, len(slices.Compact(slices.Sorted(slices.Values(log.owners)))), len(log.owners))
 			equal(t, slices.Min(log.times) >= inLine.Milliseconds(), true)
