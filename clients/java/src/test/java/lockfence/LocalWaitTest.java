@@ -21,10 +21,12 @@ class LocalWaitTest extends Scenario {
 
     @EachDriver
     void eachOwnerReportsItsTimeInTheLocalQueueOnce(String driver) throws Exception {
-        Server server = loggingServer();
+        Server server = server("--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000");
         Lockfence locks = connect(driver, server);
         for (Callable<?> turn : List.of(acquiring(locks, LONG), acquiring(locks, LONG.limit(3)), locking(locks))) {
-            List<Report> reports = serveALine(server, turn);
+            server.send("SLOWLOG", "RESET");
+            serveALine(server, turn);
+            List<Report> reports = reportsTo(server);
             assertTrue(reports.size() >= 3, reports::toString); // an invitation has an owner of its own
             assertEquals(
                     reports.size(),
@@ -35,18 +37,16 @@ class LocalWaitTest extends Scenario {
 
     @EachDriver
     void aQueueStopsSendingWaitedToAModuleThatRefusesIt(String driver) throws Exception {
-        Server server = loggingServer();
+        Server server = server();
         Relay relay = own(new Relay(server));
-        relay.replaceSuccess("WAITED", "ERR WAITED needs SHARED", Integer.MAX_VALUE);
+        relay.refuse("WAITED", "ERR WAITED needs SHARED");
         Lockfence locks = connect(driver, "single", relay.port());
         // Each new queue tries again, because the server may have been upgraded.
         for (Callable<?> turn : List.of(acquiring(locks, LONG), locking(locks), acquiring(locks, LONG))) {
-            assertEquals(1, serveALine(server, turn).size());
+            int before = relay.refusals();
+            serveALine(server, turn);
+            assertEquals(before + 1, relay.refusals());
         }
-    }
-
-    private Server loggingServer() throws Exception {
-        return server("--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000");
     }
 
     private static Callable<?> acquiring(Lockfence locks, LockOptions options) {
@@ -66,8 +66,7 @@ class LocalWaitTest extends Scenario {
     }
 
     /** Lets four waiters through, of which the last three have stood in line. */
-    private static List<Report> serveALine(Server server, Callable<?> turn) throws Exception {
-        server.send("SLOWLOG", "RESET");
+    private static void serveALine(Server server, Callable<?> turn) throws Exception {
         server.occupy("a");
         List<Task<?>> waiters = new ArrayList<>();
         for (int number = 0; number < 4; number++) {
@@ -80,7 +79,6 @@ class LocalWaitTest extends Scenario {
         for (Task<?> waiter : waiters) {
             waiter.result();
         }
-        return reportsTo(server);
     }
 
     private static List<Report> reportsTo(Server server) {

@@ -22,6 +22,9 @@ public final class Relay implements AutoCloseable {
     private String text = "";
     private String replacement = "";
     private int remaining;
+    private String refusedText;
+    private String refusal;
+    private int refusals;
 
     public Relay(Server server) throws IOException {
         Task.start(() -> {
@@ -52,6 +55,16 @@ public final class Relay implements AutoCloseable {
         this.remaining = 1;
     }
 
+    /** From now on, requests with this text get the error, and do not reach the server. */
+    public synchronized void refuse(String text, String error) {
+        refusedText = text;
+        refusal = "-" + error + "\r\n";
+    }
+
+    public synchronized int refusals() {
+        return refusals;
+    }
+
     public synchronized boolean hasReplacedAll() {
         return remaining == 0;
     }
@@ -68,12 +81,24 @@ public final class Relay implements AutoCloseable {
             InputStream replies = new BufferedInputStream(upstream.getInputStream());
             while (!listener.isClosed()) {
                 String request = readValue(requests);
-                upstream.getOutputStream().write(request.getBytes(ISO_8859_1));
-                String reply = replyTo(request, readValue(replies));
+                String reply = refusalOf(request);
+                if (reply == null) {
+                    upstream.getOutputStream().write(request.getBytes(ISO_8859_1));
+                    reply = replyTo(request, readValue(replies));
+                }
                 client.getOutputStream().write(reply.getBytes(ISO_8859_1));
             }
             return null;
         }
+    }
+
+    /** Null if the request may pass. */
+    private synchronized String refusalOf(String request) {
+        if (refusedText == null || !request.contains(refusedText)) {
+            return null;
+        }
+        refusals++;
+        return refusal;
     }
 
     private synchronized String replyTo(String request, String reply) {
