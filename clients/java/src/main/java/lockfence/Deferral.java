@@ -25,6 +25,11 @@ final class Deferral {
     private volatile boolean isAllowed;
     private volatile Deadline plainUntil = Deadline.now();
 
+    interface Transmitter {
+        /** Sends the request in this form. {@code onReply} runs as the reply arrives, and never blocks. */
+        CompletableFuture<Object> transmit(Form form, Runnable onReply);
+    }
+
     Deferral(Receipts receipts) {
         this.receipts = receipts;
     }
@@ -34,17 +39,24 @@ final class Deferral {
         this.isAllowed = isAllowed;
     }
 
-    /** Completes with the usual reply, once the replicas have it. {@code transmit} sends the request in one form. */
-    CompletableFuture<Object> send(Request request, Function<Form, CompletableFuture<Object>> transmit) {
+    /** Completes with the usual reply, once the replicas have it. */
+    CompletableFuture<Object> send(Request request, Transmitter transmitter) {
         if (request.isProbe()) {
-            return transmit.apply(Form.PLAIN);
+            return transmitter.transmit(Form.PLAIN, () -> {});
         }
         // A CONFIRM costs a round trip to the primary, which a lone request would not repay.
         boolean isAmongOthers = open.getAndIncrement() > 0;
         CompletableFuture<Object> result = isAmongOthers && mayDefer(request)
-                ? transmit.apply(Form.DEFERRED).thenCompose(reply -> confirm(request, reply, Background.THREADS))
-                : transmit.apply(Form.PLAIN);
+                ? sendDeferred(request, transmitter)
+                : transmitter.transmit(Form.PLAIN, () -> {});
         return result.whenComplete((usual, failure) -> open.decrementAndGet());
+    }
+
+    private CompletableFuture<Object> sendDeferred(Request request, Transmitter transmitter) {
+        CompletableFuture<Deadline> arrived = new CompletableFuture<>();
+        return transmitter
+                .transmit(Form.DEFERRED, () -> arrived.complete(Deadline.now()))
+                .thenCompose(reply -> confirm(request, reply, arrived.getNow(Deadline.now()), Background.THREADS));
     }
 
     /**
@@ -62,7 +74,8 @@ final class Deferral {
         List<CompletableFuture<Object>> outcomes = new ArrayList<>();
         for (int index = 0; index < requests.size(); index++) {
             Request request = requests.get(index);
-            outcomes.add(replies.get(index).thenCompose(reply -> confirm(request, reply, confirmations::add)));
+            outcomes.add(replies.get(index)
+                    .thenCompose(reply -> confirm(request, reply, Deadline.now(), confirmations::add)));
         }
         confirmations.forEach(Runnable::run);
         outcomes.forEach(Deadline.after(Deadline.FOREVER)::awaitUninterruptibly);
@@ -73,7 +86,7 @@ final class Deferral {
     Object awaitConfirmation(Request confirmation) {
         open.incrementAndGet();
         try {
-            return Background.join(receipts.confirm(confirmation, Runnable::run));
+            return Background.join(receipts.confirm(confirmation, Deadline.now(), Runnable::run));
         } finally {
             open.decrementAndGet();
         }
@@ -87,7 +100,7 @@ final class Deferral {
                 && !receipts.isForbidden();
     }
 
-    private CompletableFuture<Object> confirm(Request request, Object reply, Executor sender) {
+    private CompletableFuture<Object> confirm(Request request, Object reply, Deadline arrived, Executor sender) {
         Object usual = Form.DEFERRED.usualReply(reply);
         if (!Form.isPair(reply)) {
             return CompletableFuture.completedFuture(usual);
@@ -97,7 +110,7 @@ final class Deferral {
             plainUntil = Deadline.after(PLAIN_FOR);
             return CompletableFuture.completedFuture(usual);
         }
-        return receipts.confirm(Request.confirmation(request.key(), ANY_TOKEN, receipt), sender)
+        return receipts.confirm(Request.confirmation(request.key(), ANY_TOKEN, receipt), arrived, sender)
                 .handle((confirmed, failure) -> {
                     if (failure != null) {
                         throw UnavailableException.unconfirmed("request", Background.unwrap(failure));

@@ -296,15 +296,27 @@ final class LettuceDriver implements Driver {
         if (!route.link.isDone()) {
             route.link.completeExceptionally(new TimeoutException("no connection in time"));
         }
-        Function<Form, CompletableFuture<Object>> transmit = form -> transmitAndWait(request, form, route);
         // A confirmation that comes here is the one that Receipts sends for many open requests.
         if (route.link.isCompletedExceptionally() || request.isConfirmation() || request.equals(SpareKeys.READ_SLOTS)) {
-            return Background.join(transmit.apply(Form.PLAIN));
+            LettuceCommand command = new LettuceCommand(request);
+            Object reply = Background.join(transmitAndWait(request, command, route));
+            if (request.isConfirmation()) {
+                command.sentAt().ifPresent(sent -> receipts.noteReply(request, sent, reply));
+            }
+            return reply;
         }
+        Deferral.Transmitter transmitter =
+                (form, onReply) -> transmitAndWait(request, commandOf(request, form, onReply), route);
         Optional<Link> own = isLarge(request) ? borrowForUpload() : Optional.empty();
         return own.isPresent()
                 ? upload(request, own.get(), route)
-                : Background.join(primaryOf(route).deferral.send(request, transmit));
+                : Background.join(primaryOf(route).deferral.send(request, transmitter));
+    }
+
+    private static LettuceCommand commandOf(Request request, Form form, Runnable onReply) {
+        LettuceCommand command = new LettuceCommand(request, form);
+        var unused = command.reply.thenRun(onReply);
+        return command;
     }
 
     private static boolean isLarge(Request request) {
@@ -356,16 +368,16 @@ final class LettuceDriver implements Driver {
 
     /** The route is done. */
     private CompletableFuture<Object> start(Request request, Route route) {
-        Function<Form, CompletableFuture<Object>> transmit = form -> transmit(request, form, route);
         if (route.link.isCompletedExceptionally()) {
-            return transmit.apply(Form.PLAIN);
+            return transmit(request, new LettuceCommand(request), route);
         }
-        return primaryOf(route).deferral.send(request, transmit);
+        return primaryOf(route)
+                .deferral
+                .send(request, (form, onReply) -> transmit(request, commandOf(request, form, onReply), route));
     }
 
     /** The caller's thread keeps the time, so a request needs no timer. */
-    private CompletableFuture<Object> transmitAndWait(Request request, Form form, Route route) {
-        LettuceCommand command = new LettuceCommand(request, form);
+    private CompletableFuture<Object> transmitAndWait(Request request, LettuceCommand command, Route route) {
         LettucePrimary primary = primaryOf(route);
         primary.watch(command);
         CompletableFuture<Object> reply = dispatch(route.link, command, request);
@@ -384,8 +396,7 @@ final class LettuceDriver implements Driver {
         return reply;
     }
 
-    private CompletableFuture<Object> transmit(Request request, Form form, Route route) {
-        LettuceCommand command = new LettuceCommand(request, form);
+    private CompletableFuture<Object> transmit(Request request, LettuceCommand command, Route route) {
         LettucePrimary primary = primaryOf(route);
         primary.watch(command);
         CompletableFuture<Object> reply = dispatch(route.link, command, request);

@@ -1,5 +1,8 @@
 package lockfence;
 
+import static java.util.stream.Collectors.partitioningBy;
+import static java.util.stream.Collectors.toCollection;
+
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -28,7 +31,7 @@ final class Receipts {
 
     private volatile boolean isForbidden;
 
-    private record Result(Request confirmation, CompletableFuture<Object> outcome) {}
+    private record Result(Request confirmation, Deadline arrived, CompletableFuture<Object> outcome) {}
 
     /** {@code call} waits for the reply. */
     Receipts(Function<Request, Object> call, ToIntFunction<byte[]> slotOf) {
@@ -37,17 +40,27 @@ final class Receipts {
     }
 
     /**
-     * Completes as a {@code CONFIRM} of this receipt does that is sent from now on.
+     * Completes as a {@code CONFIRM} of this receipt does that is sent after the result has arrived.
      *
      * @param sender sends it if none is under way. A caller that waits anyway can lend its own thread
      */
-    CompletableFuture<Object> confirm(Request confirmation, Executor sender) {
+    CompletableFuture<Object> confirm(Request confirmation, Deadline arrived, Executor sender) {
         String receipt = confirmation.receipt();
-        Result result = new Result(confirmation, new CompletableFuture<>());
+        Result result = new Result(confirmation, arrived, new CompletableFuture<>());
         if (gather(receipt, result)) {
             sender.execute(() -> confirmGathered(receipt));
         }
         return result.outcome;
+    }
+
+    /**
+     * Takes the reply to a {@code CONFIRM}. Replies arrive in bursts, and the first thread to wake sends it before the others
+     * have handed in their results. It covers those too, which saves them a wait for the replicas.
+     */
+    void noteReply(Request confirmation, Deadline sent, Object reply) {
+        if (isOk(reply)) {
+            takeArrivedBefore(confirmation.receipt(), sent).forEach(result -> result.outcome.complete(reply));
+        }
     }
 
     /** Whether the user has lacked the permission for a {@code CONFIRM}. Nothing is deferred from then on. */
@@ -57,10 +70,14 @@ final class Receipts {
 
     /** Any other reply, such as {@code QUEUED}, does not show that the server has waited for its replicas. */
     static Object requireOk(Object reply) {
-        if (!"OK".equals(reply)) {
+        if (!isOk(reply)) {
             throw new LockfenceException("CONFIRM was not answered with OK");
         }
         return reply;
+    }
+
+    private static boolean isOk(Object reply) {
+        return "OK".equals(reply);
     }
 
     /** Says whether no {@code CONFIRM} was under way. */
@@ -72,6 +89,13 @@ final class Receipts {
 
     private synchronized List<Result> takeGathered(String receipt) {
         return gathered.put(receipt, new ArrayList<>());
+    }
+
+    private synchronized List<Result> takeArrivedBefore(String receipt, Deadline time) {
+        Map<Boolean, List<Result>> byEarliness = gathered.getOrDefault(receipt, List.of()).stream()
+                .collect(partitioningBy(result -> result.arrived.isBefore(time), toCollection(ArrayList::new)));
+        gathered.replace(receipt, byEarliness.get(false));
+        return byEarliness.get(true);
     }
 
     private synchronized boolean endIfNoneGathered(String receipt) {

@@ -67,7 +67,8 @@ class DeferralDecisionsTest {
     private record Confirm(Request request, CompletableFuture<Object> reply) {}
 
     private final List<Confirm> confirms = new CopyOnWriteArrayList<>();
-    private final Deferral deferral = new Deferral(new Receipts(this::awaitAnswer, Arrays::hashCode));
+    private final Receipts receipts = new Receipts(this::awaitAnswer, Arrays::hashCode);
+    private final Deferral deferral = new Deferral(receipts);
 
     private static Section section() throws IOException {
         String text = Files.readString(Programs.ROOT.resolve("clients/conformance/shared/decisions.json"));
@@ -135,6 +136,33 @@ class DeferralDecisionsTest {
     }
 
     @Test
+    void aConfirmationCoversAResultThatArrivedInTimeButWasHandedInLate() throws Exception {
+        connect(MANY);
+        var slowThread = new CompletableFuture<Object>();
+        var early = deferral.send(WRITE, (form, onReply) -> {
+            onReply.run();
+            return slowThread;
+        });
+        var unused = arrive("a", "r1");
+        eventually(() -> confirms.size() == 1);
+        Deadline sent = Deadline.now();
+        slowThread.complete(List.of("r1", "OK"));
+        var late = arrive("a", "r1");
+
+        receipts.noteReply(Request.confirmation("a", 1, "r2"), sent, "OK");
+        receipts.noteReply(confirms.get(0).request, sent, "QUEUED");
+        assertFalse(early.isDone());
+        receipts.noteReply(confirms.get(0).request, sent, "OK");
+        assertEquals("OK", early.getNow(null));
+
+        answer("r1", "OK");
+        eventually(() -> confirms.size() == 2);
+        assertFalse(late.isDone());
+        answer("r1", "OK");
+        assertEquals("OK", late.get());
+    }
+
+    @Test
     void onlyOkConfirms() throws Exception {
         connect(MANY);
         for (Object reply : Arrays.asList("QUEUED", 1L, null, List.of("OK"))) {
@@ -198,7 +226,7 @@ class DeferralDecisionsTest {
     /** The request stays open. */
     private Form formOf(Request request) {
         List<Form> forms = new ArrayList<>();
-        var unused = deferral.send(request, form -> {
+        var unused = deferral.send(request, (form, onReply) -> {
             forms.add(form);
             return new CompletableFuture<>();
         });
@@ -207,7 +235,8 @@ class DeferralDecisionsTest {
 
     private CompletableFuture<Object> arrive(String lock, String receipt) {
         return deferral.send(
-                Request.of("FENCE.WRITE", lock, 7, "key", 1), form -> completedFuture(Arrays.asList(receipt, "OK")));
+                Request.of("FENCE.WRITE", lock, 7, "key", 1),
+                (form, onReply) -> completedFuture(Arrays.asList(receipt, "OK")));
     }
 
     private Object awaitAnswer(Request request) {
