@@ -14,6 +14,7 @@ from lockfence.transport.resp import Parser, pack
 Request = list[bytes]
 
 SKIP_REPLY = pack((b"CLIENT", b"REPLY", b"SKIP"))
+REFUSE = (b"EVAL", b"return redis.error_reply(ARGV[1])", b"0")
 UNCONFIRMED = pack((b"EVAL", b"return redis.error_reply('UNCONFIRMED the replicas are late')", b"0"))
 
 
@@ -24,6 +25,7 @@ class Relay(Proxy):
         self.cuts: Callable[[Request], bool] = lambda latest: False  # the connection breaks, and the reply is lost
         self.before_passing: Callable[[Request], None] = lambda request: None  # it may delay the request
         self.unconfirms: Callable[[Request], bool] = lambda request: False  # it runs, but its reply is UNCONFIRMED
+        self.refuses: Callable[[Request], str | None] = lambda request: None  # it gets this error, and does not run
         self.connections = 0
         super().__init__(server)
 
@@ -49,7 +51,8 @@ class Relay(Proxy):
                     for latest in parser.feed(data):
                         self.requests.append(latest)
                         self.before_passing(latest)
-                        packed = pack(tuple(latest))
+                        error = self.refuses(latest)
+                        packed = pack((*REFUSE, error.encode()) if error else tuple(latest))
                         passed += [SKIP_REPLY, packed, UNCONFIRMED] if self.unconfirms(latest) else [packed]
                     server.sendall(b"".join(passed))
                 if replies and self.cuts(latest):

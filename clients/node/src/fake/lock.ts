@@ -37,11 +37,11 @@ export class MemoryLock {
     return this.#holders;
   }
 
-  /** The token; undefined if the lock is refused. It passes the waiters that have come in the last `waited` ms. */
+  /** The token; undefined if the lock is refused. A reader passes those that have come in the last `waited` ms. */
   acquire(wanted: Wanted, waited: number): number | undefined {
     const own = this.extend(wanted.owner, wanted.ttl);
     const [next] = this.waiters;
-    const isNext = !next || performance.now() - next.since < waited;
+    const isNext = !next || (wanted.mode === 'shared' && performance.now() - next.since < waited);
     return own ?? (isNext && this.#admits(wanted.mode) ? this.#grant(wanted) : undefined);
   }
 

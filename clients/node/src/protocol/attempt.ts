@@ -9,6 +9,7 @@
 import { Head } from './head.js';
 import type { Hints } from './hints.js';
 import { isTimeUp, type WaitLimit, within } from './limit.js';
+import type { LocalWait } from './local-wait.js';
 import { type Effects, type Failure, failure, isUnconfirmed, type Owner, type Reply, type Request } from './message.js';
 import { WAIT_MS, waitInQueue } from './place.js';
 import { Procedure, type Steps } from './procedure.js';
@@ -40,8 +41,8 @@ export interface Plan {
   readonly order: readonly number[];
   /** The lock is probably held. On one server, the attempt then begins in the queue. */
   readonly isContended: boolean;
-  /** For a reader on one server: how many ms it has stood in the local queue. */
-  readonly waited?: number;
+  /** Only if it has stood in the local queue. */
+  readonly localWait?: LocalWait | undefined;
   /** Whether it begins only at the first `onTime`. Its lease and its timeouts count from then. */
   readonly isDelayed?: boolean;
   /** Only on a quorum. */
@@ -53,6 +54,7 @@ type Next = Outcome | number | 'try';
 
 export class Attempt extends Procedure<Outcome> {
   readonly limit: WaitLimit;
+  readonly localWait: LocalWait | undefined;
   readonly #plan: Plan;
   #owner: Owner | undefined;
   #round?: Round;
@@ -71,6 +73,7 @@ export class Attempt extends Procedure<Outcome> {
   constructor(settings: Settings, effects: Effects, plan: Plan, now: number) {
     super(settings, effects, now);
     this.limit = plan.limit;
+    this.localWait = plan.localWait;
     this.#plan = plan;
     this.run(plan.isDelayed ? this.#beginLater() : this.#begin());
   }
@@ -98,6 +101,7 @@ export class Attempt extends Procedure<Outcome> {
   }
 
   override onReply(request: Request, reply: Reply, now: number): void {
+    this.localWait?.onReply(request, reply);
     const stray = this.#strays?.onReply(request, reply);
     if (stray) this.#plan.hints?.onStray(stray.server, stray.owner);
     if (stray || (reply.kind === 'failed' && reply.cause === 'misrouted')) this.run(this.#follow(this.#retreat()), now);
@@ -163,9 +167,9 @@ export class Attempt extends Procedure<Outcome> {
 
   /** Runs a round, and as the head of the queue further ones. */
   *#contend(head?: Head): Steps<Next> {
-    const { limit, order, hints, waited } = this.#plan;
+    const { limit, order, hints } = this.#plan;
     for (;;) {
-      const round = new Round(this, this.#pauses, !head && limit === 'none', head ? 0 : waited);
+      const round = new Round(this, this.#pauses, !head && limit === 'none', order[0]);
       const verdict = yield* this.#decide(round, head);
       if (typeof verdict === 'object') return { kind: 'won', grant: verdict };
       if (verdict === 'outdated') continue;

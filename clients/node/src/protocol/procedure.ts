@@ -1,5 +1,6 @@
 // A state machine that is written as a generator, so that it reads from top to bottom.
 import type { WaitLimit } from './limit.js';
+import type { LocalWait } from './local-wait.js';
 import type { Effects, Machine, Owner, Reply, Request } from './message.js';
 import type { Settings } from './settings.js';
 
@@ -12,7 +13,11 @@ export interface Answer {
 export type Steps<T> = Generator<number | undefined, T, Answer | undefined>;
 
 /** An attempt to get a lock, as its parts see it. */
-export type AttemptView = Procedure<unknown> & { readonly limit: WaitLimit; readonly owner: Owner };
+export type AttemptView = Procedure<unknown> & {
+  readonly limit: WaitLimit;
+  readonly owner: Owner;
+  readonly localWait?: LocalWait | undefined;
+};
 
 export class Procedure<T> implements Machine {
   outcome?: T;

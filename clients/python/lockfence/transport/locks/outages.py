@@ -19,7 +19,7 @@ MOST_GAPS = 1
 """A client that seldom asks is warned all the same, when it finds the server failing for the third time in a row."""
 
 ASKS_FOR_LEASE = (b"LOCK.ACQUIRE", b"LOCK.EXTEND")
-ABOUT_ONE_LOCK = ("WRONGTYPE", "QUEUEFULL", "LOCKLOST", "ERR ttl-ms", "ERR MINTOKEN")
+ABOUT_ONE_LOCK = ("WRONGTYPE", "QUEUEFULL", "LOCKLOST", "ERR ttl-ms", "ERR MINTOKEN", "ERR WAITED")
 ECHO = ", with args beginning with"
 """A server repeats the arguments of a command that it does not know, and a password may be among them."""
 
