@@ -209,7 +209,7 @@ describe('options', { concurrency: 4 }, () => {
       const { locks, others } = await start(t);
       await locks.using('cron', { holdAtLeast: 600_000, holder: 'cron' }, () => {});
       const { ttl, holder } = await others.info('cron');
-      assert(ttl > 500_000 && holder === 'cron');
+      assert(ttl > 500_000 && holder === 'finished:cron');
       await locks.using('short', { holdAtLeast: 50, ttl: 600_000 }, () => {});
       await until(async () => !(await others.info('short')));
 
