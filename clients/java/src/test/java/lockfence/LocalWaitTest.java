@@ -60,8 +60,11 @@ class LocalWaitTest extends Scenario {
         return () -> {
             FencedLock lock = locks.getLock("a", LONG);
             lock.lock();
-            lock.unlock();
-            return null;
+            try {
+                return lock.token();
+            } finally {
+                lock.unlock();
+            }
         };
     }
 
