@@ -9,25 +9,37 @@ export function now(): number {
   return performance.now();
 }
 
-interface Batch {
+/** Alarms that share a timer. */
+interface Group {
   readonly due: number;
   readonly alarms: Set<Alarm>;
-  /** It keeps the process alive only while there are alarms. */
   readonly timer: NodeJS.Timeout;
+}
+
+/** Runs `wake` after the event loop has read the answers that have arrived by `due`. */
+function startTimer(due: number, wake: () => void): NodeJS.Timeout {
+  const ms = Math.min(Math.max(Math.ceil(due - now()), 1), TIMER_MAX_MS);
+  return setTimeout(() => setImmediate(wake), ms);
 }
 
 /** A timer that is cheap to set. It rings after the event loop has read the answers that have arrived. */
 export class Alarm {
-  /** Most alarms are cleared within a moment. So they get a timer only if they are still set when this batch is due. */
-  static #batch?: Batch;
+  /**
+   * Most alarms are cleared within a moment. So they get a timer only if they are still set when this batch is due. It
+   * keeps the process alive only while it has alarms.
+   */
+  static #batch?: Group;
+  /** Alarms that need not keep the process alive, by their time. They ring in one tick, so their requests share a write. */
+  static readonly #groups = new Map<number, Group>();
 
   readonly #ring: () => void;
   readonly #context: Context;
   #due?: number;
   #keepsAlive = true;
-  /** When its batch or its timer is due. */
+  /** When its batch, its group or its own timer is due. */
   #wakesAt?: number;
   #timer?: NodeJS.Timeout;
+  #group?: Group;
 
   constructor(ring: () => void, context = new Context()) {
     this.#ring = ring;
@@ -39,16 +51,13 @@ export class Alarm {
     this.#due = due;
     this.#keepsAlive = keepsAlive;
     this.#wakesAt ??= Alarm.#addToBatch(this);
-    if (due < this.#wakesAt) this.#startTimer();
-    else if (keepsAlive) this.#timer?.ref();
-    else this.#timer?.unref();
+    if (due < this.#wakesAt || (keepsAlive ? this.#group : this.#timer)) this.#schedule();
   }
 
   clear(): void {
     const batch = Alarm.#batch;
     if (batch?.alarms.delete(this) && batch.alarms.size === 0) batch.timer.unref();
-    if (this.#timer) clearTimeout(this.#timer);
-    this.#timer = undefined;
+    this.#unschedule();
     this.#wakesAt = undefined;
     this.#due = undefined;
   }
@@ -65,21 +74,51 @@ export class Alarm {
   static #endBatch(): void {
     const alarms = Alarm.#batch?.alarms ?? [];
     Alarm.#batch = undefined;
-    for (const alarm of alarms) if (!alarm.#timer) alarm.#startTimer();
+    for (const alarm of alarms) if (!alarm.#timer && !alarm.#group) alarm.#schedule();
   }
 
-  #startTimer(): void {
-    if (this.#due === undefined) return;
-    clearTimeout(this.#timer);
-    const ms = Math.min(Math.max(Math.ceil(this.#due - now()), 1), TIMER_MAX_MS);
-    this.#timer = setTimeout(() => setImmediate(() => this.#wake()), ms);
-    this.#wakesAt = this.#due;
-    if (!this.#keepsAlive) this.#timer.unref();
+  #schedule(): void {
+    const due = this.#due;
+    if (due === undefined) return;
+    this.#unschedule();
+    this.#wakesAt = due;
+    if (this.#keepsAlive) {
+      this.#timer = startTimer(due, () => this.#wake());
+    } else {
+      this.#group = Alarm.#groups.get(due) ?? Alarm.#newGroup(due);
+      this.#group.alarms.add(this);
+    }
+  }
+
+  #unschedule(): void {
+    const group = this.#group;
+    if (this.#timer) clearTimeout(this.#timer);
+    this.#timer = this.#group = undefined;
+    if (!group?.alarms.delete(this) || group.alarms.size > 0) return;
+    clearTimeout(group.timer);
+    if (Alarm.#groups.get(group.due) === group) Alarm.#groups.delete(group.due);
+  }
+
+  static #newGroup(due: number): Group {
+    const group: Group = { due, alarms: new Set(), timer: startTimer(due, () => Alarm.#wakeAll(group)).unref() };
+    Alarm.#groups.set(due, group);
+    return group;
+  }
+
+  static #wakeAll(group: Group): void {
+    // A timer can be early. Its alarms then form a new group.
+    if (Alarm.#groups.get(group.due) === group) Alarm.#groups.delete(group.due);
+    try {
+      for (const alarm of group.alarms) alarm.#wake();
+    } finally {
+      // One lock's exception must not end the renewals of the others.
+      for (const alarm of group.alarms) alarm.#schedule();
+    }
   }
 
   #wake(): void {
     if (this.#due === undefined || now() < this.#due) {
-      this.#startTimer();
+      this.#schedule();
     } else {
       this.clear();
       this.#context.run(this.#ring);

@@ -20,6 +20,8 @@ import { count, leaseEnd, longestPause, majorityOf, type Settings } from './sett
 
 /** Often enough to notice within a second that the lock was broken. */
 const CHECK_EVERY_MS = 800;
+/** Checks are due at multiples of this, so that those of many locks share a timer and a write. */
+const CHECK_TICK_MS = 25;
 /** While a server has not answered, it is checked only this often. Otherwise checks would crowd out renewals. */
 const RECHECK_MS = 3000;
 /** The parts of the ttl after which the lease is renewed: usually, without an answer, and after a refusal. */
@@ -99,7 +101,7 @@ export class Hold implements Machine {
     this.endsAt = leaseEnd(grant.startedAt, settings.ttl);
     this.#servers = grant.ballots.map((ballot) => atServer(ballot, this.grantedAt, this.endsAt));
     this.#nextRenewal = this.#afterSuccess();
-    this.#nextCheck = now + CHECK_EVERY_MS;
+    this.#nextCheck = checkAfter(now);
   }
 
   get deadline(): number | undefined {
@@ -132,6 +134,7 @@ export class Hold implements Machine {
     // The clock comes first: a reply that arrives after the lease has ended proves nothing.
     if (!this.isHeld(now) || !at) return;
     at.askedAt = undefined;
+    if (request.command.kind === 'check' && reply.kind === 'confirmed') return;
     if (request === at.claim) this.#onClaim(at, request, reply, now);
     else if (at.state === 'missing' || request.id < at.firstId) return;
     // A later renewal says more: this reply may be from a frozen primary that has been replaced.
@@ -170,7 +173,7 @@ export class Hold implements Machine {
     this.ttl = ttl;
     this.#renewedAt = now;
     this.#nextRenewal = now + this.#effects.jittered(ttl * RESEND_FACTOR);
-    this.#nextCheck = now + CHECK_EVERY_MS;
+    this.#nextCheck = checkAfter(now);
     this.#tally();
   }
 
@@ -198,7 +201,7 @@ export class Hold implements Machine {
   }
 
   #check(now: number): void {
-    this.#nextCheck = now + CHECK_EVERY_MS;
+    this.#nextCheck = checkAfter(now);
     this.#servers.forEach((at, server) => {
       const { state, token, askedAt } = at;
       if (state === 'missing' || (askedAt !== undefined && now < askedAt + RECHECK_MS)) return;
@@ -284,6 +287,10 @@ export class Hold implements Machine {
     this.loss = loss;
     if (loss.kind === 'heldTooLong') this.#effects.release(this.owner, this.keepUntil);
   }
+}
+
+function checkAfter(now: number): number {
+  return Math.floor((now + CHECK_EVERY_MS) / CHECK_TICK_MS) * CHECK_TICK_MS;
 }
 
 function atServer(ballot: Ballot, grantedAt: number, endsAt: number): AtServer {
