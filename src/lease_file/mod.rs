@@ -14,7 +14,8 @@ use std::path::{self, Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io, process, thread};
 
-use lockfence_core::recovery::{Storage, hash};
+use lockfence_core::hash::hash;
+use lockfence_core::recovery::Storage;
 
 use self::open_file::{OpenFile, require_free};
 use self::writeback::Writeback;

@@ -6,8 +6,9 @@ mod upkeep;
 use std::ffi::{CStr, c_char, c_int};
 use std::{fs, mem};
 
+use lockfence_core::hash::hash;
 use lockfence_core::lock::Lock;
-use lockfence_core::recovery::{Ledger, Memo, hash};
+use lockfence_core::recovery::{Ledger, Memo};
 use lockfence_core::transaction;
 use redis_module::raw;
 

@@ -9,7 +9,7 @@
 use core::fmt;
 
 use crate::clock::Instant;
-use crate::recovery::hash;
+use crate::hash::hash;
 
 /// How long a proof is awaited, and how long it counts. A replica without a link asks to sync once a second.
 pub const PROOF_MS: u64 = 3000;

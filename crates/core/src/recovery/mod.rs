@@ -18,5 +18,3 @@ pub use ledger::Ledger;
 pub use memo::Memo;
 pub(crate) use memo::{StandInName, is_stand_in, owner_id};
 pub use storage::Storage;
-
-pub use crate::hash::hash;
