@@ -2,6 +2,7 @@
 
 use lockfence_core::clock::Instant;
 use lockfence_core::hot_locks::{Obstacle, Row};
+use lockfence_core::limits::NAME_IN_LOG_BYTES;
 use lockfence_core::request::Report;
 
 use super::viewer::Viewer;
@@ -32,7 +33,8 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
             }
             state::with(|state| {
                 let ranked = state.hot_locks.ranked(&state.queues, now).into_iter();
-                let visible = ranked.filter(|row| viewer.may_see(row.db, ctx.string(row.lock).get()));
+                let visible =
+                    ranked.filter(|row| viewer.may_see(row.db, ctx.string(&name_for_acl(row.lock)).get()));
                 let rows: Vec<Row<'_>> = visible.take(count as usize).collect();
                 ctx.reply_array(rows.len());
                 rows.iter().for_each(|row| reply_row(ctx, row, state.hot_locks.window_ms(now), now));
@@ -44,6 +46,15 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// The end of a shortened name is unknown, so only a key pattern that accepts any end may show it. A pattern could match the
+/// `...` by chance, but cannot contain the space that replaces it.
+fn name_for_acl(shortened: &[u8]) -> Vec<u8> {
+    match shortened.split_at_checked(NAME_IN_LOG_BYTES) {
+        Some((start, [_, ..])) => [start, b" "].concat(),
+        _ => shortened.to_vec(),
+    }
 }
 
 /// A blocked request causes no event while its lock changes hands, or while a holder hangs.

@@ -233,6 +233,16 @@ server_tests! {
         assert!(listed(&mut writer, "").is_empty() && ranked(&mut writer).is_empty());
     }
 
+    fn a_truncated_name_is_shown_only_to_a_user_who_may_read_all_names_that_begin_like_it(kind: ServerKind) {
+        let server = Server::start(kind);
+        let (mut admin, lock) = (server.connect(), format!("theirs:{}", "x".repeat(200)));
+        hold(&mut admin, &lock, "me/1");
+        cmd!(admin, "LOCK.ACQUIRE", lock, "other", LONG_MS).nil();
+        for (pattern, visible) in [("theirs:*", 1), ("*.*", 0), ("*.", 0), ("ours:*", 0)] {
+            assert_eq!(ranked(&mut user(&server, &format!("~{pattern} +@all"))).len(), visible, "{pattern}");
+        }
+    }
+
     fn a_user_who_loses_rights_while_waiting_still_gets_the_lock(kind: ServerKind) {
         let server = Server::start(kind);
         let mut admin = server.connect();
