@@ -70,6 +70,7 @@ fn each_command_works_with_its_row_of_permissions() {
         (&["lockfence ls"], "ls", "held"),
         (&["lockfence ls", "lockfence watch"], "watch --count 1", "WAITS/S"),
         (&["lockfence ls", "lockfence watch"], "ls --oldest", "BLOCKED"),
+        (&["ls --all"], "ls --all", "held"),
         (&["lockfence ls"], "info held", "TOKEN"),
         (&["lockfence break"], "break --yes --json held", "ended"),
         (&["lockfence break"], "log", "broken"),
