@@ -6,7 +6,7 @@
 use std::ffi::c_void;
 
 use lockfence_core::clock::Instant;
-use lockfence_core::idle_schedule::{Due, ScheduledTick};
+use lockfence_core::idle_schedule::{Due, Lane, ScheduledTick};
 use lockfence_core::notice::Notice;
 use lockfence_core::queue::Outcome;
 use lockfence_core::wait_queues::DbKey;
@@ -150,12 +150,14 @@ fn check_record(ctx: Ctx, Due { scheduled, db, name }: Due) -> usize {
             state::with(|state| {
                 let free_ms = lock.free_since(now.mono).map(|since| now.mono.since_ms(since));
                 let is_idle = free_ms.is_some_and(|ms| ms >= state.config.idle_ttl_ms);
+                let is_in_use = free_ms.is_none() || state.queues.queue(db, &name).is_some();
                 let may_drop = is_idle
+                    && !is_in_use
                     && state.drops_idle_records()
-                    && state.queues.queue(db, &name).is_none()
                     && state.issuer.can_forget(lock.counter(), now);
                 if !may_drop {
-                    state.schedule_idle_check(db, &name, lock, now);
+                    let lane = if is_in_use { Lane::Lasting } else { Lane::Recent };
+                    state.schedule_idle_check(db, &name, lock, lane, now);
                 }
                 may_drop.then(|| lock.holders().map(|holder| Notice::lost(&holder, now.mono)).collect())
             })
@@ -169,7 +171,9 @@ fn check_record(ctx: Ctx, Due { scheduled, db, name }: Due) -> usize {
         expired.iter().for_each(|notice| monitor::notify(ctx, key_name.get(), notice));
     } else if let Value::Lock(record) = value(&mut Key::to_write(ctx, key_name.get())) {
         // In a cluster, the deletion fails while the record's slot is still being imported.
-        record.change(|lock| state::with(|state| state.schedule_idle_check(db, &name, lock, now)));
+        record.change(|lock| {
+            state::with(|state| state.schedule_idle_check(db, &name, lock, Lane::Recent, now))
+        });
     }
     expired.len()
 }

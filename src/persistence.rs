@@ -5,6 +5,7 @@ use std::ffi::{c_char, c_int, c_void};
 
 use lockfence_core::codec::{self, Changes, Corrupt, FenceUpdate};
 use lockfence_core::fence::Fence;
+use lockfence_core::idle_schedule::Lane;
 use redis_module::raw;
 
 use crate::compat::first_release;
@@ -69,7 +70,7 @@ pub(crate) unsafe extern "C" fn load_lock(io: *mut raw::RedisModuleIO, version: 
             }
             state.issuer.observe(lock.counter());
             if let Some(name) = name {
-                state.schedule_idle_check(db, name.bytes(), &mut lock, now);
+                state.schedule_idle_check(db, name.bytes(), &mut lock, Lane::Recent, now);
             }
             Ok(LockRecord::new(lock))
         })

@@ -6,6 +6,7 @@ use lockfence_testkit::{
     Cluster, Conn, Reply, Server, ServerKind, args, cmd, key_slot, server_tests, wait_until,
 };
 
+use crate::clock::Shifted;
 use crate::common::{
     LONG_MS, SOON, acquire, asking, crash, hold, info, pair_of, request, use_once, wait_free, waiter,
     with_aof, words,
@@ -87,6 +88,26 @@ server_tests! {
         assert!(pages(&mut conn, "MATCH other").iter().map(Vec::len).eq([0; 3]));
         assert_eq!(BTreeSet::from_iter(listed(&mut conn, "")).len(), 5000);
         assert_eq!(counts(), before);
+    }
+
+    fn held_locks_are_listed_although_their_idle_checks_pass_between_two_calls(kind: ServerKind) {
+        let shifted = Shifted::start(Server::builder(kind).arg("lockfence.idle-ttl-ms", 100));
+        // No check is due before the clock has passed the first tokens.
+        shifted.step(3600);
+        let mut conn = shifted.server.connect();
+        // The first, short lease brings a lock's check forward.
+        let script = "for _, lock in ipairs(KEYS) do
+            redis.call('LOCK.ACQUIRE', lock, 'me', 1)
+            redis.call('LOCK.ACQUIRE', lock, 'me', ARGV[1])
+        end
+        redis.call('LOCK.ACQUIRE', 'dropped', 'me', 300)
+        return redis.call('LOCK.LIST', 0, 'MATCH', '?', 'COUNT', 1)";
+        let first = cmd!(conn, "EVAL", script, 3, "a", "b", "c", LONG_MS);
+        wait_until("the idle checks", SOON, || cmd!(conn, "EXISTS", "dropped").int(), |count| *count == 0);
+        let rest = cmd!(conn, "LOCK.LIST", first.items()[0].text());
+        let entries = [&first, &rest].into_iter().flat_map(|reply| reply.items()[1].items());
+        let names: BTreeSet<_> = entries.map(|entry| entry.field("lock").text()).collect();
+        assert!(names.iter().eq(["a", "b", "c"]) && rest.items()[0].text() == "0", "{names:?} {rest:?}");
     }
 
     fn it_follows_the_commands_that_move_keys(kind: ServerKind) {

@@ -7,7 +7,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::clock::Instant;
-use crate::idle_schedule::{IdleSchedule, Position};
+use crate::idle_schedule::{IdleSchedule, Lane, Position};
 use crate::ids::NameHash;
 use crate::lock::Lock;
 use crate::request::List;
@@ -20,7 +20,8 @@ use crate::{limits, pattern};
 enum Cursor {
     Queued(NameHash),
     Long(NameHash),
-    Scheduled(Position),
+    Recent(Position),
+    Lasting(Position),
 }
 
 /// The bits above these say in which part a cursor is.
@@ -34,7 +35,8 @@ impl Cursor {
         match number >> PLACE_BITS {
             0 => Self::Queued(NameHash(place)),
             1 => Self::Long(NameHash(place)),
-            _ => Self::Scheduled(Position::from_number(place)),
+            2 => Self::Recent(Position::from_number(place)),
+            _ => Self::Lasting(Position::from_number(place)),
         }
     }
 
@@ -42,7 +44,8 @@ impl Cursor {
         match self {
             Self::Queued(hash) => hash.0,
             Self::Long(hash) => 1 << PLACE_BITS | hash.0,
-            Self::Scheduled(position) => 2 << PLACE_BITS | position.number(),
+            Self::Recent(position) => 2 << PLACE_BITS | position.number(),
+            Self::Lasting(position) => 3 << PLACE_BITS | position.number(),
         }
     }
 }
@@ -105,17 +108,18 @@ impl Page {
     pub fn entries<T>(&self, mut look_up: impl FnMut(&Candidate) -> Option<T>) -> (u64, Vec<(&[u8], T)>) {
         let (mut entries, mut listed) = (Vec::new(), BTreeSet::new());
         for candidate in &self.candidates {
+            let name = candidate.name.as_slice();
+            if listed.contains(name) {
+                continue;
+            }
+            // This comes first, or the cursor would reveal that a lock which the caller may not see matches its pattern.
+            let Some(entry) = look_up(candidate) else { continue };
             // Names with one hash share a cursor. Returning the one that the call was given would never end the listing.
             if entries.len() >= self.count && candidate.cursor != self.start {
                 return (candidate.cursor.number(), entries);
             }
-            let name = candidate.name.as_slice();
-            if !listed.contains(name)
-                && let Some(entry) = look_up(candidate)
-            {
-                listed.insert(name);
-                entries.push((name, entry));
-            }
+            listed.insert(name);
+            entries.push((name, entry));
         }
         (self.next.map_or(0, Cursor::number), entries)
     }
@@ -129,16 +133,21 @@ fn names<'a, H: Copy + Ord>(
     schedule: &'a IdleSchedule,
     now: Instant,
 ) -> impl Iterator<Item = (Cursor, Vec<u8>)> + 'a {
-    let (queued_from, long_from, position) = match start {
-        Cursor::Queued(hash) => (Some(hash), Some(NameHash::FIRST), None),
-        Cursor::Long(hash) => (None, Some(hash), None),
-        Cursor::Scheduled(position) => (None, None, Some(position)),
+    // `None` for a part that is complete. A walk of the schedule begins without a position.
+    let (queued_from, long_from, recent_from, lasting_from) = match start {
+        Cursor::Queued(hash) => (Some(hash), Some(NameHash::FIRST), Some(None), None),
+        Cursor::Long(hash) => (None, Some(hash), Some(None), None),
+        Cursor::Recent(position) => (None, None, Some(Some(position)), None),
+        Cursor::Lasting(position) => (None, None, None, Some(position)),
     };
     let queued = queued_from.into_iter().flat_map(move |from| queues.names_from(db, from));
     let long = long_from.into_iter().flat_map(move |from| schedule.long_names_from(db, from));
-    let scheduled = schedule.names_from(db, position, now);
+    let recent =
+        recent_from.into_iter().flat_map(move |from| schedule.names_from(db, Lane::Recent, from, now));
+    let lasting = schedule.names_from(db, Lane::Lasting, lasting_from, now);
     queued
         .map(|(hash, name)| (Cursor::Queued(hash), name.to_vec()))
         .chain(long.map(|(hash, name)| (Cursor::Long(hash), name.to_vec())))
-        .chain(scheduled.map(|(position, name)| (Cursor::Scheduled(position), name)))
+        .chain(recent.map(|(position, name)| (Cursor::Recent(position), name)))
+        .chain(lasting.map(|(position, name)| (Cursor::Lasting(position), name)))
 }

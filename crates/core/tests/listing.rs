@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use lockfence_core::clock::Instant;
-use lockfence_core::idle_schedule::IdleSchedule;
+use lockfence_core::idle_schedule::{IdleSchedule, Lane};
 use lockfence_core::ids::Mode;
 use lockfence_core::limits::{LIST_COUNT_MAX, LIST_NAMES};
 use lockfence_core::listing::Page;
@@ -19,7 +19,7 @@ use proptest::{prop_assert, proptest};
 
 const MINUTE_MS: u64 = 60_000;
 
-/// A server on which every lock stays held.
+/// A server on which every lock stays held, unless its name begins with `released`.
 #[derive(Default)]
 struct Server {
     schedule: IdleSchedule,
@@ -27,9 +27,13 @@ struct Server {
     now: Instant,
 }
 
+fn is_held(name: &[u8]) -> bool {
+    !name.starts_with(b"released")
+}
+
 impl Server {
     fn hold(&mut self, db: u32, name: &str, due_in_ms: u64) {
-        self.schedule.schedule(db, name.as_bytes(), self.now.plus_ms(due_in_ms));
+        self.schedule.schedule(db, name.as_bytes(), self.now.plus_ms(due_in_ms), Lane::Recent);
     }
 
     fn await_lock(&mut self, db: u32, name: &str) {
@@ -39,11 +43,13 @@ impl Server {
         self.queues.enqueue(db, name.as_bytes(), waiter, |_| since);
     }
 
-    /// Lets time pass, and schedules each lock that is due again.
+    /// Lets time pass, and schedules each held lock that is due again.
     fn run(&mut self, ms: u64) {
         self.now = self.now.plus_ms(ms);
         while let Some(due) = self.schedule.take_due(self.now) {
-            self.schedule.schedule(due.db, &due.name, self.now.plus_ms(MINUTE_MS));
+            if is_held(&due.name) {
+                self.schedule.schedule(due.db, &due.name, self.now.plus_ms(MINUTE_MS), Lane::Lasting);
+            }
         }
     }
 
@@ -57,9 +63,9 @@ impl Server {
     fn list(&mut self, options: &str, mut between: impl FnMut(&mut Self)) -> Vec<Vec<String>> {
         let (mut replies, mut cursor) = (Vec::new(), 0);
         while replies.is_empty() || cursor != 0 {
-            assert!(replies.len() < 10_000 && i64::try_from(cursor).is_ok(), "at {cursor}");
+            assert!(replies.len() < 2000 && i64::try_from(cursor).is_ok(), "at {cursor}");
             let page = self.page(cursor, options);
-            let (next, entries) = page.entries(|_| Some(()));
+            let (next, entries) = page.entries(|candidate| is_held(&candidate.name).then_some(()));
             replies
                 .push(entries.iter().map(|(name, ())| String::from_utf8_lossy(name).into_owned()).collect());
             cursor = next;
@@ -125,6 +131,34 @@ fn a_listing_ends_although_new_locks_arrive_faster_than_it_goes() {
         }
     });
     assert_eq!(replies.concat().len(), 100);
+}
+
+#[test]
+fn a_slow_listing_ends_however_many_locks_are_released_meanwhile() {
+    let (mut server, mut count) = (Server::default(), 0);
+    let mut work_for_ten_seconds = |server: &mut Server| {
+        for _ in 0..10 {
+            server.run(1000);
+            for _ in 0..LIST_NAMES / 5 {
+                count += 1;
+                server.hold(0, &format!("released:{count}"), MINUTE_MS);
+            }
+        }
+    };
+    for n in 0..10 {
+        server.hold(0, &format!("held:{n}"), MINUTE_MS);
+        work_for_ten_seconds(&mut server);
+    }
+    let replies = server.list("", work_for_ten_seconds);
+    assert!(replies.len() <= 8, "{} calls", replies.len());
+    assert_eq!(BTreeSet::from_iter(replies.concat()).len(), 10);
+}
+
+#[test]
+fn the_cursor_tells_nothing_about_a_name_that_is_not_listed() {
+    let mut server = Server::default();
+    ["held", "released"].iter().for_each(|name| server.hold(0, name, MINUTE_MS));
+    assert_eq!(server.list("COUNT 1", |_| {}), [["held"]]);
 }
 
 #[test]

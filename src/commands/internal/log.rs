@@ -5,6 +5,7 @@ use lockfence_core::clock::Now;
 use lockfence_core::codec::{Change, FenceUpdate, read_changes};
 use lockfence_core::event::Event;
 use lockfence_core::fence::Fence;
+use lockfence_core::idle_schedule::Lane;
 use lockfence_core::lock::Lock;
 use lockfence_core::text::quoted;
 
@@ -81,7 +82,7 @@ fn update(key: &mut Key<'_>, now: Now, work: impl FnOnce(&mut Lock)) {
         work(lock);
         state::with(|state| {
             state.issuer.observe(lock.counter());
-            state.schedule_idle_check(db, name.bytes(), lock, now);
+            state.schedule_idle_check(db, name.bytes(), lock, Lane::Recent, now);
         });
     };
     if let Value::Lock(record) = value(key) {

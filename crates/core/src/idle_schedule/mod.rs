@@ -62,6 +62,15 @@ impl ScheduledTick {
     }
 }
 
+/// Divides the entries of a tick, so that a listing can follow a held lock without also following all new ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Locks that were held or awaited at their last check.
+    Lasting,
+    /// All others.
+    Recent,
+}
+
 /// A key that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Due {
@@ -173,20 +182,20 @@ impl LongKeys {
 /// When to check which record.
 #[derive(Debug, Default)]
 pub struct IdleSchedule {
-    /// By tick and database.
-    ticks: BTreeMap<(Tick, u32), Vec<Chunk>>,
+    /// By tick, lane and database.
+    ticks: BTreeMap<(Tick, Lane, u32), Vec<Chunk>>,
     long: LongKeys,
 }
 
 impl IdleSchedule {
     /// Schedules a record to be checked soon after `due`. The record must keep the result.
-    pub fn schedule(&mut self, db: u32, name: &[u8], due: Instant) -> ScheduledTick {
+    pub fn schedule(&mut self, db: u32, name: &[u8], due: Instant, lane: Lane) -> ScheduledTick {
         let tick = Tick::of(due);
         if name.len() > SHORT_NAME_BYTES {
             self.long.insert(long_key(db, name), tick);
             return ScheduledTick::new(tick);
         }
-        let place = (tick, db);
+        let place = (tick, lane, db);
         let chunks = match self.ticks.last_entry() {
             // Most records are scheduled into the last tick: this saves the search.
             Some(last) if *last.key() == place => last.into_mut(),
@@ -205,7 +214,7 @@ impl IdleSchedule {
     /// The earliest moment at which a record is due.
     #[must_use]
     pub fn next_due(&self) -> Option<Instant> {
-        let short = self.ticks.first_key_value().map(|((tick, _), _)| tick.begins());
+        let short = self.ticks.first_key_value().map(|((tick, ..), _)| tick.begins());
         sooner(short, self.long.in_order.first().map(|(tick, _)| tick.begins()))
     }
 
@@ -232,7 +241,7 @@ impl IdleSchedule {
         }
         while self.next_due().is_some_and(|due| due <= now) {
             let mut first = self.ticks.first_entry()?;
-            let (tick, db) = *first.key();
+            let (tick, _, db) = *first.key();
             if let Some(name) = next_name(first.get_mut()) {
                 return Some(Due { scheduled: ScheduledTick::new(tick), db, name });
             }
@@ -243,7 +252,7 @@ impl IdleSchedule {
 
     /// The database and name of every record. Some may come twice, or be gone.
     pub fn keys(&self) -> impl Iterator<Item = (u32, Vec<u8>)> {
-        let short = self.ticks.iter().flat_map(|(&(_, db), chunks)| {
+        let short = self.ticks.iter().flat_map(|(&(.., db), chunks)| {
             let mut chunks = chunks.clone();
             core::iter::from_fn(move || Some((db, next_name(&mut chunks)?)))
         });
@@ -264,7 +273,7 @@ impl IdleSchedule {
         let Self { ticks, long } = core::mem::take(self);
         self.ticks = ticks
             .into_iter()
-            .filter_map(|((tick, db), chunks)| Some(((tick, new_number(db)?), chunks)))
+            .filter_map(|((tick, lane, db), chunks)| Some(((tick, lane, new_number(db)?), chunks)))
             .collect();
         for (tick, (db, hash, name)) in long.in_order {
             if let Some(db) = new_number(db) {
@@ -295,7 +304,7 @@ mod tests {
     fn every_key_comes_out_once_and_not_before_its_time() {
         let mut schedule = IdleSchedule::default();
         for n in 0..10_000_u32 {
-            schedule.schedule(n % 3, &n.to_le_bytes(), ms(u64::from(n % 7) * 1000));
+            schedule.schedule(n % 3, &n.to_le_bytes(), ms(u64::from(n % 7) * 1000), Lane::Recent);
         }
         let mut seen = Vec::new();
         for second in 0..8 {
@@ -314,9 +323,9 @@ mod tests {
     #[test]
     fn swapped_databases() {
         let mut schedule = IdleSchedule::default();
-        schedule.schedule(0, b"a", ms(1));
-        schedule.schedule(1, b"b", ms(1));
-        schedule.schedule(2, b"c", ms(1));
+        schedule.schedule(0, b"a", ms(1), Lane::Recent);
+        schedule.schedule(1, b"b", ms(1), Lane::Recent);
+        schedule.schedule(2, b"c", ms(1), Lane::Recent);
         schedule.swap(0, 1);
         let mut out: Vec<(u32, Vec<u8>)> =
             core::iter::from_fn(|| schedule.take_due(ms(1000))).map(|d| (d.db, d.name)).collect();
@@ -330,7 +339,7 @@ mod tests {
         let names: Vec<Vec<u8>> =
             (0..100_u32).map(|n| alloc::format!("lock:{{order:{n:010}}}").into_bytes()).collect();
         for name in names.iter().chain([&Vec::new(), &b"lock:{order:".to_vec(), &alloc::vec![b'x'; 70_000]]) {
-            schedule.schedule(0, name, ms(1));
+            schedule.schedule(0, name, ms(1), Lane::Recent);
         }
         let bytes: usize = schedule.ticks.values().flatten().take(1).map(|chunk| chunk.bytes.len()).sum();
         assert!(bytes < 600, "{bytes} bytes for {} of {}", names.len(), names[0].len());
@@ -349,7 +358,7 @@ mod tests {
             let mut schedule = IdleSchedule::default();
             let name = alloc::vec![b'x'; len];
             for _ in 0..1_000 {
-                schedule.schedule(0, &name, ms(1));
+                schedule.schedule(0, &name, ms(1), Lane::Recent);
             }
             let bytes: usize = schedule.ticks.values().flatten().map(|chunk| chunk.bytes.capacity()).sum();
             assert!(bytes < 4 * len + 40_000, "{bytes} bytes for 1,000 times {len}");
@@ -361,12 +370,12 @@ mod tests {
     #[test]
     fn a_very_long_name_is_kept_once_and_only_for_its_record() {
         let (mut schedule, name) = (IdleSchedule::default(), [b'x'; SHORT_NAME_BYTES + 1]);
-        let earlier = schedule.schedule(0, &name, ms(1));
-        let scheduled = schedule.schedule(0, &name, ms(1000));
+        let earlier = schedule.schedule(0, &name, ms(1), Lane::Recent);
+        let scheduled = schedule.schedule(0, &name, ms(1000), Lane::Recent);
         schedule.forget(0, &name, earlier);
-        schedule.schedule(1, &name, ms(1000));
+        schedule.schedule(1, &name, ms(1000), Lane::Recent);
         schedule.forget(1, &name, scheduled);
-        schedule.schedule(2, &name, ms(1000));
+        schedule.schedule(2, &name, ms(1000), Lane::Recent);
         schedule.flush(Some(2));
         schedule.swap(0, 3);
         assert_eq!(schedule.take_due(ms(500)), None);
@@ -378,7 +387,7 @@ mod tests {
     fn a_record_that_is_due_sooner_is_scheduled_again() {
         let mut schedule = IdleSchedule::default();
         for now in [0, 8_589_000, 1 << 38] {
-            let scheduled = schedule.schedule(0, b"a", ms(now + 60_000));
+            let scheduled = schedule.schedule(0, b"a", ms(now + 60_000), Lane::Recent);
             assert!(scheduled.is_later_than(ms(now + 59_000)));
             assert!(!scheduled.is_later_than(ms(now + 60_000)));
             assert!(!scheduled.is_later_than(ms(now + 61_000)));

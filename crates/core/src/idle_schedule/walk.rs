@@ -1,14 +1,15 @@
 //! Reads the names of one database in several steps, while the schedule keeps changing.
 //!
-//! A walk follows the ticks, up to the last one that existed when it began. An entry leaves its place only when its tick is
-//! due, and a held lock then gets a later one. So if the walk's own tick has become due, the walk must go on to the tick that is
-//! now the last. It therefore ends if it gets through the schedule faster than the clock does.
+//! A walk follows the ticks of one lane, up to the last tick that existed when it began. An entry leaves its place only when its
+//! tick is due, and a held lock then gets a later one in [`Lane::Lasting`]. A listing therefore walks that lane last. There, if
+//! the walk's own tick has become due, the walk must go on to the tick that is now the last. So a listing ends if it gets through
+//! the lasting locks faster than the clock does, however many other locks come and go.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::iter;
 
-use super::{CHUNK_BYTES, Chunk, IdleSchedule, Tick};
+use super::{CHUNK_BYTES, Chunk, IdleSchedule, Lane, Tick};
 use crate::clock::Instant;
 use crate::ids::NameHash;
 
@@ -54,10 +55,10 @@ impl Position {
     }
 
     /// The first and the last tick of the rest of the walk. `newest` is the schedule's last tick.
-    fn ticks(self, newest: Tick, now: Instant) -> (Tick, Tick) {
+    fn ticks(self, lane: Lane, newest: Tick, now: Instant) -> (Tick, Tick) {
         let behind = newest.0.wrapping_sub(self.tick) % (1 << TICK_BITS);
         let first = Tick(newest.0.saturating_sub(behind));
-        let goes_on = first.begins() <= now || self.ticks_left == MANY_TICKS;
+        let goes_on = (lane == Lane::Lasting && first.begins() <= now) || self.ticks_left == MANY_TICKS;
         (first, if goes_on { newest } else { Tick(first.0 + self.ticks_left) })
     }
 }
@@ -69,16 +70,17 @@ const fn take_bits(number: &mut u64, bits: u32) -> u32 {
 }
 
 impl IdleSchedule {
-    /// The short names of a database from a position on, or from the beginning. Some may come twice, or be gone.
+    /// The short names of a database in one lane from a position on, or from the beginning. Some may come twice, or be gone.
     pub(crate) fn names_from(
         &self,
         db: u32,
+        lane: Lane,
         from: Option<Position>,
         now: Instant,
     ) -> impl Iterator<Item = (Position, Vec<u8>)> {
-        let newest = self.ticks.last_key_value().map_or(Tick(0), |((tick, _), _)| *tick);
-        let (first, last) = from.map_or((Tick(0), newest), |from| from.ticks(newest, now));
-        self.ticks_from(db, first).take_while(move |(tick, _)| *tick <= last).flat_map(
+        let newest = self.ticks.last_key_value().map_or(Tick(0), |((tick, ..), _)| *tick);
+        let (first, last) = from.map_or((Tick(0), newest), |from| from.ticks(lane, newest, now));
+        self.ticks_from(db, lane, first).take_while(move |(tick, _)| *tick <= last).flat_map(
             move |(tick, chunks)| {
                 let from = from.filter(|_| tick == first);
                 let names =
@@ -89,11 +91,11 @@ impl IdleSchedule {
     }
 
     /// Takes two lookups for each tick, however many databases have entries.
-    fn ticks_from(&self, db: u32, mut from: Tick) -> impl Iterator<Item = (Tick, &[Chunk])> {
+    fn ticks_from(&self, db: u32, lane: Lane, mut from: Tick) -> impl Iterator<Item = (Tick, &[Chunk])> {
         iter::from_fn(move || {
-            let (&(tick, _), _) = self.ticks.range((from, 0)..).next()?;
+            let (&(tick, ..), _) = self.ticks.range((from, Lane::Lasting, 0)..).next()?;
             from = Tick(tick.0 + 1);
-            Some((tick, self.ticks.get(&(tick, db)).map_or(&[][..], Vec::as_slice)))
+            Some((tick, self.ticks.get(&(tick, lane, db)).map_or(&[][..], Vec::as_slice)))
         })
     }
 
