@@ -539,6 +539,7 @@ fn every_checklist_is_run() {
         include_str!("operations.rs"),
         include_str!("advised_settings.rs"),
         include_str!("backups.rs"),
+        include_str!("../../crates/cli/tests/program/contention.rs"),
         include_str!("../../crates/cli/tests/program/safe_operations.rs")
     );
     let on_hosts = include_str!("../../crates/cli/tests/program/safe_setup.rs");
