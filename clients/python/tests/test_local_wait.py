@@ -103,3 +103,26 @@ def test_a_wait_that_ends_in_line_sends_its_time_with_its_last_try(
     asyncio.run(main())
     (ms,) = waited(relays)
     assert ms >= 500
+
+
+@pytest.mark.parametrize("size", [3])
+@pytest.mark.usefixtures("patient")
+def test_the_repeat_for_module_2_0_0_does_not_wait_for_the_other_servers(relays: list[Relay]) -> None:
+    def is_repeated() -> bool:
+        return any(len(relay.asks()) > 1 for relay in relays)
+
+    async def main() -> None:
+        locks = lockfence.asyncio.Lockfence([redis.asyncio.Redis(port=relay.port) for relay in relays])
+        async with locks.lock("a", 3600):
+            head = asyncio.create_task(locks.lock("a").acquire())
+            await asyncio.to_thread(eventually, lambda: any(waiters(relay.server) for relay in relays))
+            for relay in relays:
+                relay.requests.clear()
+                relay.refuses = as_module_2_0_0
+                relay.holds = lambda _, relay=relay: bool(relay.asks()) and not waited([relay]) and not is_repeated()
+            assert not await locks.lock("a").acquire(blocking_timeout=0.1)
+            assert is_repeated()
+            head.cancel()
+            await asyncio.wait([head])
+
+    asyncio.run(main())
