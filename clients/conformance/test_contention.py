@@ -64,7 +64,7 @@ def refused_acquires(topology):
 
 @pytest.mark.parametrize("kind", [WithReplicaWait, Quorum])
 def test_the_released_module_refuses_waited_in_silence(kind, monkeypatch, launch, tmp_path):
-    """If the module accepts `WAITED` only from readers, a library omits it in other modes, without an error or a warning."""
+    """If the module accepts `WAITED` only from readers, other callers omit it, without an error or a warning."""
     monkeypatch.setenv("LOCKFENCE_MODULE", released_module())
     with kind() as topology, ExitStack() as stack:
         for library in libraries_for(kind):
