@@ -41,7 +41,11 @@ class MinimumHoldTest extends Scenario {
         locks.acquireAll(List.of("a", "b", "c"), KEPT).close();
         FencedLock reentrant = locks.getLock("reentrant", KEPT);
         reentrant.lock();
-        reentrant.unlock();
+        try {
+            assertEquals("web/1", holderOf(locks, "reentrant"));
+        } finally {
+            reentrant.unlock();
+        }
         for (String name : List.of("single", "a", "b", "c", "reentrant")) {
             assertEquals("finished:web/1", holderOf(locks, name));
         }
