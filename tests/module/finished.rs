@@ -11,6 +11,14 @@ fn finish(conn: &mut Conn, lock: &str, ttl_ms: u64) -> i64 {
 }
 
 server_tests! {
+    fn the_mark_is_no_grant(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        cmd!(conn, "LOCK.ACQUIRE", "job", "cron/1", 600_000).token();
+        assert_eq!(finish(&mut conn, "job", 600_000), 1);
+        assert_eq!(cmd!(conn, "LOCK.INFO", "job").field("grants").int(), 1);
+    }
+
     fn its_end_is_no_expiry(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();

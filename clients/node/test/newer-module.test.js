@@ -5,7 +5,7 @@ import { Lockfence } from 'lockfence';
 import { startFaultyProxy } from './faulty-proxy.js';
 import { DRIVERS, serve, times } from './helpers.js';
 
-const NEEDS_NEWER = ': this request needs a newer lockfence module (1.10.0 or later)';
+const NEEDS_NEWER = ': this request needs a newer lockfence module (2.0.0 or later)';
 
 for (const [option, size, options] of [
   ['KEEP', 1, {}],

@@ -110,8 +110,8 @@ impl<'l, 'c> Acquire<'l, 'c> {
         let lock = self.lock;
         let (waiter, mut turn) = lock.join_queue(limit);
         // On a quorum, `WAITED` would let a reader pass a writer at the queue node.
-        let is_counted = turn.is_some() && lock.request.mode != Mode::Shared;
-        let waiting_since = is_counted.then_some(waiter.joined_at);
+        let reports = turn.is_some() && (lock.request.mode != Mode::Shared || lock.settings.nodes == 1);
+        let mut unreported_since = reports.then_some(waiter.joined_at);
         let is_first = loop {
             let Some(invitation) = turn else { break true };
             let is_invited = tokio::select! {
@@ -123,7 +123,8 @@ impl<'l, 'c> Acquire<'l, 'c> {
             if !is_invited {
                 break true;
             }
-            let result = Box::pin(self.attempt_invited(&waiter, limit)).await;
+            let since = unreported_since.replace(clock::mono());
+            let result = Box::pin(self.attempt_invited(&waiter, limit, since)).await;
             // A waiter that gave its grant back was not refused, so it must reach the last try.
             let is_over = limit.left_us(clock::mono()) == 0 && !matches!(result, Err(Error::TimedOut { .. }));
             if matches!(result, Ok(_) | Err(Error::RefusedByNodes(_))) || is_over || self.caller.is_closed() {
@@ -133,7 +134,7 @@ impl<'l, 'c> Acquire<'l, 'c> {
         };
         while is_first && let left_us @ 1.. = limit.left_us(clock::mono()) {
             let is_too_short_to_blame_nodes = left_us < lock.settings.node_timeout_us / 4;
-            match self.attempt(limit, waiting_since).await {
+            match self.attempt(limit, unreported_since.take()).await {
                 // A burst made this attempt a non-blocking one.
                 Err(Error::Held { .. } | Error::Indeterminate(_) | Error::NoQuorum(_))
                     if limit.left_us(clock::mono()) > 0 => {}
@@ -147,13 +148,20 @@ impl<'l, 'c> Acquire<'l, 'c> {
         }
         drop(waiter);
         // The wait has timed out. One try tells who has the lock, or that the nodes are down.
-        self.attempt(WaitLimit::None, waiting_since.filter(|_| !is_first)).await.map_err(timed_out)
+        self.attempt(WaitLimit::None, unreported_since).await.map_err(timed_out)
     }
 
     /// Makes an invited waiter's non-blocking attempt. It keeps the grant only once all earlier waiters have left the queue.
-    async fn attempt_invited(&mut self, waiter: &Waiter<'_>, limit: WaitLimit) -> Result<Won<'l>, Error> {
+    async fn attempt_invited(
+        &mut self,
+        waiter: &Waiter<'_>,
+        limit: WaitLimit,
+        unreported_since: Option<Instant>,
+    ) -> Result<Won<'l>, Error> {
         let is_reader = self.lock.request.mode == Mode::Shared;
-        let won = self.attempt(WaitLimit::None, Some(waiter.joined_at)).await?;
+        // A reader's whole wait decides whom it passes.
+        let since = if is_reader { Some(waiter.joined_at) } else { unreported_since };
+        let won = self.attempt(WaitLimit::None, since).await?;
         let keeps = tokio::select! {
             biased;
             () = self.caller.closed() => false,

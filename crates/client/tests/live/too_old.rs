@@ -12,7 +12,7 @@ const UNEXPECTED: Fault = Fault::Rejects("ERR unexpected argument \"OPTION\"");
 #[track_caller]
 fn assert_names_the_version(result: &Result<Held, Error>) {
     let expected =
-        "ERR unexpected argument \"OPTION\": this request needs a newer lockfence module (1.10.0 or later)";
+        "ERR unexpected argument \"OPTION\": this request needs a newer lockfence module (2.0.0 or later)";
     let Err(Error::RefusedByNodes(nodes)) = result else { panic!("{result:?}") };
     assert!(nodes.iter().any(|node| node.cause == expected), "{nodes:?}");
 }

@@ -30,7 +30,7 @@ pub struct Plan {
     pub limit: WaitLimit,
     /// The highest token of any grant that this client has had.
     pub seen: u64,
-    /// Since when the caller has waited in its client. Only the request that ends the attempt or joins a queue says so.
+    /// Since when the caller has waited in its client. A non-blocking attempt says so, and a waiting one when it joins a queue.
     pub waiting_since: Option<Instant>,
     /// Whether a waiter on one node may get the lock from the queue alone. It then skips the first round if one was refused
     /// within the last second, and needs no round after a grant that comes within a third of the ttl.
