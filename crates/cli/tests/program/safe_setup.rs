@@ -85,7 +85,7 @@ fn shorten_the_failover_timeout(steps: &Steps, hosts: &mut [Host]) {
     run_on(hosts, IS_SAVED);
     run_on(hosts, "redis-cli -e -p 26379 SENTINEL SET mymaster failover-timeout 180000");
     hosts[0].repeat(&format!("{{ {}\n}} | sed 's/.*: election: note: .*/noted/' # => noted", steps.doctor));
-    run_on(hosts, &blocks("docs/internals/server-cases.md", "If the sentinels' vote is tied", "sh")[0]);
+    run_on(hosts, &blocks("docs/recovery.md", "If the sentinels' vote is tied", "sh")[0]);
     run_on(hosts, IS_SAVED);
 }
 
