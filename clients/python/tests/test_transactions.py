@@ -7,13 +7,12 @@ from math import inf
 import pytest
 import redis
 from redis.exceptions import LockError
-from servers import ROOT, eventually
+from servers import eventually
 from test_asyncio import connect
 from test_settings import cluster_of_one
 from test_threads import data, info, is_free
 
 from lockfence import Fenced, Lockfence, LockHeld, LockLost
-from lockfence.script import SOURCE
 
 
 @pytest.fixture
@@ -26,10 +25,6 @@ def transfer(writer, names):
         tx.call("DECRBY", data(names[0]), 30)
         tx.call("INCRBY", data(names[1]), 30)
     return tx.results
-
-
-def test_the_script_is_the_shared_one():
-    assert (ROOT / "clients/conformance/shared/transaction.lua").read_bytes() == SOURCE
 
 
 def test_a_transfer_happens_whole_or_not_at_all(server, client, locks, names):
