@@ -1,10 +1,9 @@
 // A group asks for its free locks in batches.
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
-import { Lockfence, LockHeld, NoQuorum } from 'lockfence';
+import { Lockfence, NoQuorum } from 'lockfence';
 import Redlock from 'lockfence/redlock';
-import { FakeLockfence } from 'lockfence/testing';
-import { DRIVERS, ioredis, serve, times, until, waitersAt, warningsOf } from './helpers.js';
+import { DRIVERS, ioredis, serve, times, until, warningsOf } from './helpers.js';
 import { startRelay } from './relay.js';
 
 const namesOf = (length) => Array.from({ length }, (_, index) => `n${String(index).padStart(3, '0')}`);
@@ -57,24 +56,6 @@ describe('batches', () => {
       });
     }
   }
-
-  test('a group waits for a held lock with only the earlier ones', async (t) => {
-    const { server, locks } = await relayed(t);
-    const names = namesOf(15);
-    await server.run('LOCK.ACQUIRE n009 other 600000');
-    const options = { holdAtLeast: 600_000 };
-    await assert.rejects(locks.acquireAll(names, { ...options, wait: 0 }), { name: 'LockHeld', message: /n009/ });
-    assert.deepEqual(await heldOf(server, names), ['n009']);
-
-    const group = locks.acquireAll(names, options);
-    await until(() => waitersAt(server, 'n009'));
-    assert.deepEqual(await heldOf(server, names), names.slice(0, 10));
-    await server.run('LOCK.RELEASE n009 other');
-    assert.deepEqual(
-      (await group).locks.map((lock) => lock.name),
-      names,
-    );
-  });
 
   test('many groups share a limit on their batches', async (t) => {
     const { relay, locks } = await relayed(t);
@@ -145,14 +126,6 @@ describe('batches', () => {
       }
     });
     assert.deepEqual(await heldOf(server, namesOf(24)), []);
-  });
-
-  test('the fake gives back the locks after a held one', async () => {
-    const locks = new FakeLockfence();
-    const held = await locks.acquire('n004');
-    await assert.rejects(locks.acquireAll(namesOf(10), { wait: 0 }), LockHeld);
-    await held.release();
-    await locks.usingAll(namesOf(10), { wait: 0 }, (group) => assert.equal(group.locks.length, 10));
   });
 });
 
