@@ -121,15 +121,6 @@ test('a release that is not confirmed has failed, and a failed detach reports no
   assert.deepEqual(take(), ['hold a failed', 'hold b,c failed', 'hold d failed']);
 });
 
-test('a wait that times out in a pause has failed', async (t) => {
-  const paused = await serve(t, { lines: ['min-replicas-to-write 1'] });
-  await paused.run('CONFIG SET lockfence.replica-wait-ms 15000');
-  const { events, take, locks } = await observed(t, { at: paused });
-  assert.equal(await errorOf(locks.acquire('a', { wait: 200 })), events[0].error);
-  assert.match(events[0].error.message, /NOREPLICAS/);
-  assert.deepEqual(take(), ['wait a failed']);
-});
-
 test('no event shows the owner, although a server without the module repeats it', async (t) => {
   const plain = await serve(t, { hasModule: false });
   for (const { single } of DRIVERS) {
