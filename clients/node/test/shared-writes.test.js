@@ -8,6 +8,7 @@ import { ALL_DRIVERS, defer, serve, times, until } from './helpers.js';
 import { startCluster } from './servers.js';
 
 const COUNT = 40;
+const BATCHES = Math.ceil(COUNT / 16);
 const LONG = { ttl: 600_000 };
 
 /** Returns a function that tells how often these sockets have written since its last call. */
@@ -35,7 +36,7 @@ async function assertShared(t, redis, socketsOf) {
     await new Promise((resolve) => process.nextTick(resolve));
     // After a lone request, such as a background check, the first one leaves at once.
     const count = writes();
-    assert(count >= sockets.length && count <= 2 * sockets.length, `${count} writes`);
+    assert(count >= Math.max(sockets.length, BATCHES) && count < 2 * sockets.length + BATCHES, `${count} writes`);
     return started;
   };
   await locks.using('lone', () => {});

@@ -4,7 +4,11 @@
 import type { Writable } from 'node:stream';
 import { nextTick } from '../../builtins.js';
 
-const corked = new Set<Writable>();
+/** So many commands leave without waiting for more, so that the server works on them while the program prepares others. */
+const BATCH = 16;
+
+/** How many commands each socket holds back. */
+const corked = new Map<Writable, number>();
 /** False if no further tick will come. Sinon marks its fake timers with the property `clock`. */
 let hasTicks = !('clock' in nextTick);
 let watchesExit = false;
@@ -22,16 +26,18 @@ export function uncorkAtExit(): void {
   });
 }
 
-/** What is written to the socket from now on leaves at the end of this tick. */
+/** Call this before a command is written. It leaves with its batch, at the latest at the end of this tick. */
 export function corkForTick(socket: Writable | undefined): void {
-  if (!hasTicks || !socket?.cork || corked.has(socket)) return;
+  if (!hasTicks || !socket?.cork) return;
   if (corked.size === 0) nextTick(uncorkAll);
-  corked.add(socket);
-  socket.cork();
+  const held = corked.get(socket) ?? 0;
+  if (held === BATCH) socket.uncork();
+  if (held % BATCH === 0) socket.cork();
+  corked.set(socket, (held % BATCH) + 1);
 }
 
 function uncorkAll(): void {
-  for (const socket of corked) {
+  for (const socket of corked.keys()) {
     corked.delete(socket);
     socket.uncork();
   }
