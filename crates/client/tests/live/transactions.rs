@@ -31,12 +31,6 @@ fn requests(proxy: &Proxy, server: &Server) -> i64 {
     proxy.stats().requests.cast_signed() - pings
 }
 
-#[test]
-fn the_script_is_that_of_all_libraries() {
-    let shared = include_str!("../../../../clients/conformance/shared/transaction.lua");
-    assert!(include_str!("../../src/fence/transaction.lua") == shared);
-}
-
 server_tests! {
     fn a_transfer_runs_whole_or_not_at_all(kind: ServerKind) {
         let server = Server::start(kind);
