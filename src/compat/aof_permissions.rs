@@ -4,9 +4,7 @@
 //!
 //! The module does not change ACLs. It warns in advance, and grants no locks after a load that skipped commands.
 
-use redis_module::raw;
-
-use crate::ffi::{Ctx, Level, log, server_version};
+use crate::ffi::{Ctx, Level, has_aof, log, server_version};
 use crate::state::{self, ErrorCounts};
 
 const AT_RISK: &str = "WARNING: the next start may skip transactions of the AOF, with locks and fenced writes, because \
@@ -29,7 +27,7 @@ pub(crate) fn prepare(ctx: Ctx) {
 /// Warns if the user `default` could not replay the AOF. The cron polls this, because ACL changes fire no event.
 pub(crate) fn check_default_user(ctx: Ctx) {
     let is_at_risk = state::with(|state| state.aof.needs_permissions)
-        && ctx.flags() & raw::REDISMODULE_CTX_FLAGS_AOF != 0
+        && has_aof()
         && SAMPLES.iter().any(|command| ctx.denies("default", command));
     let has_warned = state::with(|state| std::mem::replace(&mut state.aof.is_at_risk, is_at_risk));
     if is_at_risk && !has_warned {
