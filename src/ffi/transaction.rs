@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use redis_module::raw;
 
-use super::{Ctx, IN_TRANSACTION, api, server_flags};
+use super::{Ctx, Filter, IN_TRANSACTION, server_flags};
 
 /// The ID of the running transaction, or of the next one.
 static ID: AtomicU64 = AtomicU64::new(0);
@@ -37,10 +37,7 @@ impl Ctx {
             }
         }
         // Redis 7.0 has no such jobs, but it shows every command to the filters, even one that it had postponed.
-        // SAFETY: the context is valid, and the filter is never removed.
-        FILTER.call_once(|| unsafe {
-            api!(RedisModule_RegisterCommandFilter(self.raw(), Some(command_arrived), 0));
-        });
+        FILTER.call_once(|| _ = Filter::register(self, command_arrived));
         true
     }
 }
