@@ -14,7 +14,8 @@ use lockfence_core::error::Refusal;
 use lockfence_core::queue::Outcome;
 use redis_module::raw;
 
-use crate::ffi::{Ctx, Level, log, must_not_write, server_version};
+use crate::compat::features;
+use crate::ffi::{Ctx, Level, log, must_not_write};
 use crate::{state, waiters};
 
 /// The internal command that passes the state on to replicas and the AOF.
@@ -86,7 +87,7 @@ pub(crate) fn restore(ctx: Ctx) {
 /// Looks for markers before Redis 7.0 loads its RDB file, which cannot hold the state.
 /// A marker's name depends on settings that may have changed, so any is accepted unless it names another RDB file.
 pub(crate) fn before_rdb_file(ctx: Ctx) {
-    if server_version() >= [7, 2, 0] {
+    if features::has_aux_data() {
         return;
     }
     let prefix = ctx.setting("dbfilename").map_or_else(String::new, |file| format!("{file}."));
