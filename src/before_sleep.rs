@@ -8,7 +8,7 @@ use std::ffi::c_void;
 use once_cell::sync::OnceCell;
 use redis_module::raw;
 
-use crate::ffi::{Ctx, Timer, guard, wake_event_loop};
+use crate::ffi::{Ctx, Event, Timer, guard, handler, wake_event_loop};
 use crate::state::{self, Turn};
 
 /// How often to check whether to unsubscribe. This also bounds the server's sleep while a reply waits for the
@@ -31,7 +31,7 @@ pub(crate) fn request() {
         Turn::BeforeEvent => return,
         Turn::AfterEvent => {}
         Turn::Unsubscribed => {
-            ctx.on_event(raw::REDISMODULE_EVENT_EVENTLOOP, event_loop_turned);
+            ctx.on_event(raw::REDISMODULE_EVENT_EVENTLOOP, handler!(event_loop_turned));
             Timer::start(ctx, REVIEW_MS, Some(review));
         }
     }
@@ -40,22 +40,14 @@ pub(crate) fn request() {
     state::with(|state| state.turn = Turn::BeforeEvent);
 }
 
-unsafe extern "C" fn event_loop_turned(
-    ctx: *mut raw::RedisModuleCtx,
-    _event: raw::RedisModuleEvent,
-    step: u64,
-    _data: *mut c_void,
-) {
-    guard(|| {
-        if step != raw::REDISMODULE_SUBEVENT_EVENTLOOP_BEFORE_SLEEP {
-            return state::with(|state| state.turn = Turn::BeforeEvent);
-        }
-        if let Some(work) = WORK.get() {
-            // SAFETY: the server passes a context.
-            work(unsafe { Ctx::new(ctx) });
-        }
-        state::with(|state| state.turn = Turn::AfterEvent);
-    });
+fn event_loop_turned(&Event { ctx, step, .. }: &Event) {
+    if step != raw::REDISMODULE_SUBEVENT_EVENTLOOP_BEFORE_SLEEP {
+        return state::with(|state| state.turn = Turn::BeforeEvent);
+    }
+    if let Some(work) = WORK.get() {
+        work(ctx);
+    }
+    state::with(|state| state.turn = Turn::AfterEvent);
 }
 
 /// Unsubscribes if no work is left. This runs in a timer, because doing so in the event's handler causes a use-after-free.

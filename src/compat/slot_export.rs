@@ -4,11 +4,7 @@
 //! snapshot then overwrites them (valkey#4104). The server uses these threads only under load, so a migration may run until they
 //! become active.
 
-use std::ffi::c_void;
-
-use redis_module::raw;
-
-use crate::ffi::{Ctx, Level, guard, log, server_version};
+use crate::ffi::{Ctx, Event, Level, log, server_version};
 use crate::{before_sleep, state};
 
 // From Valkey's header.
@@ -29,27 +25,18 @@ pub(crate) fn needs_watching(ctx: Ctx) -> bool {
 }
 
 /// The handler of [`EVENT`].
-pub(crate) unsafe extern "C" fn migration_changed(
-    ctx: *mut raw::RedisModuleCtx,
-    _event: raw::RedisModuleEvent,
-    step: u64,
-    _data: *mut c_void,
-) {
-    guard(|| {
-        // SAFETY: the server passes a context.
-        let ctx = unsafe { Ctx::new(ctx) };
-        match step {
-            EXPORT_STARTED => {
-                state::with(|state| state.slot_exports += 1);
-                check_settings(ctx);
-            }
-            EXPORT_ABORTED | EXPORT_COMPLETED => state::with(|state| {
-                state.slot_exports = state.slot_exports.saturating_sub(1);
-                state.watches_io_threads &= state.slot_exports > 0;
-            }),
-            _ => {}
+pub(crate) fn migration_changed(&Event { ctx, step, .. }: &Event) {
+    match step {
+        EXPORT_STARTED => {
+            state::with(|state| state.slot_exports += 1);
+            check_settings(ctx);
         }
-    });
+        EXPORT_ABORTED | EXPORT_COMPLETED => state::with(|state| {
+            state.slot_exports = state.slot_exports.saturating_sub(1);
+            state.watches_io_threads &= state.slot_exports > 0;
+        }),
+        _ => {}
+    }
 }
 
 /// Starts watching the I/O threads if they are enabled while slots are being exported.
