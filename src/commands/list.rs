@@ -35,7 +35,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     if !ctx.reaches_all_slots() {
         return Err(Failure::Line("ERR in a cluster, LOCK.LIST cannot run inside MULTI".to_owned()));
     }
-    let viewer = Viewer::of(ctx)?;
+    let viewer = Viewer::of(&ctx)?;
     let page = state::with(|state| Page::new(&request, ctx.db(), &state.queues, &state.idle_schedule, now));
     let (cursor, entries) = page.entries(|candidate| look_up(ctx, &viewer, candidate, now));
     ctx.reply_array(2);
@@ -50,7 +50,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
 }
 
 /// `None` if the candidate is not to be listed.
-fn look_up(ctx: Ctx, viewer: &Viewer, candidate: &Candidate, now: Instant) -> Option<Summary> {
+fn look_up(ctx: Ctx, viewer: &Viewer<'_>, candidate: &Candidate, now: Instant) -> Option<Summary> {
     let name = ctx.string(&candidate.name);
     if is_in_foreign_slot(name.get()) {
         return None;

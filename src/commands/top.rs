@@ -27,7 +27,7 @@ fn run(call: &Call<'_>) -> Result<(), Failure> {
     let (ctx, now) = (call.ctx, clock::now().mono);
     match Report::parse(&call.all_args())? {
         Report::Show(count) => {
-            let viewer = Viewer::of(ctx)?;
+            let viewer = Viewer::of(&ctx)?;
             if ctx.reaches_all_slots() {
                 note_current_holders(ctx, now);
             }

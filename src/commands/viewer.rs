@@ -9,18 +9,18 @@ const UNKNOWN_USER: &str =
     "NOPERM the server does not show the key permissions of a user that a module has created";
 
 /// The caller of the running command.
-pub(super) struct Viewer {
+pub(super) struct Viewer<'c> {
     ctx: Ctx,
     /// `None` if another module runs the command without a user.
-    user: Option<User>,
+    user: Option<User<'c>>,
     info: ServerString,
 }
 
-impl Viewer {
-    pub(super) fn of(ctx: Ctx) -> Result<Self, Failure> {
-        let known = |name: ServerString| User::named(name.get()).ok_or_else(|| UNKNOWN_USER.to_owned());
+impl<'c> Viewer<'c> {
+    pub(super) fn of(ctx: &'c Ctx) -> Result<Self, Failure> {
+        let known = |name: ServerString| ctx.user(name.get()).ok_or_else(|| UNKNOWN_USER.to_owned());
         let user = ctx.user_name().map(known).transpose()?;
-        Ok(Self { ctx, user, info: ctx.string(info::COMMAND.name.to_bytes()) })
+        Ok(Self { ctx: *ctx, user, info: ctx.string(info::COMMAND.name.to_bytes()) })
     }
 
     pub(super) fn may_see(&self, db: u32, lock: ServerStr<'_>) -> bool {
