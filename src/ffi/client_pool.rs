@@ -5,6 +5,7 @@ use std::mem::transmute;
 
 use once_cell::sync::OnceCell;
 
+use super::Ctx;
 use super::client_queue::symbol;
 
 type Take = unsafe extern "C" fn() -> *mut c_void;
@@ -35,14 +36,16 @@ pub(crate) unsafe fn clean_pooled_clients() -> Option<()> {
     POOL.set(pool).ok()
 }
 
-/// Cleans the client that the next command will get, if [`clean_pooled_clients`] was called.
-#[inline]
-pub(super) fn clean_next() {
-    let Some(pool) = POOL.get() else { return };
-    // SAFETY: this is the server's thread. The client is never null, and is only passed back to the server.
-    unsafe {
-        let client = (pool.take)();
-        (pool.forget_command)(client);
-        (pool.put_back)(client);
+impl Ctx {
+    /// Cleans the client that the next command will get, if [`clean_pooled_clients`] was called.
+    #[inline]
+    pub(super) fn clean_next_client(self) {
+        let Some(pool) = POOL.get() else { return };
+        // SAFETY: a context cannot leave the server's thread. The client is never null, and is only passed back to the server.
+        unsafe {
+            let client = (pool.take)();
+            (pool.forget_command)(client);
+            (pool.put_back)(client);
+        }
     }
 }
