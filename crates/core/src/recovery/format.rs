@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::memo::Memo;
+use super::memo::{Memo, OwnerId, Status};
 use crate::clock::{Instant, Now, Wall};
 use crate::event::Lease;
 use crate::hash::hash;
@@ -118,29 +118,29 @@ impl<'a> LockId<'a> {
 
     /// The words of an entry before the lease's end.
     pub(super) fn fields(self, memo: &Memo) -> [u64; END_WORD] {
-        let mode = mode_number(memo.mode);
+        let mode = mode_number(memo.status);
         let mark = if memo.is_finished { FINISHED_BIT } else { 0 };
         let lengths =
             (self.name.unwrap_or_default().len() as u64) << LENGTH_BITS | mark | memo.lease.length_ms;
-        [self.hash, memo.owner, memo.token, u64::from(self.db) << 32 | u64::from(mode), lengths]
+        [self.hash, memo.owner.0, memo.token, u64::from(self.db) << 32 | u64::from(mode), lengths]
     }
 }
 
-pub(super) const fn mode_number(mode: Option<Mode>) -> u32 {
-    match mode {
-        Some(Mode::Exclusive) => EXCLUSIVE,
-        Some(Mode::Shared) => SHARED,
-        Some(Mode::Limit(n)) => n,
-        None => BROKEN,
+pub(super) const fn mode_number(status: Status) -> u32 {
+    match status {
+        Status::Held(Mode::Exclusive) => EXCLUSIVE,
+        Status::Held(Mode::Shared) => SHARED,
+        Status::Held(Mode::Limit(n)) => n,
+        Status::Broken => BROKEN,
     }
 }
 
-pub(super) const fn mode_of(number: u32) -> Option<Mode> {
+pub(super) const fn status_of(number: u32) -> Status {
     match number {
-        EXCLUSIVE => Some(Mode::Exclusive),
-        SHARED => Some(Mode::Shared),
-        BROKEN => None,
-        n => Some(Mode::Limit(n)),
+        EXCLUSIVE => Status::Held(Mode::Exclusive),
+        SHARED => Status::Held(Mode::Shared),
+        BROKEN => Status::Broken,
+        n => Status::Held(Mode::Limit(n)),
     }
 }
 
@@ -212,13 +212,13 @@ fn read_entries(mut rest: &[u8], now: Now) -> (Vec<(LockId<'_>, Memo)>, bool) {
 
 fn read_entry(entry: &[u8], now: Now) -> Option<(LockId<'_>, Memo)> {
     let [_, owner, token, db_and_mode, lengths, ends] = words(entry);
-    let mode = mode_of(db_and_mode as u32);
-    if matches!(mode, Some(Mode::Limit(n)) if n > limits::HOLDERS_MAX) {
+    let status = status_of(db_and_mode as u32);
+    if matches!(status, Status::Held(Mode::Limit(n)) if n > limits::HOLDERS_MAX) {
         return None;
     }
     let length_ms = Some(lengths % FINISHED_BIT).filter(|ms| (1..=limits::TTL_MS_MAX).contains(ms))?;
     let lease = Lease { ends: now.lease_end(Wall::from_micros(ends), length_ms), length_ms };
-    let memo = Memo::stored(owner, Token::new(token)?.get(), lease, mode);
+    let memo = Memo::stored(OwnerId(owner), Token::new(token)?.get(), lease, status);
     Some((lock_of(entry)?, Memo { is_finished: lengths & FINISHED_BIT != 0, ..memo }))
 }
 

@@ -8,7 +8,7 @@ use core::cmp::Reverse;
 use core::mem;
 
 use super::format::{self, Doubt, Header, LockId, WAIT_MS_MAX};
-use super::memo::Memo;
+use super::memo::{Memo, OwnerId};
 use super::missing::Missing;
 use super::storage::Storage;
 use super::sweep::next_keys;
@@ -92,7 +92,7 @@ impl<S: Storage> Ledger<S> {
         let lock = LockId::new(db, name);
         for memo in memos {
             let (ends, is_live) = (memo.lease.ends, memo.lease.is_live(now.mono));
-            match self.recorded.entry((Reverse(memo.since), lock.hash ^ memo.owner)) {
+            match self.recorded.entry((Reverse(memo.since), lock.hash ^ memo.owner.0)) {
                 Occupied(mut known) => {
                     // A power cut must not bring back a long lease that has ended or was shortened.
                     self.table.needs_sync |= known.get().ends > now.mono.plus_ms(WAIT_MS_MAX);
@@ -172,7 +172,8 @@ impl<S: Storage> Ledger<S> {
         if !leases.is_empty() {
             let missing = self.missing(db, name).unwrap_or_default();
             // The file knows better who has a lease whose owner has changed.
-            let owners: BTreeMap<u64, u64> = missing.iter().map(|memo| (memo.token, memo.owner)).collect();
+            let owners: BTreeMap<u64, OwnerId> =
+                missing.iter().map(|memo| (memo.token, memo.owner)).collect();
             leases.retain(|memo| owners.get(&memo.token).is_none_or(|owner| *owner == memo.owner));
             leases.extend(missing);
             self.forget_missing(db, name);

@@ -22,15 +22,15 @@ pub(crate) struct StandInName {
 impl StandInName {
     /// The name of this owner's stand-in.
     pub(crate) fn of(owner: OwnerName<'_>) -> Self {
-        Self::new(owner_id(owner), owner.is_finished())
+        Self::new(OwnerId::of(owner), owner.is_finished())
     }
 
     /// The name of the stand-in for the owner with this ID.
-    pub(crate) fn new(owner: u64, is_finished: bool) -> Self {
+    pub(crate) fn new(owner: OwnerId, is_finished: bool) -> Self {
         let mut with_mark: [u8; FINISHED.len() + PREFIX.len() + DIGITS] = padded(FINISHED);
         with_mark.iter_mut().skip(FINISHED.len()).zip(PREFIX).for_each(|(to, from)| *to = *from);
         for (at, digit) in with_mark.iter_mut().rev().take(DIGITS).enumerate() {
-            let value = ((owner & !1) >> (4 * at)) as u8 & 15;
+            let value = (owner.real_holder() >> (4 * at)) as u8 & 15;
             *digit = value + if value < 10 { b'0' } else { b'a' - 10 };
         }
         Self { with_mark, is_finished }
@@ -45,11 +45,56 @@ impl Deref for StandInName {
     }
 }
 
+/// Identifies a holder in one word, because the file and the ledger have one for each lease.
+///
+/// It is a hash of the real holder's name, with one bit that marks a stand-in. A stand-in thus keeps its name in a second crash.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OwnerId(pub(super) u64);
+
+impl OwnerId {
+    const STAND_IN: u64 = 1;
+
+    /// The ID of a real holder or a stand-in.
+    #[must_use]
+    pub fn of(owner: OwnerName<'_>) -> Self {
+        let name = owner.bytes();
+        let digits = after_prefix(&name).filter(|digits| digits.len() == DIGITS);
+        match digits.and_then(|digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()) {
+            Some(real_holder) => Self(real_holder | Self::STAND_IN),
+            None => Self(hash(0, &name) & !Self::STAND_IN),
+        }
+    }
+
+    /// The hash that a holder shares with its stand-in.
+    const fn real_holder(self) -> u64 {
+        self.0 & !Self::STAND_IN
+    }
+}
+
+/// Whether a lease keeps others from the lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// It does until it ends.
+    Held(Mode),
+    /// It was ended by force. That is noted until it would have expired, because a snapshot may still have it.
+    Broken,
+}
+
+impl Status {
+    /// The mode of a lease that was not broken.
+    pub(crate) const fn mode(self) -> Option<Mode> {
+        match self {
+            Self::Held(mode) => Some(mode),
+            Self::Broken => None,
+        }
+    }
+}
+
 /// The latest state of one owner's lease of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memo {
-    /// An even hash of the holder's name. A stand-in has its real holder's plus one, so it keeps its name in a second crash.
-    pub owner: u64,
+    /// The holder.
+    pub owner: OwnerId,
     /// Whether the holder is a [finished](FINISHED) job. Its stand-in is one too.
     pub is_finished: bool,
     /// The holder's token.
@@ -58,8 +103,8 @@ pub struct Memo {
     pub since: Instant,
     /// Has ended if the holder has left.
     pub lease: Lease,
-    /// `None` if the lease was broken. That is noted until it would have ended, because a snapshot may still have it.
-    pub mode: Option<Mode>,
+    /// How the lock is held, unless the lease was broken.
+    pub status: Status,
 }
 
 impl Memo {
@@ -67,33 +112,29 @@ impl Memo {
     #[must_use]
     pub fn of(&Holder { owner, token, mode, since, lease }: &Holder<'_>) -> Self {
         Self {
-            owner: owner_id(owner),
+            owner: OwnerId::of(owner),
             is_finished: owner.is_finished(),
             token,
             since,
             lease,
-            mode: Some(mode),
+            status: Status::Held(mode),
         }
     }
 
     /// A memo whose time of grant was not stored. It gets one that is in the past, and differs between a lock's leases.
-    pub(super) fn stored(owner: u64, token: u64, lease: Lease, mode: Option<Mode>) -> Self {
-        Self { owner, is_finished: false, token, since: Instant::default().minus_us(token), lease, mode }
+    pub(super) fn stored(owner: OwnerId, token: u64, lease: Lease, status: Status) -> Self {
+        Self { owner, is_finished: false, token, since: Instant::default().minus_us(token), lease, status }
+    }
+
+    /// The same memo after its lease was broken.
+    #[must_use]
+    pub const fn broken(self) -> Self {
+        Self { status: Status::Broken, ..self }
     }
 
     /// The same memo after its holder has left.
     pub(crate) const fn ended(self) -> Self {
         Self { lease: Lease { ends: self.since, length_ms: 0 }, ..self }
-    }
-}
-
-/// See [`Memo::owner`].
-pub(crate) fn owner_id(owner: OwnerName<'_>) -> u64 {
-    let name = owner.bytes();
-    let digits = after_prefix(&name).filter(|digits| digits.len() == DIGITS);
-    match digits.and_then(|digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()) {
-        Some(real_holder) => real_holder | 1,
-        None => hash(0, &name) & !1,
     }
 }
 

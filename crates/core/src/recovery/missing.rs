@@ -7,8 +7,8 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::format::{LockId, mode_number, mode_of};
-use super::memo::Memo;
+use super::format::{LockId, mode_number, status_of};
+use super::memo::{Memo, OwnerId};
 use super::storage::Storage;
 use super::sweep::next_keys;
 use super::table::{Draft, Place, Table};
@@ -20,7 +20,7 @@ use crate::event::Lease;
 struct Key {
     lock: u64,
     token: u64,
-    owner: u64,
+    owner: OwnerId,
     db: u32,
     mode: u32,
 }
@@ -32,12 +32,12 @@ impl Key {
             token: memo.token,
             owner: memo.owner,
             db: lock.db,
-            mode: mode_number(memo.mode),
+            mode: mode_number(memo.status),
         }
     }
 
     fn memo(self, entry: &Entry) -> Memo {
-        let memo = Memo::stored(self.owner, self.token, entry.lease, mode_of(self.mode));
+        let memo = Memo::stored(self.owner, self.token, entry.lease, status_of(self.mode));
         Memo { is_finished: entry.is_finished, ..memo }
     }
 }

@@ -15,6 +15,6 @@ mod table;
 
 pub use format::Doubt;
 pub use ledger::Ledger;
-pub use memo::Memo;
-pub(crate) use memo::{StandInName, is_stand_in, owner_id};
+pub use memo::{Memo, OwnerId, Status};
+pub(crate) use memo::{StandInName, is_stand_in};
 pub use storage::Storage;

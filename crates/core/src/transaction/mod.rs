@@ -191,7 +191,7 @@ impl<H> Transaction<'_, H> {
         self.replace(old_name, |this| this.apply(&granted));
         if token != former.token {
             // Recovery matches leases by their tokens, so it would keep the former owner beside the new one.
-            self.changes.memos.push(Memo { mode: None, ..former });
+            self.changes.memos.push(former.broken());
         }
         Ok(true)
     }
@@ -368,7 +368,7 @@ impl<H> Transaction<'_, H> {
     fn note_lost(&mut self, is_removed: impl Fn(&Holder<'_>) -> bool) {
         for holder in self.lock.holders().filter(is_removed) {
             self.changes.notices.push(Notice::lost(&holder, self.now.mono));
-            self.changes.memos.push(Memo { mode: None, ..Memo::of(&holder) });
+            self.changes.memos.push(Memo::of(&holder).broken());
         }
     }
 

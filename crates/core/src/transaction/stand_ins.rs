@@ -14,7 +14,7 @@ use crate::limits;
 use crate::lock::{Holder, Lock};
 use crate::owner::OwnerName;
 use crate::queue::Grant;
-use crate::recovery::{Memo, StandInName, is_stand_in, owner_id};
+use crate::recovery::{Memo, OwnerId, StandInName, Status, is_stand_in};
 use crate::request::Acquire;
 use crate::token::Issuer;
 
@@ -26,39 +26,41 @@ impl<H> Transaction<'_, H> {
         let (at, stored_counter) = (self.now.mono, self.lock.counter());
         memos.retain(|memo| memo.lease.is_live(at));
         // A broken lease comes last, because a later one may have repeated its token.
-        memos.sort_by_key(|memo| (memo.token, memo.mode.is_none(), Reverse(memo.lease.ends)));
-        memos.dedup_by_key(|memo| (memo.token, memo.owner, memo.mode));
+        memos.sort_by_key(|memo| (memo.token, memo.status == Status::Broken, Reverse(memo.lease.ends)));
+        memos.dedup_by_key(|memo| (memo.token, memo.owner, memo.status));
         // A grant has ended all earlier leases with which it cannot share the lock.
-        if let Some((token, latest)) = memos.iter().rev().find_map(|memo| Some((memo.token, memo.mode?))) {
+        if let Some((token, latest)) =
+            memos.iter().rev().find_map(|memo| Some((memo.token, memo.status.mode()?)))
+        {
             let shares = |mode: Mode| mode != Mode::Exclusive && mode.same_kind(latest);
-            memos.retain(|memo| memo.token == token || memo.mode.is_none_or(shares));
+            memos.retain(|memo| memo.token == token || memo.status.mode().is_none_or(shares));
         }
-        let known: BTreeSet<(u64, u64)> = memos.iter().map(|memo| (memo.token, memo.owner)).collect();
+        let known: BTreeSet<(u64, OwnerId)> = memos.iter().map(|memo| (memo.token, memo.owner)).collect();
         for memo in memos {
             let holder = Token::new(memo.token).and_then(|token| self.lock.holder_of(token));
-            let lacks_memo = |holder: &Holder<'_>| !known.contains(&(memo.token, owner_id(holder.owner)));
+            let lacks_memo = |holder: &Holder<'_>| !known.contains(&(memo.token, OwnerId::of(holder.owner)));
             if let Some(former) = holder.filter(lacks_memo).filter(|_| memo.token <= stored_counter) {
                 let (name, stored) = (former.owner.bytes().to_vec(), Memo::of(&former));
                 self.recover_renamed(OwnerName::new(&name), stored, memo);
                 continue;
             }
             // Two crashes in quick succession can repeat a token.
-            let holder = holder.filter(|holder| owner_id(holder.owner) == memo.owner);
+            let holder = holder.filter(|holder| OwnerId::of(holder.owner) == memo.owner);
             let holder = holder.map(|holder| (holder.owner.bytes().to_vec(), holder.lease));
-            match (memo.mode, holder) {
-                (None, holder) => {
+            match (memo.status, holder) {
+                (Status::Broken, holder) => {
                     if let Some((name, _)) = holder {
                         self.apply(&Event::Ended { owner: OwnerName::new(&name), at });
                     }
                     self.changes.memos.push(memo);
                 }
-                (Some(_), Some((name, stored))) if stored.is_live(at) => {
+                (Status::Held(_), Some((name, stored))) if stored.is_live(at) => {
                     let lease = if stored.ends > memo.lease.ends { stored } else { memo.lease };
                     self.apply(&Event::Extended { owner: OwnerName::new(&name), token: memo.token, lease });
                 }
                 // The record is newer than the memo, so it knows that the lease has ended.
-                (Some(_), None) if memo.token <= stored_counter => {}
-                (Some(mode), _) => self.add_stand_in(&memo, mode),
+                (Status::Held(_), None) if memo.token <= stored_counter => {}
+                (Status::Held(mode), _) => self.add_stand_in(&memo, mode),
             }
         }
     }
@@ -67,12 +69,12 @@ impl<H> Transaction<'_, H> {
     fn recover_renamed(&mut self, former: OwnerName<'_>, stored: Memo, memo: Memo) {
         self.apply(&Event::Ended { owner: former, at: self.now.mono });
         let lease = if stored.lease.ends > memo.lease.ends { stored.lease } else { memo.lease };
-        match memo.mode {
-            Some(mode) => self.add_stand_in(&Memo { lease, ..memo }, mode),
-            None => self.changes.memos.push(memo),
+        match memo.status {
+            Status::Held(mode) => self.add_stand_in(&Memo { lease, ..memo }, mode),
+            Status::Broken => self.changes.memos.push(memo),
         }
         // The stand-in has another token, so only this memo ends the former owner if the same snapshot is loaded again.
-        self.changes.memos.push(Memo { mode: None, ..stored });
+        self.changes.memos.push(stored.broken());
     }
 
     fn add_stand_in(&mut self, memo: &Memo, mode: Mode) {

@@ -5,7 +5,7 @@ use lockfence_core::event::Lease;
 use lockfence_core::ids::Mode;
 use lockfence_core::lock::{Holder, Lock};
 use lockfence_core::owner::OwnerName;
-use lockfence_core::recovery::{Doubt, Ledger, Memo};
+use lockfence_core::recovery::{Doubt, Ledger, Memo, Status};
 use lockfence_core::step_aside::{Position, Unsaved};
 use lockfence_core::token::Issuer;
 use lockfence_core::transaction::recovered;
@@ -20,25 +20,31 @@ pub(crate) const NOW: Now =
     Now { mono: Instant::from_micros(3_600_000_000), wall: Wall::from_micros(1_800_000_000_000_000) };
 
 /// Database, lock, owner, mode (`None` if broken) and TTL.
-type Entry = (u32, &'static [u8], &'static str, Option<Mode>, u64);
+type Entry = (u32, &'static [u8], &'static str, Status, u64);
 
 /// The fixture's leases.
 const LEASES: [Entry; 7] = [
-    (0, b"lock:{report}", "web-17:4711/9f3c51d0a72b71e88c04d1f6a0b3c5e7", Some(Mode::Exclusive), 30_000),
-    (9, b"a name that does not fit into one cell", "ann", Some(Mode::Shared), 1000),
-    (9, b"a name that does not fit into one cell", "bob", Some(Mode::Shared), 2000),
-    (0, b"slots", "ann", Some(Mode::Limit(3)), 60_000),
-    (0, b"broken", "ann", None, 5000),
-    (0, b"", "ann", Some(Mode::Exclusive), 5000),
-    (0, &[b'x'; 977], "ann", Some(Mode::Exclusive), 5000),
+    (
+        0,
+        b"lock:{report}",
+        "web-17:4711/9f3c51d0a72b71e88c04d1f6a0b3c5e7",
+        Status::Held(Mode::Exclusive),
+        30_000,
+    ),
+    (9, b"a name that does not fit into one cell", "ann", Status::Held(Mode::Shared), 1000),
+    (9, b"a name that does not fit into one cell", "bob", Status::Held(Mode::Shared), 2000),
+    (0, b"slots", "ann", Status::Held(Mode::Limit(3)), 60_000),
+    (0, b"broken", "ann", Status::Broken, 5000),
+    (0, b"", "ann", Status::Held(Mode::Exclusive), 5000),
+    (0, &[b'x'; 977], "ann", Status::Held(Mode::Exclusive), 5000),
 ];
 
 fn memos() -> impl Iterator<Item = (u32, &'static [u8], Memo)> {
-    (NOW.wall.micros()..).zip(LEASES).map(|(token, (db, lock, owner, mode, ttl_ms))| {
+    (NOW.wall.micros()..).zip(LEASES).map(|(token, (db, lock, owner, status, ttl_ms))| {
         let (owner, lease) =
             (OwnerName::new(owner.as_bytes()), Lease::new(Ttl::from_ms(ttl_ms).unwrap(), NOW.mono));
         let holder = Holder { owner, token, mode: Mode::Exclusive, since: NOW.mono, lease };
-        (db, lock, Memo { mode, ..Memo::of(&holder) })
+        (db, lock, Memo { status, ..Memo::of(&holder) })
     })
 }
 

@@ -3,7 +3,7 @@
 use lockfence_core::clock::{Now, Ttl};
 use lockfence_core::event::Lease;
 use lockfence_core::ids::Mode;
-use lockfence_core::recovery::{Ledger, Memo};
+use lockfence_core::recovery::{Ledger, Memo, OwnerId, Status};
 use lockfence_core::step_aside::{Position, Unsaved};
 
 use crate::Memory;
@@ -26,8 +26,14 @@ fn ledger() -> Ledger<Memory> {
 fn record(ledger: &mut Ledger<Memory>, lock: u32, ttl_ms: u64) {
     let ended = Lease { ends: NOW.mono, length_ms: 0 };
     let lease = Ttl::from_ms(ttl_ms).map_or(ended, |ttl| Lease::new(ttl, NOW.mono));
-    let memo =
-        Memo { owner: 2, is_finished: false, token: 1, since: NOW.mono, lease, mode: Some(Mode::Exclusive) };
+    let memo = Memo {
+        owner: OwnerId::default(),
+        is_finished: false,
+        token: 1,
+        since: NOW.mono,
+        lease,
+        status: Status::Held(Mode::Exclusive),
+    };
     ledger.record(0, &lock.to_le_bytes(), &[memo], NOW);
 }
 
