@@ -114,7 +114,7 @@ fn in_quorum(server: &Server, setup: &Setup) -> Result<(), Problem> {
     match server.quarantine_ms()? {
         0 => finding(
             "with no fsync, lease file or quarantine, a crash lets this server vote for a second holder",
-            to_remember_leases(server),
+            to_remember_leases(),
         ),
         // `held_leases` reports a quarantine that is known to be too short.
         ms if (longest_lease_ms(setup)..DEFAULT_TTL_MS).contains(&ms) => note(
@@ -165,18 +165,15 @@ fn second_holder(server: &Server) -> Result<(), Problem> {
     }
     finding(
         "with no fsync, lease file or quarantine, it can grant held locks again after a crash",
-        to_remember_leases(server),
+        to_remember_leases(),
     )
 }
 
-fn to_remember_leases(server: &Server) -> String {
-    const LEASE_FILE: &str =
-        "if its directory survives a restart, set lockfence.lease-file yes with CONFIG SET and in redis.conf";
-    if server.has_safe_defaults() {
-        format!("{LEASE_FILE}. Otherwise {QUARANTINE_OR_FSYNC}")
-    } else {
-        QUARANTINE_OR_FSYNC.to_owned()
-    }
+fn to_remember_leases() -> String {
+    format!(
+        "if its directory survives a restart, set lockfence.lease-file yes with CONFIG SET and in redis.conf. \
+         Otherwise {QUARANTINE_OR_FSYNC}"
+    )
 }
 
 /// The servers report only what is left of a lease, so its TTL may be longer.

@@ -34,8 +34,6 @@ pub(super) fn setting(server: &Server, setup: &Setup) -> Result<(), Problem> {
         Ok(())
     } else if !primary.has_sentinel() && !primary.is_in_cluster() {
         if is_primary { note(UNCONFIRMED, remedy) } else { Ok(()) }
-    } else if !server.has_safe_defaults() {
-        finding(UNCONFIRMED, remedy)
     } else if !server.has_default_wait() {
         finding(
             "with lockfence.replica-wait-ms 0, a failover can lose locks and writes",
@@ -289,8 +287,7 @@ fn is_stranded(primary: &Server) -> bool {
 /// One partition can leave the primary with a replica while the sentinels promote another. The default is safe in any
 /// layout, because it also needs half of the sentinels. An explicit wait time is not.
 fn if_split_can_lose(primary: &Server, setup: &Setup) -> Verdict {
-    let trusts_a_replica =
-        setup.beside(primary).any(|server| server.has_safe_defaults() && !server.needs_witnesses());
+    let trusts_a_replica = setup.beside(primary).any(|server| server.trusts_a_replica());
     if trusts_a_replica && primary.replica_count() > 1 { Verdict::Finding } else { setup.if_strict(primary) }
 }
 

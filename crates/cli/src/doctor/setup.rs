@@ -237,14 +237,9 @@ impl<'a> Server<'a> {
         self.replica_wait_ms() > 0 && !self.has_default_wait()
     }
 
-    /// Whether its module has the lease file and the default wait, and refuses locks while replies can be dropped.
-    pub(super) fn has_safe_defaults(&self) -> bool {
-        self.info("lockfence_replica_wait_auto").is_ok()
-    }
-
-    /// Whether its module gives up a replica only while the sentinels stay in contact. Version 2.0.0 trusted another replica.
-    pub(super) fn needs_witnesses(&self) -> bool {
-        self.info("lockfence_sentinels_in_contact").is_ok()
+    /// Whether its module is version 2.0.0, which gives up a replica if another one keeps up, and needs no sentinels for that.
+    pub(super) fn trusts_a_replica(&self) -> bool {
+        self.info("lockfence_version").is_ok() && self.info("lockfence_sentinels_in_contact").is_err()
     }
 
     pub(super) fn quarantine_ms(&self) -> Result<i64, Problem> {

@@ -151,20 +151,6 @@ fn a_primary_that_steps_aside() {
 }
 
 #[test]
-fn a_module_without_the_fields_of_the_defaults_is_advised_only_what_it_has() {
-    let server = stock(ServerKind::System);
-    // The reply must keep its length.
-    let hide = |_: &str, reply: &str| {
-        let fields = ["lease_file:", "unrecorded_leases_total:", "replica_wait_auto:"];
-        Some(fields.iter().fold(reply.to_owned(), |reply, field| reply.replace(field, &field.to_uppercase())))
-    };
-    let port = relay::to(&server, hide);
-    let report = finds(at(&format!("127.0.0.1:{port}")), &[("durability", port)]);
-    assert!(!report.to_string().contains("lockfence.lease-file"), "{report:#}");
-    assert!(report["not_checked"].as_array().unwrap().is_empty(), "{report:#}");
-}
-
-#[test]
 fn one_replica_under_sentinel() {
     let primary = sound().start();
     let replica = replica_of(&primary, sound().arg("replica-priority", "10"));
