@@ -1,39 +1,16 @@
 //! Addresses in the wrong place: where a lock's name belongs, or a sentinel's where a server's belongs.
 
 use std::ffi::OsStr;
-use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt as _;
 
 use lockfence_client::admin::{Admin, AtNode, Inspected};
 use lockfence_client::{CauseKind, NodeError};
 
+use crate::address::{has_login, is_address};
 use crate::failure::{Failure, NAME_SENTINELS, of_server};
 use crate::text;
 
 pub(crate) const USE_NODE: &str = "to name a server, write --node before its address";
-
-/// A lock may have any name. So this is only a guess, which must not change an exit code.
-pub(crate) fn is_address(name: &OsStr) -> bool {
-    let name = name.to_string_lossy().to_lowercase();
-    if let Some((scheme, _)) = name.split_once("://") {
-        let first = scheme.split(['+', '-']).next().unwrap_or_default();
-        return ["redis", "rediss", "valkey", "valkeys", "unix"].contains(&first);
-    }
-    let (login, place) = name.rsplit_once('@').unwrap_or(("", &name));
-    // Locks are often named after a target of SSH, such as backup@10.0.0.5:22.
-    let is_user_alone = !login.is_empty() && !login.contains(':') && !name.contains('=');
-    let Some((host, port)) = place.split(['/', '?', ',']).next().unwrap_or_default().rsplit_once(':') else {
-        return name.starts_with('/') && name.ends_with(".sock") && !is_user_alone;
-    };
-    let is_host = host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    ["6379", "26379"].contains(&port) || (is_host && port.parse::<u16>().is_ok() && !is_user_alone)
-}
-
-/// Whether it is an address that may have a password.
-pub(crate) fn has_login(name: &OsStr) -> bool {
-    let text = name.to_string_lossy();
-    is_address(name) && (text.contains(['@', '=']) || text.contains("://:"))
-}
 
 /// A name as messages show it.
 pub(crate) fn shown(name: &OsStr) -> String {

@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ErrorKind};
 
 use crate::args::Cli;
 use crate::failure::{Failure, USAGE, USE_A_SHELL};
-use crate::{misplaced, text};
+use crate::{address, misplaced, text};
 
 /// Options by which redis-cli and similar programs name a server.
 const OF_OTHER_PROGRAMS: [&str; 11] =
@@ -68,7 +68,7 @@ pub(crate) fn explain(error: &clap::Error) -> Result<u8, Failure> {
         Some(word) if word.parse::<i64>().is_ok_and(i64::is_negative) => {
             "a time or number cannot be negative".to_owned()
         }
-        Some(word) if misplaced::is_address(OsStr::new(&word)) => {
+        Some(word) if address::is_address(OsStr::new(&word)) => {
             format!("an address cannot stand here; {}", misplaced::USE_NODE)
         }
         Some(word) if follows_an_address(&word) => {
