@@ -43,11 +43,31 @@ impl Group {
     }
 }
 
-/// Waits until `INFO` shows this state.
+/// Waits until `INFO` shows this state. After "ok", it also waits until the replicas can confirm a reply.
 #[track_caller]
 pub(crate) fn wait_state(server: &Server, state: &str) {
     let read = || server.info("lockfence")["lockfence_replica_wait_state"].clone();
     wait_until("the state of the replicas", SOON * 3, read, |seen| seen == state);
+    if state == "ok" {
+        wait_for_stream(server);
+    }
+}
+
+/// Waits until each counted replica has acknowledged a new heartbeat.
+///
+/// A replica that is connected when the wait begins counts at once. But if it has just had a full sync, the server can take
+/// another second to begin its stream, which is longer than a reply waits.
+#[track_caller]
+fn wait_for_stream(primary: &Server) {
+    let before: u64 = primary.info("replication")["master_repl_offset"].parse().unwrap();
+    let read = || {
+        let fields = primary.info("replication");
+        let offsets =
+            fields.values().flat_map(|link| link.split(',')).filter_map(|part| part.strip_prefix("offset="));
+        let streaming = offsets.filter(|offset| offset.parse::<u64>().unwrap() > before).count() as u64;
+        (streaming, stat(primary, "replicas_counted"))
+    };
+    wait_until("the replicas' stream", SOON * 3, read, |(streaming, counted)| streaming >= counted);
 }
 
 /// Waits until this many replies are held or have timed out.
