@@ -8,8 +8,8 @@ use std::process::Command;
 use std::thread;
 
 use lockfence_testkit::{
-    Cluster, Conn, Reply, Sentinel, Server, ServerKind, WallClock, cmd, key_slot, module, on_servers_with,
-    redis_cli, send, server_tests, wait_until,
+    Cluster, Conn, Proxy, Reply, Sentinel, Server, ServerKind, WallClock, cmd, key_slot, module,
+    on_servers_with, redis_cli, send, server_tests, wait_until,
 };
 
 use crate::common::replicas::{FOREVER_MS, Group, SETTING, wait_state};
@@ -210,19 +210,21 @@ server_tests! {
 
     fn a_primary_that_is_cut_off_is_replaced_by_hand(kind: ServerKind) {
         let group = Group::start(kind, 2, FOREVER_MS);
-        let (old, [new, other]) = (&group.primary, &group.replicas[..]) else { panic!("two replicas") };
-        new.config_set(SETTING, "15000");
+        let (old, [first, second]) = (&group.primary, &group.replicas[..]) else { panic!("two replicas") };
+        group.replicas.iter().for_each(|replica| replica.config_set(SETTING, "15000"));
         let token = hold(&mut old.connect(), LOCK, "me/1");
         cmd!(old.connect(), "FENCE.WRITE", LOCK, token, "{report}:text", "kept").ok();
-        group.links[0].black_hole();
+        group.links.iter().for_each(Proxy::black_hole);
+        wait_state(old, "paused");
         let [find, promote] = scripts("Replace a failed primary by hand");
-        assert!(run(&find, old, new).contains("slave_repl_offset:"));
+        let offset = |replica| run(&find, old, replica).trim().strip_prefix("slave_repl_offset:").unwrap().parse::<u64>().unwrap();
+        let (new, other) = if offset(first) >= offset(second) { (first, second) } else { (second, first) };
         let promote = promote.replace("-h other", &format!("-p {}", other.port()));
         run(&promote.replace("replica 6379", &format!("127.0.0.1 {}", new.port())), old, new);
-        wait_state(old, "paused");
         cmd!(old.connect(), "FENCE.WRITE", LOCK, token, "{report}:text", "lost").assert_err_prefix("NOREPLICAS ");
         wait_state(new, "ok");
         assert_eq!(cmd!(new.connect(), "FENCE.CALL", LOCK, token, "GET", "{report}:text").text(), "kept");
+        assert_eq!(new.info("stats")["sync_full"], "0", "the other replica had nothing that the new primary lacks");
     }
 
     fn locks_go_on_without_replicas_when_the_operator_says_so(kind: ServerKind) {
