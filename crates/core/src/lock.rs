@@ -219,9 +219,9 @@ impl Lock {
                 if !holders.share_with(mode) {
                     holders.clear(at);
                 }
-                // A lease that only changes its owner keeps its token.
-                self.grants = self.grants.saturating_add(u32::from(token > *counter));
                 holders.add(Holder { owner, token, mode, since: at, lease }, counter);
+                // Marking a job as finished gives the lock to nobody new.
+                self.grants = self.grants.saturating_add(u32::from(!owner.is_finished()));
             }
             Event::Extended { owner, token, lease } => holders.change(owner, token, lease, counter),
             Event::Ended { owner, at } => holders.remove(owner, at, *counter),
