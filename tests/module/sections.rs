@@ -9,8 +9,8 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Everything that can print a message, or that an operator edits.
 const SOURCES: &str = "src crates/core/src crates/cli/src crates/client/src clients/go clients/java/src/main clients/node/src \
                        clients/python/lockfence packaging scripts redis.conf.example";
-/// `linked-files` handles the names of pages.
-const SKIPPED: [&str; 3] = ["tests", "target", "linked-files"];
+/// `linked-files` and `release-check` handle the names of pages.
+const SKIPPED: [&str; 4] = ["tests", "target", "linked-files", "release-check"];
 /// The alerts name its sections without the page.
 const RUNBOOK: &str = "operations.md";
 

@@ -116,7 +116,7 @@ fn a_finished_job_does_not_look_like_a_crashed_one() {
 
 /// The new name is too long for an owner, so the server refuses it, as a module without `OWNER` does.
 #[test]
-fn the_lease_stays_if_the_server_refuses_to_rename_its_holder() {
+fn the_longest_name_is_shortened_to_make_room_for_the_mark() {
     const LONGEST_NAME: usize = 479;
     let (server, name) = (server(), "n".repeat(LONGEST_NAME));
     assert_eq!(
@@ -124,7 +124,8 @@ fn the_lease_stays_if_the_server_refuses_to_rename_its_holder() {
         ""
     );
     let lock = info(&server, "lock");
-    assert!(lock.field("owner").text().starts_with(&name) && lock.field("ttl-ms").int() > 3_000_000);
+    let marked = format!("finished:{}/", &name["finished:".len()..]);
+    assert!(lock.field("owner").text().starts_with(&marked) && lock.field("ttl-ms").int() > 3_000_000);
 }
 
 #[test]
