@@ -114,7 +114,6 @@ fn a_finished_job_does_not_look_like_a_crashed_one() {
     }
 }
 
-/// The new name is too long for an owner, so the server refuses it, as a module without `OWNER` does.
 #[test]
 fn the_longest_name_is_shortened_to_make_room_for_the_mark() {
     const LONGEST_NAME: usize = 479;
