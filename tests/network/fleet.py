@@ -3,7 +3,6 @@
 import logging
 import os
 import random
-import re
 import signal
 import subprocess
 from abc import ABC, abstractmethod
@@ -13,7 +12,7 @@ from pathlib import Path
 import redis
 from hosts import Host, Network, Process, send_signal
 from manual import blocks
-from nodes import Node, Server
+from nodes import Node, Server, cluster_settings, version_of
 from servers import module
 from setups import Setup, observe
 from topologies import PATIENCE, as_map
@@ -24,10 +23,8 @@ BALLAST = 200  # keys, which a slow sync spreads its time over
 
 
 def keeps_old_reports() -> bool:
-    """Whether the server under test is Valkey 9.1 or later, whose sentinels keep outdated reports of a failure."""
-    version = subprocess.check_output([os.environ.get("REDIS_SERVER", "redis-server"), "--version"], text=True)
-    valkey = re.match(r"Valkey server v=(\d+)\.(\d+)", version)
-    return valkey is not None and (int(valkey[1]), int(valkey[2])) >= (9, 1)
+    """Whether the server under test has sentinels that keep outdated reports of a failure (until valkey#4913)."""
+    return (9, 1) <= version_of("Valkey") < (9, 1, 4)
 
 
 class Unit(Node):
@@ -252,7 +249,7 @@ class ClusterFleet(Fleet):
 
     def __init__(self, network: Network, node_timeout: int, *settings: str) -> None:
         times = [f"cluster-node-timeout {1000 * node_timeout}", f"lockfence.replica-wait-ms {2000 * node_timeout}"]
-        super().__init__(network, "cluster-enabled yes", "cluster-allow-replica-migration no", *times, *settings)
+        super().__init__(network, *cluster_settings(), "cluster-allow-replica-migration no", *times, *settings)
         self.ttl = 4 * node_timeout  # as advised
         primary, replica, second, third = (self.start_node() for _ in range(4))
         self.other_primaries = [second, third]

@@ -2,6 +2,7 @@
 
 import logging
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -17,6 +18,23 @@ from servers import eventually, module
 from topologies import PATIENCE, as_map
 
 
+def server_program() -> str:
+    return os.environ.get("REDIS_SERVER", "redis-server")
+
+
+def version_of(product: str) -> tuple[int, ...]:
+    """The version of the server under test if it is that product, "Redis" or "Valkey". Otherwise empty."""
+    printed = subprocess.check_output([server_program(), "--version"], text=True)
+    version = re.match(rf"{product} server v=(\d+)\.(\d+)\.(\d+)", printed)
+    return tuple(map(int, version.groups())) if version else ()
+
+
+def cluster_settings() -> list[str]:
+    """From Redis 8.12, a cluster node without TLS starts only if its bus is declared to be on a trusted network."""
+    waiver = ["cluster-bus-port-protected-mode no"] if version_of("Redis") >= (8, 12) else []
+    return ["cluster-enabled yes", *waiver]
+
+
 class Node:
     def __init__(self, host: Host, parent: Path, port: int, settings: list[str], *flags: str) -> None:
         self.host, self.port = host, port
@@ -25,7 +43,7 @@ class Node:
         socket, config = folder / "socket", folder / "config"
         lines = [f"port {port}", "protected-mode no", f"dir {folder}", f"unixsocket {socket}", *settings]
         config.write_text("\n".join(lines) + "\n")
-        self._command = [os.environ.get("REDIS_SERVER", "redis-server"), config, *flags]
+        self._command = [server_program(), config, *flags]
         password = next((line.split()[1] for line in settings if line.startswith("requirepass ")), None)
         options = {"protocol": 2, "decode_responses": True, "socket_timeout": PATIENCE, "retry": None}
         self.redis = redis.Redis(unix_socket_path=str(socket), password=password, **options)

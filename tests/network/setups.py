@@ -9,7 +9,7 @@ from typing import TypeVar
 import pytest
 import redis
 from hosts import Host, Network
-from nodes import Node, Server
+from nodes import Node, Server, cluster_settings
 from topologies import PATIENCE, as_map, succeeds
 
 T = TypeVar("T")
@@ -231,7 +231,7 @@ class Cluster(Replicated):
     kind = "cluster"
 
     def __init__(self, network: Network) -> None:
-        settings = ["cluster-enabled yes"]
+        settings = cluster_settings()
         if not self.is_stock:
             settings.append(f"cluster-node-timeout {DETECTION_MS}")
         self.servers = [self._add_server(network, *settings) for _ in range(4)]

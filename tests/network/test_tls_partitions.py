@@ -54,7 +54,7 @@ def await_detection(sentinel: Unit) -> float:
 
 
 def fail_over(network: Network, fleet: SecuredFleet) -> tuple[Unit, Unit]:
-    """Returns the new primary, and a replica's sentinel. If that is Valkey 9.1, it keeps an outdated report."""
+    """Returns the new primary, and a replica's sentinel. If that is Valkey 9.1.0, it keeps an outdated report."""
     old, primary, _ = fleet.servers
     _, leader, sentinel = fleet.sentinels
     primary.redis.config_set("replica-priority", 1)
@@ -82,7 +82,7 @@ def assert_all_have(fleet: SecuredFleet, primary: Unit, written: int) -> None:
 def test_partitions_of_the_primary_and_then_of_a_replica_lose_no_write(
     network: Network, fleet: SecuredFleet, bounds: Bounds
 ) -> None:
-    """After the first failover, a sentinel of Valkey 9.1 that is cut off starts an election on its own."""
+    """After the first failover, a sentinel of Valkey 9.1.0 that is cut off starts an election on its own."""
     primary, sentinel = fail_over(network, fleet)
     with network.isolation(sentinel.host):
         assert increment(primary) is None

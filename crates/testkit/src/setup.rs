@@ -176,6 +176,10 @@ impl ServerBuilder {
             lines.push("enable-debug-command yes".to_owned());
             lines.push("enable-module-command yes".to_owned());
         }
+        if self.kind.redis_at_least(8, 12) {
+            // Otherwise, a cluster node starts only with TLS.
+            lines.push("cluster-bus-port-protected-mode no".to_owned());
+        }
         if self.unix {
             lines.push("unixsocket server.sock".to_owned());
         }
