@@ -44,6 +44,9 @@ fn references(text: &str) -> Vec<Reference> {
         let start = before.trim_end_matches(|c: char| c.is_alphanumeric() || "./-_".contains(c));
         let page =
             before[start.len()..].trim_start_matches("/usr/share/doc/lockfence/").trim_start_matches("../");
+        if page == ".md" {
+            continue; // a pattern, such as `*.md`
+        }
         let section = match (start.strip_suffix("\" in "), after.strip_prefix('#')) {
             (Some(quoted), _) => of_title(quoted.rsplit('"').next().unwrap()),
             (None, Some(rest)) => rest.chars().take_while(|c| c.is_alphanumeric() || *c == '-').collect(),
@@ -59,7 +62,7 @@ fn references(text: &str) -> Vec<Reference> {
 
 #[test]
 fn each_form_of_a_reference_is_found() {
-    let source = "\"see \\\"A b\\\" \\\n  in a.md, docs/b.md#c-d or c.md.\" 'See \"E f\".'";
+    let source = "\"see \\\"A b\\\" \\\n  in a.md, docs/b.md#c-d or c.md.\" *.md 'See \"E f\".'";
     let expected = [("a.md", "a-b"), ("docs/b.md", "c-d"), ("c.md", ""), (RUNBOOK, "e-f")];
     assert_eq!(
         references(&as_one_line(source)),
