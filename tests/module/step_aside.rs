@@ -185,6 +185,8 @@ server_tests! {
         let acquire = "for n = 1, 5000 do redis.call('LOCK.ACQUIRE', n, 'ann', 600000, 'DEFER') end";
         confirmed(&group.primary, &["EVAL", acquire, "0"]);
         group.write("unsaved");
+        // Without a time limit for evictions. Otherwise, the module can store stand-ins as fast as a slow server evicts them.
+        group.primary.config_set("maxmemory-eviction-tenacity", "100");
         cmd!(conn, "CONFIG", "SET", "maxmemory-policy", "allkeys-random", "maxmemory", 1).ok();
         wait_until("evictions", SOON, || stat(&group.primary, "held_locks"), |held| *held < 2500);
         let mut conn = crash(&group.primary);
