@@ -196,7 +196,8 @@ server_tests! {
         hold(&mut conn, "earlier", "ann");
         fs::create_dir(&larger).unwrap();
         cmd!(conn, "CONFIG", "SET", "dir", larger.to_str().unwrap(), "port", 0).ok();
-        let names: Vec<_> = fs::read_dir(&larger).unwrap().map(|file| file.unwrap().file_name()).collect();
+        let mut names: Vec<_> = fs::read_dir(&larger).unwrap().map(|file| file.unwrap().file_name()).collect();
+        names.retain(|name| name != "server.log"); // it moves too, if the server logs anything
         assert!(matches!(&names[..], [name] if name.to_str().unwrap().starts_with("socket-")), "{names:?}");
         assert!(!path(&server).exists());
         cmd!(conn, "CONFIG", "SET", "port", server.port()).ok();

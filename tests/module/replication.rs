@@ -308,12 +308,17 @@ server_tests! {
         assert!(hold(&mut middle.connect(), "fresh", "me") > token);
     }
 
-    /// With `redis.set_repl`, which affects the server's own commands only.
-    fn a_script_cannot_turn_off_replication_of_locks(kind: ServerKind) {
+    /// With `redis.set_repl`, which elsewhere affects only the server's own commands (redis#15695).
+    fn a_script_can_turn_off_replication_of_locks_only_from_redis_8_12(kind: ServerKind) {
         let (primary, replica) = pair(kind);
         let script = "redis.set_repl(redis.REPL_NONE) return redis.call('LOCK.ACQUIRE', KEYS[1], 'me', 600000)";
         let token = cmd!(primary.connect(), "EVAL", script, 1, "lock").token();
-        assert_same_data(&primary, &replica);
-        assert_eq!(number(&mut replica.connect(), "lock", "token"), token);
+        if kind.redis_at_least(8, 12) {
+            replica.wait_in_sync(&primary);
+            assert_eq!(cmd!(replica.connect(), "EXISTS", "lock").int(), 0);
+        } else {
+            assert_same_data(&primary, &replica);
+            assert_eq!(number(&mut replica.connect(), "lock", "token"), token);
+        }
     }
 }

@@ -15,7 +15,9 @@ fn run(command: &mut Command, server: &Server, arguments: &str) {
 }
 
 fn enable_tls(server: &Server, port: u16) {
-    let certificate = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem";
+    // From Redis 8.12, redis-cli verifies the address.
+    let certificate = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -addext subjectAltName=IP:127.0.0.1 \
+                       -keyout key.pem -out cert.pem";
     run(&mut Command::new("openssl"), server, certificate);
     let settings = "tls-cert-file cert.pem tls-key-file key.pem tls-auth-clients no";
     server.connect().cmd(words(&format!("CONFIG SET {settings} tls-port {port}"))).ok();

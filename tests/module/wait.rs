@@ -11,8 +11,8 @@ use crate::common::{
     wait_queue, waiter,
 };
 use lockfence_testkit::{
-    Conn, Received, Reply, Server, ServerKind, args, cmd, raise_open_files, send, server_tests, wait_for,
-    wait_until,
+    Conn, Received, Reply, Server, ServerKind, Version, args, cmd, raise_open_files, send, server_tests,
+    wait_for, wait_until,
 };
 
 /// A server on which `a` holds `lock`, and the holder's connection.
@@ -71,6 +71,12 @@ fn ended_right_after_its_grant(kind: ServerKind, end: impl Fn(i64) -> Vec<Vec<u8
         hold(&mut conn, "lock", "a");
     }
     assert_eq!(stat(&server, "waiters"), 0);
+}
+
+/// Valkey does not let modules block a client that has a subscription, unless it has the fix valkey#4863.
+fn cannot_block_subscribers(kind: ServerKind) -> bool {
+    let Version { major, minor, patch } = kind.version();
+    kind.is_valkey() && matches!((major, minor, patch), (8, 1, ..12) | (9, 0, ..8) | (9, 1, ..4))
 }
 
 server_tests! {
@@ -230,14 +236,13 @@ server_tests! {
         assert_eq!(lock_state(&mut conn, "lock"), before);
     }
 
-    /// Valkey does not let modules block a client that has a subscription.
-    fn a_subscribed_client_waits_on_redis_and_gets_null_on_valkey(kind: ServerKind) {
+    fn a_subscribed_client_waits_unless_the_server_cannot_block_it(kind: ServerKind) {
         let (server, mut conn) = held(kind);
         let mut client = server.connect_resp3();
         send!(client, "SUBSCRIBE", "channel");
         assert!(client.recv_push(SOON).is_some());
         send!(client, "LOCK.ACQUIRE", "lock", "b", LONG_MS, "WAIT", 0);
-        if kind.is_valkey() {
+        if cannot_block_subscribers(kind) {
             client.recv(SOON).nil();
         } else {
             wait_queue(&mut conn, "lock", 1);

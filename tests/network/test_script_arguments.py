@@ -111,6 +111,9 @@ class SecuredFleet(SentinelFleet):
     def __init__(self, network: Network) -> None:
         key, cert = network.folder / "key", network.folder / "cert"
         request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"
+        # From Redis 8.12, sentinels and redis-cli verify the name or address that they connect to.
+        hosts = "".join(f",DNS:host{number}.test,IP:192.0.2.{number}" for number in range(1, 10))
+        request += f" -addext subjectAltName=IP:127.0.0.1{hosts}"
         subprocess.run([*request.split(), "-keyout", key, "-out", cert], check=True, capture_output=True)
         self._shared = [f"tls-key-file {key}", f"tls-cert-file {cert}", f"tls-ca-cert-file {cert}"]
         self._shared += ["port 0", "tls-replication yes", "user ops on >own ~* &* +@all"]

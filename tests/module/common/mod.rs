@@ -180,7 +180,7 @@ pub(crate) fn assert_one_error(client: &mut Conn, error: &str) {
 
 /// Whether a single server without I/O threads asks the module for a command's keys.
 pub(crate) fn asks_for_keys(kind: ServerKind) -> bool {
-    !kind.redis_at_least(8, 6)
+    !kind.redis_at_least(8, 6) && !kind.valkey_at_least(9, 2)
 }
 
 /// A server whose AOF has every confirmed write.
