@@ -164,7 +164,8 @@ server_tests! {
         replica.replicate_from(&primary);
         replica.wait_in_sync(&primary);
         cmd!(primary.connect(), "LOCK.ACQUIRE", LOCK, "me/1", LONG_MS).token();
-        wait_until("the log", SOON, || replica.log(), |log| log.contains("unknown command 'LF.LOG'"));
+        let command = if kind.valkey_at_least(9, 2) { "the command '<unknown>'" } else { "unknown command 'LF.LOG'" };
+        wait_until("the log", SOON, || replica.log(), |log| log.contains(command));
         assert!(replica.log().contains("This replica is sending an error"), "{}", replica.log());
         replica.shutdown_clean();
         let _ = fs::remove_file(replica.dir().join("dump.rdb"));
