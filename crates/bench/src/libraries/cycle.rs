@@ -7,10 +7,11 @@ use std::time::Duration;
 use lockfence_testkit::{Proxy, Server};
 
 use super::Arena;
-use super::load::{REQUEST, delaying_proxy};
+use super::load::{FarReplicas, REQUEST, delaying_proxy};
 use super::pairing::{CONCURRENT, Pairing};
 use crate::limits::confirmed;
 use crate::results::{Column, Goal, Part, Row};
+use crate::server::replicated::await_counted_replicas;
 
 /// In each direction, as between availability zones.
 const DELAY: Duration = Duration::from_micros(500);
@@ -22,10 +23,28 @@ impl Arena {
             Column::new(format!("{CONCURRENT} at a time")),
             Column::new(format!("one at a time, {} ms delay", (2 * DELAY).as_millis())),
         ];
+        let mut with_sentinels = [
+            Column::new("Sentinel, one at a time"),
+            Column::new(format!("Sentinel, {CONCURRENT} at a time")),
+        ];
         for pairing in &self.pairings() {
             Column::extend_each(&mut columns, confirmed(Part::Cycle, || self.cycle_rows(pairing))?);
+            if pairing.servers == 1 {
+                Column::extend_each(&mut with_sentinels, self.rows_under_sentinel(pairing)?);
+            }
         }
-        Ok(columns.into())
+        Ok(columns.into_iter().chain(with_sentinels).collect())
+    }
+
+    /// Our grants and fenced commands wait for the replicas, whereas the peers' do not.
+    fn rows_under_sentinel(&mut self, pairing: &Pairing) -> io::Result<Vec<Row>> {
+        let servers = FarReplicas::start(self.kind, false);
+        // A JIT compiler would see too few requests if they waited already.
+        let mut workers = self.pair(pairing, &[servers.primary.port()], REQUEST)?;
+        let _sentinels = servers.start_sentinels();
+        await_counted_replicas(&servers.primary);
+        let rate = |load| pairing.rate(&self.compare(workers.each_mut(), load));
+        Ok([REQUEST, REQUEST.times(CONCURRENT)].map(rate).into())
     }
 
     fn cycle_rows(&mut self, pairing: &Pairing) -> io::Result<Vec<Row>> {

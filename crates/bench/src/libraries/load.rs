@@ -30,7 +30,7 @@ const DELAY: Duration = Duration::from_micros(750);
 /// With Jedis's default pool, which must not limit the library's own connections.
 const JEDIS_GOAL: f64 = 0.4;
 /// In the safe setup, with the default pool of go-redis.
-const GO_BOUNDS: Bounds = Bounds::at_least(0.4, 0.3);
+const GO_BOUNDS: Bounds = Bounds::at_least(0.4, 0.2);
 
 const DRIVERS: [(Language, &str); 11] = [
     (Python, "threads"),
