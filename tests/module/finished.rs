@@ -19,6 +19,16 @@ server_tests! {
         assert_eq!(cmd!(conn, "LOCK.INFO", "job").field("grants").int(), 1);
     }
 
+    /// A lock without grants accepts no token once it is free.
+    fn a_new_token_is_a_grant_even_with_the_mark(kind: ServerKind) {
+        let server = Server::start(kind);
+        let mut conn = server.connect();
+        let token = hold(&mut conn, "job", "finished:cron/1");
+        release(&mut conn, "job", "finished:cron/1");
+        assert_eq!(cmd!(conn, "FENCE.CHECK", "job", token).token(), token);
+        assert_eq!(cmd!(conn, "LOCK.INFO", "job").field("grants").int(), 1);
+    }
+
     fn its_end_is_no_expiry(kind: ServerKind) {
         let server = Server::start(kind);
         let mut conn = server.connect();

@@ -219,9 +219,10 @@ impl Lock {
                 if !holders.share_with(mode) {
                     holders.clear(at);
                 }
+                // Marking a job as finished keeps its token, and gives the lock to nobody new.
+                let is_mark = token <= *counter && owner.is_finished();
                 holders.add(Holder { owner, token, mode, since: at, lease }, counter);
-                // Marking a job as finished gives the lock to nobody new.
-                self.grants = self.grants.saturating_add(u32::from(!owner.is_finished()));
+                self.grants = self.grants.saturating_add(u32::from(!is_mark));
             }
             Event::Extended { owner, token, lease } => holders.change(owner, token, lease, counter),
             Event::Ended { owner, at } => holders.remove(owner, at, *counter),
