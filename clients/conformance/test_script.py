@@ -1,5 +1,6 @@
 """The transaction script by itself, without a library."""
 
+import re
 import subprocess
 
 import pytest
@@ -221,3 +222,38 @@ def test_a_call_has_the_reply_of_the_plain_command(start_plain, name):
             [forms] = on_new_data("EVAL", SCRIPT, 1, "f", "fence:call", "", 5, len(words), *words)
             is_resp3 = len(forms) > 1 and isinstance(forms[2], dict | float)
             assert forms[is_resp3] == on_new_data(*words), (protocol, command)
+
+
+COMMON_ARITIES = re.findall(r"(\w+) = (-?\d+)", re.search(r"COMMON_ARITIES = {(.*?)}", SCRIPT, re.DOTALL)[1])
+
+
+@pytest.mark.parametrize("name", ["system", "redis-8.8", "valkey-9.1"])
+def test_the_server_agrees_with_the_list_of_common_commands(start_plain, name):
+    client = connect(start_plain(name))
+    client.response_callbacks.clear()
+    assert COMMON_ARITIES
+    for command, arity in COMMON_ARITIES:
+        [description] = client.execute_command("COMMAND", "INFO", command)
+        assert description[1] == int(arity), command
+        assert "noscript" not in description[2], command
+
+
+def test_only_uncommon_commands_are_looked_up(plain):
+    run(plain, ["f"], "advance", "", [5], "SET a 1", "incr a", "HSET hash a 1 b 2")
+    assert "cmdstat_command|info" not in connect(plain).info("commandstats")
+    run(plain, ["f"], "fence", "", [5], "STRLEN a", "STRLEN a")
+    assert connect(plain).info("commandstats")["cmdstat_command|info"]["calls"] == 1
+
+
+@pytest.mark.parametrize("name", ["system", "redis-6.2", "redis-8.8", "valkey-9.1"])
+def test_a_common_command_that_cannot_run_changes_nothing(start_plain, name):
+    server = start_plain(name, 'rename-command DEL ""', "rename-command UNLINK hidden")
+    for command, error in [
+        ("DEL a", "unknown command"),
+        ("UNLINK a", "unknown command"),
+        ("SET a", "wrong number of arguments"),
+        ("INCR a b", "wrong number of arguments"),
+    ]:
+        with rejected(f"^{error}.*nothing was changed"):
+            run(server, ["f"], "advance", "", [5], "SET a 1", command)
+    assert connect(server).keys() == []
