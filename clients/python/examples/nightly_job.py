@@ -42,7 +42,4 @@ try:
         time.sleep(2)  # your work
         save(lock, key, "done")
 except LockHeld as error:
-    # A wait also ends like this in a long pause, and then no host has run the job.
-    if not locks.info("lock:" + key):
-        raise
     print(f"skipped: {error}")
