@@ -2,6 +2,7 @@ package lockfence_test
 
 import (
 	"context"
+	"strconv"
 	"testing"
 	"time"
 
@@ -31,6 +32,24 @@ func TestALossIsNoticedBetweenRenewals(t *testing.T) {
 		failsWith(t, lock.Renew(background), lockfence.ErrLost)
 		failsWith(t, lock.Release(background), lockfence.ErrLost)
 	}
+}
+
+func TestThousandsOfLocksAreCheckedLessOften(t *testing.T) {
+	const count = 3000
+	s := startServer(t)
+	locks := s.locks(t, anHour)
+	var last *lockfence.Lock
+	for i := range count {
+		last = take(t, locks, strconv.Itoa(i))
+	}
+	// Each lock may have had one check under way. Beyond those, some lock must be checked twice.
+	began, earlier := time.Now(), s.calls("fence.check")
+	eventually(t, "the holders check", func() bool { return s.calls("fence.check") > earlier+2*count })
+	if took := time.Since(began); took < 2500*time.Millisecond {
+		t.Errorf("%d checks took only %v", 2*count, took)
+	}
+	s.do(t, "LOCK.BREAK", last.Name())
+	awaitLoss(t, last.Context(), lockfence.Broken)
 }
 
 func TestReleaseReportsALossThatNothingElseNoticed(t *testing.T) {

@@ -22,6 +22,8 @@ import { count, leaseEnd, longestPause, majorityOf, type Settings } from './sett
 const CHECK_EVERY_MS = 800;
 /** Checks are due at multiples of this, so that those of many locks share a timer and a write. */
 const CHECK_TICK_MS = 25;
+/** The least average time between two checks of a client. It makes thousands of locks affordable. */
+const CHECK_SPACING_MS = 1;
 /** While a server has not answered, it is checked only this often. Otherwise checks would crowd out renewals. */
 const RECHECK_MS = 3000;
 /** The parts of the ttl after which the lease is renewed: usually, without an answer, and after a refusal. */
@@ -75,6 +77,8 @@ export class Hold implements Machine {
   keepUntil = 0;
   /** Whether the servers are asked between renewals. */
   checks = true;
+  /** How many locks the client checks. */
+  checkedLocks = 1;
   loss?: Loss;
   readonly #settings: Settings;
   readonly #effects: Effects;
@@ -82,6 +86,8 @@ export class Hold implements Machine {
   /** When the last renewal was sent; undefined before the first. */
   #renewedAt?: number;
   #nextRenewal: number;
+  /** When the servers were last checked, or asked for the lease. */
+  #checkedAt: number;
   #nextCheck: number;
 
   /** Late replies to the round of `grant` belong to this machine, too. */
@@ -101,6 +107,7 @@ export class Hold implements Machine {
     this.endsAt = leaseEnd(grant.startedAt, settings.ttl);
     this.#servers = grant.ballots.map((ballot) => atServer(ballot, this.grantedAt, this.endsAt));
     this.#nextRenewal = this.#afterSuccess();
+    this.#checkedAt = now;
     this.#nextCheck = checkAfter(now);
   }
 
@@ -173,6 +180,7 @@ export class Hold implements Machine {
     this.ttl = ttl;
     this.#renewedAt = now;
     this.#nextRenewal = now + this.#effects.jittered(ttl * RESEND_FACTOR);
+    this.#checkedAt = now;
     this.#nextCheck = checkAfter(now);
     this.#tally();
   }
@@ -201,7 +209,14 @@ export class Hold implements Machine {
   }
 
   #check(now: number): void {
+    // A check that is put off still wakes the hold, because timers stop while the machine is suspended.
     this.#nextCheck = checkAfter(now);
+    const turn = onTick(this.#checkedAt + this.checkedLocks * CHECK_SPACING_MS);
+    if (now < turn) {
+      this.#nextCheck = Math.min(this.#nextCheck, turn);
+      return;
+    }
+    this.#checkedAt = now;
     this.#servers.forEach((at, server) => {
       const { state, token, askedAt } = at;
       if (state === 'missing' || (askedAt !== undefined && now < askedAt + RECHECK_MS)) return;
@@ -290,7 +305,11 @@ export class Hold implements Machine {
 }
 
 function checkAfter(now: number): number {
-  return Math.floor((now + CHECK_EVERY_MS) / CHECK_TICK_MS) * CHECK_TICK_MS;
+  return onTick(now + CHECK_EVERY_MS);
+}
+
+function onTick(time: number): number {
+  return Math.floor(time / CHECK_TICK_MS) * CHECK_TICK_MS;
 }
 
 function atServer(ballot: Ballot, grantedAt: number, endsAt: number): AtServer {

@@ -42,6 +42,24 @@ class RenewalTest extends Scenario {
     }
 
     @EachDriver
+    void thousandsOfLocksAreCheckedLessOften(String driver) throws Exception {
+        int count = 3000;
+        Server server = server();
+        Lockfence locks = connect(driver, server);
+        HeldLock first = locks.acquire("first", LONG);
+        for (int number = 1; number < count; number++) {
+            locks.acquire("lock " + number, LONG);
+        }
+        // Each lock may have had one check under way. Beyond those, some lock must be checked twice.
+        Deadline began = Deadline.now();
+        long earlier = server.statistic("cmdstat_fence.check:calls=");
+        eventually(() -> server.statistic("cmdstat_fence.check:calls=") > earlier + 2 * count);
+        assertTrue(began.elapsed().toMillis() >= 2500, began.elapsed()::toString);
+        server.send("LOCK.BREAK", "first");
+        eventually(() -> !first.isHeld());
+    }
+
+    @EachDriver
     void closingReportsALossThatWasNotNoticedYet(String driver) throws Exception {
         Server server = server();
         HeldLock lock = connect(driver, server).acquire("a", LONG);
