@@ -27,7 +27,7 @@ export class LockGroup extends Writer {
     this.locks = renewals.map((renewal) => new Lock(renewal, observation));
     this.#renewals = renewals;
     this.#observation = observation;
-    for (const { signal } of renewals) signal.addEventListener('abort', () => this.#lose(signal.reason));
+    for (const renewal of renewals) renewal.onLoss = (reason) => this.#lose(reason);
     this.#notice();
   }
 
