@@ -53,7 +53,7 @@ class RenewalTest extends Scenario {
         // Each lock may have had one check under way. Beyond those, some lock must be checked twice.
         Deadline began = Deadline.now();
         long earlier = server.statistic("cmdstat_fence.check:calls=");
-        eventually(() -> server.statistic("cmdstat_fence.check:calls=") > earlier + 2 * count);
+        eventually(() -> server.statistic("cmdstat_fence.check:calls=") > earlier + 2L * count);
         assertTrue(began.elapsed().toMillis() >= 2500, began.elapsed()::toString);
         server.send("LOCK.BREAK", "first");
         eventually(() -> !first.isHeld());
