@@ -1,7 +1,8 @@
-"""The certificates and driver options of kubernetes-tls.md, without Kubernetes. Every host is `localhost`."""
+"""The certificates and driver options of kubernetes-tls.md, and the chart's own client, without Kubernetes."""
 
 import os
 import re
+import socket
 import ssl
 import subprocess
 import sys
@@ -38,7 +39,7 @@ def files(tmp_path_factory):
     folder = tmp_path_factory.mktemp("tls")
     # Like LibreSSL's configuration on macOS, this adds no extension to a CA.
     (folder / "bare.cnf").write_text("[req]\ndistinguished_name = name\n[name]\n")
-    create_ca, issue = step("-keyout ca.key"), replaced(step("-keyout tls.key"), "DNS:.*", "DNS:localhost")
+    create_ca, issue = step("-keyout ca.key"), replaced(step("-keyout tls.key"), "Name = ", "Name = DNS:localhost, ")
     shell(f"{create_ca}{issue}mv ca.crt old-ca.crt\n{create_ca}{step('old-ca.crt')}", folder)
     return folder
 
@@ -60,6 +61,36 @@ def test_a_strict_client_accepts_the_certificate(files):
     options = {"ssl": True, "ssl_ca_certs": files / "ca.crt", "ssl_include_verify_flags": [ssl.VERIFY_X509_STRICT]}
     with closing(Server(tls_settings(files, port))), redis.Redis(port=port, retry=None, **options) as client:
         assert client.ping()
+
+
+def ping_from_a_pod(files, port):
+    """Starts a script of the pod lockfence-1 that connects to an address that is not in the certificate."""
+    common = (ROOT / "packaging/helm/scripts/common.sh").read_text()
+    script = replaced(replaced(common, "/tls/", f"{files}/"), "cd /data", f"cd {files}") + f"ask 127.0.0.1 {port} PING"
+    pod = {"POD": "lockfence-1", "TLS_DOMAIN": "default.svc", "ADDRESSES": "127.0.0.1 " * 3, "TMPDIR": str(files)}
+    passwords = {"REDISCLI_AUTH": PASSWORDS["worker"], "WORKER_PASSWORD": PASSWORDS["worker"]}
+    # The chart's limit of 2 s would need a quiet machine.
+    patient = 'timeout() { command timeout 60 "${@:2}"; }\n'
+    return subprocess.Popen(["bash", "-c", patient + script], env=os.environ | pod | passwords, stdout=subprocess.PIPE)
+
+
+def test_a_pod_reaches_its_own_server(files):
+    port = free_port()
+    with closing(Server(tls_settings(files, port), plain=True)), ping_from_a_pod(files, port) as script:
+        assert script.stdout.read() == b"PONG\n"
+
+
+def test_a_pod_asks_for_a_name_that_the_certificate_has(files):
+    """From Redis 8.12, redis-cli verifies this name instead of the address."""
+    names, context = [], ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files / "tls.crt", files / "tls.key")
+    context.sni_callback = lambda _socket, name, _context: names.append(name)
+    with context.wrap_socket(socket.create_server(("127.0.0.1", 0)), server_side=True) as listener:
+        listener.settimeout(60)
+        # The listener closes first, or redis-cli would wait on a second connection.
+        with ping_from_a_pod(files, listener.getsockname()[1]), listener:
+            listener.accept()[0].close()
+    assert names == ["lockfence-1.default.svc"]
 
 
 @contextmanager
