@@ -12,8 +12,8 @@ const ELECTION_MS: i64 = 10_000;
 /// For a sentinel's interval between pings, and the random delay in its election.
 const MARGIN_MS: i64 = 2_000;
 
-/// From 9.1, a sentinel keeps the others' old reports that the primary is down, and so begins a failover when it is cut
-/// off. That attempt must end before the primary goes on without the replica on that sentinel's host.
+/// In 9.1 before 9.1.4, a sentinel keeps the others' old reports that the primary is down, and so begins a failover when it
+/// is cut off. That attempt must end before the primary goes on without the replica on that sentinel's host.
 pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Problem> {
     let Some(Ok(known)) = server.sentinels else { return Ok(()) };
     // Any server can become the primary.
@@ -34,7 +34,7 @@ pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Proble
                 let end = detection.saturating_add(election);
                 return finding(
                     format!(
-                        "the sentinel {sentinel} runs Valkey 9.1 or later, and can promote a replica that lacks writes: with TLS, its election can end {end} ms into a partition, but lockfence.replica-wait-ms is {wait}"
+                        "the sentinel {sentinel} runs Valkey 9.1 before 9.1.4, and can promote a replica that lacks writes: with TLS, its election can end {end} ms into a partition, but lockfence.replica-wait-ms is {wait}"
                     ),
                     set_on_sentinels(server, "down-after-milliseconds 3000 failover-timeout 7000"),
                 );
@@ -51,7 +51,7 @@ pub(super) fn stale_reports(server: &Server, setup: &Setup) -> Result<(), Proble
             Err(why) => {
                 verdict = Err(not_checked(
                     format!(
-                        "the version of the sentinel {sentinel} is unknown, and its down-after-milliseconds is too long for Valkey 9.1 or later: {why}"
+                        "the version of the sentinel {sentinel} is unknown, and its down-after-milliseconds is too long for Valkey 9.1 before 9.1.4: {why}"
                     ),
                     "allow +info for this user on each sentinel",
                 ));
@@ -86,8 +86,9 @@ fn uses_tls(server: &Server) -> bool {
     matches!(server.setting("tls-replication"), Ok("yes"))
 }
 
+/// valkey#4913 is the fix.
 fn keeps_stale_reports(version: &str) -> bool {
-    numbers(version) >= vec![9, 1]
+    matches!(numbers(version)[..], [9, 1, 0..4])
 }
 
 /// The version with the fix, if this one needs it. `os` is the `INFO` field, which ends with the server's processor.
@@ -104,11 +105,11 @@ mod tests {
     use super::{drops_replies_before, keeps_stale_reports};
 
     #[test]
-    fn sentinels_keep_stale_reports_from_9_1() {
-        for version in ["8.1.4", "9.0.0", "9.0.10"] {
+    fn sentinels_keep_stale_reports_from_9_1_0_to_9_1_3() {
+        for version in ["8.1.4", "9.0.0", "9.0.10", "9.1.4", "9.1.10", "9.2.0", "10.0.0"] {
             assert!(!keeps_stale_reports(version), "{version}");
         }
-        for version in ["9.1.0-rc2", "9.1.0", "9.1.1", "9.2.0", "10.0.0"] {
+        for version in ["9.1.0-rc2", "9.1.0", "9.1.1", "9.1.3"] {
             assert!(keeps_stale_reports(version), "{version}");
         }
     }
