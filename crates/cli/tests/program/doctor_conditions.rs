@@ -193,6 +193,9 @@ fn data(table: &Table, trio: &Trio) {
     assert_eq!(replica.cli(&["-n", "5", "GET", "far"]), "1\n");
 
     restart_with("rename-command INCR hidden");
+    if replica.kind().valkey_at_least(9, 2) {
+        replica.config_set("hide-user-data-from-log", "no");
+    }
     send(primary, "INCR count");
     table.is_broken(
         url,
