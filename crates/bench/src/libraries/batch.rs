@@ -46,23 +46,16 @@ struct Entrant {
     title: &'static str,
     name: &'static str,
     kinds: &'static [Kind],
-    /// For one of our libraries, the most round trips that the check allows for acquiring and for releasing a group.
-    group: Option<(f64, f64)>,
+    is_ours: bool,
 }
 
 const fn ours(title: &'static str, name: &'static str) -> Entrant {
-    Entrant { title, name, kinds: KINDS, group: Some(GROUP_LIMITS) }
+    Entrant { title, name, kinds: KINDS, is_ours: true }
 }
 
 const fn peer(title: &'static str, name: &'static str, kinds: &'static [Kind]) -> Entrant {
-    Entrant { title, name, kinds, group: None }
+    Entrant { title, name, kinds, is_ours: false }
 }
-
-/// The default pool may limit its releases.
-const GO: Entrant = Entrant { group: Some((GROUP_LIMITS.0, 20.0)), ..ours("Go", "go-redis") };
-/// It releases one lock at a time.
-const JEDIS: Entrant =
-    Entrant { group: Some((GROUP_LIMITS.0, 200.0)), ..ours("Java (Jedis)", "jedis with a pool of 64") };
 
 /// The other peers have no readers, semaphores or groups.
 const HEATS: [(Language, &[Entrant]); 5] = [
@@ -75,12 +68,12 @@ const HEATS: [(Language, &[Entrant]); 5] = [
             peer("redlock", "redlock", &[Locks, Group]),
         ],
     ),
-    (Go, &[GO, peer("redislock", "redislock", &[Locks, Group])]),
+    (Go, &[ours("Go", "go-redis"), peer("redislock", "redislock", &[Locks, Group])]),
     (
         Java,
         &[
             ours("Java (Lettuce)", "lettuce"),
-            JEDIS,
+            ours("Java (Jedis)", "jedis with a pool of 64"),
             peer("Redisson", "redisson", KINDS),
             peer("Redisson, group in one hash", "redisson with one hash", &[Group]),
         ],
@@ -147,8 +140,7 @@ impl Arena {
 
 /// The entrant's row in each column. It compares a time with that of one round trip, so its ratio is in round trips.
 fn rows(entrant: &Entrant, rounds: &[Vec<Option<Times>>], round_trip: f64) -> [Option<Row>; 5] {
-    let title =
-        if entrant.group.is_some() { format!("**{}**", entrant.title) } else { entrant.title.to_owned() };
+    let title = if entrant.is_ours { format!("**{}**", entrant.title) } else { entrant.title.to_owned() };
     let row = |kind: Kind, time: fn(&Times) -> f64| {
         let times: Option<Vec<f64>> =
             rounds.iter().map(|round| round[kind as usize].as_ref().map(time)).collect();
@@ -157,8 +149,7 @@ fn rows(entrant: &Entrant, rounds: &[Vec<Option<Times>>], round_trip: f64) -> [O
     let [separate, readers, semaphore, group] =
         [Locks, Readers, Semaphore, Group].map(|kind| row(kind, |times| times.acquire));
     let release = row(Group, |times| times.release);
-    let (Some(baseline), Some((acquiring, releasing))) = (separate.as_ref().map(Row::ratio), entrant.group)
-    else {
+    let Some(baseline) = separate.as_ref().map(Row::ratio).filter(|_| entrant.is_ours) else {
         return [separate, readers, semaphore, group, release];
     };
     let bounded = |row: Option<Row>, goal, limit| row.map(|row| Bounds::at_most(goal, limit).on(row));
@@ -166,8 +157,8 @@ fn rows(entrant: &Entrant, rounds: &[Vec<Option<Times>>], round_trip: f64) -> [O
         separate,
         bounded(readers, 2.0 * baseline, HOLDERS_LIMIT),
         bounded(semaphore, 2.0 * baseline, HOLDERS_LIMIT),
-        bounded(group, GROUP_GOALS.0, acquiring),
-        bounded(release, GROUP_GOALS.1, releasing),
+        bounded(group, GROUP_GOALS.0, GROUP_LIMITS.0),
+        bounded(release, GROUP_GOALS.1, GROUP_LIMITS.1),
     ]
 }
 
@@ -227,7 +218,7 @@ impl Runner {
 
 #[cfg(test)]
 mod tests {
-    use super::{Entrant, GO, JEDIS, Times, ours, peer, rows};
+    use super::{Entrant, Times, ours, peer, rows};
     use crate::limits::is_crossed;
     use crate::results::Part;
 
@@ -241,8 +232,7 @@ mod tests {
     fn a_group_fails_unless_it_is_acquired_in_large_batches() {
         assert_eq!(failures(&ours("", ""), 13.0, 2.0), [false; 5]);
         assert_eq!(failures(&ours("", ""), 103.0, 100.0), [false, true, true, true, true]);
-        assert_eq!(failures(&JEDIS, 198.0, 99.0), [false, true, true, true, false]);
-        assert_eq!(failures(&GO, 23.0, 10.0), [false, false, false, true, false]);
+        assert_eq!(failures(&ours("", ""), 23.0, 10.0), [false, false, false, true, true]);
         assert_eq!(failures(&peer("", "", &[]), 205.0, 103.0), [false; 5]);
     }
 }

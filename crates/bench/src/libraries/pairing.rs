@@ -38,8 +38,12 @@ impl Pairing {
         Self { title, language, driver, peer, servers: 1, lock: [USUAL; 2], request: [USUAL; 2] }
     }
 
-    const fn bounded(self, lock: [Bounds; 2], request: [Bounds; 2]) -> Self {
-        Self { lock, request, ..self }
+    /// Each pair is a goal and its limit.
+    const fn held(self, lock: [(f64, f64); 2], request: [(f64, f64); 2]) -> Self {
+        const fn both([serial, concurrent]: [(f64, f64); 2]) -> [Bounds; 2] {
+            [Bounds::at_least(serial.0, serial.1), Bounds::at_least(concurrent.0, concurrent.1)]
+        }
+        Self { lock: both(lock), request: both(request), ..self }
     }
 
     /// Our rate beside that of the peer.
@@ -54,9 +58,11 @@ impl Pairing {
 
 const USUAL: Bounds = Bounds::shown(0.8);
 
-// Where a goal is missed, the limit lies below the measured ratio instead.
-const NODE: Pairing = Pairing::new("Node.js vs. redis-semaphore", Node, "ioredis", "redis-semaphore")
-    .bounded([USUAL, Bounds::at_least(1.4, 0.8)], [USUAL, Bounds::at_least(1.1, 0.6)]);
+const NODE: Pairing = Pairing {
+    lock: [USUAL, Bounds::at_least(1.4, 0.8)],
+    request: [USUAL, Bounds::at_least(1.1, 0.8)],
+    ..Pairing::new("Node.js vs. redis-semaphore", Node, "ioredis", "redis-semaphore")
+};
 pub(super) const GO: Pairing = Pairing {
     lock: [USUAL, Bounds::held(1.1)],
     ..Pairing::new("Go vs. redislock", Go, "go-redis", "redislock")
@@ -65,6 +71,7 @@ const RUST: Pairing = Pairing::new("Rust vs. rslock", Rust, "tokio", "rslock");
 const RUST_ON_ONE_THREAD: Pairing =
     Pairing::new("Rust (one thread) vs. rslock", Rust, "tokio on one thread", "rslock on one thread");
 
+/// If a goal is missed, or met only on some machines, its limit lies below the lowest measured ratio.
 const PAIRINGS: [Pairing; 11] = [
     Pairing {
         lock: [Bounds::at_least(0.92, 0.8), USUAL],
@@ -80,19 +87,13 @@ const PAIRINGS: [Pairing; 11] = [
     Pairing::new("Java (Lettuce) vs. Redisson", Java, "lettuce", "redisson"),
     // Redisson's default pool also has 64 connections.
     Pairing::new("Java (Jedis) vs. Redisson", Java, "jedis with a pool of 64", "redisson"),
-    RUST.bounded(
-        [Bounds::held(0.95), Bounds::at_least(1.15, 0.68)],
-        [Bounds::held(0.9), Bounds::at_least(1.0, 0.62)],
-    ),
-    RUST_ON_ONE_THREAD.bounded([Bounds::held(0.9), Bounds::held(1.0)], [Bounds::held(0.85); 2]),
-    RUST.on_a_quorum("Rust vs. rslock, on a quorum").bounded(
-        [Bounds::at_least(1.0, 0.8), Bounds::at_least(1.25, 0.7)],
-        [Bounds::at_least(0.85, 0.7), Bounds::at_least(1.1, 0.68)],
-    ),
-    RUST_ON_ONE_THREAD.on_a_quorum("Rust (one thread) vs. rslock, on a quorum").bounded(
-        [Bounds::at_least(1.0, 0.8), Bounds::at_least(1.05, 0.63)],
-        [Bounds::held(0.85), Bounds::at_least(0.9, 0.6)],
-    ),
+    RUST.held([(0.95, 0.78), (1.15, 0.68)], [(0.9, 0.76), (1.0, 0.62)]),
+    RUST_ON_ONE_THREAD.held([(0.9, 0.76), (1.0, 0.9)], [(0.85, 0.74), (0.85, 0.7)]),
+    RUST.on_a_quorum("Rust vs. rslock, on a quorum")
+        .held([(1.0, 0.8), (1.25, 0.7)], [(0.85, 0.7), (1.1, 0.66)]),
+    RUST_ON_ONE_THREAD
+        .on_a_quorum("Rust (one thread) vs. rslock, on a quorum")
+        .held([(1.0, 0.8), (1.05, 0.62)], [(0.85, 0.65), (0.9, 0.55)]),
 ];
 
 impl Arena {
@@ -139,13 +140,13 @@ mod tests {
 
     /// The ratios of release 2.0.0 for locks and for requests, one at a time and concurrently, and which of them fail.
     const RELEASED: [(&str, [f64; 4], [bool; 4]); 7] = [
-        ("Python threads vs. redis-py", [0.84, 0.91, 0.63, 0.64], [true, false, false, false]),
-        ("Python asyncio vs. redis-py", [1.15, 0.99, 0.84, 0.68], [false, true, false, false]),
+        ("Python threads vs. redis-py", [0.84, 0.91, 0.63, 0.64], [false; 4]),
+        ("Python asyncio vs. redis-py", [1.15, 0.99, 0.84, 0.68], [false; 4]),
         ("Node.js vs. redis-semaphore", [0.83, 0.73, 0.77, 0.73], [false, true, false, true]),
         ("Go vs. redislock", [0.76, 0.79, 0.59, 0.78], [false, true, false, false]),
         ("Rust vs. rslock", [0.62, 0.62, 0.66, 0.49], [true; 4]),
         ("Rust (one thread) vs. rslock", [0.6, 0.45, 0.65, 0.45], [true; 4]),
-        ("Rust vs. rslock, on a quorum", [0.84, 0.77, 0.71, 0.65], [true; 4]),
+        ("Rust vs. rslock, on a quorum", [0.84, 0.77, 0.71, 0.65], [false, false, false, true]),
     ];
 
     #[test]

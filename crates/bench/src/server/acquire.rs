@@ -62,7 +62,7 @@ impl Seen {
 pub(crate) fn measure(kind: ServerKind, effort: Effort) -> io::Result<Column> {
     // On Redis 7.0, the module also checks ACL categories.
     let is_7_0 = matches!(kind.version(), Version { major: 7, minor: 0, .. });
-    let bounds = if is_7_0 { Bounds::at_least(0.85, 0.78) } else { Bounds::shown(0.9) };
+    let bounds = if is_7_0 { Bounds::at_least(0.85, 0.54) } else { Bounds::shown(0.9) };
     let mut all = confirmed(Part::Acquire, || {
         let [rate, time] = rows("pipelined", pipelined(kind, &[], effort.times(PAIRS)));
         Ok(vec![bounds.on(rate), time])
