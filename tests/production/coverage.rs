@@ -23,7 +23,14 @@ pub(crate) struct Coverage(Mutex<BTreeSet<(Form, String)>>);
 impl Coverage {
     pub(crate) fn new(server: &Server) -> Self {
         let cases = profile::commands(server).into_iter().chain(REFUSALS.map(str::to_owned));
-        Self(Mutex::new(cases.flat_map(|case| Form::ALL.map(|form| (form, case.clone()))).collect()))
+        let mut cases: BTreeSet<_> =
+            cases.flat_map(|case| Form::ALL.map(|form| (form, case.clone()))).collect();
+        // A cluster refuses this one.
+        if server.info("cluster")["cluster_enabled"] == "1" {
+            cases.remove(&(Form::Multi, "lock.list".to_owned()));
+            cases.insert((Form::Multi, "lock.list ERR".to_owned()));
+        }
+        Self(Mutex::new(cases))
     }
 
     pub(crate) fn note(&self, form: Form, commands: &[Command], replies: &[Reply]) {

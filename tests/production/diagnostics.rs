@@ -97,7 +97,9 @@ fn use_lock(server: &Server, conn: &mut Conn, form: Form) {
     assert!(waiter.recv(PATIENCE).token() > token);
     conn.cmd(words(&write)).assert_err_prefix("FENCED ");
     ask(conn, form, &format!("LOCK.BREAK {LOCK}"));
-    cmd!(conn, "LOCK.LOG").no_err();
+    for query in ["LOCK.LOG", "LOCK.TOP", "LOCK.LIST 0"] {
+        conn.cmd(words(query)).no_err();
+    }
 }
 
 fn run(primary: &Server, replica: &Server) {

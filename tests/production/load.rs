@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use lockfence_testkit::{Conn, Server, args, cmd, wait_until};
+use lockfence_testkit::{Conn, Reply, Server, args, cmd, wait_until};
 
 use crate::coverage::Coverage;
 use crate::form::{Form, load_function};
@@ -23,6 +23,7 @@ const MEMORY_PHASES: [(&str, i64, u32); 4] = [
     ("volatile-lru", 1 << 20, 10),
 ];
 const OPERATOR_PAUSE: Duration = Duration::from_millis(100);
+const NO_LISTING_IN_MULTI: &str = "ERR in a cluster, LOCK.LIST cannot run inside MULTI";
 
 pub(crate) struct Shard<'a> {
     pub(crate) primary: &'a Server,
@@ -99,7 +100,13 @@ fn missing_signs(server: &Server) -> Vec<String> {
 /// Keeps the primary near its memory limit, rewrites its AOF, and watches both servers.
 fn operate(shard: &Shard<'_>, coverage: &Coverage, ended: &AtomicBool) {
     let mut conns = [shard.primary.connect(), shard.replica.connect()];
-    let queries = [args!["INFO", "everything"], args!["LOCK.LOG"], args!["SCAN", 0, "TYPE", "lockfence"]];
+    let queries = [
+        args!["INFO", "everything"],
+        args!["LOCK.LOG"],
+        args!["LOCK.TOP"],
+        args!["LOCK.LIST", 0],
+        args!["SCAN", 0, "TYPE", "lockfence"],
+    ];
     repeat(ended, || {
         cmd!(conns[0], "BGREWRITEAOF"); // refused while one is under way
         for (policy, headroom, pauses) in MEMORY_PHASES {
@@ -114,10 +121,10 @@ fn operate(shard: &Shard<'_>, coverage: &Coverage, ended: &AtomicBool) {
         }
         for form in Form::ALL {
             let replies = form.ask(None, &queries, |pipeline| conns[0].pipeline(pipeline));
-            assert!(
-                replies.iter().all(|reply| !reply.is_err() || form.lacked_memory(reply)),
-                "{form:?}: {replies:?}"
-            );
+            let is_expected = |reply: &Reply| {
+                !reply.is_err() || form.lacked_memory(reply) || reply.err() == NO_LISTING_IN_MULTI
+            };
+            assert!(replies.iter().all(is_expected), "{form:?}: {replies:?}");
             coverage.note(form, &queries, &replies);
         }
     });

@@ -38,7 +38,8 @@ pub(crate) fn configure(kind: ServerKind, builder: ServerBuilder) -> ServerBuild
         "io-threads 2\nio-threads-do-reads yes"
     };
     // Redis 7.0 needs the rules that deny the other administrative commands by name.
-    let admin = "-@admin -lock.log -lf.handover -lf.incomplete -lf.probe -lf.resume -lf.run +lock.break";
+    let admin =
+        "-@admin -lock.log -lock.top -lf.handover -lf.incomplete -lf.probe -lf.resume -lf.run +lock.break";
     let user = format!("user {USER} on >{PASSWORD} ~{{acct:*}}:* +@all {admin}");
     let builder = builder.config_line(SETTINGS).config_line(threads).config_line(&user);
     if kind.can_defragment() { builder.config_line(DEFRAGMENTATION) } else { builder }
