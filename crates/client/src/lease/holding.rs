@@ -1,5 +1,6 @@
 //! The application's end of a lock's task. Its orders run at once, on the caller's thread.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_channel::mpsc;
@@ -26,7 +27,8 @@ pub(crate) struct Holding {
     pub(crate) lock: Arc<Lock>,
     pub(crate) owner: OwnerId,
     pub(crate) token: u64,
-    orders: mpsc::UnboundedSender<Order>,
+    /// A panic cannot leave the channel inconsistent, and programs rely on their guards being unwind safe.
+    orders: AssertUnwindSafe<mpsc::UnboundedSender<Order>>,
     /// Whether the application has seen the end of a release, or has detached the lock.
     is_over: bool,
     /// A resumed lock is not released until the call has returned it, because a retry may hold it under the same owner.
@@ -36,6 +38,7 @@ pub(crate) struct Holding {
 impl Holding {
     pub(super) fn new(lock: Arc<Lock>, grant: &Grant, orders: mpsc::UnboundedSender<Order>) -> Self {
         let is_claimed = matches!(lock.request.owners, Owners::Named(_));
+        let orders = AssertUnwindSafe(orders);
         Self { lock, owner: grant.owner, token: grant.token, orders, is_over: false, is_claimed }
     }
 
