@@ -84,7 +84,8 @@ class ReadersTest extends Scenario {
                 .stream()
                         .map(entry -> ((List<?>) entry).get(3).toString())
                         .filter(words -> words.matches(".*ACQUIRE.*(alone|SHARED.*WAITED).*"))
-                        .map(words -> words.replaceAll("/\\w+|(?<=WAITED), \\d+", ""))
+                        // Lettuce adds DEFER if another request happens to be open.
+                        .map(words -> words.replaceAll("/\\w+|(?<=WAITED), \\d+|, DEFER", ""))
                         .distinct()
                         .toList();
         assertEquals(
