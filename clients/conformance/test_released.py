@@ -105,6 +105,7 @@ def test_released_libraries_work_with_the_new_module(released):
             assert_works_with_replica_wait(topology, worker)
 
 
+@pytest.mark.new_rule
 def test_new_libraries_work_with_the_released_module(monkeypatch, launch):
     """A release's libraries work with the module of the release before, and its module with those libraries."""
     monkeypatch.setenv("LOCKFENCE_MODULE", released_module())
