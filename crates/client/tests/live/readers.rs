@@ -50,9 +50,17 @@ fn the_readers_of_a_free_lock_share_their_round_trips() {
 #[test]
 fn the_waiters_of_a_semaphore_keep_their_order() {
     let server = Server::start(ServerKind::System);
-    let locks = patient_client(&server.url());
+    let proxy = Proxy::to(&server);
+    let locks = patient_client(&proxy.url());
     run_in_order(async {
-        let holders = join_all((0..MANY).map(|_| get(&locks, WAIT.limit(1_000)))).await;
+        // If the library's thread read the first grant meanwhile, two threads would send the others' requests.
+        proxy.hold(Direction::ToClient);
+        let all_in_line = async {
+            until(|| locks.stats().asked == MANY as u64).await;
+            proxy.pass();
+        };
+        let waiters = join_all((0..MANY).map(|_| get(&locks, WAIT.limit(1_000))));
+        let (holders, ()) = tokio::join!(waiters, all_in_line);
         assert!(holders.iter().map(lockfence_client::Held::token).is_sorted());
     });
 }
