@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use futures_channel::mpsc;
 use futures_util::StreamExt as _;
 use lockfence_core::clock::{Instant, sooner};
+use lockfence_core::ids::Mode;
 use lockfence_quorum::{Context, Grant, Hold, WaitLimit};
 use tokio::sync::{oneshot, watch};
 
@@ -75,7 +76,13 @@ pub(super) async fn start<Life: Future<Output = ()> + Send + 'static>(
 async fn live(lock: Arc<Lock>, limit: WaitLimit, mut caller: Caller) {
     let busy = lock.client.busy();
     match Acquire::new(&lock, &mut caller).until(limit).await {
-        Ok((grant, run)) => keep(&lock, grant, run, caller, busy).await,
+        Ok((grant, run)) => {
+            if lock.request.mode == Mode::Shared {
+                // The readers that this grant has invited must ask before its release, which would let a writer in.
+                driver::yield_now().await;
+            }
+            keep(&lock, grant, run, caller, busy).await;
+        }
         Err(error) => drop(caller.send(Err(error))),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use lockfence_client::{Lockfence, Options};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
@@ -144,6 +145,10 @@ fn readers_whose_replies_are_lost_leave_no_lease() {
             // Only the first reader gets its reply.
             proxy.hold_after(Direction::ToClient, 1);
             let mut readers = Box::pin(join_all((0..4).map(|_| get(&locks, WAIT.shared()))));
+            // All are in line before that reply.
+            server.pause();
+            assert!(readers.as_mut().now_or_never().is_none());
+            server.resume();
             tokio::select! {
                 _ = &mut readers => panic!("granted without a reply"),
                 () = until(|| count(&server, "holders") == 4) => {}
