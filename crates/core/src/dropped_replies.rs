@@ -9,11 +9,11 @@ pub fn fixed_in(version: [u32; 3], processor: &str) -> Option<&'static str> {
     let keeps_order = processor == "x86_64";
     match version {
         // valkey#4060
-        [9, 0, ..5] => Some("9.0.5"),
+        [9, 0, 0..5] => Some("9.0.5"),
         [9, 1, 0] if keeps_order => Some("9.1.1"),
         // valkey#5669. Valkey 9.0 never lost the memory barrier that this fix restores.
-        [9, 1, ..5] if !keeps_order => Some("9.1.5"),
-        [9, 2, ..2] if !keeps_order => Some("9.2.2"),
+        [9, 1, 0..5] if !keeps_order => Some("9.1.5"),
+        [9, 2, 0..2] if !keeps_order => Some("9.2.2"),
         _ => None,
     }
 }
