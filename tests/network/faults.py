@@ -3,7 +3,7 @@
 import random
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from functools import partial
 
 from bounds import FOLLOW_WITHIN
@@ -72,20 +72,23 @@ class Faults:
             return faults
         if isinstance(setup, Quorum):
             del harms["server crashes"]
-            victims = {name: self.choices.choice(setup.servers) for name in harms}
+            minority = setup.size // 2
+            victims = {name: self.choices.sample(setup.servers, minority) for name in harms}
             return {name: partial(self._harm_minority, harm, victims[name]) for name, harm in harms.items()} | {
-                "majority cut off": lambda: self._outage(network.isolation(*self.choices.sample(setup.hosts(), 2)))
+                "majority cut off": lambda: self._outage(
+                    network.isolation(*self.choices.sample(setup.hosts(), minority + 1))
+                )
             }
         return {name: lambda harm=harm: self._outage(harm(setup.primary())) for name, harm in harms.items()}
 
     def _restarts_in_a_quorum(self) -> dict[str, Fault]:
-        """They come last, and hit one server: for 20 s after a restart, the other servers may refuse its tokens."""
+        """They come last, and hit one minority: for 20 s after a restart, the other servers may refuse its tokens."""
         if not isinstance(self.setup, Quorum):
             return {}
-        server = self.choices.choice(self.setup.servers)
+        minority = self.choices.sample(self.setup.servers, self.setup.size // 2)
         return {
-            "server restarts empty": partial(self._restart_empty, server),
-            "server crashes": partial(self._harm_minority, Server.crashed, server),
+            "server restarts empty": partial(self._restart_empty, minority[0]),
+            "server crashes": partial(self._harm_minority, Server.crashed, minority),
         }
 
     def stop_holder(self, harm: Callable[[Client], Harm]) -> float:
@@ -126,9 +129,11 @@ class Faults:
         setup.await_health()
         return seconds
 
-    def _harm_minority(self, harm: Callable[[Server], Harm], server: Server) -> float:
+    def _harm_minority(self, harm: Callable[[Server], Harm], minority: list[Server]) -> float:
         """Counts from the start of the fault. A turn that is under way may be followed by a gap, so two turns count."""
-        with harm(server):
+        with ExitStack() as harms:
+            for server in minority:
+                harms.enter_context(harm(server))
             began = time.monotonic()
             first = self.workload.await_turn(began)
             second = self.workload.await_turn(time.monotonic())

@@ -84,9 +84,14 @@ class Single(Setup):
 
 class Quorum(Setup):
     kind = "quorum"
+    size = 3
 
     def __init__(self, network: Network) -> None:
-        self.servers = [Server(network.add_host(), network.folder) for _ in range(3)]
+        self.servers = [Server(network.add_host(), network.folder) for _ in range(self.size)]
+
+
+class QuorumOfFive(Quorum):
+    size = 5
 
 
 class Replicated(Setup, ABC):

@@ -6,7 +6,8 @@ after a later grant, no stale write is accepted, and each acknowledged write has
 `target/network` has a picture. A control whose write has no fence must be refused.
 
 No loss is allowed on one server with fsync, on a quorum, and on Sentinel or a cluster with `lockfence.replica-wait-ms`.
-One of the quorum's servers also restarts without its data, in a quarantine.
+One of the quorum's servers also restarts without its data, in a quarantine. With LOCKFENCE_LENGTH=full, there is
+also a quorum of five servers, two of which fail at once.
 
 With that setting at 0, a failover may undo what the old primary acknowledged. `history.py` then allows losses from 1 s
 before the fault until 2 s after the promotion. For Go and Java, whose driver chooses the server, the time ends when the
@@ -25,10 +26,12 @@ from clients import WITH_TRANSPORT, WRITERS, Client
 from faults import Fault, Faults
 from history import History
 from hosts import Network
+from length import IS_FULL
 from setups import (
     ClusterWithoutReplicaWait,
     ClusterWithReplicaWait,
     Quorum,
+    QuorumOfFive,
     SentinelWithoutReplicaWait,
     SentinelWithReplicaWait,
     Setup,
@@ -39,6 +42,7 @@ from workload import REGISTER, TTL, Workload
 
 # The lease of the holder, a grant to a waiter that cannot hear of it, and the places of other waiters.
 RECOVERY = 2 * TTL + 5
+QUORUMS = (Quorum, QuorumOfFive) if IS_FULL else (Quorum,)
 
 pytestmark = pytest.mark.libraries(WRITERS)
 
@@ -69,7 +73,7 @@ def go_through(faults: dict[str, Fault], workload: Workload, bounds: Bounds) -> 
     return workload.history()
 
 
-@on(pytest.param(SentinelWithReplicaWait, marks=pytest.mark.longest), ClusterWithReplicaWait, Quorum, Single)
+@on(pytest.param(SentinelWithReplicaWait, marks=pytest.mark.longest), ClusterWithReplicaWait, *QUORUMS, Single)
 def test_a_history_is_that_of_a_fenced_mutex(
     network: Network, setup: Setup, libraries: list[str], seed: int, bounds: Bounds
 ) -> None:
