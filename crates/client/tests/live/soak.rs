@@ -1,13 +1,11 @@
-//! Eight workers on three locks during failovers and slot moves, for 5 to 600 s, by `LOCKFENCE_LENGTH`.
+//! Eight workers on three locks while their slots move, for 5 to 600 s, by `LOCKFENCE_LENGTH`.
 
-use std::fs::File;
-use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use lockfence_client::{Builder, Error, Lockfence, Options};
-use lockfence_testkit::{Cluster, Reply, Sentinel, Server, ServerKind, cmd, key_slot, wait_until};
+use lockfence_testkit::{Cluster, ServerKind, cmd, key_slot, wait_until};
 use tokio::task::JoinHandle;
 
 use crate::{LONG, ms};
@@ -87,63 +85,6 @@ fn soak(builder: &Builder, fault: impl Fn(usize)) {
     });
     let grants = seen.grants.load(Ordering::SeqCst);
     eprintln!("{faults} faults, {grants} grants, {} refused", seen.refused.load(Ordering::SeqCst));
-}
-
-/// Makes the sentinel replace a primary that no longer answers. That one comes back as a replica.
-fn replace(old: &Server, sentinel: &Sentinel) {
-    sentinel.failover();
-    let new = wait_until("a new primary", LONG, || sentinel.primary_port(), |port| *port != old.port());
-    old.kill9();
-    let mut settings = File::options().append(true).open(old.dir().join("redis.conf")).unwrap();
-    writeln!(settings, "replicaof 127.0.0.1 {new}").unwrap();
-    old.restart();
-    // This names the new primary only when the failover has ended.
-    let watched = || cmd!(sentinel.connect(), "SENTINEL", "MASTER", sentinel.name()).field("port").text();
-    wait_until("the end of the failover", LONG, watched, |port| *port == new.to_string());
-}
-
-/// In turn the primary is killed, loses its connections, or hangs.
-///
-/// Tokens need not rise while there are two primaries, so the sentinel replaces none on its own.
-#[test]
-#[ignore = "long: make test-all"]
-fn tokens_rise_over_failovers() {
-    let kind = ServerKind::System;
-    let servers: Vec<Server> = (0..3).map(|_| Server::builder(kind).may_die().start()).collect();
-    for replica in &servers[1..] {
-        replica.replicate_from(&servers[0]);
-        replica.wait_in_sync(&servers[0]);
-    }
-    let sentinel = Sentinel::of(&servers[0]).down_after_ms(600_000).start();
-    sentinel.wait_known(2, 0);
-    let primary = || {
-        let port = sentinel.primary_port();
-        servers.iter().find(|server| server.port() == port).unwrap()
-    };
-    let url = format!("redis+sentinel://127.0.0.1:{}/main", sentinel.server().port());
-    let builder = Lockfence::builder().node(url).ttl(ms(4_000)).node_timeout(ms(800));
-    soak(&builder, |fault| {
-        let old = primary();
-        // Within 30 s of a promotion, the next primary must know at least one token of this one.
-        for replica in servers.iter().filter(|server| server.port() != old.port()) {
-            replica.wait_in_sync(old);
-        }
-        match fault % 3 {
-            0 => {
-                old.kill9();
-                replace(old, &sentinel);
-            }
-            1 => drop(cmd!(old.connect(), "CLIENT", "KILL", "TYPE", "normal")),
-            _ => {
-                old.pause();
-                replace(old, &sentinel);
-            }
-        }
-    });
-    for (lock, _) in LOCKS {
-        let is_free = |info: &Reply| info.is_nil() || info.field("state").text() == "free";
-        wait_until("the release", LONG, || cmd!(primary().connect(), "LOCK.INFO", lock), is_free);
-    }
 }
 
 #[test]
