@@ -1,6 +1,7 @@
 """The steps of docs/upgrading.md on stock servers, from the previous release, while all libraries share one lock."""
 
 import itertools
+import json
 import subprocess
 import threading
 import time
@@ -14,20 +15,21 @@ from released_workers import program_of
 from releases import released_module
 from scenario import HOUR, let_go
 from servers import eventually
-from topologies import HOST, PATIENCE, Cluster, Sentinel, is_primary
-from worker import LIBRARIES, ROOT, Failed
+from topologies import HOST, PATIENCE, Cluster, Quorum, Sentinel, Single, connect, is_primary
+from worker import LIBRARIES, ROOT, TARGET, Failed
 
 LOCK, JOURNAL = "lock:{a}", "{a}:journal"
 TTL = 60_000  # as the manual advises with replicas
 TURNS_BETWEEN_STEPS = 5
 AFTER_READY = 10  # seconds, as in "Restart the servers by hand"
+UPTIME = 30  # seconds, as in "Before you stop a server"
 
 
 class Load:
-    """Each turn reads the length of the journal, and appends it with its token."""
+    """Each turn reads the length of the journal, and appends it with its token. A quorum needs a server for `data`."""
 
-    def __init__(self, workers):
-        self.workers = workers
+    def __init__(self, workers, data):
+        self.workers, self.data = workers, data
         self.turns = Counter()
         self.acknowledged = []
         self.is_over = threading.Event()
@@ -51,6 +53,8 @@ class Load:
     def take_a_turn(self, worker):
         token = worker.acquire(name=LOCK, ttl=TTL, wait=1000 * PATIENCE // 2)
         try:
+            if self.data:
+                worker.fence(port=self.data.port)
             entry = f"{worker.call(words=['LLEN', JOURNAL])} {token}"
             worker.call(words=["RPUSH", JOURNAL, entry])
             self.acknowledged.append(entry)
@@ -73,9 +77,13 @@ def maintain(*arguments):
     return subprocess.run(command, timeout=2 * PATIENCE, check=False).returncode == 0
 
 
+def stop(server):
+    server.process.terminate()
+    server.process.wait(PATIENCE)
+
+
 def restart_replica(topology, replica):
-    replica.process.terminate()
-    replica.process.wait(PATIENCE)
+    stop(replica)
     if isinstance(topology, Sentinel):  # `start` discards the line that the sentinels have written
         replica.options = (f"replicaof {HOST} {topology.primaries[0].port}",)
     replica.start()
@@ -92,7 +100,49 @@ def fail_over(topology):
     topology.primaries, topology.replica = [topology.replica], topology.primaries[0]
 
 
-@pytest.fixture(params=[Sentinel, Cluster])
+def restart_with_failover(topology, load):
+    restart_replica(topology, topology.replica)
+    load.await_progress()
+    fail_over(topology)
+    load.await_progress()
+    restart_replica(topology, topology.replica)
+    load.await_progress()
+    assert topology.clients[topology.primaries[0]].info("lockfence")["lockfence_replica_wait_state"] == "ok"
+
+
+def restart_single(topology, load):
+    topology.ask("CONFIG", "SET", "save", "3600 1")  # as on a stock server
+    stop(topology.primaries[0])
+    topology.primaries[0].start()
+    load.await_progress()
+
+
+def restart_quorum(topology, load):
+    nodes = [f"--node=redis://{HOST}:{port}" for port in topology.addresses]
+    for upgraded, server in enumerate(topology.primaries):
+        eventually(lambda: min(info["uptime_in_seconds"] for info in topology.ask("INFO")) >= UPTIME)
+        report = subprocess.run([TARGET / "debug/lockfence", "doctor", "--json", *nodes], capture_output=True).stdout
+        findings = json.loads(report)["findings"]
+        assert [finding["check"] for finding in findings] == ["version"] * (len(nodes) - upgraded), findings
+        stop(server)
+        server.start()
+        load.await_progress()
+
+
+class QuorumWithFsync(Quorum):
+    def build(self):
+        self.entries = self.primaries = [self.start("appendonly yes", "appendfsync always") for _ in range(3)]
+
+
+RESTARTS = {
+    Single: restart_single,
+    Sentinel: restart_with_failover,
+    Cluster: restart_with_failover,
+    QuorumWithFsync: restart_quorum,
+}
+
+
+@pytest.fixture(params=RESTARTS)
 def released_servers(request):
     """A server that restarts loads today's module."""
     with pytest.MonkeyPatch.context() as patch:
@@ -103,9 +153,10 @@ def released_servers(request):
 
 
 @pytest.mark.skipif(not IS_FULL, reason="it takes minutes: set LOCKFENCE_LENGTH=full")
-def test_an_upgrade_under_load_loses_no_lock_and_no_write(released_servers, launch):
+def test_an_upgrade_under_load_loses_no_lock_and_no_write(released_servers, launch, plain):
     topology = released_servers
-    load = Load({library: launch(library, topology, program=program_of(library)) for library in LIBRARIES})
+    data = plain if isinstance(topology, Quorum) else None
+    load = Load({library: launch(library, topology, program=program_of(library)) for library in LIBRARIES}, data)
     detached = {}
     for library, old in load.workers.items():
         detached[library] = old.acquire(name=f"{LOCK}:{library}:job", ttl=HOUR), old.detach()
@@ -119,22 +170,16 @@ def test_an_upgrade_under_load_loses_no_lock_and_no_write(released_servers, laun
         holders = {library: launch(library, topology) for library in LIBRARIES}
         for library, holder in holders.items():
             holder.acquire(name=f"{LOCK}:{library}:held", ttl=TTL)
-        restart_replica(topology, topology.replica)
-        load.await_progress()
-        fail_over(topology)
-        load.await_progress()
-        restart_replica(topology, topology.replica)
-        load.await_progress()
+        RESTARTS[type(topology)](topology, load)
 
-    primary = topology.clients[topology.primaries[0]]
-    assert primary.info("lockfence")["lockfence_replica_wait_state"] == "ok"
     for library, holder in holders.items():
         assert not holder.lost(), library
         holder.release()
         token, text = detached[library]
         assert holder.resume(text=text) == token
 
-    journal = primary.lrange(JOURNAL, 0, -1)
+    with connect(data or topology.primaries[0]) as client:
+        journal = client.lrange(JOURNAL, 0, -1)
     assert set(load.acknowledged) <= set(journal), "a write was lost"
     lengths, tokens = zip(*(map(int, entry.split()) for entry in journal), strict=True)
     assert list(lengths) == list(range(len(journal))), "a write was repeated, or two holders overlapped"

@@ -120,15 +120,6 @@ fn assert_nothing_is_lost(kind: ServerKind, old_module: &Path, work: impl FnOnce
 
 server_tests! {
     #[ignore = "long: make test-all"]
-    fn a_rolling_upgrade_loses_no_lock_and_no_write(kind: ServerKind) {
-        let old = released_module(previous_release());
-        assert_nothing_is_lost(kind, &old, |pair| {
-            pair.replace_module(&old, &module());
-            pair.turn_the_setting_on();
-        });
-    }
-
-    #[ignore = "long: make test-all"]
     fn with_the_setting_on_an_upgrade_and_the_way_back_lose_nothing(kind: ServerKind) {
         let old = released_module(previous_release());
         assert_nothing_is_lost(kind, &old, |pair| {
