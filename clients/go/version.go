@@ -1,4 +1,4 @@
 package lockfence
 
 // Version is the release of lockfence that this library belongs to.
-const Version = "2.0.0"
+const Version = "3.0.0"

@@ -4,7 +4,7 @@
 
   <groupId>lockfence</groupId>
   <artifactId>lockfence</artifactId>
-  <version>2.0.0</version>
+  <version>3.0.0</version>
   <name>lockfence</name>
   <description>Distributed locks with fencing tokens, on Redis or Valkey with the lockfence module</description>
   <licenses>
