@@ -13,10 +13,10 @@ import pytest
 from length import IS_FULL
 from released_workers import program_of
 from releases import released_module
-from scenario import HOUR, let_go
+from scenario import HOUR, let_go, libraries_for
 from servers import eventually
 from topologies import HOST, PATIENCE, Cluster, Quorum, Sentinel, Single, connect, is_primary
-from worker import LIBRARIES, ROOT, TARGET, Failed
+from worker import ROOT, TARGET, Failed
 
 LOCK, JOURNAL = "lock:{a}", "{a}:journal"
 TTL = 60_000  # as the manual advises with replicas
@@ -155,19 +155,20 @@ def released_servers(request):
 @pytest.mark.skipif(not IS_FULL, reason="it takes minutes: set LOCKFENCE_LENGTH=full")
 def test_an_upgrade_under_load_loses_no_lock_and_no_write(released_servers, launch, plain):
     topology = released_servers
+    libraries = libraries_for(type(topology))
     data = plain if isinstance(topology, Quorum) else None
-    load = Load({library: launch(library, topology, program=program_of(library)) for library in LIBRARIES}, data)
+    load = Load({library: launch(library, topology, program=program_of(library)) for library in libraries}, data)
     detached = {}
     for library, old in load.workers.items():
         detached[library] = old.acquire(name=f"{LOCK}:{library}:job", ttl=HOUR), old.detach()
 
     with load.running():
         load.await_progress()
-        for library in LIBRARIES:
+        for library in libraries:
             load.workers[library] = launch(library, topology)
             load.await_progress()
 
-        holders = {library: launch(library, topology) for library in LIBRARIES}
+        holders = {library: launch(library, topology) for library in libraries}
         for library, holder in holders.items():
             holder.acquire(name=f"{LOCK}:{library}:held", ttl=TTL)
         RESTARTS[type(topology)](topology, load)
