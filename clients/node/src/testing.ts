@@ -1,4 +1,4 @@
-// Stand-ins for the tests of your own code. They need no server: locks, queues and tokens live in memory.
+// Fakes for the tests of your own code. They need no server: locks, queues and tokens live in memory.
 import { lockLost } from './api/errors.js';
 import { type Defaults, Lockfence } from './api/lockfence.js';
 import { checkName } from './api/options.js';

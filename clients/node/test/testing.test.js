@@ -1,4 +1,4 @@
-// The stand-ins, without any server.
+// The fakes, without any server.
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test } from 'node:test';
@@ -52,7 +52,7 @@ test('leases expire, readers share, a semaphore counts, and a lock is handed ove
   const short = await locks.acquire('a', { ttl: 600_000, renew: false });
   const [, , next] = await Promise.all([once(short.signal, 'abort'), short.extend(200), locks.acquire('a')]);
   await assert.rejects(short.check(), Fenced);
-  await assert.rejects(next.write('state', 1), /give the stand-in a client/);
+  await assert.rejects(next.write('state', 1), /give the fake a client/);
   await (await locks.resume(await next.detach())).release();
   for (const mode of [{ shared: true }, { limit: 2 }]) {
     const both = [await locks.acquire('b', mode), await locks.acquire('b', mode)];
@@ -125,7 +125,7 @@ test('duplicates of ioredis-mock share their locks', async () => {
   );
 });
 
-test('the stand-in for redlock', async () => {
+test('the fake for redlock', async () => {
   const client = mockClient();
   const redlock = new FakeRedlock([client], { retryCount: 0 });
   const lock = await (await redlock.acquire(['a', 'b'], 60_000)).extend(70_000);

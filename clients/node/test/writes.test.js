@@ -243,7 +243,7 @@ describe('writes', { concurrency: 4 }, () => {
   });
 
   for (const { name, single } of ALL_DRIVERS) {
-    test(`${name}: the stand-in gives the replies and refusals of the server`, async (t) => {
+    test(`${name}: the fake gives the replies and refusals of the server`, async (t) => {
       const redis = await single(t, server);
       const [hash, set] = [`${name}:hash`, `${name}:set`];
       const commands = [

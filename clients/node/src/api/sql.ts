@@ -83,7 +83,7 @@ async function advance(client: SqlClient, { quorum, terms, token }: Renewal): Pr
   if (rows.length === 0) return false;
   if (rows.length === 1 && isRow(rows[0])) return true;
   // Under a fake lock, the client is usually a mock that gives every query the same rows.
-  if (quorum.first.driver.standInFor) return true;
+  if (quorum.first.driver.fakeFor) return true;
   // An adapter may reshape the row, but one that wraps the result never reports a rejection. Token 0 is always rejected.
   const rejected = await offerToken(client, name, '0');
   if (rejected.length === 0 || (await isMock(client, rejected))) return true;

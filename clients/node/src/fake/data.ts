@@ -1,4 +1,4 @@
-// The client that gets a stand-in's fenced writes.
+// The client that gets a fake's fenced writes.
 import { SCRIPT } from '../api/script.js';
 import { describeUnsupported } from '../transport/clients.js';
 import { type Driver, flattened, type Value, type Words } from '../transport/driver.js';
@@ -19,7 +19,7 @@ const REFUSED =
 
 export function dataOf(client: object | undefined): Data {
   if (client === undefined) {
-    const remedy = 'give the stand-in a client, such as one of ioredis-mock';
+    const remedy = 'give the fake a client, such as one of ioredis-mock';
     const refuse = () => Promise.reject(new TypeError(`a fenced write needs a place: ${remedy}`));
     return { prefix: '', has: async () => false, run: refuse, transact: refuse };
   }

@@ -24,7 +24,7 @@ test('a lease ends on time under fake timers', async () => {
   jest.useRealTimers();
 }, 60_000);
 
-test('the stand-in writes to ioredis-mock, which the real class refuses', async () => {
+test('the fake writes to ioredis-mock, which the real class refuses', async () => {
   const mock = new RedisMock({ keyPrefix: 'app:' });
   expect(() => new Lockfence(mock)).toThrow(/ioredis-mock.*FakeLockfence/);
   jest.useFakeTimers();
@@ -37,7 +37,7 @@ test('the stand-in writes to ioredis-mock, which the real class refuses', async 
   expect(await mock.mget('paid', 'by')).toEqual(['60', 'me']);
 }, 60_000);
 
-test('the stand-in for redlock rejects the write of a broken lock', async () => {
+test('the fake for redlock rejects the write of a broken lock', async () => {
   const mock = new RedisMock();
   const redlock = new FakeRedlock([mock]);
   const lock = await redlock.acquire(['a'], 60_000);

@@ -48,7 +48,7 @@ function createOldClient(options) {
 }
 
 const download = createRequire(join(folder, 'index.js'));
-const standIns = {
+const replacements = {
   './redlock': () => createRequire(import.meta.url)('./adapter.cjs'),
   bluebird: () => download('bluebird'),
   ioredis: () => OldIoredis,
@@ -56,8 +56,8 @@ const standIns = {
 };
 const load = Module._load;
 Module._load = (name, parent, ...rest) =>
-  /redlock.test\.js$|adapter\.cjs$/.test(parent?.filename) && standIns[name]
-    ? standIns[name]()
+  /redlock.test\.js$|adapter\.cjs$/.test(parent?.filename) && replacements[name]
+    ? replacements[name]()
     : load(name, parent, ...rest);
 
 const Mocha = download('mocha');

@@ -66,7 +66,7 @@ export class Steering {
     this.#advice = advice;
   }
 
-  /** Makes the client ask a stand-in for a sentinel. The stand-in never answers, so the client changes nothing. */
+  /** Makes the client ask a dummy sentinel. The dummy never answers, so the client changes nothing. */
   overhear(): Promise<Question> {
     return new Promise((resolve, reject) => {
       const create: Create = (options) => {
