@@ -1,5 +1,5 @@
 // Servers with the module for tests, on free ports of 127.0.0.1. They end with the process that started them.
-import { spawn } from 'node:child_process';
+import { execFileSync, spawn } from 'node:child_process';
 import { mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
@@ -30,7 +30,7 @@ export async function startServer({ port, lines = [], isSentinel = false, hasMod
   const file = join(folder, 'redis.conf');
   const settings = [`port ${port}`, 'bind 127.0.0.1', `dir ${folder}`, ...lines];
   if (!isSentinel) settings.push('save ""', ...(hasModule ? [`loadmodule ${MODULE}`] : []));
-  if (lines.includes('cluster-enabled yes')) settings.push(`cluster-port ${await freePort()}`);
+  if (lines.includes('cluster-enabled yes')) settings.push(`cluster-port ${await freePort()}`, ...busWaiver());
   writeFileSync(file, settings.join('\n'));
   const words = ['redis-server', file, ...(isSentinel ? ['--sentinel'] : [])];
   const keeper = spawn('sh', ['-c', KEEPER, 'sh', ...words], { stdio: ['pipe', 'pipe', 'inherit'] });
@@ -57,6 +57,12 @@ export async function startServer({ port, lines = [], isSentinel = false, hasMod
       rmSync(folder, { recursive: true, force: true });
     },
   };
+}
+
+/** From Redis 8.12, a cluster node without TLS starts only with this line. Other servers reject it. */
+function busWaiver() {
+  const [, version = ''] = /^Redis server v=(\S+)/.exec(execFileSync('redis-server', ['--version'])) ?? [];
+  return version.localeCompare('8.12', 'en', { numeric: true }) >= 0 ? ['cluster-bus-port-protected-mode no'] : [];
 }
 
 /** Two servers that share the slots of a cluster. */
