@@ -16,6 +16,9 @@ import redis.clients.jedis.util.Pool;
  * The library's own connections to one primary. They come from the factory of the user's pool, and so have its settings.
  * A request never waits for one, because {@link JedisDriver} limits how many requests are open.
  *
+ * <p>A {@code GenericObjectPool} will not do: in commons-pool2 2.13, the thread that discards a broken connection also
+ * opens its replacement. If the server hangs, a failed request would wait for a second timeout.
+ *
  * @param <T> a {@code Connection} or a {@code Jedis}
  */
 final class JedisConnections<T> {
