@@ -76,8 +76,7 @@ final class Resume {
             }
             throw failure;
         }
-        // After a crash or an eviction, the new owner has taken over the lease's stand-in, for which the task would
-        // wait.
+        // After a crash or an eviction, the new owner has taken over the lease's stand-in, which would block the lock.
         new Release(session, lock.name(), owner, lock.options().ttl, session.now()).now();
         return false;
     }
@@ -96,13 +95,15 @@ final class Resume {
         }
     }
 
+    /** For two TTLs: a delayed request can run until the lease ends, and then renews it. */
     private void remember(String owner) {
+        Deadline leaseEnds = Deadline.after(lock.options().ttl.multipliedBy(2));
         synchronized (IN_DOUBT) {
             IN_DOUBT.removeIf(earlier -> earlier.leaseEnds.hasPassed());
             if (IN_DOUBT.size() == MAX_IN_DOUBT) {
                 IN_DOUBT.removeFirst();
             }
-            IN_DOUBT.add(new InDoubt(lock.owner(), owner, Deadline.after(lock.options().ttl)));
+            IN_DOUBT.add(new InDoubt(lock.owner(), owner, leaseEnds));
         }
     }
 }
