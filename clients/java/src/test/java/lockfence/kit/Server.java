@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import java.io.File;
 import java.io.IOException;
+import java.lang.module.ModuleDescriptor.Version;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -23,6 +24,7 @@ public final class Server implements AutoCloseable {
 
     private static final int START_ATTEMPTS = 5;
     private static final Pattern READY = Pattern.compile("Ready to accept connections|Sentinel ID is");
+    private static final Pattern REDIS_VERSION = Pattern.compile("Redis server v=(\\d+\\.\\d+)");
 
     private final Path folder;
     private final List<String> options;
@@ -72,6 +74,9 @@ public final class Server implements AutoCloseable {
         Files.writeString(folder.resolve("redis.conf"), ""); // a sentinel needs one
         List<String> command = new ArrayList<>(List.of("redis-server", "redis.conf", "--bind", HOST, "--save", ""));
         command.addAll(List.of("--port", String.valueOf(port), "--cluster-port", String.valueOf(Programs.freePort())));
+        if (options.contains("--cluster-enabled") && protectsClusterBus()) {
+            command.addAll(List.of("--cluster-bus-port-protected-mode", "no"));
+        }
         command.addAll(options);
         process = new ProcessBuilder(command)
                 .directory(folder.toFile())
@@ -80,6 +85,12 @@ public final class Server implements AutoCloseable {
                 .start();
         eventually(() -> !process.isAlive() || READY.matcher(log()).find());
         return process.isAlive();
+    }
+
+    /** From Redis 8.12, a cluster node without TLS starts only if its bus is declared to be on a trusted network. */
+    private boolean protectsClusterBus() throws IOException, InterruptedException {
+        var found = REDIS_VERSION.matcher(Programs.run(folder, List.of("redis-server", "--version")));
+        return found.find() && Version.parse(found.group(1)).compareTo(Version.parse("8.12")) >= 0;
     }
 
     private String log() throws IOException {
