@@ -7,7 +7,8 @@ use crate::common::replicas::{SETTING, wait_state};
 use crate::common::{SOON, crash, hold, rewrite_aof, stat};
 use crate::recovery::assert_stand_in;
 use lockfence_testkit::{
-    Cluster, Conn, Received, Reply, Sentinel, Server, ServerKind, cmd, server_tests, wait_until,
+    Cluster, Conn, Received, Reply, Sentinel, Server, ServerKind, cmd, on_servers_with, server_tests,
+    wait_until,
 };
 
 const STEPS_ASIDE: &str = "this server steps aside for a failover";
@@ -229,4 +230,21 @@ server_tests! {
         cmd!(group.crash(), "GET", "{j}data").assert_err_prefix("LOADING ");
         assert_eq!(data(&group.replica).as_deref(), Some("unsaved"));
     }
+}
+
+/// Drivers retry after `LOADING`, but not after `NOPERM`.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_user_of_some_databases_gets_the_same_errors() {
+    on_servers_with(
+        |kind| kind.valkey_at_least(9, 1),
+        |kind| {
+            let group = Watched::start(kind);
+            group.write("unsaved");
+            cmd!(group.crash(), "ACL", "SETUSER", "tenant", "on", ">secret", "~*", "+@all", "db=0").ok();
+            let mut tenant = group.primary.connect_as("tenant", "secret");
+            cmd!(tenant, "GET", "{j}data").assert_err_prefix("LOADING ");
+            cmd!(tenant, "PING").assert_err_prefix("ERR operation not permitted");
+        },
+    );
 }

@@ -11,10 +11,10 @@ const ERROR: &str =
 pub(super) const COMMAND: Command = Command {
     name: c"lf.loading",
     entry: entry!(run),
-    // `no-auth` exempts it from ACLs, which would replace its error.
+    // `no-auth` and `Keys::Database` exempt it from ACLs, which would replace its error.
     flags: c"no-auth fast",
     arity: -1,
-    keys: Keys::None,
+    keys: Keys::Database,
     args: &[Arg::text(c"ignored").any_number()],
     summary: c"Internal: only replies with an error.",
     complexity: c"O(1)",
