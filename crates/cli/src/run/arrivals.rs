@@ -20,8 +20,19 @@ const ANSWER: Duration = Duration::from_secs(1);
 pub(super) struct Arrival {
     pub(super) signal: Signal,
     pub(super) reach: Reach,
-    /// The machine's uptime from which the other processes may have had the signal.
-    pub(super) since: Duration,
+    /// The machine's uptime when lockfence read the signal.
+    read_at: Duration,
+}
+
+impl Arrival {
+    /// Whether the process is too old for a handler of this signal to have started it.
+    ///
+    /// A handler can be quicker than lockfence, hence the margin. A process in another session gets only the least, because the
+    /// lock is not kept for it if it counts as new.
+    pub(super) fn came_after(self, process: &Descendant) -> bool {
+        let margin = if process.shares_session() { TOGETHER } else { processes::TICK };
+        process.began < self.read_at.saturating_sub(margin)
+    }
 }
 
 /// Who has received a signal.
@@ -49,7 +60,7 @@ impl Reach {
 pub(super) struct Arrivals {
     in_group: Witness,
     outside: Witness,
-    /// The signals to lockfence itself, each with its [`Arrival::since`].
+    /// The signals to lockfence itself, each with its [`Arrival::read_at`].
     own: Vec<(Received, Duration)>,
     phase: Phase,
 }
@@ -113,7 +124,7 @@ impl Arrivals {
 
     fn add(&mut self, received: Received) {
         if self.own.iter().all(|(earlier, _)| earlier.signal != received.signal) {
-            self.own.push((received, processes::uptime().saturating_sub(TOGETHER)));
+            self.own.push((received, processes::uptime()));
             self.gather();
         }
     }
@@ -132,7 +143,7 @@ impl Arrivals {
         self.phase = Phase::Quiet;
         let [in_group, outside] =
             [&mut self.in_group, &mut self.outside].map(|one| mem::replace(&mut one.seen, SigSet::empty()));
-        let arrival = |(Received { signal, from_keyboard }, since)| {
+        let arrival = |(Received { signal, from_keyboard }, read_at)| {
             let reach = match (in_group.contains(signal), outside.contains(signal)) {
                 _ if from_keyboard => Reach::Keyboard,
                 (true, true) => Reach::Everyone,
@@ -140,7 +151,7 @@ impl Arrivals {
                 // The keeper looks like lockfence to `pidof` and `pkill -f`.
                 (false, _) => Reach::Lockfence,
             };
-            Arrival { signal, reach, since }
+            Arrival { signal, reach, read_at }
         };
         self.own.drain(..).map(arrival).collect()
     }

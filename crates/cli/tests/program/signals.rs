@@ -218,3 +218,26 @@ fn the_cleanup_that_a_handler_starts_may_finish() {
         }
     }
 }
+
+/// As when a backup script restarts the service that it has stopped.
+#[test]
+fn a_daemon_that_a_handler_starts_does_not_keep_the_lock() {
+    let server = server();
+    let script = "trap 'setsid sleep 600 >/dev/null 2>&1 & echo $!; exit 3' TERM; echo ready; read x";
+    let run = ready(&server, "", script);
+    as_timeout_does(run.pid(), Signal::SIGTERM);
+    let daemon = Pid::from_raw(run.line().parse().unwrap());
+    run.end().code(3);
+    // It has had the signal if the handler was quicker than `run`.
+    let _ = kill(daemon, Signal::SIGKILL);
+    assert!(is_free(&server));
+}
+
+#[test]
+fn a_daemon_that_began_just_before_a_signal_to_the_group_gets_it() {
+    let server = server();
+    let run = ready(&server, "", "echo ready; setsid sleep 600 & echo $!; sleep 0.03; kill 0");
+    let daemon = run.line();
+    run.end().code(143);
+    wait_gone(&daemon);
+}
