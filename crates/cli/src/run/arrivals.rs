@@ -25,6 +25,11 @@ pub(super) struct Arrival {
 }
 
 impl Arrival {
+    /// Whether neither the sender nor a nested run gives this signal to the process.
+    pub(super) fn missed(self, process: &Descendant) -> bool {
+        !self.reach.includes(process) && !process.relayed.contains(self.signal)
+    }
+
     /// Whether the process is too old for a handler of this signal to have started it.
     ///
     /// A handler can be quicker than lockfence, hence the margin. A process in another session gets only the least, because the

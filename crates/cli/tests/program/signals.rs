@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockfence_testkit::{Server, cmd};
 use nix::sys::signal::{Signal, kill, killpg};
@@ -240,4 +240,21 @@ fn a_daemon_that_began_just_before_a_signal_to_the_group_gets_it() {
     let daemon = run.line();
     run.end().code(143);
     wait_gone(&daemon);
+}
+
+/// A parent outside the group gets the signal 100 ms late, and meanwhile goes on with its work.
+#[test]
+fn a_detached_worker_keeps_the_lock_if_its_parent_had_no_signal_yet() {
+    let server = server();
+    let worker = r#"setsid sh -c "echo \$\$; exec sleep 0.5 >/dev/null 2>&1""#;
+    let mut run = ready(&server, "setsid", &format!("echo ready; read x; {worker}; true"));
+    let begin = Instant::now();
+    to_group(run.pid(), Signal::SIGTERM);
+    run.close_input();
+    // On a busy machine, the parent may get the signal first.
+    let worker = run.line_or_end().filter(|_| begin.elapsed() < Duration::from_millis(100));
+    run.end().code(143);
+    if let Some(worker) = worker {
+        assert!(kill(Pid::from_raw(worker.parse().unwrap()), None).is_err(), "the worker still runs");
+    }
 }
