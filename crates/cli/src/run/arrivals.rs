@@ -32,10 +32,10 @@ impl Arrival {
 
     /// Whether the process is too old for a handler of this signal to have started it.
     ///
-    /// A handler can be quicker than lockfence, hence the margin. A process in another session gets only the least, because the
-    /// lock is not kept for it if it counts as new.
+    /// A handler can be quicker than lockfence, hence the margin. A process in another session gets none, because the lock
+    /// is not kept for it if it counts as new.
     pub(super) fn came_after(self, process: &Descendant) -> bool {
-        let margin = if process.shares_session() { TOGETHER } else { processes::TICK };
+        let margin = if process.shares_session() { TOGETHER } else { Duration::ZERO };
         process.began < self.read_at.saturating_sub(margin)
     }
 }
