@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockfence_testkit::{Server, cmd};
 use nix::sys::signal::{Signal, kill, killpg};
@@ -216,5 +216,45 @@ fn the_cleanup_that_a_handler_starts_may_finish() {
             assert_eq!(run.line(), "cleaned", "{wrapper}");
             run.end().code(3);
         }
+    }
+}
+
+/// As when a backup script restarts the service that it has stopped.
+#[test]
+fn a_daemon_that_a_handler_starts_does_not_keep_the_lock() {
+    let server = server();
+    let script = "trap 'setsid sleep 600 >/dev/null 2>&1 & echo $!; exit 3' TERM; echo ready; read x";
+    let run = ready(&server, "", script);
+    as_timeout_does(run.pid(), Signal::SIGTERM);
+    let daemon = Pid::from_raw(run.line().parse().unwrap());
+    run.end().code(3);
+    // It has had the signal if the handler was quicker than `run`.
+    let _ = kill(daemon, Signal::SIGKILL);
+    assert!(is_free(&server));
+}
+
+#[test]
+fn a_daemon_that_began_just_before_a_signal_to_the_group_gets_it() {
+    let server = server();
+    let run = ready(&server, "", "echo ready; setsid sleep 600 & echo $!; sleep 0.03; kill 0");
+    let daemon = run.line();
+    run.end().code(143);
+    wait_gone(&daemon);
+}
+
+/// A parent outside the group gets the signal 100 ms late, and meanwhile goes on with its work.
+#[test]
+fn a_detached_worker_keeps_the_lock_if_its_parent_had_no_signal_yet() {
+    let server = server();
+    let worker = r#"setsid sh -c "echo \$\$; exec sleep 0.5 >/dev/null 2>&1""#;
+    let mut run = ready(&server, "setsid", &format!("echo ready; read x; {worker}; true"));
+    let begin = Instant::now();
+    to_group(run.pid(), Signal::SIGTERM);
+    run.close_input();
+    // On a busy machine, the parent may get the signal first.
+    let worker = run.line_or_end().filter(|_| begin.elapsed() < Duration::from_millis(100));
+    run.end().code(143);
+    if let Some(worker) = worker {
+        assert!(kill(Pid::from_raw(worker.parse().unwrap()), None).is_err(), "the worker still runs");
     }
 }
