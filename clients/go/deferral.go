@@ -88,7 +88,7 @@ func (p *pipeline) run(s *pipelines, leaveLane func()) {
 		return
 	}
 	first := deferred[0]
-	doubt := s.confirm(ctx, first.Cmd.Args()[1], first.receipt)
+	doubt := s.confirm(ctx, first)
 	for _, m := range deferred {
 		if m.doubt = doubt; m.receipt != first.receipt {
 			m.doubt = errSendAlone
@@ -130,11 +130,14 @@ func (p *pipeline) exchange(ctx context.Context, s *pipelines) (deferred []*memb
 	return deferred
 }
 
-// confirm returns the error that a single command would have met too, or else errSendAlone. Any other refusal would imply
-// that the commands have not run.
-func (s *pipelines) confirm(ctx context.Context, key, receipt any) error {
-	check := &unrepeated{Cmd: redis.NewCmd(ctx, "FENCE.CHECK", key, 1, "CONFIRM", receipt)}
+// confirm returns the error that a single command would have met too, a bare context.Canceled, or else errSendAlone. Any other
+// refusal would imply that the commands have not run.
+func (s *pipelines) confirm(ctx context.Context, m *member) error {
+	check := &unrepeated{Cmd: redis.NewCmd(ctx, "FENCE.CHECK", m.Cmd.Args()[1], 1, "CONFIRM", m.receipt)}
 	err := s.send(ctx, []redis.Cmder{check})
+	if errors.Is(err, context.Canceled) {
+		return context.Canceled
+	}
 	if err == nil && check.Val() != "OK" {
 		err = errNotOK
 	}

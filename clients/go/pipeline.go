@@ -135,7 +135,10 @@ func (s *pipelines) process(ctx context.Context, command *unrepeated, sendAlone 
 		return sendAlone(ctx, command)
 	}
 	if m.receipt != nil {
-		if p.await(ctx, p.confirmed); m.doubt != nil {
+		if p.await(ctx, p.confirmed); m.doubt == context.Canceled {
+			m.doubt = s.confirm(ctx, m) // the user's hooks must not see the cancellation of another member
+		}
+		if m.doubt != nil {
 			return m.doubt
 		}
 	}

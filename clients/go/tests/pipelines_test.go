@@ -253,6 +253,38 @@ func TestACancelledCallerFailsNoOtherInItsPipeline(t *testing.T) {
 	}
 }
 
+// A circuit breaker would take that error for a failure of the server.
+func TestHooksSeeNoCancellationOfAnotherCallerInThePipeline(t *testing.T) {
+	primary, replica := startWaitingPrimary(t)
+	w, names := &wire{roundTrip: 5 * time.Millisecond}, numbered(40)
+	check := func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		err := next(ctx, command)
+		if ctx.Err() == nil && strings.Contains(fmt.Sprint(err), context.Canceled.Error()) {
+			t.Error(err)
+		}
+		return err
+	}
+	locks := hookedLocks(t, redis.Options{Addr: primary.address, PoolSize: 64, Dialer: w.dial}, "before New", check)
+	eventually(t, "callers give up between a pipeline and its confirmation", func() bool {
+		hasty, cancel := context.WithCancel(background)
+		defer cancel()
+		w.harm.Store(&harm{word: "DEFER", before: cancel})
+		crowd(len(names), func(i int) {
+			lock, err := locks.Acquire([]context.Context{background, hasty}[i%2], names[i])
+			if err == nil {
+				if token := replica.count(names[i], "token"); token != lock.Token() {
+					t.Errorf("the replica has token %d, want %d", token, lock.Token())
+				}
+				lock.Release(background)
+			} else if i%2 == 0 {
+				t.Error(err)
+			}
+		}).Wait()
+		allAreFree(t, primary, names)
+		return hasty.Err() != nil
+	})
+}
+
 func TestACrowdWithoutDeadlinesSharesPipelinesAndMeetsNoError(t *testing.T) {
 	s, m, names := startServer(t), &meter{delay: 5 * time.Millisecond}, numbered(40)
 	var failures atomic.Int64
