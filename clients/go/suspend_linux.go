@@ -26,6 +26,7 @@ func timeSuspended(time.Duration) time.Duration {
 	return suspended
 }
 
+// readClock avoids golang.org/x/sys/unix, because a program with the oldest supported go-redis does not need that module.
 func readClock(id uintptr) (reading time.Duration, ok bool) {
 	var value syscall.Timespec
 	_, _, errno := syscall.RawSyscall(syscall.SYS_CLOCK_GETTIME, id, uintptr(unsafe.Pointer(&value)), 0)
