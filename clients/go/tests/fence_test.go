@@ -13,7 +13,7 @@ import (
 func TestAFenceOnEachKindOfServer(t *testing.T) {
 	s, w := startServer(t), new(wire)
 	locks := s.locks(t, anHour)
-	plainNode := startBare(t, "cluster-enabled yes", fmt.Sprint("cluster-port ", freePort()), "cluster-announce-ip 127.0.0.1")
+	plainNode := startBare(t, clusterEnabled(), fmt.Sprint("cluster-port ", freePort()), "cluster-announce-ip 127.0.0.1")
 	plainNode.do(t, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
 	node := startCluster(t, 1)[0]
 	eventually(t, "the cluster is up", func() bool { return plainNode.admin.Del(background, "a").Err() == nil })

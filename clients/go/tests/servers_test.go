@@ -59,6 +59,8 @@ type server struct {
 	admin   *redis.Client
 }
 
+func serverProgram() string { return cmp.Or(os.Getenv("REDIS_SERVER"), "redis-server") }
+
 func withModule() string { return "loadmodule " + os.Getenv("LOCKFENCE_MODULE") }
 
 func newServer(folder string, config ...string) *server {
@@ -86,7 +88,7 @@ func (s *server) start() error {
 	if err := os.WriteFile(file, []byte(strings.Join(lines, "\n")+"\n"), 0o600); err != nil {
 		return err
 	}
-	s.process = exec.Command(cmp.Or(os.Getenv("REDIS_SERVER"), "redis-server"), file)
+	s.process = exec.Command(serverProgram(), file)
 	if strings.HasPrefix(lines[len(lines)-1], "sentinel ") {
 		s.process.Args = append(s.process.Args, "--sentinel")
 	}

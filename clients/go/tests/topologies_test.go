@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,13 +18,24 @@ import (
 	"lockfence.invalid/lockfence"
 )
 
+// clusterEnabled allows a bus without TLS. Redis refuses that from 8.12 on, and older servers reject the setting.
+var clusterEnabled = sync.OnceValue(func() string {
+	var major, minor int
+	printed, _ := exec.Command(serverProgram(), "--version").Output()
+	fmt.Sscanf(string(printed), "Redis server v=%d.%d", &major, &minor)
+	if major > 8 || major == 8 && minor >= 12 {
+		return "cluster-enabled yes\ncluster-bus-port-protected-mode no"
+	}
+	return "cluster-enabled yes"
+})
+
 // startCluster gives all slots to the first node.
 func startCluster(t *testing.T, count int) []*server {
 	var nodes []*server
 	firstBus := 0
 	for i := range count {
 		bus := freePort()
-		node := startBare(t, withModule(), "cluster-enabled yes", fmt.Sprint("cluster-port ", bus),
+		node := startBare(t, withModule(), clusterEnabled(), fmt.Sprint("cluster-port ", bus),
 			"cluster-announce-ip 127.0.0.1", "repl-diskless-sync-delay 0")
 		node.do(t, "CLUSTER", "SET-CONFIG-EPOCH", i+1)
 		if i == 0 {
