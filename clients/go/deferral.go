@@ -16,6 +16,9 @@ import (
 // errSendAlone stands for a deferred reply that cannot be used. Its command has run, and can be repeated.
 var errSendAlone = errors.New("the reply could not be confirmed")
 
+// errOfOneMember is errSendAlone for a confirmation that another member's key and context may still get.
+var errOfOneMember = fmt.Errorf("%w", errSendAlone)
+
 // pipeline is one round trip, and another if the server waits for its replicas.
 type pipeline struct {
 	members   []*member
@@ -130,21 +133,21 @@ func (p *pipeline) exchange(ctx context.Context, s *pipelines) (deferred []*memb
 	return deferred
 }
 
-// confirm returns the error that a single command would have met too, a bare context.Canceled, or else errSendAlone. Any other
-// refusal would imply that the commands have not run.
+// confirm returns the error that a single command would have met too, or else errSendAlone. Any other refusal would imply
+// that the commands have not run.
 func (s *pipelines) confirm(ctx context.Context, m *member) error {
 	check := &unrepeated{Cmd: redis.NewCmd(ctx, "FENCE.CHECK", m.Cmd.Args()[1], 1, "CONFIRM", m.receipt)}
 	err := s.send(ctx, []redis.Cmder{check})
-	if errors.Is(err, context.Canceled) {
-		return context.Canceled
-	}
 	if err == nil && check.Val() != "OK" {
 		err = errNotOK
 	}
 	if err == nil || isUnconfirmed(err) || metSilence(classify(err, false)) {
 		return err
 	}
-	if code, _ := errorReply(err); code == "NOPERM" {
+	switch code, _ := errorReply(err); {
+	case code == "MOVED", code == "ASK", errors.Is(err, context.Canceled):
+		return fmt.Errorf("%w: %v", errOfOneMember, err)
+	case code == "NOPERM":
 		s.isDenied.Store(true)
 	}
 	return fmt.Errorf("%w: %v", errSendAlone, err)

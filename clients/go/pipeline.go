@@ -2,6 +2,7 @@ package lockfence
 
 import (
 	"context"
+	"errors"
 	"reflect"
 	"runtime"
 	"sync"
@@ -135,8 +136,8 @@ func (s *pipelines) process(ctx context.Context, command *unrepeated, sendAlone 
 		return sendAlone(ctx, command)
 	}
 	if m.receipt != nil {
-		if p.await(ctx, p.confirmed); m.doubt == context.Canceled {
-			m.doubt = s.confirm(ctx, m) // the user's hooks must not see the cancellation of another member
+		if p.await(ctx, p.confirmed); errors.Is(m.doubt, errOfOneMember) {
+			m.doubt = s.confirm(ctx, m) // or a circuit breaker would count that one failure for each member
 		}
 		if m.doubt != nil {
 			return m.doubt

@@ -285,6 +285,42 @@ func TestHooksSeeNoCancellationOfAnotherCallerInThePipeline(t *testing.T) {
 	})
 }
 
+// redirectedConn has the server answer one confirmation as if its key had just been migrated.
+type redirectedConn struct {
+	net.Conn
+	isDue *atomic.Bool
+}
+
+func (c redirectedConn) Write(request []byte) (int, error) {
+	if bytes.Contains(request, []byte("CONFIRM")) && c.isDue.CompareAndSwap(true, false) {
+		_, err := fmt.Fprint(c.Conn, `EVAL "return {err = 'ASK 1 127.0.0.1:1'}" 0`, "\r\n")
+		return len(request), err
+	}
+	return c.Conn.Write(request)
+}
+
+func TestHooksSeeNoRedirectionOfAnotherKeyInThePipeline(t *testing.T) {
+	primary, _ := startWaitingPrimary(t)
+	var isDue atomic.Bool
+	dial := func(_ context.Context, network, address string) (net.Conn, error) {
+		connection, err := net.Dial(network, address)
+		return redirectedConn{connection, &isDue}, err
+	}
+	check := func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
+		err := next(ctx, command)
+		if strings.Contains(fmt.Sprint(err), "ASK") {
+			t.Error(err)
+		}
+		return err
+	}
+	locks := hookedLocks(t, redis.Options{Addr: primary.address, PoolSize: 8, Dialer: dial}, "before New", check)
+	isDue.Store(true)
+	group, err := locks.AcquireAll(within(t, patience), numbered(50))
+	must(t, err)
+	equal(t, primary.refusals("ASK"), 1)
+	must(t, group.Release(background))
+}
+
 func TestACrowdWithoutDeadlinesSharesPipelinesAndMeetsNoError(t *testing.T) {
 	s, m, names := startServer(t), &meter{delay: 5 * time.Millisecond}, numbered(40)
 	var failures atomic.Int64
