@@ -285,14 +285,14 @@ func TestHooksSeeNoCancellationOfAnotherCallerInThePipeline(t *testing.T) {
 	})
 }
 
-// redirectedConn has the server answer one confirmation as if its key had just been migrated.
+// redirectedConn has the server answer a confirmation as if its key had just been migrated.
 type redirectedConn struct {
 	net.Conn
-	isDue *atomic.Bool
+	isDue func() bool
 }
 
 func (c redirectedConn) Write(request []byte) (int, error) {
-	if bytes.Contains(request, []byte("CONFIRM")) && c.isDue.CompareAndSwap(true, false) {
+	if bytes.Contains(request, []byte("CONFIRM")) && c.isDue() {
 		_, err := fmt.Fprint(c.Conn, `EVAL "return {err = 'ASK 1 127.0.0.1:1'}" 0`, "\r\n")
 		return len(request), err
 	}
@@ -304,7 +304,7 @@ func TestHooksSeeNoRedirectionOfAnotherKeyInThePipeline(t *testing.T) {
 	var isDue atomic.Bool
 	dial := func(_ context.Context, network, address string) (net.Conn, error) {
 		connection, err := net.Dial(network, address)
-		return redirectedConn{connection, &isDue}, err
+		return redirectedConn{connection, func() bool { return isDue.CompareAndSwap(true, false) }}, err
 	}
 	check := func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
 		err := next(ctx, command)
@@ -318,6 +318,23 @@ func TestHooksSeeNoRedirectionOfAnotherKeyInThePipeline(t *testing.T) {
 	group, err := locks.AcquireAll(within(t, patience), numbered(50))
 	must(t, err)
 	equal(t, primary.refusals("ASK"), 1)
+	must(t, group.Release(background))
+}
+
+func TestACommandIsRepeatedIfItsOwnConfirmationFailsToo(t *testing.T) {
+	primary, _ := startWaitingPrimary(t)
+	m := new(meter)
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		connection, err := m.dial(ctx, network, address)
+		return redirectedConn{connection, func() bool { return true }}, err
+	}
+	locks := locksOn(t, redis.NewClient(&redis.Options{Addr: primary.address, PoolSize: 8, Dialer: dial}), anHour)
+	group, err := locks.AcquireAll(within(t, patience), numbered(50))
+	must(t, err)
+	equal(t, m.hasDeferred(), true)
+	if alone := primary.calls("lock.acquire") + primary.calls("lock.extend") - m.deferred; alone < m.deferred {
+		t.Errorf("%d commands were deferred, but only %d have waited for the replica", m.deferred, alone)
+	}
 	must(t, group.Release(background))
 }
 
