@@ -144,6 +144,24 @@ def test_a_collection_follows_removals_and_a_new_order(engine: Engine, session: 
     assert (len(cart.tags), ids(cart.items), cart.items[2].price) == (1, [2, 3, 1], 99)
 
 
+def test_a_collection_loses_the_members_that_its_own_session_has_deleted(session: Session, cart: Cart) -> None:
+    for remaining in ([1, 2, 3], [2, 3], [3]):
+        fence(session)
+        assert ids(cart.items) == remaining
+        session.delete(cart.items[0])
+        session.commit()
+
+
+def test_a_deleted_member_does_not_cost_a_collection_its_changes(session: Session, cart: Cart) -> None:
+    session.delete(cart.items[0])
+    session.flush()
+    cart.items.append(Item(id=5, price=50))
+    fence(session)
+    session.commit()
+    session.expire_all()
+    assert ids(cart.items) == [2, 3, 5]
+
+
 def test_a_reference_follows_its_foreign_key(engine: Engine, session: Session) -> None:
     item = session.get_one(Item, 1, options=[orm.joinedload(Item.cart)])
     elsewhere(engine, lambda cart: setattr(cart.items[0], "cart_id", 2))

@@ -118,6 +118,9 @@ def _changed_relationships(
         stored, is_ordered_by_links = _stored_members(session, relationship, group), _is_ordered_by_links(relationship)
         for state in group:
             members = _identities(state, relationship)
+            if relationship.key in state.unmodified and _has_deleted_member(state, relationship):
+                yield state, relationship, members
+                continue
             is_whole = members == stored[state.identity]
             is_arranged = relationship.order_by or isinstance(state.dict[relationship.key], Mapping)
             has_changed_member = not changed.keys().isdisjoint(_loaded_members(state, relationship))
@@ -159,10 +162,17 @@ def _may_be_outdated(state: State, relationship: Any, changed_columns: Sequence[
 
 
 def _loaded_members(state: State, relationship: Any) -> set[State]:
-    """Without the unflushed changes. A collection keeps the objects that the session itself has deleted."""
+    """Without the unflushed changes, and without the objects that the session itself has deleted."""
     inspect = sys.modules["sqlalchemy"].inspect
     instances = state.attrs[relationship.key].history.non_added()
     return {member for each in instances if each is not None and not (member := inspect(each)).was_deleted}
+
+
+def _has_deleted_member(state: State, relationship: Any) -> bool:
+    """SQLAlchemy leaves such an object in its collections until they expire, which may be never."""
+    inspect = sys.modules["sqlalchemy"].inspect
+    instances = state.attrs[relationship.key].history.non_added()
+    return any(each is not None and inspect(each).was_deleted for each in instances)
 
 
 def _identities(state: State, relationship: Any) -> set[Identity]:
