@@ -13,6 +13,7 @@ import pytest
 import redis.asyncio
 from relay import Relay, Request
 from servers import Server, eventually
+from test_threads import in_line, info
 
 import lockfence.asyncio
 from lockfence import Lockfence
@@ -126,3 +127,36 @@ def test_the_repeat_for_module_2_0_0_does_not_wait_for_the_other_servers(relays:
             await asyncio.wait([head])
 
     asyncio.run(main())
+
+
+def test_a_lone_reader_in_line_passes_a_later_writer(
+    server: Server, client: redis.Redis, locks: Lockfence, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Even if its thread wakes late, and the reader before it releases at once."""
+    monkeypatch.setattr("lockfence.transport.locks.blocking.READER_PATIENCE", 60_000)
+    driver = locks._drivers.current()
+    wait_at = driver.wait_at
+
+    async def wake_late(*arguments: Any) -> None:
+        await wait_at(*arguments)
+        time.sleep(STOOD)
+
+    def read() -> int:
+        with locks.lock(name, 600, shared=True) as lock:
+            return lock.token
+
+    def write(owner: str) -> Any:
+        return client.execute_command("LOCK.ACQUIRE", name, owner, 600_000, "KEEP", 60_000)
+
+    monkeypatch.setattr(driver, "wait_at", wake_late)
+    assert write("first")
+    with ThreadPoolExecutor(2) as threads:
+        reads = [threads.submit(read) for _ in range(2)]
+        eventually(lambda: in_line(locks, name) == 1 and info(server, name)["waiters"])
+        for waiter in [waiter for waiter in driver._waiters if waiter.joined]:
+            waiter.joined -= 30  # a request's time in transit counts against its reader
+        assert not write("second")
+        client.execute_command("LOCK.RELEASE", name, "first")
+        token = eventually(lambda: write("second"))
+        client.execute_command("LOCK.RELEASE", name, "second")
+    assert max(each.result() for each in reads) < token
