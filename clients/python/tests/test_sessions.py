@@ -8,12 +8,13 @@ from pathlib import Path
 
 import pytest
 from orm import Cart, Item, Tag, fill
-from sqlalchemy import Engine, ForeignKey, NullPool, PickleType, create_engine, event, orm, select, update
+from sqlalchemy import Engine, ForeignKey, NullPool, PickleType, create_engine, event, inspect, orm, select, update
 from sqlalchemy.ext.mutable import MutableComposite
 from sqlalchemy.orm import Mapped, Session, mapped_column
 from sqlalchemy.orm.attributes import flag_modified
 
 from lockfence import sql
+from lockfence.transport.sql.replaced import NOTES
 
 CHEAP = select(Cart).join(Cart.items).where(Item.price < 20).options(orm.contains_eager(Cart.items))
 WITHHELD = r"Cart.items was loaded before fence_sql.*session.refresh\(obj, \['items'\]\)"
@@ -246,6 +247,36 @@ def test_a_reloaded_value_may_be_changed_and_changed_back(engine: Engine, sessio
         session.commit()
     session.refresh(cart)
     assert cart.plain == {"busy": 0}
+
+
+def test_a_reloaded_value_may_be_changed_to_an_earlier_one(engine: Engine, session: Session, cart: Cart) -> None:
+    for busy in (1, 0):
+        with engine.begin() as other:
+            other.execute(update(Cart).values(plain={"busy": busy}))
+        fence(session)
+        if not cart.plain["busy"]:
+            cart.plain["busy"] = 1
+            flag_modified(cart, "plain")
+        session.commit()
+    session.refresh(cart)
+    assert cart.plain == {"busy": 1}
+
+
+def test_many_reloads_leave_few_notes(engine: Engine, session: Session, cart: Cart) -> None:
+    session.expire_on_commit = False
+    first, sizes = cart.notes, []
+    for number in (1, 2, 3):
+        _in_variable = cart.items
+        with engine.begin() as other:
+            other.execute(update(Cart).values(notes={"theirs": number}))
+            other.execute(update(Item).where(Item.id == number).values(cart_id=2))
+        fence(session)
+        session.commit()
+        sizes.append(len(inspect(cart).info[NOTES]))
+    assert sizes[1] == sizes[2]
+    first["ours"] = 1
+    with pytest.raises(RuntimeError, match=f"Cart.notes {NOT_SAVED}"):
+        session.commit()
 
 
 def test_a_collection_stays_if_only_its_members_have_changed(engine: Engine, session: Session, cart: Cart) -> None:

@@ -47,7 +47,7 @@ class OldValue(Note):
 
     old: object
     old_fingerprint: bytes | str
-    new_fingerprint: bytes | str | None  # until the program has changed the new value
+    new_fingerprint: bytes | str | None  # until the new value has been changed or replaced
 
     def loses_change(self, state: State) -> bool:
         if fingerprint(self.old) != self.old_fingerprint:
@@ -66,15 +66,25 @@ def reload_columns(session: Any, state: State, names: Collection[str]) -> None:
     _refresh(session, state, names)
     for name, old in before.items():  # this includes the composites of those columns
         if old is not (new := state.dict.get(name)) and not isinstance(old, int | float | str | bytes | None):
-            notes.append(OldValue(name, old, fingerprint(old), fingerprint(new)))
+            _add_old_value(notes, OldValue(name, old, fingerprint(old), fingerprint(new)))
     _set_notes(session, state, notes)
+
+
+def _add_old_value(notes: list[Note], latest: OldValue) -> None:
+    """An object that never expires can be reloaded without end, so only an attribute's first and latest notes stay."""
+    earlier = [note for note in notes if isinstance(note, OldValue) and note.name == latest.name]
+    for note in earlier:
+        note.new_fingerprint = None
+    if len(earlier) > 1:
+        notes[:] = [note for note in notes if note is not earlier[-1]]
+    notes.append(latest)
 
 
 def reload_relationship(session: Any, state: State, relationship: Any) -> None:
     name, notes = relationship.key, _notes(state)
     collection = ref(state.dict[name]) if relationship.uselist else None
     _refresh(session, state, [name])
-    if collection and collection() is not None:
+    if collection and collection() is not None and OldCollection(name) not in notes:
         notes.append(OldCollection(name))
     _set_notes(session, state, notes)
 
