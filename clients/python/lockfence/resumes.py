@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from .protocol.detached import Detached
-from .protocol.terms import LONG_TIMEOUT, OWNER_RANDOM_BYTES, owner_of
+from .protocol.terms import OWNER_RANDOM_BYTES, owner_of
 from .transport import clock
 
 MOST_REMEMBERED = 10_000
@@ -28,7 +28,8 @@ def new_owner(detached: Detached, holder: bytes) -> Iterator[bytes]:
     except BaseException:
         now = clock.now()
         _forget_oldest(now)
-        _in_doubt.setdefault(key, (owner, now + detached.ttl_ms / 1000 + LONG_TIMEOUT))
+        # A stalled server may run the request up to one TTL from now, and the lease then lasts another.
+        _in_doubt.setdefault(key, (owner, now + 2 * detached.ttl_ms / 1000))
         raise
 
 

@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
+from types import SimpleNamespace
 
 import fakeredis
 import pytest
@@ -79,6 +80,21 @@ def test_few_owners_are_remembered(locks: Lockfence, relay: Relay, name: str, mo
         with pytest.raises(NoQuorum):
             Lockfence(relay.client()).resume(detached(locks, f"{name}{number}"))
     assert len(resumes._in_doubt) == 2
+
+
+@pytest.mark.parametrize(("ttls", "is_remembered"), [(1.9, True), (2.1, False)])
+def test_an_owner_is_remembered_for_two_ttls(ttls: float, is_remembered: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(text: str, now: float) -> bytes:
+        monkeypatch.setattr(resumes, "clock", SimpleNamespace(now=lambda: now))
+        with pytest.raises(TimeoutError), resumes.new_owner(Detached.parse(text), b"worker") as owner:
+            raise TimeoutError
+        return owner
+
+    monkeypatch.setattr(resumes, "_in_doubt", {})
+    first, second = (detached(FakeLockfence(), name) for name in "ab")
+    owner = fail(first, 0)
+    fail(second, ttls * 600)
+    assert (fail(first, ttls * 600) == owner) == is_remembered
 
 
 @pytest.mark.usefixtures("patient")
