@@ -135,7 +135,7 @@ def test_writes_to_one_key_keep_their_order(server: Server, name: str) -> None:
     assert server.client().get(f"{name}:last") == b"9"
 
 
-def test_the_stand_in_keeps_that_order_too() -> None:
+def test_the_fake_keeps_that_order_too() -> None:
     async def main() -> None:
         client = fakeredis.FakeAsyncRedis()
         async with FakeLockfence(client).lock("a") as lock:

@@ -17,7 +17,7 @@ from ..backend import Backend
 from ..factory import BaseLockfence
 from ..lock import BaseLock
 from ..protocol.hold import LEASE_GONE
-from ..store import STAND_INS, Store
+from ..store import FAKE_STORES, Store
 from ..transport.clients import is_for_asyncio
 from ..transport.locks.aio import AsyncDrivers
 from ..transport.locks.blocking import BlockingDrivers
@@ -32,7 +32,7 @@ from .table import Table
 __all__ = ["AsyncFakeLockfence", "FakeLockfence"]
 
 
-_by_database: WeakValueDictionary[object, _TableBackend] = WeakValueDictionary()  # the latest stand-in of each
+_by_database: WeakValueDictionary[object, _TableBackend] = WeakValueDictionary()  # the latest fake of each
 
 
 class _TableLock(BaseLock):
@@ -94,9 +94,9 @@ class _TableBackend(Backend):
 
     def __init__(self, client: object, is_async: bool) -> None:
         if isinstance(client, list | tuple):
-            raise TypeError("the stand-in takes one client, for the data: it has no quorum")
+            raise TypeError("the fake takes one client, for the data: it has no quorum")
         # It encodes names, and never connects. The address tells these locks from those of another instance.
-        servers = Servers([Redis(host=f"stand-in-{id(self)}.invalid")], is_async=False)
+        servers = Servers([Redis(host=f"fake-{id(self)}.invalid")], is_async=False)
         self._table = Table(lambda name: self.drivers.current().locally_waiting(name))
         self.drivers = (AsyncDrivers if is_async else BlockingDrivers)(servers, self._new_router)
         self.acquisitions: WeakValueDictionary[int, Acquisition] = WeakValueDictionary()
@@ -131,4 +131,4 @@ def _store_of_mock(client: object) -> Store:
     return backend.store_of(client)
 
 
-STAND_INS["fakeredis"] = _store_of_mock
+FAKE_STORES["fakeredis"] = _store_of_mock

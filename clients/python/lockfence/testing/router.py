@@ -28,7 +28,7 @@ class RealTime:
         self.post = reactor.post
 
     def open(self, servers: Servers, endpoint: Endpoint) -> Link:
-        raise NotImplementedError("the stand-in has no connections")
+        raise NotImplementedError("the fake has no connections")
 
     def call_at(self, time: float, callback: Callable[[], object]) -> Timer:
         timer = Timer(callback)
