@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from .protocol.detached import Detached
-from .protocol.terms import OWNER_RANDOM_BYTES, owner_of
+from .protocol.terms import LONG_TIMEOUT, OWNER_RANDOM_BYTES, owner_of
 from .transport import clock
 
 MOST_REMEMBERED = 10_000
@@ -29,7 +29,8 @@ def new_owner(detached: Detached, holder: bytes) -> Iterator[bytes]:
         now = clock.now()
         _forget_oldest(now)
         # A stalled server may run the request up to one TTL from now, and the lease then lasts another.
-        _in_doubt.setdefault(key, (owner, now + 2 * detached.ttl_ms / 1000))
+        # The margin is for a short TTL: a lease that was extended before `detach` outlasts a longer stall.
+        _in_doubt.setdefault(key, (owner, now + 2 * detached.ttl_ms / 1000 + LONG_TIMEOUT))
         raise
 
 

@@ -16,6 +16,7 @@ from test_threads import data, info, is_free
 
 from lockfence import Fenced, Lockfence, LockLost, NoQuorum, resumes, sql
 from lockfence.protocol.detached import Detached
+from lockfence.protocol.terms import EXCLUSIVE
 from lockfence.testing import FakeLockfence
 
 
@@ -82,19 +83,21 @@ def test_few_owners_are_remembered(locks: Lockfence, relay: Relay, name: str, mo
     assert len(resumes._in_doubt) == 2
 
 
-@pytest.mark.parametrize(("ttls", "is_remembered"), [(1.9, True), (2.1, False)])
-def test_an_owner_is_remembered_for_two_ttls(ttls: float, is_remembered: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(text: str, now: float) -> bytes:
+@pytest.mark.parametrize(("ttl", "later", "is_remembered"), [(600, 1190, True), (600, 1210, False), (1, 6, True)])
+def test_how_long_an_owner_is_remembered(
+    ttl: int, later: int, is_remembered: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(lock: Detached, now: float) -> bytes:
         monkeypatch.setattr(resumes, "clock", SimpleNamespace(now=lambda: now))
-        with pytest.raises(TimeoutError), resumes.new_owner(Detached.parse(text), b"worker") as owner:
+        with pytest.raises(TimeoutError), resumes.new_owner(lock, b"worker") as owner:
             raise TimeoutError
         return owner
 
     monkeypatch.setattr(resumes, "_in_doubt", {})
-    first, second = (detached(FakeLockfence(), name) for name in "ab")
+    first, second = (Detached(name, b"sender", 1, ttl * 1000, EXCLUSIVE, 1, 0) for name in (b"a", b"b"))
     owner = fail(first, 0)
-    fail(second, ttls * 600)
-    assert (fail(first, ttls * 600) == owner) == is_remembered
+    fail(second, later)
+    assert (fail(first, later) == owner) == is_remembered
 
 
 @pytest.mark.usefixtures("patient")
