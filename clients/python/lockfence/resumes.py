@@ -28,7 +28,9 @@ def new_owner(detached: Detached, holder: bytes) -> Iterator[bytes]:
     except BaseException:
         now = clock.now()
         _forget_oldest(now)
-        _in_doubt.setdefault(key, (owner, now + detached.ttl_ms / 1000 + LONG_TIMEOUT))
+        # A stalled server may run the request up to one TTL from now, and the lease then lasts another.
+        # The margin is for a short TTL: a lease that was extended before `detach` outlasts a longer stall.
+        _in_doubt.setdefault(key, (owner, now + 2 * detached.ttl_ms / 1000 + LONG_TIMEOUT))
         raise
 
 

@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
+from types import SimpleNamespace
 
 import fakeredis
 import pytest
@@ -15,6 +16,7 @@ from test_threads import data, info, is_free
 
 from lockfence import Fenced, Lockfence, LockLost, NoQuorum, resumes, sql
 from lockfence.protocol.detached import Detached
+from lockfence.protocol.terms import EXCLUSIVE
 from lockfence.testing import FakeLockfence
 
 
@@ -79,6 +81,23 @@ def test_few_owners_are_remembered(locks: Lockfence, relay: Relay, name: str, mo
         with pytest.raises(NoQuorum):
             Lockfence(relay.client()).resume(detached(locks, f"{name}{number}"))
     assert len(resumes._in_doubt) == 2
+
+
+@pytest.mark.parametrize(("ttl", "later", "is_remembered"), [(600, 1190, True), (600, 1210, False), (1, 6, True)])
+def test_how_long_an_owner_is_remembered(
+    ttl: int, later: int, is_remembered: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(lock: Detached, now: float) -> bytes:
+        monkeypatch.setattr(resumes, "clock", SimpleNamespace(now=lambda: now))
+        with pytest.raises(TimeoutError), resumes.new_owner(lock, b"worker") as owner:
+            raise TimeoutError
+        return owner
+
+    monkeypatch.setattr(resumes, "_in_doubt", {})
+    first, second = (Detached(name, b"sender", 1, ttl * 1000, EXCLUSIVE, 1, 0) for name in (b"a", b"b"))
+    owner = fail(first, 0)
+    fail(second, later)
+    assert (fail(first, later) == owner) == is_remembered
 
 
 @pytest.mark.usefixtures("patient")
