@@ -90,7 +90,7 @@ def worker_of(request, running, topology):
         if topology.libraries:
             return topology.new_user()
         if library not in workers:
-            workers[library] = Worker(library, topology)
+            workers[library] = Worker(library, topology, environment={"OBSERVE": "1"} if topology.is_observed else {})
             # Connects it. On a busy machine, that can take longer than a try may.
             workers[library].acquire(name="{a}connect")
             workers[library].release()

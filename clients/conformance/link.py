@@ -12,12 +12,15 @@ from servers import Server, free_port
 from topologies import HOST
 
 Direction = Literal["requests", "replies"]
+Stream = Iterator[bytes]
 PIECE = 2**16
 
 
 @dataclass
 class Connection:
+    server_port: int
     requests: bytes = b""  # since the link last began to stop something
+    is_open: bool = True
 
 
 class Link:
@@ -73,16 +76,22 @@ class Link:
 
     def _serve(self, client: socket.socket, port: int) -> None:
         with suppress(OSError), client, socket.create_connection((HOST, port)) as server:
-            connection = Connection()
+            connection = Connection(port)
             self._connections.append(connection)
-            replies = _spawn(self._pass_on, connection, "replies", server, client)
-            self._pass_on(connection, "requests", client, server)
-            replies.join()
+            requests, replies = self._streams(connection, _received(client), _received(server))
+            replying = _spawn(self._pass_on, connection, "replies", replies, client)
+            self._pass_on(connection, "requests", requests, server)
+            connection.is_open = False
+            replying.join()
 
-    def _pass_on(self, connection: Connection, direction: Direction, source: socket.socket, to: socket.socket) -> None:
+    def _streams(self, connection: Connection, requests: Stream, replies: Stream) -> tuple[Stream, Stream]:
+        """What is passed on in each direction."""
+        return requests, replies
+
+    def _pass_on(self, connection: Connection, direction: Direction, source: Stream, to: socket.socket) -> None:
         with suppress(OSError):
             to.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := source.recv(PIECE):
+            for data in source:
                 if self.delay:
                     time.sleep(self.delay)
                 with self._mutex:
@@ -96,6 +105,10 @@ class Link:
                         to.sendall(data)
         with suppress(OSError):
             to.shutdown(socket.SHUT_RDWR)
+
+
+def _received(source: socket.socket) -> Stream:
+    return iter(lambda: source.recv(PIECE), b"")
 
 
 def _spawn(function: Callable[..., None], *arguments: object) -> threading.Thread:

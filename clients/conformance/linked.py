@@ -3,15 +3,17 @@
 from link import Link
 from migration import Migration
 from servers import Server, eventually
-from topologies import Cluster, Single, Topology, WithReplicaWait
+from tampering import TamperingLink
+from topologies import Cluster, Quorum, Single, Topology, WithReplicaWait
 
 
 class Linked(Topology):
     waits_for_replicas = False
+    kind_of_link = Link
 
     def __init__(self) -> None:
         super().__init__()
-        self.link = Link()
+        self.link = self.kind_of_link()
         self.ports: dict[Server, int] = {}
 
     def __exit__(self, *_: object) -> None:
@@ -29,7 +31,12 @@ class Linked(Topology):
 
 
 class LinkedSingle(Linked, Single):
-    pass
+    kind_of_link = TamperingLink
+    is_observed = True
+
+
+class LinkedQuorum(Linked, Quorum):
+    kind_of_link = TamperingLink
 
 
 class LinkedWithReplicaWait(Linked, WithReplicaWait):

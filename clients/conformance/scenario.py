@@ -10,6 +10,9 @@ from worker import LARGE, LIBRARIES, Failed
 
 HOUR = 3_600_000  # no test can pass because such a lease expires
 STOPPING = 0.3  # seconds that a holder takes to stop after a loss
+FAILURE = "^(?!LockHeld)"
+IN_DOUBT = "^(?!Fenced|LockLost).*may or may not have run"
+UNKNOWN = "^NoQuorum|outcome is unknown"
 EVERYWHERE = (Single, Sentinel, Cluster, Quorum)
 WITH_DATA = (Single, Sentinel, Cluster)
 
@@ -37,6 +40,22 @@ def let_go(worker):
 def await_mark(worker, name, holder=None):
     """Waits until the worker's lease is marked as finished. A release can return before all servers have it."""
     eventually(lambda: worker.holder(name=name) == f"finished:{holder or worker.library}")
+
+
+def members(name):
+    """The names of a group. Outside a quorum, every library asks for the last three in one batch."""
+    return [f"{name}{number}" for number in range(7)]
+
+
+def await_free(topology, *names):
+    eventually(lambda: not any(topology.count(name, "holders") for name in names))
+
+
+def await_ended(worker, count):
+    """Waits for so many of the worker's operations to end. Returns their replies by number."""
+    replies = []
+    eventually(lambda: replies.extend(worker.ended()) or len(replies) >= count)
+    return {reply["number"]: reply for reply in replies}
 
 
 def assert_bursts_work(worker, **arguments):

@@ -5,14 +5,13 @@ from statistics import median_low
 
 import pytest
 from linked import LinkedSingle
-from scenario import EVERYWHERE, HOUR, at_once, on, raises
+from scenario import EVERYWHERE, HOUR, UNKNOWN, at_once, on, raises
 from servers import eventually
 from stand_ins import STAND_INS
 from topologies import Quorum, Single, Topology, connect
 from worker import Failed
 
 ALREADY_RESUMED = "^LockLost.*already resumed"
-UNKNOWN = "^NoQuorum|outcome is unknown"
 
 
 @on(*EVERYWHERE, *STAND_INS)

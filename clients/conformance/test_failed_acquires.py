@@ -5,12 +5,11 @@ from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
-from scenario import HOUR, at_once, raises
+from scenario import FAILURE, HOUR, at_once, raises
 from servers import eventually, free_port
 from topologies import HOST
 from worker import LIBRARIES, Failed
 
-FAILURE = "^(?!LockHeld)"
 WARNS_AFTER = 5  # seconds
 # The words in the warning, the fault, and its repair.
 REFUSALS = [

@@ -7,13 +7,11 @@ from contextlib import closing, nullcontext, suppress
 import pytest
 from batch import SIZE, Batch
 from linked import LinkedWithReplicaWait
-from scenario import HOUR, WITH_DATA, on, raises
+from scenario import HOUR, IN_DOUBT, WITH_DATA, on, raises
 from servers import Proxy, eventually
 from stand_ins import STAND_INS
 from topologies import HOST, Cluster, Quorum, Single, WithReplicaWait, connect
 from worker import DEFER_WRITES, LIBRARIES, NODE, PYTHON, SMALL, Failed
-
-IN_DOUBT = "^(?!Fenced|LockLost).*may or may not have run"
 
 
 @on(*WITH_DATA, *STAND_INS)

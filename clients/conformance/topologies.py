@@ -53,6 +53,7 @@ class Topology:
     """Workers connect to `entries`. `primaries` have the locks whose names contain `{a}`."""
 
     libraries = None  # a stand-in belongs to one library
+    is_observed = False  # whether the workers that scenarios share have an observer
 
     def __init__(self):
         self.servers, self.entries, self.primaries = [], [], []

@@ -83,6 +83,7 @@ class User {
   #sql;
   #callers = new Map();
   #ended = [];
+  #kept = new Map();
 
   constructor(locks) {
     this.#locks = locks;
@@ -162,6 +163,16 @@ class User {
       appendFileSync(journal, `leave ${label}\n`);
     };
     return names ? this.#locks.usingAll(names, options, stay) : this.#locks.using(name, options, stay);
+  }
+
+  async keep({ number, name, ...options }, signal) {
+    const lock = await this.#locks.acquire(name, { ...optionsOf(options), signal });
+    this.#kept.set(number, lock);
+    return lock.token;
+  }
+
+  release_kept({ number }) {
+    return this.#kept.get(number).release();
   }
 
   start({ operations }) {

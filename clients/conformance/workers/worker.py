@@ -97,6 +97,7 @@ class Worker:
         self.locks = locks
         self.lock = self.writer = self.sql = self.make = None
         self.tasks, self.replies = {}, SimpleQueue()  # of the operations in the background
+        self.kept = {}
 
     async def take(self, make, name, ttl=30_000, wait=None, **options):
         times = {option: seconds(options[option]) for option in ("hold_at_least", "max_hold") if option in options}
@@ -138,6 +139,13 @@ class Worker:
         finally:
             append(journal, f"leave {label}")
             await done(user.release())
+
+    async def keep(self, number, **options):
+        user = self.kept[number] = Worker(self.locks)
+        return await user.acquire(**options)
+
+    def release_kept(self, number):
+        return self.kept.pop(number).release()
 
     async def start(self, operations):
         async def run(number, request, arguments):

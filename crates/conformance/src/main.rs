@@ -1,5 +1,6 @@
 //! Uses the Rust library as a test tells it. `clients/conformance/README.md` describes the requests.
 
+mod kept;
 mod newer;
 #[cfg(feature = "observer")]
 mod observer;
@@ -116,6 +117,7 @@ impl Worker {
             "retake" => self.retake(&with.name, with.times).await,
             "rush" => self.rush(&with).await,
             "burst" => self.burst(&with).await,
+            "release_kept" => kept::release(with.number).await,
             "start" => Ok(json!(self.start(with.operations))),
             "cancel" => Ok(json!(self.operations.cancel(with.number))),
             "ended" => Ok(self.operations.take_ended()),
@@ -167,6 +169,7 @@ impl Worker {
                 match (request.as_str(), fence, transaction) {
                     ("turn", ..) => turn(&locks, &with).await,
                     ("visit", ..) => visit(&locks, &with).await,
+                    ("keep", ..) => kept::keep(&locks, &with).await,
                     ("call", Some(fence), _) => call(&fence, &with.words).await,
                     ("transaction", _, Some(transaction)) => commit(transaction, &with.commands).await,
                     _ => Err(format!("cannot start {request}").into()),

@@ -207,6 +207,16 @@ func (w *worker) serve(ctx context.Context, request string, given arguments) (an
 		return w.turn(ctx, given)
 	case "visit":
 		return nil, w.visit(ctx, given)
+	case "keep":
+		lock, err := acquire(ctx, given.Name, given, w.locks.Acquire, w.locks.TryAcquire)
+		if err != nil {
+			return nil, err
+		}
+		w.operations.kept.Store(given.Number, lock)
+		return lock.Token(), nil
+	case "release_kept":
+		lock, _ := w.operations.kept.LoadAndDelete(given.Number)
+		return nil, lock.(held).Release(ctx)
 	case "start":
 		for _, each := range given.Operations {
 			w.operations.start(*w, each)

@@ -20,6 +20,7 @@ func (o *operation) UnmarshalJSON(text []byte) error {
 
 type operations struct {
 	cancels map[int]context.CancelFunc
+	kept    sync.Map // the locks of the request keep, by number
 
 	mutex   sync.Mutex
 	replies []map[string]any // in the order in which their operations ended

@@ -28,6 +28,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BiFunction;
@@ -52,6 +53,7 @@ public final class Worker {
     private static final Map<String, Clients> DATA = new HashMap<>();
 
     private static final Events EVENTS = new Events();
+    private static final Map<Integer, HeldLock> KEPT = new ConcurrentHashMap<>();
 
     private final String driver;
     private final Lockfence locks;
@@ -161,6 +163,13 @@ public final class Worker {
                     return call(held::call, texts(arguments.get("words")));
                 }
             }
+            case "keep" -> {
+                HeldLock held = locks.acquire(text(arguments, "name"), optionsOf(arguments));
+                KEPT.put(arguments.get("number").getAsInt(), held);
+                return held.token();
+            }
+            case "release_kept" ->
+                KEPT.remove(arguments.get("number").getAsInt()).close();
             case "visit" -> visit(arguments);
             case "call" -> {
                 return call(fence == null ? lock::call : fence::call, texts(arguments.get("words")));
