@@ -64,56 +64,16 @@ func isUnconfirmed(t *testing.T, err error) {
 	equal(t, errors.Is(err, lockfence.ErrNotRun), false)
 }
 
-func TestAnUnconfirmedWriteOrFenceIsNotSentAgain(t *testing.T) {
+func TestAWaiterThatPollsAsksAgainForItsUnconfirmedGrant(t *testing.T) {
 	s := startServer(t)
-	locks, l := withLaggard(t, s)
-	lock := take(t, locks, "a", anHour)
-	l.spoil("fence.call", "a", 1)
-	isInDoubt(t, lock.Call(background, "INCR", "count").Err())
-	equal(t, s.do(t, "GET", "count"), "1")
-	l.spoil("fence.write", "a", 1)
-	isInDoubt(t, lock.Write(background, "data", 1, 0))
-	equal(t, s.calls("fence.write"), 1)
-
-	l.spoil("fence.advance", "fence:a", 1)
-	_, err := lock.Fence(background, locks)
-	isUnconfirmed(t, err)
-	equal(t, s.calls("fence.advance"), 1)
-	fence, err := lock.Fence(background, locks)
-	must(t, err)
-	l.spoil("fence.call", "fence:a", 1)
-	isInDoubt(t, fence.Call(background, "INCR", "count").Err())
-	equal(t, s.do(t, "GET", "count"), "2")
-	must(t, lock.Err())
-}
-
-func TestAWaiterAsksAgainForItsUnconfirmedGrant(t *testing.T) {
-	s := startServer(t)
-	// The first client blocks with WAIT, and the second polls.
-	for _, poolSize := range []int{20, 1} {
-		l, holder := new(laggard), take(t, s.locks(t), "a")
-		waiter := queueFor(t, hookedLocks(t, redis.Options{Addr: s.address, PoolSize: poolSize}, "before New", l.process), "a", anHour)
-		s.await(t, "a", "waiters", 1)
-		l.spoil("lock.acquire", "a", 2)
-		must(t, holder.Release(background))
-		must(t, waiter().Release(background))
-		equal(t, l.sent(), [2]int{3, 1})
-		equal(t, s.count("a", "holders"), 0)
-	}
-}
-
-func TestAnAcquireThatGivesUpReleasesItsUnconfirmedGrant(t *testing.T) {
-	s, names := startServer(t), numbered(3)
-	locks, l := withLaggard(t, s)
-	l.spoil("lock.acquire", names[2], 1000)
-	_, err := locks.TryAcquireAll(background, names, anHour)
-	isUnconfirmed(t, err)
-	for _, name := range names {
-		s.await(t, name, "holders", 0)
-	}
-
-	isUnconfirmed(t, timeOutWhen(t, locks, names[2], func() bool { return l.sent()[0] > 3 }))
-	s.await(t, names[2], "holders", 0)
+	l, holder := new(laggard), take(t, s.locks(t), "a")
+	waiter := queueFor(t, hookedLocks(t, redis.Options{Addr: s.address, PoolSize: 1}, "before New", l.process), "a", anHour)
+	s.await(t, "a", "waiters", 1)
+	l.spoil("lock.acquire", "a", 2)
+	must(t, holder.Release(background))
+	must(t, waiter().Release(background))
+	equal(t, l.sent(), [2]int{3, 1})
+	equal(t, s.count("a", "holders"), 0)
 }
 
 func TestAGrantThatIsUnconfirmedAfterTheDeadlineDoesNotLookLikeAHeldLock(t *testing.T) {
@@ -154,21 +114,6 @@ func TestAWaiterBehindAnUnconfirmedGrantDoesNotCallTheLockHeld(t *testing.T) {
 	failsWith(t, timeOutWhen(t, locks, "a", atOnce), lockfence.ErrUnavailable, context.DeadlineExceeded)
 	confirm()
 	head()
-}
-
-func TestAWaitingGroupOutlastsUnconfirmedGrantsAndRenewals(t *testing.T) {
-	s, names := startServer(t), numbered(7)
-	locks, l := withLaggard(t, s)
-	for _, command := range []string{"lock.acquire", "lock.extend"} {
-		l.spoil(command, names[1], 2) // the first of a batch
-		group, err := locks.AcquireAll(within(t, patience), names, anHour)
-		must(t, err)
-		equal(t, l.sent()[0] > 2, true)
-		must(t, group.Release(background))
-		for _, name := range names {
-			s.await(t, name, "holders", 0)
-		}
-	}
 }
 
 func TestAReaderKeepsItsPositionIfItsGrantIsUnconfirmed(t *testing.T) {

@@ -34,12 +34,12 @@ function firstCommand(text) {
 }
 
 /**
- * `commands` lists what clients have sent, and `closed` counts the connections that have ended.
+ * `commands` lists what clients have sent.
  * If `refuse` is set and returns an error for a command, the command gets that reply and does not run.
  * If `unconfirm` is set and returns true for a command, the command runs, and its result becomes UNCONFIRMED.
  */
 export async function startFaultyProxy(t, server) {
-  const proxy = { commands: [], closed: 0 };
+  const proxy = { commands: [] };
 
   function forwarded({ line, bytes }) {
     proxy.commands.push(line);
@@ -64,7 +64,6 @@ export async function startFaultyProxy(t, server) {
       incomplete = rest;
       client.write(ready, 'latin1');
     });
-    client.on('close', () => proxy.closed++);
     client.on('error', () => {}).on('close', () => upstream.end());
     upstream.on('error', () => {}).on('close', () => client.destroy());
     defer(t, () => upstream.destroy());

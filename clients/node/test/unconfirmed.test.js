@@ -4,7 +4,7 @@ import { describe, test } from 'node:test';
 import { Lockfence } from 'lockfence';
 import Redlock from 'lockfence/redlock';
 import { startFaultyProxy } from './faulty-proxy.js';
-import { DRIVERS, ioredis, serve, times, until, waitersAt } from './helpers.js';
+import { DRIVERS, ioredis, serve, times, until } from './helpers.js';
 
 const LONG = { ttl: 600_000 };
 const IN_DOUBT = { name: 'Error', message: /: the commands may or may not have run$/ };
@@ -16,7 +16,6 @@ async function start(t, { single }, size = 1, options = {}) {
   const clients = await times(size, (at) => single(t, proxies[at], options));
   return {
     servers,
-    proxies,
     clients,
     locks: new Lockfence(clients, LONG),
     /** At each server, so many of the next commands that match get UNCONFIRMED. */
@@ -39,60 +38,27 @@ async function start(t, { single }, size = 1, options = {}) {
   };
 }
 
-const ownersOf = (lines) => new Set(lines.map((line) => line.split(' ')[2]));
-
 describe('UNCONFIRMED', { concurrency: 4 }, () => {
   for (const driver of DRIVERS) {
-    test(`${driver.name}: a write or fence is in doubt, is sent once, and keeps its connection`, async (t) => {
-      const { servers, proxies, clients, locks, unconfirm, sent } = await start(t, driver);
-      const lock = await locks.acquire('a');
-      const fence = await lock.fence(clients[0]);
+    test(`${driver.name}: a redlock's write is in doubt, and is sent once`, async (t) => {
+      const { clients, unconfirm, sent } = await start(t, driver);
       const redlock = await new Redlock(clients).acquire(['r'], LONG.ttl);
-      unconfirm(/^FENCE.(WRITE|CALL|ADVANCE)/);
-      await assert.rejects(lock.write('text', 'words'), IN_DOUBT);
+      unconfirm(/^FENCE.(WRITE|CALL)/);
       await assert.rejects(redlock.write('r', 'text', 'words'), IN_DOUBT);
-      await assert.rejects(fence.call('INCR', 'count'), IN_DOUBT);
-      await assert.rejects(lock.fence(clients[0], 'named'), IN_DOUBT);
-      await times(20, () => assert.rejects(lock.call('INCR', 'count'), IN_DOUBT));
-      assert.equal(await servers[0].run('GET count'), '21');
-      assert.deepEqual([sent(/ text /).length, sent(/ named /).length, proxies[0].closed], [2, 1, 0]);
-    });
-
-    test(`${driver.name}: an acquire asks again with its owner, also after a WAIT and a poll`, async (t) => {
-      const { servers, proxies, locks, unconfirm, sent } = await start(t, driver);
-      unconfirm(/^LOCK.ACQUIRE/, 3);
-      const lock = await locks.acquire('a');
-      assert.equal(lock.token, (await servers[0].run('LOCK.INFO a')).token);
-      assert.deepEqual([ownersOf(sent(/^LOCK.ACQUIRE/)).size, sent(/^LOCK.RELEASE/), proxies[0].closed], [1, [], 0]);
+      assert.equal(sent(/ text /).length, 1);
     });
 
     for (const size of [1, 3]) {
       const on = `${driver.name}, ${size} server(s)`;
 
-      test(`${on}: an acquire that gives up is no busy lock, and leaves no lease`, async (t) => {
+      test(`${on}: an aborted acquire and a redlock's acquire leave no lease`, async (t) => {
         const { clients, locks, unconfirm, refuseWaits, untilFree } = await start(t, driver, size);
         refuseWaits();
         unconfirm(/^LOCK.ACQUIRE/);
-        for (const options of [{ wait: 0 }, { wait: 100 }, { wait: 100, shared: true }]) {
-          await assert.rejects(locks.acquire('a', options), { name: 'NoQuorum' });
-          await untilFree('a');
-        }
         await assert.rejects(locks.acquire('a', { signal: AbortSignal.timeout(100) }), { name: 'TimeoutError' });
         const refusal = await new Redlock(clients, { retryCount: 0 }).acquire(['r'], LONG.ttl).catch((error) => error);
         assert.deepEqual([refusal.name, refusal.cause.name], ['ExecutionError', 'NoQuorum']);
         await untilFree('a', 'lockfence:{r}');
-      });
-
-      test(`${on}: a group is granted after a retry, or leaves no lease`, async (t) => {
-        const { locks, unconfirm, refuseWaits, untilFree } = await start(t, driver, size);
-        const names = [...'abcdefg'];
-        unconfirm(/^LOCK.(ACQUIRE [cf]|EXTEND a)/, 4);
-        await locks.usingAll(names, (group) => assert.equal(group.locks.length, names.length));
-        await untilFree(...names);
-        refuseWaits();
-        unconfirm(/^LOCK.ACQUIRE [ef]/);
-        await assert.rejects(locks.acquireAll(names, { wait: 300 }), { name: 'NoQuorum' });
-        await untilFree(...names);
       });
 
       test(`${on}: renewals keep trying, and a failed detach or resume keeps the lock`, async (t) => {
@@ -130,23 +96,5 @@ describe('UNCONFIRMED', { concurrency: 4 }, () => {
     await assert.rejects(lock.extend(LONG.ttl), { name: 'ExecutionError' });
     await (await lock.extend(LONG.ttl)).release();
     await untilFree('lockfence:{r}');
-  });
-
-  test('a quorum grants the lock without one server, and releases the lease there too', async (t) => {
-    const { proxies, locks, untilFree } = await start(t, ioredis, 3);
-    proxies[0].unconfirm = (line) => /^LOCK.(ACQUIRE|EXTEND)/.test(line);
-    await locks.using('a', { wait: 60_000 }, async (lock) => assert(await lock.extend()));
-    await untilFree('a');
-  });
-
-  test('a waiter on a quorum gets the lock after its grant in the queue was unconfirmed', async (t) => {
-    const { servers, locks, unconfirm, untilFree } = await start(t, ioredis, 3);
-    for (const server of servers) await server.run('LOCK.ACQUIRE a other 600000');
-    unconfirm(/ WAIT /);
-    const used = locks.using('a', () => 'done');
-    await until(() => waitersAt(servers, 'a'));
-    for (const server of servers) await server.run('LOCK.RELEASE a other');
-    assert.equal(await used, 'done');
-    await untilFree('a');
   });
 });

@@ -65,14 +65,6 @@ public final class Relay implements AutoCloseable {
         return refusals;
     }
 
-    public synchronized boolean hasReplacedAll() {
-        return remaining == 0;
-    }
-
-    public boolean hasClosedConnection() {
-        return clients.stream().anyMatch(Socket::isClosed);
-    }
-
     private Void serve(Socket client, Server server) throws IOException {
         try (client;
                 Socket upstream = new Socket(InetAddress.getLoopbackAddress(), server.port())) {
