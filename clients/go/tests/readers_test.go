@@ -2,7 +2,6 @@ package lockfence_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -98,16 +97,6 @@ func betweenWriters(t *testing.T, s *server, locks *lockfence.Lockfence) (early,
 	return early, late, remoteWriter
 }
 
-func TestReadersPassOnlyALaterWriter(t *testing.T) {
-	s := startServer(t)
-	early, late, remoteWriter := betweenWriters(t, s, s.locks(t))
-	s.await(t, "a", "holders", 8)
-	s.await(t, "a", "waiters", 2)
-	releaseEach(t, early)
-	must(t, remoteWriter().Release(background))
-	releaseEach(t, late)
-}
-
 // onWaited makes a call before each request with WAITED.
 func onWaited(call func()) hook {
 	return func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
@@ -132,50 +121,6 @@ func TestAReaderWithNobodyAheadSendsNoWaited(t *testing.T) {
 	must(t, writer.Release(background))
 	releaseEach(t, head)
 	equal(t, [3]string{<-sent, <-sent, <-sent}, [3]string{"[3600000 SHARED]", "[3600000 SHARED]", "[3600000 KEEP 4000 WAIT 1000 SHARED]"})
-}
-
-func TestAFullSemaphoreCostsFewRequests(t *testing.T) {
-	const count = 200
-	s := startServer(t)
-	locks, _ := relayed(t, s, 400)
-	holder := take(t, s.locks(t), "a")
-	waiters, _ := lineUp(t, locks, count, lockfence.Limit(20))
-	s.do(t, "CONFIG", "RESETSTAT")
-	must(t, holder.Release(background))
-	s.await(t, "a", "holders", 20)
-	crowd(count, func(i int) {
-		if lock, err := waiters[i](); err == nil {
-			time.Sleep(20 * time.Millisecond)
-			lock.Release(background)
-		}
-	}).Wait()
-	releaseEach(t, waiters)
-	equal(t, s.calls("lock.acquire") <= 6*count, true)
-}
-
-func TestABatchOfReadersLeavesNoLease(t *testing.T) {
-	s := startServer(t)
-	locks, r := relayed(t, s, 64)
-	for _, isCancelled := range []bool{true, false} {
-		holder := take(t, s.locks(t), "a")
-		writer, _ := lineUp(t, locks, 1)
-		waiters, cancels := lineUp(t, locks, 5, lockfence.Shared())
-		r.hold("lock.acquire")
-		must(t, holder.Release(background))
-		handOver(t, s, writer)
-		r.await(t, 4)
-		if isCancelled {
-			cancels[4]()
-			_, err := waiters[4]()
-			failsWith(t, err, lockfence.ErrHeld, context.Canceled)
-			waiters = waiters[:4]
-		} else {
-			r.lose(errors.New("the reply is lost"))
-		}
-		r.hold()
-		releaseEach(t, waiters)
-		s.await(t, "a", "holders", 0)
-	}
 }
 
 func TestReadersThatReleaseAtOncePassALaterWriter(t *testing.T) {

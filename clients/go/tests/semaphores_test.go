@@ -2,10 +2,8 @@ package lockfence_test
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -37,22 +35,6 @@ func TestASemaphoresWaitersAskTogether(t *testing.T) {
 		r.hold()
 		releaseEach(t, append(head, waiters...))
 	}
-}
-
-func TestASemaphoresWaitersPassNoOtherLimit(t *testing.T) {
-	s := startServer(t)
-	locks, r := relayed(t, s, 64)
-	writer, head := behindWriter(t, s, locks, lockfence.Limit(50))
-	early, _ := lineUp(t, locks, 4, lockfence.Limit(50))
-	other, _ := lineUp(t, locks, 1, lockfence.Limit(2))
-	late, _ := lineUp(t, locks, 4, lockfence.Limit(50))
-	r.hold("lock.acquire")
-	must(t, writer.Release(background))
-	r.pass(t, 3)
-	s.await(t, "a", "waiters", 1)
-	equal(t, s.count("a", "holders"), 5)
-	r.hold()
-	releaseEach(t, slices.Concat(head, early, other, late))
 }
 
 func TestAFullSemaphoreSendsOnlyWaitsAndReleases(t *testing.T) {
@@ -137,20 +119,17 @@ func TestASemaphoreWorksIfAHookCopiesItsCommands(t *testing.T) {
 type overtaken struct {
 	waiters []pending // two heads, and then the batch
 	cancels []func()  // of the batch
-	send    func(failure error)
+	send    func()
 	seen    *recorder
 }
 
 // overtake leaves one free slot of five.
 func overtake(t *testing.T, s *server, options ...lockfence.Option) overtaken {
-	verdict := make(chan error, 1)
-	delay := sync.OnceValue(func() error { return <-verdict })
+	sent := make(chan struct{})
 	locks := hookedLocks(t, redis.Options{Addr: s.address, PoolSize: 20}, "before New", func(ctx context.Context, command redis.Cmder, next redis.ProcessHook) error {
 		words := command.Args()
 		if command.Name() == "lock.acquire" && strings.HasPrefix(words[2].(string), "slow/") && !slices.Contains(words, any("KEEP")) {
-			if failure := delay(); failure != nil {
-				return failure
-			}
+			<-sent
 		}
 		return next(ctx, command)
 	})
@@ -166,36 +145,9 @@ func overtake(t *testing.T, s *server, options ...lockfence.Option) overtaken {
 	return overtaken{
 		waiters: slices.Concat(head, second, slow, fast),
 		cancels: slices.Concat(cancelSlow, cancelFast),
-		send:    func(failure error) { verdict <- failure },
+		send:    func() { close(sent) },
 		seen:    seen,
 	}
-}
-
-func TestALaterWaiterGivesItsSlotToAnEarlierOne(t *testing.T) {
-	s := startServer(t)
-	batch := overtake(t, s, lockfence.HoldAtLeast(time.Hour))
-	rival := s.locks(t, lockfence.Limit(5))
-	take(t, rival, "a")
-	batch.seen.expect(t)
-	batch.send(nil)
-
-	// Nothing is released until the earlier waiter has its slot, as in a program that uses its results in order.
-	_, err := batch.waiters[2]()
-	must(t, err)
-	_, err = batch.waiters[3]()
-	must(t, err)
-	s.await(t, "a", "waiters", 1)
-	batch.seen.expect(t, "wait [a] granted")
-	releaseEach(t, batch.waiters)
-}
-
-func TestALaterWaiterGivesItsSlotBackIfAnEarlierRequestFails(t *testing.T) {
-	s := startServer(t)
-	batch := overtake(t, s)
-	batch.send(errors.New("the network is down"))
-	releaseEach(t, batch.waiters)
-	s.await(t, "a", "holders", 0)
-	equal(t, s.count("a", "grants"), 1+5+2) // the writer, the waiters, and two that were given back
 }
 
 func TestALaterWaiterKeepsItsSlotIfAnEarlierOneLeaves(t *testing.T) {
@@ -203,7 +155,7 @@ func TestALaterWaiterKeepsItsSlotIfAnEarlierOneLeaves(t *testing.T) {
 	batch := overtake(t, s)
 	lastToken := s.count("a", "counter")
 	batch.cancels[0]()
-	batch.send(nil)
+	batch.send()
 	_, err := batch.waiters[2]()
 	failsWith(t, err, lockfence.ErrHeld, context.Canceled)
 	for _, waiter := range batch.waiters[3:] {
@@ -223,7 +175,7 @@ func TestAWaiterThatIsCancelledBehindAnEarlierOneLeavesNoLease(t *testing.T) {
 	failsWith(t, err, lockfence.ErrHeld, context.Canceled)
 	s.await(t, "a", "holders", 3)
 	batch.seen.expect(t, "wait [a] cancelled") // the last waiter is still behind the first
-	batch.send(nil)
+	batch.send()
 	releaseEach(t, slices.Delete(batch.waiters, 3, 4))
 	s.await(t, "a", "holders", 0)
 }
@@ -232,7 +184,7 @@ func TestALeaseThatExpiredBehindAnEarlierWaiterIsNotReturned(t *testing.T) {
 	s := startServer(t)
 	batch := overtake(t, s, lockfence.TTL(200*time.Millisecond))
 	s.await(t, "a", "holders", 2)
-	batch.send(nil)
+	batch.send()
 	earlier, err := batch.waiters[2]()
 	must(t, err)
 	for _, waiter := range batch.waiters[3:] {

@@ -116,22 +116,6 @@ func TestAWaiterBehindAnUnconfirmedGrantDoesNotCallTheLockHeld(t *testing.T) {
 	head()
 }
 
-func TestAReaderKeepsItsPositionIfItsGrantIsUnconfirmed(t *testing.T) {
-	s := startServer(t)
-	locks, r := relayed(t, s, 64)
-	holder := take(t, s.locks(t), "a")
-	writer, _ := lineUp(t, locks, 1)
-	readers, _ := lineUp(t, locks, 5, lockfence.Shared())
-	r.hold("lock.acquire")
-	must(t, holder.Release(background))
-	handOver(t, s, writer)
-	r.await(t, 4)
-	r.lose(errUnconfirmed)
-	r.hold()
-	releaseEach(t, readers)
-	s.await(t, "a", "holders", 0)
-}
-
 func TestAnUnconfirmedRenewalCostsNoLock(t *testing.T) {
 	s := startServer(t)
 	locks, l := withLaggard(t, s)

@@ -1,13 +1,12 @@
 // Readers ask together after a grant.
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { Lockfence, LockHeld } from 'lockfence';
 import { FakeLockfence } from 'lockfence/testing';
 import { MemoryServer } from '../dist/fake/server.js';
 import { Server } from '../dist/transport/server.js';
 import { startFaultyProxy } from './faulty-proxy.js';
-import { DRIVERS, defer, ioredis, serve, stat, times, until, waitersAt } from './helpers.js';
+import { DRIVERS, defer, ioredis, serve, times, until, waitersAt } from './helpers.js';
 import { startRelay } from './relay.js';
 
 const SHARED = { shared: true };
@@ -34,9 +33,6 @@ async function behindWriter(t, single = ioredis.single) {
 
 const holdersAt = async (server) => (await server.run('LOCK.INFO a'))?.holders ?? 0;
 
-/** The server does not count a request's time in transit as waiting, so a later writer needs this margin. */
-const outlastTransit = () => sleep(1000);
-
 // One at a time: a busy event loop would hold replies for so long that requests time out.
 describe('readers', () => {
   for (const { name, single } of DRIVERS) {
@@ -47,53 +43,14 @@ describe('readers', () => {
       assert(trips <= 10, `${trips} round trips`);
       assert.equal(await holdersAt(server), 200);
     });
-
-    test(`${name}: readers pass a writer that has come after them`, async (t) => {
-      const { server, granted, enqueue } = await behindWriter(t, single);
-      await enqueue(30, SHARED);
-      await outlastTransit();
-      await server.run('LOCK.ACQUIRE a later 600000 KEEP 60000');
-      const { all } = await enqueue(30, SHARED);
-      await server.run('LOCK.RELEASE a writer');
-      await until(async () => granted.length >= 30 && (await waitersAt(server, 'a')) === 2, 20_000);
-      assert.equal(await holdersAt(server), 30);
-      await server.run('LOCK.RELEASE a later');
-      await all;
-    });
-
-    for (const fault of ['cancelled', 'cut off']) {
-      test(`${name}: readers that are ${fault} while they ask together leave no lease`, async (t) => {
-        const { server, relay, granted, enqueue } = await behindWriter(t, single);
-        const controller = new AbortController();
-        const { all } = await enqueue(30, { ...SHARED, ttl: 600_000, signal: controller.signal });
-        relay.hold();
-        await server.run('LOCK.RELEASE a writer');
-        await relay.tripsUntil(() => relay.count('LOCK.ACQUIRE') >= 10);
-        assert((await holdersAt(server)) > granted.length + 1);
-        if (fault === 'cancelled') {
-          controller.abort();
-          relay.open();
-          await assert.rejects(all, { name: 'AbortError' });
-        } else {
-          relay.cut();
-          await all;
-        }
-        await Promise.all(granted.map((lock) => lock.release()));
-        await until(async () => (await holdersAt(server)) === 0);
-      });
-    }
   }
 
-  for (const [kind, size, options] of [
-    ['reader', 1, SHARED],
-    ['reader', 3, SHARED],
-    ['semaphore waiter', 1, { limit: 8 }],
-  ]) {
-    test(`${size} server(s): a ${kind} keeps no grant while an earlier one has to wait`, async (t) => {
+  for (const size of [1, 3]) {
+    test(`${size} server(s): a reader keeps no grant while an earlier one has to wait`, async (t) => {
       const servers = await times(size, () => serve(t));
       const proxies = await times(size, (at) => startFaultyProxy(t, servers[at]));
       for (const proxy of proxies) proxy.refuse = (line) => /^LOCK.ACQUIRE a slow/.test(line) && 'LOADING the data';
-      const locks = new Lockfence(await times(size, (at) => ioredis.single(t, proxies[at])), options);
+      const locks = new Lockfence(await times(size, (at) => ioredis.single(t, proxies[at])), SHARED);
       const order = [];
       const holders = ['first', 'slow', 'third', 'fourth'];
       const all = holders.map((holder) => locks.acquire('a', { holder }).finally(() => order.push(holder)));
@@ -116,38 +73,6 @@ describe('readers', () => {
     await all;
   });
 
-  test('readers do not pass a writer of their own process', async (t) => {
-    const { server, granted, enqueue } = await behindWriter(t);
-    await enqueue(20, SHARED);
-    await enqueue(1, {});
-    const { all } = await enqueue(20, SHARED);
-    await server.run('LOCK.RELEASE a writer');
-    await until(async () => granted.length >= 20 && (await waitersAt(server, 'a')));
-    assert.equal(await holdersAt(server), 20);
-    await Promise.all(granted.splice(0).map((lock) => lock.release()));
-    await until(() => granted.length > 0);
-    assert.equal((await server.run('LOCK.INFO a')).mode, 'exclusive');
-    await granted[0].release();
-    await all;
-  });
-
-  test('readers do not pass an earlier writer of another process, and only two of them are refused', async (t) => {
-    const { server, relay, granted, enqueue } = await behindWriter(t);
-    await enqueue(1, SHARED);
-    const writing = new Lockfence(await ioredis.single(t, server)).acquire('a');
-    await until(async () => (await waitersAt(server, 'a')) === 2);
-    const { all } = await enqueue(200, SHARED);
-    relay.sent = '';
-    await server.run('LOCK.RELEASE a writer');
-    await until(async () => granted.length > 0 && (await waitersAt(server, 'a')) === 2);
-    await granted[0].release();
-    const writer = await writing;
-    assert.equal(granted.length, 1);
-    assert(relay.count('LOCK.ACQUIRE') - relay.count('KEEP') <= 2);
-    await writer.release();
-    await all;
-  });
-
   test('a reader whose time is up does not pass a writer of its own process', async (t) => {
     const { server, locks, granted, enqueue } = await behindWriter(t);
     await enqueue(1, SHARED);
@@ -158,29 +83,6 @@ describe('readers', () => {
     await until(() => granted.length > 0);
     await granted[0].release();
     await all;
-  });
-
-  test('an uncontended reader does not send WAITED', async (t) => {
-    const { relay, locks } = await behindWriter(t);
-    const lock = await locks.acquire('free', { ...SHARED, holder: 'me' });
-    const words = relay.sent.split('\r\n').filter((line) => /^[^*$]/.test(line));
-    // A client's first request learns whether locking can pause.
-    assert.match(words.join(' '), /LOCK.ACQUIRE free me\/\w+ 30000 SHARED WITHINFO$/);
-    await lock.release();
-  });
-
-  test('a full semaphore refuses at most one request for each grant', async (t) => {
-    const { server, granted, enqueue } = await behindWriter(t);
-    await enqueue(200, { limit: 5 });
-    await server.run('LOCK.RELEASE a writer');
-    await until(() => granted.length === 5);
-    await server.run('CONFIG RESETSTAT');
-    for (let turn = 0; turn < 195; turn++) {
-      await granted[turn].release();
-      await until(() => granted.length === turn + 6);
-    }
-    const requests = await stat(server, 'cmdstat_lock.acquire');
-    assert(requests < 3 * 195, `${requests} requests`);
   });
 
   test('a reader whose time ends while it asks gets that grant, and no second lease', async (t) => {

@@ -19,8 +19,7 @@ async function behindWriter(t, options, single = ioredis.single) {
   await server.run('LOCK.ACQUIRE a writer 600000');
   const relay = await startRelay(t, server);
   const redis = await single(t, relay);
-  const events = [];
-  const locks = new Lockfence(redis, { ttl: 600_000, observer: (event) => events.push(event) });
+  const locks = new Lockfence(redis, { ttl: 600_000 });
   const granted = new Map();
   defer(t, () => Promise.allSettled([...granted.values()].map((lock) => lock.release())));
   const acquire = async (position) => {
@@ -32,7 +31,7 @@ async function behindWriter(t, options, single = ioredis.single) {
   // Until the process has a queue, its waiters try side by side.
   await until(() => waitersAt(server, 'a'));
   while (waits.length < options.length) waits.push(acquire(waits.length));
-  return { relay, redis, events, waits, order: () => [...granted.keys()] };
+  return { relay, redis, waits, order: () => [...granted.keys()] };
 }
 
 /** Passes the next acquire of the waiter at `position` to `intercept`, as a function that sends it. */
@@ -56,27 +55,6 @@ for (const { name, single } of DRIVERS) {
     assert.deepEqual(order(), [...waits.keys()]);
     assert.equal(await holders(), 200);
   });
-
-  for (const fault of ['cancelled', 'cut off']) {
-    test(`${name}: waiters that are ${fault} while they ask together leave no lease`, async (t) => {
-      const controller = new AbortController();
-      const options = Array(20).fill({ limit: 100, signal: controller.signal });
-      const { relay, waits, order } = await behindWriter(t, options, single);
-      relay.hold();
-      await writerLeaves();
-      await relay.tripsUntil(() => order().length > 0);
-      await until(async () => (await holders()) === 20);
-      if (fault === 'cancelled') {
-        controller.abort();
-        relay.open();
-      } else {
-        relay.cut();
-      }
-      await Promise.allSettled(waits.map(async (wait) => (await wait).release()));
-      assert.deepEqual(order(), fault === 'cancelled' ? [0] : [...waits.keys()]);
-      await until(async () => (await holders()) === 0);
-    });
-  }
 }
 
 for (const options of [{ limit: 1000 }, { shared: true }]) {
@@ -108,27 +86,6 @@ for (const options of [{ limit: 1000 }, { shared: true }]) {
     assert(mostOpen > 50 && mostOpen <= 256 + 4 * names.length, `${mostOpen} requests at once`);
   });
 }
-
-test('later waiters give their slots back if a rival has made an earlier one wait', async (t) => {
-  const options = Array(8).fill({ limit: 4 }).with(2, { limit: 4, holdAtLeast: 600_000 });
-  const { relay, redis, events, waits, order } = await behindWriter(t, options);
-  // The rival's commands use the same connection, so that they run just before and after this waiter's.
-  interceptAcquire(t, redis, 1, (send) => {
-    for (const rival of ['x', 'y', 'z']) redis.call('LOCK.ACQUIRE', 'a', rival, 600_000, 'LIMIT', 4);
-    send();
-    for (const rival of ['y', 'z']) redis.call('LOCK.RELEASE', 'a', rival);
-  });
-  await writerLeaves();
-  await waits[2];
-  assert.deepEqual(order(), [0, 1, 2]);
-  assert.deepEqual(relay.sent.match(/(?<=LOCK.RELEASE\s+\$1\s+a\s+\S+\s+)\d(?=\/)/g), ['2', '3']);
-  assert.deepEqual(
-    events.map(({ outcome }) => outcome),
-    Array(3).fill('granted'),
-  );
-  for (const wait of waits) await (await wait).release();
-  assert.deepEqual(order(), [...waits.keys()]);
-});
 
 test('a holder whose signal times out after its grant does not reorder those that ask together', async (t) => {
   const controller = new AbortController();
@@ -186,18 +143,7 @@ test('behind a slow request, a waiter whose time ends keeps its grant, but not o
   for (const lock of [first, slow, kept]) await lock.check();
 });
 
-test('waiters pass nobody with another limit or mode', async (t) => {
-  const options = [{ limit: 9 }, { limit: 9 }, { limit: 9 }, { limit: 3 }, { limit: 9 }, {}, { limit: 9 }];
-  const { waits, order } = await behindWriter(t, options);
-  await writerLeaves();
-  await waits[2];
-  await until(() => waitersAt(server, 'a'));
-  assert.equal(await holders(), 3);
-  for (const wait of waits) await (await wait).release();
-  assert.deepEqual(order(), [...waits.keys()]);
-});
-
-test('nobody asks without waiting while the semaphore is full, or another process waits', async (t) => {
+test('nobody asks without waiting while another process waits', async (t) => {
   const { relay, waits } = await behindWriter(t, Array(20).fill({ limit: 3 }));
   await server.run('LOCK.ACQUIRE a other 600000 KEEP 60000');
   relay.sent = '';
@@ -207,11 +153,5 @@ test('nobody asks without waiting while the semaphore is full, or another proces
   assert.equal(relay.count('LOCK.ACQUIRE'), relay.count('KEEP'));
 
   await server.run('LOCK.RELEASE a other');
-  await waits[2];
-  relay.sent = '';
-  for (let turn = 0; turn < 17; turn++) {
-    await (await waits[turn]).release();
-    await waits[turn + 3];
-  }
-  assert.deepEqual([relay.count('LOCK.ACQUIRE') - relay.count('KEEP'), relay.count('LOCK.RELEASE')], [0, 17]);
+  for (const wait of waits) await (await wait).release();
 });

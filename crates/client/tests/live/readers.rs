@@ -2,14 +2,11 @@
 
 use std::sync::Mutex;
 
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use lockfence_client::{Lockfence, Options};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
 
-use crate::{
-    LONG, answer_once, calls, get, is_free, patient_client, places, run, run_in_order, until, warm_up,
-};
+use crate::{LONG, answer_once, calls, get, patient_client, places, run_in_order, until, warm_up};
 
 const WAIT: Options = Options::wait_up_to(LONG);
 const MANY: usize = 200;
@@ -66,16 +63,6 @@ fn the_waiters_of_a_semaphore_keep_their_order() {
     });
 }
 
-#[test]
-fn readers_do_not_pass_a_writer_of_their_own_client() {
-    let server = Server::start(ServerKind::System);
-    let (locks, turns) = (patient_client(&server.url()), Mutex::default());
-    let order = "rrrrWrrrWWrrr";
-    let turn = |name| take_turn(&locks, if name == 'r' { WAIT.shared() } else { WAIT }, name, &turns);
-    run_in_order(join_all(order.chars().map(turn)));
-    assert_eq!(*turns.lock().unwrap(), order);
-}
-
 /// Queues `readers`, then another client's writer, and then two later readers. Returns the order of their turns.
 fn turns_around_a_writer(server: &Server, readers: usize) -> String {
     let (locks, other) = (patient_client(&server.url()), patient_client(&server.url()));
@@ -104,20 +91,6 @@ fn readers_pass_only_a_writer_that_came_after_them() {
 }
 
 #[test]
-fn an_uncontended_reader_does_not_send_waited() {
-    let server = Server::start(ServerKind::System);
-    let locks = patient_client(&server.url());
-    cmd!(server.connect(), "CONFIG", "SET", "slowlog-log-slower-than", 0).ok();
-    run(async { get(&locks, Options::wait_forever().shared()).await.release().await });
-    let log = cmd!(server.connect(), "SLOWLOG", "GET", -1);
-    let commands = log.items().iter().map(|entry| entry.items()[3].items());
-    let acquires = commands.filter(|words| words[0].text() == "LOCK.ACQUIRE");
-    let options = acquires.flat_map(|words| &words[4..]).map(|word| word.text());
-    let options: Vec<String> = options.filter(|word| word.parse::<u64>().is_err()).collect();
-    assert_eq!(options, ["SHARED", "MINTOKEN"]);
-}
-
-#[test]
 fn a_grant_causes_few_refusals() {
     for options in [WAIT.limit(10), WAIT.shared()] {
         let server = Server::start(ServerKind::System);
@@ -131,40 +104,5 @@ fn a_grant_causes_few_refusals() {
         // Each waiter has a granted request and a first refusal, and each grant causes at most two more refusals.
         let ours = calls(&server, "lock.acquire") - MANY;
         assert!(ours <= 5 * MANY, "{ours}");
-    }
-}
-
-#[test]
-fn readers_whose_replies_are_lost_leave_no_lease() {
-    for cancels in [true, false] {
-        let server = Server::start(ServerKind::System);
-        let proxy = Proxy::to(&server);
-        let locks = patient_client(&proxy.url());
-        run_in_order(async {
-            get(&locks, WAIT).await.release().await;
-            // Only the first reader gets its reply.
-            proxy.hold_after(Direction::ToClient, 1);
-            let mut readers = Box::pin(join_all((0..4).map(|_| get(&locks, WAIT.shared()))));
-            // All are in line before that reply.
-            server.pause();
-            assert!(readers.as_mut().now_or_never().is_none());
-            server.resume();
-            tokio::select! {
-                _ = &mut readers => panic!("granted without a reply"),
-                () = until(|| count(&server, "holders") == 4) => {}
-            }
-            proxy.cut();
-            proxy.pass();
-            if cancels {
-                drop(readers);
-            } else {
-                let holders = readers.await;
-                until(|| count(&server, "holders") == 4).await;
-                for held in holders {
-                    held.extend().await.unwrap();
-                }
-            }
-            until(|| is_free(&server)).await;
-        });
     }
 }

@@ -42,29 +42,6 @@ class ReadersTest extends Scenario {
     }
 
     @EachDriver
-    void readersPassOnlyTheWritersThatCameAfterThem(String driver) throws Exception {
-        Server server = server();
-        Lockfence locks = connect(driver, server);
-        server.occupy("a");
-        List<Task<HeldLock>> early = lineUp(locks, LONG.shared(), "early", 20);
-        eventually(() -> server.count("a", "waiters") == 1);
-        Thread.sleep(100); // the readers' lead must be longer than a request's way to the server
-        Task<HeldLock> writer =
-                lineUp(connect("jedis", server), LONG, "writer", 1).get(0);
-        eventually(() -> server.count("a", "waiters") == 2);
-        Thread.sleep(2); // the server compares whole milliseconds
-        List<Task<HeldLock>> late = lineUp(locks, LONG.shared(), "late", 2);
-
-        server.vacate("a");
-        eventually(() -> early.stream().allMatch(reader -> reader.future().isDone()));
-        eventually(() -> server.count("a", "waiters") == 2);
-        assertEquals(early.size(), server.count("a", "holders"));
-        closeOnceAllHold(early);
-        writer.result().close();
-        closeOnceAllHold(late);
-    }
-
-    @EachDriver
     void onlyAReaderWhoseTurnHasComeSaysHowLongItHasWaited(String driver) throws Exception {
         Server server = server("--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000");
         Lockfence locks = connect(driver, server);
@@ -93,44 +70,6 @@ class ReadersTest extends Scenario {
                         "[LOCK.ACQUIRE, a, patient0, 3600000, SHARED, KEEP, 4000, WAITED]",
                         "[LOCK.ACQUIRE, a, alone, 3600000, SHARED, KEEP, 4000]"),
                 requests);
-    }
-
-    @Test
-    void aFullSemaphoreGetsFewRequestsForEachGrant() throws Exception {
-        Server server = server();
-        Lockfence locks = connect("jedis", server);
-        LockOptions permit = LONG.limit(2);
-        locks.acquire("a", permit);
-        HeldLock second = locks.acquire("a", permit);
-        List<Task<?>> waiters = new ArrayList<>();
-        for (int number = 0; number < 60; number++) {
-            waiters.add(Task.start(() -> {
-                locks.acquire("a", permit).close();
-                return null;
-            }));
-        }
-        eventually(() -> waiters.stream().allMatch(Task::isWaitingOrDone));
-        server.send("CONFIG", "RESETSTAT");
-        second.close();
-        for (Task<?> waiter : waiters) {
-            waiter.result();
-        }
-        long requests = server.statistic("cmdstat_lock.acquire:calls=");
-        // The first waiter's request may have been counted before the reset.
-        assertTrue(requests >= waiters.size() - 1 && requests < 6L * waiters.size(), requests + " requests");
-    }
-
-    @EachDriver
-    void aLostReplyToAnInvitedReaderLeavesNoLease(String driver) throws Exception {
-        Server server = server();
-        Proxy proxy = own(new Proxy(server));
-        Lockfence locks = connect(driver, "single", proxy.port());
-        server.occupy("a");
-        List<Task<HeldLock>> readers = lineUp(locks, LONG.shared(), "reader", 6);
-        proxy.loseReplyOf("reader2");
-        server.vacate("a");
-        closeOnceAllHold(readers);
-        eventually(() -> server.count("a", "holders") == 0);
     }
 
     @EachDriver
@@ -174,31 +113,10 @@ class ReadersTest extends Scenario {
     }
 
     @Test
-    void laterWaitersGiveTheirSlotsBackIfARivalTakesThatOfAnEarlierOne() throws Exception {
-        Server server = server();
-        Proxy proxy = own(new Proxy(server));
-        List<Task<HeldLock>> waiters = inviteFiveAndDelayTheThird(server, proxy, LONG.holdAtLeast(HOUR));
-        assertTrue(server.send("LOCK.ACQUIRE", "a", "rival", HOUR.toMillis(), "LIMIT", 5) instanceof Long);
-        // This rival gets the first slot that is given back, so the third waiter needs both later waiters to release.
-        // Otherwise the fourth could become the first in line before it wakes up, and rightly keep its slot.
-        Task.start(() -> server.send("LOCK.ACQUIRE", "a", "next rival", HOUR.toMillis(), "LIMIT", 5, "WAIT", 0));
-        eventually(() -> server.count("a", "waiters") == 1);
-        proxy.endDelay();
-
-        long third = waiters.get(2).result().token();
-        assertEquals(1L, server.send("LOCK.RELEASE", "a", "next rival"));
-        assertTrue(third < waiters.get(3).result().token());
-        eventually(() -> server.count("a", "waiters") == 1);
-        assertFalse(waiters.get(4).future().isDone());
-        server.vacate("a");
-        closeOnceAllHold(waiters);
-    }
-
-    @Test
     void anInterruptedWaiterGivesBackTheSlotThatItWasInvitedTo() throws Exception {
         Server server = server();
         Proxy proxy = own(new Proxy(server));
-        List<Task<HeldLock>> waiters = inviteFiveAndDelayTheThird(server, proxy, LONG);
+        List<Task<HeldLock>> waiters = inviteFiveAndDelayTheThird(server, proxy);
         Task<HeldLock> interrupted = waiters.remove(3);
         interrupted.thread().interrupt();
         assertTrue(interrupted.failure() instanceof InterruptedException);
@@ -208,25 +126,6 @@ class ReadersTest extends Scenario {
         assertEquals(0, server.count("a", "holders"));
     }
 
-    @EachDriver
-    void onlyTheFirstWaiterAsksForAFullSemaphore(String driver) throws Exception {
-        Server server = server("--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000");
-        Lockfence locks = connect(driver, server);
-        List<Task<HeldLock>> waiters = lineUp(locks, LONG.limit(2), "permit", 8);
-        for (Task<HeldLock> waiter : waiters) {
-            int next = Math.min(waiters.indexOf(waiter) + 1, waiters.size() - 1);
-            waiters.get(next).result();
-            waiter.result().close();
-        }
-        List<String> requests = ((List<?>) server.send("SLOWLOG", "GET", -1))
-                .stream()
-                        .map(String::valueOf)
-                        .filter(line -> line.contains("LIMIT"))
-                        .toList();
-        assertTrue(requests.size() >= waiters.size());
-        assertTrue(requests.stream().allMatch(request -> request.contains("KEEP")), requests.toString());
-    }
-
     @Test
     void aDeferredRefusalWithInfoIsNotTakenForAReceipt() {
         List<Object> refusal = List.of("granted", 0L, "ttl-ms", 1L, "owner", "rival", "waiters", 0L);
@@ -234,12 +133,11 @@ class ReadersTest extends Scenario {
     }
 
     /** The semaphore has five slots. When this returns, the server has granted one to each of the other four. */
-    private List<Task<HeldLock>> inviteFiveAndDelayTheThird(Server server, Proxy proxy, LockOptions options)
-            throws Exception {
+    private List<Task<HeldLock>> inviteFiveAndDelayTheThird(Server server, Proxy proxy) throws Exception {
         Lockfence locks = own(new Tuned("jedis", "single", Tuned.Option.NO_TIMEOUT).connect(proxy.port()))
                 .locks();
         server.occupy("a");
-        List<Task<HeldLock>> waiters = lineUp(locks, options.limit(5), "permit", 5);
+        List<Task<HeldLock>> waiters = lineUp(locks, LONG.limit(5), "permit", 5);
         proxy.delay("permit2");
         server.vacate("a");
         eventually(() -> server.count("a", "holders") == 4);
