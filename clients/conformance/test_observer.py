@@ -4,10 +4,12 @@ import time
 from functools import partial
 
 import pytest
-from scenario import HOUR, at_once, let_go, raises
+from linked import LinkedSingle
+from scenario import HOUR, at_once, let_go, on, raises
 from servers import eventually
+from tampering import unconfirmed
 from topologies import WithReplicaWait
-from worker import LIBRARIES
+from worker import LIBRARIES, PYTHON, SMALL
 
 PAUSE = 200  # ms
 
@@ -47,6 +49,38 @@ def test_each_wait_and_hold_is_reported_once(servers, launch):
         assert heard(me) == [("wait", "granted", library)]
     primary.kill()
     run(down)
+
+
+@on(LinkedSingle)
+def test_a_hold_ends_when_the_release_is_called(topology, workers, name):
+    """An observer hears once of each wait and each hold, with its outcome and duration."""
+
+    @at_once(workers, name)
+    def _(me, name):
+        for options, command in (({}, "LOCK.RELEASE"), ({"hold_at_least": HOUR}, "LOCK.EXTEND")):
+            me.events()
+            began = time.monotonic()
+            me.acquire(name=name, ttl=HOUR, **options)
+            with topology.link.holding(command, name) as await_reply:
+                me.send("release")
+                await_reply()
+                at_most = 1000 * (time.monotonic() - began)
+                me.has_result(within=0.05)  # this time must not count
+            me.result()
+            wait, hold = (event["duration"] for event in me.events())
+            assert wait + hold <= at_most + 1
+
+
+@on(LinkedSingle, only=(*PYTHON, *SMALL))  # Node.js keeps trying for 2 s, and Rust gives the lock up
+def test_a_failed_detach_does_not_end_the_hold(topology, me, name):
+    """An observer hears once of each wait and each hold, with its outcome and duration."""
+    me.events()
+    me.acquire(name=name, ttl=HOUR)
+    with topology.link.tampering("LOCK.EXTEND", name, reply=unconfirmed), raises("^NoQuorum"):
+        me.detach()
+    assert heard(me) == [("wait", "granted", name)]
+    me.detach()
+    assert heard(me) == [("hold", "detached", name)]
 
 
 def released(_, me, name):
@@ -95,6 +129,7 @@ def lost(topology, me, name):
 def detached(_, me, name):
     me.acquire(name=name)
     text = me.detach()
+    let_go(me)
     assert heard(me) == [("wait", "granted", name), ("hold", "detached", name)]
     me.resume(text=text)
     me.release()

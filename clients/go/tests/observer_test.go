@@ -122,24 +122,6 @@ func TestTheObserverSeesEachHoldOnce(t *testing.T) {
 	equal(t, seen.expect(t, "hold [a] lost")[0].Err, err)
 }
 
-func TestAHoldEndsBeforeItsReleaseIsSent(t *testing.T) {
-	s, w, seen := startServer(t), new(wire), new(recorder)
-	locks := locksOn(t, redis.NewClient(&redis.Options{Addr: s.address, Dialer: w.dial}), seen.option())
-	asked := time.Now()
-	lock := take(t, locks, "a")
-	granted := time.Now()
-	var untilSent time.Duration
-	w.harm.Store(&harm{word: "LOCK.RELEASE", losesReply: true, before: func() {
-		untilSent = time.Since(asked)
-		time.Sleep(20 * time.Millisecond)
-	}})
-	atLeast := time.Since(granted)
-	err := lock.Release(background)
-	events := seen.expect(t, "wait [a] granted", "hold [a] failed")
-	equal(t, events[1].Err, err)
-	equal(t, events[1].Duration >= atLeast && events[0].Duration+events[1].Duration <= untilSent, true)
-}
-
 func TestAnEventShowsNoOwner(t *testing.T) {
 	s, seen := startServer(t), new(recorder)
 	locks := s.locks(t, seen.option(), lockfence.Holder("secret"))

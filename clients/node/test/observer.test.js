@@ -99,16 +99,6 @@ test('a lost lock is reported when it is given up, with the error that the calle
   assert.deepEqual(take(), ['hold a,b lost']);
 });
 
-test('a lock that is handed over is detached, and resuming it is a wait', async (t) => {
-  const { events, take, locks } = await observed(t);
-  const lock = await locks.acquire('a');
-  const detached = await lock.detach();
-  await lock.release();
-  await (await locks.resume(detached)).release();
-  assert.equal(await errorOf(locks.resume(detached)), events[4].error);
-  assert.deepEqual(take(), ['wait a granted', 'hold a detached', 'wait a granted', 'hold a released', 'wait a failed']);
-});
-
 test('a release that is not confirmed has failed, and a failed detach reports nothing', async (t) => {
   const { events, take, redis, locks, redlock } = await observed(t);
   const holds = [await locks.acquire('a'), await locks.acquireAll(['b', 'c']), await redlock.acquire(['d'], 60_000)];
@@ -133,22 +123,20 @@ test('no event shows the owner, although a server without the module repeats it'
   }
 });
 
-test('a hold lasts from the grant until the release is asked for', async (t) => {
+test('redlock: a hold lasts from the grant until the release is asked for', async (t) => {
   const relay = await startRelay(t, server);
-  const { events, locks, redlock } = await observed(t, { at: relay });
-  for (const acquire of [() => locks.acquire('a', { holdAtLeast: 60_000 }), () => redlock.acquire(['b'], 60_000)]) {
-    const startedAt = performance.now();
-    const lock = await acquire();
-    stall(10);
-    relay.hold();
-    const released = lock.release();
-    const askedAt = performance.now();
-    stall(20);
-    relay.open();
-    await released;
-    const [wait, hold] = events.splice(0);
-    assert(hold.duration >= 10 && wait.duration + hold.duration <= askedAt - startedAt);
-  }
+  const { events, redlock } = await observed(t, { at: relay });
+  const startedAt = performance.now();
+  const lock = await redlock.acquire(['b'], 60_000);
+  stall(10);
+  relay.hold();
+  const released = lock.release();
+  const askedAt = performance.now();
+  stall(20);
+  relay.open();
+  await released;
+  const [wait, hold] = events;
+  assert(hold.duration >= 10 && wait.duration + hold.duration <= askedAt - startedAt);
 });
 
 test("each event is reported in its caller's context", async (t) => {

@@ -24,7 +24,7 @@ from test_threads import in_line, info, is_free
 from lockfence import LockEvent, Lockfence, LockHeld, LockLost, NoQuorum
 from lockfence.asyncio import Lockfence as AsyncLockfence
 from lockfence.testing import AsyncFakeLockfence, FakeLockfence
-from lockfence.transport import clock, log
+from lockfence.transport import log
 from lockfence.transport.locks.link import Link
 
 
@@ -59,15 +59,6 @@ def test_granted_held_and_released(locks: Lockfence, events: Events, name: str, 
     assert 0.05 <= events[2].duration <= events[3].duration
 
 
-def test_a_hold_ends_when_the_release_is_called(locks: Lockfence, relay: Relay, events: Events, name: str) -> None:
-    arrivals = []
-    relay.holds = lambda latest: arrivals.append(clock.now()) or False
-    before = clock.now()
-    with locks.lock(name, 600, hold_at_least=600):
-        pass
-    assert events[0].duration + events[1].duration < arrivals[-1] - before
-
-
 def test_mistakes_report_nothing(locks: Lockfence, events: Events, name: str) -> None:
     with locks.lock(name) as lock:
         for mistake in (
@@ -92,22 +83,6 @@ def test_a_group_reports_once(locks: Lockfence, client: redis.Redis, events: Eve
         client.execute_command("LOCK.BREAK", names[1])
     assert events.outcomes() == ["wait granted", "wait held", "hold released", "wait granted", "hold lost"]
     assert {event.names for event in events} == {tuple(names)} and events[-1].error is lost.value
-
-
-@pytest.mark.usefixtures("no_checks")
-def test_detach_and_resume(locks: Lockfence, client: redis.Redis, relay: Relay, events: Events, name: str) -> None:
-    with locks.lock(name) as lock:
-        relay.cuts = lambda latest: latest[0] == b"LOCK.EXTEND"
-        with pytest.raises(NoQuorum):
-            lock.detach()
-        relay.cuts = lambda latest: False
-        detached = lock.detach()
-    with locks.resume(detached):
-        pass
-    with pytest.raises(LockLost) as gone:
-        locks.resume(detached)
-    assert events.outcomes() == ["wait granted", "hold detached", "wait granted", "hold released", "wait failed"]
-    assert events[-1].error is gone.value
 
 
 @pytest.mark.parametrize("ending", ["release", "detach", "__enter__"])

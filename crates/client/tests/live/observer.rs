@@ -2,15 +2,14 @@
 
 use std::panic::{self, AssertUnwindSafe, RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
-use std::time::Instant;
 use std::{mem, thread};
 
 use lockfence_client::{
     Builder, Error, Group, Held, LockEvent, LockOutcome, LockPhase, Lockfence, Options, Released, blocking,
 };
-use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd, wait_until};
+use lockfence_testkit::{Server, ServerKind, cmd, wait_until};
 
-use crate::{LONG, client_of, get, is_free, ms, run, run_in_order, until};
+use crate::{LONG, client_of, get, is_free, ms, run};
 
 const WAIT: Options = Options::wait_up_to(LONG);
 
@@ -120,29 +119,6 @@ fn a_group_is_reported_as_a_whole() {
         cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "rival/1", 600_000).token();
         locks.acquire_all(["a", "lock"], Options::try_once()).await.unwrap_err();
         events.are(&["wait a,lock held"]);
-    });
-}
-
-#[test]
-fn a_hold_ends_before_its_release_and_fails_without_a_confirmation() {
-    let server = Server::start(ServerKind::System);
-    let proxy = Proxy::to(&server);
-    let (locks, events) = Events::of(&proxy.url());
-    run_in_order(async {
-        let began = Instant::now();
-        let held = get(&locks, Options::try_once()).await;
-        proxy.hold(Direction::ToClient);
-        let cut = async {
-            let at_most = began.elapsed();
-            until(|| is_free(&server)).await;
-            events.are(&["wait lock granted"]);
-            proxy.refuse();
-            at_most
-        };
-        let (released, at_most) = tokio::join!(biased; held.release(), cut);
-        assert_eq!(released, Released::Unconfirmed);
-        locks.try_acquire("lock").await.unwrap_err();
-        assert!(events.are(&["hold lock failed", "wait lock failed"])[0].duration <= at_most);
     });
 }
 

@@ -21,7 +21,6 @@ import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import lockfence.conformance.Clients;
 import lockfence.kit.EachDriver;
-import lockfence.kit.Proxy;
 import lockfence.kit.Scenario;
 import lockfence.kit.Server;
 import lockfence.kit.Task;
@@ -70,20 +69,6 @@ class ObserverTest extends Scenario {
         locks.close();
         assertThrows(IllegalStateException.class, () -> locks.acquire("a"));
         expect();
-    }
-
-    @Test
-    void anOutageIsAFailureInBothPhases() throws Exception {
-        Proxy proxy = own(new Proxy(server()));
-        Lockfence locks = observe("jedis", proxy.port(), events::add);
-        HeldLock lock = locks.acquire("a", LONG);
-        proxy.setDown(true);
-        assertThrows(UnavailableException.class, lock::detach);
-        lock.close();
-        LockEvent hold = expect("wait [a] granted", "hold [a] failed").get(1);
-        assertTrue(hold.error().orElseThrow() instanceof UnavailableException);
-        expectError("wait [b] failed", assertThrows(UnavailableException.class, () -> locks.tryAcquire("b")));
-        proxy.setDown(false);
     }
 
     @Test
