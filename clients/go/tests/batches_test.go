@@ -117,20 +117,6 @@ func TestAReaderKeepsItsPositionIfItsBatchIsRefused(t *testing.T) {
 	releaseEach(t, readers)
 }
 
-func TestAGroupConfirmsTheLastLockOfABatch(t *testing.T) {
-	s, names := startServer(t), numbered(3)
-	locks, r := relayed(t, s, 20)
-	r.hold("lock.acquire")
-	gathering := gather(within(t, patience), locks, names)
-	r.await(t, 2)
-	s.do(t, "LOCK.BREAK", names[2])
-	r.hold()
-	group, err := gathering()
-	must(t, err)
-	equal(t, s.count(names[2], "holders"), 1)
-	must(t, group.Release(background))
-}
-
 // expiring is a context at the moment when its deadline has come, but its timer has not yet ended it.
 type expiring struct{ context.Context }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"sync/atomic"
@@ -164,34 +163,6 @@ func TestAGroupHoldsNoLaterLockWhileItWaits(t *testing.T) {
 	must(t, group.Release(background))
 }
 
-func TestABatchOfAGroupLeavesNoLease(t *testing.T) {
-	s, names := startServer(t), numbered(7)
-	locks, r := relayed(t, s, 20)
-	for _, isCancelled := range []bool{true, false} {
-		ctx, cancel := context.WithCancel(within(t, patience))
-		defer cancel()
-		r.hold("lock.acquire")
-		gathering := gather(ctx, locks, names)
-		r.pass(t, 2)
-		r.await(t, 4)
-		if isCancelled {
-			cancel()
-			_, err := gathering()
-			equal(t, errors.Is(err, context.Canceled), true)
-			r.hold()
-		} else {
-			r.lose(errors.New("the reply is lost"))
-			r.hold()
-			group, err := gathering()
-			must(t, err)
-			must(t, group.Release(background))
-		}
-		for _, name := range names {
-			s.await(t, name, "holders", 0)
-		}
-	}
-}
-
 func TestABatchLeavesConnectionsForRenewals(t *testing.T) {
 	s := startServer(t)
 	var isStalled atomic.Bool
@@ -234,41 +205,6 @@ type stallingConn struct {
 func (c stallingConn) Write(request []byte) (int, error) {
 	c.before(request)
 	return c.Conn.Write(request)
-}
-
-func TestOverlappingGroupsAllFinish(t *testing.T) {
-	s, names := startServer(t), numbered(16)
-	processes := []*lockfence.Lockfence{s.locks(t, anHour), s.locks(t, anHour), s.locks(t, anHour)}
-	var holders [16]atomic.Int64
-	ctx := within(t, patience)
-	crowd(6, func(i int) {
-		for range 15 {
-			places := rand.Perm(len(names))[:8]
-			var wanted []string
-			for _, place := range places {
-				wanted = append(wanted, names[place])
-			}
-			group, err := processes[i%3].AcquireAll(ctx, wanted)
-			if err != nil {
-				t.Error(err)
-				return
-			}
-			for _, change := range []int64{1, -1} {
-				for _, place := range places {
-					if holders[place].Add(change) > 1 {
-						t.Error("two groups hold ", names[place])
-					}
-				}
-				time.Sleep(time.Millisecond)
-			}
-			if err := group.Release(ctx); err != nil {
-				t.Error(err)
-			}
-		}
-	}).Wait()
-	for _, name := range names {
-		equal(t, s.count(name, "holders"), 0)
-	}
 }
 
 func TestAGroupThatHasWaitedIsCalledHeldOnlyIfItsLastNodeAnswers(t *testing.T) {

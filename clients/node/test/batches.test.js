@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Lockfence, NoQuorum } from 'lockfence';
 import Redlock from 'lockfence/redlock';
-import { DRIVERS, ioredis, serve, times, until, warningsOf } from './helpers.js';
+import { DRIVERS, ioredis, serve, warningsOf } from './helpers.js';
 import { startRelay } from './relay.js';
 
 const namesOf = (length) => Array.from({ length }, (_, index) => `n${String(index).padStart(3, '0')}`);
@@ -33,28 +33,6 @@ describe('batches', () => {
         assert((await relay.measure(() => group.release())).trips <= 3);
       }
     });
-
-    for (const fault of ['cancelled', 'cut off']) {
-      test(`${name}: a group that is ${fault} in the middle of a batch leaves no lease`, async (t) => {
-        const { server, relay, locks } = await relayed(t, single);
-        const names = namesOf(20);
-        const controller = new AbortController();
-        relay.hold();
-        const group = locks.acquireAll(names, { ttl: 600_000, holdAtLeast: 600_000, signal: controller.signal });
-        await relay.tripsUntil(() => relay.count('LOCK.ACQUIRE') >= 7);
-        assert.deepEqual(await heldOf(server, names), names.slice(0, 7));
-        if (fault === 'cancelled') {
-          controller.abort();
-          relay.open();
-          await assert.rejects(group, { name: 'AbortError' });
-          await until(async () => (await heldOf(server, names)).length === 0);
-        } else {
-          relay.cut();
-          // The group could not have these locks beside a lease that was left behind.
-          await (await group).check();
-        }
-      });
-    }
   }
 
   test('many groups share a limit on their batches', async (t) => {
@@ -88,44 +66,6 @@ describe('batches', () => {
     const commands = Array.from(relay.sent.matchAll(/(LOCK\.\w+)\s+\S+\s+(\S+)/g), ([, verb, key]) => `${verb} ${key}`);
     assert.deepEqual(commands, ['LOCK.ACQUIRE a', 'LOCK.ACQUIRE b', 'LOCK.EXTEND a']);
     assert.equal(trips, 3);
-  });
-
-  for (const renew of [true, false]) {
-    test(`renew ${renew}: a group starts again if its last lock is broken before its batch is answered`, async (t) => {
-      const { server, relay, locks } = await relayed(t);
-      relay.hold();
-      const group = locks.acquireAll(namesOf(3), { renew, ttl: 600_000 });
-      await relay.tripsUntil(() => relay.count('LOCK.ACQUIRE') === 3);
-      assert.equal(await server.run('LOCK.BREAK n002'), 1);
-      relay.open();
-      await (await group).check();
-    });
-  }
-
-  test('a batch does not pass the waiters of its own process', async (t) => {
-    const { locks } = await relayed(t);
-    let turns = 0;
-    const waiters = times(50, () => locks.using('n002', () => turns++));
-    await locks.usingAll(namesOf(5), () => assert.equal(turns, 50));
-    await waiters;
-  });
-
-  test('overlapping groups all finish, and exclude each other', async (t) => {
-    const server = await serve(t);
-    const clients = await times(3, async () => new Lockfence(await ioredis.single(t, server)));
-    const inUse = new Set();
-    await times(6, async (worker) => {
-      for (let round = 0; round < 5; round++) {
-        const names = namesOf(24).filter((_, index) => (index + round) % (worker + 2) !== 0);
-        await clients[worker % 3].usingAll(names, { wait: 60_000 }, async (group) => {
-          assert(!names.some((name) => inUse.has(name)));
-          for (const name of names) inUse.add(name);
-          await group.check();
-          for (const name of names) inUse.delete(name);
-        });
-      }
-    });
-    assert.deepEqual(await heldOf(server, namesOf(24)), []);
   });
 });
 

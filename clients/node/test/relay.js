@@ -8,7 +8,6 @@ const TRIPS_MAX = 500;
 
 /** Replies pass freely, except between `hold()` and `open()`. `sent` has all that clients have sent since `hold()`. */
 export async function startRelay(t, server) {
-  const clients = new Set();
   let held;
 
   /**
@@ -36,11 +35,6 @@ export async function startRelay(t, server) {
       for (const deliver of held ?? []) deliver();
       held = undefined;
     },
-    /** Breaks every connection, and loses the replies that are held. */
-    cut() {
-      held = undefined;
-      for (const client of clients) client.destroy();
-    },
     /** Delivers one round of replies after another, until `isDone()`. Resolves to the number of rounds. */
     async tripsUntil(isDone, beforeEach = () => {}) {
       for (let trips = 0; trips < TRIPS_MAX; trips++) {
@@ -67,7 +61,6 @@ export async function startRelay(t, server) {
 
   const listener = createServer({ noDelay: true }, (client) => {
     const upstream = connect({ host, port: server.port, noDelay: true });
-    clients.add(client);
     client.on('data', (bytes) => {
       relay.sent += bytes;
       upstream.write(bytes);

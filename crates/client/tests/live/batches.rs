@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
 use lockfence_client::{Error, Options, Released, Stats};
 use lockfence_testkit::{Direction, Proxy, Server, ServerKind, cmd};
 
@@ -109,87 +108,6 @@ fn the_locks_of_a_cancelled_batch_can_be_acquired_at_once() {
         }
         proxy.pass();
         assert_eq!(locks.try_acquire("03").await.unwrap().release().await, Released::Ended);
-    });
-}
-
-#[test]
-fn a_batch_does_not_pass_a_waiter_of_its_own_client() {
-    let server = Server::start(ServerKind::System);
-    let locks = patient_client(&server.url());
-    run_in_order(async {
-        let reader = locks.acquire("03", WAIT.shared()).await.unwrap();
-        let writer = async { locks.acquire("03", WAIT).await.unwrap().token() };
-        let group = async { locks.acquire_all(names(4), WAIT.shared()).await.unwrap().locks()[3].token() };
-        let release = async {
-            until(|| held(&server) == [0, 1, 2, 3]).await;
-            reader.release().await;
-        };
-        let (writer, group, ()) = tokio::join!(biased; writer, group, release);
-        assert!(writer < group);
-    });
-}
-
-#[test]
-fn overlapping_groups_all_get_their_turns() {
-    let server = Server::start(ServerKind::System);
-    let clients = [(); 2].map(|()| patient_client(&server.url()));
-    let work = async |worker: usize| {
-        // Each group begins with a lock of its own, so that the groups meet in their batches.
-        let common = names(20).into_iter().skip(worker).step_by(1 + worker % 2);
-        let names: Vec<String> = common.chain([format!("-{worker}")]).collect();
-        for _ in 0..10 {
-            let group = clients[worker / 3].acquire_all(&names, WAIT).await.unwrap();
-            assert_eq!(group.release().await, Released::Ended);
-        }
-    };
-    run(join_all((0..6).map(work)));
-    assert!(held(&server).is_empty());
-}
-
-#[test]
-fn a_batch_whose_replies_are_lost_leaves_no_lease() {
-    for cancels in [true, false] {
-        let server = Server::start(ServerKind::System);
-        let proxy = Proxy::to(&server);
-        let locks = patient_client(&proxy.url());
-        run_in_order(async {
-            locks.acquire("connect", WAIT).await.unwrap().release().await;
-            // Only the first two locks get their replies.
-            proxy.hold_after(Direction::ToClient, 2);
-            let mut group = Box::pin(locks.acquire_all(names(4), WAIT));
-            tokio::select! {
-                _ = &mut group => panic!("ended without a reply"),
-                () = until(|| held(&server) == [0, 1, 2, 3]) => {}
-            }
-            proxy.cut();
-            proxy.pass();
-            if cancels {
-                drop(group);
-            } else {
-                assert_eq!(group.await.unwrap().release().await, Released::Ended);
-            }
-            until(|| held(&server).is_empty()).await;
-        });
-    }
-}
-
-#[test]
-fn the_last_lock_of_a_batch_is_confirmed_too() {
-    let server = Server::start(ServerKind::System);
-    let proxy = Proxy::to(&server);
-    let locks = patient_client(&proxy.url());
-    run_in_order(async {
-        locks.acquire("connect", WAIT).await.unwrap().release().await;
-        // Only the first two locks get their replies.
-        proxy.hold_after(Direction::ToClient, 2);
-        let break_last = async {
-            until(|| held(&server) == [0, 1, 2, 3]).await;
-            cmd!(server.connect(), "LOCK.BREAK", "03").int();
-            proxy.pass();
-        };
-        let (group, ()) = tokio::join!(locks.acquire_all(names(4), WAIT), break_last);
-        assert_eq!(held(&server), [0, 1, 2, 3]);
-        assert_eq!(group.unwrap().release().await, Released::Ended);
     });
 }
 

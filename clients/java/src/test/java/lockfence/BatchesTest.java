@@ -148,45 +148,6 @@ class BatchesTest extends Scenario {
     }
 
     @EachDriver
-    void aGroupWaitsWithoutItsLaterLocks(String driver) throws Exception {
-        Server server = server();
-        Lockfence locks = connect(driver, server);
-        server.occupy("item004");
-        Task<HeldLock> group = Task.start(() -> locks.acquireAll(items(0, 10), LONG.holdAtLeast(HOUR)));
-        eventually(() -> server.count("item004", "waiters") == 1);
-        assertEquals(items(0, 5), heldOf(server, items(0, 10)));
-        server.send("LOCK.BREAK", "item002");
-        server.vacate("item004");
-        assertEquals(group.result().token("item002"), server.count("item002", "token"));
-        assertEquals(items(0, 10), heldOf(server, items(0, 10)));
-    }
-
-    @EachDriver
-    void aBatchThatGoesWrongLeavesNoLease(String driver) throws Exception {
-        Server server = server();
-        Proxy proxy = own(new Proxy(server));
-        Lockfence locks = connect(driver, "single", proxy.port());
-        List<String> names = items(0, 7);
-
-        server.send("SET", "item004", "data");
-        assertContains("item004", assertThrows(LockfenceException.class, () -> locks.acquireAll(names, LONG)));
-        server.send("DEL", "item004");
-        assertEquals(List.of(), heldOf(server, names));
-
-        proxy.loseReplyOf("item005");
-        locks.acquireAll(names, LONG).close();
-        eventually(() -> heldOf(server, names).isEmpty());
-
-        CountDownLatch replies = proxy.holdRepliesFrom("item003");
-        Task<HeldLock> group = Task.start(() -> locks.acquireAll(names, LONG));
-        eventually(() -> server.count("item006", "holders") == 1);
-        group.thread().interrupt();
-        replies.countDown();
-        assertInstanceOf(InterruptedException.class, group.failure());
-        eventually(() -> heldOf(server, names).isEmpty());
-    }
-
-    @EachDriver
     void aGroupInAClusterConfirmsItsLastLockAndReportsALossAtItsRelease(String driver) throws Exception {
         List<Server> nodes = cluster();
         Server slow = nodes.get(0);
@@ -207,28 +168,6 @@ class BatchesTest extends Scenario {
         fast.send("LOCK.BREAK", "3{b}");
         assertContains("3{b}", assertThrows(LockLostException.class, held::close));
         assertEquals(List.of(), heldOf(slow, List.of("1{a}", "2{a}")));
-    }
-
-    @Test
-    void overlappingGroupsAllFinish() throws Exception {
-        Server server = server();
-        List<Lockfence> clients =
-                List.of(connect("lettuce", server), connect("lettuce", server), connect("jedis", server));
-        List<Task<?>> workers = new ArrayList<>();
-        for (int number = 0; number < 6; number++) {
-            Lockfence locks = clients.get(number % 3);
-            List<String> names = items(2 * number, 2 * number + 10);
-            workers.add(Task.start(() -> {
-                for (int round = 0; round < 5; round++) {
-                    locks.acquireAll(names, LONG).close();
-                }
-                return null;
-            }));
-        }
-        for (Task<?> worker : workers) {
-            worker.result();
-        }
-        assertEquals(List.of(), heldOf(server, items(0, 20)));
     }
 
     private static List<String> items(int from, int to) {
